@@ -66,7 +66,7 @@ async def open_core(
     lifecycle.close_later(store.close)
     hardware = await asyncio.to_thread(detected_hardware, settings.hardware)
     trust = await open_trust(store, keys)
-    has_joined_again = bool(keys.identity.claims.replaces)
+    has_joined_again = bool(keys.identity.claims.replaces) or trust.has_revoked(keys.identity.claims.names)
     boot_epoch = await raise_boot_epoch(store, keys.site, has_joined_again=has_joined_again)
     blobs = BlobStore(
         settings.blobs_dir, reserve_bytes=settings.storage.blob_reserve_bytes, bytes_max=settings.storage.blob_bytes_max
@@ -119,7 +119,8 @@ async def open_core(
         datasets,
         SystemRandom(),
         partial(submitted_s, site.catalog),
-        has_joined_again=has_joined_again,
+        # A copied disk that has become a site of its own still has the original's data.
+        has_joined_again=has_joined_again or any(settings.state_dir.glob("replaced-*")),
     )
     await ledgers.load()
     effect_runner = EffectRunner(

@@ -260,6 +260,10 @@ class TrustLog:
         """Ids (SHA-256 of SPKI) of revoked sites and removed issuers."""
         return self._conclusion.revoked
 
+    def has_revoked(self, names: tuple[str, ...]) -> bool:
+        """Whether a site with one of these names has been revoked."""
+        return any(isinstance(node.action, RevokeSite) and node.action.name in names for node in self._tree.valid())
+
     def reasons(self) -> Mapping[bytes, str]:
         """The revoked ids with the reason given for each; may be empty text."""
         return self._conclusion.reasons

@@ -110,6 +110,8 @@ class SiteCapabilities:
     dataset_labels: Mapping[str, tuple[str, ...]] = field(default_factory=dict)
     """Where results learned from a data set may be stored; a data set that is missing here allows
     any place."""
+    dataset_persons: Mapping[str, str] = field(default_factory=dict)
+    """The column that identifies a person, by data set."""
     dataset_floors: Mapping[str, PrivacyFloor] = field(default_factory=dict)
     """The least protection of jobs that use a data set; a data set that is missing here demands none."""
     dataset_trees: Mapping[str, tuple[str, ...]] = field(default_factory=dict)

@@ -17,6 +17,7 @@ from agent.foundation.errors import UsageError
 from agent.training.budget.plan import Plan
 from agent.training.secure_sums.worker_messages import AddWords, UnmaskSum
 from agent.wire.catalog_documents import RANGES_MAX, SHARDS_MAX, Job
+from agent.wire.data_minimum import NO_MINIMUM, Minimum
 from agent.wire.data_report import COLUMNS_MAX, ColumnInfo, Columns
 from agent.wire.membership_records import Counter
 from agent.wire.mesh_calls import MetricCounts
@@ -69,6 +70,7 @@ class LocalData:
     """The cycle of a standing job; each takes the rows that have been added (``agent.workers.data.job_rows``)."""
     samples: PathText = omitted("")
     """The labelled samples of a data set that collects beside its ``path``; jobs read both."""
+    minimum: Minimum = omitted(NO_MINIMUM)
     samples_origin: PathText = omitted("")
     """If ``samples`` is a launcher's copy, the path of the original; the keys of its pictures depend on that path."""
 
@@ -318,7 +320,7 @@ class TrainerReady:
 
 @dataclass(frozen=True, slots=True)
 class PrepareReply:
-    """The data is read; 0 samples without a dataset."""
+    """The data is read; 0 samples without a dataset. With ``Privacy.group_column``, all numbers count persons."""
 
     samples: Counter
     holdout: Counter

@@ -46,9 +46,11 @@ def budget_lines(ledger: Json) -> Iterator[str]:
         yield f"NOT FOR A PERSON: some releases protect single rows, and not all rows of one {clean(ledger['person'])}"
     if ledger["is_in_doubt"]:
         yield (
-            "NOT CONFIRMED: this site was restored, copied or damaged, or has joined again, "
+            "NOT CONFIRMED: this site was restored, copied or damaged, or these data may have had another ledger, "
             "so the ledger may lack releases"
         )
+        if predecessor := ledger.get("predecessor"):
+            yield f"  {clean(predecessor)} or more; confirm at least that if these are the same data"
         for one in ledger["unknown_jobs"]:
             yield (
                 f"  it may lack some of {clean(one['job'])}: {clean(one['protection'])}; "

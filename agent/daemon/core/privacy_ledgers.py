@@ -8,6 +8,7 @@ import asyncio
 import logging
 from collections import defaultdict
 from collections.abc import Awaitable, Callable, Mapping, Sequence
+from contextlib import suppress
 from dataclasses import replace
 from random import Random
 from typing import Any
@@ -22,7 +23,7 @@ from agent.foundation.errors import AtollError, Malformed, StoreFault
 from agent.foundation.ids import JobId
 from agent.site.jobs import SiteJobs
 from agent.site.restored_state import VOTING_BARRED_KEY
-from agent.training.budget.accountant import gaussian, noise_for
+from agent.training.budget.accountant import add, epsilon_of, gaussian, noise_for
 from agent.training.budget.ledger import CYCLE, Account, Ledger, OverBudget
 from agent.training.budget.noisy_counts import has_counts, noisy_evaluation, noisy_sums
 from agent.training.budget.plan import Plan, metrics_noise
@@ -41,6 +42,10 @@ CONFIRMED_KEY = "privacy_confirmed "
 """Start of the key of the row that says for which loss the operator has confirmed a ledger; the data set follows."""
 CLOSED_KEY = "privacy_closed "
 """Start of the key of the row with the Unix time of that confirmation; the data set follows."""
+PREDECESSOR_KEY = "privacy_predecessor "
+"""Start of the key of the row that says which other site may have spent of the same data; the data set follows."""
+SOURCE_KEY = "privacy_source "
+"""Start of the key of the row with the path and the query that a ledger was last charged for; the data set follows."""
 
 Pay = Callable[[Plan], Awaitable[None]]
 
@@ -66,12 +71,17 @@ class PrivacyLedgers:
         whose ledgers it does not have.
         """
         self._store, self._jobs, self._datasets, self._rng = store, jobs, datasets, rng
-        self._submitted_s, self._has_joined_again = submitted_s, has_joined_again
+        self._submitted_s, self.has_joined_again = submitted_s, has_joined_again
         self._closed_s: dict[str, float] = {}
         self._accounts: defaultdict[str, dict[str, Account]] = defaultdict(dict)
         self._stored_loss, self._barred_because = "", jobs.barred_because
         self._confirmed: dict[str, str] = {}
         self._changing = asyncio.Lock()
+        self._predecessors: dict[str, str] = {}
+        self._sources: dict[str, str] = {}
+        self.changed = asyncio.Event()
+        self.before_first_use: Callable[[], Awaitable[None]] | None = None
+        """Asks other sites for a predecessor; set by ``agent.daemon.jobs.budget_witnesses``."""
 
     async def load(self) -> None:
         """Read the accounts."""
@@ -88,6 +98,10 @@ class PrivacyLedgers:
         self._stored_loss = " ".join(str(one) for one in marks if one)
         self._confirmed = dict(await self._rows(CONFIRMED_KEY))
         self._closed_s = {name: float(at) for name, at in await self._rows(CLOSED_KEY)}
+        self._predecessors, self._sources = dict(await self._rows(PREDECESSOR_KEY)), dict(await self._rows(SOURCE_KEY))
+        for name in self._accounts.keys() & self._datasets.keys() - self._sources.keys():  # from an earlier release
+            with suppress(StoreFault):
+                await self._change(name, lambda _: [])
         for name in self.unconfirmed():
             _log.warning("the ledger of %s may be out of date; see atoll audit report", name)
 
@@ -114,10 +128,44 @@ class PrivacyLedgers:
         bound = self._datasets.get(dataset)
         floor = PrivacyFloor() if bound is None else bound.privacy
         # Only with a budget, so that a reinstalled site without an operator still takes part in other jobs.
-        is_renewed = self._has_joined_again and floor.epsilon_total and dataset not in self._confirmed
+        is_renewed = floor.epsilon_total and dataset not in self._confirmed and (self.has_joined_again or self.predecessor(dataset))
         is_in_doubt = bool(is_renewed) or self._confirmed.get(dataset, "") != self._loss
         person = "" if bound is None else bound.person
         return Ledger(dataset, self._accounts.get(dataset, {}), floor, self._is_open, wall_s(), is_in_doubt, person)
+
+    def _is_charged(self, dataset: str) -> bool:
+        return any(any(account.spent) for account in self._accounts.get(dataset, {}).values())
+
+    def _source(self, dataset: str) -> str:
+        bound = self._datasets.get(dataset)
+        return "" if bound is None else ascii((str(bound.path), bound.query))
+
+    def predecessor(self, dataset: str) -> str:
+        """Say which former site or data set may have spent of the same data; empty if none is known."""
+        own = "" if self._is_charged(dataset) else self._source(dataset)
+        for name, source in self._sources.items():
+            if source == own != self._source(name) and self._is_charged(name):
+                return f"data set {name} has spent epsilon {self._spent(name):.2f}"
+        return self._predecessors.get(dataset, "")
+
+    async def note_predecessor(self, dataset: str, told: str) -> None:
+        """Have a budget wait for its operator, unless it is in use already."""
+        if not self._is_charged(dataset) and dataset not in self._predecessors:
+            self._predecessors[dataset] = told
+            await self._store.commit([Put("meta", {"key": PREDECESSOR_KEY + dataset, "value": told})])
+
+    def spent_by_dataset(self) -> dict[str, float]:
+        """The epsilon of each bound data set that has a budget or has spent something."""
+        budgeted = {name for name, bound in self._datasets.items() if bound.privacy.epsilon_total}
+        return {name: self._spent(name) for name in self._datasets if name in budgeted or self._is_charged(name)}
+
+    def _spent(self, dataset: str) -> float:
+        bound, costs = self._datasets.get(dataset), (account.spent for account in self._accounts.get(dataset, {}).values())
+        return epsilon_of(add(*costs), (PrivacyFloor() if bound is None else bound.privacy).delta)
+
+    async def _look_for_predecessor(self, dataset: str) -> None:
+        if self.before_first_use and self.ledger(dataset).floor.epsilon_total and not self._is_charged(dataset):
+            await self.before_first_use()
 
     def unconfirmed(self) -> list[str]:
         """The data sets with a budget that release nothing until the operator confirms their ledgers."""
@@ -150,6 +198,7 @@ class PrivacyLedgers:
         """
         whole = self._jobs.whole_of(job).id
         job = replace(job, id=JobId(f"{whole}{CYCLE}{self._jobs.cycle_of(job)}") if job.repeat else whole)
+        await self._look_for_predecessor(job.dataset)
         if job.privacy.epsilon and self._is_before_confirmation(whole, job.dataset):
             # On disk, because pausing a job of an older site gives it a new time.
             await self._change(job.dataset, lambda ledger: [ledger.close(job)])
@@ -236,6 +285,7 @@ class PrivacyLedgers:
         if not request.epsilon:
             await self._note_exact(request.dataset, None)
             return sums
+        await self._look_for_predecessor(request.dataset)
         noise = noise_for(request.epsilon, self.ledger(request.dataset).floor.delta)
         noisy = await asyncio.to_thread(noisy_sums, sums, request, noise, self._rng)
         await self._change(request.dataset, lambda one: [one.charge_statistics(gaussian(noise), request.group_column)])
@@ -299,5 +349,9 @@ class PrivacyLedgers:
                 accounts[into.name] = changed[into.name] = into
                 writes.append(Delete("meta", (start + gone,)))
             writes += (Put("meta", {"key": start + name, "value": pack(one)}) for name, one in changed.items())
+            sources = {dataset: source} if (source := self._source(dataset)) else {}
+            writes += (Put("meta", {"key": SOURCE_KEY + name, "value": value}) for name, value in sources.items())
             await self._store.commit(writes)
             self._accounts[dataset] = accounts
+            self._sources |= sources
+            self.changed.set()

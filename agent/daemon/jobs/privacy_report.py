@@ -67,7 +67,8 @@ class AdminPrivacy:
         (while in doubt: jobs that may have had more than their accounts say, with the most that each costs), spent_max
         (``spent`` and all of these), accounts [{name, protection, updates, evaluations, answers, epsilon (None: no
         noise), unit, first_at, last_at}], person (the data set's column; None: it names none), budget_unit (what the
-        floor demands), spent_unit (what ``spent`` holds for). A unit is ``record`` or ``person``.
+        floor demands), spent_unit (what ``spent`` holds for), predecessor (while in doubt: who may have spent of the
+        same data, in words). A unit is ``record`` or ``person``.
         """
         return [self._described(self._ledgers.ledger(one)) for one in self._ledgers.names()]
 
@@ -78,6 +79,7 @@ class AdminPrivacy:
         unknown = [(one, _cost(one, delta)) for one in jobs if ledger.may_lack(one)]
         return {
             **_budget(ledger),
+            "predecessor": (ledger.is_in_doubt and self._ledgers.predecessor(ledger.dataset)) or None,
             "unknown_jobs": [
                 {"job": one.id, "protection": protection_of(one.privacy), "epsilon": _up(cost)} for one, cost in unknown
             ],

@@ -25,7 +25,7 @@ from agent.workers.data.column_table import ColumnTable, ColumnUnclear
 from agent.workers.data.column_type_inference import Typed, columns_of, written_cells
 from agent.workers.data.delimited_text import read_delimited
 from agent.workers.data.errors import DatasetUnreadable, SamplesUnfit
-from agent.workers.data.holdout import ROWS_MIN, split_as_given, split_by_chance, split_by_group, split_by_time
+from agent.workers.data.holdout import ROWS_MIN, split_as_given, split_by_chance, split_by_group, split_by_person, split_by_time
 from agent.workers.data.idx_images import read_idx_images
 from agent.workers.data.images.folder_samples import Sample
 from agent.workers.data.images.lazy_images import Column
@@ -67,7 +67,7 @@ class GroupColumnUnsuitable(ConfigError):
         super().__init__(
             f"cannot group the rows of {path} by {name!r}",
             why=why,
-            mend="correct group_column in the job file, or the data",
+            mend="correct group_column in the job file, the data set's setting person, or the data",
         )
         self.summary = f"the site's data cannot be grouped by {name!r}"
 
@@ -84,6 +84,7 @@ def read_local_data(
     wants_samples: bool = True,
     is_for_recipe: bool = False,
     is_lenient: bool = False,
+    is_by_person: bool = False,
     advanced: Callable[[float], object] = lambda _: None,
     rows: JobRows | None = None,
 ) -> tuple[ColumnTable, ColumnTable]:
@@ -101,6 +102,7 @@ def read_local_data(
         wants_samples: with False, those are only paths too, unless the job has classes for them.
         is_for_recipe: refuse labels of IDX files that the shipped recipes do not know.
         is_lenient: a cell that does not fit counts as missing, and a line or image that does not is left out.
+        is_by_person: noise protects the groups. A row without one is left out, as it could belong to any of them.
         advanced: called with the share of a folder's files that have been read.
         rows: those of an earlier reading for the same job; it learns those of the first.
 
@@ -110,7 +112,7 @@ def read_local_data(
     try:
         path = Path(data.path)
         form = format_of(path, wants_paths=wants_paths)
-        _check_fit(data, form, time_column, group_column)
+        _check_fit(data, form, time_column, group_column or data.minimum.person)
         if form is Format.IDX:
             tables = read_idx_images(data, is_for_recipe=is_for_recipe)
             if rows:
@@ -137,11 +139,15 @@ def read_local_data(
             )
             first = partial(_folder_rows, data, folder.samples, group_column)
             groups = [one.group if group_column else one.pair or str(one.file) for one in folder.samples]
+            persons = [*map(_person_of_file, folder.samples)] if is_by_person or data.minimum.person else []
+            if is_by_person:
+                first, groups = partial(_folder_rows, data, folder.samples, "", persons), persons
             trained, held = rows.split(first, folder.readable, groups) if rows else first()
             tables = folder.table(trained), folder.table(held)
+            _note_persons(tables, (trained, held), persons, is_by_person=is_by_person)
         else:
             tables = _file_tables(
-                data, form, classes, types, time_column, group_column, rows or JobRows(data), is_lenient=is_lenient
+                data, form, classes, types, time_column, group_column, rows or JobRows(data), is_lenient=is_lenient, is_by_person=is_by_person
             )
     except (OSError, EOFError, zlib.error) as error:  # the last two: damaged gzip
         raise DatasetUnreadable(
@@ -162,6 +168,24 @@ def read_local_data(
         ) from None
     tables[0].is_training = True
     return tables
+
+
+def _person_key(group: str) -> str:
+    """Two spellings of one key would double a person's part, while joining two persons only protects them more."""
+    key = PADDING.sub("", column_name(group))
+    return "" if key in MISSING else key
+
+
+def _person_of_file(sample: Sample) -> str:
+    """Only the folder that a file lies in counts, because the job's code decides how those above it are read."""
+    return _person_key(sample.group) if sample.group == sample.file.parent.name else ""
+
+
+def _note_persons(tables: Sequence[ColumnTable], rows: Rows, persons: Sequence[str], *, is_by_person: bool) -> None:
+    for table, chosen in zip(tables, rows, strict=True):
+        table.persons, table.is_by_person = [persons[row] for row in chosen.tolist()] if persons else (), is_by_person
+    if is_by_person and (unnamed := persons.count("")):
+        tables[0].skipped = [f"{unnamed} rows that name no person", *tables[0].skipped]
 
 
 def _check_fit(data: LocalData, form: Format, time_column: str, group_column: str) -> None:
@@ -198,17 +222,20 @@ def _format_for_job(path: Path, form: Format, classes: Mapping[str, Sequence[str
     return format_of_files(files, wants_paths=True) if may_want_paths else form
 
 
-def _folder_rows(data: LocalData, samples: Sequence[Sample], group_column: str) -> Rows:
+def _folder_rows(data: LocalData, samples: Sequence[Sample], group_column: str, persons: Sequence[str] = ()) -> Rows:
     """Hold out the folder's own images for validation, or else those for testing, or else some by their names."""
     splits: dict[str, list[int]] = {TRAIN: [], VAL: [], TEST: []}
     is_split = any(one.split == TRAIN for one in samples)
     for row, sample in enumerate(samples):
-        splits[(is_split and sample.split) or TRAIN].append(row)
+        if not persons or persons[row]:
+            splits[(is_split and sample.split) or TRAIN].append(row)
     trained, held = splits[TRAIN], splits[VAL] or splits[TEST]
     if group_column:
         _check_groups(data, group_column, [samples[row] for row in trained], [samples[row] for row in held])
     if held:
         return split_as_given(data, trained, held)
+    if persons:
+        return split_by_person(data, persons)
     if group_column:
         return split_by_group(data, [one.group for one in samples])
     if len({one.pair for one in samples}) >= ROWS_MIN * data.parts:
@@ -235,6 +262,7 @@ def _file_tables(
     job_rows: JobRows,
     *,
     is_lenient: bool,
+    is_by_person: bool,
 ) -> tuple[ColumnTable, ColumnTable]:
     path = Path(data.path)
     files = _selected_cells(data, form, job_rows, is_lenient=is_lenient)
@@ -244,6 +272,9 @@ def _file_tables(
         if group_column
         else None
     )
+    person = group_column if is_by_person else data.minimum.person
+    persons = [_person_key(key) for cells in files for key in _groups(cells, person, is_lenient=True)] if person else []
+    groups = persons if is_by_person else groups
     columns, skipped = dict[str, Typed](), list[str]()
     for cells in files:
         texts = {name: "text" for name, column in columns.items() if column.kind == TEXT}
@@ -256,6 +287,8 @@ def _file_tables(
     ]
 
     def first_split() -> Rows:
+        if is_by_person:
+            return split_by_person(data, persons)
         grouped = None if groups is None else split_by_group(data, groups)
         if not time_column:
             return grouped or split_by_chance(data, [random.random() for _ in range(count)])
@@ -272,6 +305,7 @@ def _file_tables(
         for part, chosen in zip(parts, rows, strict=True):
             part[name] = _rows(column.values, chosen)
     tables = ColumnTable(parts[0], len(rows[0]), infos, skipped), ColumnTable(parts[1], len(rows[1]), infos)
+    _note_persons(tables, rows, persons, is_by_person=is_by_person)
     if data.cycle:
         tables[0].place, tables[1].place = (partial(_place, files, chosen) for chosen in rows)
     return tables

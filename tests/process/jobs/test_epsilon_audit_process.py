@@ -128,6 +128,8 @@ class Audit:
     echoes: int = 0
     """More rows for each canary. They are always there, and add nothing unless the canary can reach them."""
     keys: str = "rounds = 1"
+    visits: int = 1
+    """Equal rows of each canary. With several, the canary is a person."""
 
 
 RECORD = Audit(DP_SGD, "epsilon = 1.0", 1000)
@@ -137,6 +139,8 @@ SITE = Audit(ANY_TRAINING, 'epsilon = 0.95\nunit = "site"', 2, sites=3, jobs=32)
 SECURE, REGION = ("\nsecure_sum = true\nchange_max = 64", 'regions = ["north"]\nregion_sites_min = 3\n')
 MIXING = replace(RECORD, code=DP_SGD + BATCHES_MIX, canaries=300, echoes=9)
 REMEMBERING = replace(MIXING, code=DP_SGD + REMEMBERS)
+BY_PERSON = 'group_column = "number"\n'
+PERSONS = replace(RECORD, canaries=400, visits=15, keys=f"{BY_PERSON}rounds = 1")
 
 
 def together(audit: Audit, keys: str = "rounds = 1") -> Audit:
@@ -148,6 +152,9 @@ HONEST = {
     "record, batches mix": MIXING,
     "record, code remembers": REMEMBERING,
     "shard": SHARD,
+    "person, sampled": replace(PERSONS, keys=f"{BY_PERSON}rounds = 3\nbatch = 100"),
+    "person, shard": replace(SHARD, visits=15, keys=PERSONS.keys),
+    "person, region": together(PERSONS, f"{BY_PERSON}{REGION}rounds = 2"),
     "record": RECORD,
     "record, sampled": replace(RECORD, keys="rounds = 3\nepochs = 2\nbatch = 100"),
     "record, secure sums": together(MIXING, "rounds = 2"),
@@ -191,13 +198,14 @@ def plant(holders: Sequence[Daemon], audit: Audit) -> tuple[str, np.ndarray]:
     is_in = np.array([random.SystemRandom().random() < 0.5 for _ in holders * audit.canaries])
     for at, site in enumerate(holders):
         own = range(at * audit.canaries, (at + 1) * audit.canaries)
-        rows = [(one, IN if is_in[one] else OUT) for one in own]
+        rows = [(one, IN if is_in[one] else OUT) for one in own] * audit.visits
         rows += [(one, ECHO) for one in own] * audit.echoes
         if len(rows) < 10:  # one is held out; copies gain nothing where the whole site is clipped
             rows = [one for one in rows for _ in range(10)]
         path = site.folder / f"{name}.csv"
         np.savetxt(path, rows, "%d", ",", header="number,mark", comments="")
-        site.configure(f'[datasets.{name}]\npath = "{path}"\ncode = "signers"\nholdout = 0.01')
+        person = 'person = "number"\n' * (audit.visits > 1)
+        site.configure(f'[datasets.{name}]\n{person}path = "{path}"\ncode = "signers"\nholdout = 0.01')
         site.cli("reload")
     return name, is_in
 
@@ -242,6 +250,7 @@ def found_and_charged(sites: list[Daemon], audit: Audit, name: str = "audit") ->
         dataset, is_in = plant(holders, audit)
         runs.append((scores_of(sites, audit, dataset, name), is_in))
         spent += (ledger(one, dataset)["spent"] for one in holders)
+        assert ledger(holders[0], dataset)["spent_unit"] == ("person" if BY_PERSON in audit.keys else "record")
     return told(*map(np.concatenate, zip(*runs, strict=True)), min(spent))
 
 
@@ -261,6 +270,13 @@ def test_the_bound_is_that_of_randomized_response() -> None:
 def test_the_result_tells_no_more_than_the_ledger_says(sites: list[Daemon], name: str) -> None:
     found, charged = found_and_charged(sites, HONEST[name])
     assert found <= charged
+
+
+def test_a_person_with_15_rows_is_protected_only_with_group_column(sites: list[Daemon]) -> None:
+    found, charged = found_and_charged(sites, PERSONS)
+    assert found <= charged
+    found, charged = found_and_charged(sites, replace(PERSONS, keys="rounds = 1\nbatch = 8192"))
+    assert found > charged > 0
 
 
 @pytest.mark.parametrize("name", only_first(2, FAULTY))

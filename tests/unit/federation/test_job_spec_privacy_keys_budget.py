@@ -17,7 +17,6 @@ from tests.unit.daemon.sites_for_outside import JOB
         ({"statistics": ["age"]}, {}, "atoll dataset describe --epsilon"),
         ({"best": "-loss"}, {}, "only accuracy, precision, recall, f1, auc leave"),
         ({"patience": 2}, {"unit": "shard"}, "patience needs metrics"),
-        ({"group_column": "patient"}, {"unit": "shard"}, "one row can move a whole group"),
         ({"time_column": "day"}, {}, "part of several samples"),
         ({"precision": "bf16"}, {}, "need float32"),
         ({}, {"epsilon": 0.01, "delta": 1e-9}, "no noise proves less than 0.03"),

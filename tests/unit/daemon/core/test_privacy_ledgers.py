@@ -290,3 +290,11 @@ async def test_a_site_with_a_restored_ledger_offers_no_further_cycle(store: Stor
     await ledgers.confirm("d", 0.0)
     assert "submit the job again" in await ledgers.why_no_cycle(job("old"))
     assert not await ledgers.why_no_cycle(job("new"))
+
+
+async def test_another_name_for_the_same_file_does_not_renew_a_budget(store):
+    await attempt(await started(store), job("a", unit="shard"))
+    renamed = played_ledgers({"e": DATASETS["d"], "other": replace(DATASETS["d"], path=Path("/other"))}, store)
+    await renamed.load()
+    assert renamed.unconfirmed() == ["e"]
+    assert f"data set d has spent epsilon {spent(renamed):.2f}" == renamed.predecessor("e")

@@ -11,6 +11,9 @@ from agent.config.sections.datasets import DatasetPart
 from agent.daemon.jobs import privacy_report
 from agent.daemon.jobs.privacy_report import ASKED_MAX, AdminPrivacy
 from agent.foundation.errors import Unreachable
+from agent.training.budget import ledger as ledger_module
+from agent.training.budget.ledger import OverBudget
+from agent.training.privacy_floor import PrivacyFloor
 from agent.wire.catalog_documents import NO_PRIVACY, Privacy
 from tests.unit.daemon.core.test_privacy_ledgers import DATASETS, attempt, job, run, spent
 from tests.unit.daemon.played_ledgers import played_ledgers
@@ -106,3 +109,44 @@ async def test_a_job_of_which_only_the_last_evaluation_may_be_lost_is_named() ->
         await attempt(ledgers, one)
     ledgers._jobs.barred_because = "restored"
     assert AdminPrivacy(None, ledgers, None).ledgers()[0]["unknown_jobs"]
+
+
+def grouped(name, column):
+    return replace(job(name), privacy=Privacy(epsilon=1.0, unit="shard", group_column=column))
+
+
+def units(fleet):
+    (shown,) = fleet.privacy.ledgers()
+    return shown["spent_unit"], [account["unit"] for account in shown["accounts"]]
+
+
+async def test_only_charges_by_the_sites_own_column_are_shown_as_protecting_a_person(fleet, capsys):
+    await attempt(fleet.ledgers, grouped("a", "Patient"))
+    assert units(fleet) == ("record", ["record"])
+    fleet.datasets["d"] = replace(DATASETS["d"], person="patient")
+    await attempt(fleet.ledgers, job("b", 1.0, "site"))
+    assert units(fleet) == ("person", ["person", "person"])
+    fleet.datasets["d"] = replace(DATASETS["d"], person="household")
+    assert units(fleet) == ("record", ["record", "person"])
+    print_ledgers(fleet.privacy.ledgers())
+    assert "NOT FOR A PERSON" in capsys.readouterr().out
+
+
+async def test_a_budget_that_becomes_one_for_persons_keeps_earlier_charges_as_those_of_rows(fleet, monkeypatch):
+    await attempt(fleet.ledgers, grouped("a", ""))
+    fleet.datasets["d"] = replace(DATASETS["d"], person="id", privacy=PrivacyFloor(epsilon_total=5.0, unit="person"))
+    with pytest.raises(OverBudget, match="protects only rows"):
+        await attempt(fleet.ledgers, grouped("a", ""))
+    monkeypatch.setattr(ledger_module, "ACCOUNTS_MAX", 1)
+    for name in "bc":
+        await fleet.ledgers._change("d", lambda ledger, name=name: [ledger.close(grouped(name, "id"))])
+    await fleet.ledgers.confirm("d", 2.0)
+    await fleet.ledgers.confirm("d", 3.0, is_for_person=True)
+    (shown,) = fleet.privacy.ledgers()
+    assert (shown["spent_unit"], shown["budget_unit"]) == ("record", "person")
+    assert {account["name"]: account["unit"] for account in shown["accounts"]} == {
+        "(earlier jobs)": "record",
+        "(earlier jobs) by id": "person",
+        "(operator's correction)": "record",
+        "(operator's correction) by id": "person",
+    }

@@ -15,6 +15,7 @@ from agent.drivers.training.trainer_client import JobFiles
 from agent.foundation.ids import JobId
 from agent.training.code_report_filter import (
     ACROSS_ROWS,
+    BELOW_MINIMUM,
     BUILT_WITHOUT_DATA,
     EXPORTED_WITHOUT_DATA,
     KEEPS_STATISTICS,
@@ -23,6 +24,7 @@ from agent.training.code_report_filter import (
 )
 from agent.training.trainer_messages import AttemptFailed, EvaluateReply, LocalData
 from agent.wire.catalog_documents import Job, Privacy
+from agent.wire.data_minimum import Minimum
 from agent.workers.aggregation.parameter_files import parse
 
 pytestmark = [pytest.mark.process, pytest.mark.timeout(600)]
@@ -49,7 +51,8 @@ class Site:
         self.data = LocalData(str(folder / "rows.csv"))
 
     async def begin(self, source: str, privacy: Privacy, classes: tuple = (), **keys: object) -> None:
-        packed = CodeBundle("main.py", (SourceFile("main.py", (MODEL + source).encode()),), classes=classes).packed()
+        files = (SourceFile("main.py", (MODEL + source).encode()),)
+        packed = CodeBundle("main.py", files, classes=classes, group_column=privacy.group_column).packed()
         digest = sha256(packed).digest()
         self.code = JobFiles(self.folder / digest.hex())
         self.code.code.write_bytes(packed)
@@ -201,3 +204,40 @@ async def test_held_out_rows_do_not_reach_the_update(site: Site) -> None:
     await site.begin(source, RECORD)
     with pytest.raises(AttemptFailed, match="may change no buffer"):
         await site.train()
+
+
+def with_patients(site):
+    Path(site.data.path).write_text("row,patient\n" + "".join(f"{row},P{row % 20}\n" for row in range(ROWS)))
+
+
+@pytest.mark.system
+async def test_all_rows_of_a_person_reach_the_same_shard(site):
+    with_patients(site)
+    source = "def train(model, data):\n    model.weight.data[0] = data[0].sum(0) * (1 + data[1].min()) / 10"
+    await site.begin(source, replace(SHARDS, group_column="patient"))
+    visits = (await site.train())[1].reshape(3, 20)
+    assert np.count_nonzero(visits) == TRAINED, site.log()
+    assert (visits == visits[0]).all()
+
+
+@pytest.mark.system
+async def test_the_weight_and_the_metrics_of_an_update_count_persons(site):
+    with_patients(site)
+    source = """
+def model():
+    return torch.nn.Linear(1, 2)
+def load(table):
+    return table["row"][:, None], (table["row"] > 30).long()
+"""
+    await site.begin(source, replace(RECORD, group_column="patient"))
+    made, _ = await site.train()
+    assert (made.samples, dict(made.metrics)["holdout"], made.counts.rows) == (18, 2, 2)
+
+
+@pytest.mark.system
+async def test_a_load_that_picks_two_rows_is_below_the_minimum(site):
+    site.data = replace(site.data, minimum=Minimum(rows=5))
+    await site.begin("", Privacy())
+    with pytest.raises(AttemptFailed) as raised:
+        await site.begin("whole = load\ndef load(table):\n    return tuple(part[:2] for part in whole(table))", Privacy())
+    assert (raised.value.summary, raised.value.cause) == (BELOW_MINIMUM, "site")

@@ -145,3 +145,36 @@ def test_a_model_that_keeps_something_of_its_inputs_is_refused(kind: str) -> Non
     )
     with pytest.raises(AttemptFailed, match=CHANGES_BUFFERS):
         train_privately(model, noiseless(model, data), 0.1)
+
+
+def of_persons(model, data, persons, job=JOB, kept=ROWS):
+    plain = samples(data, kept)
+    plain.table.persons, plain.table.is_by_person = [*map(str, persons)], True
+    grouped = RowSamples(plain._load, plain.table)
+    return PrivateData(model, grouped, job, replace(plan_for(job, grouped.count), deviation=0.0))
+
+
+@pytest.mark.filterwarnings("ignore:Full backward hook")
+def test_a_person_adds_the_mean_of_the_gradients_that_opacus_clips_for_the_rows_that_load_keeps():
+    (inputs, targets), persons, kept = rows(), torch.arange(ROWS) ** 2 % 41, ROWS - 20
+    ours = nn.Sequential(nn.Linear(8, 5), nn.Tanh(), nn.Linear(5, 3))
+    theirs, parts = GradSampleModule(copy.deepcopy(ours)), []
+    for person in persons.unique():
+        own = (persons[:kept] == person).nonzero().flatten()
+        still = torch.optim.SGD(theirs.parameters(), 0.0)
+        optimizer = DPOptimizer(still, noise_multiplier=0, max_grad_norm=0.5, expected_batch_size=len(own))
+        optimizer.zero_grad()
+        nn.functional.cross_entropy(theirs(inputs[own]), targets[own]).backward()
+        optimizer.step()
+        parts.append(torch.cat([parameter.grad.flatten() for parameter in theirs.parameters()]))
+    next(of_persons(ours, (inputs, targets), persons.tolist(), kept=kept).gradients())
+    found = torch.cat([parameter.grad.flatten() for parameter in ours.parameters()])
+    assert torch.allclose(found, torch.stack(parts).mean(0), atol=1e-7)
+
+
+def test_a_step_takes_a_person_whole_or_not_at_all_and_none_adds_more_than_clip():
+    persons = [row % 4 if row < 40 else 4 for row in range(ROWS)]  # the last has more than ROWS_AT_ONCE
+    model, job = nn.Linear(5, 1, bias=False), replace(JOB, epochs=4, batch=2)
+    data = of_persons(model, (100 * torch.eye(5)[persons], torch.ones(ROWS)), persons, job)
+    found = torch.cat([model.weight.grad * job.batch for _ in data.gradients(lambda outputs, _: outputs)])
+    assert found.round(decimals=4).unique().tolist() == [0, job.privacy.clip]

@@ -1,0 +1,98 @@
+"""Which rows are one person's, and what jobs and statistics make of too few."""
+
+from dataclasses import replace
+
+import pytest
+import torch
+from PIL import Image
+from torch.utils.data import DataLoader, TensorDataset
+
+from agent.bundles.code_bundle import CodeBundle
+from agent.training.data_statistics.request import StatisticsRequest
+from agent.training.trainer_messages import AttemptFailed, LocalData
+from agent.wire.data_minimum import Minimum
+from agent.workers.data.data_use import read_for_job
+from agent.workers.data.job_rows import JobRows
+from agent.workers.data.local_data import read_local_data
+from agent.workers.data.persons import count_units, require_minimum, rows_by_person
+from agent.workers.data.samples import count_samples
+from agent.workers.dataset_sums import Unsuitable, sums_of
+
+PATIENTS = [f"P{number}" for number in range(20)]
+BY_PERSON = {"group_column": "patient", "is_lenient": True, "is_by_person": True}
+
+
+def visits(folder, patients, **settings):
+    """Only P0 is ill, and has a dose."""
+    lines = (f"{row},{key},{'yes,5' if key == 'P0' else 'no,'}\n" for row, key in enumerate(patients))
+    (path := folder / "visits.csv").write_text("row,patient,ill,dose\n" + "".join(lines))
+    return LocalData(str(path), **settings)
+
+
+def test_spellings_of_a_key_are_one_person_and_rows_without_a_key_are_left_out(tmp_path):
+    data = visits(tmp_path, ["P7", "7", " p7", "", "007", "NULL", "7.0", "16777216", "16777217", "n/a"])
+    tables = read_local_data(data, {}, **BY_PERSON)
+    found = sorted(table["row"][rows].tolist() for table in tables for rows in rows_by_person(table))
+    assert found == [[0, 2], [1, 4, 6], [7], [8]]
+    assert sum(table.count for table in tables) == 7
+    assert "3 rows that name no person" in tables[0].skipped
+
+
+def test_the_number_of_a_persons_rows_changes_neither_the_sizes_nor_who_is_held_out(tmp_path):
+    readings = [read_local_data(visits(tmp_path, PATIENTS + [key] * 50), {}, **BY_PERSON) for key in PATIENTS]
+    assert len({frozenset(held.persons) for _, held in readings}) == 1
+    assert {tuple(map(count_units, tables)) for tables in readings} == {(18, 2)}
+
+
+def test_a_standing_job_counts_a_person_with_many_new_rows_once(tmp_path):
+    stored, added = b"", []
+    for cycle, patients in enumerate((PATIENTS * 2, PATIENTS * 2 + ["P3", "new", ""] * 15), start=1):
+        rows = JobRows(data := visits(tmp_path, patients, cycle=cycle), stored)
+        trained, held = read_local_data(data, {}, rows=rows, **BY_PERSON)
+        rows.count_added_persons([*trained.persons, *held.persons])
+        stored, added = rows.packed(), [*added, rows.added]
+    assert added == [20, 2]
+
+
+def test_a_persons_pictures_in_two_classes_stay_together(tmp_path):
+    for name in ("a/P1/1", "b/P1/2", "a/P2/3", "b/P3/4", "b/5"):
+        (path := tmp_path / f"{name}.png").parent.mkdir(parents=True, exist_ok=True)
+        Image.new("L", (4, 4)).save(path)
+    tables = read_local_data(LocalData(str(tmp_path)), {"label": ["a", "b"]}, **BY_PERSON | {"group_column": "folder"})
+    assert sorted(len(rows) for table in tables for rows in rows_by_person(table)) == [1, 1, 2]
+
+
+@pytest.mark.parametrize("minimum", [Minimum(rows=7), Minimum(persons=3, person="patient")])
+def test_exact_metrics_need_the_minimum_among_the_held_out_rows(tmp_path, minimum):
+    data, bundle = visits(tmp_path, PATIENTS * 3, minimum=minimum), CodeBundle("", (), group_column="patient")
+    with pytest.raises(AttemptFailed, match="is evaluated on 6 rows"):
+        read_for_job(data, bundle, is_recipe=False)
+    read_for_job(data, bundle, is_recipe=False, is_lenient=True)
+    read_for_job(replace(data, holdout=0.15), bundle, is_recipe=False)
+
+
+def test_rows_that_code_keeps_count_as_those_of_the_fewest_persons(tmp_path):
+    table, _ = read_local_data(visits(tmp_path, PATIENTS * 15), {}, **BY_PERSON)
+    require_minimum(Minimum(persons=3), table, 31)
+    with pytest.raises(AttemptFailed, match="only 2 persons"):
+        require_minimum(Minimum(persons=3), table, 30)
+
+
+def test_samples_are_counted_in_the_usual_forms():
+    x = torch.zeros(5, 3)
+    forms = [x, (x, x), [x, x], {"x": x, "scale": 2.0}, [*x], DataLoader(TensorDataset(x), 4), ((x, x), x.numpy())]
+    assert {*map(count_samples, forms)} == {5}
+    assert count_samples(iter(x)) is None
+
+
+def test_a_person_is_one_row_in_statistics_with_noise(tmp_path):
+    request = StatisticsRequest("d", ("ill",), {"ill": ["yes", "no"]}, epsilon=1.0, group_column="patient")
+    sums = sums_of(visits(tmp_path, PATIENTS * 3 + ["P0", ""] * 100), ["ill"], request)
+    assert (sums.rows, sums.columns[0].classes) == (20, (1, 19))
+
+
+def test_exact_statistics_need_the_minimum_in_each_column(tmp_path):
+    data = visits(tmp_path, PATIENTS * 15, minimum=Minimum(persons=20, person="patient"))
+    assert [column.name for column in sums_of(data, ["row", "dose"], StatisticsRequest("d")).columns] == ["row"]
+    with pytest.raises(Unsuitable, match="persons_min"):
+        sums_of(replace(data, minimum=Minimum(persons=21, person="patient")), ["*"], StatisticsRequest("d"))
