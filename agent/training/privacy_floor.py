@@ -112,7 +112,9 @@ def floor_refusal(job: Job, floor: PrivacyFloor, person: str = "") -> str:
         needed.append(f"[privacy] colluders = {floor.colluders}")
     if not needed:
         privacy = job.privacy
-        why = grouping_refusal(privacy.group_column, person, floor, 'group_column = "{}"', is_reviewed=privacy.is_dp_sgd)
+        why = grouping_refusal(
+            privacy.group_column, person, floor, 'group_column = "{}"', is_reviewed=privacy.is_dp_sgd
+        )
         return why if why and privacy.unit != "site" else _sharing_refusal(job, floor)
     return f"the operator allows data set '{job.dataset}' only to jobs with {' and '.join(needed)}"
 

@@ -113,12 +113,8 @@ def sums_of(data: LocalData, allowed: Collection[str], request: StatisticsReques
         is_lenient=bool(request.epsilon),
         is_by_person=bool(request.group_column),
     )
-    if request.group_column:
-        tables = _one_row_each(tables[0]), _one_row_each(tables[1])
-    if (rows := sum(one.count for one in tables)) < CELL_ROWS_MIN:
-        raise Unsuitable(f"its data set has fewer than {CELL_ROWS_MIN} {'persons' if request.group_column else 'rows'}")
-    if not is_enough(data.minimum, range(rows), [*tables[0].persons, *tables[1].persons]):
-        raise Unsuitable("its data set is smaller than its privacy.rows_min or privacy.persons_min")
+    tables = _counted(tables[0]), _counted(tables[1])
+    rows = _checked_rows(tables, request, data.minimum)
     infos = tables[0].infos
     if len(wanted := [one for one in infos if is_wanted(one.name)]) > DESCRIBED_COLUMNS_MAX:
         raise Unsuitable(f"it has more than {DESCRIBED_COLUMNS_MAX:,} columns; ask for some by name")
@@ -148,7 +144,17 @@ def sums_of(data: LocalData, allowed: Collection[str], request: StatisticsReques
     return DataSums(rows, tuple(columns))
 
 
-def _one_row_each(table: ColumnTable) -> ColumnTable:
+def _checked_rows(tables: Sequence[ColumnTable], request: StatisticsRequest, minimum: Minimum) -> int:
+    if (rows := sum(one.count for one in tables)) < CELL_ROWS_MIN:
+        raise Unsuitable(f"its data set has fewer than {CELL_ROWS_MIN} {'persons' if request.group_column else 'rows'}")
+    if not is_enough(minimum, range(rows), [*tables[0].persons, *tables[1].persons]):
+        raise Unsuitable("its data set is smaller than its privacy.rows_min or privacy.persons_min")
+    return rows
+
+
+def _counted(table: ColumnTable) -> ColumnTable:
+    if not table.is_by_person:
+        return table
     rows = counted_rows(table)
     taken = table.take(rows)
     taken.persons = [table.persons[row] for row in rows]

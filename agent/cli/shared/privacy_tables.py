@@ -34,7 +34,9 @@ def budget_lines(ledger: Json) -> Iterator[str]:
     parts = [] if total else ["no budget"]
     if total or ledger["with_reserved"]:
         of = f" of {total:g}" if total else ""
-        parts.append(f"epsilon {ledger['spent']:.2f}{of} spent (delta {ledger['delta']:g}) {_for(ledger, 'spent_unit')}")
+        parts.append(
+            f"epsilon {ledger['spent']:.2f}{of} spent (delta {ledger['delta']:g}) {_for(ledger, 'spent_unit')}"
+        )
     if ledger["with_reserved"] > ledger["spent"]:
         parts.append(f"{ledger['with_reserved']:.2f} once the open jobs are done")
     if total:

@@ -142,5 +142,14 @@ class DatasetPart:
     def local_data(self) -> LocalData:
         """Return what a trainer reads."""
         has_floor, needs_approval = self.privacy.is_set, self.code == "approved"
-        minimum = Minimum(self.privacy.rows_min, self.privacy.persons_min, self.person if self.privacy.persons_min else "")
-        return LocalData(str(self.path), self.query, self.holdout, has_floor=has_floor, needs_approval=needs_approval, minimum=minimum)
+        minimum = Minimum(
+            self.privacy.rows_min, self.privacy.persons_min, self.person if self.privacy.persons_min else ""
+        )
+        return LocalData(
+            str(self.path),
+            self.query,
+            self.holdout,
+            has_floor=has_floor,
+            needs_approval=needs_approval,
+            minimum=minimum,
+        )

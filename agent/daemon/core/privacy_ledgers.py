@@ -128,7 +128,11 @@ class PrivacyLedgers:
         bound = self._datasets.get(dataset)
         floor = PrivacyFloor() if bound is None else bound.privacy
         # Only with a budget, so that a reinstalled site without an operator still takes part in other jobs.
-        is_renewed = floor.epsilon_total and dataset not in self._confirmed and (self.has_joined_again or self.predecessor(dataset))
+        is_renewed = (
+            floor.epsilon_total
+            and dataset not in self._confirmed
+            and (self.has_joined_again or self.predecessor(dataset))
+        )
         is_in_doubt = bool(is_renewed) or self._confirmed.get(dataset, "") != self._loss
         person = "" if bound is None else bound.person
         return Ledger(dataset, self._accounts.get(dataset, {}), floor, self._is_open, wall_s(), is_in_doubt, person)
@@ -160,7 +164,10 @@ class PrivacyLedgers:
         return {name: self._spent(name) for name in self._datasets if name in budgeted or self._is_charged(name)}
 
     def _spent(self, dataset: str) -> float:
-        bound, costs = self._datasets.get(dataset), (account.spent for account in self._accounts.get(dataset, {}).values())
+        bound, costs = (
+            self._datasets.get(dataset),
+            (account.spent for account in self._accounts.get(dataset, {}).values()),
+        )
         return epsilon_of(add(*costs), (PrivacyFloor() if bound is None else bound.privacy).delta)
 
     async def _look_for_predecessor(self, dataset: str) -> None:

@@ -96,7 +96,9 @@ class BudgetWitnesses:
     def _witnesses(self) -> list[SiteId]:
         """Issuers come first, because a new site knows them first. All sites choose alike."""
         issuers, members = set(self._site.identities.issuer_sites()), self._site.swim.members().values()
-        able = (member.site for member in members if member.state == "alive" and member.record.features & Feature.PERSONS)
+        able = (
+            member.site for member in members if member.state == "alive" and member.record.features & Feature.PERSONS
+        )
         return nsmallest(WITNESSES, able, key=lambda site: (site not in issuers, site))
 
     async def answer(self, arguments: Mapping[str, Any], by: str) -> Json:
@@ -136,4 +138,8 @@ class BudgetWitnesses:
 def _amounts(told: object) -> dict[str, float]:
     """Return the valid epsilons by name, because another site may send anything."""
     pairs = [*told.items()][-DATASETS_MAX:] if isinstance(told, dict) else []
-    return {name: value for name, value in pairs if is_name(name) and type(value) in (int, float) and 0 <= value <= SPENT_MAX}
+    return {
+        name: value
+        for name, value in pairs
+        if is_name(name) and type(value) in (int, float) and 0 <= value <= SPENT_MAX
+    }

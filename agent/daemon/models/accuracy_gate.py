@@ -258,7 +258,9 @@ def _request(bound: Holdout, judged: Judged, workers: tuple[AskedWorker, ...]) -
     terms = Rollout(
         target=judged.target, inputs=judged.inputs, classes=judged.classes, answer_field=judged.answer_field
     )
-    return AccuracyRequest(str(bound.folder), bound.query, bound.share, bound.memory_bytes, terms, workers, bound.minimum)
+    return AccuracyRequest(
+        str(bound.folder), bound.query, bound.share, bound.memory_bytes, terms, workers, bound.minimum
+    )
 
 
 async def _run(request: AccuracyRequest, log: Path) -> AccuracyReply:

@@ -70,6 +70,8 @@ def _examples(*patterns: str) -> tuple[str, ...]:
 
 def feature_for_job(job: Job) -> Feature:
     """What a site needs to read the job."""
+    if job.privacy.group_column:
+        return Feature.PERSONS
     if job.repeat:
         return Feature.STANDING_TREES if job.trees else Feature.STANDING_JOBS
     return Feature.PRIVACY if job.is_protected else NO_FEATURE
@@ -186,7 +188,7 @@ _ROWS: Final[tuple[DocumentKind[Any], ...]] = (
         effect="grants",
         summary=lambda one: f"enrolment key {one.name}: atoll enrol key list",
     ),
-    # Tag 12 is ``PROTECTED_JOB_TAG``, 20 is ``STANDING_JOB_TAG``, and 21 is ``STANDING_TREES_TAG``.
+    # Tag 12 is ``PROTECTED_JOB_TAG``, and 20 to 22 are the other forms of a job, below.
     DocumentKind[Stream](
         13,
         "stream",
@@ -226,6 +228,7 @@ _ROWS: Final[tuple[DocumentKind[Any], ...]] = (
 PROTECTED_JOB_TAG: Final = 12
 STANDING_JOB_TAG: Final = 20
 STANDING_TREES_TAG: Final = 21
+PERSON_JOB_TAG: Final = 22
 _UNKNOWN: Final = DocumentKind[UnknownDocument](
     0,
     "",
@@ -264,6 +267,8 @@ class _Bodies(Tagged):
             if terms.metric:
                 terms = replace(terms, better_on=terms.better_on + bodies.BY_METRIC + terms.metric, metric="")
             message = replace(message, rollout=replace(terms, is_paused=True, is_resumed=not terms.is_paused))
+        if isinstance(message, Job) and message.privacy.group_column:
+            return super().pack(bodies.PersonJob(message))
         if isinstance(message, Job) and message.repeat:
             return super().pack(StandingTrees(message) if message.trees else StandingJob(message))
         return super().pack(ProtectedJob(message) if isinstance(message, Job) and message.is_protected else message)
@@ -274,9 +279,15 @@ class _Bodies(Tagged):
             dataset, _, metric = terms.better_on.partition(bodies.BY_METRIC)
             terms = replace(terms, is_paused=terms.is_paused and not terms.is_resumed, is_resumed=False)
             return replace(body, rollout=replace(terms, better_on=dataset, metric=metric))
+        if isinstance(body, bodies.PersonJob):
+            if not body.job.privacy.group_column:
+                raise Malformed("a job that protects persons names no group_column")
+            return body.job
         if isinstance(body, Job) and body.is_protected:
             raise Malformed("a job's protection is in a form that older sites would ignore")
         job = body.job if isinstance(body, ProtectedJob | StandingJob | StandingTrees) else body
+        if isinstance(job, Job) and job.privacy.group_column:
+            raise Malformed("a job's group_column is in a form that older sites would ignore")
         if isinstance(job, Job) and bool(job.repeat) != isinstance(body, StandingTrees if job.trees else StandingJob):
             raise Malformed("a job's repeat is in a form that older sites would ignore")
         return job
@@ -284,6 +295,7 @@ class _Bodies(Tagged):
 
 BODIES: Final = _Bodies(
     {kind.tag: kind.body for kind in _ROWS}
-    | {PROTECTED_JOB_TAG: ProtectedJob, STANDING_JOB_TAG: StandingJob, STANDING_TREES_TAG: StandingTrees},
+    | {PROTECTED_JOB_TAG: ProtectedJob, STANDING_JOB_TAG: StandingJob, STANDING_TREES_TAG: StandingTrees}
+    | {PERSON_JOB_TAG: bodies.PersonJob},
     UnknownDocument,
 )

@@ -25,7 +25,14 @@ from agent.workers.data.column_table import ColumnTable, ColumnUnclear
 from agent.workers.data.column_type_inference import Typed, columns_of, written_cells
 from agent.workers.data.delimited_text import read_delimited
 from agent.workers.data.errors import DatasetUnreadable, SamplesUnfit
-from agent.workers.data.holdout import ROWS_MIN, split_as_given, split_by_chance, split_by_group, split_by_person, split_by_time
+from agent.workers.data.holdout import (
+    ROWS_MIN,
+    split_as_given,
+    split_by_chance,
+    split_by_group,
+    split_by_person,
+    split_by_time,
+)
 from agent.workers.data.idx_images import read_idx_images
 from agent.workers.data.images.folder_samples import Sample
 from agent.workers.data.images.lazy_images import Column
@@ -147,7 +154,15 @@ def read_local_data(
             _note_persons(tables, (trained, held), persons, is_by_person=is_by_person)
         else:
             tables = _file_tables(
-                data, form, classes, types, time_column, group_column, rows or JobRows(data), is_lenient=is_lenient, is_by_person=is_by_person
+                data,
+                form,
+                classes,
+                types,
+                time_column,
+                group_column,
+                rows or JobRows(data),
+                is_lenient=is_lenient,
+                is_by_person=is_by_person,
             )
     except (OSError, EOFError, zlib.error) as error:  # the last two: damaged gzip
         raise DatasetUnreadable(

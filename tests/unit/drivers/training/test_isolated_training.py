@@ -239,5 +239,7 @@ async def test_a_load_that_picks_two_rows_is_below_the_minimum(site):
     site.data = replace(site.data, minimum=Minimum(rows=5))
     await site.begin("", Privacy())
     with pytest.raises(AttemptFailed) as raised:
-        await site.begin("whole = load\ndef load(table):\n    return tuple(part[:2] for part in whole(table))", Privacy())
+        await site.begin(
+            "whole = load\ndef load(table):\n    return tuple(part[:2] for part in whole(table))", Privacy()
+        )
     assert (raised.value.summary, raised.value.cause) == (BELOW_MINIMUM, "site")
