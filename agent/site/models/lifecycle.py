@@ -179,6 +179,11 @@ class SiteModels:
         item.reason = f"{self._transfers.why_waiting()}; {now_by}"
         return True
 
+    def must_pause(self, digest: Digest, now: float) -> bool:
+        """Whether the hours for transfers have ended, and the operator has not asked for a model with this file."""
+        asked_for = (self.items[key].version for key in self._asked_for if key in self.items)
+        return self._transfers.closed_for_s(now) > 0 and not any(digest in version.blobs for version in asked_for)
+
     def _load(self, key: bytes, item: ModelState) -> list[SiteEffect]:
         """Have a model loaded whose files are here, or refuse it."""
         name = f"{item.version.name}:{item.version.version}"
@@ -281,8 +286,8 @@ class SiteModels:
     def fetch_failed(self, digest: Digest, reason: str, now: float) -> bool:
         """Retry later, when another site may have it; returns whether others should be told."""
         is_news = False
-        for item in self.items.values():
-            if digest in item.version.blobs and item.needs_fetch:
+        for key, item in self.items.items():
+            if digest in item.version.blobs and item.needs_fetch and not self._must_wait(key, item, now):
                 what = BEYOND_REPAIR.format(item.version) if item.is_damaged else "cannot be fetched"
                 item.reason = f"{what}: {reason}"[:REASON_CHARS_MAX]
                 if item.retry_at != NEVER:

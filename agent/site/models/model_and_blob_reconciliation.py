@@ -7,6 +7,7 @@ before another site can request it.
 import math
 from collections.abc import Callable, Collection, Mapping
 from dataclasses import replace
+from functools import partial
 from random import Random
 
 from agent.catalog.catalog import Catalog
@@ -386,8 +387,9 @@ class SiteBlobs:
         elif digest not in self.damaged_here:
             return
         label = self.labels.get(digest)
-        if label is not None and not self.site_models.is_fetching(digest):
-            self.search.find(digest, self.leads.of_blob(digest, label), BLOB_BYTES_MAX)
+        must_pause = partial(self.site_models.must_pause, digest)
+        if label is not None and not (self.site_models.is_fetching(digest) or must_pause(now)):
+            self.search.find(digest, self.leads.of_blob(digest, label), BLOB_BYTES_MAX, must_pause)
 
     def withdraw(self, digest: Digest) -> tuple[str, ...] | None:
         """Stop offering a blob to others; returns its residency label, if it had one and is no update."""
@@ -449,7 +451,7 @@ class SiteBlobs:
         leads = self.leads.of_model(version)
         for digest in self.site_models.needed(version):
             if digest not in self.held:
-                self.search.find(digest, leads, BLOB_BYTES_MAX)
+                self.search.find(digest, leads, BLOB_BYTES_MAX, partial(self.site_models.must_pause, digest))
 
     def _accuracy_required(self, version: ModelVersion) -> Judged | None:
         """The accuracy that a version must reach by its rollout; None if none is required."""

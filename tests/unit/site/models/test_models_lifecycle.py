@@ -66,6 +66,19 @@ def test_over_a_paid_link_a_model_is_fetched_at_night_unless_the_operator_asks_f
     assert fetched == [version(), version("2", b"\2")]
 
 
+def test_a_paused_download_is_no_failure_and_goes_on_the_next_night():
+    fetched, digest, morning = [], version().manifest, 6 * 3600
+    models = SiteModels(lambda _: False, fetched.append, {}, transfers=TransferHours("22:00-06:00"))
+    models.want([version()], morning - 60)
+    assert not models.must_pause(digest, morning - 1)
+    assert models.must_pause(digest, morning)
+    models.fetch_failed(digest, "paused", morning)
+    assert (models.items[KEY].failures, models.wake_at()) == (0, 22 * 3600)
+    assert models.items[KEY].reason.startswith("waits for 22:00-06:00")
+    models.retry(KEY)
+    assert not models.must_pause(digest, morning)
+
+
 def test_a_model_of_two_files_is_loaded_when_both_are_here_and_is_another_with_other_weights() -> None:
     place, two = Place(), replace(version(), weights=b"\2" * 32)
     place.site_models.worker_up(0)
