@@ -16,6 +16,7 @@ from agent.audit.code_reviews import review_in
 from agent.audit.hash_chain import AuditEntry, Decision
 from agent.audit.refusals import refusal_in
 from agent.audit.relayed_traffic import RelayedTraffic, is_carried
+from agent.audit.sample_access import AccessReport
 from agent.audit.sink_batches import EVENTS_OF
 from agent.foundation.countries import folded
 from agent.foundation.errors import Refused
@@ -106,6 +107,7 @@ class EgressReport:
         """The latest entries about reviewers, as ``review_in`` returns them."""
         self.commands: deque[dict[str, Any]] = deque(maxlen=LINES_MAX)
         """Likewise those of ``command_in``."""
+        self.access = AccessReport()
 
     def add(self, entry: AuditEntry) -> None:
         """Add an entry.
@@ -114,7 +116,7 @@ class EgressReport:
             Refused: the report has too many lines.
         """
         one = entry.decision
-        if refusal_in(one) is not None:
+        if refusal_in(one) is not None or self.access.add(entry):
             return  # nothing has left
         if (review := review_in(entry)) is not None:
             self.reviews.append(review)

@@ -114,7 +114,7 @@ async def _start(
     hardware.sensors.judge_gpus_apart(core.hardware.gpus, placer.ledger.training, placer.take_heat)
     core.add(wire_storage(core, audit.log))
     core.add(wire_streams(core, audit.log))
-    core.add(wire_learning(core))
+    core.add(wire_learning(core, audit.log))
     core.add(wire_moves(core, trust, audit.log))
     core.add(wire_fleet_settings(core, stored, models.inference))
 

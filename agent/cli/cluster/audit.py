@@ -203,6 +203,7 @@ def report(args: argparse.Namespace) -> int:
         _print_relayed(relayed, "this site")
         _print_reviews(reviews)
         _print_commands(answer.get("commands", []))
+        _print_access(answer.get("access", []))
         print_ledgers(ledgers)
     return 1 if any(row["is_within"] is False for row in rows) else 0
 
@@ -246,6 +247,14 @@ def _print_commands(commands: Sequence[dict[str, Any]]) -> None:
         print("\nWhat admins have ordered from other sites or in the web UI:")
         rows = [(utc(one["at"], with_seconds=True), one["command"], one["by"], one["site"]) for one in commands]
         print_table(("time", "command", "by", "from"), rows, nothing="")
+
+
+def _print_access(access: Sequence[dict[str, Any]]) -> None:
+    if access:
+        print("\nWho has used collected samples:")
+        keys = ("by", "action", "dataset", "entries", "detail")
+        rows = [(utc(row["at"]), utc(row["last_at"]), *(row[key] for key in keys)) for row in access]
+        print_table(("first", "last", "by", "action", "data set", "entries", "detail"), rows, nothing="")
 
 
 def _label(row: dict[str, Any]) -> str:

@@ -6,6 +6,7 @@
 
 import http.client
 import json
+import os
 import socket
 from collections.abc import Iterator
 from contextlib import contextmanager
@@ -129,6 +130,8 @@ class AdminClient:
         connection = http.client.HTTPConnection("localhost")
         connection.auto_open = 0  # it gets the Unix socket below, and must never open one by TCP
         headers = {} if size is None else {"Content-Length": str(size)}
+        if sudo_user := os.environb.get(b"SUDO_USER"):  # for the audit log
+            headers["Atoll-Sudo-User"] = quote(sudo_user)
         is_connected = False
         try:
             connection.sock = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)

@@ -69,7 +69,7 @@ class PagePart:
     roles: Annotated[tuple[str, ...], LengthLimit(PEOPLE_MAX), Each(IS_GROUP_ROLE)] = setting(
         (), DELEGATED, is_live=True
     )
-    """Roles of these groups: `["platform=admin", "security=reviewer", "staff=viewer"]`."""
+    """Roles of these groups: `["platform=admin", "security=reviewer", "staff=viewer", "nurses=labeller"]`."""
 
     @property
     def viewers_by_key(self) -> dict[bytes, str]:

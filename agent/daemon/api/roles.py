@@ -5,8 +5,8 @@ from typing import Literal, TypeAlias, get_args
 
 from aiohttp import hdrs, web
 
-Role: TypeAlias = Literal["viewer", "reviewer", "admin"]
-"""Each role may do all that the roles before it may.
+Role: TypeAlias = Literal["labeller", "viewer", "reviewer", "admin"]
+"""A labeller sees and labels samples, as only admins also may. Each other role may do all that the one before it may.
 
 A viewer changes nothing, runs no model, and gets no secret, log, setting, code or trained parameter. A reviewer also
 reads code and signs it; the site takes only the documents that the browser's key may sign.
@@ -15,6 +15,8 @@ reads code and signs it; the site takes only the documents that the browser's ke
 
 def may_use(role: Role, needed: Role) -> bool:
     """Whether ``role`` is ``needed`` or a higher one."""
+    if needed == "labeller":
+        return role in ("labeller", "admin")
     return get_args(Role).index(role) >= get_args(Role).index(needed)
 
 
@@ -24,7 +26,7 @@ class PageRoute(web.RouteDef):
     The web UI does not serve other routes of the admin API at all, and serves its own other routes to admins only.
     No route that gives out stored keys may be a ``PageRoute``; a new token is shown once, to the admin who creates it.
     Of the data of applications, only the samples that the site's operator has consented to keep are given out, and
-    only to admins. A camera's picture is for admins.
+    only to admins and labellers. A camera's picture is for admins.
     """
 
     role: Role

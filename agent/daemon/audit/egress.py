@@ -134,6 +134,7 @@ class AdminEgressAudit:
             "relayed": report.relayed.rows(claims.name, claims.jurisdiction),
             "reviews": [*report.reviews],
             **({"commands": [*report.commands]} if report.commands else {}),
+            **({"access": [*report.access.rows.values()]} if report.access.rows else {}),
         }
 
     async def flows(self, selection: Selection) -> Json:

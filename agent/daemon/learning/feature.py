@@ -5,12 +5,14 @@ from collections.abc import Iterator
 from agent.daemon.core.feature_interface import Core, Feature
 from agent.daemon.core.findings import Finding, for_each
 from agent.daemon.core.outlets import Itemized, itemized_routes
+from agent.daemon.learning.access_log import AccessLog
 from agent.daemon.learning.admin_samples import LABEL_VIEW, AdminSamples
 from agent.daemon.learning.overview import QUESTION, VIEW, LearningOverview
 from agent.daemon.learning.supervisor import LearningSupervisor
+from agent.drivers.database.audit_log import AuditLog
 
 
-def wire_learning(core: Core) -> Feature:
+def wire_learning(core: Core, audit: AuditLog) -> Feature:
     """Start nothing at a site where no data set collects."""
     supervisor = LearningSupervisor(core)
     core.lifecycle.close_later(supervisor.close)
@@ -19,7 +21,7 @@ def wire_learning(core: Core) -> Feature:
 
     return Feature(
         derives_from=overview.origins,
-        routes=[*AdminSamples(core, supervisor).routes(), *itemized_routes(*overview.routes())],
+        routes=[*AdminSamples(core, supervisor, AccessLog(core.site, audit)).routes(), *itemized_routes(*overview.routes())],
         views=[VIEW, LABEL_VIEW],
         member_questions={QUESTION: Itemized(overview.answer)},
         metrics=[Itemized(overview.metrics)],

@@ -9,7 +9,7 @@ secrets that browsers have, and ``resume`` takes them at its next start. After a
 import hashlib
 from collections import OrderedDict
 from collections.abc import Callable, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import TypeVar
 
 from cryptography.exceptions import InvalidSignature
@@ -33,6 +33,8 @@ READ_ONLY = b"read-only"
 
 No admin has this id, so an older release ends the session after a downgrade.
 """
+LABELLER = b"labeller"
+"""The same for a labeller's link."""
 
 K = TypeVar("K")
 V = TypeVar("V")
@@ -46,9 +48,13 @@ class Session:
     """The only address that may use the session; see ``agent.daemon.page.connection_owner``."""
     until: float
     admin: bytes = b""
-    """Id of the key that signed in; after a one-time link empty, or ``READ_ONLY``."""
+    """Id of the key that signed in; after a one-time link empty, ``READ_ONLY`` or ``LABELLER``."""
     person: tuple[str, Role] | None = None
     """The name and role that a reverse proxy vouches for. Such a session lasts for one request."""
+    link_of: str = ""
+    """Whose link it began with, for the audit log."""
+    dataset: str = ""
+    """What a labeller's link is for."""
 
     @property
     def is_local(self) -> bool:
@@ -73,6 +79,8 @@ class KeptSession:
     ends_at: float
     """Unix time."""
     admin: bytes
+    link_of: str = ""
+    dataset: str = ""
 
 
 @dataclass(frozen=True, slots=True)
@@ -95,15 +103,17 @@ class PageAuthentication:
     ) -> None:
         """``admins``: the cluster's present admins by the id of their key; ``others``: who else may sign in now."""
         self._entropy, self._admins, self._others = entropy, admins, others
-        self._read_only_links: OrderedDict[str, float] = OrderedDict()
-        self._links: OrderedDict[str, float] = OrderedDict()
+        self._links: OrderedDict[str, Session] = OrderedDict()
+        """The session that each link begins, with the end of the link."""
         self._challenges: OrderedDict[str, float] = OrderedDict()
         self._sessions: OrderedDict[bytes, Session] = OrderedDict()
         """By the digest of their secret."""
 
-    def make_link(self, now: float, *, is_read_only: bool = False) -> str:
-        """Return the secret of a new link, valid once."""
-        return self._issue(self._read_only_links if is_read_only else self._links, now + LINK_S)
+    def make_link(self, now: float, *, is_read_only: bool = False, link_of: str = "", dataset: str = "") -> str:
+        """Return the secret of a new link, valid once. With ``dataset``, it only allows labelling that."""
+        secret, kind = self._entropy(SECRET_BYTES).hex(), LABELLER if dataset else READ_ONLY if is_read_only else b""
+        _add(self._links, secret, Session("", now + LINK_S, kind, None, link_of, dataset))
+        return secret
 
     def open_link(self, secret: str, address: str, now: float) -> str:
         """Begin a session with a link; returns the session's secret.
@@ -111,19 +121,18 @@ class PageAuthentication:
         Raises:
             Refused: the link is unknown, used or too old.
         """
-        if self._read_only_links.pop(secret, 0.0) > now:
-            return self._begin(Session(address, now + SESSION_S, READ_ONLY))
-        if self._links.pop(secret, 0.0) <= now:
+        if (link := self._links.pop(secret, None)) is None or link.until <= now:
             raise Refused(
                 "this link is not valid any more",
                 why="each link works once, for ten minutes, until the agent restarts",
                 mend="run `atoll ui` again",
             )
-        return self._begin(Session(address, now + SESSION_S))
+        return self._begin(replace(link, address=address, until=now + SESSION_S))
 
     def make_challenge(self, now: float) -> str:
         """Return what an admin is to sign (see ``sign_in_text``)."""
-        return self._issue(self._challenges, now + CHALLENGE_S)
+        _add(self._challenges, challenge := self._entropy(SECRET_BYTES).hex(), now + CHALLENGE_S)
+        return challenge
 
     def sign_in(self, challenge: str, admin: bytes, signature: bytes, origin: str, address: str, now: float) -> str:
         """Begin a session with a signature; returns the session's secret.
@@ -172,6 +181,8 @@ class PageAuthentication:
             return session.person[1]
         if session.admin == READ_ONLY:
             return "viewer"
+        if session.admin == LABELLER:
+            return "labeller"
         return "admin" if session.is_local else self._holder(session.admin)[1]
 
     def is_admin(self, key_id: bytes) -> bool:
@@ -191,7 +202,7 @@ class PageAuthentication:
     def kept(self, now: float, wall: float) -> tuple[KeptSession, ...]:
         """The sessions, for ``resume`` after a restart; ``wall``: Unix time."""
         return tuple(
-            KeptSession(digest, one.address, wall + one.until - now, one.admin)
+            KeptSession(digest, one.address, wall + one.until - now, one.admin, one.link_of, one.dataset)
             for digest, one in self._sessions.items()
             if one.until > now
         )
@@ -201,13 +212,12 @@ class PageAuthentication:
         for one in kept:
             left_s = one.ends_at - wall
             if 0 < left_s <= SESSION_S:  # more: the clock was set back meanwhile
-                _add(self._sessions, one.digest, Session(one.address, now + left_s, one.admin))
-        return any(one.is_local or one.admin == READ_ONLY for one in self._sessions.values())
-
-    def _issue(self, group: OrderedDict[str, float], until: float) -> str:
-        secret = self._entropy(SECRET_BYTES).hex()
-        _add(group, secret, until)
-        return secret
+                _add(
+                    self._sessions,
+                    one.digest,
+                    Session(one.address, now + left_s, one.admin, None, one.link_of, one.dataset),
+                )
+        return any(one.is_local or one.admin in (READ_ONLY, LABELLER) for one in self._sessions.values())
 
     def _begin(self, session: Session) -> str:
         secret = self._entropy(SECRET_BYTES).hex()

@@ -13,7 +13,8 @@ from aiohttp import web
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PublicKey
 
 from agent.config.settings import SiteSettings
-from agent.daemon.api.json_bodies import Json, answer
+from agent.daemon.api.json_bodies import Json, answer, read_object
+from agent.daemon.api.requester import requester_of
 from agent.daemon.api.roles import PageRoute, Role, View
 from agent.daemon.core.site_questions import SiteQuestions
 from agent.daemon.core.store_queries import read_meta
@@ -23,7 +24,7 @@ from agent.drivers.database.store import Store
 from agent.drivers.network.gateway_certificate import ServedCertificate
 from agent.drivers.system.clock import wall_s
 from agent.foundation.database_write_requests import Delete, Put
-from agent.foundation.errors import ConfigError, Malformed
+from agent.foundation.errors import ConfigError, Malformed, UsageError
 from agent.foundation.ids import SiteId
 from agent.membership.coordinates import Coordinate
 from agent.site.site import Site
@@ -75,8 +76,8 @@ class AdminPage:
         self._reports: SiteReports | None = None
         self._opening = asyncio.Lock()
 
-    async def link(self, *, is_read_only: bool = False) -> str:
-        """A link that opens the web UI once.
+    async def link(self, *, is_read_only: bool = False, link_of: str = "", dataset: str = "") -> str:
+        """A link that opens the web UI once; the arguments are those of ``PageAuthentication.make_link``.
 
         Raises:
             Refused: no port can be opened.
@@ -85,7 +86,9 @@ class AdminPage:
             access = await self._loaded()
             local = await self._serve_here(access)
         shown = f"[{self._host}]" if ":" in self._host else self._host
-        secret = access.make_link(_now(), is_read_only=is_read_only)
+        secret = access.make_link(_now(), is_read_only=is_read_only, link_of=link_of, dataset=dataset)
+        if dataset and (url := self._settings.page.url):  # a labeller rarely has an account on this machine
+            return f"{url.rstrip('/')}/#link={secret}"
         return f"http://{shown}:{local.port}/#link={secret}"
 
     async def start(self, spawn: Callable[..., object]) -> None:
@@ -247,13 +250,22 @@ class AdminPage:
     def routes(self) -> list[web.RouteDef]:
         """Routes of the admin API, for ``AdminServer.start``."""
 
-        async def link(_: web.Request, *, is_read_only: bool) -> web.Response:
-            return answer({"url": await self.link(is_read_only=is_read_only)})
+        async def link(request: web.Request, *, is_read_only: bool) -> web.Response:
+            link_of = f"the link of {(await requester_of(request)).name}"
+            return answer({"url": await self.link(is_read_only=is_read_only, link_of=link_of)})
 
-        # Two routes, because an older agent would ignore an argument and give a link for admins.
+        async def labeller_link(request: web.Request) -> web.Response:
+            name = (await read_object(request, ("name",))).get("name")
+            if not (isinstance(name, str) and name.strip()):
+                raise UsageError("the labeller needs a name", why="the audit log says who has seen the samples")
+            link_of = f"labeller {name!r:.80}, invited by {(await requester_of(request)).name}"
+            return answer({"url": await self.link(link_of=link_of, dataset=request.match_info["dataset"])})
+
+        # Separate routes, because an older agent would ignore an argument and give a link for admins.
         return [
             web.post("/1/page", partial(link, is_read_only=False)),
             web.post("/1/page/read-only", partial(link, is_read_only=True)),
+            web.post("/1/page/labeller/{dataset}", labeller_link),
         ]
 
 

@@ -53,13 +53,18 @@ class ReverseProxy:
         groups = _split_groups(listed, settings.known_groups_separator)
         role: Role
         for role in reversed(get_args(Role)):
-            if any(f"{group}={role}" in self.roles for group in groups):
+            if self.has_role(request, role):
                 return name, role
         raise Refused(
             f"the account {name!r:.80} has no role here",
             why=f"its groups in {settings.groups_header} are {groups!r:.200}",
             mend="have one of them added to [page] roles; if they are split wrongly, set [page] groups_separator",
         )
+
+    def has_role(self, request: web.Request, role: Role) -> bool:
+        """Whether one of the groups has this role. Only for a request that ``person`` accepts."""
+        groups = _split_groups(_header(request, self._settings.groups_header), self._settings.known_groups_separator)
+        return any(f"{group}={role}" in self.roles for group in groups)
 
     def account(self, request: web.Request, address: str) -> str:
         """The name that the proxy vouches for, with or without a role; empty if there is none."""

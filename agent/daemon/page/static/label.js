@@ -118,7 +118,7 @@ function showOne(place, site, name) {
   const step = (by) => act(() => go(at + by));
   const forget = () =>
     act(async () => {
-      if (!samples[at] || !(await site.confirm("Delete this sample for good?", "Forget"))) return;
+      if (!samples[at] || !site.isAdmin() || !(await site.confirm("Delete this sample for good?", "Forget"))) return;
       await site.post(`${path}/forget`, { id: samples[at].id });
       samples.splice(at, 1);
       await go(at);
@@ -187,7 +187,7 @@ function showOne(place, site, name) {
     button("Enter", "Save as shown", accept, { class: "primary" }),
     buttons,
     element("label", {}, element("kbd", {}, "/"), fieldTitle, field, known),
-    element("div", { class: "label-classes" }, button("S", "Skip", () => step(1)), button("B", "Back", () => step(-1)), button("L", "Brighten", brighten), button("F", "Forget", forget)),
+    element("div", { class: "label-classes" }, button("S", "Skip", () => step(1)), button("B", "Back", () => step(-1)), button("L", "Brighten", brighten), button("F", "Forget", forget, { class: "for-admins" })),
     help,
   );
   place.append(

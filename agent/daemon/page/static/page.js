@@ -28,7 +28,8 @@ import { forgetKey, fromBase64, keyId, publicKey, readKey, signBytes } from "./a
 import { SiteError, connect, request, requestLines, streamLines } from "./connection.js";
 import { clock, element, explanation, setAttribute, setText } from "./elements.js";
 
-const ROLES = { admin: "", reviewer: "reviewer ", viewer: "read-only " };
+const ROLES = { admin: "", reviewer: "reviewer ", viewer: "read-only ", labeller: "labeller " };
+const NO_EVENTS = { close() {}, refreshAll() {} }; // for labellers, who may not learn what changes in the cluster
 const MESSAGE_MS = 8_000;
 const RETRY_MS = 3_000;
 
@@ -123,7 +124,7 @@ async function open() {
   const links = (group) => session.views.filter((one) => one.group === group).map(({ name, title }) => element("a", { href: `#/${name}` }, title));
   const groups = [...new Set(session.views.map((one) => one.group))];
   navigation.replaceChildren(...groups.map((one) => element("div", { role: "group", "aria-label": one }, element("span", { "aria-hidden": "true" }, one), links(one))));
-  connection = connect({ told: tellConnection, signedOut: signInAgain });
+  connection = session.role === "labeller" ? NO_EVENTS : connect({ told: tellConnection, signedOut: signInAgain });
   navigate();
 }
 
@@ -280,7 +281,7 @@ function siteFor(mine, root) {
     statistics,
     sign,
     run,
-    mayReview: () => session.role !== "viewer",
+    mayReview: () => ["reviewer", "admin"].includes(session.role),
     review,
     get item() {
       return address().item;

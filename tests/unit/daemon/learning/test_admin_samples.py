@@ -18,7 +18,7 @@ async def test_trainers_restart_if_forgetting_may_have_failed_halfway(error, res
     core = Mock(settings=Mock(datasets={"door": Mock(collect="people")}), trainers=AsyncMock())
     worker = Mock(abandoned=(), call=AsyncMock(side_effect=error), training=lambda: {"job": "door", "other": "yard"})
     application = web.Application()
-    application.add_routes(AdminSamples(core, worker).routes())
+    application.add_routes(AdminSamples(core, worker, AsyncMock()).routes())
     async with TestClient(TestServer(application)) as client:
         assert not (await client.post("/1/samples/door/forget", json={"all": True})).ok
     assert [one.args[0] for one in core.trainers.release.await_args_list] == restarted

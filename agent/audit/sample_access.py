@@ -1,0 +1,48 @@
+"""Audit entries that say who has used the samples of a data set.
+
+Rule: an entry holds no cell, request id or key of a person, because the log cannot forget.
+The entries have the form of admins' commands, so that older releases do not count them as data that has left.
+"""
+
+import re
+from typing import Any, Final, Literal, TypeAlias
+
+from agent.audit.admin_commands import command_decision, command_in
+from agent.audit.hash_chain import AuditEntry, Decision
+from agent.foundation.ids import SiteId
+
+Action: TypeAlias = Literal["viewed", "searched", "labelled", "exported", "backed up", "forgot"]
+
+TEXT_BYTES_MAX: Final = 180
+"""Fits into a text of an entry, with its prefix."""
+ROWS_MAX: Final = 10_000
+"""Years of work of ten labellers. A report has the latest rows."""
+_DAY_MS: Final = 86_400_000
+_SUBJECT: Final = re.compile(r"samples of (\S+): ([a-z ]+)(?:: (.*))?")
+
+
+def access_decision(dataset: str, action: Action, by: str, site: SiteId, detail: str = "") -> Decision:
+    """Return the entry for one access."""
+    texts = (f"samples of {dataset}: {action}" + (detail and f": {detail}"), by)
+    subject, by = (text.encode(errors="replace")[:TEXT_BYTES_MAX].decode(errors="ignore") for text in texts)
+    return command_decision(subject, by, site)
+
+
+class AccessReport:
+    """Has a row for each erasure, and one for all other entries of the same day, person, action and data set."""
+
+    def __init__(self) -> None:
+        self.rows: dict[object, dict[str, Any]] = {}
+
+    def add(self, entry: AuditEntry) -> bool:
+        """Count an entry if it is about samples, and return whether it is."""
+        if not ((command := command_in(entry)) and (found := _SUBJECT.fullmatch(command["command"]))):
+            return False
+        dataset, action, detail = found.groups("")
+        key = entry.sequence if action == "forgot" else (entry.at_ms // _DAY_MS, command["by"], action, dataset)
+        first = {"at": command["at"], "by": command["by"], "action": action, "dataset": dataset, "entries": 0}
+        row = self.rows.setdefault(key, first)
+        row.update(last_at=command["at"], entries=row["entries"] + 1, detail="" if row["entries"] else detail)
+        if len(self.rows) > ROWS_MAX:
+            del self.rows[next(iter(self.rows))]
+        return True
