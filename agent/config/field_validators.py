@@ -43,7 +43,8 @@ IS_SERVER_NAME = Matches(re.compile(r"[A-Za-z0-9][A-Za-z0-9 ._-]{0,63}"), "it mu
 IS_VARIABLE = Matches(re.compile(r"(?:[A-Za-z_][A-Za-z0-9_]*)?"), "it must be the name of an environment variable")
 IS_HEADER = Matches(re.compile(r"[A-Za-z0-9_-]*"), "it must be the name of an HTTP header")
 IS_GROUP_ROLE = Matches(
-    re.compile(r"\S(?:.*\S)?=(?:labeller|viewer|reviewer|admin)"), "it must be GROUP=labeller, GROUP=viewer, GROUP=reviewer or GROUP=admin"
+    re.compile(r"\S(?:.*\S)?=(?:labeller|viewer|reviewer|admin)"),
+    "it must be GROUP=labeller, GROUP=viewer, GROUP=reviewer or GROUP=admin",
 )
 IS_MODEL_OR_EMPTY = Matches(re.compile(f"(?:{MODEL.pattern})?"), "it must be the name of a model, without a version")
 IS_MODEL_WITH_GPUS = Matches(

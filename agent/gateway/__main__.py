@@ -105,7 +105,9 @@ async def serve(channel: Channel, settings: GatewaySettings) -> None:  # noqa: C
     control = ControlChannel(channel, state, journal)
     peers = PeerClient(keys, callers, bytes_max, control.dial, control.doubt)
     relaying = RelayCopying(settings.relay_bytes_per_s, control.relay_ended)
-    inference = InferenceHandler(state, peers, control, Tap(Path(settings.learning_socket), settings.collected))
+    inference = InferenceHandler(
+        state, peers, control, Tap(Path(settings.learning_socket), settings.collected, settings.person_fields)
+    )
     server_metadata = ServerMetadata(state, inference.forwarding)
     repository = Repository(state, control)
     bodies = BodyReader(bytes_max)
@@ -133,7 +135,7 @@ async def serve(channel: Channel, settings: GatewaySettings) -> None:  # noqa: C
     def configure(wanted: GatewaySettings) -> None:
         now, _ = updated(settings, wanted)
         state.set_limits(now.limits)
-        inference.tap.models = now.collected
+        inference.tap.models, inference.tap.person_fields = now.collected, now.person_fields
         for reconfigure in gateway.reconfigure:
             reconfigure(now)
         if state.spans is not None:

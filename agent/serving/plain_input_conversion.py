@@ -19,6 +19,7 @@ from typing import Any
 
 import orjson
 
+from agent.bundles.column_kinds import column_name
 from agent.foundation.errors import UsageError
 from agent.serving.error_responses import TooLarge
 from agent.serving.form_data import MULTIPART, URLENCODED, FormField, read_multipart, read_urlencoded
@@ -78,19 +79,24 @@ class _Tensor:
     content: Sequence[bytes] | None = None
 
 
-def infer_request(body: bytes, content_type: str, signature: Signature) -> tuple[bytes, int]:
+def infer_request(
+    body: bytes, content_type: str, signature: Signature, ignored: Sequence[str] = ()
+) -> tuple[bytes, int]:
     """Return the protocol's request with binary tensors, and the length of its JSON part.
 
     Args:
         body: as the client has sent it.
         content_type: its Content-Type; empty without one.
         signature: what the model takes.
+        ignored: fields that are left out unless the model takes them.
 
     Raises:
         UsageError: the body does not fit the model; the text names the input, and what was expected and given.
     """
     inputs = _inputs(signature, allows_lists=True)
-    return _request(_read(body, content_type, inputs), inputs, signature, like=body)
+    read = _read(body, content_type, inputs, ignored)
+    given = {name: values for name, values in read.items() if name in inputs or column_name(name) not in ignored}
+    return _request(given, inputs, signature, like=body)
 
 
 def form_request(fields: Sequence[FormField], signature: Signature) -> tuple[bytes, int]:
@@ -149,7 +155,9 @@ def _describe(spec: TensorSpec, tensor: _Tensor) -> dict[str, Any]:
 
 
 # --- the body --------------------------------------------------------------------------------------
-def _read(body: bytes, content_type: str, inputs: Mapping[str, _Input]) -> dict[str, list[_Given]]:
+def _read(
+    body: bytes, content_type: str, inputs: Mapping[str, _Input], ignored: Sequence[str]
+) -> dict[str, list[_Given]]:
     """Return the values by name, several where a form repeats a field."""
     plain_type = content_type.partition(";")[0].strip().lower()
     if plain_type == MULTIPART:
@@ -158,7 +166,7 @@ def _read(body: bytes, content_type: str, inputs: Mapping[str, _Input]) -> dict[
         return {}
     if plain_type == URLENCODED:
         fields = read_urlencoded(body)
-        if fields and all(field.name in inputs for field in fields):
+        if fields and all(field.name in inputs or column_name(field.name) in ignored for field in fields):
             return _grouped(fields)
     is_json = plain_type == "application/json" or plain_type.endswith("+json")
     only = _only(inputs)

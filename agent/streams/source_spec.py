@@ -1,5 +1,6 @@
 """Describes a source of frames or readings, and its faults."""
 
+import hashlib
 from dataclasses import dataclass, field
 from typing import Final, Literal
 from urllib.parse import urlsplit
@@ -63,3 +64,8 @@ def source_kind(url: str) -> Kind:
         "the source's address is not valid",
         mend="give a path, or rtsp://, http:// or mqtt:// and a host; a password belongs in password_file",
     )
+
+
+def finished_files_name(stream: str, source: str, url: str) -> str:
+    """Return the name of the file that lists what a stream has read in a watched folder."""
+    return f"folder-{hashlib.sha256(repr((stream, source, url)).encode()).hexdigest()[:16]}.db"

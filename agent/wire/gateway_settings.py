@@ -71,3 +71,5 @@ class GatewaySettings:
     learning_socket: str = ""
     collected: tuple[str, ...] = live(default=())
     """The models whose requests the learning worker gets at that socket."""
+    person_fields: tuple[str, ...] = live(default=())
+    """The ``person`` of the data sets that collect. A request may have these fields even if its model does not."""

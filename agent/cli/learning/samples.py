@@ -1,20 +1,30 @@
 """``atoll label`` and ``atoll dataset forget``: the samples that this site has collected."""
 
 import argparse
+from collections.abc import Mapping
 from datetime import datetime
+from typing import Any
 
 from agent.cli.cluster.ui import open_page
 from agent.cli.shared.config_lookup import admin_client
 from agent.cli.shared.output import print_json
 
-CONDITIONS = ("all", "before", "since", "id", "request", "source", "labeller", "where")
+CONDITIONS = ("all", "before", "since", "id", "request", "source", "labeller", "where", "person", "unsearchable")
 
 
 def label(args: argparse.Namespace) -> int:
     """Open the labelling view of a data set."""
     client = admin_client(args)
-    client.get(f"/1/samples/{args.dataset}")  # fails here, and not in the browser, if it does not collect
-    return open_page(args, f"{client.post('/1/page')['url']}/label/{args.dataset}")
+    # This fails here, and not in the browser, if it does not collect. It skips all samples, so none counts as viewed.
+    client.get(f"/1/samples/{args.dataset}", skip=str(1 << 62))
+    if args.labeller is None:
+        return open_page(args, f"{client.post('/1/page')['url']}/label/{args.dataset}")
+    url = client.post(f"/1/page/labeller/{args.dataset}", {"name": args.labeller})["url"] + f"/label/{args.dataset}"
+    if args.json:
+        print_json({"url": url})
+    else:
+        print(f"{url}\nGive this link to {args.labeller}. It works once, for ten minutes.")
+    return 0
 
 
 def forget(args: argparse.Namespace) -> int:
@@ -26,16 +36,35 @@ def forget(args: argparse.Namespace) -> int:
         if one not in (None, False)
     }
     done = admin_client(args).post(f"/1/samples/{args.dataset}/forget", body)
+    has_matched = done["forgotten"] != 0 or any(map(done.get, ("waiting", "in_memory", "forgotten_elsewhere")))
     if args.json:
         print_json(done)
-        return 0
-    if done["forgotten"] is None:
-        print(f"Forgot all samples of {args.dataset}.")
     else:
-        verb, count = "Would forget" if args.dry_run else "Forgot", done["forgotten"]
+        _print_forgotten(args, done, has_matched=has_matched)
+        _print_left(args, done)
+    return int(args.person is not None and bool(done["unsearchable"] or not has_matched))
+
+
+def _print_forgotten(args: argparse.Namespace, done: Mapping[str, Any], *, has_matched: bool) -> None:
+    verb, count = "Would forget" if args.dry_run else "Forgot", done["forgotten"]
+    if count is None:
+        print(f"{verb} all samples of {args.dataset}.")
+    elif has_matched:
         print(f"{verb} {count} of {count + done['left']} samples of {args.dataset}, {done['labelled']} with a label.")
-        if done.get("waiting"):
-            print(f"{verb} {done['waiting']} rows that wait for feedback.")
-    if done["labelled"] != 0:
-        print("Models that were trained on them keep what they have learned.")
-    return 0
+    else:
+        print(f"Nothing matched: no sample or waiting request of {args.dataset} meets the conditions.")
+    if waiting := done.get("waiting") or done.get("in_memory"):
+        print(f"{verb} {waiting} rows that wait for feedback.")
+    for name, copies in done.get("forgotten_elsewhere", {}).items():
+        print(f"{verb} {copies} rows in data set {name} too.")
+    if "not_reached" in done:  # else the agent is of an older release
+        print(f"{'Would empty' if args.dry_run else 'Emptied'} the logs of models, and of the jobs on these samples.")
+
+
+def _print_left(args: argparse.Namespace, done: Mapping[str, Any]) -> None:
+    if count := done.get("unsearchable"):
+        lacking = f"the column {args.where[0]}" if args.where else "the key of a person"
+        print(f"NOT COMPLETE: {count} rows lack {lacking}, so they cannot be searched.")
+        print("  Forget them by --request, or all of them by adding --unsearchable.")
+    copies = [f"{count} such rows in data set {name}" for name, count in done.get("left_elsewhere", {}).items()]
+    print("This does not reach:", *copies, *done.get("not_reached", ["trained models"]), sep="\n  - ")

@@ -1,20 +1,16 @@
 """Gives this site's samples to its admins and labellers, on record. No query of another site leads here."""
 
-import asyncio
-import shutil
-
 from aiohttp import web
 
 from agent.bundles.column_kinds import column_name
-from agent.daemon.api.json_bodies import Json, answer, read_object
+from agent.daemon.api.json_bodies import answer, read_object
 from agent.daemon.api.requester import Requester, requester_of
 from agent.daemon.api.roles import PageRoute, View
 from agent.daemon.core.feature_interface import Core
 from agent.daemon.learning.access_log import AccessLog
+from agent.daemon.learning.erasure import Erasure
 from agent.daemon.learning.supervisor import LearningSupervisor
-from agent.drivers.system.disk_errors import as_store_fault
-from agent.foundation.errors import AtollError, Busy, NotFound, Refused, UsageError
-from agent.site.site_events_and_effects import Reconfigured
+from agent.foundation.errors import NotFound, Refused, StoreFault, UsageError
 
 LABEL_VIEW = View("label", "Label", "label.js", "labeller", position=45, group="Train")
 _COUNTS_FOR_LABELLERS = ("model", "samples", "labelled", "model_labelled")
@@ -95,33 +91,27 @@ class AdminSamples:
         return name, requester
 
     async def _forget(self, request: web.Request) -> web.Response:
-        name, body = request.match_info["name"], await read_object(request)
-        if name in self._supervisor.abandoned:
-            if body != {"all": True}:
-                mend = "give only --all, or set `collect` again with samples_per_day = 0"
-                raise UsageError(f"data set {name} no longer collects, so its samples cannot be searched", mend=mend)
-            with as_store_fault(f"the samples of {name} cannot be deleted"):
-                await asyncio.to_thread(shutil.rmtree, self._core.settings.samples_dir / name)
-            self._supervisor.worker.follow()
-            return answer({"forgotten": None, "labelled": None, "left": 0})
-        self._require_collecting(name)
-        try:
-            done: Json = await self._supervisor.call("POST", request.raw_path, body)
-        except AtollError as error:
-            # The rows may be gone already, and then a second try would find nothing that affects jobs.
-            if isinstance(error, Busy) or not isinstance(error, UsageError):
-                await self._restart_trainers(name)
-            raise
-        if done.pop("affects_jobs", False):
-            await self._restart_trainers(name)
-        return answer(done)
+        name, conditions = request.match_info["name"], dict(await read_object(request))
+        requester, is_trial = await requester_of(request), conditions.pop("is_trial", False)
+        if name not in self._supervisor.abandoned:
+            self._require_collecting(name)
+        erasure = Erasure(self._core, self._supervisor)
+        found = await erasure.count(name, conditions)
 
-    async def _restart_trainers(self, name: str) -> None:
-        """Trainers have the rows in memory. Started again, they go on without the forgotten ones."""
-        for job, dataset in self._supervisor.training().items():
-            if dataset == name:
-                await self._core.trainers.release(job, is_paused=True)
-        self._core.driver.feed(Reconfigured(self._core.site.settings, frozenset({name})))
+        async def record() -> None:
+            for dataset, count in {name: found["forgotten"], **found.get("forgotten_elsewhere", {})}.items():
+                detail = f"{'all' if count is None else count} by {', '.join(conditions)}"  # never their values
+                await self._access.record(requester, dataset, "searched" if is_trial else "forgot", detail)
+
+        try:
+            await record()
+        except StoreFault:
+            if is_trial:
+                raise
+            done = await erasure.forget(name, conditions)  # which may be what frees the disk
+            await record()
+            return answer(done)
+        return answer(found if is_trial else await erasure.forget(name, conditions))
 
     def _require_collecting(self, name: str) -> None:
         if name not in (known := [key for key, one in self._core.settings.datasets.items() if one.collect]):

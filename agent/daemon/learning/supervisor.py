@@ -9,8 +9,10 @@ from agent.daemon.learning.comparisons import follow_comparisons, may_look_back
 from agent.drivers.processes.child_process import Callbacks
 from agent.drivers.processes.learning_client import LearningClient
 from agent.foundation.ids import JobId
+from agent.wire.catalog_documents import ModelVersion
 from agent.wire.internal.learning_messages import STATUS_REQUEST, LearningSettings
 from agent.wire.messagepack_codec import pack
+from agent.wire.origin import Origin
 
 WORKER = "agent.workers.learning.learning_worker"
 FOLLOW_EVERY_S = 1.0
@@ -54,6 +56,8 @@ class LearningSupervisor(LearningClient):
 
     def _settings(self) -> LearningSettings:
         settings = self._core.settings
+        public = {name for name, upstream in settings.upstreams.items() if upstream.public}
+        versions = self._core.site.catalog.of_kind(ModelVersion) if public else ()
         return LearningSettings(
             str(settings.learning_socket),
             str(settings.calls_socket),
@@ -63,6 +67,9 @@ class LearningSupervisor(LearningClient):
             tuple(one.collection_terms(name) for name, one in settings.datasets.items() if one.collect),
             tuple(sorted({*self.training().values()})),
             watched=follow_comparisons(self._core, self.status),
+            sources=tuple(Origin("source", name, source.residency) for name, source in settings.sources.items()),
+            groups=self._core.site.trust.groups,
+            outside=tuple(sorted({version.name for version in versions if version.upstream in public})),
         )
 
     def _clean_up(self) -> None:

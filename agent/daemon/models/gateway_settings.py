@@ -3,6 +3,7 @@
 import socket
 from collections.abc import Mapping
 
+from agent.bundles.column_kinds import column_name
 from agent.config.settings import SiteSettings
 from agent.daemon.core.kept_listener import GRPC, HTTP
 from agent.serving.fair_queue import read_share
@@ -52,6 +53,9 @@ def gateway_settings(
         streams_socket=str(settings.streams_socket),
         learning_socket=str(settings.learning_socket),
         collected=tuple(one.collect for one in settings.datasets.values() if one.collect),
+        person_fields=tuple(
+            sorted({column_name(part.person) for part in settings.datasets.values() if part.collect} - {""})
+        ),
         recent_log=str(settings.recent_log),
         collector=settings.tracing.collector or "",
         trace_share=settings.tracing.share,

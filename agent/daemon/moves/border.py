@@ -1,11 +1,13 @@
 """Finds what this site has that cannot go with it to another jurisdiction or region."""
 
+import asyncio
 from collections.abc import Iterator
 from fnmatch import fnmatchcase
 from pathlib import Path
 
 from agent.daemon.core.feature_interface import Core
 from agent.daemon.moves.cleanup import OUTBOX, Cleanup
+from agent.daemon.moves.samples import former_file_lists, plan_samples
 from agent.daemon.trust.site_dependents import SiteDependents
 from agent.drivers.processes.job_logs import KEPT
 from agent.foundation.countries import folded
@@ -14,6 +16,7 @@ from agent.identity.claims import Claims, is_name
 from agent.site.gateway_view import policies
 from agent.site.site import Site
 from agent.wire.catalog_documents import Job, ModelVersion, Release
+from agent.wire.documents.stream import Stream
 from agent.wire.residency_matching import is_within
 
 
@@ -74,7 +77,17 @@ async def obstacles(core: Core, place: str) -> list[str]:
             for name in (await SiteDependents(site, core.mesh).of(site.me))["only_copies"]
             if name in forbidden
         ]
-    return found
+    return found + (await _plan_samples(core, place))[0]
+
+
+async def deletions(core: Core, place: str) -> list[str]:
+    """Say what a move to ``place`` deletes."""
+    return cleanup_for(core, place)[1] + (await _plan_samples(core, place))[1]
+
+
+async def _plan_samples(core: Core, place: str) -> tuple[list[str], list[str]]:
+    deleted = {folder.name for folder, _ in _forbidden_samples(core, place)}
+    return await asyncio.to_thread(plan_samples, core.settings, place, core.site.trust.groups, deleted)
 
 
 def cleanup_for(core: Core, place: str) -> tuple[Cleanup, list[str]]:
@@ -114,6 +127,8 @@ def _forbidden_records(core: Core, place: str) -> Iterator[tuple[str, list[Path]
         yield f"logs of models and jobs that may not be in {place}: {len(logs)}", logs
     if any(core.settings.streams_dir.glob(f"{OUTBOX}*")):  # only the stream worker can open it now
         yield f"any events of streams whose residency excludes {place}, also those that wait for a sink", []
+    if lists := former_file_lists(core.settings, (stream.name for stream in core.site.catalog.of_kind(Stream))):
+        yield "the names of the files that former sources and streams have read", lists
     for folder, why in _forbidden_samples(core, place):
         yield f"the samples of data set {folder.name}, because {why}", [folder]
 
@@ -131,7 +146,8 @@ def what_stays(place: str) -> str:
     """Say what a move to ``place`` does not delete."""
     return (
         f"these go to {place} with the machine: its database (the metrics of jobs, privacy ledgers, the audit log), its"
-        " history and its own log; also your own files, backups and folders replaced-N, unless you remove them"
+        " history, its own log and the samples that may be there; also"
+        " your own files, backups and folders replaced-N, unless you remove them"
     )
 
 

@@ -13,10 +13,13 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from agent.config.settings import SiteSettings
+from agent.daemon.core.printed_data import empty_logs
+from agent.daemon.moves.samples import delete_samples
 from agent.drivers.blobs.blob_store import BlobStore
 from agent.drivers.system import keystore
 from agent.drivers.system.directory_fsync_and_listing import synced
 from agent.drivers.system.disk_errors import as_store_fault
+from agent.drivers.telemetry.recent_log import forget_quotes
 from agent.foundation.errors import Malformed, StoreFault
 from agent.foundation.ids import Digest
 from agent.wire.messagepack_codec import pack, unpack
@@ -60,6 +63,10 @@ async def clean_up_after_move(settings: SiteSettings, place: str, groups: Sequen
                 await blobs.remove(digest)
             await asyncio.to_thread(_delete_all, [settings.state_dir / path for path in cleanup.paths])
             await asyncio.to_thread(_delete_events, settings.streams_dir / OUTBOX, place, groups)
+            if any(Path(path).parent.name == settings.samples_dir.name for path in cleanup.paths):
+                await asyncio.to_thread(empty_logs, settings)
+            await asyncio.to_thread(delete_samples, settings, place, groups)
+            await asyncio.to_thread(forget_quotes, settings.recent_log)
             _log.info("deleted what may not be in %s, including %d blobs", place, len(gone))
         _delete_all([file])  # durably: a list that came back would delete what has arrived since
     except (OSError, Malformed, sqlite3.Error) as error:
@@ -110,6 +117,8 @@ def _delete_events(outbox: Path, place: str, groups: Sequence[Group]) -> None:
             labels = database.execute("SELECT DISTINCT label FROM events WHERE label > ''").fetchall()
             forbidden = [row for row in labels if not is_within(place, str(row[0]).split(","), groups)]
             database.executemany("DELETE FROM events WHERE label = ?", forbidden)
+            database.commit()
+            database.execute("VACUUM")  # its free pages still have the events that have expired
     except sqlite3.DatabaseError as error:
         if error.sqlite_errorcode & 0xFF not in (sqlite3.SQLITE_CORRUPT, sqlite3.SQLITE_NOTADB, sqlite3.SQLITE_ERROR):
             raise

@@ -206,7 +206,7 @@ class OwnMove:
         region, place = str(arguments.get("region", "")), str(arguments.get("jurisdiction", ""))
         check_place(claims.name, region, claims.tier, place, ())
         after = replace(claims, region=region, jurisdiction=place)
-        deletes = border.cleanup_for(self._core, place)[1] if border.is_crossed(claims, after) else []
+        deletes = await border.deletions(self._core, place) if border.is_crossed(claims, after) else []
         return {"moves": claims.moves, "waits_for": await self._obstacles(after), "deletes": deletes}
 
     def checks(self) -> Iterator[Finding]:

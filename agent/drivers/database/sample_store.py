@@ -5,20 +5,24 @@ Jobs never see these files, only the labelled copy that ``agent.workers.learning
 
 import os
 import sqlite3
-from collections.abc import Collection, Generator, Iterable, Iterator, Mapping
+from collections.abc import Collection, Generator, Iterable, Iterator, Mapping, Sequence
 from contextlib import closing, contextmanager, suppress
 from dataclasses import dataclass, fields, replace
+from functools import lru_cache
 from hashlib import blake2b
 from pathlib import Path
 from typing import Any, Final, NamedTuple
 
 import orjson
 
+from agent.bundles.column_kinds import column_name
 from agent.foundation.errors import NotFound
 from agent.learning.labels import Label, Labeller
+from agent.learning.persons import written_key
 from agent.learning.sampling import Reason
 from agent.wire.internal.learning_messages import TAPPED_BYTES_MAX, TappedRequest
 from agent.wire.messagepack_codec import pack, unpack
+from agent.wire.origin import Origin
 
 _SCHEMA: Final = """
 pragma auto_vacuum = full;
@@ -48,17 +52,37 @@ create trigger if not exists forget_request after delete on samples begin
     delete from requests where origin = (select origin from origins where sample = old.id);
     delete from origins where sample = old.id;
 end;
+create table if not exists provenance (owner text primary key, keys text, derives_from text) without rowid;
+create index if not exists by_derives_from on provenance (derives_from);
+create trigger if not exists forget_provenance after delete on samples begin
+    delete from provenance where owner = old.id;
+end;
 """
 """There is no write-ahead log, because it would keep the content of deleted samples.
 
 Earlier releases open the same file, and only they fill ``disputes``.
-The trigger makes them erase a request with any of its samples.
+The triggers make them erase a request and the keys with a sample.
 """
 _JSON_FIELDS: Final = ("cells", "answer", "label")
 RESERVE: Final = "reserve"
 """In ``Sample.held_for``: no job has read the label, and it is kept for later candidates."""
 REQUESTS_SHARE: Final = 0.25
 """Of the space of a full store. A sample is still of use without its request, which may have thousands of rows."""
+
+
+@dataclass(frozen=True, slots=True)
+class Keys:
+    """What finds a sample besides its cells, which depend on the version that has answered."""
+
+    persons: Sequence[str] = ()
+    """Several if it is unclear which person of a request the row is about."""
+    field: str = ""
+    """The data set's ``person`` at that time."""
+    ids: Sequence[str] = ()
+    """As ``TappedRequest.ids``."""
+
+
+NO_KEYS: Final = Keys()
 
 
 @dataclass(frozen=True, slots=True)
@@ -73,7 +97,7 @@ class Sample:
     application: str = ""
     request: str = ""
     body_id: str = ""
-    """The ``id`` in the body of a request in the Open Inference Protocol."""
+    """The ``id`` in the body of a request in the Open Inference Protocol, or the id of the request that caused it."""
     row: int = 0
     rows: int = 1
     """How many rows the request had."""
@@ -99,6 +123,21 @@ class Sample:
     """Undoes the sampler's preference for doubt. This and the next are in the table ``origins``."""
     is_settled: bool = False
     """It has waited with ``silence`` declared, so it has a label whether or not it was reported."""
+    keys: Keys = NO_KEYS
+    derives_from: tuple[Origin, ...] = ()
+    """As ``TappedRequest.origins``; empty if an earlier release has kept it."""
+
+    def cells_of(self, column: str) -> list[Any]:
+        """Return its cells in a column, however a version has spelt that."""
+        column = column_name(column)
+        return [cell for name, cell in (self.cells or {}).items() if column_name(name) == column]
+
+    def persons(self, field: str) -> Sequence[str]:
+        """Return the keys of those whom it is about. If it is older than the setting, its cells may tell."""
+        if self.keys.persons and self.keys.field == column_name(field):
+            return self.keys.persons
+        in_cells = [key for cell in self.cells_of(field) if (key := written_key(cell))]
+        return in_cells or (() if self.keys.field else self.keys.persons)
 
     @property
     def origin(self) -> str:
@@ -119,7 +158,7 @@ class Draft(NamedTuple):
     request: TappedRequest | None = None
 
 
-_FIELDS: Final = [field.name for field in fields(Sample)][:-2]
+_FIELDS: Final = [field.name for field in fields(Sample)][:-4]
 _COLUMNS: Final = ", ".join(_FIELDS)
 
 
@@ -205,6 +244,8 @@ class SampleStore:
         self.count, self.bytes = self.count + 1, self.bytes + sample.bytes
         self.revision += sample.label is not None
         self.set_origin(sample)
+        keys = None if sample.keys == NO_KEYS else _dumped(sample.keys)
+        self._db.execute("replace into provenance values (?, ?, ?)", (sample.id, keys, _dumped(sample.derives_from)))
         if request and not self._db.execute("select 1 from requests where origin = ?", (sample.origin,)).fetchall():
             packed = pack(replace(request, answer=b"", answer_header_bytes=None))
             self._db.execute("insert into requests values (?, ?, ?)", (sample.origin, sample.rows, packed))
@@ -214,6 +255,26 @@ class SampleStore:
         """Store a sample's ``weight`` and ``is_settled``."""
         values = (sample.id, sample.origin, sample.weight, sample.is_settled)
         self._db.execute("replace into origins values (?, ?, ?, ?)", values)
+
+    def origins(self) -> set[Origin]:
+        """Return what any sample derives from, without reading the samples."""
+        return {origin for text in _distinct_origins(self._db) for origin in _origins(text)}
+
+    def follow_sources(self, sources: Iterable[Origin]) -> None:
+        """Give samples the present residency of their source, which they keep when the source is removed."""
+        with self.transaction():
+            for source in sources:
+                self._db.execute(
+                    "insert or ignore into provenance select id, null, ? from samples where source = ?",
+                    (_dumped([source]), source.name),
+                )
+                # A source without a residency is no freer: its frames never leave the site.
+                for text in [*_distinct_origins(self._db)] if source.residency else ():
+                    changed = _dumped([source if old.name == source.name else old for old in _origins(text)])
+                    if changed != text:
+                        query = "update provenance set derives_from = ? where derives_from = ?"
+                        self._db.execute(query, (changed, text))
+        self.revision += 1
 
     def request_of(self, sample: Sample) -> TappedRequest | None:
         """Return the request as the application has sent it, without the answer; None if it is not kept."""
@@ -406,10 +467,33 @@ class SampleStore:
             (self.pictures / sample.file).unlink(missing_ok=True)
 
     def _select(self, condition: str, *values: object) -> Iterator[Sample]:
-        query = f"select {_COLUMNS}, coalesce(weight, 1.0), is_settled from samples left join origins on sample = id"  # noqa: S608 - constants
-        for *row, cells, answer, label, weight, is_settled in self._db.execute(f"{query} where {condition}", values):
+        query = (
+            f"select {_COLUMNS}, coalesce(weight, 1.0), is_settled, keys, derives_from"  # noqa: S608 - constants
+            f" from samples left join origins on sample = id left join provenance on owner = id where {condition}"
+        )
+        for *row, cells, answer, label, weight, is_settled, keys, origins in self._db.execute(query, values):
             row.extend((_loaded(cells), _loaded(answer), _loaded(label), weight, bool(is_settled)))
+            row.extend((Keys(**_loaded(keys)) if keys else NO_KEYS, _origins(origins or "[]")))
             yield Sample(*row)
+
+
+def read_origins(folder: Path) -> tuple[set[Origin], bool]:
+    """Return the origins in a store that another process may have open, and whether some samples have none."""
+    with closing(sqlite3.connect(f"{(folder / 'samples.db').absolute().as_uri()}?mode=ro", uri=True)) as database:
+        query = "select (select count(*) from samples) > (select count(*) from provenance)"
+        origins = {origin for text in _distinct_origins(database) for origin in _origins(text)}
+        return origins, bool(database.execute(query).fetchone()[0]) or "[]" in _distinct_origins(database)
+
+
+def _distinct_origins(database: sqlite3.Connection) -> Iterator[str]:
+    text, query = "", "select min(derives_from) from provenance where derives_from > ?"
+    while text := database.execute(query, (text,)).fetchone()[0]:
+        yield text
+
+
+@lru_cache(maxsize=256)  # a data set has a few
+def _origins(text: str) -> tuple[Origin, ...]:
+    return tuple(Origin(origin["kind"], origin["name"], tuple(origin["residency"])) for origin in _loaded(text))
 
 
 def _dumped(value: Any) -> str | None:

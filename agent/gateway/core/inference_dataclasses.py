@@ -1,5 +1,6 @@
 """An inference request and its response, as the gateway's parts pass them on."""
 
+from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Final
 
@@ -58,6 +59,12 @@ class InferenceRequest:
     """True if an application or a stream of this site asks, or has caused this call. Only these may become samples."""
     original: tuple[bytes, str, Signature] | None = None
     """For ``ask``: the body and its Content-Type as they came, and the signature by which they became ``body``."""
+    headers: Mapping[str, str] | None = None
+    """As the application has sent them."""
+    cause: "InferenceRequest | None" = None
+    """For a call between models: the request with which the chain began."""
+    identified: tuple[tuple[str, ...], tuple[tuple[str, str], ...]] | None = None
+    """The ids and persons that the tap has read from the body, once for all calls that the request causes."""
 
     @property
     def is_call(self) -> bool:

@@ -429,6 +429,7 @@ class GrpcServer:
                 is_default=not request.model_version,
                 idempotency_key=read_idempotency_key(headers),
                 is_own=True,
+                headers=headers,
             )
             yield converted, outcome
 

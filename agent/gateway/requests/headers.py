@@ -39,6 +39,7 @@ from agent.serving.request import header_length
 from agent.serving.token_authentication import LOCAL
 
 APPLICATION_HEADER = "Atoll-Application"
+PERSON_HEADER = "Atoll-Person"
 PARSED_BYTES_MAX = 4096
 """Takes 20 us to decode, which happens only if the parameter's name occurs in it."""
 IDEMPOTENCY_HEADER = "Idempotency-Key"

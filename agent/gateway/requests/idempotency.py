@@ -52,6 +52,7 @@ class IdempotencyCache:
         self._answers: OrderedDict[bytes, int] = OrderedDict()
         """Sizes of the responses that are kept, the oldest first."""
         self._answers_bytes = 0
+        self._expiry: asyncio.TimerHandle | None = None
         self._running = 0
         self.replayed = 0
         """Requests that were answered with an earlier response."""
@@ -125,8 +126,17 @@ class IdempotencyCache:
         known.answer, known.kept_until = answered, monotonic_s() + ANSWER_LIFE_S
         self._answers[key] = len(answered.body)
         self._answers_bytes += len(answered.body)
-        while self._answers_bytes > ANSWERS_BYTES_MAX:
-            oldest = next(iter(self._answers))
+        self._drop_answers()
+
+    def _drop_answers(self) -> None:
+        """An answer may be about a person, so it goes in time even if no other comes."""
+        if self._expiry is not None:
+            self._expiry.cancel()
+        while (oldest := next(iter(self._answers), None)) is not None:
+            left_s = self._known[oldest].kept_until - monotonic_s()
+            if left_s > 0 and self._answers_bytes <= ANSWERS_BYTES_MAX:
+                self._expiry = asyncio.get_running_loop().call_later(left_s, self._drop_answers)
+                return
             self._known[oldest].answer = None
             self._forget_answer(oldest)
 

@@ -138,12 +138,13 @@ class InternalCallServer:
 
     async def _ask(self, request: InferenceRequest, content_type: str) -> InferenceResponse:
         signature, plain = await self._metadata.tensors(request.routing, request.id), None
-        if (question := read_question(request.body, content_type, signature)) is not None:
+        ignored = self._inference.tap.person_fields
+        if (question := read_question(request.body, content_type, signature, ignored)) is not None:
             response, plain = await self._named.answer(question, request, request.body, content_type)
         else:
             signature = signature_for_body(signature, request.body, content_type)
             request.original = request.body, content_type, signature
-            request.body, json_bytes = infer_request(request.body, content_type, signature)
+            request.body, json_bytes = infer_request(request.body, content_type, signature, ignored)
             request.header = str(json_bytes)
             response = await self._inference.answer(request)
         if response.status != OK:

@@ -84,6 +84,8 @@ class ModelCallServer:
         internal = None if call.request is None else call.request.caller
         model = call.model if internal is None else internal.pinned(call.model)
         name, _, version = model.partition(":")
+        if internal is not None:
+            internal.require_allowed(name)
         stays_here = call.request is not None and call.request.routing.stays_here
         routing = routing_of_call(
             self._state, model, caller.origin, caller.residency, is_data=bool(call.body), stays_here=stays_here
@@ -120,6 +122,7 @@ class ModelCallServer:
                     answer_to=call.answer_to,
                     caller=internal,
                     is_own=call.request is not None and call.request.is_own,
+                    cause=call.request and (call.request.cause or call.request),
                 )
             )
             outcome.answered(response)

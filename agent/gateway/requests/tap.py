@@ -13,12 +13,16 @@ from urllib.parse import urlencode
 from agent.drivers.processes.learning_client import LearningClient
 from agent.foundation.errors import AtollError, NotFound
 from agent.gateway.core.inference_dataclasses import InferenceRequest, InferenceResponse
+from agent.gateway.core.peer_calls import ID_HEADER
+from agent.gateway.requests.headers import PERSON_HEADER
+from agent.learning.persons import id_in, keys_in, written_key
 from agent.serving.error_responses import OK
 from agent.serving.plain_output_conversion import JSON, plain_response
 from agent.serving.shared_memory_doorbell import NOT_RUN
 from agent.wire.internal.calls import Caller
-from agent.wire.internal.learning_messages import TAPPED_BYTES_MAX, TappedRequest, TappedRequests
+from agent.wire.internal.learning_messages import PERSONS_MAX, TAPPED_BYTES_MAX, TappedRequest, TappedRequests
 from agent.wire.messagepack_codec import pack
+from agent.wire.origin import Origin
 
 OVERHEAD_BYTES = 4096
 """Counted for each request besides its bodies, which also limits how many small ones wait."""
@@ -30,8 +34,10 @@ GATHER_S = 0.05
 class Tap:
     """Does nothing until ``models`` has a name."""
 
-    def __init__(self, socket: Path = Path(), models: Collection[str] = ()) -> None:
-        self.models = models
+    def __init__(
+        self, socket: Path = Path(), models: Collection[str] = (), person_fields: tuple[str, ...] = ()
+    ) -> None:
+        self.models, self.person_fields = models, person_fields
         self._client = LearningClient(socket)
         self._waiting: list[TappedRequest] = []
         self._bytes = 0
@@ -59,6 +65,11 @@ class Tap:
         if response.body and response.ran is NOT_RUN and (request.routing.residency or request.routing.bounds):
             return  # another site has answered, perhaps because the data may not be here
         caller = request.caller or Caller(request.application)
+        routing = (request.cause or request).routing
+        labels = dict.fromkeys(bound.label for bound in (*routing.bounds, *request.routing.bounds))
+        own = Origin("source" if caller.source else "request", caller.source, routing.residency)
+        ids, persons = self._identify(request)
+        size += sum(len(field) + len(key) for field, key in persons)
         self._waiting.append(
             TappedRequest(
                 request.id,
@@ -73,10 +84,36 @@ class Tap:
                 caller.source,
                 caller.moved,
                 caller.new_track,
+                (own, *(Origin("request", "", label) for label in labels)),
+                ids,
+                self.person_fields,
+                persons,
             )
         )
         self._bytes += size
         self._has_waiting.set()
+
+    def _identify(self, request: InferenceRequest) -> tuple[tuple[str, ...], tuple[tuple[str, str], ...]]:
+        """Return ``ids`` and ``persons`` of ``TappedRequest``. The worker itself reads the body that it gets."""
+        first = request.cause or request
+        if request.cause and first.identified:
+            return first.identified
+        headers = first.headers or {}
+        # The site replaces an id with unusual characters, but the application knows only its own.
+        ids = [first.id, written_key(headers.get(ID_HEADER))]
+        persons = [("", written_key(headers.get(PERSON_HEADER)))]
+        if request.cause:
+            body, content_type = first.original[:2] if first.original else (bytes(first.body), None)
+            header_bytes = None if first.header is None else int(first.header)
+            ids.insert(0, "" if first.original else id_in(body, header_bytes))
+            for field in self.person_fields:
+                keys = dict.fromkeys(keys_in(body, content_type, header_bytes, field))
+                persons += [(field, key) for key in keys if len(keys) <= PERSONS_MAX]
+        own_ids = tuple(name for name in dict.fromkeys(ids) if name not in ("", request.id))
+        identified = own_ids, tuple(person for person in persons if person[1])
+        if request.cause:
+            first.identified = identified
+        return identified
 
     def mention(self, request: InferenceRequest) -> None:
         """Pass on a request whose answer comes in pieces, without its content. The worker reports why it keeps none."""

@@ -310,6 +310,7 @@ class Endpoints:
             idempotency_key=None if is_received else read_idempotency_key(headers),
             depth=read_depth(headers) if is_received else 0,
             is_own=not is_received,
+            headers=headers,
         )
 
     async def _infer(
@@ -354,13 +355,13 @@ class Endpoints:
         async with self._bodies.body(request, asked.application, deadline=asked.deadline) as body:
             asked.priority = priority_of(headers, None, b"")
             content_type = headers.get(CONTENT_TYPE, "")
-            plain = None
-            if (question := read_question(body, content_type, signature)) is not None:
+            plain, ignored = None, self._inference.tap.person_fields
+            if (question := read_question(body, content_type, signature, ignored)) is not None:
                 answered, plain = await self._named.answer(question, asked, body, content_type)
                 plain = plain and question.accepted(plain, headers.get(ACCEPT, ""))
             else:
                 signature = signature_for_body(signature, body, content_type)
-                asked.body, json_bytes = infer_request(body, content_type, signature)
+                asked.body, json_bytes = infer_request(body, content_type, signature, ignored)
                 asked.header, asked.original = str(json_bytes), (body, content_type, signature)
                 if kinds_of(signature).is_stream:
                     return await self._stream(request, asked, events(signature), outcome)

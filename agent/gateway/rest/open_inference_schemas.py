@@ -4,7 +4,7 @@ Source: kserve/open-inference-protocol ``open_inference_rest.yaml``.
 """
 
 from agent.gateway.core.peer_calls import PRIORITY_HEADER
-from agent.gateway.requests.headers import APPLICATION_HEADER, IDEMPOTENCY_CHARS_MAX, IDEMPOTENCY_HEADER
+from agent.gateway.requests.headers import APPLICATION_HEADER, IDEMPOTENCY_CHARS_MAX, IDEMPOTENCY_HEADER, PERSON_HEADER
 from agent.gateway.rest.openapi import (
     BODY_ERRORS,
     COUNT,
@@ -190,6 +190,7 @@ _INFERENCE_HEADERS = {
     PRIORITY_HEADER: _PRIORITY,
     APPLICATION_HEADER: _APPLICATION,
     IDEMPOTENCY_HEADER: _IDEMPOTENCY_KEY,
+    PERSON_HEADER: TEXT | {"description": "The key of the person whom the request is about, if the site keeps it"},
 }
 _BINARY_REQUEST = TEXT | {"description": f"{HEADER_NAME} bytes of JSON, then the binary tensors in order"}
 _ONLY_INPUT = TEXT | {"description": "The only input that the model needs: a file, a text or JSON, of any Content-Type"}

@@ -197,15 +197,19 @@ class Question:
         return Converted(JSON, orjson.dumps(answers if self.is_list else answers[0]))
 
 
-def read_question(body: bytes, content_type: str, signature: Signature) -> Question | None:
+def read_question(body: bytes, content_type: str, signature: Signature, ignored: Sequence[str] = ()) -> Question | None:
     """Return the rows in a request; None if it has tensors, or the model has no names.
+
+    A row may have the ``ignored`` columns even if the model does not take them.
 
     Raises:
         UsageError: the rows do not fit the model; the text names the row and the column.
     """
     if (names := names_of(signature)) is None:
         return None
-    given = _Body(names, signature).rows(body, content_type)
+    if ignored:
+        names = replace(names, unread=(*names.unread, *ignored))
+    given = _Body(names, signature, ignored).rows(body, content_type)
     if given is None:
         return None
     if not names.columns:
@@ -236,8 +240,9 @@ def _check_count(rows: int, names: ModelNames) -> None:
 class _Body:
     """Finds the rows in a body."""
 
-    def __init__(self, names: ModelNames, signature: Signature) -> None:
+    def __init__(self, names: ModelNames, signature: Signature, ignored: Sequence[str]) -> None:
         self._names, self._inputs = names, {one.name for one in signature.inputs}
+        self._ignored = {*ignored} - {*map(column_name, self._inputs)} if ignored else ()
         is_single = len(names.columns) == 1 and names.columns[0].type in (TEXT, IMAGE)
         self._only = names.columns[0].name if is_single or names.argument else ""
         """The column that a body without names is for."""
@@ -304,6 +309,8 @@ class _Body:
             return _NO_JSON
 
     def _are_tensors(self, given: Mapping[str, Any]) -> bool:
+        if self._ignored:
+            given = {name: value for name, value in given.items() if column_name(name) not in self._ignored}
         if not given or not given.keys() <= self._inputs:
             return False
         has_columns = any(map(RowReader(self._names).knows, given))

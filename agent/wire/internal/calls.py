@@ -7,6 +7,7 @@ shared memory with one slot, which holds each body and then its answer. Closing 
 from dataclasses import dataclass
 from typing import Literal
 
+from agent.foundation.errors import Refused
 from agent.wire.membership_records import Counter, Jurisdictions
 
 
@@ -27,6 +28,13 @@ class Caller:
     """Whether a track began in the previous frame."""
     pins: tuple[str, ...] = ()
     """``NAME:VERSION`` for calls that name no version."""
+    barred: tuple[str, ...] = ()
+    """Models that must not get the request."""
+
+    def require_allowed(self, model: str) -> None:
+        """Raise ``Refused`` if the model is barred."""
+        if model in self.barred:
+            raise Refused(f"model {model!r} may not get data with a residency", why="its upstream is public")
 
     def pinned(self, model: str) -> str:
         """Return ``model`` with its pinned version, if it has one and names none itself."""

@@ -1,15 +1,21 @@
 """What the gateway and the control process send to the learning worker. None of it passes between sites."""
 
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from functools import cached_property
 from hashlib import sha256
 from typing import Annotated
 
 from agent.wire.membership_records import Counter
 from agent.wire.messagepack_codec import AtMost
+from agent.wire.origin import Origin
+from agent.wire.residency_matching import Group
 
 LABELLED = "labelled"
 """The file or folder that jobs read, in the folder of a data set that collects."""
+PICTURES_PERSONS = ".persons.json"
+"""In that folder: the key of each picture's person, by the name of its file."""
+PERSONS_MAX = 100
+"""A row keeps the keys of all persons whom it may be about, up to so many. With more, it has no key."""
 QUARTERS = ("lowest quarter", "second quarter", "third quarter", "highest quarter")
 TAPPED_BYTES_MAX = 32 << 20
 """Largest request with its answer that is passed on; a frame of 4096 x 2304 pixels fits."""
@@ -33,6 +39,20 @@ class TappedRequest:
     """This and the following are as in ``agent.wire.internal.calls.Caller``."""
     moved: bool = False
     new_track: bool = False
+    origins: tuple[Origin, ...] = ()
+    """First the source or the request with its own label, then one for each label of a policy."""
+    ids: tuple[str, ...] = ()
+    """The application's own ids, where they differ from ``id``."""
+    person_fields: tuple[str, ...] = ()
+    """Fields that the model did not have to take."""
+    persons: tuple[tuple[str, str], ...] = ()
+    """Fields and keys from outside ``body``: of the request that has caused this call, or of the header (no field)."""
+
+    def emptied(self) -> "TappedRequest":
+        """Return it with the same digest, and without any row."""
+        emptied = replace(self, body=b"", answer=b"", persons=())
+        vars(emptied)["digest"] = self.digest
+        return emptied
 
     @cached_property
     def digest(self) -> str:
@@ -59,6 +79,8 @@ class CollectionTerms:
     feedback_days: float = 0.0
     silence: str = ""
     random_feedback: bool = False
+    person: str = ""
+    residency: tuple[str, ...] = ()
 
 
 @dataclass(frozen=True, slots=True)
@@ -112,6 +134,10 @@ class LearningSettings:
     in_training: tuple[str, ...] = ()
     """The data sets that a trainer has open."""
     watched: tuple[Watched, ...] = ()
+    sources: tuple[Origin, ...] = ()
+    groups: tuple[Group, ...] = ()
+    outside: tuple[str, ...] = ()
+    """The site's upstreams that may be anywhere, as the models that they serve."""
 
 
 STATUS_REQUEST = b"?"

@@ -14,7 +14,8 @@ from typing import Any, Final
 
 import orjson
 
-from agent.drivers.database.sample_store import Draft, Sample, SampleStore
+from agent.bundles.column_kinds import column_name
+from agent.drivers.database.sample_store import Draft, Keys, Sample, SampleStore
 from agent.drivers.system.clock import monotonic_s, wall_s
 from agent.foundation.errors import UsageError
 from agent.learning.feedback_bias import FeedbackCounts
@@ -25,6 +26,8 @@ from agent.serving.model_signature import Signature
 from agent.serving.named.model_names import Prediction, names_of
 from agent.serving.onnx.class_labels import labels_in
 from agent.wire.internal.learning_messages import CollectionTerms
+from agent.wire.origin import Origin
+from agent.wire.residency_matching import Group, stays_within
 from agent.workers.learning.labelled_data import write_labelled
 from agent.workers.learning.observations import Input, Observation
 from agent.workers.learning.pictures import Picture
@@ -60,8 +63,10 @@ class Collector:
         self.problems: dict[str, str] = {}
         """What does not work now, by its cause. Every member may read the texts."""
         self.on_evict: Callable[[Sequence[Sample]], None] = lambda _: None
-        self.on_forget: Callable[[], None] = lambda: None
-        """For figures that are to outlive eviction, but not forgetting."""
+        self.on_forget: list[Callable[[], None]] = []
+        """For what is to outlive eviction, but not forgetting."""
+        self._sources: tuple[Origin, ...] = ()
+        self._groups: tuple[Group, ...] = ()
         self._sampler = Sampler(Random())  # noqa: S311 - not a secret
         self._model: dict[str, Any] = self.store.fact("model") or {}
         """What the model's versions have told about their labels."""
@@ -116,6 +121,18 @@ class Collector:
         """Changes whenever ``counted`` may yield something else."""
         verdicts = (*self._counts.verdicts().items(), *self._counts.unconfirmed().items())
         return self.store.revision, self.terms, tuple(start for start, is_left_out in verdicts if is_left_out)
+
+    def origins(self) -> set[Origin]:
+        """Return what its samples and waiting rows derive from."""
+        return self.store.origins() | (self.waiting.origins() if self.waiting else set())
+
+    def configure(self, terms: CollectionTerms, sources: tuple[Origin, ...], groups: tuple[Group, ...]) -> None:
+        """Apply new terms. What jobs may no longer read goes at once, even while they train."""
+        before, self.terms = (self.terms.residency, self.terms.person, self._sources, self._groups), terms
+        if before != (terms.residency, terms.person, sources, groups):
+            self._sources, self._groups = sources, groups
+            self.store.follow_sources(sources)
+            self._write(may_remove=True)
 
     def bias(self) -> str:
         """Say why the newest feedback is left out, and what helps; empty if it counts."""
@@ -176,7 +193,10 @@ class Collector:
 
     def described(self, seen: Observation, reason: Reason = "feedback") -> Sample:
         """Return the sample for an observation, without its picture."""
-        request = seen.request
+        request, field = seen.request, column_name(self.terms.person)
+        persons = [key for name, key in seen.persons if name == field] or [
+            key for name, key in seen.persons if not name
+        ]
         return Sample(
             f"s{os.urandom(8).hex()}",
             seen.at,
@@ -191,17 +211,20 @@ class Collector:
             seen.digest,
             cells=None if isinstance(seen.input, Picture) else seen.input,
             answer=label_of(seen.result, self.classes),
+            keys=Keys(persons or (), field if persons else "", request.ids),
+            derives_from=request.origins,
         )
 
     async def prepared(self, seen: Observation, reason: Reason, weight: float = 1.0) -> Draft:
         """Return all that is stored for an observation."""
         sample, request = self.described(seen, reason), None if seen.request.source else seen.request
+        record_bytes = RECORD_BYTES + sum(map(len, (*sample.keys.persons, *sample.keys.ids)))
         if not isinstance(seen.input, Picture):
-            size = 2 * len(orjson.dumps(seen.input)) + RECORD_BYTES  # a labelled row is on the disk twice
+            size = 2 * len(orjson.dumps(seen.input)) + record_bytes  # a labelled row is on the disk twice
             return Draft(replace(sample, bytes=size, weight=weight), b"", request)
         file, suffix, (width, height) = await asyncio.to_thread(seen.input.encoded)
         sample = replace(
-            sample, file=sample.id + suffix, width=width, height=height, bytes=len(file) + RECORD_BYTES, weight=weight
+            sample, file=sample.id + suffix, width=width, height=height, bytes=len(file) + record_bytes, weight=weight
         )
         return Draft(sample, file, None if request is None or _may_have_tags(seen.input, seen.rows) else request)
 
@@ -252,7 +275,8 @@ class Collector:
         self._forgotten_at = wall_s()
         gone = [*samples]
         self.store.forget(gone, {*origins, *(sample.origin for sample in gone)}, is_by_cell=is_by_cell)
-        self.on_forget()
+        for forget in self.on_forget:
+            forget()
         if needs_removal := not self._write(may_remove=False):
             self._write(may_remove=True)
         self.store.compact()
@@ -321,10 +345,29 @@ class Collector:
             self._counts.labelled(sample.answer, sample.label, sample.at, sign * sample.weight)
 
     def _write(self, *, may_remove: bool) -> bool:
-        samples = (sample for sample, _ in self.counted() if not sample.held_for)
-        if is_written := write_labelled(self.store, samples, self.label_column, may_remove=may_remove):
+        columns = self.label_column, self.terms.person
+        if is_written := write_labelled(self.store, self._for_jobs(), *columns, may_remove=may_remove):
             self._written, self._written_at = (self.revision, self.label_column), monotonic_s()
         return is_written
+
+    def _for_jobs(self) -> Iterator[Sample]:
+        """Jobs and statistics are checked against the data set's terms, so they get only samples that these protect."""
+        terms, begin = self.terms, f"jobs do not get some samples of data set {self.name}"
+        for cause in ("residency", "person"):
+            self.problems.pop(cause, None)
+        labels = (origin.residency for origin in self.store.origins())
+        stricter = {label for label in labels if not stays_within(terms.residency, label, self._groups)}
+        for sample, _ in self.counted():
+            if label := next((origin.residency for origin in sample.derives_from if origin.residency in stricter), ()):
+                self.problems["residency"] = (
+                    f"{begin}, which must stay in {', '.join(label)}; give the data set a `residency` within that"
+                )
+            elif terms.person and len(sample.persons(terms.person)) != 1:
+                self.problems["person"] = (
+                    f"{begin}, which do not name one person; send `{terms.person}` or the header Atoll-Person"
+                )
+            elif not sample.held_for:
+                yield sample
 
     def _evict(self) -> set[str]:
         """Delete samples until the rest is within the limits, and return their ids."""

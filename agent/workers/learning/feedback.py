@@ -58,7 +58,7 @@ async def checked_feedback(collector: Collector, copies: Copies, labels: Mapping
             found[row] = found[row]._replace(sample=replace(found[row].sample, reason="feedback", weight=1.0))
         else:
             draft = await collector.prepared(recent[row], "feedback")
-            # The body still has the rows that were forgotten.
+            # The body is gone if other rows were forgotten.
             found[row] = draft if len(recent) == draft.sample.rows else draft._replace(request=None)
     drafts = [
         Draft(replace(sample, label=collector.checked(sample, labels[row]), labeller="application"), picture, request)

@@ -16,7 +16,7 @@ import orjson
 
 from agent.bundles.column_kinds import column_name
 from agent.drivers.database.sample_store import Sample, SampleStore
-from agent.wire.internal.learning_messages import LABELLED
+from agent.wire.internal.learning_messages import LABELLED, PICTURES_PERSONS
 
 ANNOTATIONS: Final = "annotations.json"
 ORIGINS: Final = "labelled.origins"
@@ -24,7 +24,9 @@ ORIGINS: Final = "labelled.origins"
 DRAFT: Final = "labelled.new"
 
 
-def write_labelled(store: SampleStore, samples: Iterator[Sample], label_column: str, *, may_remove: bool) -> bool:
+def write_labelled(
+    store: SampleStore, samples: Iterator[Sample], label_column: str, person: str, *, may_remove: bool
+) -> bool:
     """Bring the labelled data up to date. Returns False, and changes nothing, if that needs ``may_remove``."""
     path, draft = store.folder / LABELLED, store.folder / DRAFT
     draft.unlink(missing_ok=True)
@@ -37,10 +39,11 @@ def write_labelled(store: SampleStore, samples: Iterator[Sample], label_column: 
     if first is None:
         return True
     if first.file:
-        return _write_pictures(store, [first, *samples], path, draft, may_remove=may_remove)
+        return _write_pictures(store, [first, *samples], path, draft, person, may_remove=may_remove)
     lines, origins, spelt = [], [], cache(column_name)  # versions may spell one column in different ways
     for sample in chain([first], samples):
-        cells = (*(sample.cells or {}).items(), (label_column, sample.label))
+        keys = [(person, key) for key in sample.persons(person)] if person else []
+        cells = (*(sample.cells or {}).items(), *keys, (label_column, sample.label))
         lines.append(orjson.dumps({spelt(name): cell for name, cell in cells}) + b"\n")
         origin = f"request {sample.request}" + f", row {sample.row}" * (sample.rows > 1)
         origins.append(orjson.dumps(origin if sample.request and not sample.source else f"sample {sample.id}") + b"\n")
@@ -61,7 +64,7 @@ def _write_lines(lines: Iterable[bytes], path: Path, draft: Path, *, may_remove:
 
 
 def _write_pictures(
-    store: SampleStore, samples: Sequence[Sample], folder: Path, draft: Path, *, may_remove: bool
+    store: SampleStore, samples: Sequence[Sample], folder: Path, draft: Path, person: str, *, may_remove: bool
 ) -> bool:
     has_boxes = isinstance(samples[0].label, list)
     wanted = {("images" if has_boxes else str(one.label), one.file) for one in samples}
@@ -76,11 +79,13 @@ def _write_pictures(
         if (store.pictures / name).exists():
             (folder / parent).mkdir(parents=True, exist_ok=True)
             (folder / parent / name).hardlink_to(store.pictures / name)
-    file = folder / ANNOTATIONS
-    if not has_boxes:
-        file.unlink(missing_ok=True)
-    elif (content := _coco(samples)) != (file.read_bytes() if file.exists() else b""):
-        _replace(file, draft, content)
+    persons = orjson.dumps({sample.file: sample.persons(person)[0] for sample in samples}) if person else b""
+    for name, content in ((PICTURES_PERSONS, persons), (ANNOTATIONS, _coco(samples) if has_boxes else b"")):
+        file = folder / name
+        if not content:
+            file.unlink(missing_ok=True)
+        elif content != (file.read_bytes() if file.exists() else b""):
+            _replace(file, draft, content)
     return True
 
 

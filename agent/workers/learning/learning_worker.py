@@ -67,7 +67,7 @@ class LearningWorker:
         """Open and close data sets, and apply their terms."""
         if {one.model for one in self._settings.datasets} - {one.model for one in settings.datasets}:
             self._recent.drop(math.inf)
-        self._settings, self._unopened = settings, {}
+        self._settings, self._unopened, self.models.outside = settings, {}, settings.outside
         for name in self.collectors.keys() - {one.name for one in settings.datasets}:
             self.collectors.pop(name).store.close()
             del self._teachers[name], self._monitors[name]
@@ -81,7 +81,9 @@ class LearningWorker:
                     self._unopened[terms.name] = _disk_problem(terms.name, error)
                     continue
                 self._teachers[terms.name] = Teacher(collector, self.models)
-            collector.terms, collector.reserve_bytes = terms, settings.reserve_bytes
+            collector.reserve_bytes = settings.reserve_bytes
+            with _reporting(collector, "upkeep"):
+                collector.configure(terms, settings.sources, settings.groups)
             collector.is_in_training = terms.name in settings.in_training
 
     def routes(self) -> list[web.RouteDef]:
@@ -103,6 +105,7 @@ class LearningWorker:
                 datasets[name] = {
                     **terms,
                     **one.store.counts(),
+                    "origins": sorted(one.origins()),
                     "dropped": one.dropped,
                     "bias": one.bias(),
                     "problems": [*one.problems.values()],

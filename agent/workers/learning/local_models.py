@@ -37,6 +37,8 @@ class LocalModels:
     def __init__(self, socket: Path) -> None:
         self._client = GatewayClient(socket)
         self._signatures: dict[tuple[str, str], Signature] = {}
+        self.outside: tuple[str, ...] = ()
+        """As ``LearningSettings.outside``."""
 
     async def signature(self, model: str, version: str) -> Signature:
         """Return the inputs and outputs of a version that this site serves."""
@@ -81,10 +83,22 @@ class LocalModels:
         return f"it refuses a request that the served version answers; it takes {takes:.300}"
 
     async def ask(
-        self, model: str, given: Input, pins: tuple[str, ...] = (), field: str = "", classes: Sequence[str] = ()
+        self,
+        model: str,
+        given: Input,
+        pins: tuple[str, ...] = (),
+        field: str = "",
+        classes: Sequence[str] = (),
+        *,
+        is_bound: bool = False,
     ) -> Result:
-        """Ask a model in the form that it takes; ``pins``: ``NAME:VERSION`` of it, or of models that it calls."""
+        """Ask a model in the form that it takes; ``pins``: ``NAME:VERSION`` of it, or of models that it calls.
+
+        ``is_bound``: the input has a residency, so no public upstream may get it.
+        """
         caller, signature = await self._pinned(model, pins)
+        caller = replace(caller, barred=self.outside if is_bound else ())
+        caller.require_allowed(model)
         model = f"{signature.name}:{signature.version}"
         request = await asyncio.to_thread(_request, signature, given)
         if request.content_type:

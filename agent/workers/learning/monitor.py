@@ -34,6 +34,7 @@ class Monitor:
         self._reserve = Reserve(collector)
         self._watched: Watched | None = None
         self._saved: object = None
+        collector.on_forget.append(self._drop_requests)
 
     def observe(self, seen: Sequence[Observation]) -> None:
         """Take the rows of one request, with the answers of the served version."""
@@ -77,6 +78,10 @@ class Monitor:
             "drift": {"level": drift.level, "since_s": int(drift.since_s), "hours_lacking": drift.windows_lacking},
             "quality": self.quality.status(),
         }
+
+    def _drop_requests(self) -> None:
+        for shadow in self._shadows.values():
+            shadow.drop_requests()
 
     def _change(self, watched: Watched) -> None:
         if watched.serving:

@@ -11,7 +11,9 @@ from typing import Any, Final, TypeAlias
 
 import numpy as np
 
+from agent.bundles.column_kinds import column_name
 from agent.foundation.errors import UsageError
+from agent.learning.persons import keys_in, written_key
 from agent.serving.json_with_nan import read_json
 from agent.serving.model_signature import FREE, LANGUAGE, PYTHON, Signature
 from agent.serving.named.model_names import CLASS, DATE, IMAGE, INTEGER, NUMBER, Column, names_of
@@ -23,7 +25,7 @@ from agent.serving.python_function_signature import kinds_of, list_length, with_
 from agent.serving.request import InferRequest, InputTensor, parse_request
 from agent.streams.answers import READABLE, Form, Result, answer_in, class_names, read_outputs
 from agent.streams.predictions import read_prediction
-from agent.wire.internal.learning_messages import TappedRequest
+from agent.wire.internal.learning_messages import PERSONS_MAX, TappedRequest
 from agent.workers.learning.pictures import Picture
 from agent.workers.runtime.code_values import read_base64, read_value
 from agent.workers.runtime.tensors import all_elements, array_of
@@ -56,6 +58,8 @@ class Observation:
     body_id: str = ""
     at: float = 0.0
     """In seconds since 1970."""
+    persons: tuple[tuple[str, str], ...] = ()
+    """The fields and keys of those whom the row is about."""
 
     @property
     def digest(self) -> str:
@@ -74,13 +78,16 @@ def read_observations(
     _check_kind(request, signature)
     try:
         question = (
-            None if request.content_type is None else read_question(request.body, request.content_type, signature)
+            None
+            if request.content_type is None
+            else read_question(request.body, request.content_type, signature, request.person_fields)
         )
         rows, body_id = (_of_question(request, question), "") if question else _of_tensors(request, signature)
     except (ArithmeticError, LookupError, TypeError, ValueError, RecursionError, struct.error):
         raise UsageError("a request is neither pictures nor rows with one answer each", mend=_SEND) from None
     labels, seen = class_names(signature.notes), list[Observation]()
     order = tuple(labels[number] for number in sorted(labels)) or tuple(classes)
+    body_id, persons = body_id or next(iter(request.ids), ""), _persons(request, rows)
     for given, answer, form in rows:
         result = read_prediction(
             answer, labels, may_have_boxes=isinstance(given, Picture), field=field, classes=classes
@@ -89,8 +96,23 @@ def read_observations(
         scored = order[: len(result.value)] if isinstance(result.value, list) else order
         numbered = form.classes or (() if result.number is None else scored)
         result = replace(result, form=replace(form, cells=cells, classes=numbered))
-        seen.append(Observation(request, len(seen), given, result, len(rows), body_id, at))
+        seen.append(Observation(request, len(seen), given, result, len(rows), body_id, at, persons[len(seen)]))
     return seen
+
+
+def _persons(request: TappedRequest, rows: _Rows) -> list[tuple[tuple[str, str], ...]]:
+    """A row's own key counts first. Without one, it may be about anybody whom the request names."""
+    found = [tuple(person for person in request.persons if not person[0])] * len(rows)
+    for field in request.person_fields:
+        keys = keys_in(request.body, request.content_type, request.header_bytes, field)
+        cells = (given.items() if isinstance(given, dict) else () for given, _, _ in rows)
+        own = [next((written_key(cell) for name, cell in row if column_name(name) == field), "") for row in cells]
+        if len(keys) == len(rows):  # as it was sent: a version may round it, or make a class of it
+            own = keys
+        shared = [] if any(own) else sorted({*(keys or (key for name, key in request.persons if name == field))} - {""})
+        others = tuple((field, key) for key in shared if len(shared) <= PERSONS_MAX)
+        found = [before + (((field, key),) if key else others) for before, key in zip(found, own, strict=True)]
+    return found
 
 
 def _check_kind(request: TappedRequest, signature: Signature) -> None:
@@ -139,7 +161,7 @@ def _of_tensors(request: TappedRequest, signature: Signature) -> tuple[_Rows, st
     body, header_bytes = request.body, request.header_bytes
     if request.content_type is not None:
         signature = signature_for_body(signature, body, request.content_type)
-        body, header_bytes = infer_request(body, request.content_type, signature)
+        body, header_bytes = infer_request(body, request.content_type, signature, request.person_fields)
     parsed = parse_request(body, header_bytes, _as_declared(signature))
     inputs, kinds = _inputs(parsed, body, signature), kinds_of(signature)
     if request.content_type is None:

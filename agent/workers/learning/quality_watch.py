@@ -49,7 +49,8 @@ class QualityWatch:
     def __init__(self, collector: Collector) -> None:
         self._collector, self._store = collector, collector.store
         self._load()
-        collector.on_evict, collector.on_forget = self._keep_totals, self._forget
+        collector.on_evict = self._keep_totals
+        collector.on_forget.append(self._forget)
 
     def _load(self) -> None:
         stored = self._store.fact("quality") or {}

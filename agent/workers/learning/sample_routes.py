@@ -11,40 +11,29 @@ POST    /1/samples/NAME/forget        the conditions of ``atoll dataset forget``
 ======  ============================  ===========================================================================
 """
 
-import asyncio
-from collections.abc import Callable, Mapping
+from collections.abc import Mapping
 from contextlib import suppress
 from itertools import groupby, islice
 from typing import Any, Final, get_args
 
 from aiohttp import web
 
-from agent.bundles.cell_values import ClassNumbers
 from agent.bundles.column_kinds import column_name
 from agent.daemon.api.json_bodies import answer, read_object
-from agent.drivers.database.sample_store import Sample, SampleStore
+from agent.drivers.database.sample_store import Sample
 from agent.drivers.system.clock import wall_s
 from agent.foundation.errors import Busy, NotFound, UsageError
 from agent.learning.labels import Label, Labeller
 from agent.streams.answers import scaled
 from agent.workers.learning.collector import Collector
 from agent.workers.learning.feedback import checked_feedback, copies_of, store_feedback
+from agent.workers.learning.forgetting import CONDITIONS, Forgetting
 from agent.workers.learning.waiting import SETTLED_BYTES_MAX, RecentRequests
 
 LISTED_MAX: Final = 100
 """More than a person labels before disputed samples, which come first, are likely to arrive."""
 KEYS_MAX: Final = 10_000
 """Waiting rows in one answer, during which new requests wait."""
-_CONDITIONS: Final[Mapping[str, Callable[[Sample, Any], bool]]] = {
-    "all": lambda _, is_all: is_all is True,
-    "before": lambda one, at: one.at < at,
-    "since": lambda one, at: one.at >= at,
-    "id": lambda one, wanted: one.id == wanted,
-    "request": lambda one, wanted: wanted in (one.request, one.body_id or None),
-    "source": lambda one, wanted: one.source == wanted,
-    "labeller": lambda one, wanted: one.labeller == wanted,
-    "where": lambda one, wanted: _has_cell(one, *wanted),
-}
 
 
 class SampleRoutes:
@@ -137,64 +126,27 @@ class SampleRoutes:
         return answer({"labelled": count + store_feedback(collector, feedback)})
 
     async def _forget(self, request: web.Request) -> web.Response:
-        conditions = dict(await read_object(request, (*_CONDITIONS, "is_trial")))
+        conditions = dict(await read_object(request, (*CONDITIONS, "is_trial")))
         collector, is_trial = self._collector(request), conditions.pop("is_trial", False)
-        store = collector.store
-        if not conditions:
-            raise UsageError("no samples are named", mend="give a condition such as --before DATE, or --all")
-        recent = {row: collector.described(row) for row in self._recent.rows(collector.terms.model)}
-        if is_by_cell := "where" in conditions:
-            _require_column(collector, [*store.samples(), *recent.values()], conditions["where"][0])
-
-        def is_named(row: Sample) -> bool:
-            return all(_CONDITIONS[key](row, wanted) for key, wanted in conditions.items())
-
-        found = [*filter(is_named, store.samples())]
-        places = {(row.application, row.request, row.digest, row.row) for row in found}
-
-        def is_meant(row: Sample) -> bool:
-            return (row.application, row.request, row.digest, row.row) in places or is_named(row)
-
-        def search(waiting: SampleStore) -> list[Sample]:
-            rows = waiting.of_request(conditions["request"]) if "request" in conditions else waiting.samples()
-            return [*filter(is_meant, rows)]
-
-        # Millions of rows may wait, and the supervisor expects answers meanwhile.
-        waited = await asyncio.to_thread(search, waiting) if (waiting := collector.waiting) else []
-        found = [*filter(is_meant, store.samples())]  # a comparison may have kept more since
-        labelled = sum(one.label is not None for one in found)
-        done = {"forgotten": len(found), "labelled": labelled, "left": store.count - len(found)}
-        if not is_trial:
-            recent = {row: sample for row, sample in recent.items() if is_meant(sample)}
-            origins = {row.origin for row in (*found, *waited, *recent.values())}
-            self._recent.remove(recent)
-            if conditions == {"all": True}:
-                collector.forget_counts()
-            try:
-                done["affects_jobs"] = collector.forget(found, origins, is_by_cell=is_by_cell)
-            finally:
-                if waiting:
-                    await asyncio.to_thread(waiting.forget, waited, origins, is_by_cell=is_by_cell)
-                    await asyncio.to_thread(waiting.compact)
-        return answer(done | ({"waiting": len(waited)} if waiting else {}))
+        forgetting = Forgetting(collector, self._recent, conditions)
+        if "where" in conditions:
+            recent = map(collector.described, self._recent.rows(collector.terms.model))
+            _require_column(collector, [*collector.store.samples(), *recent], conditions["where"][0])
+        return answer(await forgetting.run([*self._collectors.values()], is_trial=is_trial))
 
 
 def _require_column(collector: Collector, rows: list[Sample], column: str) -> None:
     if waiting := collector.waiting:
         rows = [*rows, *islice(waiting.by_lot(), KEYS_MAX)]
     columns = {*map(column_name, {name for row in rows for name in row.cells or ()})}
-    if rows and column_name(column) not in columns:
+    if rows and column_name(column) not in {*columns, column_name(collector.terms.person)}:
         raise UsageError(f"no sample has the column {column!r}", why=f"they have: {', '.join(sorted(columns))}")
 
 
 def _cells(sample: Sample, column: str) -> list[str]:
-    column = column_name(column)
-    return [str(cell) for name, cell in (sample.cells or {}).items() if column_name(name) == column]
-
-
-def _has_cell(sample: Sample, column: str, values: list[str]) -> bool:
-    """Compare as classes are compared, so that 7 finds 7.0."""
-    return any(ClassNumbers(values).number(cell) >= 0 for cell in _cells(sample, column))
+    if len(sample.keys.persons) == 1 and sample.keys.field == column_name(column):
+        return [*sample.keys.persons]
+    return [*map(str, sample.cells_of(column))]
 
 
 def _in_pixels(label: Any, sample: Sample) -> Any:

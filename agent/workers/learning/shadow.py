@@ -118,6 +118,11 @@ class Shadow:
         ):
             self._waiting.append(self._random.sample(seen, min(len(seen), places)))
 
+    def drop_requests(self) -> None:
+        """Replay nothing that is queued, because it may have been forgotten. ``count`` queues the samples again."""
+        self._waiting.clear()
+        self._backlog.clear()
+
     async def compare_next(self) -> bool:
         """Replay one request; False if there is none, or the site is busy."""
         if not (self.is_running and self.candidate.is_ready and (self._backlog or self._waiting)):

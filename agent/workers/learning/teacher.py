@@ -34,13 +34,14 @@ class Teacher:
             return False
         try:
             field, classes = collector.terms.answer_field, collector.terms.classes
-            result = await self._models.ask(name, collector.input_of(sample), (), field, classes)
+            is_bound = bool(collector.terms.residency) or any(origin.residency for origin in sample.derives_from)
+            result = await self._models.ask(name, collector.input_of(sample), (), field, classes, is_bound=is_bound)
         except (Busy, NotFound, Refused):
             self._report(f"this site does not serve it, or is too busy; see atoll model show {name}")
             return False
         except (AtollError, OSError):
             # The error's own text may quote the sample.
-            self._report("it fails on the samples; send it such an input with atoll infer to see why")
+            self._report("it fails on the samples; send it such an input with atoll infer to see why, or see its log")
             self._failures += 1
             if self._failures % TRIES_MAX == 0:
                 collector.store.set_teacher(sample.id, name)

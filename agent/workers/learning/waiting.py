@@ -64,6 +64,17 @@ class RecentRequests:
                 if not self._by_id[name]:
                     del self._by_id[name]
 
+    def forget(self, rows: Collection[Observation]) -> None:
+        """Remove rows, also from the requests that the other rows of their batches have."""
+        self.remove(rows)
+        emptied = {id(row.request): row.request.emptied() for row in rows}
+        kept, self._rows, self._by_id = self._rows, OrderedDict(), {}
+        for old, size in kept.items():
+            row = replace(old, request=emptied[id(old.request)]) if id(old.request) in emptied else old
+            self._rows[row] = size
+            for name in {row.request.id, row.body_id} - {""}:
+                self._by_id.setdefault(name, set()).add(row)
+
     def rows(self, model: str, request_id: str | None = None) -> Iterator[Observation]:
         """Yield the rows of all requests to a model, or of those with this id."""
         rows = self._rows if request_id is None else self._by_id.get(request_id, ())

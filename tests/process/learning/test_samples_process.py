@@ -153,7 +153,7 @@ def test_a_forgotten_row_is_in_no_file_and_feedback_does_not_bring_it_back(shop)
     command = ("dataset", "forget", "texts", "--where", "text=card 4111-secret")
     assert "Would forget 2 of 5" in shop.cli(*command, "--dry-run").stdout
     assert files_with(shop, b"4111-secret") == ["labelled", "samples.db"]
-    assert shop.json(*command) == {"forgotten": 2, "labelled": 1, "left": 3}
+    assert shop.json(*command).items() >= {"forgotten": 2, "labelled": 1, "left": 3}.items()
     assert feedback(shop, "mood", request_id, "bad")[0] == 404
     assert files_with(shop, b"4111-secret") == []
 
@@ -235,7 +235,7 @@ async def test_a_person_labels_classes_and_boxes_in_the_browser(shop, tmp_path):
         browser = await Chromium.start(http, tmp_path / "profile")
         try:
             await browser.show(1280, 800)
-            await browser.go(shop.json("label", "texts")["url"])
+            await browser.go(shop.json("label", "texts", "--labeller", "anna")["url"])
             await shown(MARKUP)
             await browser.picture(tmp_path / "classes.png")
             for key, text in (
@@ -249,6 +249,10 @@ async def test_a_person_labels_classes_and_boxes_in_the_browser(shop, tmp_path):
             labels = {one["cells"]["text"]: one["label"] for one in samples(shop, "texts", "person")}
             assert labels == {MARKUP: "bad", "own nested": "good"}
 
+            assert await browser.run("document.querySelectorAll('nav a').length") == 1
+            await browser.go("about:blank")
+            await browser.go(shop.json("label", "texts")["url"])
+            await shown("No further")
             await browser.click("nav a[href='#/label']")
             await shown("blind")
             await browser.click("tbody button")

@@ -159,7 +159,7 @@ async def test_no_byte_of_a_forgotten_row_stays_in_a_large_data_set(collector, t
 
 
 async def test_a_teacher_with_other_class_names_does_not_call_scenes_empty(collector):
-    async def ask(*_):
+    async def ask(*_, **__):
         return Result((Detection(next(names), 0.9, (1, 1, 9, 9)),))
 
     names = iter(["car", "yes", "car"])
@@ -192,7 +192,7 @@ def test_the_fleet_cannot_consent_for_a_site():
 
 
 async def test_a_teacher_is_asked_again_when_the_settings_are_corrected(collector):
-    async def ask(*_):
+    async def ask(*_, **__):
         return Result(None, "maybe", 0.9)
 
     collector.terms = replace(collector.terms, teacher="big")

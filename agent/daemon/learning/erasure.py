@@ -1,0 +1,97 @@
+"""Carries ``forget`` beyond the learning worker's files, and names the copies that it cannot reach."""
+
+import asyncio
+import shutil
+from collections.abc import Collection, Iterator, Mapping
+from typing import Any
+
+from agent.daemon.api.json_bodies import Json
+from agent.daemon.core.feature_interface import Core
+from agent.daemon.core.printed_data import empty_logs
+from agent.daemon.learning.supervisor import LearningSupervisor
+from agent.drivers.system.disk_errors import as_store_fault
+from agent.drivers.training.isolated_training import READER, SHARD
+from agent.foundation.errors import AtollError, UsageError
+from agent.site.site_events_and_effects import Reconfigured
+from agent.wire.catalog_documents import Job
+
+TAP_S = 0.2
+"""The gateway gathers answered requests for a quarter of this before the worker gets them."""
+
+
+class Erasure:
+    """``agent.workers.learning.forgetting`` finds the rows."""
+
+    def __init__(self, core: Core, supervisor: LearningSupervisor) -> None:
+        self._core, self._supervisor = core, supervisor
+
+    async def count(self, name: str, conditions: Mapping[str, Any]) -> Json:
+        """Return what ``forget`` would; raises ``UsageError`` for wrong conditions."""
+        if name not in self._supervisor.abandoned:
+            await asyncio.sleep(TAP_S)
+            return await self._ask_worker(name, {**conditions, "is_trial": True})
+        if conditions != {"all": True}:
+            mend = "give only --all, or set `collect` again with samples_per_day = 0"
+            raise UsageError(f"data set {name} no longer collects, so its samples cannot be searched", mend=mend)
+        return {"forgotten": None, "labelled": None, "left": 0, "not_reached": [*self._not_reached(name)]}
+
+    async def forget(self, name: str, conditions: Mapping[str, Any]) -> Json:
+        """Delete the rows, and what trainers and logs have of them."""
+        if name in self._supervisor.abandoned:
+            done = await self.count(name, conditions)
+            await self._erase_copies({name}, {name})
+            with as_store_fault(f"the samples of {name} cannot be deleted"):
+                await asyncio.to_thread(shutil.rmtree, self._core.settings.samples_dir / name)
+            self._supervisor.worker.follow()
+            return done
+        try:
+            return await self._ask_worker(name, conditions)
+        except AtollError:
+            # The rows may be gone already, and then a second try would find nothing that affects jobs.
+            collecting = {key for key, part in self._core.settings.datasets.items() if part.collect}
+            await self._erase_copies(collecting, collecting)
+            raise
+
+    async def _ask_worker(self, name: str, body: Mapping[str, Any]) -> Json:
+        done: Json = await self._supervisor.call("POST", f"/1/samples/{name}/forget", body)
+        # Also if nothing has matched: a log can quote a request that was never kept, or has expired.
+        if changed := done.pop("affects_jobs"):
+            await self._erase_copies(changed, {key for key, has_shrunk in changed.items() if has_shrunk})
+        return done | {"not_reached": [*self._not_reached(name)]}
+
+    async def _erase_copies(self, datasets: Collection[str], shrunk: Collection[str]) -> None:
+        """Trainers have the rows in memory. Started again, they go on without the forgotten ones."""
+        core = self._core
+        jobs = {job.id: job.dataset for job in core.site.catalog.of_kind(Job)} | self._supervisor.training()
+        try:
+            with as_store_fault("the logs and shards that may have the samples cannot be erased"):
+                for job in (job for job, dataset in jobs.items() if dataset in shrunk):
+                    await core.trainers.release(job, is_paused=True)
+                    await asyncio.to_thread((core.settings.jobs_dir / job / READER / SHARD).unlink, missing_ok=True)
+                spared = {job for job, dataset in jobs.items() if dataset not in datasets}
+                await asyncio.to_thread(empty_logs, core.settings, spared)
+        finally:
+            if shrunk:
+                core.driver.feed(Reconfigured(core.site.settings, frozenset(shrunk)))
+
+    def _not_reached(self, name: str) -> Iterator[str]:
+        settings, supervisor = self._core.settings, self._supervisor
+        for folder in sorted(settings.samples_dir.glob("*/")):
+            if folder.name != name and folder.name not in supervisor.status["datasets"]:
+                yield f"data set {folder.name}, which is not open: atoll dataset forget {folder.name} --all"
+        if (part := settings.datasets.get(name)) and not part.path.is_relative_to(settings.samples_dir):
+            yield f"your own data in {part.path}"
+        for path in sorted([*settings.state_dir.glob("replaced-*"), *settings.streams_dir.glob("*.damaged")]):
+            yield f"{path}, which was set aside: delete it"
+        if settings.streams_dir.exists():
+            yield "the files of sources, and the events of streams: in their sinks, and here for up to 7 days"
+        machines = self._core.site.site_jobs.machines.values()
+        if jobs := [machine.job.id for machine in machines if machine.job.dataset == name and not machine.is_over]:
+            yield f"checkpoints, and files that their own code has written, until these jobs end: {', '.join(jobs)}"
+            if folder_of_hosts := settings.training.launcher.folder:
+                yield f"the copy for a running round in {folder_of_hosts}, until its hosts have stopped"
+        yield "trained models, which keep what they have learned"
+        yield "backups and exports"
+        yield "other sites that have collected or answered such requests"
+        yield "the system's journal, and request ids in the site's log and audit log"
+        yield "answers to requests with an Idempotency-Key, in memory for up to ten minutes"

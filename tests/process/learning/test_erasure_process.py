@@ -1,0 +1,152 @@
+"""A real site keeps the key of a person on every route, forgets them everywhere, and records who has used samples."""
+
+import json
+import os
+import socket
+import urllib.error
+import urllib.request
+
+import numpy as np
+import pytest
+import tritonclient.grpc as triton
+from daemon_cluster import that_met, wait_for
+from streams.stream_sites import push_code, table
+from test_samples_process import ask, feedback, files_with, post, samples
+
+from tests.unit.daemon.api.stated_roles import stated_roles
+
+pytestmark = [pytest.mark.process, pytest.mark.timeout(400)]
+
+RISK = """
+def answer(note: str) -> dict:
+    print(note, flush=True)
+    if "fail" in note:
+        raise ValueError(note)
+    return {"label": "well", "score": 0.6}
+"""
+INTAKE = """
+def answer(patient: str, note: str, models) -> str:
+    models.risk(note=note)
+    return "well"
+"""
+
+
+@pytest.fixture(scope="module")
+def page():
+    with socket.create_server(("127.0.0.1", 0)) as listener:
+        return f"http://127.0.0.1:{listener.getsockname()[1]}"
+
+
+@pytest.fixture(scope="module")
+def site(page):
+    terms = {"person": "patient", "samples_per_day": 1_000_000, "classes": ["well", "ill"]}
+    proxy = {
+        "proxies": ["127.0.0.1"],
+        "proxy_account": str(os.getuid()),
+        "user_header": "User",
+        "groups_header": "Groups",
+    }
+    roles = ["nurses=labeller", "staff=viewer", "security=reviewer"]
+    settings = (
+        table("serving.code", allowed="signers", processes=1)
+        + table("page", port=int(page.rpartition(":")[2]), url=f"{page}/", roles=roles, **proxy)
+        + table("datasets.visits", collect="risk", **terms)
+        + table("datasets.late", collect="risk", feedback_days=9, **terms)
+        + table("datasets.desk", collect="intake", **terms)
+    )
+    with that_met({"clinic": "DE"}, lambda site: site.configure(settings, listen="grpc_port = 8001")) as (site,):
+        for name, code in (("risk", RISK), ("intake", INTAKE)):
+            push_code(site, name, code, "--no-check")
+            wait_for(lambda name=name: post(site, f"{name}/ready", None)[0] == 200, 90, name, [site])
+        wait_for(lambda: site.get("/1/samples")["datasets"], 60, "the worker runs", [site])
+        ask(site, "risk", {"patient": "Bystander", "note": "a cough"})
+        wait_for(lambda: samples(site, "visits"))
+        yield site
+
+
+def infer(site, model, texts, **options):
+    with triton.InferenceServerClient(f"{site.host}:8001") as client:
+        inputs = [triton.InferInput(name, [1], "BYTES") for name in texts]
+        for tensor in inputs:
+            tensor.set_data_from_numpy(np.array([texts[tensor.name()].encode()], object))
+        client.infer(model, inputs, **options)
+
+
+def browser(page, **headers):
+    opener = urllib.request.build_opener(urllib.request.HTTPCookieProcessor())
+
+    def call(path, body=None, method=None):
+        data = None if body is None else json.dumps(body).encode()
+        try:
+            response = opener.open(
+                urllib.request.Request(page + path, data, {"Origin": page, **headers}, method=method)
+            )
+        except urllib.error.HTTPError as error:
+            response = error
+        with response:
+            return response.status, response.read().decode()
+
+    return call
+
+
+def kept_files_with(site, text):
+    return [file for file in site.state_dir.rglob("*") if file.is_file() and text in file.read_bytes()]
+
+
+def test_a_person_is_forgotten_whichever_way_their_requests_took(site):
+    ask(site, "risk", {"patient": "Zelda", "note": "Zelda in JSON"})
+    ask(site, "risk", b"note=Zelda+in+a+form&Patient=zelda")
+    ask(site, "risk", b"Zelda in a header", person="Zelda")
+    nested = ask(site, "intake", {"patient": "Zelda", "note": "Zelda nested"})
+    infer(site, "risk", {"note": "Zelda in metadata"}, headers={"atoll-person": "Zelda"})
+    infer(site, "risk", {"note": "Zelda in a parameter"}, parameters={"patient": "Zelda"})
+    infer(site, "intake", {"note": "Zelda in a tensor", "patient": "Zelda"})
+    assert post(site, "risk/ask", {"patient": "Zelda", "note": "Zelda fails"})[0] >= 400
+    assert feedback(site, "risk", nested, "ill")[0] == 200
+    wait_for(lambda: {"labelled", "risk.log"} <= {*files_with(site, b"Zelda")})
+    done = site.json("dataset", "forget", "visits", "--person", "Zelda")
+    assert (done["forgotten"], done["left"], done["forgotten_elsewhere"]) == (7, 1, {"late": 7, "desk": 2})
+    assert kept_files_with(site, b"Zelda") == []
+    said = site.cli("dataset", "forget", "visits", "--person", "Zelda", ok=False)
+    assert said.returncode == 1
+    for words in ("Nothing matched", "backups", "trained models", "other sites", "journal"):
+        assert words in said.stdout
+
+
+def test_the_id_of_the_application_finds_nested_calls(site):
+    ask(site, "intake", {"patient": "P1", "note": "Yves by header"}, request_id="2027/17", residency="DE")
+    infer(site, "intake", {"note": "Yves by body", "patient": "P2"}, request_id="order-7")
+    wait_for(lambda: len(samples(site, "visits")) == 3)
+    assert [row["derives_from"][0]["residency"] for row in samples(site, "visits")].count(["DE"]) == 1
+    trial = site.json("dataset", "forget", "visits", "--where", "note=Yves by body", "--dry-run")
+    assert trial["left_elsewhere"] == {"late": 1, "desk": 1}
+    for request_id in ("2027/17", "order-7"):
+        assert site.json("dataset", "forget", "visits", "--request", request_id)["forgotten"] == 1
+    assert kept_files_with(site, b"Yves") == []
+
+
+def test_labellers_can_only_label_and_everybody_is_on_record(site, page, tmp_path, monkeypatch):
+    monkeypatch.setenv("SUDO_USER", "olga")
+    link = site.json("label", "visits", "--labeller", "anna")["url"].split("#link=")[1].split("/")[0]
+    anna, ben = browser(page), browser(page, User="ben", Groups="nurses")
+    anna("/session", {"link": link})
+    for labeller in (anna, ben):
+        listed = labeller("/1/samples/visits")[1]
+        assert ("a cough" in listed, "Bystander" in listed) == (True, False)
+        for method, path in (route.split() for route, role in stated_roles().items() if role != "labeller"):
+            assert labeller(path.replace("{", "").replace("}", ""), method=method)[0] == 403, path
+    assert anna("/1/samples/desk")[0] == browser(page, User="rita", Groups="security")("/1/samples/visits")[0] == 403
+    cleo = browser(page, User="cleo", Groups="staff,nurses")
+    assert cleo("/1/status")[0] == cleo("/1/samples/visits")[0] == 200
+    site.cli("dataset", "export", "visits", str(tmp_path / "copy"))
+    assert anna("/1/samples/visits/labels", {"labels": {json.loads(listed)["samples"][0]["id"]: "ill"}})[0] == 200
+    site.cli("dataset", "forget", "visits", "--person", "Bystander")
+
+    report = site.json("audit", "report")
+    for name, actions in {"'anna'": {"viewed", "labelled"}, "'ben'": {"viewed"}, "'rita'": set()}.items():
+        assert {row["action"] for row in report["access"] if name in row["by"]} == actions
+    assert {row["action"] for row in report["access"] if "sudo by olga" in row["by"]} >= {"exported", "forgot"}
+    assert report["rows"] == kept_files_with(site, b"Bystander") == []
+    assert "account 'cleo'" in site.cli("audit", "report").stdout
+    site.cli("audit", "export", str(tmp_path / "log"))
+    site.cli("audit", "verify", str(tmp_path / "log"))
