@@ -115,6 +115,7 @@ nav:
       - compliance/audit.md
       - compliance/privacy.md
       - compliance/budgets.md
+      - compliance/erasure.md
       - compliance/approvals.md
 
   - Reference:
