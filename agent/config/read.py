@@ -193,7 +193,9 @@ def _problems_of_datasets(settings: SiteSettings) -> Iterator[Problem]:
         elif part.privacy.unit == "person" and not part.privacy.epsilon_total:
             told = 'has privacy.unit = "person", which does nothing without privacy.epsilon_total'
         elif not part.collect:
-            has_terms = part.collection_terms(name) != CollectionTerms(name, "")
+            has_terms = part.collection_terms(name) != CollectionTerms(
+                name, "", person=part.person, residency=part.residency
+            )
             told = "has settings for collecting, which do nothing without collect" if has_terms else ""
         elif part.query and part.path == settings.samples_dir / name / LABELLED:
             told = "has a query, which applies only to a path, and not to the samples that it collects"

@@ -21,7 +21,10 @@ def wire_learning(core: Core, audit: AuditLog) -> Feature:
 
     return Feature(
         derives_from=overview.origins,
-        routes=[*AdminSamples(core, supervisor, AccessLog(core.site, audit)).routes(), *itemized_routes(*overview.routes())],
+        routes=[
+            *AdminSamples(core, supervisor, AccessLog(core.site, audit)).routes(),
+            *itemized_routes(*overview.routes()),
+        ],
         views=[VIEW, LABEL_VIEW],
         member_questions={QUESTION: Itemized(overview.answer)},
         metrics=[Itemized(overview.metrics)],

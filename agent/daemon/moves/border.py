@@ -5,6 +5,7 @@ from collections.abc import Iterator
 from fnmatch import fnmatchcase
 from pathlib import Path
 
+from agent.daemon.api.derived import RECIPIENT
 from agent.daemon.core.feature_interface import Core
 from agent.daemon.moves.cleanup import OUTBOX, Cleanup
 from agent.daemon.moves.samples import former_file_lists, plan_samples
@@ -82,7 +83,14 @@ async def obstacles(core: Core, place: str) -> list[str]:
 
 async def deletions(core: Core, place: str) -> list[str]:
     """Say what a move to ``place`` deletes."""
-    return cleanup_for(core, place)[1] + (await _plan_samples(core, place))[1]
+    if RECIPIENT.get().may_get(core.sample_origins()):
+        samples = (await _plan_samples(core, place))[1]
+    else:  # whether there are such samples tells of the data
+        collecting = (name for name, part in core.settings.datasets.items() if part.collect)
+        samples = [
+            f"any samples of data set {name} that may not be in {place}, with their labels" for name in collecting
+        ]
+    return cleanup_for(core, place)[1] + samples
 
 
 async def _plan_samples(core: Core, place: str) -> tuple[list[str], list[str]]:

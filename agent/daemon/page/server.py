@@ -40,6 +40,7 @@ from aiohttp.typedefs import Handler
 from agent.config.sections.people import PagePart
 from agent.daemon.api.error_responses import error_body, failure
 from agent.daemon.api.json_bodies import Json, answer, read_object
+from agent.daemon.api.requester import REQUESTER, Requester
 from agent.daemon.api.roles import PageRoute, Role, View, may_use
 from agent.daemon.core.outlets import for_its_role
 from agent.daemon.core.remote_admin import REMOTE_ADMIN, RemoteAdmin
@@ -179,7 +180,7 @@ class PageServer:
             host: the address to listen at.
             port: the port; 0 means any free one.
             routes: reads and changes for people who are signed in. What a GET handler answers is shared by all viewers,
-                so it depends on path and query only.
+                so it depends on path and query only, unless the route is for labellers.
             about: what the page is told of the site once somebody has signed in.
             views: the entries of the navigation.
             names: host names that browsers may use, besides addresses and local names.
@@ -317,7 +318,8 @@ class PageServer:
             return _error(401, "nobody is signed in", mend=mend)
         role, resource = self._access.role(session), request.match_info.route.resource
         route = f"{request.method} {resource.canonical if resource else ''}"
-        if role is None or not may_use(role, self._roles.get(route, "admin")):
+        needed = self._roles.get(route, "admin")
+        if role is None or not self._may_use(request, session, role, needed):
             raise Refused(
                 "only admins may do this",
                 why=f"you are signed in as a {role}",
@@ -326,9 +328,14 @@ class PageServer:
         request[SESSION] = session
         if request.path == "/events":
             return await handler(request)
-        if request.method == METH_GET:
+        # Samples are never shared answers: each reader goes on record, and no copy outlives `forget`.
+        if request.method == METH_GET and needed != "labeller":
             return await self._answers.answer(request, handler)
-        if account := self._proxy.account(request, _address(request)):
+        account = self._proxy.account(request, _address(request))
+        request[REQUESTER] = _requester(session, role, account)
+        if request.method == METH_GET:
+            return await handler(request)
+        if account:
             # The path of a reply holds the id of its command, which only one browser may know.
             path = "/commands" if request.path.startswith("/commands/") else request.path
             if request.match_info.get("question") not in _REPEATED:
@@ -339,6 +346,10 @@ class PageServer:
         finally:
             REMOTE_ADMIN.reset(before)
             self._answers.expire()
+
+    def _may_use(self, request: web.Request, session: Session, role: Role, needed: Role) -> bool:
+        """An account can be a labeller besides its highest role."""
+        return may_use(role, needed) or bool(session.person and self._proxy.has_role(request, needed))
 
     def _session(self, request: web.Request) -> Session | None:
         try:
@@ -383,7 +394,7 @@ class PageServer:
             return answer({"signed_in": False, "refusal": error_body(error)["error"]})
         if session is None or (role := self._access.role(session)) is None:
             return answer({"signed_in": False})
-        views = [view for view in self._views if may_use(role, view.role)]
+        views = [view for view in self._views if self._may_use(request, session, role, view.role)]
         about = {**self._about, "person": session.person[0]} if session.person else self._about
         if "key" in request.query:
             about = {**about, "is_admin_key": self._access.is_admin(_bytes(request.query, "key"))}
@@ -422,6 +433,12 @@ class PageServer:
         response = answer({})
         response.del_cookie(self._cookie, path=self._cookie_path(request))
         return response
+
+
+def _requester(session: Session, role: Role, account: str) -> Requester:
+    key_id = session.admin if role == "admin" else b""
+    name = ", ".join(filter(None, (account and f"account {account!r:.80}", session.link_of)))
+    return Requester(name if name or key_id else session.title, key_id, role == "admin", session.dataset)
 
 
 def _manual() -> web.AbstractRouteDef:

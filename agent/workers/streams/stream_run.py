@@ -5,7 +5,6 @@ files and readings wait for it, and a camera's frames are dropped.
 """
 
 import asyncio
-import hashlib
 import math
 from collections import Counter, deque
 from collections.abc import Callable
@@ -24,7 +23,7 @@ from agent.serving.fair_queue import APPLICATION_CHARS_MAX
 from agent.serving.model_signature import Signature
 from agent.streams.events import EventMachine, event_machine
 from agent.streams.model_requests import ModelRequest, frame_request, only_fields, window_request
-from agent.streams.source_spec import SourceSpec
+from agent.streams.source_spec import SourceSpec, finished_files_name
 from agent.streams.windows import Windows
 from agent.wire.documents.stream import Stream
 from agent.wire.internal.calls import Caller
@@ -45,8 +44,7 @@ ERROR_CHARS_MAX: Final = 600
 def source_spec(stream: str, source: str, settings: SiteSettings) -> SourceSpec:
     """Return how a stream connects to its source. Any other change applies without a new connection."""
     part = settings.sources[source]
-    identity = hashlib.sha256(repr((stream, source, part.url)).encode()).hexdigest()[:16]
-    return part.spec(source, state_file=str(settings.streams_dir / f"folder-{identity}.db"))
+    return part.spec(source, state_file=str(settings.streams_dir / finished_files_name(stream, source, part.url)))
 
 
 _SEE_LIST = "`atoll stream list` at that site shows the error"

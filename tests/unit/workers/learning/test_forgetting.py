@@ -4,13 +4,13 @@ import json
 from dataclasses import replace
 
 import pytest
-from agent.wire.origin import Origin
 
 from agent.drivers.system.clock import wall_s
 from agent.foundation.errors import Refused
 from agent.serving.named.model_names import NOTE, Column, ModelNames, Prediction
 from agent.wire.internal.calls import Caller
 from agent.wire.internal.learning_messages import TappedRequest
+from agent.wire.origin import Origin
 from agent.wire.residency_matching import Group
 from agent.workers.learning.forgetting import Forgetting
 from agent.workers.learning.local_models import LocalModels
