@@ -326,10 +326,8 @@ class PageServer:
                 mend=f"{'press Use a key' if session.person else 'sign out'}, then sign in with an admin's key",
             )
         request[SESSION] = session
-        if request.path == "/events":
-            return await handler(request)
         # Samples are never shared answers: each reader goes on record, and no copy outlives `forget`.
-        if request.method == METH_GET and needed != "labeller":
+        if request.method == METH_GET and needed != "labeller" and request.path != "/events":
             return await self._answers.answer(request, handler)
         account = self._proxy.account(request, _address(request))
         request[REQUESTER] = _requester(session, role, account)

@@ -12,5 +12,7 @@ def stated_roles() -> dict[str, str]:
     """The lowest role of each ``PageRoute``, by its method and path."""
     text = "".join(path.read_text() for path in Path(daemon.__file__).parent.rglob("*.py"))
     found = {f"{method.upper()} {path}": role for role, method, path in STATED.findall(text)}
-    assert len(found) == len(re.findall(r"(?<!class )PageRoute\(", text)), "write each role and path as a literal"
+    assert len(found) == len(re.findall(r"(?<!class )PageRoute\((?!route\.role)", text)), (
+        "write each role and path as a literal"
+    )
     return found
