@@ -144,6 +144,16 @@ class SiteUpgrade:
             return []
         return [f"the upgrade to {part.version} failed here: {part.state.reason}"]
 
+    def missing_package(self, now: float) -> tuple[Release, Build, bool] | None:
+        """The package that this site is ready to fetch, and whether that waits for the hours of a paid link."""
+        release, part = self.newest(), self.part
+        if release is None or release.is_withdrawn or part is None or part.state.stage is not Stage.WAITING:
+            return None
+        build, waits = self._build(release), self._waits_for_hours(release, now)
+        if build is None or build.manifest in self._site_blobs.held or not (waits or self._fetch_at > now):
+            return None
+        return release, build, waits
+
     def peers_of(self, release: Release, now: float) -> dict[SiteId, RolloutPeer]:
         """The other sites that take part, as they are now; also if this one has ended or takes no part."""
         id_, named = release_id(release), as_set(release.sites)

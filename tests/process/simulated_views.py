@@ -177,12 +177,16 @@ class SimulatedViews:
     # --- trials, training and data flows ---------------------------------------------------------
     gpus: tuple[dict[str, object], ...] = ()
 
+    async def _downloads(self, _: web.Request) -> web.Response:
+        return web.json_response({"downloads": [], "silent": [], "not_asked": 0})
+
     async def _gpus(self, _: web.Request) -> web.Response:
         return web.json_response({"gpus": self.gpus})
 
     def routes(self) -> list[web.RouteDef]:
         return [
             web.get("/1/gpus", self._gpus),
+            web.get("/1/downloads", self._downloads),
             *models.routes(self),
             web.get("/data/model/inputs", self._inputs),
             web.post("/data/model/ask", self._ask),

@@ -28,6 +28,7 @@ from agent.cli.models.removal_confirmation import NAMES_SHOWN_MAX, confirm_losse
 from agent.cli.shared.catalog_document_submission import check_can_publish, load_signer, submit_bodies
 from agent.cli.shared.client import AdminClient
 from agent.cli.shared.config_lookup import admin_client
+from agent.cli.shared.download_progress import PushProgress
 from agent.cli.shared.output import ROWS_MAX, abridged, clean, print_json, size, span
 from agent.foundation.errors import AtollError, NotFound, UsageError
 from agent.serving.pipeline_tasks import TASKS
@@ -349,7 +350,7 @@ def _wait(
     deployment: Deployment,
     version: ModelVersion,
 ) -> int:
-    before = time.monotonic()
+    before, progress = time.monotonic(), PushProgress(client, version, is_quiet=args.json)
     while True:
         asked_at = time.monotonic()
         answer = client.get("/1/models", model=args.name)
@@ -360,6 +361,7 @@ def _wait(
         took_s = time.monotonic() - before
         if state.is_settled or took_s > args.timeout:
             break
+        progress.print_if_due()
         time.sleep(pause_s)  # only this command waits
     if args.json:
         digest = version.manifest.hex()
@@ -376,8 +378,8 @@ def _wait(
     if not state.is_settled:
         raise AtollError(
             f"{args.name}:{args.version} is not ready everywhere after {span(args.timeout)}",
-            why=str(state),
-            mend="check later with `atoll model list`; `atoll members` shows which sites are alive",
+            why="; ".join(filter(None, (str(state), progress.line()))),
+            mend="check later with `atoll model status`; `atoll members` shows which sites are alive",
         )
     ready = [clean(place["name"]) for place in state.places if place["state"] == "ready"]
     if ready and not args.json:

@@ -13,6 +13,7 @@ from typing import Any, BinaryIO
 from agent.cli.shared.catalog_document_submission import check_can_publish, load_signer, submit_bodies
 from agent.cli.shared.client import AdminClient
 from agent.cli.shared.config_lookup import admin_client
+from agent.cli.shared.download_progress import progress_by_site
 from agent.cli.shared.output import ROWS_MAX, abridged, clean, print_json, size, span
 from agent.cli.shared.text_files import unreadable
 from agent.cli.shared.wave_tables import print_progress
@@ -159,6 +160,8 @@ def status(args: argparse.Namespace) -> int:
         print("There has been no upgrade.")
         return 0
     _print_release(release)
+    for site, text in [*progress_by_site(admin_client(args), RELEASE, "", release["version"]).items()][:ROWS_MAX]:
+        print(f"download   {clean(site)}: {text}")
     return 0
 
 

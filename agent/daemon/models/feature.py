@@ -16,6 +16,7 @@ from agent.daemon.core.outlets import NO_DATA, guarded
 from agent.daemon.models import health
 from agent.daemon.models.application_tokens import AdminApplications
 from agent.daemon.models.cluster_request_stats import QUESTION, ClusterModelRequests
+from agent.daemon.models.downloads import DOWNLOADS_QUESTION, Downloads
 from agent.daemon.models.gateway_settings import gateway_settings
 from agent.daemon.models.idempotency_key_store import IdempotencyKeys
 from agent.daemon.models.loading import AdminModels
@@ -88,7 +89,8 @@ async def wire_models(core: Core, audit: AuditLog, connections: GatewayConnectio
     publishing = AdminPublishing(site, core.blobs, core.mesh, inference.workers)
     requests = ClusterModelRequests(site, core.questions, inference.model_requests)
     http = host_port(core.settings.listen.http_host, core.settings.listen.http_port)
-    with_routes = (inference.workers, admin, tokens, rollouts, publishing)
+    downloads = Downloads(site, core.blobs, core.questions)
+    with_routes = (inference.workers, downloads, admin, tokens, rollouts, publishing)
 
     async def status() -> Json:
         return {
@@ -102,7 +104,10 @@ async def wire_models(core: Core, audit: AuditLog, connections: GatewayConnectio
         derives_from=NO_DATA,  # except for the counts of requests
         views=VIEWS,
         routes=[route for part in with_routes for route in part.routes()],
-        member_questions={QUESTION: guarded(requests.answer, core.live_origins, "load")},
+        member_questions={
+            DOWNLOADS_QUESTION: downloads.answer,
+            QUESTION: guarded(requests.answer, core.live_origins, "load"),
+        },
         checks=[
             lambda: [tokens.check(), health.process_check("gateway", inference.gateway, monotonic_s())],
             lambda: health.worker_checks(inference.workers, monotonic_s()),

@@ -1,6 +1,7 @@
 // Models: where each is served, how often it is asked, rollouts, and a form to try one.
 
 import { deployment } from "./deploy.js";
+import { downloadsPanel } from "./downloads.js";
 import { badge, byName, bytes, choice, element, explanation, inPlace, mountItems, number, plural, searchField, setChildren, setText, table, withQuery } from "./elements.js";
 import { trial } from "./model_trial.js";
 import { lineChart, sparkline } from "./plots.js";
@@ -221,6 +222,7 @@ function showModel(place, site, name) {
   const requests = lineChart({ title: "Requests/s, last 5 minutes", x: "minutes", y: "requests per second", low: 0 });
   const latency = lineChart({ title: "p99 in ms, last 5 minutes", x: "minutes", y: "ms", low: 0 });
   const rollout = rolloutPanel(site);
+  const downloads = downloadsPanel(site, "model", name);
   const places = table({
     caption: `Sites that serve ${name}`,
     key: (row) => `${row.name} ${row.version}`,
@@ -240,7 +242,7 @@ function showModel(place, site, name) {
   const plots = element("section", { class: "panel", hidden: true }, element("div", { class: "pair" }, requests.element, latency.element), some);
   let drawn = []; // sites and versions that have lines
   const tried = site.isAdmin() ? trial(site, name) : null;
-  const stack = element("div", { class: "stack" }, element("section", { class: "panel long" }, element("h3", {}, "Served at"), finding, places.element), plots, rollout.element);
+  const stack = element("div", { class: "stack" }, element("section", { class: "panel long" }, element("h3", {}, "Served at"), finding, places.element), plots, rollout.element, downloads.element);
   let isFirst = true;
   place.append(
     element("p", {}, element("a", { href: "#/models" }, "All models"), " · ", element("a", { href: `#/history//${encodeURIComponent(name)}` }, "Its history")),
@@ -284,7 +286,7 @@ function showModel(place, site, name) {
     if (isFirst) stack.prepend(...(answer.rollout ? [rollout.element] : []), ...(busy.length ? [plots] : [])); // what begins later pushes nothing down
     isFirst = false;
   }
-  return () => stop();
+  return () => (stop(), downloads.stop());
 }
 
 function row(version, one, windowS) {

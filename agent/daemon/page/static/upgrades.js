@@ -2,6 +2,7 @@
 
 import { badge, byName, duration, element, explanation, plural, searchField, setText, table, withQuery } from "./elements.js";
 import { aboutHere, changeButtons, failure, stageBadge, waves } from "./rollouts.js";
+import { downloadsPanel } from "./downloads.js";
 import { changeUpgrade } from "./upgrade_changes.js";
 
 const QUESTIONS = {
@@ -43,6 +44,7 @@ export function mount(root, site) {
   const finding = element("div", { class: "bar", hidden: true }, searchField("Find sites", "Name, region, address", follow), listed);
   const all = element("section", { class: "panel", hidden: true }, element("h2", {}, "Sites"), none, finding, rows.element); // until it is known what stands above
   root.append(panel, all);
+  let downloads = null; // sites are asked only once an upgrade is under way
 
   function draw() {
     const places = new Map((release?.waves ?? []).flatMap((wave, index) => wave.map((one) => [one.name, { ...one, wave: index + 1 }])));
@@ -77,6 +79,10 @@ export function mount(root, site) {
       setText(heading, release.is_withdrawn ? `Back from Atoll ${release.version}` : `Upgrade to Atoll ${release.version}`);
       state.replaceChildren(badge(kind, `${text}: ${done} of ${total} sites done`));
       bars.update(release);
+      if (!downloads && sum((stage) => stage === "waiting")) {
+        downloads = downloadsPanel(site, "release");
+        root.append(downloads.element);
+      }
       setText(here, aboutHere(site, release.here));
       setText(terms, `Each site must run without problems for ${duration(release.observe_s)} before the next wave begins.`);
       buttons.allow(changesOf(release));

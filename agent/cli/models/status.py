@@ -1,0 +1,52 @@
+"""``atoll model status``: each site's state for a model, and how far its download is."""
+
+import argparse
+
+from agent.cli.shared.config_lookup import admin_client
+from agent.cli.shared.download_progress import progress_of
+from agent.cli.shared.output import ROWS_MAX, abridged, print_json, print_table
+from agent.foundation.errors import NotFound
+
+
+def status(args: argparse.Namespace) -> int:
+    """Print a row for each version at each site, those that are not ready first."""
+    client = admin_client(args)
+    name, _, version = (args.model or "").partition(":")
+    found = client.get("/1/downloads", name=name)
+    models = [model for model in client.get("/1/models", model=name)["models"] if version in ("", model["version"])]
+    if name and not models:
+        raise NotFound(f"there is no model {args.model}", mend="see atoll model list")
+    rows = []
+    for model in models:
+        key = model["name"], model["version"]
+        downloads = {row["site"]: row for row in found["downloads"] if (row["name"], row["version"]) == key}
+        states = dict.fromkeys(downloads, ("fetching", ""))
+        states |= {site["name"]: (site["state"], site["reason"]) for site in model["sites"]}
+        for site, (state, reason) in states.items():
+            download = None if state == "ready" else downloads.get(site)
+            rows.append({"model": ":".join(key), "site": site, "state": state, "reason": reason, "download": download})
+    rows.sort(key=lambda row: row["state"] == "ready")
+    if args.json:
+        print_json({"sites": rows, "silent": found["silent"], "not_asked": found["not_asked"]})
+        return 0
+    print_table(
+        ("model", "site", "state", "download", "why"),
+        [
+            (
+                row["model"],
+                row["site"],
+                row["state"],
+                progress_of(row["download"]) if row["download"] else "",
+                row["reason"],
+            )
+            for row in rows[:ROWS_MAX]
+        ],
+        nothing="Nothing is served or downloaded.",
+    )
+    if len(rows) > ROWS_MAX:
+        print(f"--json lists all {len(rows)} rows")
+    if found["silent"]:
+        print(f"no progress is known of {abridged(found['silent'], ROWS_MAX)}: no answer, or an older release")
+    if found["not_asked"]:
+        print(f"{found['not_asked']} more sites were not asked for their progress")
+    return 0

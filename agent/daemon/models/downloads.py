@@ -1,0 +1,131 @@
+"""How far each site has downloaded its models, or the package of an upgrade.
+
+Sites are asked only while somebody looks, so progress costs no gossip.
+"""
+
+import asyncio
+from collections.abc import Iterable, Mapping
+from contextlib import suppress
+from operator import itemgetter
+from typing import Any
+
+from aiohttp import web
+
+from agent.catalog.deployment_site_matching import place_of, selects
+from agent.daemon.api.json_bodies import Json, answer
+from agent.daemon.api.many_sites import ask_sites
+from agent.daemon.api.roles import PageRoute
+from agent.daemon.api.site_listing import LISTED_MAX
+from agent.daemon.core.site_names import living_names
+from agent.daemon.core.site_questions import SiteQuestions
+from agent.daemon.models.cluster_request_stats import ASKED_AT_ONCE, MODELS_TOLD_MAX, WAIT_S
+from agent.drivers.blobs.blob_store import BlobStore
+from agent.drivers.system.clock import monotonic_s
+from agent.foundation.errors import AtollError
+from agent.foundation.ids import Digest
+from agent.site.site import Site
+from agent.wire.catalog_documents import Deployment, Key
+from agent.wire.gateway_control_messages import model_key
+from agent.wire.limits import CHUNK_BYTES
+
+DOWNLOADS_QUESTION = "downloads"
+FRESH_S, SITES_PER_S = 2.0, 20
+"""Answers are used again for this time, or for longer if there are many, since a page reads them every second."""
+_TYPES = {"kind": str, "name": str, "version": str, "bytes": int, "total_bytes": int, "waits_for_hours": str}
+
+
+class Downloads:
+    """Answers for this site, and collects the answers of the others."""
+
+    def __init__(self, site: Site, blobs: BlobStore, questions: SiteQuestions) -> None:
+        self._site, self._blobs, self._questions = site, blobs, questions
+        self._heard: dict[str, list[Json] | None] = {}
+        """The downloads of each site that was asked; None without an answer."""
+        self._fresh_until = 0.0
+        self._asking = asyncio.Lock()
+
+    async def answer(self, _: Mapping[str, Any], by: str) -> Json:  # noqa: ARG002 - the same for all
+        """Answer with ``downloads``, which have the keys of ``_TYPES``; ``waits_for_hours`` is empty unless paused."""
+        site, rows = self._site, []
+
+        async def add(kind: str, name: str, version: str, files: Iterable[Digest], total: int, *, waits: bool) -> None:
+            done = await asyncio.to_thread(bytes_here, self._blobs, files)
+            values = kind, name, version, min(done, total or done), total, site.settings.transfer_hours if waits else ""
+            rows.append(dict(zip(_TYPES, values, strict=True)))
+
+        for item in [item for item in site.site_models.items.values() if item.needs_fetch][:MODELS_TOLD_MAX]:
+            model = item.version
+            await add("model", model.name, model.version, model.blobs, model.bytes, waits=item.is_put_off)
+        if missing := site.upgrade.missing_package(monotonic_s()):
+            release, build, waits = missing
+            await add(release.kind, release.name, release.version, [build.manifest], build.bytes, waits=waits)
+        return {"downloads": rows}
+
+    async def of_fleet(self, kind: str, name: str) -> Json:
+        """Keys: downloads (as in ``answer``, with site), silent [site names], not_asked (number of sites)."""
+        sites = [self._site.identity.claims.name, *living_names(self._site)]
+        if len(sites) > LISTED_MAX:
+            lacking = self._lacking(name)
+            sites.sort(key=lambda site: site not in lacking)
+        asked = sites[:LISTED_MAX]
+        async with self._asking:
+            await self._ask(asked)
+        rows = [row for site in asked for row in self._heard[site] or () if row["kind"] == kind]
+        return {
+            "downloads": sorted((row for row in rows if name in ("", row["name"])), key=itemgetter("site")),
+            "silent": [site for site in asked if self._heard[site] is None],
+            "not_asked": len(sites) - len(asked),
+        }
+
+    def _lacking(self, model: str) -> set[str]:
+        """The members that the model's deployment selects, and that do not serve its version yet."""
+        site = self._site
+        entry = site.catalog.get(Key("deployment", model))
+        if entry is None or not isinstance(deployment := entry.body, Deployment):
+            return set()
+        key = model_key(model, deployment.version)
+        others = (
+            site.identities.get(member.site) for member in site.swim.members().values() if key not in member.ready
+        )
+        places = (place_of(identity.claims) for identity in others if identity)
+        return {place.name for place in places if selects(deployment, (), place, site.identities.groups)}
+
+    async def _ask(self, sites: list[str]) -> None:
+        if monotonic_s() >= self._fresh_until:
+            self._heard, self._fresh_until = {}, monotonic_s() + max(FRESH_S, len(sites) / SITES_PER_S)
+        unheard = [site for site in sites if site not in self._heard]
+        self._heard |= dict.fromkeys(unheard)
+
+        async def heard(site: str, reply: Json | AtollError) -> None:
+            if isinstance(reply, dict) and isinstance(rows := reply.get("downloads"), list):
+                self._heard[site] = [row | {"site": site} for row in rows[: MODELS_TOLD_MAX + 1] if _is_download(row)]
+
+        try:
+            async with asyncio.timeout(WAIT_S):
+                await ask_sites(
+                    unheard, lambda site: self._questions.ask(site, DOWNLOADS_QUESTION), heard, ASKED_AT_ONCE
+                )
+        except TimeoutError:
+            self._fresh_until += WAIT_S  # otherwise each caller in the queue would wait for the silent site again
+
+    def routes(self) -> list[web.RouteDef]:
+        """Routes of the admin API, for ``AdminServer.start``."""
+
+        async def show(request: web.Request) -> web.Response:
+            return answer(await self.of_fleet(request.query.get("kind", "model"), request.query.get("name", "")))
+
+        return [PageRoute("viewer", web.get("/1/downloads", show))]
+
+
+def bytes_here(blobs: BlobStore, files: Iterable[Digest]) -> int:
+    """Count the verified chunks on disk, so that the figure holds across pauses and restarts. Blocks."""
+    total = 0
+    for digest in files:
+        with suppress(AtollError):  # its download has not begun
+            chunks = int.from_bytes(blobs.read_map(digest), "little").bit_count()
+            total += min(chunks * CHUNK_BYTES, blobs.manifest(digest).bytes)
+    return total
+
+
+def _is_download(row: object) -> bool:
+    return isinstance(row, dict) and all(type(row.get(key)) is kind for key, kind in _TYPES.items())

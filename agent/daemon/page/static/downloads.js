@@ -1,0 +1,38 @@
+// How far each site has downloaded a model, or the package of an upgrade.
+
+import { badge, bytes, element, plural, setText, table, withQuery } from "./elements.js";
+
+const share = (row) => (row.total_bytes ? row.bytes / row.total_bytes : 0);
+
+/** A panel that is hidden while no site downloads: `{element, stop()}`. */
+export function downloadsPanel(site, kind, name) {
+  const rows = table({
+    caption: "Downloads of each site",
+    key: (row) => `${row.site} ${row.version}`,
+    columns: [
+      { title: "Site", value: (row) => row.site },
+      { title: "Version", value: (row) => row.version },
+      { title: "Progress", value: share, show: progress },
+      { title: "State", value: (row) => row.waits_for_hours, show: state },
+    ],
+  });
+  const unknown = element("p", { class: "hint" });
+  const panel = element("section", { class: "panel long downloads", hidden: true }, element("h3", {}, "Downloads"), rows.element, unknown);
+  const stop = site.follow(withQuery("/1/downloads", { kind, name }), (answer) => {
+    if (!answer) return;
+    panel.hidden = !answer.downloads.length;
+    rows.update(answer.downloads);
+    const missing = answer.silent.length + answer.not_asked;
+    setText(unknown, missing ? `No figures from ${plural(missing, "site")}.` : "");
+  });
+  return { element: panel, stop };
+}
+
+function progress(row) {
+  const text = row.total_bytes ? `${bytes(row.bytes)} of ${bytes(row.total_bytes)}` : bytes(row.bytes);
+  return element("div", {}, element("progress", { value: String(share(row)), "aria-label": `Download of ${row.site}` }), element("span", { class: "why" }, text));
+}
+
+function state({ waits_for_hours: hours }) {
+  return hours ? element("div", {}, badge("warning", "paused"), element("span", { class: "why" }, `until its hours ${hours}`)) : badge("off", "fetching");
+}

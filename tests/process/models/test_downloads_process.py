@@ -1,0 +1,51 @@
+"""The hub shows the download of a shop that accepts no calls, and of one that waits for its hours."""
+
+import re
+import time
+
+import aiohttp
+import pytest
+from chromium import Chromium
+from daemon_cluster import admit, found, running, scratch, start_together, wait_for
+from serving_site import MAGIKA
+
+from agent.drivers.system.clock import wall_s
+
+pytestmark = [pytest.mark.process, pytest.mark.timeout(300)]
+
+
+async def test_the_progress_of_each_site_is_shown_in_the_terminal_and_the_web_ui(tmp_path) -> None:
+    hours = time.strftime("%H:00-%H:30", time.localtime(wall_s() + 3 * 3600))
+    with scratch() as folder:
+        hub = found(folder, "hub")
+        hub.configure("[serving]\nblob_bytes_per_s = 100_000")
+        shop = admit(hub, "shop", extra="[network]\ninbound = false")
+        van = admit(hub, "van", extra=f'[membership]\nlink = "metered"\ntransfers = "{hours}"')
+
+        def fetched() -> dict:
+            rows = hub.json("model", "status", "types")["sites"]
+            return {row["site"]: row["download"] and row["download"]["bytes"] for row in rows}
+
+        with running(hub, shop, van):
+            start_together(hub, shop, van)
+            push = "model", "push", str(MAGIKA), "--name", "types", "--version", "1", "--everywhere"
+            hub.cli(*push, "--no-wait")
+            wait_for(lambda: 0 < fetched()["shop"] < MAGIKA.stat().st_size, 60, "a part has arrived", [hub, shop])
+            wait_for(lambda: fetched()["van"] == 0, 60, "the van waits", [hub, van])
+            waited = hub.cli(*push, "--timeout", "5", ok=False).stderr
+            assert re.search(rf"van has 0 B of .* paused until its hours {hours}", waited)
+            async with aiohttp.ClientSession() as http:
+                browser = await Chromium.start(http, tmp_path)
+                try:
+                    await browser.show(1280, 800)
+                    await browser.go(hub.admin.post("/1/page")["url"])
+                    await browser.until("!!document.querySelector('nav a')")
+                    await browser.run("location.hash = '#/models/types'")
+                    await browser.until(f"document.querySelector('.downloads').innerText.includes('{hours}')")
+                    hub.configure()
+                    hub.cli("reload")
+                    van.cli("model", "load", "types:1")
+                    wait_for(lambda: fetched() == dict.fromkeys(("hub", "shop", "van")), 60, "all have it", [shop, van])
+                    await browser.until("document.querySelector('.downloads').hidden")
+                finally:
+                    await browser.close()
