@@ -13,6 +13,7 @@ from agent.daemon.core.feature_interface import Core, Feature
 from agent.daemon.core.findings import Finding, Reader, for_each, problem_if
 from agent.daemon.core.outlets import Itemized, itemized_routes
 from agent.daemon.jobs import result_routes
+from agent.daemon.jobs.budget_witnesses import SPENDING_QUESTION, BudgetWitnesses
 from agent.daemon.jobs.code_approval import AdminCode
 from agent.daemon.jobs.code_reviews import QUESTION, AdminReviews
 from agent.daemon.jobs.committees import AdminCommittees
@@ -52,6 +53,8 @@ async def wire_jobs(core: Core, audit: AuditLog) -> JobsFeature:
     datasets = core.effect_runner.datasets
     results = AdminJobResults(driver, blobs, core.mesh, core.trainers, datasets)
     privacy = AdminPrivacy(site, core.effect_runner.ledgers, core.questions)
+    witnesses = BudgetWitnesses(site, store, core.effect_runner.ledgers, core.questions)
+    await witnesses.load()
     jobs = AdminJobs(site, driver, store, blobs, core.mesh, results, core.obstacles, privacy)
     sums = StatisticsContribution(core.settings, driver, audit, core.effect_runner.ledgers)
     statistics = AdminStatistics(site, core.mesh, sums, lambda: (one for one, _ in core.away()))
@@ -91,12 +94,13 @@ async def wire_jobs(core: Core, audit: AuditLog) -> JobsFeature:
         member_questions={
             QUESTION: Itemized(reviews.answer),
             ACCOUNT_QUESTION: Itemized(privacy.answer),
+            SPENDING_QUESTION: Itemized(witnesses.answer),
             "dataset-names": Itemized(dataset_names),
         },
         checks=[Itemized(_checks, core)],
         slow_checks=[Itemized(lambda: [privacy.check()])],
         status=Itemized(status),
-        tasks=[review_log.run],
+        tasks=[review_log.run, witnesses.run],
         calls=[sums.wrap],
         reconfigure=[reconfigure, sums.reconfigure],
         jobs=jobs,
