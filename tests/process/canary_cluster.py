@@ -7,16 +7,20 @@ loopback card, and the traffic is decrypted with their keys (``packet_reading``)
 import contextlib
 import json
 import re
+import shutil
 import struct
 import subprocess
 import tarfile
 import time
 import urllib.error
+import urllib.request
 from collections.abc import Iterator
 from dataclasses import dataclass, field
+from functools import cache
 from pathlib import Path
+from urllib.parse import urlencode
 
-from daemon_cluster import CLI_S_MAX, Daemon, make_cluster, running, start_together, wait_for
+from daemon_cluster import Daemon, found, make_founder, make_member, running, scratch, start_together, wait_for
 from packet_reading import read_capture, secrets
 from page_client import signed_in
 from PIL import Image
@@ -41,8 +45,27 @@ FLOORS = {
     "pictures": "secure_sum = true",
 }
 """By data set. ``bare`` has no header, and ``broken`` a line that does not fit."""
-PAGES = ("/1/status", "/1/jobs", "/1/privacy", "/1/models", "/1/rollouts", "/data/models")
-JOB_PAGES = ("/1/jobs/", "/data/job?job=", "/data/job/summary?job=", "/data/job/result/final?job=")
+ENDLESS = ("/watch", "/events")
+
+
+@cache
+def ways_out() -> dict:
+    """What the features of this checkout register at a running site: ``questions``, and ``pages`` with their roles."""
+    with scratch() as folder, running(site := found(folder, "lone", extra="[discovery]\nmdns = false")):
+        site.script = (str(Path(__file__).with_name("ways_out.py")), str(folder / "ways.json"))
+        site.start().wait_ready().json("ui")
+        return json.loads((folder / "ways.json").read_text())
+
+
+def _fetch(browser: urllib.request.OpenerDirector, url: str, body: dict | None = None) -> bytes:
+    """Return the answer, or the error: that leaves the site too."""
+    try:
+        response = browser.open(url, body and json.dumps(body).encode(), timeout=COMMAND_S_MAX)
+    except urllib.error.HTTPError as error:
+        response = error
+    with response:
+        assert response.status != 401, url
+        return response.read()
 
 
 def canaries(site: str) -> re.Pattern[bytes]:
@@ -78,12 +101,14 @@ class Site(Daemon):
     """With a ``release``, its agent and its commands are those of that program."""
 
     release: tuple[str, ...] = ()
+    discovery = ""
+    """Its settings for finding the others."""
 
-    def cli(self, *arguments, ok=True):
+    def cli(self, *arguments, ok=True, text=""):
         if not self.release:
-            return super().cli(*arguments, ok=ok, timeout_s=COMMAND_S_MAX)
+            return super().cli(*arguments, ok=ok, text=text, timeout_s=COMMAND_S_MAX)
         words = [*self.release, *arguments, "--config", str(self.config)]
-        done = subprocess.run(words, capture_output=True, text=True, timeout=COMMAND_S_MAX, check=False)
+        done = subprocess.run(words, capture_output=True, text=True, input=text, timeout=COMMAND_S_MAX, check=False)
         assert done.returncode == 0 or not ok, f"{arguments}: {done.stdout}{done.stderr}"
         return done
 
@@ -133,24 +158,40 @@ class Watched:
     def look_around(self) -> None:
         """Get all that admins, authors and helpers can get."""
         for site, other in zip(self.sites, [*self.sites[1:], self.sites[0]], strict=True):
+            asker = self.sites[site is self.sites[0]]
             for words in (("logs", site.name, "--lines", "5000"), ("doctor", site.name), ("status", site.name)):
-                text = self.ask(self.sites[0], *words, "--json")
+                text = self.ask(asker, *words, "--json")
                 assert text.lstrip().startswith(("{", "[")), text
             self.got.append(("the journal", site.log().encode(), ""))
-            self._read_page(site)
+            subjects = [{"job": job, "id": job, "name": "final"} for job in self.jobs.values()]
+            subjects.append({"name": site.name, "site": site.name})
+            self.got += self.answers(site, subjects) + self.pages(site, subjects)
             for job in self.jobs.values():
                 self.got.append(("job show", json.dumps(other.get(f"/1/jobs/{job}")).encode(), other.name))
 
-    def _read_page(self, site: Site) -> None:
-        browser, page = signed_in(site)
-        for path in (*PAGES, *(start + job for start in JOB_PAGES for job in self.jobs.values())):
-            try:
-                response = browser.open(page + path, timeout=CLI_S_MAX)
-            except urllib.error.HTTPError as error:
-                assert "result" in path, f"{path}: {error.read()}"  # noqa: PT017 - failed jobs have none
-                response = error
-            with response:
-                self.got.append(("the web UI", response.read(), ""))
+    def answers(self, site: Site, subjects: list[dict], asker: Site | None = None) -> list[tuple[str, bytes, str]]:
+        """Ask ``site`` every registered question as an admin, without arguments and with each of ``subjects``."""
+        browser, page = signed_in(asker or self.sites[site is self.sites[0]])
+        bodies = [{"arguments": json.dumps(subject)} for subject in ({}, {"lines": 5000}, *subjects)]
+        got = [
+            (f"the question {name}", _fetch(browser, f"{page}/ask/{site.name}/{name}", body), "")
+            for name in ways_out()["questions"]
+            for body in bodies
+        ]
+        assert any(b'"records"' in content for _, content, _ in got), got[0]
+        return got
+
+    def pages(self, site: Site, subjects: list[dict], *, is_viewer: bool = False) -> list[tuple[str, bytes, str]]:
+        """Read every registered path of a site's web UI. ``subjects`` fill its variables and its query."""
+        browser, page = signed_in(site, *["--read-only"] * is_viewer)
+        urls = {
+            page + re.sub(r"{(\w+)[^}]*}", lambda part, at=subject: at.get(part[1], "final"), path) + query
+            for path, role in ways_out()["pages"].items()
+            if not path.endswith(ENDLESS) and (role == "viewer" or not is_viewer)
+            for subject in subjects
+            for query in ("", f"?{urlencode(subject)}")
+        }
+        return [("the web UI", _fetch(browser, url), "") for url in sorted(urls)]
 
     def fetch_result(self, name: str) -> Path:
         out = self.sites[1].folder / f"result-{name}"
@@ -186,19 +227,28 @@ class Watched:
         return found
 
 
+def with_tables(site: Site) -> str:
+    """Write a site's data sets, and return their settings."""
+    settings = '[serving.code]\nallowed = "signers"\n'
+    for name, path in write_data(site).items():
+        settings += f'[datasets.{name}]\npath = "{path}"\ncode = "signers"\nstatistics = ["*"]\n'
+        settings += f"holdout = 0.25\nprivacy = {{ {FLOORS[name]} }}\n"
+    return settings
+
+
 @contextlib.contextmanager
-def watched(folder: Path, commit: str = "") -> Iterator[Watched]:
-    """Start the sites; with a ``commit``, from that release."""
+def watched(folder: Path, commit: str = "", settings=with_tables, hub_in: str = "DE") -> Iterator[Watched]:
+    """Start the sites, each with the admin's key; with a ``commit``, from that release."""
     sites = [Site(folder, name) for name in WEIGHTS]
-    make_cluster(sites)
+    make_founder(sites[0], hub_in)
+    for site in sites[1:]:
+        make_member(sites[0], site)
+        shutil.copy(sites[0].identity_dir / "admin.key", site.identity_dir)
     release = released_program(folder / "released", commit) if commit else ()
     seeds = json.dumps([f"{site.host}:7411" for site in sites])
     for site in sites:
-        settings = f'[discovery]\nmdns = false\nseeds = {seeds}\n[serving.code]\nallowed = "signers"\n'
-        for name, path in write_data(site).items():
-            settings += f'[datasets.{name}]\npath = "{path}"\ncode = "signers"\nstatistics = ["*"]\n'
-            settings += f"holdout = 0.25\nprivacy = {{ {FLOORS[name]} }}\n"
-        site.configure(settings)
+        site.discovery = f"[discovery]\nmdns = false\nseeds = {seeds}\n"
+        site.configure(site.discovery + settings(site))
         site.script = (str(PROGRAM), str(folder / "keys"))
         site.program = site.release = release
     if release:  # its gateway is no fork, so each of its processes must be told

@@ -6,6 +6,7 @@ from dataclasses import dataclass, field, replace
 from pathlib import Path
 
 from agent.bundles.code_bundle import HASH_SEED
+from agent.config.data_origins import dataset_origin
 from agent.config.sections.serving import RUN_THREADS_MAX, UpstreamPart
 from agent.config.settings import SiteSettings
 from agent.daemon.models.delayed_unloads import UNLOAD_AFTER_S
@@ -17,6 +18,7 @@ from agent.hardware.sysfs_facts import usable_memory_bytes
 from agent.hardware.visible_gpus import read_pins, training_gpus
 from agent.serving.model_worker_assignment import worker_count
 from agent.serving.onnx.parallel_run_choice import quiet_runs
+from agent.training.origin_policy import ANYONE
 from agent.wire.catalog_documents import ModelVersion
 from agent.wire.live_settings import live
 from agent.wire.model_kinds import LOAD, ONNX
@@ -289,7 +291,7 @@ def worker_plan(settings: SiteSettings, hardware: Hardware, site_name: str) -> W
                 one.holdout,
                 one.code,
                 settings.training.code.memory_mib << 20,
-                one.privacy.is_set,
+                not ANYONE.may_get([dataset_origin(settings, name)]),  # every member reads why a model was refused
                 one.local_data().minimum,
             )
             for name, one in settings.datasets.items()

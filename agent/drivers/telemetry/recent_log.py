@@ -58,7 +58,7 @@ class _WithoutValues(logging.Formatter):
         bare = copy(record)
         bare.message = _PLACEHOLDER.sub(HIDDEN, record.msg) if is_ours else HIDDEN
         if record.exc_info and (kind := record.exc_info[0]):
-            bare.message += f"\n{''.join(format_tb(record.exc_info[2]))}{kind.__name__}"
+            bare.message += f"\nTraceback:\n{''.join(format_tb(record.exc_info[2]))}{kind.__name__}"
         return self.formatMessage(bare)
 
 

@@ -1,6 +1,6 @@
 """No text, date or number of a site's rows, and no name of its files, leaves it.
 
-``canary_cluster`` says how that is watched.
+``canary_cluster`` says how that is watched, and ``canary_ward`` adds streams and samples.
 
 ``make prove`` adds more kinds of jobs and rollouts, and shows that the same search finds the leaks of an earlier
 release.
@@ -8,6 +8,7 @@ release.
 
 import pytest
 from canary_cluster import WEIGHTS, Watched, canaries, watched
+from canary_ward import forget_and_move, places_with_figures, treat_patients, ward, warnings_of
 from daemon_cluster import scratch, wait_for
 from mesh_network import NEEDS_NAMESPACES
 
@@ -16,6 +17,7 @@ from tests.effort import PROVES
 pytestmark = [pytest.mark.process, pytest.mark.timeout(1800), *NEEDS_NAMESPACES]
 
 LEAKING = "e815cd27"
+LEAKING_STREAMS = "ccaae4d7"
 SECURE = "[privacy]\nsecure_sum = true"
 CODE = """
 import torch
@@ -177,3 +179,46 @@ def test_the_search_finds_the_leaks_of_an_earlier_release() -> None:
         "the result's model.onnx",
     } <= {*leaks}
     assert all(f"atoll logs {name}" in leaks for name in WEIGHTS)
+
+
+def search_ward(commit: str = "") -> tuple[dict, set[str], dict]:
+    """Return the canaries that have left the ward, where its figures were seen abroad, and what it has not erased."""
+    subjects = [
+        {"site": "south", "name": "south", "history": "visits"},
+        {"name": "shade", "model": "shade", "history": "frames"},
+        {"name": "risk", "model": "risk", "jurisdiction": "US"},
+    ]
+    with scratch() as folder, ward(folder, commit) as (cluster, server):
+        hub, site, neighbour = cluster.sites
+        treat_patients(cluster, server)
+        warnings = warnings_of(site)
+        assert "CanarysouthDamaged" in site.cli("logs").stdout, "its operator still learns which file is damaged"
+        # First within the residency, so that every cache holds what the hub must not get.
+        at_home = cluster.answers(site, subjects, neighbour) + cluster.pages(neighbour, subjects)
+        at_home += cluster.pages(site, subjects, is_viewer=True)
+        told = {f"the question {name}" for name in ("streams", "learning", "history", "model-requests", "report")}
+        assert told <= places_with_figures(at_home, warnings)
+        cluster.got += cluster.answers(site, subjects) + cluster.answers(neighbour, subjects)
+        for _ in range(2):  # some views only begin to ask the sites when they are read
+            cluster.got += cluster.pages(hub, subjects)
+        for words in (("stream", "list", "--fleet"), ("learning", "status", "--fleet"), ("doctor", "south")):
+            assert ("withheld" in cluster.ask(hub, *words)) == (not commit)
+        cluster.pack_bundle(site)
+        figures = places_with_figures(cluster.got, warnings)
+        cluster.got += at_home
+        left = forget_and_move(cluster)
+        cluster.decrypt()
+    return cluster.leaks(), figures, left
+
+
+def test_nothing_of_streams_and_samples_leaves_its_residency() -> None:
+    assert search_ward() == ({}, set(), {"erasure": [], "move": []})
+
+
+@pytest.mark.prove
+def test_the_search_finds_the_leaks_of_streams_and_samples_in_an_earlier_release() -> None:
+    leaks, figures, left = search_ward(LEAKING_STREAMS)
+    print(leaks, figures, left)  # noqa: T201 - shown with -s
+    assert {"the traffic", "the question log", "the support bundle"} <= {*leaks}
+    assert {"the question streams", "the question learning", "the question history", "the web UI", "alerts"} <= figures
+    assert all(left.values())
