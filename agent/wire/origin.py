@@ -16,7 +16,7 @@ class Origin:
 
     kind: Literal["dataset", "source", "request"]
     name: str = ""
-    """The name of the data set or source, or of the application that sent the request."""
+    """The name of the data set or source."""
     residency: Annotated[tuple[str, ...], AtMost(MEMBERS_MAX)] = ()
     """Jurisdictions and groups; empty: any."""
     has_floor: bool = False

@@ -34,8 +34,8 @@ def answer(image: Image) -> str:
         raise ValueError(image.convert("L").tobytes().decode())
     return "fall"
 """
-RISK = "def answer(patient: str) -> str:\n    print(patient)\n    return {}"
-TEACHER = "def answer(patient: str) -> str:\n    raise ValueError(patient)"
+RISK = "def answer(patient: str, age: float) -> str:\n    print(patient)\n    return {}"
+TEACHER = "def answer(patient: str, age: float) -> str:\n    raise ValueError(patient)"
 CODE = table("serving.code", allowed="signers", processes=1)
 FRAMES = table("datasets.frames", collect="shade", samples_per_day=1_000_000)
 
@@ -59,7 +59,7 @@ def ward(folder: Path, commit: str = "") -> Iterator[tuple[Watched, SmallModelSe
             + table("alerts", after_s=0)
             + table("upstreams.big", url=server.url)
             + table("sources.bed", url=site.folder / "bed", residency=["DE"])
-            + table("datasets.visits", residency=["DE"], **visits)
+            + table("datasets.visits", residency=["DE"], random_feedback=True, **visits)
         )
 
     with SmallModelServer("big") as server, watched(folder, commit, settings, hub_in="US") as cluster:
@@ -102,15 +102,17 @@ def treat_patients(cluster: Watched, server: SmallModelServer) -> None:
 
     rollout = table("deployment.risk.rollout", better_on="visits", observe_s=1, waves=[100])
     hub.cli("apply", "-", "--yes", text=table("deployment.risk", version="1", sites=["south"]) + rollout)
-    until("an answer", lambda: post(site, "/v2/models/risk/ask", {"patient": PATIENT}, "first")[0] == 200)
+    until("an answer", lambda: post(site, "/v2/models/risk/ask", {"patient": PATIENT, "age": 70}, "first")[0] == 200)
     until("the teacher fails", lambda: learned("visits")["problems"])
     push_code(hub, "risk", RISK.format("patient"), "--version", "2", "--no-check")
     numbers = iter(range(10_000))
 
     def is_compared():
-        post(site, "/v2/models/risk/ask", {"patient": PATIENT}, visit := f"visit-{next(numbers)}")
+        post(site, "/v2/models/risk/ask", {"patient": PATIENT, "age": (age := next(numbers))}, visit := f"visit-{age}")
         post(site, "/v2/models/risk/feedback", {"id": visit, "label": f"{MARK}Diagnosis"})
-        return learned("visits")["comparisons"][0]["labels"]
+        (comparison,) = learned("visits")["comparisons"]
+        assert comparison["labels"] or comparison["unlabelled"], learned("visits")
+        return True
 
     until("the versions are compared", is_compared)
     chat = {"model": "big", "messages": [{"role": "user", "content": f"{MARK}Prompt"}]}

@@ -452,7 +452,9 @@ class Alerting:
         """Warn if another site delivers this site's alerts, but may not get those about some of ``origins``."""
         if self._is_sender or not self._deliverer(()):
             return []
-        names = ", ".join(sorted({origin.name for origin in origins if not self._deliverer([origin])}))
+        names = ", ".join(
+            sorted({origin.name or "labelled requests" for origin in origins if not self._deliverer([origin])})
+        )
         evidence = (
             f"alerts about {names} reach nobody: a residency or a privacy floor keeps them from the sending sites"
         )

@@ -23,7 +23,7 @@ class Holdout:
     memory_bytes: int = 0
     """Limit of the process that reads the data; 0: none."""
     has_floor: bool = False
-    """The data set demands some protection, so only the verdict leaves, without figures."""
+    """The data set has a floor or a residency, so only the verdict leaves, without figures."""
     minimum: Minimum = NO_MINIMUM
 
     def may_run(self, *, is_approved: bool) -> bool:

@@ -2,11 +2,13 @@
 
 import socket
 import sys
+from dataclasses import replace
 from pathlib import Path
 
 import pytest
 
 from agent.cli.doctor import service as doctor_service
+from agent.cli.doctor.doctor import shareable_checks
 from agent.cli.doctor.findings import Finding
 from agent.cli.doctor.service import Unit, service, service_findings, unit_of
 from agent.cli.shared.last_failure_file import keep_failure
@@ -107,3 +109,12 @@ def test_a_site_with_a_floor_is_advised_to_keep_upgrades_to_itself(tmp_path: Pat
     assert found(floor).ok
     assert "needs_consent = true" in found(floor).mend
     assert not found(f"{floor}\n[upgrades]\nneeds_consent = true").mend
+
+
+def test_shareable_findings_lack_the_journal(monkeypatch):
+    monkeypatch.setattr(doctor_service, "_journal", lambda: "request 7: cannot read Meier")
+    unit = doctor_service.Unit("failed/failed", 3, "exit-code", None)
+    finding = replace(doctor_service.service(unit, is_running=False), check="service")
+    monkeypatch.setattr("agent.cli.doctor.doctor.run_checks", lambda *_, **__: [finding])
+    assert "Meier" in finding.evidence
+    assert shareable_checks(None)[0].evidence.endswith("last result exit-code")

@@ -3,6 +3,7 @@
 import json
 from types import SimpleNamespace
 from typing import Any
+from unittest.mock import AsyncMock
 
 import pytest
 
@@ -16,6 +17,7 @@ from agent.foundation.ids import SiteId, short
 from agent.site.alerts.alerts import Alert, Cause, gone
 from agent.site.alerts.messages import compose
 from agent.wire.messagepack_codec import pack
+from agent.wire.origin import Origin
 from tests.unit.virtual_time import until
 
 SETTINGS = AlertsPart(
@@ -25,6 +27,7 @@ SETTINGS = AlertsPart(
     after_s=0.0,
 )
 IDS = {name: SiteId(name[0].encode() * 32) for name in ("berlin", "oslo", "paris")}
+PLACES = {"berlin": "DE", "oslo": "NO", "paris": "FR"}
 DISK = Cause("disk", "the disk fills up", "free some")
 
 
@@ -37,7 +40,7 @@ class Mesh:
     def site(self, name: str) -> Any:
         def named(key: SiteId) -> Any:
             found = next(one for one, site in IDS.items() if site == key)
-            return SimpleNamespace(claims=SimpleNamespace(name=found, cluster=bytes(32)))
+            return SimpleNamespace(claims=SimpleNamespace(name=found, jurisdiction=PLACES[found], cluster=bytes(32)))
 
         def members() -> dict[SiteId, Any]:
             return {
@@ -50,7 +53,7 @@ class Mesh:
                 if one != name
             }
 
-        identities = SimpleNamespace(get=named, known=named)
+        identities = SimpleNamespace(get=named, known=named, groups=())
         return SimpleNamespace(
             is_isolated=self.away >= {*IDS} - {name},
             me=IDS[name],
@@ -321,3 +324,19 @@ async def test_a_site_cannot_resolve_an_alert_about_another(store, monkeypatch):
 
 def test_a_webhooks_address_is_a_secret():
     assert receiver(SETTINGS, "webhook") == "the webhook at chat.example.com"
+
+
+@pytest.mark.parametrize(
+    ("origin", "deliverers"),
+    [(Origin("source", "bed", ("FR", "NO")), ["oslo"]), (Origin("dataset", "visits", has_floor=True), [])],
+)
+async def test_an_alert_about_data_passes_only_through_a_site_that_may_get_it(store, origin, deliverers):
+    mesh, questions = Mesh("berlin", "oslo"), SimpleNamespace(ask=AsyncMock(return_value={}))
+    causes = AsyncMock(return_value=[Cause("drift", "it drifts", "", origins=(origin,))])
+    paris = await Alerting.open(SETTINGS, mesh.site("paris"), store, questions, causes)
+    await paris.look()
+    paris.reconfigure(AlertsPart())  # the message waits already
+    await paris._hand_over(*paris._outbox.waiting)
+    await paris._confirm()
+    assert [call.args[0] for call in questions.ask.call_args_list] == 2 * deliverers
+    assert bool(paris.check_reach([origin])) == (not deliverers)

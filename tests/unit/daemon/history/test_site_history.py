@@ -9,6 +9,7 @@ from unittest.mock import AsyncMock, patch
 
 import pytest
 
+from agent.daemon.api.derived import answering
 from agent.daemon.history import site_history
 from agent.daemon.history.machine_readings import Reading, read_machine
 from agent.daemon.history.site_history import WAITING_MAX, SiteHistory
@@ -16,9 +17,11 @@ from agent.drivers.database import history_file
 from agent.drivers.database.history_file import HistoryFile
 from agent.drivers.mesh.traffic import TrafficBytes
 from agent.foundation.errors import Busy, UsageError
+from agent.training.origin_policy import Recipient
 from agent.wire.gateway_control_messages import RequestsEnded
 from agent.wire.history_points import NO_REQUESTS, WHOLE_SITE, Curve, Point, Requests
 from agent.wire.messagepack_codec import unpack
+from agent.wire.origin import Origin
 
 NOW = 1_800_000_000
 REPORT = RequestsEnded(10_000, ((WHOLE_SITE, Requests(times=(7,)), NO_REQUESTS),))
@@ -99,3 +102,14 @@ def test_readings_become_shares_and_counters_that_go_back_add_nothing() -> None:
     assert reset.since(before) == replace(expected, cpu_ms=0, sent_bytes=0, received_bytes=0)
     here = read_machine(lambda: TrafficBytes(1, 2), 0.0, None)
     assert here.busy_s > 0 < here.memory_percent < 100
+
+
+async def test_requests_stay_withheld_after_their_source_is_removed(tmp_path):
+    file = HistoryFile(tmp_path / "history.db", b"")
+    before = SiteHistory(file, lambda: NOW + 30, lambda: [Origin("source", "bed", ("DE",))])
+    before.requests_ended(REPORT)
+    await before.close()
+    after = SiteHistory(file, lambda: NOW + 30)
+    for place, count in (("DE", 7), ("US", 0)):
+        with answering(Recipient("elsewhere", place)):
+            assert (await counts(after), (await after.answer({}, ""))["is_withheld"]) == ({0: count}, not count)

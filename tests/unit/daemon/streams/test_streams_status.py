@@ -1,6 +1,7 @@
 """What a site says about its streams."""
 
 import json
+import pytest
 
 from agent.config.read import parse
 from agent.daemon.api.derived import encode
@@ -58,3 +59,15 @@ def test_a_label_also_excludes_a_private_sink_that_is_said_to_be_abroad():
         return plan_runs([Stream("stream", "a", "door", "people", sink="vpn")], own, ())[0].may_run
 
     assert [may_run(keys) for keys in ("", 'jurisdiction = "DE"', 'jurisdiction = "US"')] == [True, True, False]
+
+
+@pytest.mark.parametrize(("takes_null", "fps"), [(True, None), (False, 0)])
+def test_outside_the_residency_a_listing_is_the_same_whatever_happens(takes_null, fps):
+    status, own = StreamStatus(), parse('sources.bed = {url = "/a", residency = ["DE"]}')
+    status.follow(plan_runs([Stream("stream", "falls", "bed", "people")], own, ()))
+    before = encode(status.listing(takes_null=takes_null))
+    run = RunStatus("falls", "bed", "failing", (StreamProblem("stream-input", "it fails"),), "2", fps=1, events=3)
+    status.take(StreamReport((run,), DELIVERY), 0)
+    assert encode(status.listing(takes_null=takes_null)) == before
+    (row,) = json.loads(before)["streams"]
+    assert (row["state"], row["events"], row["fps"]) == ("withheld", None, fps)

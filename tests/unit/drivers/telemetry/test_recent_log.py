@@ -1,11 +1,14 @@
 """The latest log records of all processes are kept in a bounded file, without secrets."""
 
+import io
 import logging
 
 import pytest
 
 from agent.drivers.telemetry import recent_log
 from agent.drivers.telemetry.recent_log import keep_recent, read_recent
+from agent.training.origin_policy import OPERATOR
+from agent.wire.origin import Origin
 
 
 @pytest.fixture
@@ -76,3 +79,21 @@ def test_a_mark_leaves_out_what_was_read_also_after_the_file_was_replaced(path, 
 def test_a_disk_that_refuses_costs_no_more_than_the_records(tmp_path):
     logged(tmp_path / "missing" / "recent.log", "one")
     assert read_recent(tmp_path / "missing" / "recent.log", 10) == ([], "")
+
+
+def test_only_the_operator_reads_the_values_in_a_data_workers_records_until_they_are_forgotten(path, monkeypatch):
+    journal, name = io.StringIO(), "Meier"
+    monkeypatch.setattr(logging.getLogger(), "handlers", [logging.StreamHandler(journal)])
+    path.write_text('{"at": 1, "process": "streams", "name": "old", "text": "an earlier release skips Meier"}\n')
+    end = keep_recent(path, "streams")
+    logging.getLogger("atoll.test").warning("skips %r", name, exc_info=OSError(name))
+    logging.getLogger("library").warning(name)
+    end()
+    logged(path, "ready")
+    assert [name in text for text in texts(path, recipient=OPERATOR)] == [True, True, True, False]
+    assert texts(path)[1].startswith("skips [hidden]")
+    assert name not in str(read_recent(path, 100)) + journal.getvalue()
+    assert texts(path, origins=[Origin("source", "bed", ("DE",))]) == ["ready"]
+    recent_log.forget_quotes(path)
+    assert name not in path.read_text()
+    assert texts(path, recipient=OPERATOR) == ["ready"]

@@ -85,3 +85,8 @@ async def test_a_new_route_is_guarded_documented_and_only_for_applications():
 def test_a_scope_that_no_token_can_have_is_refused(scope):
     with pytest.raises(ValueError, match="GET /v2/count needs scopes"):
         Route("GET", "/v2/count", count, scope, Undocumented("a test"))
+
+
+def test_other_sites_get_no_counters():
+    counters = [route for route in gateway_without_site().routes if route.path.endswith(("/stats", "/metrics"))]
+    assert {Ports.SITES in route.ports for route in counters} == {False}

@@ -182,3 +182,10 @@ async def test_one_large_server_gets_as_many_requests_as_the_open_files_allow(tw
     async with answering(two[0]) as (worker, loaded):
         monkeypatch.setattr(server_pool.resource, "getrlimit", lambda _: (open_files, open_files))
         assert worker.pool.next_report(loaded, 256, None).requests == places
+
+
+async def test_the_reason_why_a_server_is_down_does_not_repeat_its_answer(two) -> None:
+    two[0].routes["/v1/chat/completions"] = lambda handler: handler.wfile.write(b"cannot read Meier\r\n")
+    async with with_both(two[0].url, two[1].url) as worker:
+        await statuses(worker)
+        assert "Meier" not in str(await told(worker, lambda report: report.servers_down))
