@@ -172,6 +172,7 @@ def forget_and_move(cluster: Watched) -> dict[str, list[str]]:
         return [name for name, seen in kept_canaries(site).items() if text in str(seen)]
 
     assert files_with(PATIENT)
+    wait_for(lambda: site.get("/1/own-learning")["datasets"], 60, "the data sets are open", [site])
     site.cli("dataset", "forget", "visits", "--where", f"patient={PATIENT}")
     left = {"erasure": files_with(PATIENT)}
     site.configure(site.discovery + CODE + FRAMES)

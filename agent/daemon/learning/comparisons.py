@@ -15,6 +15,8 @@ from agent.wire.internal.learning_messages import Candidate, Watched
 from agent.wire.membership_records import Comparison
 from agent.wire.origin import Origin
 
+SAMPLE_ORIGINS_MAX = 128
+"""Applications choose their labels freely. The figures of samples with more origins stay at the site."""
 _NOT_LOADED = "the new one is not loaded yet; atoll status says why"
 _REASONS = {
     Comparison.RUNNING: "it is comparing the two; see atoll learning status",
@@ -57,6 +59,8 @@ def follow_comparisons(core: Core, status: Json) -> tuple[Watched, ...]:
 def sample_origins(core: Core, status: Json, dataset: str) -> tuple[Origin, ...]:
     """Return the origin of a data set, and those that the worker's ``status`` reports for its samples."""
     stored = status["datasets"].get(dataset, {}).get("origins", ())
+    if len(stored) > SAMPLE_ORIGINS_MAX:
+        return (Origin("dataset", dataset, has_floor=True),)
     others = (Origin(**fields | {"residency": tuple(fields["residency"])}) for fields in stored)
     return dataset_origin(core.settings, dataset), *others
 

@@ -108,7 +108,8 @@ class StreamStatus:
         """Yield each problem once, also if several streams have it; nothing at a site without streams."""
         runs = list(self._runs())
         problems: dict[StreamProblem, tuple[Origin, ...]] = {}
-        for run in runs:
+        # A problem that an unrestricted source has too is no secret.
+        for run in sorted(runs, key=lambda run: bool(self._origins[run.source].residency)):
             planned = self._plan[run.stream, run.source]
             for problem in run.problems:  # that of the plan follows from the settings alone
                 problems.setdefault(

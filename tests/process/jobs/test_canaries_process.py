@@ -9,7 +9,7 @@ release.
 import pytest
 from canary_cluster import WEIGHTS, Watched, canaries, watched
 from canary_ward import forget_and_move, places_with_figures, treat_patients, ward, warnings_of
-from daemon_cluster import scratch, wait_for
+from daemon_cluster import scratch, start_together, wait_for
 from mesh_network import NEEDS_NAMESPACES
 
 from tests.effort import PROVES
@@ -206,8 +206,9 @@ def search_ward(commit: str = "") -> tuple[dict, set[str], dict]:
         cluster.pack_bundle(site)
         figures = places_with_figures(cluster.got, warnings)
         cluster.got += at_home
+        cluster.decrypt()  # a site that has moved starts anew, and no longer writes down its TLS secrets
+        start_together(*cluster.sites)
         left = forget_and_move(cluster)
-        cluster.decrypt()
     return cluster.leaks(), figures, left
 
 

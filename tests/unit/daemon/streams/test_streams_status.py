@@ -1,6 +1,7 @@
 """What a site says about its streams."""
 
 import json
+
 import pytest
 
 from agent.config.read import parse
