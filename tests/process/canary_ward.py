@@ -144,11 +144,13 @@ def _has_figure(value, *, is_bound: bool = False) -> bool:
     match value:
         case {"curve": curve}:
             return any(point.own.count for _, point in unpack(Curve, base64.b64decode(curve)).points)
+        case {"requests": count, "p99_ms": _}:  # only the ward has requests
+            return bool(count)
         case dict():
             is_bound |= any(value.get(key) in names for key, names in BOUND.items())
-            # A comparison begins when an admin publishes a version. Only the ward has requests.
+            # A comparison begins when an admin publishes a version.
             parts = ((key, part) for key, part in value.items() if key != "begun_s")
-            return any(_has_figure(part, is_bound=is_bound or key == "requests") for key, part in parts)
+            return any(_has_figure(part, is_bound=is_bound) for key, part in parts)
         case list():
             return any(_has_figure(part, is_bound=is_bound) for part in value)
     return is_bound and type(value) in (int, float) and value != 0
