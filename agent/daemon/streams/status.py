@@ -79,13 +79,18 @@ class StreamStatus:
         return any(one["waiting"] for one in self._delivery["sinks"].values())
 
     def listing(self, *, takes_null: bool = True) -> Json:
-        """Return the streams and sinks. Without ``takes_null`` a withheld rate is 0, as older sites need a number."""
+        """Return the streams and sinks. Older sites lack ``takes_null``, and fail unless two figures are numbers."""
+        blank = None if takes_null else 0
         sinks = [
             Derived({"sink": name, **row}, self.origins(), dict.fromkeys(row) | {"sink": name, "problem": ""})
             for name, row in sorted(self._delivery["sinks"].items())
         ]
-        streams = [self._row(run, None if takes_null else 0.0) for run in self._runs()]
-        return {"streams": streams, "sinks": sinks, "dropped": Derived(self._delivery["dropped"], self.origins())}
+        streams = [self._row(run, blank) for run in self._runs()]
+        return {
+            "streams": streams,
+            "sinks": sinks,
+            "dropped": Derived(self._delivery["dropped"], self.origins(), blank),
+        }
 
     def _row(self, run: RunStatus, withheld_fps: float | None) -> Derived:
         key, row = (run.stream, run.source), asdict(run)

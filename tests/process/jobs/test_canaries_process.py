@@ -17,7 +17,8 @@ from tests.effort import PROVES
 pytestmark = [pytest.mark.process, pytest.mark.timeout(1800), *NEEDS_NAMESPACES]
 
 LEAKING = "e815cd27"
-LEAKING_STREAMS = "ccaae4d7"
+LEAKING_STREAMS = "1e451c5b"
+"""The last commit without origins."""
 SECURE = "[privacy]\nsecure_sum = true"
 CODE = """
 import torch
@@ -217,7 +218,7 @@ def test_nothing_of_streams_and_samples_leaves_its_residency() -> None:
 
 
 @pytest.mark.prove
-def test_the_search_finds_the_leaks_of_streams_and_samples_in_an_earlier_release() -> None:
+def test_the_search_finds_the_leaks_of_streams_and_samples_in_an_earlier_version() -> None:
     leaks, figures, left = search_ward(LEAKING_STREAMS)
     print(leaks, figures, left)  # noqa: T201 - shown with -s
     assert {"the traffic", "the question log", "the support bundle"} <= {*leaks}

@@ -72,3 +72,4 @@ def test_outside_the_residency_a_listing_is_the_same_whatever_happens(takes_null
     assert encode(status.listing(takes_null=takes_null)) == before
     (row,) = json.loads(before)["streams"]
     assert (row["state"], row["events"], row["fps"]) == ("withheld", None, fps)
+    assert json.loads(before)["dropped"] == fps
