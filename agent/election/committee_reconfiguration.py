@@ -4,7 +4,7 @@ A register starts at the committee that its job's document names. One member is 
 value itself: the first (odd generation) names the new committee beside the present one, the second (even) puts it
 in place. Between the two, and until the second is known to be committed, every read and every write needs a
 majority of *both* sets. So the second change carries the whole value to a majority of the new set, which would
-otherwise answer from whatever it remembers.
+otherwise answer from whatever it remembers. A committee grows or shrinks in the same way.
 
 Rules:
 
@@ -27,6 +27,8 @@ from agent.wire.membership_records import Counter, Site
 from agent.wire.messagepack_codec import AtMost
 
 MEMBERS_MAX = 5
+GENERATION_JUMP = 2**20
+"""A recovery adds this to the generation."""
 FOLLOWED_MAX = 8
 """Changes of the committee that one read or change follows; normally there is one at most."""
 
@@ -52,13 +54,20 @@ class CommitteeRoster:
 
     @property
     def is_sound(self) -> bool:
-        """Whether changes of one member at a time can have led to it; a roster from another site may be anything."""
+        """Whether a replacement or a change of size can have led to it; a roster from another site may be anything."""
         members, others = set(self.members), set(self.others)
         if not members or len(members) < len(self.members) or len(others) < len(self.others):
             return False
         if not others:
             return not self.is_joint
-        return len(others) == len(members) and len(others - members) == 1
+        if self.is_resized:
+            return len(members) % 2 == len(others) % 2 == 1 and (members < others or others < members)
+        return len(others - members) == 1
+
+    @property
+    def is_resized(self) -> bool:
+        """Whether it names two committees of different sizes, which releases before 0.4.0 take for unsound."""
+        return len(self.others) not in (0, len(self.members))
 
     def parts(self, *, is_committed: bool) -> Parts:
         """The sets whose majorities are needed."""
@@ -111,6 +120,12 @@ def newer_in(value: bytes | None, known: KnownCommittee, roster_of: RosterOf | N
     roster = roster_of(value)
     is_newer = roster is not None and roster.generation > known.roster.generation
     return roster if is_newer else None
+
+
+def recoveries_in(value: bytes | None, roster_of: RosterOf | None) -> int:
+    """How many recoveries came before ``value``."""
+    roster = None if value is None or roster_of is None else roster_of(value)
+    return 0 if roster is None else roster.generation // GENERATION_JUMP
 
 
 def is_behind(value: bytes | None, known: KnownCommittee, roster_of: RosterOf | None) -> bool:

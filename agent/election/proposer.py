@@ -31,6 +31,7 @@ from agent.election.committee_reconfiguration import (
     is_behind,
     newer_in,
     pinned,
+    recoveries_in,
 )
 from agent.election.unique_ballots import LOWEST, proposer_id
 from agent.foundation.ids import JobId, SiteId
@@ -265,7 +266,11 @@ class Proposer:
         if not self._voters.have(self._promises):
             return []
         self._rtt_s = max(self._now - self._phase_began_at, BACKOFF_FLOOR_S)
-        newest = max(self._promises.values(), key=lambda promise: promise.accepted or LOWEST)
+        # A former member that has missed a recovery may hold a ballot that the recovery could not see.
+        newest = max(
+            self._promises.values(),
+            key=lambda promise: (recoveries_in(promise.value, self._roster_of), promise.accepted or LOWEST),
+        )
         value = newest.value
         if is_behind(value, self._known, self._roster_of):
             return self._next_try("the holders of the register do not hold it yet")

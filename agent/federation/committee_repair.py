@@ -6,11 +6,11 @@ register's two changes follow (``election.committee_reconfiguration``). If the s
 aggregator completes the change.
 
 For a recovery, an operator states that the rest of the committee never comes back. The daemon accepts that only if
-every member that is left out is revoked: no site listens to such a member, so no second majority can form. All
+every member that is left out is revoked or barred from voting, so that no second majority can form. All
 survivors are asked for what they have accepted, and all must answer.
 """
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass, replace
 from functools import partial
 
@@ -23,10 +23,12 @@ from agent.federation.state.job_register_transitions import (
     EPOCH_JUMP,
     Change,
     JobValue,
+    change_roster,
     decode,
     recover,
     release_member,
     replace_member,
+    superseding,
 )
 from agent.foundation.errors import Malformed
 from agent.foundation.ids import Digest, SiteId
@@ -36,6 +38,8 @@ from agent.wire.mesh_calls import Done, Keep, Read, ReadReply, Reply
 READ_TIMEOUT_S = 5.0
 RETRY_S = 1.0
 RETRY_MAX_S = 60.0
+BALLOTS_PER_RECOVERY = 4 * EPOCH_JUMP
+"""A member that is restored twice from one backup finds no trace of its ballots, but the count of recoveries."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -44,6 +48,17 @@ class MemberReplacement:
 
     gone: SiteId
     by: SiteId
+
+
+@dataclass(frozen=True, slots=True)
+class Remains:
+    """What is left of a register."""
+
+    values: Sequence[JobValue]
+    ballot: int
+    """The highest number under which any was accepted."""
+    holders: Sequence[SiteId] = ()
+    """Sites that are known to have blobs of them."""
 
 
 class CommitteeChange:
@@ -65,6 +80,11 @@ class CommitteeChange:
         self._nowhere: set[Digest] = set()
         self._then: Callable[[float], None] = lambda _: None
 
+    @property
+    def is_idle(self) -> bool:
+        """Whether no change is under way, or waits for its next try."""
+        return not self._is_busy and self._retry_at == NEVER
+
     # --- replacing -------------------------------------------------------------------------------
     def replace(self, swap: MemberReplacement, value: JobValue, now: float) -> None:
         """Replace a member that does not come back, as an operator wants it."""
@@ -72,9 +92,17 @@ class CommitteeChange:
         self._retry_at, self._again = NEVER, None
         self.consider(value, now, is_aggregator=False)
 
+    def move_to(self, members: tuple[SiteId, ...], value: JobValue, now: float) -> None:
+        """Begin the change to ``members``, unless another is under way; for the aggregator."""
+        roster = self._register.roster
+        joint = CommitteeRoster(roster.generation + 1, roster.members, members)
+        if self.is_idle and not roster.is_joint and joint.is_sound:
+            change = change_roster(roster, joint, self._outbox.operation())
+            self._have_kept(members, value, now, partial(self._change, change))
+
     def consider(self, value: JobValue, now: float, *, is_aggregator: bool) -> None:
         """Continue a change that is under way, or begin one that is due."""
-        if self._is_busy or self._retry_at != NEVER:
+        if not self.is_idle:
             return
         roster = self._register.roster
         wanted = self._wanted
@@ -82,9 +110,16 @@ class CommitteeChange:
             wanted = self._wanted = None
         if roster.is_joint:
             if is_aggregator or wanted is not None:
-                (by,) = set(roster.others) - set(roster.members)
-                kept, operation = frozenset(value.blobs), self._outbox.operation()
-                self._after_keeping(by, value, release_member(kept, operation), now)
+                release = release_member(frozenset(value.blobs), self._outbox.operation())
+                if roster.is_resized:
+                    self._have_kept(roster.others, value, now, partial(self._change, release))
+                else:
+                    (by,) = set(roster.others) - set(roster.members)
+                    self._after_keeping(by, value, release, now)
+            return
+        if roster.is_resized and is_aggregator:  # an older release that joins later can follow the plain roster
+            plain = CommitteeRoster(roster.generation + 2, roster.members, ())
+            self._change(change_roster(roster, plain, self._outbox.operation()), now)
             return
         if wanted is None and is_aggregator:
             wanted = self._replacement_of_revoked(roster)
@@ -103,8 +138,8 @@ class CommitteeChange:
     def _after_keeping(self, by: SiteId, value: JobValue, change: Change, now: float) -> None:
         """Make the change once ``by`` keeps all blobs that the register names."""
         blobs = tuple(sorted(value.blobs))
-        if any(not self._context.is_held(blob) for blob in blobs):
-            self._later("this site lacks the job's current parameters", now)
+        if missing := [blob for blob in blobs if not self._context.is_held(blob)]:
+            self._fetch_first(missing, now)
             return
         self._is_busy = True
 
@@ -119,6 +154,13 @@ class CommitteeChange:
             self._change(change, now)
         else:
             self._outbox.ask(by, Keep(self._job.id, blobs), KEEP_TIMEOUT_S, kept)
+
+    def _fetch_first(self, missing: list[Digest], now: float) -> None:
+        """An aggregator that took over during a rest has had no other reason to fetch these."""
+        holders = sources(self._register.members, self._context.alive(), self._me)
+        for blob in missing:
+            self._outbox.emit(Label(blob, self._job.residency), FetchBlob(blob, holders))
+        self._later("this site lacks the job's current parameters", now)
 
     # --- recovering ------------------------------------------------------------------------------
     def recover(
@@ -135,7 +177,6 @@ class CommitteeChange:
         if self._is_busy:
             return
         self._is_busy, self.trouble = True, ""
-        self._nowhere.clear()  # a site that has them may be back
         answers: dict[SiteId, ReadReply] = {}
         others = [site for site in survivors if site != self._me]
 
@@ -167,24 +208,37 @@ class CommitteeChange:
         if not values:
             self.trouble = "no survivor has any state of the job: submit the job again"
             return
+        seen = max((answer.accepted.number for answer in answers if answer.accepted), default=0)
+        self.recover_from(Remains(values, seen), members, now)
+
+    def recover_from(self, remains: Remains, members: tuple[SiteId, ...], now: float) -> None:
+        """Set the register up at ``members`` from the newest value whose blobs can be fetched."""
+        self._nowhere.clear()  # a site that has them may be back
+        self._recover_from(remains, members, now)
+
+    def _recover_from(self, remains: Remains, members: tuple[SiteId, ...], now: float) -> None:
+        if self._is_over:
+            return
+        values = remains.values
         # A secure sum without survivors is given up, as the lost members may have named some. One with survivors may
         # have been opened, and a second one could be subtracted from it: it goes on unless its blobs are lost.
         known = [replace(one, sum=None) for one in values]
         newest = max(values, key=lambda one: one.progress)
         known += [newest] if newest.sum is not None and newest.sum.survivors else []
-        seen = max((one.accepted.number for one in answers if one.accepted), default=0)
+        seen = max(remains.ballot, newest.recoveries * BALLOTS_PER_RECOVERY)
         best = self._best(known)
         if best is None:
             self.trouble = (
-                "this site lacks the job's parameters and cannot fetch them: run the command at a site that takes part"
+                "this site lacks the job's parameters and cannot fetch them: start the sites that took part; if they"
+                " are lost, revoke them and run atoll job recover, or submit the job again"
             )
             return
         missing = {blob for blob in best.blobs if not self._context.is_held(blob)}
         if missing:
             self._is_busy, self._sought = True, missing
-            self._then = lambda at: self._take_over(members, value, answers, at)
+            self._then = partial(self._recover_from, remains, members)
             self.trouble = f"fetching the files of round {best.round}"
-            around = sources(members, self._context.alive(), self._me)
+            around = sources((*remains.holders, *members), self._context.alive(), self._me)
             self._outbox.emit(*(FetchBlob(blob, around) for blob in sorted(missing)))
             return
         self.trouble = ""
@@ -192,7 +246,7 @@ class CommitteeChange:
         self._outbox.emit(*(Label(blob, self._job.residency) for blob in sorted(best.blobs)))
         holders = KnownCommittee(CommitteeRoster(0, members, ()))
         nowhere = frozenset(self._nowhere)
-        change = recover(best, members, self._me, self._outbox.operation(), nowhere)
+        change = recover(superseding(best, newest), members, self._me, self._outbox.operation(), nowhere)
         self._have_kept(members, best, now, lambda at: self._change(change, at, holders, seen + EPOCH_JUMP))
 
     def _best(self, known: list[JobValue]) -> JobValue | None:
@@ -220,6 +274,9 @@ class CommitteeChange:
         self, members: tuple[SiteId, ...], best: JobValue, now: float, then: Callable[[float], None]
     ) -> None:
         """Call ``then`` once a majority of ``members`` keeps all blobs that ``best`` names."""
+        if missing := [blob for blob in sorted(best.blobs) if not self._context.is_held(blob)]:
+            self._fetch_first(missing, now)
+            return
         voters = Voters((members,), self._me)
         keepers = {self._me} & set(members) if best.blobs else set(members)
         waiting = set(members) - keepers

@@ -1,8 +1,8 @@
 """How closely one site follows one job.
 
 Rule: what the committee pays does not grow with the fleet. Its *members* always follow the job. Another site is a
-*follower* while it has a part in the open round, was asked to aggregate, or its operator watches: it then reads the
-register, watches the aggregator, and may claim. All others are *bystanders*, and do none of that.
+*follower* while it has a part in the open round, is a standby, was asked to aggregate, or its operator watches: it
+then reads the register, watches the aggregator, and may claim. All others are *bystanders*, and do none of that.
 """
 
 from collections.abc import Callable
@@ -41,6 +41,7 @@ class Following:
         self._follows_until = self._shown_until = -NEVER
         self._has_all_rounds = False
         self._sees_committee = True
+        self.is_standby = False
 
     def role(self, now: float) -> Role:
         """This site's role at present."""
@@ -60,8 +61,8 @@ class Following:
 
     @property
     def _needs_every_round(self) -> bool:
-        """Whether this site aggregates, speaks for its region, or trains in a job that does not sample its sites."""
-        if (value := self._value()) is not None and value.aggregator == self._me:
+        """Whether this site aggregates, is a standby, speaks for its region, or trains in a job without sampling."""
+        if self.is_standby or ((value := self._value()) is not None and value.aggregator == self._me):
             return True
         if isinstance(self._participant, RegionDelegate):
             return self._participant.speaks

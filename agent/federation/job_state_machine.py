@@ -19,6 +19,8 @@ from typing import assert_never
 from agent.election.committee_reconfiguration import CommitteeRoster
 from agent.election.reader import UNSETTLED
 from agent.federation.committee_repair import CommitteeChange, MemberReplacement
+from agent.federation.committee_succession import SETTLE_S, Succession
+from agent.federation.committee_upkeep import CommitteeUpkeep
 from agent.federation.end_announcement import EndAnnouncement
 from agent.federation.job_following import Following, Role
 from agent.federation.read_schedule import QUIET_S, ReadSchedule
@@ -34,12 +36,14 @@ from agent.federation.rounds.aggregator_watch import (
 )
 from agent.federation.rounds.early_stopping import result_of
 from agent.federation.rounds.evaluation import Evaluator
+from agent.federation.rounds.metered_aggregation import HandOver
 from agent.federation.rounds.participant import Participant, Update
 from agent.federation.rounds.region_job_bridge import RegionDelegate, WholeJobLink
 from agent.federation.rounds.sharded_averaging import RangeWorker
 from agent.federation.rounds.sum_contribution import StoredSums, SumContribution
 from agent.federation.rounds.update_submission import OfferListener
 from agent.federation.rounds.volunteering import Volunteering
+from agent.federation.standby import RecoveryState, Standby
 from agent.federation.state.blob_pins import BlobPins
 from agent.federation.state.effect_queue import BlobListener, JobContext, JobEnv, Outbox, living_sources, sources
 from agent.federation.state.events import (
@@ -98,7 +102,7 @@ from agent.federation.state.tombstone import of as tombstone_of
 from agent.federation.submitted_file_fetch import BaseCopy, CodeCopy, StartCopy, WheelsCopy
 from agent.federation.time_left import TimeLeft
 from agent.foundation.database_write_requests import Put, Scalar
-from agent.foundation.ids import Digest, SiteId
+from agent.foundation.ids import BOOT_EPOCH_JUMP, Digest, SiteId
 from agent.foundation.state_machine_interface import NEVER, Woke
 from agent.wire import mesh_calls
 from agent.wire.catalog_documents import Job
@@ -124,6 +128,9 @@ class Restored:
     sums: StoredSums | None = None
     first: Job | None = None
     """The job's first document, whose terms this site keeps if a later document has other terms."""
+    recovery: RecoveryState | None = None
+    may_rejoin: bool = False
+    """The site is barred because it has forgotten its votes, and not because another process has its key."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -215,6 +222,11 @@ class JobMachine:
         self._has_missed = False
         """A fetch has failed since the last invitation."""
         self.committee_change = CommitteeChange(env, self.register, self._adopt)
+        self.standby = Standby(env, self.register, restored.recovery)
+        self.succession = Succession(env, self.register, self.committee_change, self.standby, self._adopt)
+        self._upkeep, self._hand_over = CommitteeUpkeep(env, self.register, self.committee_change, now), HandOver(env)
+        if restored.may_rejoin:
+            self._allow_rejoining(boot_epoch, is_new=is_new)
         self._submitted = [
             kind(env, rng, self._sources_of_submitted, self._files_arrived)
             for kind in (CodeCopy, BaseCopy, WheelsCopy, StartCopy)
@@ -245,6 +257,15 @@ class JobMachine:
         self._following = Following(env, self.register, self.participant, lambda: self.value)
         self._restore(restored)
         self._refresh_at = NEVER if self.is_over else now + self._schedule.first_s(self._role, is_new=is_new)
+
+    def _allow_rejoining(self, boot_epoch: int, *, is_new: bool) -> None:
+        """Vote at once if this site has rejoined since its last loss, or has never voted for the job."""
+        standby, since = self.standby, self.standby.state.votes_since
+        self.register.on_rejoined = lambda: standby.store(replace(standby.state, votes_since=boot_epoch))
+        has_rejoined = since is not None and 0 <= boot_epoch - since < BOOT_EPOCH_JUMP
+        is_unknown = is_new and not self._context.may_have_forgotten(self.job)
+        if (has_rejoined or is_unknown) and not self.register.is_damaged:
+            self.register.lift_bar()
 
     def _restore(self, restored: Restored) -> None:
         """Continue from what the last process stored; effects go out with the first step."""
@@ -327,7 +348,9 @@ class JobMachine:
                 if self.value is not None and not self.is_over:
                     self.committee_change.replace(MemberReplacement(gone, by), self.value, now)
             case RecoverRegister(survivors, members):
-                if not self.is_over:
+                if self.succession.is_needed:
+                    self.succession.order(members, now)
+                elif not self.is_over:
                     self.committee_change.recover(survivors, members, self.value, now)
             case FromWhole() | FromRegion() | LookAgain():
                 self._on_news(event, now)
@@ -431,6 +454,7 @@ class JobMachine:
             or self.range_worker.needs(digest)
             or digest in participant.kept
             or digest in self.sums.kept
+            or digest in self.standby.kept
             or (digest in participant.training_from and not self.is_over)
         )
 
@@ -441,7 +465,7 @@ class JobMachine:
             Malformed: a newer version has decided something that this one cannot read.
         """
         needed = self._blob_pins.kept() | self.participant.kept | self.range_worker.kept | self.sums.kept
-        needed |= set() if self.is_over else self.participant.training_from
+        needed |= set() if self.is_over else self.participant.training_from | self.standby.kept
         named = {one.digest for one in self._submitted}
         keepers = () if self.value is None else (self.value.aggregator, *self.holders)
         if self.is_over and self._me not in keepers:
@@ -471,6 +495,8 @@ class JobMachine:
             self.history.wake_at(),
             self._watchers.wake_at(),
             self.committee_change.wake_at(),
+            self.succession.wake_at(),
+            self._upkeep.wake_at(),
             self._volunteering.wake_at(),
         ]
         due += [one.wake_at() for one in self._submitted]
@@ -494,6 +520,8 @@ class JobMachine:
         self._claims.woke(self.value, now)
         self._watchers.woke(now)
         self.committee_change.woke(self.value, now, is_aggregator=self.aggregation is not None)
+        self._upkeep.woke(self.value, now, is_aggregator=self.aggregation is not None)
+        self.succession.woke(now)
 
     # --- the register ----------------------------------------------------------------------------
     def _refresh(self, now: float) -> None:
@@ -530,8 +558,12 @@ class JobMachine:
             if isinstance(self.participant, RegionDelegate):
                 self.participant.unreadable(now)
             self._ask_around(now)
+            self.succession.read_failed(now)
         else:
             self.read_at, self._schedule.failures = began_at, 0
+            self.succession.read_succeeded(now)
+            if self.register.may_rejoin:
+                self._look(now, SETTLE_S)
             if outcome.value is not None:
                 self._adopt(outcome.value, now)
             elif self.value is None:
@@ -593,6 +625,8 @@ class JobMachine:
 
     def _follow_cycle(self, before: JobValue | None, value: JobValue) -> None:
         """Free what a cycle of a standing job has used, and spread the news of its end."""
+        if before is not None and before.recoveries != value.recoveries and value.state == "resting":
+            self._announcement.pass_on(value)
         if value.cycle == (NO_CYCLE if before is None else before.cycle):
             return
         self.time_left.paused()
@@ -612,6 +646,11 @@ class JobMachine:
             self._outbox.emit(VersionsChanged())
 
     def _carry_on(self, value: JobValue, now: float) -> None:
+        self.standby.follow(value)
+        self._following.is_standby = self._me in self.standby.sites
+        self._upkeep.look_soon(now)
+        if self.aggregation is not None:
+            self._hand_over.consider(value.epoch, now)
         self._follow_history(value)
         self.participant.follow(value, now)
         if isinstance(self.participant, Participant):
@@ -678,6 +717,7 @@ class JobMachine:
 
     def _end_parts(self, now: float) -> None:
         self.register.end(self.value)
+        self.standby.end()
         self.range_worker.end(now)
         self.sums.end(now)
         self._evaluator.end()
@@ -876,6 +916,9 @@ class JobMachine:
             self._consider_claim(now)
 
     def _view_changed(self, now: float) -> None:
+        self._upkeep.look_soon(now)
+        if self.succession.is_needed:
+            self._look(now, self._schedule.soon_s())
         if isinstance(self.participant, RegionDelegate):
             self.participant.tell()  # tell the region's machine of new sources
         if self.aggregation is not None:
@@ -950,6 +993,8 @@ class JobMachine:
             # The caller does not know of the cancellation, or has a newer document that lacks it.
             return tombstone_of(self.value, is_cancelled=True).reply(self.job.id)
         reply = self.register.called(sender, message)
+        if isinstance(message, mesh_calls.Read) and message.succeeds and isinstance(reply, mesh_calls.ReadReply):
+            return self.succession.answer(sender, message.succeeds, reply)
         is_rival = self.value is None or self.value.aggregator != sender
         if is_rival and isinstance(reply, mesh_calls.Promise | mesh_calls.Accepted):
             self._claims.voted(now)
@@ -1097,6 +1142,7 @@ class JobMachine:
             self.history,
             self.range_worker,
             self.committee_change,
+            self.standby,
             self.participant,
             self._evaluator,
             self.sums,

@@ -20,6 +20,7 @@ from agent.election.committee_selection import Seat, choose_committee
 from agent.federation.job_state_machine import Restored
 from agent.federation.rounds.participant import Update
 from agent.federation.rounds.sum_contribution import SUM_KEY, StoredSums
+from agent.federation.standby import RECOVERY_KEY, RecoveryState
 from agent.federation.state import events as job_events
 from agent.federation.state.events import JobEffect, JobEvent
 from agent.federation.state.history import read_back
@@ -262,7 +263,9 @@ class Fleet:
         )
         row = site.disk.get("meta", {}).get((SUM_KEY + job,), {})
         sums = unpack(StoredSums, row["value"]) if row else None
-        return Restored(last, register, update, counted, sums=sums)
+        row = site.disk.get("meta", {}).get((RECOVERY_KEY + job,), {})
+        recovery = unpack(RecoveryState, row["value"]) if row else None
+        return Restored(last, register, update, counted, sums=sums, recovery=recovery)
 
     def views_change(self) -> None:
         """Let every site's view of members follow the truth, each after its own delay."""

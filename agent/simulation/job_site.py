@@ -116,6 +116,8 @@ class JobSite:
     boot_epoch: int = 0
     is_up: bool = False
     is_gone: bool = False
+    is_hidden: bool = False
+    is_metered: bool = False
     disk: dict[str, dict[tuple[Any, ...], Row]] = field(default_factory=dict)
     blobs: set[Digest] = field(default_factory=set)
     secrets: set[tuple[JobId, int, bytes]] = field(default_factory=set)

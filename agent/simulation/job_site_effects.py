@@ -5,6 +5,7 @@ from collections.abc import Callable, Mapping, Sequence
 from hashlib import sha512
 from itertools import count
 
+from agent.election.committee_selection import Seat
 from agent.federation.state import events as job_events
 from agent.federation.state.events import JobEvent, Work
 from agent.foundation.ids import Digest, SiteId
@@ -117,6 +118,22 @@ class SimulatedContext:
     def is_gone(self, site: SiteId) -> bool:
         """Whether the site was revoked."""
         return site in self._world.revoked
+
+    def seats(self) -> list[Seat]:
+        """All sites that have ever started, and are not revoked."""
+        return [
+            Seat(site.id, self.region(site.id), "core", site.is_hidden, site.is_metered)
+            for site in self._world.sites
+            if site.boot_epoch and not self.is_gone(site.id)
+        ]
+
+    def is_metered(self, site: SiteId) -> bool:
+        """See ``JobContext``."""
+        return self._world.sites[self._world.index[site]].is_metered
+
+    def may_have_forgotten(self, job: Job) -> bool:  # noqa: ARG002 - the protocol's shape
+        """Whether the site was restored."""
+        return bool(self._site.barred_because)
 
     def substitute(self, job: Job, members: tuple[SiteId, ...], gone: SiteId) -> SiteId | None:  # noqa: ARG002 - the protocol's shape
         """Return any living site."""

@@ -16,6 +16,7 @@ from agent.election.committee_selection import Seat, choose_substitute
 from agent.federation.job_state_machine import JobMachine, Restored
 from agent.federation.rounds.aggregator_takeover import STILL_READING
 from agent.federation.rounds.sum_contribution import FORGOTTEN_SUMS, SUM_KEY
+from agent.federation.standby import RECOVERY_KEY
 from agent.federation.state import effect_queue, tombstone
 from agent.federation.state import events as job_events
 from agent.federation.state.effect_queue import LivingSites
@@ -33,6 +34,7 @@ from agent.membership.member_addresses import is_hidden, is_reachable
 from agent.membership.swim import Swim
 from agent.site.code_permission import NOT_ARRIVED, CodePermission
 from agent.site.mesh.blocked_port_detection import Reachability
+from agent.site.mesh.duplicate_identities import DUPLICATE
 from agent.site.restored_state import JOBS_KEPT, SiteCapabilities
 from agent.site.unreachable_reason_codes import NO_ANSWER
 from agent.training.job_terms import terms_digest, with_terms
@@ -197,8 +199,12 @@ class SiteJobContext:
         return trees_refusal(job, columns) or floor_refusal(job, floor, person)
 
     def _loss_refusal(self, job: Job) -> str:
+        return FORGOTTEN_SUMS if job.privacy.secure_sum and self.may_have_forgotten(job) else ""
+
+    def may_have_forgotten(self, job: Job) -> bool:
+        """See ``JobContext``."""
         at_s = submitted_s(self._catalog, job.id) or job.submitted_ms / 1000  # a draft
-        return FORGOTTEN_SUMS if job.privacy.secure_sum and at_s < self.lost_s else ""
+        return at_s < self.lost_s
 
     def _code_allowed(self, job: Job, without_data: str) -> str:
         """Return the data set's ``code`` setting, tightened to ``approved`` if a budget relies on DP-SGD.
@@ -297,6 +303,14 @@ class SiteJobContext:
         """Whether the trust log has revoked or retired ``site``."""
         return self._identities.is_gone(site)
 
+    def seats(self) -> list[Seat]:
+        """See ``JobContext``."""
+        return [seat for site in sorted({self._me, *self._identities}) if (seat := self._seat(site)) is not None]
+
+    def is_metered(self, site: SiteId) -> bool:
+        """See ``JobContext``."""
+        return (seat := self._seat(site)) is not None and seat.is_metered
+
     def substitute(self, job: Job, members: tuple[SiteId, ...], gone: SiteId) -> SiteId | None:
         """The living site that is best suited to replace ``gone`` in the job's committee."""
         kept = [seat for site in members if site != gone and (seat := self._seat(site)) is not None]
@@ -324,7 +338,7 @@ class SiteJobContext:
             return None
         member = self._swim.members().get(site)
         record = self._swim.record if member is None else member.record
-        return Seat(site, identity.claims.region, identity.claims.tier, is_hidden(record))
+        return seat_of(identity, record)
 
 
 class SiteJobs:
@@ -441,7 +455,7 @@ class SiteJobs:
         self, job: Job, context: effect_queue.JobContext, now: float, place: RegionPlace, *, is_new: bool
     ) -> JobMachine:
         restored = self._stored.pop(job.id, Restored())
-        restored = replace(restored, barred_because=self.barred_because)
+        restored = replace(restored, barred_because=self.barred_because, may_rejoin=not self.is_barred_for_good)
         prefix = self._me[:8] + self._boot_epoch.to_bytes(4, "big")
         machine = JobMachine(
             job,
@@ -458,6 +472,11 @@ class SiteJobs:
         self.machines[job.id], self._contexts[job.id] = machine, context
         self._wakes[job.id] = machine.wake_at()
         return machine
+
+    @property
+    def is_barred_for_good(self) -> bool:
+        """Whether another process has used this site's key. A site that was only restored rejoins job by job."""
+        return self.barred_because.startswith(DUPLICATE)
 
     def bar(self, reason: str) -> None:
         """Never vote or propose again, in any job, because another process uses this site's key."""
@@ -547,12 +566,13 @@ class SiteJobs:
         stone = tombstone.of(value, is_cancelled=machine.job.is_cancelled)
         self._tombstones[tombstone.key_of(job)] = stone
         writes = tombstone.writes(job, stone, 0 if value is None else value.round)
-        writes += (Delete("meta", (TERMS_KEY + job,)),)
+        writes += (Delete("meta", (TERMS_KEY + job,)), Delete("meta", (RECOVERY_KEY + job,)))
         if machine.job.privacy.secure_sum:
             names = (job, self._regions.get(job))
             writes += tuple(Delete("meta", (SUM_KEY + one,)) for one in names if one is not None)
         if (region := self._regions.pop(job, None)) is not None:
             value = self._remove(region).value
+            writes += (Delete("meta", (RECOVERY_KEY + region,)),)
             writes += tombstone.emptied(region, 0 if value is None else value.round)
         return writes
 
@@ -600,9 +620,19 @@ class SiteJobs:
         return min(self._wakes.values(), default=NEVER)
 
 
+def seat_of(identity: Identity, record: SiteRecord) -> Seat:
+    """A site as a possible member of committees."""
+    claims, is_outdated = identity.claims, not record.features & Feature.STANDBYS
+    is_behind_homes = is_hidden(record) or not is_reachable(record)
+    return Seat(identity.site, claims.region, claims.tier, is_behind_homes, record.is_metered, is_outdated)
+
+
 def _weight(record: SiteRecord) -> float:
     """Return a site's weight in elections.
 
-    A hidden site aggregates only if no other site does, because its rounds would depend on its homes.
+    A hidden site aggregates only if no other site does, because its rounds would depend on its homes. A metered site
+    comes later still.
     """
-    return record.capacity * (HIDDEN_SHARE if is_hidden(record) else 1.0)
+    return (
+        record.capacity * (HIDDEN_SHARE if is_hidden(record) else 1.0) * (HIDDEN_SHARE**2 if record.is_metered else 1.0)
+    )

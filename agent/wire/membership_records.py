@@ -213,6 +213,8 @@ class Feature(IntFlag):
     """It reads a ``StandingJob``, and takes a job's model through the rollout of its deployment."""
     STANDING_TREES = 32768
     """It reads ``StandingTrees``."""
+    STANDBYS = STANDING_TREES
+    """It copies the state of a committee of one, and follows committees that change their size."""
     CONTRACTS = STANDING_TREES
     """It exports, checks and serves a model with ``Job.contract``. The same release brought both."""
     PERSONS = STANDING_TREES

@@ -289,6 +289,8 @@ class Read:
     job: JobName
     wants_committed: bool = omitted(False)
     """Also return the last committed value known there, because the caller reaches no majority."""
+    succeeds: Site | None = omitted(None)
+    """The committee's only member, which has lost the register. The caller wants to continue the job."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -306,6 +308,12 @@ class ReadReply:
     register."""
     committed: Value | None = omitted(None)
     """The last committed value known here, if requested."""
+    copy: Value | None = omitted(None)
+    """A committed value whose blobs are all here. This and the next fields answer ``Read.succeeds``."""
+    successor: Site | None = omitted(None)
+    """The site that this one supports."""
+    is_witness: bool = omitted(False)
+    """This process was reading the register before it was lost."""
 
 
 # --- rounds --------------------------------------------------------------------------------------

@@ -85,7 +85,8 @@ def test_a_cycle_waits_for_enough_rows_and_outlives_its_aggregator():
     assert job.after(100) == ("resting", 2)
 
 
-def test_no_site_counts_before_hours_min_and_the_rest_takes_few_calls():
+def test_no_site_counts_before_hours_min_and_the_rest_takes_few_calls(monkeypatch):
+    monkeypatch.setattr("agent.election.committee_selection.SIZES", (3,))  # the limit is for a committee of three
     job = Standing(hours_min=1.0)
     job.rows[2] = 10
     job.after(100)

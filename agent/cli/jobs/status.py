@@ -82,7 +82,8 @@ def show(args: argparse.Namespace) -> int:
     for line in (*_outcome(answer), *_settings(answer)):
         print(line)
     print(_rows(answer.get("repeat")))
-    print(f"committee: {clean(answer['committee'])}")
+    standbys = f"; standbys with copies: {clean(answer['standbys'])}" if answer.get("standbys") else ""
+    print(f"committee: {clean(answer['committee'])}{standbys}")
     _print_election(answer.get("election"))
     if answer["state"] not in ENDED:
         for line in _dates(answer):
@@ -91,7 +92,7 @@ def show(args: argparse.Namespace) -> int:
         print(f"a change of the committee is pending: {clean(answer['committee_trouble'])}")
     if answer.get("recoveries"):
         print(
-            f"TAKEN OVER by an operator {answer['recoveries']} time(s), after most of the committee was lost;"
+            f"TAKEN OVER {answer['recoveries']} time(s), after most of the committee was lost;"
             " rounds that only the lost members knew are gone"
         )
     _print_rounds(answer)

@@ -99,7 +99,7 @@ def _use_copy(args: argparse.Namespace, found: SiteSettings | None) -> int:
     if args.json:
         print_json({"file": str(args.file), "database": str(found.store_path)})
     else:
-        print(f"the site continues with {args.file}; it does not vote in training jobs until it joins again")
+        print(f"the site continues with {args.file}; it does not vote in training jobs until it has caught up")
     return 0
 
 
@@ -195,4 +195,4 @@ def _print_result(
     print("then       atoll app token list: tokens revoked since the backup are valid again")
     print("           atoll token create: unused join tokens are no longer valid")
     print("           atoll audit report: nothing with epsilon leaves until you confirm the ledgers")
-    print("note       the site does not vote in training jobs until it joins again (docs/operate/join.md)")
+    print("note       the site does not vote in training jobs until it has fetched their state from other sites")

@@ -26,6 +26,7 @@ from agent.drivers.system.clock import wall, wall_s
 from agent.federation.job_state_machine import Restored
 from agent.federation.rounds.participant import COUNTS_KEY, DATA_KEY, Update
 from agent.federation.rounds.sum_contribution import SUM_KEY, StoredSums
+from agent.federation.standby import RECOVERY_KEY, RecoveryState
 from agent.federation.state import tombstone
 from agent.federation.state.history import read_back
 from agent.federation.state.job_register_transitions import Contributions, JobValue
@@ -62,7 +63,7 @@ _log = logging.getLogger("atoll.daemon")
 async def raise_boot_epoch(store: Store, me: SiteId, *, has_joined_again: bool = False) -> int:
     """Store and return a boot epoch that was never used before; below 2**32.
 
-    If the database was damaged, the same transaction bars ``me`` from voting for ever, because its
+    If the database was damaged, the same transaction bars ``me`` from voting, because its
     promises may be lost. A new identity in the same folder may vote. ``has_joined_again``: the site replaces one of its
     name.
     """
@@ -107,7 +108,7 @@ async def mark_restored(store: Store, me: SiteId, made_at: float) -> None:
 
 
 async def barred_because(store: Store, me: SiteId) -> str:
-    """Why ``me`` must not vote in any register; empty if it may."""
+    """Why ``me`` must not vote in registers that it has not rejoined; empty if it may."""
     stored = str(await read_meta(store, VOTING_BARRED_KEY) or "")
     barred, day, why, *_ = (*stored.split(" "), "", "", "")
     if barred != me.hex():
@@ -120,14 +121,12 @@ async def barred_because(store: Store, me: SiteId) -> str:
         )
     if why == RESTORED:
         return (
-            f"this site does not vote in training jobs: it was restored from a backup on {day},"
-            " and the backup does not know how it has voted since; to let it vote, drain it, remove its state"
-            " folder and join again"
+            "this site does not vote in training jobs until it has fetched their state from other sites: it was"
+            f" restored from a backup on {day}, and the backup does not know how it has voted since"
         )
     return (
-        "this site does not vote in training jobs: its database was damaged and moved"
-        f" aside on {day}, and with it the record of its votes; drain it, remove its state"
-        " folder and join again"
+        "this site does not vote in training jobs until it has fetched their state from other sites: its database was"
+        f" damaged and moved aside on {day}, and with it the record of its votes"
     )
 
 
@@ -160,6 +159,7 @@ async def restore(store: Store, blobs: BlobStore, me: SiteId) -> StoredState:
     rows["counts"] = await read_rows(store, "SELECT * FROM meta WHERE key LIKE ?", f"{COUNTS_KEY}%")
     rows["reports"] = await read_rows(store, "SELECT * FROM meta WHERE key LIKE ?", f"{DATA_KEY}%")
     rows["sums"] = await read_rows(store, "SELECT * FROM meta WHERE key LIKE ?", f"{SUM_KEY}%")
+    rows["recovery"] = await read_rows(store, "SELECT * FROM meta WHERE key LIKE ?", f"{RECOVERY_KEY}%")
     rows["terms"] = await read_rows(store, "SELECT * FROM meta WHERE key LIKE ?", f"{TERMS_KEY}%")
     rows["own"] = await read_rows(store, "SELECT * FROM meta WHERE key LIKE ?", f"{OWN_VERSION_KEY}%")
     rows["served"] = await read_rows(store, "SELECT * FROM meta WHERE key LIKE ?", f"{LAST_SERVED_KEY}%")
@@ -232,13 +232,14 @@ def _jobs(rows: dict[str, list[Row]], blobs: BlobStore, held: frozenset[Digest])
     counts = {row["key"].removeprefix(COUNTS_KEY): row["value"] for row in rows["counts"]}
     reports = {row["key"].removeprefix(DATA_KEY): row["value"] for row in rows["reports"]}
     sums = {row["key"].removeprefix(SUM_KEY): row["value"] for row in rows["sums"]}
+    recovery = dict(_decoded(rows["recovery"], _recovery))
     firsts = {one.id: one for one in _decoded(rows["terms"], lambda row: unpack(Job, row["value"]))}
     rounds: defaultdict[str, dict[int, Digest]] = defaultdict(dict)
     for row in rows["rounds"]:
         if row["contributions"] in held:
             rounds[row["job"]][row["round"]] = Digest(row["contributions"])
     found: dict[JobId, Restored] = {}
-    for name in sorted({*values, *registers, *updates, *firsts}):
+    for name in sorted({*values, *registers, *updates, *firsts, *recovery}):
         value = _decoded([values[name]] if name in values else [], _value)
         last = value[0] if value else None
         counted = read_back(rounds.get(name, {}), last, partial(_counted, name, blobs))
@@ -250,12 +251,17 @@ def _jobs(rows: dict[str, list[Row]], blobs: BlobStore, held: frozenset[Digest])
             counted,
             sums=next(iter(_decoded([sums[name]] if name in sums else [], _sums)), None),
             first=firsts.get(JobId(name)),
+            recovery=recovery.get(name),
         )
     return found
 
 
 def _value(data: bytes) -> JobValue:
     return unpack(JobValue, data)
+
+
+def _recovery(row: Row) -> tuple[str, RecoveryState]:
+    return row["key"].removeprefix(RECOVERY_KEY), unpack(RecoveryState, row["value"])
 
 
 def _sums(data: bytes) -> StoredSums:

@@ -1,7 +1,7 @@
 """Lets the operator change a job's committee."""
 
 import asyncio
-from collections.abc import Callable, Mapping
+from collections.abc import Awaitable, Callable, Mapping
 from typing import Any
 
 from aiohttp import web
@@ -26,6 +26,7 @@ NAME_CHARS_MAX = 64
 CHANGE_TIMEOUT_S = 20.0
 """A change needs six round trips and the transfer of the parameters; after that the operator may
 retry."""
+ANEW = "no site had the job's parameters, so its training begins anew"
 SECOND_SUM = (
     "if the job has gone back to parameters for which its sites were in a secure sum, it fails, because a second sum"
     " could be subtracted from the first; then submit it again"
@@ -35,8 +36,9 @@ SECOND_SUM = (
 class AdminCommittees:
     """Changes which sites hold the registers of jobs."""
 
-    def __init__(self, driver: Driver, audit: AuditLog) -> None:
-        self._driver, self._audit = driver, audit
+    def __init__(self, driver: Driver, audit: AuditLog, barred: Callable[[JobMachine], Awaitable[set[SiteId]]]) -> None:
+        """``barred`` finds the members that run but cannot vote, such as restored ones."""
+        self._driver, self._audit, self._barred = driver, audit, barred
 
     async def replace(self, job: str, gone: str, by: str) -> Json:
         """Replace ``gone`` in the job's committee with ``by`` (empty: the best living site).
@@ -45,7 +47,8 @@ class AdminCommittees:
 
         Raises:
             NotFound: no such job, or no such site.
-            Refused: the job is over or unclaimed, ``gone`` is no member, ``by`` is or may hold nothing.
+            Refused: the job is over, unclaimed or without a majority, ``gone`` is no member, ``by`` is or may hold
+                nothing.
             Busy: it is not done yet; it goes on.
         """
         machine = await self._running(job)
@@ -54,12 +57,19 @@ class AdminCommittees:
             return self._committee(machine)  # a repeated command
         if old is None:
             raise Refused(f"{gone} is not in the committee of {job}", why=f"which is {', '.join(self._names(machine))}")
+        if not machine.register.voters().have(await self._voting(machine)):
+            raise Refused("most of the committee can no longer vote", mend=f"use atoll job recover {job}")
         new = self._substitute(machine, old, by)
         self._driver.feed(JobEventReceived(machine.job.id, ReplaceMember(old, new)))
         await self._until(
             machine, lambda: old not in machine.committee, f"{gone} is not replaced yet; this agent goes on trying"
         )
         return self._committee(machine)
+
+    async def _voting(self, machine: JobMachine) -> list[SiteId]:
+        """The holders that vote or may come back. With a majority of them ``replace`` applies, else ``recover``."""
+        barred, identities = await self._barred(machine), self._driver.site.identities
+        return [member for member in machine.holders if member not in barred and not identities.is_gone(member)]
 
     def _substitute(self, machine: JobMachine, old: SiteId, by: str) -> SiteId:
         site_jobs = self._driver.site.site_jobs
@@ -80,7 +90,7 @@ class AdminCommittees:
     async def recover(self, job: str, members: tuple[str, ...]) -> Json:
         """Move the job's register to ``members`` after most of its committee was lost for good.
 
-        Keys: committee [name], epoch, round, and with secure sums a warning.
+        Keys: committee [name], epoch, round, and perhaps a warning.
 
         Raises:
             NotFound: no such job, or no such site.
@@ -96,21 +106,21 @@ class AdminCommittees:
                 raise Refused(
                     f"the job's residency, or its region, does not allow its parameters at {name}{_or_older(machine)}"
                 )
-        present = machine.holders
-        left = [one for one in present if not site.identities.is_gone(one)]
+        left, present = await self._voting(machine), machine.holders
         if spared := [name_of(site, one) for one in left if one not in new]:
             raise Refused(
                 f"{', '.join(spared)} of the committee could come back and decide otherwise",
                 why="committee members that are left out must be revoked first, so that nobody listens to them",
                 mend="revoke it with atoll site revoke, or name it too",
             )
-        committee = machine.committee
-        if sum(one in left for one in committee) >= quorum_of(len(committee)):
+        if machine.register.voters().have(left):
             raise Refused("a majority of the committee is left", mend="use atoll job replace for one that is gone")
+        self._check_barred(machine, {member for member in present if member not in left}, new)
         names = ", ".join(members)
         lost = ", ".join(name_of(site, one) for one in present if one not in left)
         text = f"register taken over by the operator; committee: {names}; lost: {lost}"
         before = 0 if machine.value is None else machine.value.recoveries
+        had_rounds = machine.value is not None and machine.value.round > 0
         decision = Decision("other", job, site.me, (), 0, text[:200])
         await self._audit.write(decision, int(wall_s() * 1000))
         self._driver.feed(JobEventReceived(machine.job.id, RecoverRegister(tuple(left), new)))
@@ -122,7 +132,23 @@ class AdminCommittees:
         value = machine.value
         assert value is not None
         found = {**self._committee(machine), "epoch": value.epoch, "round": value.round}
-        return {**found, "warning": SECOND_SUM} if machine.job.privacy.secure_sum else found
+        warnings = [ANEW] * (had_rounds and not value.round) + [SECOND_SUM] * machine.job.privacy.secure_sum
+        return {**found, "warning": "; ".join(warnings)} if warnings else found
+
+    def _check_barred(self, machine: JobMachine, lost: set[SiteId], new: tuple[SiteId, ...]) -> None:
+        """Refuse a recovery that needs the votes of ``lost`` members, or competes with a restored member's own."""
+        site = self._driver.site
+        barred = {member for member in lost if not site.identities.is_gone(member)}
+        barred -= {site.me} if machine.register.may_rejoin else set()
+        is_only_member = len(machine.committee) == 1 and machine.committee[0] in barred
+        if is_only_member or len(set(new) - barred) < quorum_of(len(new)):
+            raise Refused(
+                f"{', '.join(sorted(name_of(site, member) for member in barred))} cannot vote",
+                mend=(
+                    "run this command at a restored site, and name no other site that cannot vote. Revoke a site"
+                    " that has a duplicate identity, and upgrade one that runs an older Atoll"
+                ),
+            )
 
     async def _until(self, machine: JobMachine, is_done: Callable[[], bool], what: str) -> None:
         changed = asyncio.Event()

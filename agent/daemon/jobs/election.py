@@ -65,6 +65,13 @@ async def election(site: Site, mesh: MeshClient, machine: JobMachine) -> Json | 
     return {"since": wall_s() - for_s, "for_s": for_s, **found}
 
 
+async def barred_members(site: Site, mesh: MeshClient, machine: JobMachine) -> set[SiteId]:
+    """The holders of the register that say that they cannot vote."""
+    members = machine.holders
+    reports = await asyncio.gather(*(_ask(site, mesh, machine, member) for member in members))
+    return {member for member, told in zip(members, reports, strict=True) if told.standing and told.silent_because}
+
+
 def _needs_none(machine: JobMachine) -> bool:
     return machine.is_over or machine.job.is_paused
 
@@ -81,18 +88,8 @@ def explained(job: str, reports: Sequence[MemberReport]) -> Json:
 
 def _cause(job: str, reports: Sequence[MemberReport]) -> tuple[str, str, str]:
     silent = [one.name for one in reports if one.silent_because]
-    if len(reports) - len(silent) < (needed := quorum_of(len(reports))):
-        return (
-            "no_majority",
-            (
-                f"{needed} of the committee's {len(reports)} members must vote, and"
-                f" {', '.join(silent)} {'does' if len(silent) == 1 else 'do'} not"
-            ),
-            (
-                "start them, or see atoll doctor if they run; if they are lost for good, revoke them"
-                f" and use atoll job recover {job}"
-            ),
-        )
+    if len(reports) - len(silent) < quorum_of(len(reports)):
+        return "no_majority", *_no_majority(job, len(reports), silent)
     standings = {one.name: one.standing for one in reports if one.standing is not None}
     able = {name: one for name, one in standings.items() if not one.cannot_aggregate}
     if not able and all(one.standing or one.silent_because for one in reports):
@@ -119,6 +116,19 @@ def _cause(job: str, reports: Sequence[MemberReport]) -> tuple[str, str, str]:
             "if this lasts, no site may be able to aggregate: see the participants",
         )
     return "under_way", "the committee is electing one", ""
+
+
+def _no_majority(job: str, members: int, silent: Sequence[str]) -> tuple[str, str]:
+    if members == 1:
+        return f"the committee's only member, {silent[0]}, does not vote", (
+            "start it, restore it from a backup, or revoke it if it is lost for good; the job then goes on by"
+            f" itself, and atoll job recover {job} ends its wait for sites that are offline"
+        )
+    why = f"{quorum_of(members)} of the committee's {members} members must vote, and"
+    return f"{why} {', '.join(silent)} {'does' if len(silent) == 1 else 'do'} not", (
+        "start them, or see atoll doctor if they run; if they are lost for good, revoke them"
+        f" and use atoll job recover {job}"
+    )
 
 
 def _no_candidate(standings: Mapping[str, Standing], away: Sequence[str]) -> tuple[str, str, str]:

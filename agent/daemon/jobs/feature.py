@@ -17,6 +17,7 @@ from agent.daemon.jobs.budget_witnesses import SPENDING_QUESTION, BudgetWitnesse
 from agent.daemon.jobs.code_approval import AdminCode
 from agent.daemon.jobs.code_reviews import QUESTION, AdminReviews
 from agent.daemon.jobs.committees import AdminCommittees
+from agent.daemon.jobs.election import barred_members
 from agent.daemon.jobs.inclusion_audit import AdminInclusionAudit
 from agent.daemon.jobs.jobs import AdminJobs
 from agent.daemon.jobs.output import AdminJobLog
@@ -84,7 +85,7 @@ async def wire_jobs(core: Core, audit: AuditLog) -> JobsFeature:
             _contract_route(core),
             *code.routes(),
             *reviews.routes(),
-            *AdminCommittees(driver, audit).routes(),
+            *AdminCommittees(driver, audit, lambda machine: barred_members(site, core.mesh, machine)).routes(),
             *AdminInclusionAudit(driver, store, blobs).routes(),
             *AdminJobLog(driver, core.trainers.logs).routes(),
             *result_routes.routes(results),
@@ -108,9 +109,18 @@ async def wire_jobs(core: Core, audit: AuditLog) -> JobsFeature:
     )
 
 
+def _voting(core: Core) -> Finding:
+    site_jobs = core.site.site_jobs
+    barred, remedy = site_jobs.barred_because, "drain this site, remove its state folder and join again"
+    if not site_jobs.is_barred_for_good:
+        registers = (machine.register for machine in site_jobs.machines.values() if not machine.is_over)
+        barred = max((register.barred_because for register in registers if register.is_held_here), default="")
+        remedy = "start the other sites; atoll job show at this site says what a job waits for"
+    return Finding("voting", problem_if(barred), barred or "this site votes in training jobs", remedy)
+
+
 def _checks(core: Core) -> Iterator[Finding]:
-    barred, remedy = core.site.site_jobs.barred_because, "drain this site, remove its state folder and join again"
-    yield Finding("voting", problem_if(barred), barred or "this site votes in training jobs", remedy)
+    yield _voting(core)
     yield from for_each("trainers", "problem", core.trainers.memory.reports(), needs_ready=True)
     if fault := core.trainers.gpu_fault:
         remedy = "atoll doctor --gpu at this site tests its GPU; docs/operate/gpus.md explains the causes"
@@ -126,12 +136,12 @@ def _checks(core: Core) -> Iterator[Finding]:
             yield from for_each("training-rows", "advice", [unused], remedy, origins=(origin,))
     failed = (f"the last cycle of job {machine.job.id} has failed" for machine in jobs if machine.has_failed_cycle)
     yield from for_each("training-cycles", "advice", failed, "atoll job show says why", scope="cluster")
-    # After such a takeover, the rounds that only the lost members knew are lost.
+    # After such a takeover, the rounds that only the lost members knew are lost. For a standing job the advice
+    # would never end.
     recovered = (
-        f"job {one.job.id} was taken over by an operator after its committee had lost its majority"
-        f" ({one.value.recoveries} times)"
+        f"job {one.job.id} was taken over after its committee had lost its majority ({one.value.recoveries} times)"
         for one in core.site.site_jobs.machines.values()
-        if one.value is not None and one.value.recoveries and not one.is_over
+        if one.value is not None and one.value.recoveries and not (one.is_over or one.job.repeat)
     )
     yield from for_each("recovered-job", "advice", recovered, readers=Reader.STATUS)
 

@@ -42,8 +42,8 @@ from agent.foundation.errors import Busy, Refused
 from agent.foundation.ids import JobId, SiteId
 from agent.foundation.state_machine_interface import NEVER
 from agent.foundation.valid_name_patterns import JOB_ID
-from agent.membership.member_addresses import is_hidden, is_reachable
-from agent.site.jobs import without_data
+from agent.membership.member_addresses import is_reachable
+from agent.site.jobs import seat_of, without_data
 from agent.site.site import Site
 from agent.training.privacy_floor import floor_refusal
 from agent.wire.catalog_documents import Job
@@ -161,7 +161,7 @@ class AdminJobs:
     async def job(self, job: str, rounds_max: int = -1) -> Json:
         """One job in full; ``rounds_max``: only its last rounds.
 
-        Keys: those of ``jobs()``, and committee [site name], committee_trouble (why a change of it
+        Keys: those of ``jobs()``, and committee and standbys [site name], committee_trouble (why a change of it
         waits), election (None, or why there is no aggregator: see ``agent.daemon.jobs.election``), recoveries,
         sites_per_round (None: all), value (the register's value as a dict, or None), participants [{site, name, state,
         reason}], warnings [{site, name, text}] (about its columns or its GPU), rounds_done [{round, epoch, aggregator,
@@ -191,6 +191,7 @@ class AdminJobs:
         return {
             **self._brief(machine),
             "committee": [self._name(site) for site in machine.committee],
+            "standbys": [self._name(site) for site in machine.standby.sites],
             "committee_trouble": machine.committee_change.trouble,
             "election": vacancy,
             "region": region,
@@ -445,10 +446,10 @@ class AdminJobs:
             and (member.record.features & Feature.STANDING_TREES or not (spec.repeat and spec.trees))
             and (member.record.features & Feature.PERSONS or not spec.protected_column)
         ]
-        if not (site.is_draining or site.site_jobs.barred_because):
+        if not (site.is_draining or site.site_jobs.is_barred_for_good):
             candidates.insert(0, (site.identity, site.swim.record))
         found = [
-            (Seat(one.site, one.claims.region, one.claims.tier, is_hidden(record)), not is_reachable(record))
+            (seat_of(one, record), not is_reachable(record))
             for one, record in candidates
             if one is not None and is_within(one.claims.jurisdiction, spec.residency, site.identities.groups)
         ]

@@ -25,6 +25,7 @@ from agent.election.candidate_order import Candidate, claim_order, turn_s, turns
 from agent.election.proposer import PRE_EMPTED
 from agent.election.unique_ballots import quorum_of
 from agent.federation.rounds.aggregator_nomination import Nominations
+from agent.federation.rounds.metered_aggregation import cheaper_sites
 from agent.federation.state.effect_queue import JobEnv
 from agent.federation.state.job_register import Committed, Outcome, Register
 from agent.federation.state.job_register_transitions import JobValue, claim
@@ -46,6 +47,8 @@ IDLE_EPOCH_PAUSE_S = 1.0
 IDLE_EPOCH_PAUSE_MAX_S = 60.0
 CUT_OFF_PAUSE_S = 1.0
 """Extra pause of a site that cannot call every living site."""
+METERED_WAIT_MIN_S, METERED_WAIT_MAX_S = 5.0, 60.0
+"""How long a metered site leaves an epoch to others. It always waits a little, as it sees none just after its start."""
 TAKE_OVER_S = 10.0
 """Time that a site which agreed to take over has to do it."""
 
@@ -79,6 +82,7 @@ class AggregatorClaim:
         self._job, self._me, self._outbox, self._context = env
         self._register, self._rng, self._settled = register, rng, settled
         self.nominations = Nominations(env)
+        self._env, self._defers_since = env, NEVER
         self._nominated_until = 0.0
         self._is_hurried = False
         """This site was nominated after it had scheduled its claim."""
@@ -219,7 +223,7 @@ class AggregatorClaim:
 
     def stop(self) -> None:
         """Cancel the scheduled claim: the job is over or paused, or this site no longer follows it."""
-        self._at, self._asking = NEVER, None
+        self._at, self._asking, self._defers_since = NEVER, None, NEVER
         self._requests.withdraw()
         self.nominations.stop()
 
@@ -233,10 +237,28 @@ class AggregatorClaim:
                 members = self._register.members
                 order = [site for site in self._order(value) if site not in members]
                 self.nominations.ask(order, self._register.timeout_s, now)
+        elif self._context.is_metered(self._me) and self._nominate_cheaper(value, now):
+            self._at = now + SEARCH_PAUSE_S
         elif self._register.is_held_here or self.is_nominated(now):
             self._take_over(value, now)
         else:
             self._read_first(value, now)
+
+    def _nominate_cheaper(self, value: JobValue | None, now: float) -> bool:
+        """At a metered site, ask the unmetered ones first; return whether one of them may still claim."""
+        declined = self.nominations.declined
+        hoped = [
+            site
+            for site in cheaper_sites(self._env)
+            if (value is None or site != value.aggregator)
+            and declined.get(site) in (None, STILL_FETCHING, STILL_READING)
+        ]
+        self._defers_since = min(self._defers_since, now)
+        if now - self._defers_since >= (METERED_WAIT_MAX_S if hoped else METERED_WAIT_MIN_S):
+            return False
+        if self.nominations.is_due(now):
+            self.nominations.ask(hoped, self._register.timeout_s, now)
+        return True
 
     def _read_first(self, value: JobValue | None, now: float) -> None:
         """Claim only if the committee is still silent; only its members see other sites' claims."""

@@ -365,11 +365,13 @@ class RangeCoordinator:
                 self._assign(one, now)
 
     def _helpers(self, counted: Sequence[CountedUpdate], round_: int) -> list[SiteId]:
-        """Return the other sites that have made these updates; each round starts the list with a different site."""
+        """Return the other unmetered sites that have made these updates; each round starts with a different site."""
         others = sorted({one.site for one in counted} - {self._me})
         turn = round_ % max(1, len(others))
         turned = (*others[turn:], *others[:turn])
-        return [site for site in turned if self._context.may_hold(self._job, site)]
+        return [
+            site for site in turned if self._context.may_hold(self._job, site) and not self._context.is_metered(site)
+        ]
 
     def stop(self) -> None:
         """Drop all ranges."""

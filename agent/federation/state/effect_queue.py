@@ -8,6 +8,7 @@ from collections.abc import Callable, Iterable, Iterator, Mapping
 from itertools import chain
 from typing import NamedTuple, Protocol
 
+from agent.election.committee_selection import Seat
 from agent.federation.state.events import Ask, JobEffect
 from agent.foundation.ids import Digest, SiteId
 from agent.foundation.signer_interface import Signer
@@ -95,6 +96,18 @@ class JobContext(Signer, Protocol):
         """Whether the trust log has revoked or retired the site: it never comes back."""
         ...
 
+    def seats(self) -> list[Seat]:
+        """All known sites that are not gone, alive or not, including this site."""
+        ...
+
+    def is_metered(self, site: SiteId) -> bool:
+        """Whether the site's traffic costs money."""
+        ...
+
+    def may_have_forgotten(self, job: Job) -> bool:
+        """Whether this site has lost some of its database since the job was submitted."""
+        ...
+
     def substitute(self, job: Job, members: tuple[SiteId, ...], gone: SiteId) -> SiteId | None:
         """The living site that is best suited to replace ``gone``; None if there is none."""
         ...
@@ -132,6 +145,11 @@ class BlobListener(Protocol):
     def blob_missing(self, digest: Digest, now: float, /) -> None:
         """No source can deliver the blob just now."""
         ...
+
+
+def seats_of(job: Job, context: JobContext) -> list[Seat]:
+    """The known sites that may hold the job, alive or not."""
+    return [seat for seat in context.seats() if context.may_hold(job, seat.site)]
 
 
 def sources(first: Iterable[SiteId], alive: Mapping[SiteId, float], me: SiteId) -> tuple[SiteId, ...]:

@@ -25,11 +25,19 @@ from agent.election.proposer import (
     RegisterEvent,
     Replied,
 )
-from agent.election.reader import Reader
+from agent.election.reader import NOTHING, Reader
 from agent.election.round_trips import RoundTrips
 from agent.federation.state.effect_queue import Outbox
 from agent.federation.state.events import Persist
-from agent.federation.state.job_register_transitions import ENDED, Change, JobValue, decode, encode_value, roster_of
+from agent.federation.state.job_register_transitions import (
+    ENDED,
+    EPOCH_JUMP,
+    Change,
+    JobValue,
+    decode,
+    encode_value,
+    roster_of,
+)
 from agent.foundation.database_write_requests import Scalar
 from agent.foundation.errors import Corruption, Malformed
 from agent.foundation.ids import SiteId
@@ -106,10 +114,12 @@ class Register:
         self._known = pinned(job.committee)
         self._job, self._me, self._boot_epoch = job, me, boot_epoch
         self._outbox, self._rng = outbox, rng
+        self.is_damaged = False
         try:
             self._acceptor = Acceptor(job.id) if row is None else Acceptor.restored(row)
         except Corruption as fault:  # the promises are lost, so do not vote for this job
             self._acceptor, self._barred_because = Acceptor(job.id), str(fault)[:400]
+            self.is_damaged = True
         self._conversations: dict[int, tuple[Machine[RegisterEvent, RegisterEffect], Then, float]] = {}
         self._end: bytes | None = None
         self._committed: JobValue | None = None
@@ -132,6 +142,14 @@ class Register:
         self.sightings = 0
         """Reads in a row that have found the same unfinished change."""
         self._highest = self._acceptor.state.promised.number
+        self.on_rejoined: Callable[[], None] | None = None
+        """Stores that this barred site votes again; None if it never may."""
+        self._rejoining: Proposer | None = None
+        """The change whose commit ends the bar."""
+        self._recovering: Proposer | None = None
+        """The only change in which this site's own vote counts despite the bar."""
+        self.is_successor: Callable[[SiteId], bool] = lambda _site: False
+        """Whether a site is believed about who holds the register, because the only member is gone."""
 
     @property
     def roster(self) -> CommitteeRoster:
@@ -152,6 +170,33 @@ class Register:
     def barred_because(self) -> str:
         """Why this site does not vote; empty if it does."""
         return self._barred_because
+
+    @property
+    def may_rejoin(self) -> bool:
+        """Whether this site is barred only until the promises that it has forgotten no longer matter."""
+        return bool(self._barred_because) and self.on_rejoined is not None
+
+    def lift_bar(self) -> None:
+        """Vote from now on, if this site ``may_rejoin``."""
+        if self._barred_because and self.on_rejoined is not None:
+            self._barred_because = ""
+            self.on_rejoined()
+
+    def rejoin(self, now: float) -> None:
+        """Have the other members commit the value anew, under a ballot above all that this site has forgotten.
+
+        Once its own acceptor holds that ballot and value, it is as if it had forgotten nothing.
+        """
+        if all(machine is not self._rejoining for machine, _, _ in self._conversations.values()):
+            after = max(self._highest, self._acceptor.state.promised.number) + EPOCH_JUMP
+            self.change(lambda value: value or NOTHING, now, lambda *_: None, is_retry=True, after=after, rejoins=True)
+
+    def remembered(self) -> mesh_calls.ReadReply:
+        """What this site has accepted and read, even if it is barred."""
+        state, committed = self._acceptor.state, self._committed
+        return mesh_calls.ReadReply(
+            state.accepted, state.value, committed=encode_value(committed) if committed else None
+        )
 
     @property
     def round_trip_s(self) -> float:
@@ -215,6 +260,7 @@ class Register:
         yields: bool = False,
         recovered: KnownCommittee | None = None,
         after: int = 0,
+        rejoins: bool = False,
     ) -> None:
         """Apply ``change`` to the committed value.
 
@@ -224,9 +270,10 @@ class Register:
             then: takes the outcome.
             is_retry: its outcome was unknown before.
             yields: give up as soon as another site's change pre-empts it.
-            recovered: the members that an operator has named after the loss of a majority; no other
+            recovered: the new members after the loss of a majority; no other
                 site is asked, whatever a value says.
             after: highest ballot number seen elsewhere.
+            rejoins: see ``rejoin``.
         """
         if self._cannot_propose_because:
             then(NoMajority(self._cannot_propose_because), now)
@@ -246,6 +293,8 @@ class Register:
             known=recovered or self._known,
             roster_of=None if recovered else roster_of,
         )
+        if self.may_rejoin and (rejoins or recovered):
+            self._rejoining, self._recovering = proposer, proposer if recovered else None
         self._open(proposer, then, now)
 
     def called(
@@ -295,7 +344,8 @@ class Register:
     def _ask_myself(
         self, number: int, call: mesh_calls.Prepare | mesh_calls.Accept | mesh_calls.Read, now: float
     ) -> None:
-        if self._barred_because:
+        is_recovery = number in self._conversations and self._conversations[number][0] is self._recovering
+        if self._barred_because and not is_recovery:
             self._replied(number, self._me, mesh_calls.Declined(self._barred_because), now)
             return
         answer = self._acceptor.step(call, self._me)
@@ -313,6 +363,7 @@ class Register:
     def bar(self, reason: str) -> None:
         """Vote and propose no more: another process votes and proposes under this identity too."""
         self._barred_because = self._cannot_propose_because = reason[:400]
+        self.on_rejoined = self._rejoining = self._recovering = None
 
     def follow(self, value: JobValue) -> None:
         """Remember the committed ``value``, to tell it to sites that reach no majority."""
@@ -351,11 +402,20 @@ class Register:
                     conversation = self._conversations.get(number)
                     if conversation is not None and isinstance(conversation[0], Proposer):
                         self.took_s.append(now - conversation[2])
+                        self._finish_rejoining(conversation[0], effect)
                     self._close(number, self._settled(value, is_ours=True), now)
                 case ChangeDeclined(refusal):
                     self._close(number, self._settled(refusal.value, is_ours=False), now)
                 case NoQuorum(reason) | OutcomeUnknown(reason):
                     self._close(number, NoMajority(reason), now)
+
+    def _finish_rejoining(self, proposer: Proposer, decided: Decided) -> None:
+        if proposer is self._rejoining and decided.ballot is not None and decided.value is not None:
+            answer = self._acceptor.step(mesh_calls.Accept(self._job.id, decided.ballot, decided.value), self._me)
+            if answer.writes:
+                self._save(answer)
+            if isinstance(answer.reply, mesh_calls.Accepted):
+                self.lift_bar()
 
     def _ask(self, number: int, site: SiteId, call: mesh_calls.Call, asked_at: float) -> None:
         is_read = isinstance(call, mesh_calls.Read)
@@ -454,13 +514,15 @@ class Register:
         is_holder = not isinstance(report, CommitteeRoster) and reporter in self.voters().everyone
         is_running = isinstance(report, JobValue) and report.state not in ENDED
         answers_min = RUNNING_ANSWERS_MIN if is_running or now - since >= REPEATED_S else ANSWERS_MIN
-        if is_holder or alike >= REPORTERS_MIN or answers >= answers_min:
+        is_trusted = is_holder or alike >= REPORTERS_MIN or self.is_successor(reporter)
+        if is_trusted or answers >= answers_min:
             self._heard.clear()
             if isinstance(report, CommitteeRoster):
                 self.learn(report)
             elif isinstance(report, mesh_calls.Buried):
                 self._buried(report, now)
             else:
+                self.learn(report.roster if is_trusted else None)
                 self._reported(report, now)
         elif len(self._heard) > HEARD_MAX:
             del self._heard[next(iter(self._heard))]

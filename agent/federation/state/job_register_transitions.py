@@ -17,7 +17,7 @@ from typing import Annotated, Final, Literal
 
 from agent.bundles.answer_checks import AnswerForm, CheckedRows
 from agent.distribution.manifest import build, digest_of, encode
-from agent.election.committee_reconfiguration import CommitteeRoster, Members, released, replaced
+from agent.election.committee_reconfiguration import GENERATION_JUMP, CommitteeRoster, Members, released, replaced
 from agent.election.proposer import Refusal
 from agent.foundation.errors import Malformed
 from agent.foundation.ids import Digest, SiteId
@@ -231,7 +231,7 @@ class JobValue:
     roster: CommitteeRoster | None = omitted(None)
     """The sites that hold the register; None: the committee that the job's document names."""
     recoveries: Counter = omitted(0)
-    """How often an operator took the register over after the loss of a majority."""
+    """How often the register was recovered after the loss of a majority."""
     carried: BlobDigest | None = omitted(None)
     """State of the outer optimizer for the next round; None before the first, after the last, or without one."""
     above: Above | None = omitted(None)
@@ -410,14 +410,18 @@ def roster_of(value: bytes) -> CommitteeRoster | None:
     return None if known is None else known.roster
 
 
+def unbegun(job: Job, me: SiteId) -> JobValue:
+    """The value of a job before its first claim."""
+    return JobValue(job.id, 0, me, 0, None, None, "resting" if job.repeat else "running", None, 0, "", ())
+
+
 def claim(job: Job, me: SiteId, expected_epoch: int, operation: bytes) -> Change:
     """Become the aggregator, if the epoch is still ``expected_epoch`` (0: no site has claimed yet)."""
 
     def change(value: bytes | None) -> bytes | Refusal:
         now = decode(value)
         if now is None:
-            state: State = "resting" if job.repeat else "running"
-            return encode_value(JobValue(job.id, 1, me, 0, None, None, state, None, 0, "", (operation,)))
+            return encode_value(_with(unbegun(job, me), operation, epoch=1))
         if operation in now.operations:
             return encode_value(now)
         if now.state in ENDED:
@@ -744,6 +748,16 @@ def replace_member(job: Job, gone: SiteId, by: SiteId, kept: frozenset[Digest], 
     return _idempotent(operation, apply)
 
 
+def change_roster(before: CommitteeRoster, after: CommitteeRoster, operation: bytes) -> Change:
+    """Name the roster ``after``, whose present members are those of ``before``."""
+
+    def apply(now: JobValue) -> JobValue | str:
+        is_same = (now.roster.generation if now.roster else 0) == before.generation
+        return _with(now, operation, roster=after) if is_same else "the committee has changed"
+
+    return _idempotent(operation, apply)
+
+
 def release_member(kept: frozenset[Digest], operation: bytes) -> Change:
     """Put the new committee in place; its new member holds the blobs ``kept``.
 
@@ -758,6 +772,16 @@ def release_member(kept: frozenset[Digest], operation: bytes) -> Change:
         return _with(now, operation, roster=released(now.roster))
 
     return _idempotent(operation, apply)
+
+
+def superseding(best: JobValue, newest: JobValue) -> JobValue:
+    """``best`` with the counters of ``newest``, whose blobs are lost, so that no epoch or version is used twice."""
+    cycle = best.cycle
+    if newest.cycle.versions and newest.cycle.versions != cycle.versions:
+        number = newest.cycle.versions[-1].cycle + (best.state != "resting")
+        cycle = replace(cycle, number=max(number, cycle.number), versions=newest.cycle.versions)
+    epoch = max(best.epoch, newest.epoch)
+    return replace(best, recoveries=newest.recoveries, epoch=epoch, roster=newest.roster, cycle=cycle)
 
 
 def recover(
@@ -783,7 +807,7 @@ def recover(
         base = best if now is None or is_lost or now.progress < best.progress else now
         epoch = max(base.epoch, 0 if now is None else now.epoch)
         generation = 0 if base.roster is None else base.roster.generation
-        roster = CommitteeRoster((generation + EPOCH_JUMP) // 2 * 2, members, ())
+        roster = CommitteeRoster((generation + GENERATION_JUMP) // 2 * 2, members, ())
         return encode_value(
             _with(
                 base,

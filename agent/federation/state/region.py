@@ -18,6 +18,7 @@ from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass, replace
 from hashlib import sha256
 
+from agent.election.committee_selection import Seat
 from agent.federation.state.effect_queue import JobContext, LivingSites
 from agent.federation.state.job_register_transitions import Contribution, Contributions
 from agent.foundation.ids import Digest, JobId, SiteId
@@ -149,10 +150,22 @@ class RegionContext:
         """See ``JobContext``."""
         return self._around.region(site)
 
+    def seats(self) -> list[Seat]:
+        """The known sites of the region."""
+        return [seat for seat in self._around.seats() if self._is_within(seat.site)]
+
+    def is_metered(self, site: SiteId) -> bool:
+        """See ``JobContext``."""
+        return self._around.is_metered(site)
+
+    def may_have_forgotten(self, job: Job) -> bool:  # noqa: ARG002 - the protocol's shape
+        """As for the whole job."""
+        return self._around.may_have_forgotten(self._whole)
+
     def substitute(self, job: Job, members: tuple[SiteId, ...], gone: SiteId) -> SiteId | None:
-        """The living site of the region that comes first by its id: all are in one failure domain."""
+        """The region's first living site by id, if possible unmetered: all are in one failure domain."""
         found = (site for site in self.alive() if site not in members and site != gone)
-        return next((site for site in found if self.may_hold(job, site)), None)
+        return min((site for site in found if self.may_hold(job, site)), key=self.is_metered, default=None)
 
     def sign(self, body: bytes) -> bytes:
         """See ``Signer``."""

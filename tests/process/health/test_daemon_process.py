@@ -191,7 +191,7 @@ def meet(host: str, seed: str) -> None:
             wait_for(lambda: tried() == expected, 15, f"{expected}", [first, second])
 
 
-def test_a_damaged_database_bars_the_site_from_voting_until_it_is_a_new_one() -> None:
+def test_a_damaged_database_is_reported_and_the_site_votes_in_later_jobs() -> None:
     with scratch() as folder:
         site = found(folder, "lost")
         with running(site):
@@ -201,16 +201,14 @@ def test_a_damaged_database_bars_the_site_from_voting_until_it_is_a_new_one() ->
             data = bytearray(path.read_bytes())
             data[4096 : 4096 * 3] = os.urandom(4096 * 2)
             path.write_bytes(data)
-            for _ in range(2):  # told at once, and still after another start
+            for starts in (1, 2):  # told at once, and still after another start
                 site.start().wait_ready()
-                status = site.get("/1/status")
-                assert any("does not vote" in reason for reason in status["reasons"]), status
-                checks = {row["check"]: row for row in site.get("/1/doctor")["checks"]}
-                assert not checks["voting"]["ok"]
+                assert site.log().count("does not vote") >= starts
                 job = site.folder / "job.toml"
                 job.write_text('name = "n"\nrecipe = "mnist-2nn"\ndataset = "d"\n')
-                refused = site.cli("job", "submit", str(job), ok=False)
-                assert "no site may be in this job's committee" in refused.stderr
+                site.cli("job", "submit", str(job))
+                checks = {row["check"]: row for row in site.get("/1/doctor")["checks"]}
+                assert checks["voting"]["ok"], "it has forgotten nothing of jobs that came after the damage"
                 site.stop()
             assert list(site.state_dir.glob("atoll.db.damaged-*"))
 

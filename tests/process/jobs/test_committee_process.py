@@ -65,7 +65,7 @@ def test_committees_outlive_their_members(sites: list[Daemon]) -> None:
     done = berlin.cli("job", "recover", job, "berlin")
     assert "taken over at round" in done.stdout
     assert view(berlin, job)["epoch"] > EPOCH_JUMP  # type: ignore[operator]
-    assert "was taken over by an operator" in berlin.cli("status", ok=False).stdout
+    assert "was taken over after" in berlin.cli("status", ok=False).stdout
     assert "TAKEN OVER" in berlin.cli("job", "show", job).stdout
     log = berlin.folder / "audit.jsonl"
     berlin.cli("audit", "export", str(log))

@@ -87,6 +87,13 @@ def test_a_lasting_violation_is_collected_once_and_again_if_it_returns():
     assert violations.found == ["step 0, late: shop-1: 9 s", "step 1, late: shop-2: 9 s", "step 3, late: shop-1: 9 s"]
 
 
+def test_a_stream_is_blind_if_it_keeps_lacking_a_model_that_its_site_has():
+    blind, seeing, without_model = ("no model", ["1"]), ("", ["1"]), ("no model", [])
+    assert list(checks.blind_stream([seeing, *[blind] * checks.BLIND_LOOKS]))
+    assert not list(checks.blind_stream([seeing, blind] * checks.BLIND_LOOKS))
+    assert not list(checks.blind_stream([without_model] * checks.BLIND_LOOKS))
+
+
 @pytest.mark.parametrize("length", [STEPS_MIN, 29])
 def test_each_plan_has_every_action_and_fault(length):
     for seed in range(20):

@@ -27,12 +27,12 @@ STEP_DAYS = 13
 STEPS = int(os.environ.get("ATOLL_YEAR_STEPS", 365 // STEP_DAYS + 1))
 
 
-def check_run(folder: Path, seed: int, steps: int) -> None:
+def check_run(folder: Path, seed: int, steps: int, hubs: int = 2) -> None:
     mosquitto.program("mosquitto")  # the run has no network to fetch it
     # The run forks its sites from servers of its own, which have its clock.
     environment = {name: value for name, value in os.environ.items() if not name.startswith("ATOLL_PRELOADED")}
     environment["PYTHONPATH"] = f"{ROOT}:{HERE.parent}"
-    words = [sys.executable, HERE / "year_run.py", folder, str(seed), str(steps), str(STEP_DAYS)]
+    words = [sys.executable, HERE / "year_run.py", folder, str(seed), str(steps), str(STEP_DAYS), str(hubs)]
     subprocess.run([*isolated(folder), *words], cwd=ROOT, env=environment, check=True)
     violations = json.loads((folder / "violations.json").read_text())
     assert not violations, "\n".join([f"seed {seed}, {steps} steps; the logs are in {folder}", *violations])
@@ -43,8 +43,14 @@ def test_each_action_and_fault_once(tmp_path):
     check_run(tmp_path, 0, STEPS_MIN)
 
 
+@pytest.mark.timeout(1200)
+def test_a_fleet_with_one_hub_outlives_its_restoration(tmp_path):
+    check_run(tmp_path, 0, 1, hubs=1)
+
+
 @pytest.mark.prove
 @pytest.mark.timeout(STEPS * 600)
 @pytest.mark.parametrize("seed", SEEDS)
-def test_a_whole_year(tmp_path, seed):
-    check_run(tmp_path, seed, STEPS)
+@pytest.mark.parametrize("hubs", [2, 1])
+def test_a_whole_year(tmp_path, seed, hubs):
+    check_run(tmp_path, seed, STEPS, hubs)

@@ -75,7 +75,7 @@ def found_fleet(fleet: Fleet) -> None:
     _append_rows(fleet, "patients", 1000)
     add_rows(fleet)
     hub = fleet.hub.found()
-    shops = [fleet.sites[name] for name in FOUNDERS[1:]]
+    shops = [fleet.sites[name] for name in FOUNDERS[1:] if name in fleet.sites]
     for shop in shops:
         shop.cli("join", token_for(hub, shop.name))
         shop.start()
@@ -84,7 +84,7 @@ def found_fleet(fleet: Fleet) -> None:
     _push(fleet, "far", 7, 7, "--sites", "shop-1,shop-3")
     roll_out(fleet, "--everywhere")
     fleet.as_admin("apply", "-", "--yes", text=CATALOG)
-    wait_for(lambda: hub.alive() == set(FOUNDERS), START_S_MAX, "the shops have started")
+    wait_for(lambda: hub.alive() == fleet.sites.keys() & FOUNDERS, START_S_MAX, "the shops have started")
     (hub.folder / "model.py").write_text(CODE)
     job = _submit(fleet, STANDING_JOB)
     fleet.standing_job = job["id"]
@@ -105,6 +105,17 @@ def add_second_hub(fleet: Fleet) -> None:
     fleet.sites["hub-2"].join(fleet.hub)
     wait_for(lambda: "hub-2" in fleet.hub.alive(), START_S_MAX, "the hubs meet")
     fleet.with_root_key("issuer", "add", "hub-2")
+
+
+def restore_hub(fleet: Fleet) -> None:
+    """The backup has neither models nor parameters. It is made last, so that no audit entry may be missing."""
+    hub = fleet.hub
+    words = str(hub.folder / f"{fleet.count('backups')}.backup"), "--passphrase-file", str(hub.folder / "passphrase")
+    hub.stop()
+    hub.cli("backup", *words)
+    hub.cli("restore", *words, "--replace")
+    hub.start().wait_ready()
+    wait_for(lambda: hub.alive() == set(fleet.sites), START_S_MAX, "the shops are back")
 
 
 def enrol_shop(fleet: Fleet) -> None:

@@ -2,12 +2,21 @@
 
 import re
 from collections import Counter
-from itertools import pairwise
+from itertools import pairwise, takewhile
 
 SAMPLES_MIN = 12
 """A shorter run is still filling its caches, and says nothing about growth."""
 GROWTH_MAX = {"memory": 2 << 20, "files": 3, "disk": 1 << 20}
 """Noise between two quarters of a run, in bytes or files."""
+BLIND_LOOKS = 4
+"""Looks in a row, a second apart. Fewer may fall between the loading of a model and the stream's next try."""
+
+
+def blind_stream(looks: list[tuple[str, list[str]]]):
+    """Each look has the stream's complaint about its model, if any, and the usable versions at its site."""
+    blind = len(list(takewhile(all, reversed(looks))))
+    if blind == BLIND_LOOKS:  # once for each time that it goes blind
+        yield "{}, although the site has the versions {}".format(*looks[-1])
 
 
 def wrong_answer(model: str, number: int, answer: dict):

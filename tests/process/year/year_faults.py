@@ -4,6 +4,7 @@ import signal
 from contextlib import contextmanager, suppress
 
 import psutil
+from year_actions import roll_out
 from year_fleet import Fleet, YearSite
 
 
@@ -56,3 +57,18 @@ def cut_link(_: Fleet, site: YearSite):
 def new_address(fleet: Fleet, site: YearSite):
     fleet.net.renumber(site.machine)
     yield
+
+
+@contextmanager
+def drain(_: Fleet, site: YearSite):
+    site.cli("drain")
+    yield
+    site.cli("undrain")
+
+
+@contextmanager
+def slow_download(fleet: Fleet, site: YearSite):
+    site.machine.limit(1)
+    roll_out(fleet)
+    yield
+    site.machine.limit(1000)

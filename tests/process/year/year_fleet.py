@@ -1,4 +1,4 @@
-"""Two hubs in clouds and six shops behind routers, and what their operators remember."""
+"""Two hubs in clouds and six shops behind routers, or one hub and three shops, and what their operators remember."""
 
 import json
 import socket
@@ -10,7 +10,7 @@ from random import Random
 from nat_networks import ORDINARY, Firewall, Internet
 from released_sites import ReleasedSite, released_program
 from year_machines import Disk, on
-from year_plan import RELEASED, WITH_DATA
+from year_plan import ONE_HUB, RELEASED, WITH_DATA
 
 from tests.mosquitto import Mosquitto
 
@@ -87,17 +87,18 @@ class YearSite(ReleasedSite):
 class Fleet:
     """All machines, with their settings. ``year_actions.found_fleet`` starts the first sites."""
 
-    def __init__(self, net: Internet, seed: int) -> None:
+    def __init__(self, net: Internet, seed: int, *, has_one_hub: bool) -> None:
         self.net, self.rng = net, Random(seed)
         self.sites: dict[str, YearSite] = {}
-        for name in ("hub", "hub-2"):
+        for name in ("hub",) if has_one_hub else ("hub", "hub-2"):
             net.name(f"{name}.example.org", host := net.cloud(name))
             self._add(name, host, f'announce = ["{name}.example.org"]')
         for name, firewall in FIREWALLS.items():
-            self._add(name, net.shop(name, firewall))
+            if name in ONE_HUB or not has_one_hub:
+                self._add(name, net.shop(name, firewall))
         self.hub = self.sites["hub"]
         self.with_data = [self.sites[name] for name in WITH_DATA]
-        for name in RELEASED:
+        for name in self.sites.keys() & RELEASED:
             self.sites[name].program = released_program(net.folder / "released", PREVIOUS_RELEASE)
 
         self.done: Counter[str] = Counter()

@@ -19,6 +19,8 @@ ROUTINE = ("roll_out", "roll_out_wrong_version", "change_settings", "add_rows", 
 FAULTS = ("power_cut", "full_disk", "kill", "cut_link", "kill_worker", "new_address")
 STEPS_MIN = 3
 """With fewer, not every action and fault has its turn."""
+ONE_HUB = ("hub", *WITH_DATA)
+"""The usual first fleet."""
 
 
 @dataclass(frozen=True)
@@ -60,6 +62,22 @@ def plan(seed: int, steps: int) -> list[Step]:
         # A version that is pushed right after a good one would end that one's rollout.
         routine = tuple(sorted(next(actions), key=lambda name: name == "roll_out"))
         planned.append(Step(tuple(due), routine, delay_s, hits, fault_s, rng.choice(sorted(targets))))
+    return planned
+
+
+def one_hub_plan(seed: int, steps: int) -> list[Step]:
+    """Every fourth step, from the first on, restores the hub, and disturbs the models of two shops with sensors."""
+    rng = Random(seed)
+    actions, faults, planned = _pairs(ROUTINE, rng), _pairs(FAULTS, rng), []
+    targets = sorted(set(ONE_HUB) - {SPARED})
+    for at in range(steps):
+        if at % 4:
+            routine = tuple(sorted(next(actions), key=lambda name: name == "roll_out"))
+            hits = dict(zip(rng.sample(targets, 2), next(faults), strict=True))
+            planned.append(Step((), routine, rng.randint(0, 6), hits, rng.randint(2, 15), rng.choice(targets)))
+        else:
+            hits = dict(zip(rng.sample(targets[1:], 2), ("drain", "slow_download"), strict=True))
+            planned.append(Step(("restore_hub",), ("add_rows", "train_privately"), 0, hits, 12, "hub"))
     return planned
 
 

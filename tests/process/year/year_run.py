@@ -17,7 +17,7 @@ from daemon_cluster import WITH_TRAINERS, Daemon, patient
 from nat_networks import internet
 from year_fleet import Fleet, YearSite
 from year_machines import DAY_S, Clock
-from year_plan import SPARED, Step, plan
+from year_plan import SPARED, Step, one_hub_plan, plan
 from year_traffic import Applications, infer
 from year_violations import Violations, with_errors
 
@@ -250,6 +250,9 @@ class Year:
             "answers": sum(one.answers for one in self.applications.values()),
             "forwarded requests": self.fleet.done["forwarded requests"],
             "events": sum(self.events_checked.values()),
+            "looks at streams with a usable model": sum(
+                bool(usable) for applications in self.applications.values() for _, usable in applications.looks
+            ),
             "epsilon": sum(one.get("epsilon", 0) for one in self.charges.values()),
             "private rounds": sum(len(job["rounds_done"]) for job in self.jobs.values()),
             "processes that ran throughout": sum(
@@ -263,17 +266,18 @@ class Year:
         self.violations.add("nothing to check", (name for name, amount in totals.items() if not amount))
 
 
-def main(folder: Path, seed: int, steps: int, step_days: int) -> None:
+def main(folder: Path, seed: int, steps: int, step_days: int, hubs: int) -> None:
     """Leave the violations, the samples of resources and the sites' logs in ``folder``."""
     Daemon.program = ()
     WITH_TRAINERS.add(("doctor", "--json"))  # it would load PyTorch once for each data set
     violations = Violations(SETTLE_S_MAX)
     with internet() as net:
         violations.note(f"seed {seed}; the sites are in {net.folder}")
-        fleet = Fleet(net, seed)
+        fleet = Fleet(net, seed, has_one_hub=hubs == 1)
+        planned = (one_hub_plan if hubs == 1 else plan)(seed, steps)
         try:
             year_actions.found_fleet(fleet)
-            Year(fleet, Clock(folder), step_days, violations).run(plan(seed, steps), folder)
+            Year(fleet, Clock(folder), step_days, violations).run(planned, folder)
         finally:
             (folder / "violations.json").write_text(json.dumps(violations.found))
             for log in net.folder.glob("*/log"):

@@ -11,6 +11,8 @@ from year_fleet import YearSite
 from year_machines import on
 from year_violations import Violations
 
+from agent.foundation.errors import AtollError
+
 PAUSE_S = 1.0
 
 
@@ -31,12 +33,14 @@ class Applications:
         self.forwarded: list[str] = []
         """Ids of the requests that another site has answered."""
         self.heard: list[dict] = []
+        self.looks: list[tuple[str, list[str]]] = []
+        """See ``year_checks.blind_stream``."""
         self._numbers, self._ended = count(1), threading.Event()
         tasks = [self._call]
         if site.broker:
             with on(site.machine):
                 self.sink = site.broker.subscribe("events")
-            tasks += [self._measure, self._listen]
+            tasks += [self._measure, self._listen, self._look]
         self._threads = [threading.Thread(target=self._repeat, args=[task]) for task in tasks]
         for thread in self._threads:
             thread.start()
@@ -77,6 +81,24 @@ class Applications:
     def _measure(self) -> None:
         with on(self._site.machine):
             self._site.broker.publish("pump", json.dumps({"one": 1, "number": next(self._numbers)}))
+
+    def _look(self) -> None:
+        """A version is usable if the stream has used it, it is not retired, and the site has its file."""
+        site, used = self._site, {event["version"] for event in self.heard}
+        try:
+            models, streams = site.get("/1/models")["models"], site.get("/1/streams")["streams"]
+        except AtollError:  # the site is down
+            models = streams = []
+        usable = [
+            model["version"]
+            for model in models
+            if model["name"] == "scale" and model["version"] in used and not model["is_retired"]
+            if any(site.state_dir.glob(f"blobs/**/{model['digest']}"))
+        ]
+        is_starting = site.workers_killed or not any(stream["analysed"] for stream in streams)
+        complaint = "".join(stream["problem"] for stream in streams if "cannot use its model" in stream["problem"])
+        self.looks.append(("" if is_starting else complaint, usable))
+        self._violations.add(f"the stream of {site.name}", checks.blind_stream(self.looks))
 
     def _listen(self) -> None:
         for event in self._events(self.heard[-1]["id"] if self.heard else 0):

@@ -3,7 +3,15 @@ from dataclasses import replace
 
 import pytest
 
-from agent.election.committee_selection import REGIONS_MAX, Seat, choose_committee, choose_regions, choose_substitute
+from agent.election.committee_selection import (
+    REGIONS_MAX,
+    Seat,
+    choose_committee,
+    choose_regions,
+    choose_standbys,
+    choose_substitute,
+    next_committee,
+)
 from agent.foundation.errors import UsageError
 from agent.foundation.ids import JobId, SiteId
 
@@ -129,3 +137,27 @@ def test_a_region_of_hidden_sites_has_its_own_committee() -> None:
 def test_a_hidden_site_is_the_last_substitute() -> None:
     kept, near, far = seats("north", "north", "south")
     assert choose_substitute(JOB, [kept], [near, replace(far, is_hidden=True)]) == near.site
+
+
+def test_a_metered_site_gets_a_seat_only_if_it_is_needed_and_gives_it_up() -> None:
+    *wired, last = seats("a", "a", "a", "b")
+    metered = replace(last, is_metered=True)
+    assert metered.site not in choose_committee(JOB, [*wired, metered])
+    needed = choose_committee(JOB, [*wired[:2], metered])
+    assert metered.site in needed
+    assert set(next_committee(JOB, needed, [*wired, metered], may_resize=True)) == {seat.site for seat in wired}
+
+
+def test_a_metered_site_is_no_standby_while_a_wired_one_is_only_switched_off() -> None:
+    wired, *others = seats("a", "a", "a")
+    metered = [replace(seat, is_metered=True) for seat in others]
+    alive = {seat.site for seat in metered}
+    assert choose_standbys(JOB, [wired, *metered], alive) == []
+    assert len(choose_standbys(JOB, metered, alive)) == 1
+
+
+def test_a_committee_keeps_its_size_while_an_older_release_could_not_follow() -> None:
+    among = seats("a", "b", "c")
+    members = (among[0].site,)
+    assert next_committee(JOB, members, among, may_resize=False) == members
+    assert len(next_committee(JOB, members, among, may_resize=True)) == 3

@@ -6,6 +6,7 @@ from itertools import count
 from random import Random
 from typing import Any, TypeVar
 
+from agent.election.committee_selection import Seat
 from agent.federation.job_state_machine import JobMachine, Restored
 from agent.federation.state.effect_queue import Outbox
 from agent.federation.state.events import Ask, JobEffect, JobEvent, Persist, Persisted, Replied, SendReply
@@ -150,6 +151,15 @@ class Around:
 
     def is_gone(self, site: SiteId) -> bool:
         return site in self.gone
+
+    def seats(self):
+        return [Seat(site, self.region(site), "core") for site in self.living if not self.is_gone(site)]
+
+    def is_metered(self, _site):
+        return False
+
+    def may_have_forgotten(self, _job):
+        return True
 
     def substitute(self, job: Job, members: tuple[SiteId, ...], gone: SiteId) -> SiteId | None:  # noqa: ARG002
         return next((site for site in self.living if site not in members), None)

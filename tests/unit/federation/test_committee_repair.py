@@ -122,7 +122,7 @@ def test_a_site_without_the_parameters_says_why_it_cannot_and_tries_again_later(
     bench = Bench(held)
     bench.around.held = set()
     bench.committee_change.replace(MemberReplacement(BERT, DORA), held, 0.0)
-    assert bench.outbox.take() == []
+    assert {type(effect).__name__ for effect in bench.outbox.take()} == {"Label", "FetchBlob"}
     assert "lacks the job's current parameters" in bench.committee_change.trouble
     assert bench.committee_change.wake_at() == RETRY_S
     bench.around.held = set(held.blobs)

@@ -47,7 +47,7 @@ async def test_a_boot_epoch_is_never_used_twice(tmp_path: Path) -> None:
     assert epochs == [1, 2, 3]
 
 
-async def test_a_damaged_database_bars_this_identity_for_ever_and_no_other(tmp_path: Path) -> None:
+async def test_a_damaged_database_bars_this_identity_and_no_other(tmp_path: Path) -> None:
     store = await opened(tmp_path)
     await raise_boot_epoch(store, ME)
     await store.close()
@@ -63,7 +63,7 @@ async def test_a_damaged_database_bars_this_identity_for_ever_and_no_other(tmp_p
     assert "does not vote" in await barred_because(store, ME)
     assert await barred_because(store, NEW) == ""
     blobs = BlobStore(tmp_path / "blobs")
-    assert "join again" in (await restore(store, blobs, ME)).barred_because
+    assert "its database was damaged" in (await restore(store, blobs, ME)).barred_because
     await store.close()
 
 

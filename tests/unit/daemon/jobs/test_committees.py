@@ -12,6 +12,7 @@ from agent.daemon.core.state_machine_driver import Driver
 from agent.daemon.jobs import committees
 from agent.daemon.jobs.committees import AdminCommittees
 from agent.drivers.database.audit_log import AuditLog
+from agent.election.committee_reconfiguration import Voters
 from agent.federation.state.events import RecoverRegister, ReplaceMember
 from agent.foundation.errors import Busy, NotFound, Refused
 from agent.foundation.ids import JobId, SiteId
@@ -38,6 +39,10 @@ class Machine:
     value: Any = field(default_factory=lambda: SimpleNamespace(recoveries=0, round=4, epoch=2, parameters=None))
     committee_change: Any = field(default_factory=lambda: SimpleNamespace(trouble="paris does not answer"))
     is_over: bool = False
+
+    @property
+    def register(self):
+        return SimpleNamespace(voters=lambda: Voters((self.committee,), BERLIN), may_rejoin=True)
 
     @property
     def holders(self) -> tuple[SiteId, ...]:
@@ -84,7 +89,9 @@ class Site:
             identity=SimpleNamespace(site=BERLIN, claims=SimpleNamespace(name="berlin")),
         )
         driver = SimpleNamespace(site=site, feed=self.feed, watch=lambda _: lambda: None)
-        self.admin = AdminCommittees(cast("Driver", driver), cast("AuditLog", SimpleNamespace(write=self.write)))
+        self.barred = AsyncMock(return_value=set())
+        audit = cast("AuditLog", SimpleNamespace(write=self.write))
+        self.admin = AdminCommittees(cast("Driver", driver), audit, self.barred)
 
     def _find(self, job: str) -> Machine:
         if job != JOB:
@@ -185,3 +192,20 @@ async def test_a_recovery_needs_a_lost_majority_all_of_it_revoked() -> None:
     with pytest.raises(Refused, match="named twice"):
         await site.admin.recover(JOB, ("berlin", "oslo", "oslo"))
     assert site.order == []
+
+
+@pytest.mark.parametrize("committee", [(BERLIN,), (BERLIN, PARIS, ROME)])
+async def test_replace_advises_recover_and_recover_works_if_the_members_were_restored(committee) -> None:
+    site = Site(recovered)
+    site.machine.committee, site.barred.return_value = committee, set(committee)
+    with pytest.raises(Refused, match="can no longer vote") as refusal:
+        await site.admin.replace(JOB, "berlin", "")
+    assert "job recover" in refusal.value.mend
+    assert (await site.admin.recover(JOB, ("berlin",)))["committee"] == ["berlin"]
+
+
+async def test_only_the_restored_member_itself_recovers_a_committee_of_one() -> None:
+    site = Site(recovered)
+    site.machine.committee, site.barred.return_value = (PARIS,), {PARIS}
+    with pytest.raises(Refused, match="paris cannot vote"):
+        await site.admin.recover(JOB, ("berlin",))
