@@ -43,7 +43,7 @@ CONFIRMED_KEY = "privacy_confirmed "
 CLOSED_KEY = "privacy_closed "
 """Start of the key of the row with the Unix time of that confirmation; the data set follows."""
 PREDECESSOR_KEY = "privacy_predecessor "
-"""Start of the key of the row that says which other site may have spent of the same data; the data set follows."""
+"""Start of the key of the row with the name and epsilon of a site that may have had the data; the data set follows."""
 SOURCE_KEY = "privacy_source "
 """Start of the key of the row with the path and the query that a ledger was last charged for; the data set follows."""
 
@@ -144,18 +144,19 @@ class PrivacyLedgers:
         bound = self._datasets.get(dataset)
         return "" if bound is None else ascii((str(bound.path), bound.query))
 
-    def predecessor(self, dataset: str) -> str:
-        """Say which former site or data set may have spent of the same data; empty if none is known."""
+    def predecessor(self, dataset: str) -> tuple[str, float] | None:
+        """Return the former site or data set that may have had the same data, and the epsilon that it has spent."""
         own = "" if self._is_charged(dataset) else self._source(dataset)
         for name, source in self._sources.items():
             if source == own != self._source(name) and self._is_charged(name):
-                return f"data set {name} has spent epsilon {self._spent(name):.2f}"
-        return self._predecessors.get(dataset, "")
+                return f"data set {name}", self._spent(name)
+        site, _, epsilon = self._predecessors.get(dataset, "").partition(" ")
+        return (f"site {site}", float(epsilon)) if site and dataset not in self._confirmed else None
 
-    async def note_predecessor(self, dataset: str, told: str) -> None:
+    async def note_predecessor(self, dataset: str, site: str, epsilon: float) -> None:
         """Have a budget wait for its operator, unless it is in use already."""
-        if not self._is_charged(dataset) and dataset not in self._predecessors:
-            self._predecessors[dataset] = told
+        if not self._is_charged(dataset) and epsilon > (self.predecessor(dataset) or ("", 0.0))[1]:
+            self._predecessors[dataset] = told = f"{site} {epsilon}"
             await self._store.commit([Put("meta", {"key": PREDECESSOR_KEY + dataset, "value": told})])
 
     def spent_by_dataset(self) -> dict[str, float]:

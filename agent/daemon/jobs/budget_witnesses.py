@@ -85,9 +85,8 @@ class BudgetWitnesses:
                     arguments = orjson.dumps({"site": site.me.hex(), "spent": spent})
                     found = await self._questions.ask(name_of(site, witness), SPENDING_QUESTION, arguments)
                 for dataset in spent:
-                    if former := _amounts(found.get(dataset)):
-                        name = max(former, key=former.__getitem__)
-                        await ledgers.note_predecessor(dataset, f"site {name} has spent epsilon {former[name]:.2f}")
+                    for name, epsilon in _amounts(found.get(dataset)).items():
+                        await ledgers.note_predecessor(dataset, name, epsilon)
                 self._told[witness] = state
 
         self._told = {witness: self._told.get(witness) for witness in self._witnesses()}

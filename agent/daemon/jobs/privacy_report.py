@@ -68,7 +68,7 @@ class AdminPrivacy:
         (``spent`` and all of these), accounts [{name, protection, updates, evaluations, answers, epsilon (None: no
         noise), unit, first_at, last_at}], person (the data set's column; None: it names none), budget_unit (what the
         floor demands), spent_unit (what ``spent`` holds for), predecessor (while in doubt: who may have spent of the
-        same data, in words). A unit is ``record`` or ``person``.
+        same data, in words; ``spent_max`` includes it). A unit is ``record`` or ``person``.
         """
         return [self._described(self._ledgers.ledger(one)) for one in self._ledgers.names()]
 
@@ -77,13 +77,14 @@ class AdminPrivacy:
         jobs = self._ledgers.cycles_with_epsilon(ledger.dataset) if ledger.is_in_doubt else []
         delta = ledger.floor.delta
         unknown = [(one, _cost(one, delta)) for one in jobs if ledger.may_lack(one)]
+        who, inherited = (ledger.is_in_doubt and self._ledgers.predecessor(ledger.dataset)) or ("", 0.0)
         return {
             **_budget(ledger),
-            "predecessor": (ledger.is_in_doubt and self._ledgers.predecessor(ledger.dataset)) or None,
+            "predecessor": f"{who} has spent epsilon {inherited:.2f}" if who else None,
             "unknown_jobs": [
                 {"job": one.id, "protection": protection_of(one.privacy), "epsilon": _up(cost)} for one, cost in unknown
             ],
-            "spent_max": _up(epsilon_of(ledger.spent(), delta) + sum(cost for _, cost in unknown)),
+            "spent_max": _up(epsilon_of(ledger.spent(), delta) + inherited + sum(cost for _, cost in unknown)),
             "accounts": [_account(one, ledger) for one in accounts],
         }
 

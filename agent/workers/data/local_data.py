@@ -1,5 +1,6 @@
 """Reads the data set that a site's operator has bound, and holds some of its rows out."""
 
+import json
 import re
 import zlib
 from array import array
@@ -20,6 +21,7 @@ from agent.training.data_format_detection import WITH_BOXES, Format, files_in, f
 from agent.training.folder_layouts import TEST, TRAIN, VAL
 from agent.training.trainer_messages import LocalData
 from agent.wire.data_report import ColumnInfo
+from agent.wire.internal.learning_messages import PICTURES_PERSONS
 from agent.workers.data.column_buffer import Cells
 from agent.workers.data.column_table import ColumnTable, ColumnUnclear
 from agent.workers.data.column_type_inference import Typed, columns_of, written_cells
@@ -119,7 +121,8 @@ def read_local_data(
     try:
         path = Path(data.path)
         form = format_of(path, wants_paths=wants_paths)
-        _check_fit(data, form, time_column, group_column or data.minimum.person)
+        # The persons of a folder are in no column, so any name will do for them.
+        _check_fit(data, form, time_column, FOLDER if is_by_person else group_column)
         if form is Format.IDX:
             tables = read_idx_images(data, is_for_recipe=is_for_recipe)
             if rows:
@@ -146,7 +149,7 @@ def read_local_data(
             )
             first = partial(_folder_rows, data, folder.samples, group_column)
             groups = [one.group if group_column else one.pair or str(one.file) for one in folder.samples]
-            persons = [*map(_person_of_file, folder.samples)] if is_by_person or data.minimum.person else []
+            persons = _persons_of_files(data, folder.samples) if is_by_person or data.minimum.person else []
             if is_by_person:
                 first, groups = partial(_folder_rows, data, folder.samples, "", persons), persons
             trained, held = rows.split(first, folder.readable, groups) if rows else first()
@@ -191,9 +194,20 @@ def _person_key(group: str) -> str:
     return "" if key in MISSING else key
 
 
-def _person_of_file(sample: Sample) -> str:
-    """Only the folder that a file lies in counts, because the job's code decides how those above it are read."""
-    return _person_key(sample.group) if sample.group == sample.file.parent.name else ""
+def _persons_of_files(data: LocalData, samples: Sequence[Sample]) -> list[str]:
+    """Return each file's person: the key that it was collected with, or else its group.
+
+    A group counts only if the file lies directly in it, because the job's code decides how deeper folders are read.
+    """
+    listed = Path(data.paths[-1], PICTURES_PERSONS)
+    collected = json.loads(listed.read_bytes()) if listed.exists() else None
+
+    def key(sample: Sample) -> str:
+        if collected is not None and (sample.file.is_absolute() or not data.samples):
+            return str(collected.get(sample.file.name, ""))
+        return sample.group if sample.group == sample.file.parent.name else ""
+
+    return [_person_key(key(sample)) for sample in samples]
 
 
 def _note_persons(tables: Sequence[ColumnTable], rows: Rows, persons: Sequence[str], *, is_by_person: bool) -> None:

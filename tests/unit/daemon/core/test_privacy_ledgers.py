@@ -297,4 +297,4 @@ async def test_another_name_for_the_same_file_does_not_renew_a_budget(store):
     renamed = played_ledgers({"e": DATASETS["d"], "other": replace(DATASETS["d"], path=Path("/other"))}, store)
     await renamed.load()
     assert renamed.unconfirmed() == ["e"]
-    assert f"data set d has spent epsilon {spent(renamed):.2f}" == renamed.predecessor("e")
+    assert renamed.predecessor("e") == ("data set d", spent(renamed))

@@ -62,6 +62,16 @@ def test_a_persons_pictures_in_two_classes_stay_together(tmp_path):
     assert sorted(len(rows) for table in tables for rows in rows_by_person(table)) == [1, 1, 2]
 
 
+def test_collected_pictures_belong_to_the_person_of_their_request(tmp_path):
+    for name in ("own/a/P1/1", "own/b/P2/2", "labelled/a/2", "labelled/b/3", "labelled/b/4"):
+        (path := tmp_path / f"{name}.png").parent.mkdir(parents=True, exist_ok=True)
+        Image.new("L", (4, 4)).save(path)
+    (tmp_path / "labelled/.persons.json").write_text('{"2.png": "P1", "3.png": "P1"}')
+    data = LocalData(str(tmp_path / "own"), samples=str(tmp_path / "labelled"))
+    trained, held = read_local_data(data, {"label": ["a", "b"]}, **BY_PERSON)
+    assert sorted([*trained.persons, *held.persons]) == ["p1", "p1", "p1", "p2"]
+
+
 @pytest.mark.parametrize("minimum", [Minimum(rows=7), Minimum(persons=3, person="patient")])
 def test_exact_metrics_need_the_minimum_among_the_held_out_rows(tmp_path, minimum):
     data, bundle = visits(tmp_path, PATIENTS * 3, minimum=minimum), CodeBundle("", (), group_column="patient")
