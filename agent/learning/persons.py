@@ -33,7 +33,7 @@ def written_key(value: Any) -> str:
 
 def compared_key(key: str) -> str:
     """Return what is equal for all spellings of a key, such as 7, 007 and 7.0. Jobs group rows in the same way."""
-    return _PADDING.sub("", plain(key).strip())
+    return _PADDING.sub("", column_name(plain(key)))
 
 
 def keys_in(body: bytes, content_type: str | None, header_bytes: int | None, field: str) -> list[str]:

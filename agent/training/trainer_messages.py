@@ -73,6 +73,8 @@ class LocalData:
     minimum: Minimum = omitted(NO_MINIMUM)
     samples_origin: PathText = omitted("")
     """If ``samples`` is a launcher's copy, the path of the original; the keys of its pictures depend on that path."""
+    hidden: Annotated[str, AtMost(200)] = omitted("")
+    """A column that only groups rows. Code that takes all columns would learn from the key that samples carry."""
 
     @property
     def paths(self) -> tuple[str, ...]:

@@ -42,8 +42,8 @@ class DatasetPart:
     the name of a sheet. Empty: the only table or sheet."""
 
     person: Annotated[str, LengthLimit(200)] = setting("", DELEGATED, stricter=operator.ne)
-    """The column, or field of collected requests, that identifies a person, such as `patient`. Jobs group rows by it,
-    and `atoll dataset forget --person` finds samples by it; see docs/compliance/erasure.md."""
+    """The column, or field of collected requests, that identifies a person, such as `patient`. It can be a job's
+    `group_column`, and `atoll dataset forget --person` finds samples by it; see docs/compliance/erasure.md."""
 
     holdout: Annotated[float, Between(0.01, 0.9)] = setting(0.1, DELEGATED)
     """Share of the rows that models are evaluated on, and not trained on. IDX files of test images, or a subfolder
@@ -152,4 +152,5 @@ class DatasetPart:
             has_floor=has_floor,
             needs_approval=needs_approval,
             minimum=minimum,
+            hidden=self.person if self.collect else "",
         )

@@ -308,6 +308,8 @@ def _file_tables(
     for cells in files:
         texts = {name: "text" for name, column in columns.items() if column.kind == TEXT}
         found = columns_of(cells, classes, {**texts, **types}, time_column, is_lenient=is_lenient)
+        if data.hidden:
+            found.pop(column_name(data.hidden), None)
         skipped += [*cells.skipped, *(column.misfits for column in found.values() if column.misfits)]
         columns = joined(columns, found) if columns else found
         cells.columns.clear()  # the tables keep ``files``, for the places of their rows

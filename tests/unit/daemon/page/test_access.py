@@ -1,5 +1,7 @@
 """Links, sign-ins and sessions of the page."""
 
+import os
+
 import pytest
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 
@@ -119,3 +121,11 @@ def test_a_viewer_s_session_ends_when_the_key_is_no_longer_listed() -> None:
     assert access.role(access.find(secret, "there", 2.0)) == "viewer"
     others.clear()
     assert access.find(secret, "there", 2.0) is None
+
+
+def test_a_labeller_keeps_their_name_and_limits_through_a_restart() -> None:
+    before, after = PageAuthentication(os.urandom, dict), PageAuthentication(os.urandom, dict)
+    secret = before.open_link(before.make_link(0.0, link_of="anna", dataset="door"), "127.0.0.1", 0.0)
+    assert after.resume(before.kept(1.0, 100.0), 0.0, 101.0)
+    session = after.find(secret, "127.0.0.1", 1.0)
+    assert (after.role(session), session.link_of, session.dataset) == ("labeller", "anna", "door")

@@ -5,6 +5,7 @@ from dataclasses import replace
 
 import pytest
 
+from agent.config.sections.datasets import DatasetPart
 from agent.drivers.system.clock import wall_s
 from agent.foundation.errors import Refused
 from agent.serving.named.model_names import NOTE, Column, ModelNames, Prediction
@@ -12,6 +13,7 @@ from agent.wire.internal.calls import Caller
 from agent.wire.internal.learning_messages import TappedRequest
 from agent.wire.origin import Origin
 from agent.wire.residency_matching import Group
+from agent.workers.data.local_data import read_local_data
 from agent.workers.learning.forgetting import Forgetting
 from agent.workers.learning.local_models import LocalModels
 from agent.workers.learning.observations import read_observations
@@ -46,6 +48,16 @@ async def test_all_spellings_of_a_key_are_one_person(conditions, tmp_path):
     await visit(site, "a", *({"patient": key, "age": 1} for key in (7, "7", 7.0, " 007", 70, "7a")))
     assert (await forget(site, **conditions))["forgotten"] == 4
     assert [row["patient"] for row in written(site.collector)] == ["70", "7a"]
+
+
+async def test_jobs_group_by_the_key_but_cannot_learn_from_it(tmp_path):
+    site = Site(tmp_path, person="Patient")
+    await visit(site, "a", *({"patient": number % 20, "age": number % 20} for number in range(60)))
+    written(site.collector)
+    data = DatasetPart(tmp_path / "labelled", collect="m", person="Patient", holdout=0.3).local_data()
+    trained, held = read_local_data(data, {}, group_column="patient")
+    assert [*trained] == ["age", "label"]
+    assert {*trained["age"].tolist()}.isdisjoint(held["age"].tolist())
 
 
 async def test_rows_without_a_key_are_reported_and_kept_from_jobs(tmp_path):
