@@ -41,7 +41,7 @@ SITE = {
     "Package": "atoll",
     "Depends": "libbz2-1.0, libc6 (>= 2.35), libcrypt1, libexpat1, liblzma5, libssl3 | libssl3t64, libstdc++6,"
     " libuuid1, zlib1g, init-system-helpers, systemd (>= 249)",
-    "Recommends": "ca-certificates",
+    "Recommends": "ca-certificates, tzdata",
     "Description": "agent that makes many small sites work as one AI cluster\n"
     " It serves models, trains them together with other sites, and keeps data where it may be.",
 }

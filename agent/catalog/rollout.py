@@ -77,6 +77,11 @@ class RolloutPeer:
         """Its stage."""
         return Stage.WAITING if self.trial is None else self.trial.stage
 
+    @property
+    def has_window(self) -> bool:
+        """Whether a maintenance window can make it follow later waves, without being slow."""
+        return self.trial is not None and self.trial.has_window
+
 
 @dataclass(frozen=True, slots=True)
 class LocalVersion:
@@ -384,7 +389,7 @@ class SiteRollout:
         if terms.patience_s and (has_begun or not self._lacking_evidence(terms, planned, number)):
             deadline = self._deadline(terms, number, len(awaited) - len(slow), now)
             is_tolerable = len(slow) <= max(1, (len(awaited) - 1) // 2)
-            if now < deadline and not _is_left_behind(planned, number):
+            if now < deadline and (any(peer.has_window for peer in slow) or not _is_left_behind(planned, number)):
                 self._wake_at = deadline
                 self.waits_until = deadline if is_tolerable else NEVER
             elif len(awaited) == 1 and slow[0].presence == "alive" and _stand_in(planned, number):
@@ -442,7 +447,8 @@ def late_sites(planned: Sequence[Sequence[RolloutPeer]]) -> list[RolloutPeer]:
     begun = [at for at, wave in enumerate(planned) if any(p.stage in _BEGUN for p in wave)]
     has_ended = any(one.stage is Stage.ENDED for wave in planned for one in wave)
     overtaken = planned if has_ended else planned[: max(begun, default=0)]
-    return [one for wave in overtaken for one in wave if _is_awaited(one) and one.stage in _UNFINISHED]
+    unfinished = (peer for wave in overtaken for peer in wave if peer.stage in _UNFINISHED)
+    return [peer for peer in unfinished if _is_awaited(peer) and not peer.has_window]
 
 
 def restored(id_: bytes, stored: Mapping[bytes, RolloutState]) -> RolloutState:
@@ -462,5 +468,5 @@ def _is_awaited(peer: RolloutPeer) -> bool:
 
 def has_ended_at_most(peers: Iterable[RolloutPeer]) -> bool:
     """Whether most live sites have ended the rollout, so that a failure concerns this site only."""
-    living = [peer for peer in peers if _is_awaited(peer)]
+    living = [peer for peer in peers if _is_awaited(peer) or (peer.has_window and peer.presence != "away")]
     return 2 * sum(peer.stage is Stage.ENDED for peer in living) > len(living) + 1

@@ -106,9 +106,9 @@ def attempt_id(body: FleetSettings) -> bytes:
     return hashlib.sha256(b"atoll settings\0" + pack(named)).digest()[:8]
 
 
-def with_attempt(body: FleetSettings, attempt: int) -> FleetSettings:
-    """Return the document with this number of its attempt."""
-    return replace(body, rollout=replace(body.rollout, attempt=attempt))
+def with_attempt(body: FleetSettings, attempt: int, *, is_urgent: bool = False) -> FleetSettings:
+    """Return the document with this number of its attempt; ``is_urgent`` holds for one attempt only."""
+    return replace(body, rollout=replace(body.rollout, attempt=attempt, is_urgent=is_urgent))
 
 
 def continued(wanted: FleetSettings, present: FleetSettings | None, attempt: int) -> FleetSettings:
@@ -117,7 +117,7 @@ def continued(wanted: FleetSettings, present: FleetSettings | None, attempt: int
     The document keeps the present number unless it changes something for sites.
     """
     if present is not None:
-        same = with_attempt(wanted, present.rollout.attempt)
+        same = with_attempt(wanted, present.rollout.attempt, is_urgent=present.rollout.is_urgent)
         if attempt_id(same) == attempt_id(present):
             return same
     return with_attempt(wanted, attempt)

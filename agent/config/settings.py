@@ -11,6 +11,7 @@ from typing import Annotated
 
 from agent.config.field_validators import IS_NAME, split_host_port
 from agent.config.sections.datasets import DATASETS_MAX, NO_PATH, DatasetPart
+from agent.config.sections.maintenance import MaintenancePart
 from agent.config.sections.monitoring import AlertsPart, LogPart, TracingPart
 from agent.config.sections.network import DiscoveryPart, ListenPart, MembershipPart, NetworkPart, RelayPart
 from agent.config.sections.people import PagePart, ReviewPart, stricter_review
@@ -39,6 +40,7 @@ class SiteSettings:
     site: SitePart = section(SitePart)
     fleet: FleetPart = section(FleetPart)
     upgrades: UpgradesPart = section(UpgradesPart)
+    maintenance: MaintenancePart = section(MaintenancePart)
     listen: ListenPart = section(ListenPart)
     network: NetworkPart = section(NetworkPart)
     relay: RelayPart = section(RelayPart)

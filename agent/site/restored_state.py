@@ -16,6 +16,7 @@ from agent.foundation.ids import Digest, JobId
 from agent.site.model_load_overrides import ModelOverride
 from agent.site.transfer_hours import DAY_S
 from agent.training.privacy_floor import PrivacyFloor
+from agent.upgrades.maintenance_windows import ALWAYS, MaintenanceWindows
 from agent.wire.catalog_documents import Document, Key, ModelVersion, Stamp
 from agent.wire.mesh_calls import Introduction
 
@@ -141,6 +142,7 @@ class SiteCapabilities:
     """Ended jobs whose rounds and updates are kept."""
     abilities: Abilities = Abilities()  # noqa: RUF009 - immutable
     program: Program = Program()
+    maintenance: MaintenanceWindows = ALWAYS
     only_upgrade: str | None = None
     """See ``UpgradesPart.only``."""
     sends_alerts: bool = False

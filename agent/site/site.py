@@ -297,6 +297,8 @@ class Site:
             identities=identities,
             site_blobs=site_blobs,
             transfers=transfers,
+            windows=lambda: self.settings.maintenance,
+            wall_s=self.wall_s,
             stored=stored.upgrade,
             emit=self.emit,
             update_record=self._members.step,

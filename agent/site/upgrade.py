@@ -29,6 +29,7 @@ from agent.site.models.model_and_blob_reconciliation import SiteBlobs
 from agent.site.restored_state import Program
 from agent.site.site_events_and_effects import Noted, OrderInstaller, Persist, ReportHealth, SiteEffect
 from agent.site.transfer_hours import TransferHours
+from agent.upgrades.maintenance_windows import ALWAYS, MaintenanceWindows
 from agent.upgrades.release_rollout import (
     ANNOUNCED_S,
     BASELINE_S_MAX,
@@ -94,6 +95,8 @@ class SiteUpgrade:
         site_blobs: SiteBlobs,
         stored: bytes,
         transfers: TransferHours = TransferHours(),  # noqa: B008 - immutable
+        windows: Callable[[], MaintenanceWindows],
+        wall_s: Callable[[float], float],
         emit: Callable[[SiteEffect], None],
         update_record: Callable[[LocalChanged, float], None],
     ) -> None:
@@ -102,6 +105,7 @@ class SiteUpgrade:
         self._catalog, self._swim, self._identities = catalog, swim, identities
         self._site_blobs, self._emit, self._update_record = site_blobs, emit, update_record
         self._transfers = transfers
+        self._windows, self._wall_s = windows, wall_s
         self._only: str | None = None
         self._stored = _restored(stored)
         self.part: ReleasePart | None = None
@@ -244,7 +248,9 @@ class SiteUpgrade:
         while part.step(release.rollout, self._peers, here, now):
             self._remember(part, before)
             before = part.state
-        if part.state.stage is Stage.WAITING and part.why_waiting == part.held_back:
+        # The package must be here when the window opens, which may be outside the hours for transfers.
+        is_early = part.closed_until is not None and not release.rollout.is_paused
+        if part.state.stage is Stage.WAITING and (is_early or part.why_waiting == part.held_back):
             self._fetch(release, now)
         self._act(part, entry.document, release, now)
         self._announce(now)
@@ -265,6 +271,8 @@ class SiteUpgrade:
         """The state of the release at this site."""
         counts = self._site_blobs.rollouts.all_counts()
         is_done = (self._program.version == release.version) != release.is_withdrawn
+        is_exempt = release.is_withdrawn or (is_done and part.state.stage is not Stage.TRYING)
+        part.follow_windows(ALWAYS if is_exempt else self._windows(), release.rollout, self._wall_s(now), now)
         if part.state.stage in (Stage.WAITING, Stage.UNABLE):
             part.held_back = "" if is_done else self._why_held_back(part, release, now)
             unable = self._why_unable(release, is_done=is_done)
@@ -392,6 +400,7 @@ class SiteUpgrade:
         have = [site for site, peer in self._peers.items() if peer.stage in _BEGUN]
         origins = [SiteId(release.source)] if release.source else []
         fetchers = [site for wave in self.planned_waves(release, self._peers) for site in wave]
+        fetchers += [site for site, peer in self._peers.items() if peer.trial and peer.trial.waits_for_window]
         leads = Leads((), origins, lambda: have, fetchers)
         self._site_blobs.search.find(
             Digest(build.manifest), leads, build.bytes, lambda at: self._waits_for_hours(release, at)

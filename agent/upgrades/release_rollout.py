@@ -3,6 +3,8 @@
 Installing it takes a restart. So a site begins only while others serve its models, and after those before it in its
 wave, which makes the order the same everywhere without a coordinator (``why_needed``). A site that has begun is
 judged by its own gates alone: a failure elsewhere stops those that have not begun.
+
+A site outside its maintenance window is in no wave, so the waves are formed of the sites that may restart now.
 """
 
 import hashlib
@@ -17,6 +19,7 @@ from agent.catalog.rollout_gates import ERRORS_OF_MIN, RequestCounts, evaluate_g
 from agent.foundation.ids import SiteId
 from agent.identity.certificates import Identity
 from agent.membership.member import Member
+from agent.upgrades.maintenance_windows import ClosedUntil, MaintenanceWindows
 from agent.wire.catalog_documents import Release, Rollout
 from agent.wire.membership_records import Gate, RolloutProgress, Stage
 from agent.wire.messagepack_codec import pack
@@ -82,12 +85,29 @@ class ReleasePart(SiteRollout):
     """Why it must not restart now."""
     has_turn = False
     """Whether its wave has begun."""
+    closed_until: ClosedUntil | None = None
+    """The maintenance window that it waits for."""
+    _has_window = False
+    _announced_at = 0.0
+
+    def follow_windows(self, windows: MaintenanceWindows, terms: Rollout, wall_s: float, now: float) -> None:
+        """Call it before each step, with the windows that apply to this change."""
+        self._has_window = bool(windows.windows)
+        is_bound = not terms.is_urgent and self.state.stage in (Stage.WAITING, Stage.UNABLE)
+        self.closed_until = windows.closed_until(wall_s) if is_bound else None
+        if self.closed_until:
+            # Many windows open at once. Until the sites hear that of each other, each would be in the first wave.
+            self._announced_at = now + ANNOUNCED_S
+            self._deadlines.clear()
 
     @property
     def trial(self) -> RolloutProgress:
         """See ``SiteRollout``; a site that takes part and waits says so too, as older ones do not know of releases."""
-        is_up = self.is_up and self.state.stage is Stage.TRYING
-        return replace(super().trial, is_up=is_up)
+        stage = self.state.stage
+        if self.closed_until and stage is Stage.WAITING:
+            return RolloutProgress(self.id, Stage.UNABLE, has_window=True, window_at_s=self.closed_until.at_s)
+        has_window = self._has_window and stage in (Stage.WAITING, Stage.TRYING)
+        return replace(super().trial, is_up=self.is_up and stage is Stage.TRYING, has_window=has_window)
 
     def _next_state(
         self, terms: Rollout, peers: Mapping[SiteId, RolloutPeer], here: LocalVersion, now: float
@@ -108,7 +128,12 @@ class ReleasePart(SiteRollout):
         return [one for wave in planned[mine - 1 :] for one in wave]
 
     def _why_not_yet(self, terms: Rollout, peers: Mapping[SiteId, RolloutPeer], now: float) -> str:
-        why = super()._why_not_yet(terms, peers, now)
+        if terms.is_paused or now >= self._announced_at:
+            why = super()._why_not_yet(terms, peers, now)
+        elif self.closed_until:
+            why = f"it waits for its maintenance window, until {self.closed_until.local}"
+        else:
+            why = "it learns which other sites may restart now"
         self.has_turn = not why
         return why if why or self.state.stage is Stage.PASSED else self.held_back
 

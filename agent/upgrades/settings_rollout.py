@@ -31,6 +31,7 @@ from agent.foundation.state_machine_interface import NEVER
 from agent.identity.certificates import Identity
 from agent.identity.claims import Claims
 from agent.membership.member import Member
+from agent.upgrades.maintenance_windows import ALWAYS, MaintenanceWindows
 from agent.upgrades.release_rollout import (
     ANNOUNCED_S,
     BASELINE_S_MAX,
@@ -72,6 +73,8 @@ class Verdict:
     refusal: str = ""
     is_change: bool = True
     needs_restart: bool = False
+    windows: MaintenanceWindows = ALWAYS
+    """When the change may begin."""
 
 
 Judge = Callable[[Sequence[FleetSettings], Sequence[FleetSettings], str], Verdict]
@@ -111,6 +114,7 @@ class SiteView:
     why_no_restart: Callable[[], str]
     orphans: Sequence[Document] = ()
     """Documents with settings that have left the catalog with their author."""
+    wall_s: float = 0.0
 
 
 @dataclass(frozen=True, slots=True)
@@ -157,7 +161,8 @@ class SettingsRollouts:
     @property
     def progress(self) -> bytes:
         """See ``SiteRecord.settings``."""
-        return packed_progress(self.state, is_up=not self.why_unhealthy)
+        parts = (attempt.part.trial for attempt in self._attempts.values())
+        return packed_progress(self.state, is_up=not self.why_unhealthy, parts=parts)
 
     @property
     def is_unfinished(self) -> bool:
@@ -181,7 +186,7 @@ class SettingsRollouts:
         if (attempt := self._attempts.get(id_)) is None:
             return ""
         why = attempt.part.why_waiting
-        if why and attempt.awaits_reports:
+        if why and attempt.awaits_reports and not attempt.part.closed_until:
             why += f" (a site that is silent for {ANNOUNCED_S:g} s takes no part)"
         return why
 
@@ -263,7 +268,7 @@ class SettingsRollouts:
             body, target = signed, document if is_wanted(document, signed) else None
             if target is None and name in kept and not is_wanted(kept[name], body_of(kept[name])):
                 # Its author was removed, or this site has changed; how a newer version fares does not matter.
-                body = _withdrawn(body_of(kept[name]))
+                body = _withdrawn(body_of(kept[name]), is_urgent=kept[name].author not in view.admins)
             if target is not None or name in kept or (name in passed and passed[name] == attempt_id(body)):
                 found.append(_Change(body, attempt_id(body), target, document in aside))
         known = {*kept, *(one.name for one in self.state.outcomes)}
@@ -344,11 +349,12 @@ class SettingsRollouts:
         part, terms = attempt.part, change.body.rollout
         peers: dict[SiteId, RolloutPeer] = {}
         if change.is_aside:
-            terms = replace(terms, is_paused=False)
+            terms = replace(terms, is_paused=False, is_urgent=True)
         else:
             if _is_cut_off(change, view):
                 attempt.known_at = now  # alone, every site would be in the first wave
             peers = peers_of(change.body, view, is_new=now <= attempt.known_at + ANNOUNCED_S)
+        part.follow_windows(self._verdict(change).windows, terms, view.wall_s, now)
         attempt.awaits_reports = any(one.trial is None for one in peers.values())
         if part.state.stage is not Stage.WAITING:
             here = self._here(change, attempt, view, now)
@@ -413,12 +419,12 @@ def _is_for_me(body: FleetSettings, view: SiteView) -> bool:
     return body.is_active and has_labels and selects_place(body, place_of(view.claims), view.groups)
 
 
-def _withdrawn(body: FleetSettings) -> FleetSettings:
+def _withdrawn(body: FleetSettings, *, is_urgent: bool) -> FleetSettings:
     """Return the removal of a kept document that no admin signs any more. Its author has no say in the removal's terms.
 
     The removal selects a site name that nobody can sign, so its id differs from that of every attempt that has failed.
     """
-    terms = Rollout(attempt=body.rollout.attempt, observe_s=ROLLBACK_OBSERVE_S)
+    terms = Rollout(attempt=body.rollout.attempt, observe_s=ROLLBACK_OBSERVE_S, is_urgent=is_urgent)
     return FleetSettings(body.kind, body.name, "{}", terms, sites=("-",), is_active=False)
 
 

@@ -23,8 +23,8 @@ STARTS_MAX = 3
 FAILED_STARTS_MAX = 3
 """After so many failed starts in a row, one is tried without the documents that have passed."""
 _ID_BYTES = SETTINGS_PROGRESS_BYTES - 1
-"""An entry of ``SiteRecord.settings`` has the start of the attempt's id, then a byte with stage, gate and ``is_up``."""
-_GATE_SHIFT, _UP_SHIFT, _MASK = 3, 6, 7
+"""An entry of ``SiteRecord.settings`` has the start of the attempt's id, then a byte with stage, gate and two flags."""
+_GATE_SHIFT, _UP_SHIFT, _WINDOW_SHIFT, _MASK = 3, 6, 7, 7
 
 
 @dataclass(frozen=True, slots=True)
@@ -151,12 +151,14 @@ def to_start_with(state: SettingsState) -> SettingsState:
     return replace(state, unfinished_starts=0)
 
 
-def packed_progress(state: SettingsState, *, is_up: bool = False) -> bytes:
+def packed_progress(state: SettingsState, *, is_up: bool = False, parts: Iterable[RolloutProgress] = ()) -> bytes:
     """Return ``SiteRecord.settings``; ``is_up``: the site is healthy with the change under way."""
-    entries = []
+    entries, with_window = [], {part.rollout: part.stage for part in parts if part.has_window}
     for one in state.outcomes[:SETTINGS_PER_SITE_MAX]:
         up = is_up and one.stage is Stage.TRYING
         flags = one.stage | one.gate << _GATE_SHIFT | up << _UP_SHIFT
+        if one.id in with_window and one.stage in (Stage.WAITING, Stage.TRYING):
+            flags = with_window[one.id] | up << _UP_SHIFT | 1 << _WINDOW_SHIFT
         entries.append(one.id[:_ID_BYTES] + bytes([flags]))
     return b"".join(entries)
 
@@ -168,6 +170,6 @@ def reported(progress: bytes, id_: bytes) -> RolloutProgress | None:
             flags = progress[at + _ID_BYTES]
             number = flags >> _GATE_SHIFT & _MASK
             gate = Gate(number) if number < len(Gate) else Gate.NONE
-            is_up = bool(flags >> _UP_SHIFT & 1)
-            return RolloutProgress(id_, Stage(flags & _MASK), gate=gate, is_up=is_up)
+            is_up, has_window = bool(flags >> _UP_SHIFT & 1), bool(flags >> _WINDOW_SHIFT)
+            return RolloutProgress(id_, Stage(flags & _MASK), gate=gate, is_up=is_up, has_window=has_window)
     return None

@@ -196,6 +196,8 @@ class Rollout:
     metric: Name = omitted("")
     """What "better" means on ``better_on``; empty: the default for the kind of labels. The signed bytes have it as a
     part of ``better_on``, so that sites which know no metrics find no such data set, and keep their version."""
+    is_urgent: bool = omitted(False)
+    """Sites restart for this release or these settings also outside their maintenance windows."""
 
 
 @dataclass(frozen=True, slots=True)

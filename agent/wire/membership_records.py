@@ -153,6 +153,15 @@ class RolloutProgress:
     """While the site tries a release of the agent: it has restarted with it, and serves again."""
     comparison: Comparison = omitted(Comparison.NONE)
     """Until it is ``BETTER``, the stage is ``UNABLE``, so that no site waits for this one."""
+    has_window: bool = omitted(False)
+    """It begins only in a maintenance window. Until then the stage is ``UNABLE``, for the same reason."""
+    window_at_s: Annotated[int, Range(0, 2**37)] = omitted(0)
+    """Unix time of the window that it waits for; 0: not told."""
+
+    @property
+    def waits_for_window(self) -> bool:
+        """Whether it joins the waves later."""
+        return self.has_window and self.stage is Stage.UNABLE
 
 
 INVENTORY_DIGEST_BYTES = 16

@@ -8,7 +8,7 @@ from agent.catalog.settings_documents import SETTINGS, with_attempt
 from agent.cli.shared.catalog_document_submission import find_body, load_signer, submit_bodies
 from agent.cli.shared.config_lookup import admin_client
 from agent.cli.shared.output import clean, print_json
-from agent.cli.shared.wave_tables import print_progress
+from agent.cli.shared.wave_tables import print_progress, print_window_hint
 from agent.foundation.errors import NotFound, UsageError
 from agent.wire.catalog_documents import ATTEMPT_BITS, FleetSettings
 
@@ -37,6 +37,7 @@ def status(args: argparse.Namespace) -> int:
         for warning in row["warnings"]:
             print(f"  WARNING: {clean(warning)}")
         print_progress(row, ("stage", "why"), lambda site: (site["stage"], clean(site["reason"])))
+        print_window_hint(row, f"atoll settings resume {row['name']} --now")
     return 0
 
 
@@ -70,6 +71,8 @@ def _change(args: argparse.Namespace, *, is_paused: bool, is_again: bool) -> int
     changed = replace(body, rollout=replace(body.rollout, is_paused=is_paused))
     if is_again:
         changed = with_attempt(changed, secrets.randbits(ATTEMPT_BITS))
+    if not is_paused and args.now:
+        changed = with_attempt(changed, changed.rollout.attempt, is_urgent=True)
     if changed != body:
         submit_bodies(client, load_signer(args), [changed])
     word = "is paused" if is_paused else "starts again" if is_again else "continues"

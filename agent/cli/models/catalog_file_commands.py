@@ -221,14 +221,15 @@ def _are_same_settings(former: Body, present: Body) -> bool:
     """Whether only a pause or a new try lies between them. Going back there would let the same settings spread."""
     if not (isinstance(former, FleetSettings) and isinstance(present, FleetSettings)):
         return False
-    rollout = replace(former.rollout, attempt=present.rollout.attempt, is_paused=present.rollout.is_paused)
+    terms = present.rollout
+    rollout = replace(former.rollout, attempt=terms.attempt, is_paused=terms.is_paused, is_urgent=terms.is_urgent)
     return replace(former, rollout=rollout) == present
 
 
 def _to_sign_again(former: Body) -> Body:
     """A former document without what belonged to its own rollout."""
     if isinstance(former, FleetSettings):
-        return with_attempt(former, secrets.randbits(ATTEMPT_BITS))
+        return with_attempt(former, secrets.randbits(ATTEMPT_BITS), is_urgent=True)
     return at_once(former) if isinstance(former, Deployment) else former
 
 

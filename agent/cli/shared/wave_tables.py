@@ -45,6 +45,12 @@ def print_progress(
     )
 
 
+def print_window_hint(rollout: Mapping[str, Any], command: str) -> None:
+    """Name the sites that wait for their maintenance window, and the command that overrides it."""
+    if names := [site["name"] for wave in rollout["waves"] for site in wave if site.get("waits_for_window")]:
+        print(f"  waiting for a maintenance window: {abridged(names, LATE_SHOWN_MAX)}; `{command}` overrides it")
+
+
 def _stages(wave: Sequence[Mapping[str, Any]]) -> str:
     counts = Counter("away" if one["presence"] == "away" else one["stage"] for one in wave)
     return ", ".join(f"{count} {stage}" for stage, count in counts.most_common())

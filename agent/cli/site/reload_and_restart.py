@@ -34,7 +34,7 @@ def reload(args: argparse.Namespace) -> int:
 def restart(args: argparse.Namespace) -> int:
     """Restart a site, and wait until it is back."""
     began = monotonic_s()
-    former = _ask(args, "restart", force=args.force)["boot_epoch"]
+    former = _ask(args, "restart", force=args.force, now=args.now)["boot_epoch"]
     report = _wait_until_back(args, former)
     took_s = monotonic_s() - began
     if args.json:

@@ -14,9 +14,9 @@ from agent.cli.shared.catalog_document_submission import check_can_publish, load
 from agent.cli.shared.client import AdminClient
 from agent.cli.shared.config_lookup import admin_client
 from agent.cli.shared.download_progress import progress_by_site
-from agent.cli.shared.output import ROWS_MAX, abridged, clean, print_json, size, span
+from agent.cli.shared.output import ROWS_MAX, abridged, clean, print_json, size, span, utc
 from agent.cli.shared.text_files import unreadable
-from agent.cli.shared.wave_tables import print_progress
+from agent.cli.shared.wave_tables import print_progress, print_window_hint
 from agent.cli.upgrades.debian_package_reader import DebianPackage
 from agent.cli.upgrades.verified_release_lookup import newest_release
 from agent.distribution.manifest import build, digest_of, encode
@@ -80,6 +80,7 @@ def publish(args: argparse.Namespace) -> int:
         observe_s=max(1.0, args.observe),
         p99_ratio_max=P99_RATIO_MAX,
         patience_s=args.patience,
+        is_urgent=args.now,
     )
     source = bytes.fromhex(here["site"])
     release = Release(RELEASE, "atoll", version, tuple(builds), sites, terms, source)
@@ -171,11 +172,14 @@ def _print_release(release: Mapping[str, Any]) -> None:
     states = [word for word in ("paused", "stopped") if release[f"is_{word}"]]
     print(f"{what}{''.join(f', {word}' for word in states)}; each site is observed for {span(release['observe_s'])}")
     print_progress(release, ("stage", "failed condition"), lambda site: (_stage(site), site["gate"] or "-"))
+    print_window_hint(release, "atoll upgrade resume --now")
     if release["is_stopped"]:
         print("next       publish a corrected version, or: atoll upgrade resume --again")
 
 
 def _stage(site: Mapping[str, Any]) -> str:
+    if site.get("window_at"):
+        return f"waiting until {utc(site['window_at'])}"
     if site["stage"] != "trying":
         return str(site["stage"])
     return "observed" if site["is_up"] else "restarting"
@@ -190,7 +194,8 @@ def pause(args: argparse.Namespace) -> int:
 def resume(args: argparse.Namespace) -> int:
     """Go on after a pause; ``--again``: after a failure, from the first wave."""
     release = newest_release(args)
-    terms = replace(release.rollout, is_paused=False)
+    is_urgent = args.now or (release.rollout.is_urgent and not args.again)
+    terms = replace(release.rollout, is_paused=False, is_urgent=is_urgent)
     if args.again:
         terms = replace(terms, attempt=secrets.randbits(ATTEMPT_BITS))
     elif (admin_client(args).get("/1/upgrade")["release"] or {}).get("is_stopped"):

@@ -46,6 +46,7 @@ def capabilities(settings: SiteSettings, hardware: Hardware, program: Program) -
         transfer_hours=settings.membership.transfers if settings.membership.link == "metered" else "",
         second_of_day=second_of_day,
         program=program,
+        maintenance=settings.maintenance.schedule,
         only_upgrade=settings.upgrades.only,
         dataset_labels={name: part.residency for name, part in settings.datasets.items()},
         dataset_trees={

@@ -23,7 +23,8 @@ def wave_report(
 ) -> Json:
     """Return the keys is_stopped, waves [[{name, presence, stage, gate}]] and late (names of slow sites).
 
-    Sites that take no part stand at the end of the last wave.
+    Sites that take no part stand at the end of the last wave. So do those outside their maintenance window, which have
+    the further keys waits_for_window and window_at (None: not told).
 
     Args:
         terms: those of the document.
@@ -36,12 +37,15 @@ def wave_report(
 
     def row(peer: RolloutPeer) -> Json:
         told = peer.trial or _NO_PROGRESS
+        window = {"stage": "waiting", "waits_for_window": True, "window_at": told.window_at_s or None}
         return {
             "name": peer.name,
             "presence": "this site" if peer.site == me else peer.presence,
             "stage": told.stage.name.lower(),
             "gate": "" if told.gate is Gate.NONE else told.gate.name.lower(),
-        } | details(told)
+            **details(told),
+            **(window if told.waits_for_window else {}),
+        }
 
     able = [site for site, peer in sites.items() if peer.stage is not Stage.UNABLE]
     planned = [[sites[site] for site in wave] for wave in waves(terms, order, able)]

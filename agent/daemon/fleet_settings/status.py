@@ -133,9 +133,10 @@ class AdminSettings:
         here = own_progress(None)
         if (part := machine.part(id_)) and (trial := reported(machine.progress, id_)):
             peers[me] = RolloutPeer(me, view.claims.name, "alive", trial)
+            stage = Stage.WAITING if trial.waits_for_window else trial.stage
             here = own_progress(part) | {
-                "stage": stage_word(trial.stage, trial.gate),
-                "waiting": machine.why_waiting(id_) if trial.stage in (Stage.WAITING, Stage.PASSED) else "",
+                "stage": stage_word(stage, trial.gate),
+                "waiting": machine.why_waiting(id_) if stage in (Stage.WAITING, Stage.PASSED) else "",
             }
         return {
             "name": body.name,
@@ -203,6 +204,7 @@ class AdminSettings:
             rows = [row for wave in one["waves"] for row in wave if row["presence"] == "alive"]
             wanted += [(_TOLD.index(row["stage"]), one["name"], row) for row in rows if row["stage"] in _TOLD]
             wanted += [(0, one["name"], row) for row in rows if row["stage"] == "waiting"][:1]
+            wanted += [(_TOLD.index("refuses"), one["name"], row) for row in rows if row.get("waits_for_window")]
         wanted.sort(key=lambda one: one[0])
         names = list(dict.fromkeys(row["name"] for _, _, row in wanted))[:ASKED_MAX]
 
@@ -251,7 +253,8 @@ def _content(body: FleetSettings) -> Json:
 
 
 def _details(told: RolloutProgress) -> Json:
-    return {"stage": stage_word(told.stage, told.gate), "reason": ""}
+    reason = "it waits for its maintenance window" if told.waits_for_window else ""
+    return {"stage": stage_word(told.stage, told.gate), "reason": reason}
 
 
 def _silent(body: FleetSettings, view: SiteView) -> list[Json]:

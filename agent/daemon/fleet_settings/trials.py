@@ -16,7 +16,7 @@ from agent.config.stored_documents import StoredDocuments
 from agent.daemon.core.feature_interface import Core
 from agent.daemon.core.restart import require_startable
 from agent.daemon.fleet_settings.health import SiteHealth
-from agent.drivers.system.clock import monotonic_s
+from agent.drivers.system.clock import monotonic_s, wall_s
 from agent.foundation.errors import ConfigError
 from agent.foundation.state_machine_interface import NEVER
 from agent.site.site_events_and_effects import SettingsProgressed, SettingsRead
@@ -37,7 +37,11 @@ def judge(own: OwnFile, before: Sequence[FleetSettings], after: Sequence[FleetSe
     if displaced and not refusal and any(one.name == name for one in after):
         refusal = f"settings.{displaced[0]} could not be kept: {new.refused[displaced[0]]}"
     keys = changed_keys(old.settings, new.settings)
-    return Verdict(refusal, bool(keys), not all(map(is_live, keys)))
+    if all(map(is_live, keys)):
+        return Verdict(refusal, bool(keys))
+    # A document that brings the site's windows, or takes them away, keeps to them too.
+    maintenance = new.settings.maintenance if new.settings.maintenance.windows else old.settings.maintenance
+    return Verdict(refusal, needs_restart=True, windows=maintenance.schedule)
 
 
 def stage_word(stage: Stage, gate: Gate) -> str:
@@ -126,6 +130,7 @@ class SettingsTrials:
             self._health.now(is_applied=is_applied),
             self._why_no_restart,
             [one for one, _ in site.removed_keys.orphans.of_kind(FleetSettings)],
+            wall_s(),
         )
 
     async def run(self) -> None:

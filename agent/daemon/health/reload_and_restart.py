@@ -14,6 +14,7 @@ from agent.daemon.core.restart import require_startable
 from agent.daemon.core.site_names import NAMED_MAX
 from agent.daemon.core.site_questions import QuestionHandler
 from agent.daemon.health.commands import STOP_GRACE_S
+from agent.drivers.system.clock import wall_s
 from agent.foundation.errors import Busy, ConfigError, Refused, UsageError
 from agent.site.site import Site
 
@@ -31,6 +32,8 @@ class ReloadAndRestart:
         if waiting := waiting_for_restart(self._reloading.needs_restart):
             remedy = f"atoll restart {self._site.identity.claims.name}"
             yield Finding("restart", "advice", waiting, remedy, readers=~Reader.ALERTS)
+        if self._site.settings.maintenance.windows:
+            yield Finding("maintenance", "ok", self._why_outside_window() or "a maintenance window is open", "")
 
     def questions(self) -> dict[str, QuestionHandler]:
         """The questions of this module, by name."""
@@ -48,7 +51,7 @@ class ReloadAndRestart:
         return asdict(outcome)
 
     async def _restart(self, arguments: Mapping[str, Any], by: str) -> Json:
-        """Restart, optionally with ``force``; answers with this run's ``boot_epoch``, and stops just afterwards."""
+        """Restart, optionally with ``force`` or ``now``; answers with this run's ``boot_epoch``, and then stops."""
         is_forced = arguments.get("force", False)
         if not isinstance(is_forced, bool):
             raise UsageError("force: expected true or false")
@@ -60,10 +63,16 @@ class ReloadAndRestart:
         if self._lifecycle.is_stopping:
             raise Busy("the site is stopping already", mend="ask again when it is back")
         if not is_forced:
+            if arguments.get("now") is not True and (why := self._why_outside_window()):
+                raise Refused(why, mend="restart it then, or add --now")
             self._require_dispensable()
         _log.info("restarted by %s", by)
         asyncio.get_running_loop().call_later(STOP_GRACE_S, self._lifecycle.restart)
         return {"boot_epoch": self._site.swim.record.boot_epoch}
+
+    def _why_outside_window(self) -> str:
+        closed = self._site.settings.maintenance.closed_until(wall_s())
+        return f"the site's next maintenance window begins on {closed.local}" if closed else ""
 
     def _require_dispensable(self) -> None:
         if self._site.upgrade.is_under_way:

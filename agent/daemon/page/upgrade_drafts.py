@@ -34,7 +34,7 @@ def changed(release: Release, change: str, site: object, attempt: int) -> Releas
         case "pause" | "resume" if terms.is_paused == (change == "resume"):
             return replace(release, rollout=replace(terms, is_paused=change == "pause"))
         case "again":
-            return replace(release, rollout=replace(terms, is_paused=False, attempt=attempt))
+            return replace(release, rollout=replace(terms, is_paused=False, is_urgent=False, attempt=attempt))
         case "back" if not release.is_withdrawn:
             return withdrawn(release, attempt)
     raise UsageError(

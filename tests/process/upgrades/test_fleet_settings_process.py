@@ -1,6 +1,7 @@
 """Settings from the catalog at real sites: two shops behind routers, a hub that delegates nothing, an older site."""
 
 import socket
+import time
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 from threading import Event
@@ -14,6 +15,7 @@ from rounds_faults import view
 
 from agent.cli.shared.catalog_document_submission import submit_bodies
 from agent.drivers.system import keystore
+from agent.drivers.system.clock import wall_s
 from agent.foundation.errors import UsageError
 from tests.effort import PROVES
 from tests.settings_documents import settings
@@ -191,6 +193,28 @@ def test_no_request_fails_while_only_servers_restart_together_for_a_protection(s
         apply(sites, "relays", 'sites = ["a", "b"]\nnetwork.relay_in = ["FR"]')
         wait_for(lambda: [starts(sites[name]) for name in "ab"] == wanted, 90, "both restart")
         wait_until(sites, "relays", a="ended", b="ended")
+
+
+def test_a_shop_restarts_outside_its_maintenance_window_only_if_the_operator_says_so(sites):
+    hub, shop, old = sites["hub"], sites["a"], sites["old"]
+    hour, before = time.strftime("%H", time.gmtime(wall_s() + 12 * 3600)), starts(shop)
+    name, terms = 'name = "night"\n', 'sites = ["a"]\nrollout.observe_s = 1\n'
+    window = (
+        f'[settings.window]\n{terms}maintenance = {{windows = ["{hour}:00-{hour}:30"], time_zone = "Asia/Tokyo"}}\n'
+    )
+    hub.cli("apply", "-", text=name + window)
+    wait_until(sites, "window", a="ended")
+    assert f"{hour}:00 JST" in hub.cli("restart", "a", ok=False).stderr
+    slots = f"[settings.night]\n{terms}priority = 9\nserving.slots = 24\n"
+    hub.cli("apply", "-", text=name + window + slots)
+    wait_for(lambda: f"{hour}:00 JST" in reasons(sites, "night")["a"], 60, "it says until when", [shop])
+    assert (stages(sites, "night"), starts(shop)) == ({"a": "waiting"}, before)
+    hub.cli("settings", "resume", "night", "--now")
+    wait_until(sites, "night", a="ended")
+    assert starts(shop) == before + 1
+    assert "settings window is pruned" in hub.cli("apply", "--prune", "-", text=name + slots).stdout
+    wait_for(lambda: shown(sites, "a")["maintenance.windows"][1] == "default", 60, "the window is gone", [shop])
+    wait_for(lambda: "file night" in old.cli("get").stdout, 60, "the older site keeps the file's record", [old])
 
 
 @pytest.mark.prove

@@ -1,5 +1,6 @@
 """An upgrade of six sites with their installers, in virtual time: one restarts after the other, and none is lost."""
 
+import time
 from dataclasses import dataclass, field, replace
 from random import Random
 
@@ -21,7 +22,8 @@ from agent.site.site_events_and_effects import (
 )
 from agent.site.transfer_hours import TransferHours
 from agent.site.upgrade import ANNOUNCED_S
-from agent.upgrades.release_rollout import release_id
+from agent.upgrades.maintenance_windows import MaintenanceWindows
+from agent.upgrades.release_rollout import release_id, withdrawn
 from agent.upgrades.version_switch import (
     BackOrdered,
     Observed,
@@ -439,3 +441,29 @@ def test_a_site_that_waits_for_consent_holds_up_no_wave_and_follows_once_it_has_
     allow(consent)
     fleet.finish(60)
     assert fleet.versions() == ["2.0"] * 6
+
+
+def test_a_site_fetches_the_package_and_waits_for_its_window_unless_it_is_urgent_or_goes_back() -> None:
+    fleet = Fleet()
+    shop = fleet.machines[1]
+
+    def close_window() -> None:
+        site = shop.node.site
+        window = time.strftime("%H:00-%H:30", time.gmtime(site.wall_s(fleet.world.now) + 7200))
+        settings = replace(site.settings, maintenance=MaintenanceWindows((window,), "UTC"))
+        fleet.world.feed(shop.node, Reconfigured(settings))
+
+    close_window()
+    fleet.submit(release())
+    fleet.run(80)
+    shown = AdminUpgrade(fleet.machines[0].node.site).upgrade()["release"]
+    row = shown["waves"][-1][-1]
+    assert (fleet.stages(), fleet.versions().count("2.0"), shown["late"]) == ({"ENDED", "WAITING"}, 5, [])
+    assert (row["stage"], row["window_at"] % 3600, PACKAGE in shop.node.site.held) == ("waiting", 0, True)
+    fleet.submit(release(rollout=replace(release().rollout, is_urgent=True)))
+    fleet.finish(80)
+    assert shop.version == "2.0"
+    close_window()
+    fleet.submit(withdrawn(release(), 2))
+    fleet.finish(120)
+    assert set(fleet.versions()) == {"1.0"}

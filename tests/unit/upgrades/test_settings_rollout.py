@@ -92,6 +92,7 @@ class Fleet:
                     site.id in away,
                     self.health(site),
                     str,
+                    wall_s=self.now,
                 )
                 site.machine.look(view, self.now)
                 if site.id not in away:
@@ -365,3 +366,40 @@ def test_sites_with_the_same_models_restart_one_after_another() -> None:
         patch.setattr(Member, "ready", frozenset({b"m"}))
         fleet.run(40)
     assert (max(most), fleet.slots()) == (1, {2})
+
+
+WINDOW = 'maintenance = {windows = ["02:00-03:00"], time_zone = "UTC"}\n'
+
+
+def test_sites_wait_for_their_window_and_then_go_through_the_waves() -> None:
+    fleet, seen = Fleet(*[SHOP] * 6), []
+    id_ = attempt_id(fleet.publish(WINDOW + FEW_SLOTS))
+    fleet.run(40)
+    assert all("until Thu 1970-01-01 02:00 UTC" in site.machine.why_waiting(id_) for site in fleet.sites)
+    fleet.now = 7195
+    fleet.run(80, lambda: seen.append(sum(bool(site.ran_with) for site in fleet.sites)))
+    assert (sorted(set(seen)), set(fleet.stages())) == ([0, 1, 3, 6], {"ended"})
+
+
+def test_a_window_holds_up_neither_other_sites_nor_live_settings_nor_an_urgent_change() -> None:
+    fleet = Fleet(SHOP, *[WINDOW + SHOP] * 3)
+    body = fleet.publish(FEW_SLOTS)
+    fleet.publish("storage.outbox_mib = 7", "live")
+    fleet.run(60)
+    assert [site.stage for site in fleet.sites] == ["ended ended", *["ended waiting"] * 3]
+    body = replace(body, rollout=replace(body.rollout, is_urgent=True))
+    fleet.documents["shops"] = (document(body, int(fleet.now), ADMIN), body)
+    fleet.run(60)
+    assert fleet.slots() == {2}
+
+
+def test_a_failure_in_one_window_stops_the_sites_that_wait_for_a_later_one() -> None:
+    fleet = Fleet(WINDOW + SHOP, SHOP, SHOP, *[WINDOW.replace("02:00-03", "05:00-06") + SHOP] * 2)
+    first = fleet.sites[0]
+    fleet.health = lambda site: Health({"disk": "it is full"} if site is first and site.in_effect else {})
+    fleet.publish(FEW_SLOTS)
+    fleet.run(30)
+    fleet.now = 3 * 3600 - 40
+    fleet.run(110)
+    assert [site.stage for site in fleet.sites] == ["failed", "ended", "ended", "stopped", "stopped"]
+    assert not first.in_effect, "it goes back although its window has closed"

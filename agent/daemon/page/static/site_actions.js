@@ -44,9 +44,12 @@ export const restart = (site, { name }) => ({
   title: `Restart ${name}?`,
   consequence: "Its agent finishes the requests that it has begun, and starts again. The machine keeps running.",
   answer: "Restart",
-  fields: [{ name: "force", title: "Force", value: false, hint: "Also during an upgrade, or if no other site serves one of its models. Requests may then fail." }],
-  async run({ force }, { print, signal }) {
-    const { boot_epoch: former } = await site.ask(name, "restart", { force });
+  fields: [
+    { name: "now", title: "Now", value: false, hint: "Also outside its maintenance windows." },
+    { name: "force", title: "Force", value: false, hint: "Also during an upgrade, or if no other site serves one of its models. Requests may then fail." },
+  ],
+  async run({ force, now }, { print, signal }) {
+    const { boot_epoch: former } = await site.ask(name, "restart", { force, now });
     print(`Waiting for ${name} to come back …\n`);
     const report = await cameBack(name, signal, (one) => one.boot_epoch !== former);
     return `${name} is ${report.state} again.`;

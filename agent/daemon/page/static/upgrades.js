@@ -1,6 +1,6 @@
 // Upgrades of the agent itself: which site has which version, how far the newest is, and what it waits for.
 
-import { badge, byName, duration, element, explanation, plural, searchField, setText, table, withQuery } from "./elements.js";
+import { badge, byName, duration, element, explanation, instant, plural, searchField, setText, table, withQuery } from "./elements.js";
 import { aboutHere, changeButtons, failure, stageBadge, waves } from "./rollouts.js";
 import { downloadsPanel } from "./downloads.js";
 import { changeUpgrade } from "./upgrade_changes.js";
@@ -50,8 +50,8 @@ export function mount(root, site) {
     const places = new Map((release?.waves ?? []).flatMap((wave, index) => wave.map((one) => [one.name, { ...one, wave: index + 1 }])));
     rows.update(
       sites.map(({ name, version, kind, causes }) => {
-        const { stage, wave, gate, is_up: isUp } = places.get(name) ?? {};
-        const now = stage === "trying" ? (isUp ? "it is observed" : "it restarts") : "";
+        const { stage, wave, gate, is_up: isUp, window_at: windowAt } = places.get(name) ?? {};
+        const now = stage === "trying" ? (isUp ? "it is observed" : "it restarts") : windowAt && `it waits for its maintenance window, until ${instant(windowAt)}`;
         return { name, version, stage, wave, why: [failure(gate) || now, kind === "good" ? "" : causes[0]].filter(Boolean).join("; ") };
       }),
     );

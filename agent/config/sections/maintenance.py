@@ -1,0 +1,40 @@
+"""When the site may restart."""
+
+from dataclasses import dataclass
+from typing import Annotated
+from zoneinfo import ZoneInfo
+
+from agent.foundation.setting_declaration import ANY_ADMIN, setting
+from agent.foundation.toml_reading import Each, LengthLimit, Matches
+from agent.upgrades.maintenance_windows import WINDOW, MaintenanceWindows
+
+WINDOWS_MAX = 14
+"""Two for each day."""
+_IS_WINDOW = Matches(WINDOW, 'it must be like "02:00-05:00", "Mon-Fri 22:00-05:00" or "Sat,Sun 00:00-24:00"')
+
+
+def _is_time_zone(name: str) -> str | None:
+    try:
+        if name:
+            ZoneInfo(name)
+    except (KeyError, ValueError, OSError):
+        return 'names no time zone that this machine knows; write one like "Europe/Berlin", or install tzdata'
+    return None
+
+
+@dataclass(frozen=True, slots=True)
+class MaintenancePart:
+    """When upgrades and fleet settings may restart this site. See docs/operate/upgrade.md."""
+
+    windows: Annotated[tuple[str, ...], LengthLimit(WINDOWS_MAX), Each(_IS_WINDOW)] = setting(
+        (), ANY_ADMIN, is_live=True
+    )
+    """Hours in which a restart may begin, such as `["Mon-Fri 22:00-05:00", "Sun 00:00-24:00"]`. Empty: at any time."""
+
+    time_zone: Annotated[str, LengthLimit(64), _is_time_zone] = setting("", ANY_ADMIN, is_live=True)
+    """Time zone of the windows, such as `Europe/Berlin`. Empty: that of the machine."""
+
+    @property
+    def schedule(self) -> MaintenanceWindows:
+        """Both keys, for the state machines."""
+        return MaintenanceWindows(self.windows, self.time_zone)
