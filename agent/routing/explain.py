@@ -17,6 +17,7 @@ from agent.routing.site_selection import (
     is_text_better_away,
     predict_late,
     prefer_site_with_prefix,
+    spared_sites,
 )
 from agent.routing.text_length import TextLength
 from agent.routing.view import View
@@ -76,7 +77,7 @@ class Explanation:
                     "penalty_ms": round(one.prediction.penalty_ms, 3),
                     "known_tokens": known.get(one.eligibility.site, 0),
                     "breaker": one.breaker,
-                    "held": f"asked last for {one.rest_s:.1f} s" if one.rest_s else "",
+                    "held": f"asked last for {one.rest_s:.1f} s" if one.rest_s else _metered_note(one.eligibility),
                 }
                 for one in self.candidates
             ],
@@ -140,6 +141,8 @@ def explain(
     found.sort(key=lambda one: (one.rest_s > 0, one.prediction.total_ms, one.eligibility.site))
     if text is not None:
         found = _with_best_for_text(found)
+    spared = spared_sites([site.eligibility for site in found if not site.rest_s])
+    found.sort(key=lambda site: (site.rest_s > 0, site.eligibility.site in spared))
     here = next((at for at, one in enumerate(found) if one.eligibility.is_local), None)
     if view.is_draining:  # as ``Forwarding.is_better``
         found.sort(key=lambda site: (not _relieves_drained_site(site), not site.eligibility.is_local))
@@ -154,6 +157,10 @@ def explain(
         removed=tuple(site for site in sites if site.removed),
         text=text,
     )
+
+
+def _metered_note(site: Eligibility) -> str:
+    return "metered: asked only if no other site can" if site.remote and site.remote.pays_for_traffic else ""
 
 
 def _text(model: KnownModel, texts: Sequence[TextAsked]) -> TextLength | None:

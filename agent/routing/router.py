@@ -18,6 +18,7 @@ from agent.foundation.randomness import Rng
 from agent.routing.explain import REMOVED_IN_TEXT_MAX, no_site_error
 from agent.routing.health_check_schedule import HealthCheckSchedule
 from agent.routing.policy_residency_labels import PolicyLabel
+from agent.routing.remote_run_times import SITES_MAX, RemoteRunTimes
 from agent.routing.score import Prediction
 from agent.routing.site_eligibility import (
     HOPS_MAX,
@@ -35,6 +36,8 @@ from agent.wire.gateway_control_messages import GOSSIPED_LOAD_SITES_MAX, RemoteS
 
 CACHED_MAX: Final = 256
 """Labels and rankings that are kept; callers may invent labels, and a ranking takes only tens of microseconds."""
+MODELS_MAX: Final = 512
+"""Models whose run times at other sites are kept; for any other, the next answer brings them again."""
 WATCHED: Final = 2
 """Candidates of a request that get health checks: the site that gets the request, and the site that would take over."""
 RECONNECT_S: Final = 5.0
@@ -76,10 +79,11 @@ class Router:
         self.latency = SiteLatency(rng)
         self.checks = HealthCheckSchedule(self.view.sites, rng, self._is_expected)
         self.polls = WaitPollSchedule()
+        self.run_times: dict[bytes, RemoteRunTimes] = {}
         self._index = SiteIndex(rng.random())
         self._allowed: dict[_Labels, dict[str, bool]] = {}
         """Whether labels allow a jurisdiction."""
-        self._rankings: dict[tuple[bytes, _Labels], _Ranking] = {}
+        self._rankings: dict[tuple[bytes, _Labels, bool], _Ranking] = {}
         self._restarting: dict[SiteId, tuple[RemoteSite, float]] = {}
         """Sites as they were before they stopped, and until when they are expected back."""
         self._expected: dict[bytes, list[tuple[RemoteSite, float]]] = {}
@@ -131,18 +135,52 @@ class Router:
         return site in self._restarting and now_s < self._restarting[site][1]
 
     def candidates(
-        self, request: RoutingRequest, in_flight: Mapping[SiteId, int], now_s: float
+        self, request: RoutingRequest, in_flight: Mapping[SiteId, int], now_s: float, size: int | None = None
     ) -> list[tuple[Eligibility, Prediction]]:
         """Return the best few other sites that may answer, the best first.
 
-        ``in_flight``: unanswered requests from here, by site.
+        ``in_flight``: unanswered requests from here, by site. ``size``: the request's size class, if it has one.
         """
-        familiar = list(self._familiar(request))
+        # Sites that have read a part of the prompt or have answered quickest may be the best, whatever their rank.
+        familiar = [] if request.text is None else list(self._evaluated(request, request.text.known))
+        times = self.run_times.get(request.model.key) if request.text is None else None
+        if times is not None and times.quickest_site is not None and len(self.view.sites) > FEW:
+            familiar += self._evaluated(request, [times.quickest_site])
         others = self._eligible(request, {one.site for one in familiar}, now_s)
+        if times is not None and size is not None:
+            familiar = [times.sized(size, site, in_flight.get(site.site, 0), now_s) for site in familiar]
+            others = (times.sized(size, site, in_flight.get(site.site, 0), now_s) for site in others)
         found = self.latency.order(request.model.key, others, in_flight, now_s, familiar)
         for one, _ in found[:WATCHED]:
             self.checks.use(one.site, now_s)
         return found
+
+    def run_times_reported(self, site: SiteId, key: bytes, report: str, runners: int, now_s: float) -> None:
+        """Take a site's ``RunTimes.report`` for a model."""
+        times, remote = self.run_times.get(key) or RemoteRunTimes(), self.view.sites.get(site)
+        served = None if remote is None else remote.served(key)
+        times.reported(site, report, runners, 0 if served is None else served.service_us, now_s)
+        if key not in self.run_times and times.sites:
+            self.run_times[key] = times
+            if len(self.run_times) > MODELS_MAX:
+                del self.run_times[next(iter(self.run_times))]
+
+    def trial_site(
+        self, request: RoutingRequest, size: int, chosen: Eligibility, in_flight: Mapping[SiteId, int], now_s: float
+    ) -> Eligibility | None:
+        """Return a site that should get a copy of the request, to measure it again; never over a metered link."""
+        times = self.run_times.get(request.model.key)
+        if times is None or request.text is not None or not times.is_trial_due(size, chosen, now_s):
+            return None
+        ranked = [remote.site for remote in islice(self._ranking(request), SITES_MAX)]
+        others = (
+            times.sized(size, site, 0, now_s)
+            for site in self._evaluated(request, dict.fromkeys((*times.sites, *ranked)))
+            if site.remote is not None
+            and not (site.remote.is_metered or site.site == chosen.site or in_flight.get(site.site))
+            and self.latency.is_trusted(site.site, now_s)
+        )
+        return times.choose_trial(chosen, others, now_s)
 
     def forwarding(self, request: RoutingRequest, candidates: Iterable[Eligibility], now_s: float) -> None:
         """Note that a request leaves for the first of its candidates."""
@@ -183,6 +221,10 @@ class Router:
         """Whether any other site serves a model."""
         return bool(self._index.serving(key))
 
+    def has_metered_server(self, key: bytes) -> bool:
+        """Whether another site that pays for its traffic serves a model."""
+        return bool(self._index.serving(key) & self._index.metered)
+
     def serving(self, key: bytes) -> Iterator[RemoteSite]:
         """Yield the other sites that serve a model."""
         return self._index.members(self._index.serving(key))
@@ -200,11 +242,12 @@ class Router:
             sites += (evaluate_remote(view, request, one, self.checks.obstacle(one)) for one in some)
         return no_site_error(request.model, sites, unlisted=len(view.sites) + 1 - len(sites))
 
-    def _familiar(self, request: RoutingRequest) -> Iterator[Eligibility]:
-        """Yield the sites that have read a part of the prompt: they may be the best, however far they are."""
-        for site in () if request.text is None else request.text.known:
-            if (remote := self.view.sites.get(site)) is not None:
-                yield evaluate_remote(self.view, request, remote, self.checks.obstacle(remote))
+    def _evaluated(self, request: RoutingRequest, sites: Iterable[SiteId]) -> Iterator[Eligibility]:
+        """Yield those of ``sites`` that may answer."""
+        for remote in filter(None, map(self.view.sites.get, sites)):
+            found = evaluate_remote(self.view, request, remote, self.checks.obstacle(remote))
+            if not (found.removed or (request.spares_metered and remote.pays_for_traffic)):
+                yield found
 
     def _eligible(self, request: RoutingRequest, skipped: set[SiteId], now_s: float) -> Iterator[Eligibility]:
         """Yield the sites that may answer, by round trip plus run time."""
@@ -232,13 +275,16 @@ class Router:
                 yield _with_text(found, request)
 
     def _ranking(self, request: RoutingRequest) -> _Ranking:
-        name = request.model.key, _labels(request)
+        name = request.model.key, _labels(request), request.spares_metered
         if (found := self._rankings.get(name)) is None:
             if len(self._rankings) >= CACHED_MAX:
                 del self._rankings[next(iter(self._rankings))]
             among = self._allowed_sites(request) & ~self._index.draining
-            suspect, quickest = among & self._index.suspect, self._index.quickest
-            sites = chain(quickest(request.model.key, among ^ suspect), quickest(request.model.key, suspect))
+            suspect, metered = self._index.suspect, self._index.metered
+            if request.spares_metered:
+                among &= ~metered
+            groups = ~suspect & ~metered, suspect & ~metered, ~suspect & metered, suspect & metered
+            sites = chain(*(self._index.quickest(request.model.key, among & group) for group in groups))
             found = self._rankings[name] = _Ranking(sites, request)
         return found
 

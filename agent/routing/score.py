@@ -57,12 +57,14 @@ def predict(site: Eligibility, *, local_wait_ms: float, in_flight: int, heard: L
     service_ms = (site.service_us or SERVICE_US_UNKNOWN) / 1000
     if site.remote is None:
         return Prediction(0.0, local_wait_ms + (site.wait_us or 0) / 1000, service_ms, 0.0)
+    full_queue_ms = QUEUE_AT_FULL * (site.quickest_us / 1000 or service_ms)
     if site.wait_us is None:
-        wait_ms, own_ms = site.remote.load * QUEUE_AT_FULL * service_ms, in_flight * service_ms
+        wait_ms = site.remote.load * full_queue_ms
+        own_ms = site.own_wait_ms if site.quickest_us else in_flight * service_ms
     else:
         wait_ms, own_ms = site.wait_us / 1000, in_flight * service_ms / TEXTS_AT_ONCE
     if heard is not None and (heard.key or site.wait_us is None):
-        heard_ms = heard.amount if heard.key else heard.amount * QUEUE_AT_FULL * service_ms
+        heard_ms = heard.amount if heard.key else heard.amount * full_queue_ms
         fade_s = min(max(heard_ms / 1000, LOAD_FADE_S), LOAD_FADE_S_MAX)
         wait_ms += (heard_ms - wait_ms) * math.exp(-heard.age_s / fade_s)
     penalty_ms = SUSPECT_PENALTY_MS if site.remote.status == "suspect" else 0.0

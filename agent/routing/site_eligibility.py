@@ -53,6 +53,8 @@ class RoutingRequest:
     """No other site may get it, nor any call that a model's code makes for it."""
     is_pinned: bool = False
     """A process of this site has pinned the version, so it may be one that is only being compared."""
+    spares_metered: bool = False
+    """It could be answered without forwarding, so no site that pays for its traffic gets it."""
 
 
 Ground = Literal["", "policy", "absent", "unloaded", "temporary"]
@@ -92,6 +94,15 @@ class Eligibility:
     """Expected wait of a request to a language model; None for other models, whose requests wait with all others."""
     knows_prompt: bool = False
     """Whether it has read most of the prompt before."""
+    quickest_us: int = 0
+    """If ``service_us`` allows for the request's size: the run time that is assumed for other requests. Else 0."""
+    own_wait_ms: float = 0.0
+    """With ``quickest_us``: the expected wait behind this sender's other requests."""
+
+    def with_times(self, run_us: float, quickest_us: float, own_wait_ms: float) -> "Eligibility":
+        """Return this with the times for a request of a known size; ``replace`` is too slow for every request."""
+        site = self.site, self.name, self.is_local, self.jurisdiction, self.removed, self.remote
+        return Eligibility(*site, int(run_us) or 1, quickest_us=int(quickest_us) or 1, own_wait_ms=own_wait_ms)
 
     def with_text(self, text: TextLength | None, served: Served | LocalModel | None) -> Self:
         """Return this with the times of a request to a language model; ``served``: its entry at the site."""

@@ -41,7 +41,7 @@ class SiteIndex:
         self._by_model: dict[bytes, dict[int, int]] = {}
         """By key and pace."""
         self.by_jurisdiction: dict[str, int] = {}
-        self.draining = self.suspect = 0
+        self.draining = self.suspect = self.metered = 0
 
     def put(self, remote: RemoteSite) -> None:
         """Add a site, or replace it."""
@@ -66,6 +66,7 @@ class SiteIndex:
             _toggle(self._by_rtt, _rtt_step_ms(one.rtt_ms), bit)
             self.draining ^= bit * one.is_draining
             self.suspect ^= bit * (one.status == "suspect")
+            self.metered ^= bit * one.pays_for_traffic
         for entry in _differing(_models(former), _models(remote)):
             key, pace = entry[:KEY_BYTES], entry[KEY_BYTES]
             if pace != REFUSED:

@@ -10,7 +10,8 @@ Pure: time (monotonic seconds) and randomness are passed in.
   because a single late answer may be a lost packet; with 1 % packet loss, Finagle's peak EWMA would keep
   senders away from the right site. Time spent behind this sender's own requests is subtracted, since ``score``
   counts those already. It is computed with the run time known now: before the first real requests only the
-  warm-up's is known.
+  warm-up's is known. Where answers report their run time, lateness is only the rest: network and queue.
+- **Metered sites** come after all others that are alive and have room, however much faster they are.
 - **Circuit breaker** of a site: opens after a failure to connect or ``FAILURES_MAX`` broken answers in a row,
   each time for longer; then half-open: one request tries the site. A site whose breaker is not closed is tried
   last, not never: it may be the only one that may answer.
@@ -23,7 +24,7 @@ Pure: time (monotonic seconds) and randomness are passed in.
 """
 
 import math
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from itertools import islice
 from typing import Final, Literal
@@ -82,6 +83,9 @@ class Expected:
     service_ms: float
     own_in_flight: int = 0
     """Unanswered requests for the same model that this sender had sent to the site before."""
+    quickest_ms: float = 0.0
+    own_wait_ms: float = 0.0
+    """As in ``Eligibility``."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -93,7 +97,7 @@ class Late:
     service_ms: float
     """The run time that was subtracted."""
     runs: float = 1.0
-    """How many run times were subtracted: the request's own and those of earlier requests."""
+    """How many run times were subtracted: the request's own and those of earlier requests. 0: none was a guess."""
 
     def against(self, service_ms: float) -> float:
         """Return the lateness if the run time is ``service_ms`` by newer knowledge."""
@@ -108,8 +112,12 @@ class _LatencySample:
 
     took_ms: float
     own_in_flight: int
+    late_ms: float | None = None
+    """Set if the run time is known for the request's size."""
 
     def late(self, service_ms: float) -> Late:
+        if self.late_ms is not None:
+            return Late(self.late_ms, service_ms, 0.0)
         beyond_run_ms = self.took_ms - service_ms
         # a site that runs several requests at once answers sooner: the wait is never negative
         own_ms = min(self.own_in_flight * service_ms, max(beyond_run_ms, 0.0))
@@ -129,7 +137,7 @@ class _Lateness:
 
     def p95(self, service_ms: float) -> float:
         """Return ``p95_ms`` if the run time is ``service_ms`` by newer knowledge."""
-        return self.p95_ms - max(service_ms - self.late.service_ms, 0.0)
+        return self.p95_ms - max(service_ms - self.late.service_ms, 0.0) if self.late.runs else self.p95_ms
 
 
 @dataclass(slots=True)
@@ -146,7 +154,7 @@ class _BreakerState:
 def expected(site: Eligibility, own_in_flight: int) -> Expected:
     """Return the expected latency of a request that is sent to the site now."""
     plain = predict(site, local_wait_ms=0.0, in_flight=0)
-    return Expected(plain.idle_ms, plain.service_ms, own_in_flight)
+    return Expected(plain.idle_ms, plain.service_ms, own_in_flight, site.quickest_us / 1000, site.own_wait_ms)
 
 
 def predict_late(
@@ -154,14 +162,15 @@ def predict_late(
 ) -> Prediction:
     """Predict the completion time with measured lateness; ``weight``: 1 if just measured, towards 0 with age."""
     plain = predict(site, local_wait_ms=0.0, in_flight=in_flight, heard=heard)
-    own_ms = in_flight * plain.service_ms
+    own_ms = site.own_wait_ms if site.quickest_us else in_flight * plain.service_ms
     reported_ms = plain.queue_ms - own_ms
     queue_ms = reported_ms + weight * (late.against(plain.service_ms) - reported_ms)
     rtt_ms = max(plain.rtt_ms + min(queue_ms, 0.0), 0.0)  # the round trip is shorter than estimated
     return Prediction(rtt_ms, max(queue_ms, 0.0) + own_ms, plain.service_ms, plain.penalty_ms)
 
 
-def _near_ms(best_ms: float) -> float:
+def near_ms(best_ms: float) -> float:
+    """Return the time up to which a site counts as equal to the best."""
     return best_ms * (1 + NEAR_SHARE) + NEAR_MS
 
 
@@ -176,6 +185,15 @@ def is_text_better_away(home: tuple[Eligibility, Prediction], best: tuple[Eligib
     if there.knows_prompt and not here.knows_prompt:
         return not is_clear_gain(best_prediction.total_ms, home_prediction.total_ms)
     return is_clear_gain(home_prediction.total_ms, best_prediction.total_ms)
+
+
+def spared_sites(sites: Sequence[Eligibility]) -> set[SiteId]:
+    """Return the metered ones of the sites that could answer now, unless one of them has to."""
+    metered = {site.site for site in sites if site.remote is not None and site.remote.pays_for_traffic}
+    can_other_answer = any(
+        site.site not in metered and (site.remote is None or site.remote.status == "alive") for site in sites
+    )
+    return metered if can_other_answer else set()
 
 
 def prefer_site_with_prefix(scored: list[tuple[Eligibility, Prediction]]) -> bool:
@@ -215,9 +233,9 @@ class SiteLatency:
     ) -> list[tuple[Eligibility, Prediction]]:
         """Return the best of the other eligible sites, in the order in which to try them.
 
-        ``sites``: by the time that the view predicts, suspects last. They are read only until no further one can be
-        clearly better, so beyond ``FEW`` only as many as this sender knows to be failing, busy or late. ``also``:
-        further sites to compare.
+        ``sites``: by the time that the view predicts, suspects and metered sites last. They are read only until no
+        further one can be clearly better, so beyond ``FEW`` only as many as this sender knows to be failing, busy or
+        late. ``also``: further sites to compare.
         """
         scored = [(one, self.predict(key, one, in_flight.get(one.site, 0), now_s)) for one in also if not one.removed]
         compared, resting, best_ms = 0, 0, math.inf
@@ -233,15 +251,17 @@ class SiteLatency:
             if not is_last:
                 compared, best_ms = compared + 1, min(best_ms, prediction.total_ms)
                 floor_ms = prediction.idle_ms + prediction.penalty_ms + (one.wait_us or 0) / 1000
-                if compared >= FEW and best_ms <= _near_ms(floor_ms):
+                if compared >= FEW and best_ms <= near_ms(floor_ms):
                     break
         scored.sort(key=lambda pair: (self._is_last(pair[0].site, now_s), pair[1].total_ms, pair[0].site))
-        if any(site.knows_prompt for site, _ in scored):
-            trusted = [one for one in scored if not self._is_last(one[0].site, now_s)]
-            if prefer_site_with_prefix(trusted):
-                return trusted + scored[len(trusted) :]
-        self._draw(scored, now_s)
-        return scored
+        if len(scored) < 2:  # noqa: PLR2004 - there is no choice
+            return scored
+        trusted = [pair for pair in scored if not self._is_last(pair[0].site, now_s)]
+        spared = spared_sites([site for site, _ in trusted])
+        first = [pair for pair in trusted if pair[0].site not in spared]
+        if first and not prefer_site_with_prefix(first):
+            self._draw(first)
+        return first + [pair for pair in trusted if pair[0].site in spared] + scored[len(trusted) :]
 
     def predict(self, key: bytes, site: Eligibility, in_flight: int, now_s: float) -> Prediction:
         """As ``score.predict``, with the reported load and the measured lateness."""
@@ -287,9 +307,11 @@ class SiteLatency:
         """
         plain = predict(site, local_wait_ms=0.0, in_flight=in_flight)
         found = self._lateness.get((site.site, key))
+        # The prediction for a long request is less exact, and a second copy of it costs more.
+        margin_ms = max(site.service_us - site.quickest_us, 0) / 1000 if site.quickest_us else 0.0
         if found is None:
-            return plain.total_ms - plain.penalty_ms + HEDGE_UNKNOWN_MS
-        return max(plain.idle_ms + max(found.p95(plain.service_ms), 0.0), HEDGE_MS_MIN)
+            return plain.total_ms - plain.penalty_ms + margin_ms + HEDGE_UNKNOWN_MS
+        return max(plain.idle_ms + margin_ms + site.own_wait_ms + max(found.p95(plain.service_ms), 0.0), HEDGE_MS_MIN)
 
     def breaker(self, site: SiteId, now_s: float) -> Breaker:
         """Return the state of a site's breaker."""
@@ -346,10 +368,12 @@ class SiteLatency:
         if self.breaker(site, now_s) == "half-open":
             self._breakers[site].is_tried = True
 
-    def answered(self, site: SiteId, key: bytes, sent: Expected, took_ms: float, now_s: float) -> None:
-        """Record an answer after ``took_ms``."""
+    def answered(
+        self, site: SiteId, key: bytes, sent: Expected, took_ms: float, now_s: float, run_ms: float | None = None
+    ) -> None:
+        """Record an answer after ``took_ms``; ``run_ms``: the run time that it reports."""
         self.reached(site)
-        self._late(site, key, sent, took_ms, now_s)
+        self._late(site, key, sent, took_ms, now_s, run_ms)
 
     def load_reported(self, site: SiteId, load: float, in_flight: int, now_s: float) -> None:
         """Record the load in an answer; ``in_flight``: this sender's part of it, which ``score`` counts already."""
@@ -399,27 +423,39 @@ class SiteLatency:
         wait_s = min(max(retry_after_s, 0.0), RETRY_AFTER_S_MAX)
         self._breaker_state(site).busy_until_s = now_s + wait_s
 
-    def _late(self, site: SiteId, key: bytes, sent: Expected, took_ms: float, now_s: float) -> None:
+    def _late(
+        self, site: SiteId, key: bytes, sent: Expected, took_ms: float, now_s: float, run_ms: float | None = None
+    ) -> None:
         service_ms, beyond_ms = sent.service_ms, took_ms - sent.idle_ms
         found = self._lateness.pop((site, key), None)
-        timely = _LatencySample(service_ms, 0)
+        late_ms, usual_ms = None, sent.idle_ms
+        if run_ms is not None or sent.quickest_ms:
+            late_ms = beyond_ms if run_ms is None else beyond_ms + service_ms - run_ms
+            if late_ms > 0:
+                own_ms = sent.own_wait_ms if sent.quickest_ms else sent.own_in_flight * (run_ms or 0.0)
+                late_ms = max(late_ms - own_ms, 0.0)
+            elif run_ms is None:  # the run may just have been shorter than predicted
+                late_ms = 0.0
+            beyond_ms -= sent.own_wait_ms
+            usual_ms -= service_ms - (sent.quickest_ms or service_ms)
         # the first measurement starts as if there had been a timely answer before
-        former = (timely,) if found is None else found.last
-        answer = _LatencySample(beyond_ms + service_ms, sent.own_in_flight)
+        former = (_LatencySample(service_ms, 0, None if late_ms is None else 0.0),) if found is None else found.last
+        answer = _LatencySample(beyond_ms + service_ms, sent.own_in_flight, late_ms)
         last = (*former, answer)[-LATE_IN_A_ROW:]
         # a single late answer is a lost packet
         late = min((one.late(service_ms) for one in last), key=lambda one: one.late_ms)
-        p95_ms = max(beyond_ms, sent.idle_ms)
+        p95_ms = max(beyond_ms, usual_ms)
         if found is not None:
             before_ms = found.late.against(service_ms)
-            if late.late_ms < before_ms:
+            is_outdated = run_ms is not None and now_s - found.at_s >= FADE_S
+            if late.late_ms < before_ms and not is_outdated:
                 share = found.weight(now_s) * (1 - FASTER_WEIGHT)
                 late = Late(
                     late.late_ms + share * (before_ms - late.late_ms),
                     service_ms,
-                    late.runs + share * (found.late.runs - late.runs),
+                    late.runs and late.runs + share * (found.late.runs - late.runs),
                 )
-            step_ms = FASTER_WEIGHT * max(sent.idle_ms, 1.0)
+            step_ms = FASTER_WEIGHT * max(usual_ms, 1.0)
             p95_ms = found.p95(service_ms)
             p95_ms += step_ms * ((beyond_ms > p95_ms) - LATER_SHARE)
         self._lateness[site, key] = _Lateness(late, last, now_s, p95_ms)
@@ -441,15 +477,9 @@ class SiteLatency:
             return True
         return bool(found.open_s) and (now_s < found.until_s or found.is_tried)
 
-    def _draw(self, scored: list[tuple[Eligibility, Prediction]], now_s: float) -> None:
+    def _draw(self, scored: list[tuple[Eligibility, Prediction]]) -> None:
         """Move one site to the front: the better of two drawn from those nearly as good as the best."""
-        if not scored or self._is_last(scored[0][0].site, now_s):
-            return
-        bound_ms = _near_ms(scored[0][1].total_ms)
-        near = [
-            at
-            for at, (one, prediction) in enumerate(scored)
-            if prediction.total_ms <= bound_ms and not self._is_last(one.site, now_s)
-        ]
+        bound_ms = near_ms(scored[0][1].total_ms)
+        near = [at for at, (_, prediction) in enumerate(scored) if prediction.total_ms <= bound_ms]
         if len(near) > 2:  # noqa: PLR2004 - of two the better one is the best already
             scored.insert(0, scored.pop(min(self._rng.sample(near, 2))))

@@ -1,7 +1,7 @@
 """Admission control: limits the queue by waiting time, not by length, for each application.
 
-The expected wait follows from the admitted work: each request counts with its model's typical run time until it
-is answered, and ``serving.fair_queue`` decides the order. A request that could not finish before its deadline
+The expected wait follows from the admitted work: each request counts with its model's mean run time for its size
+until it is answered, and ``serving.fair_queue`` decides the order. A request that could not finish before its deadline
 is refused at once, with the time after which to retry. One that would only wait longer than ``queue_max_s`` is
 tried at another site first, and waits here if no site takes it.
 
@@ -22,11 +22,10 @@ from typing import NamedTuple
 
 from agent.foundation.errors import Busy
 from agent.serving.fair_queue import APPLICATIONS_MAX, DEFAULT_WEIGHT, PRIORITY_WEIGHTS, Priority, QueueTurn
+from agent.serving.run_times import RunTimes
 
 SERVICE_US_UNKNOWN = 10_000
 """Run time assumed for a model that has not run yet, microseconds."""
-SMOOTHING = 0.1
-"""Weight of a new measurement in the moving average of a model's run time."""
 MARGIN_DEVIATIONS = 4
 """Margin for one run, in mean deviations of its time, as in TCP's retransmission timer (RFC 6298)."""
 RETRY_AFTER_S_MIN = 0.05
@@ -49,6 +48,8 @@ class Ticket(NamedTuple):
     turn: QueueTurn
     is_alone: bool = False
     """True if no other request was admitted at the time."""
+    size: int = 0
+    """See ``run_times.size_class``."""
 
 
 @dataclass(slots=True)
@@ -92,12 +93,9 @@ class Admission:
         self._weights: Mapping[str, int] = {}
         self._shares: dict[str, _Share] = {}
         self._others = _Share(APPLICATIONS_MAX, DEFAULT_WEIGHT)
-        self._service_us: dict[bytes, float] = {}
-        self._deviation_us: dict[bytes, float] = {}
-        """Mean deviation of the run times from the typical one."""
-        self._alone_us: dict[bytes, float] = {}
-        """Run times of requests that ran alone."""
-        self._only_warmed_up: set[bytes] = set()
+        self._longest_us = 0
+        """The cost of the longest admitted request; less once a longer one has ended."""
+        self.run_times: dict[bytes, RunTimes] = {}
         self.set_weights(weights)
 
     def set_weights(self, weights: Mapping[str, int]) -> None:
@@ -125,33 +123,27 @@ class Admission:
 
     def wait_s(self, runners: int) -> float:
         """Return how long all admitted work takes, seconds, with ``runners`` in parallel."""
+        if 1 < runners <= self._in_flight:  # one long request holds up only one runner
+            return min(self._work_us / runners, (self._work_us - self._longest_us) / (runners - 1)) / 1e6
         return self._work_us / max(runners, 1) / 1e6
 
-    def service_us(self, key: bytes) -> int:
-        """Typical run time of a model, microseconds."""
-        return max(1, round(self._service_us.get(key, SERVICE_US_UNKNOWN)))
+    def service_us(self, key: bytes, size: int = 0) -> int:
+        """Mean run time of a model for requests of a size class, microseconds."""
+        return self.run_times[key].expected_us(size)[0] if key in self.run_times else SERVICE_US_UNKNOWN
 
-    def known_services(self) -> dict[bytes, int]:
-        """Return the typical run times of the models that have run, microseconds.
-
-        Concurrent runs take longer. An idle site reports the run times measured alone; otherwise it would look
-        slow after a burst, get no requests and never measure that it is fast again.
-        """
-        times_us = self._service_us if self._in_flight else self._service_us | self._alone_us
-        return {key: max(1, round(value)) for key, value in times_us.items()}
+    def known_services(self, now_s: float = 0.0) -> dict[bytes, int]:
+        """Return the run times to announce for the models that have run, microseconds."""
+        is_idle = not self._in_flight
+        return {key: times.announced_us(now_s, is_idle=is_idle) for key, times in self.run_times.items()}
 
     def seed(self, key: bytes, service_us: int) -> None:
         """Set the run time from the warm-up; the first real run replaces it."""
-        if service_us > 0 and key not in self._service_us:
-            self._service_us[key] = float(service_us)
-            self._only_warmed_up.add(key)
+        if service_us > 0 and key not in self.run_times:
+            self.run_times[key] = RunTimes(service_us)
 
     def forget(self, keys: set[bytes]) -> None:
         """Drop run times of all models except ``keys``."""
-        self._service_us = {k: v for k, v in self._service_us.items() if k in keys}
-        self._deviation_us = {k: v for k, v in self._deviation_us.items() if k in keys}
-        self._alone_us = {k: v for k, v in self._alone_us.items() if k in keys}
-        self._only_warmed_up &= keys
+        self.run_times = {key: times for key, times in self.run_times.items() if key in keys}
 
     def admit(
         self,
@@ -163,8 +155,9 @@ class Admission:
         left_s: float,
         is_patient: bool = False,
         service_us: int | None = None,
+        size: int = 0,
     ) -> Ticket:
-        """Admit a request that has ``left_s`` seconds until its deadline.
+        """Admit a request of the class ``size`` that has ``left_s`` seconds until its deadline.
 
         ``service_us``: its expected run time, if the caller estimates it. ``left_s`` must then allow for errors.
 
@@ -180,11 +173,15 @@ class Admission:
         name, share = self._share(application)
         deviation_us = 0.0
         if service_us is None:
-            service_us, deviation_us = self.service_us(key), self._deviation_us.get(key, 0.0)
+            times = self.run_times.get(key)
+            service_us, deviation_us = (SERVICE_US_UNKNOWN, 0.0) if times is None else times.expected_us(size)
         wait_s = rest_s = 0.0
         if self._in_flight >= max(runners, 1):  # else a runner is free
             wait_s = self._ahead_us(share, priority) / max(runners, 1) / 1e6
             rest_s = self._work_us / self._in_flight / (runners + 1) / 1e6
+            if runners > 1:  # one long request holds up only one runner
+                others_s = (self._work_us - self._longest_us) / (runners - 1) / 1e6
+                wait_s, rest_s = min(wait_s, others_s), min(rest_s, others_s)
         spare_s = left_s - service_us / 1e6 - _margin_s(wait_s, service_us, deviation_us)
         is_full = self._in_flight >= self._waiting_max or share.requests[priority] >= self._flow_max
         is_late = self._in_flight > 0 and max(wait_s, rest_s) > spare_s
@@ -201,27 +198,22 @@ class Admission:
             )
         self._count(share, priority, 1, service_us)
         self._by_model[key] += 1
+        self._longest_us = max(self._longest_us, service_us)
         turn = QueueTurn(share.number, share.weight, priority, service_us)
-        return Ticket(key, name, turn, self._in_flight == 1)
+        return Ticket(key, name, turn, self._in_flight == 1, size)
 
-    def release(self, ticket: Ticket, run_us: int | None = None) -> None:
+    def release(self, ticket: Ticket, run_us: int | None = None, now_s: float = 0.0) -> None:
         """Remove a finished request; ``run_us`` is its measured run time if the model ran."""
         turn = ticket.turn
         share = self._others if ticket.application == OTHERS else self._shares[ticket.application]
         self._count(share, turn.priority, -1, -turn.cost_us)
         self._by_model[ticket.key] -= 1
+        if turn.cost_us >= self._longest_us:
+            self._longest_us = 0
         if run_us:
-            known = self._service_us.get(ticket.key)
-            if known is None or ticket.key in self._only_warmed_up:
-                known = float(run_us)
-                self._only_warmed_up.discard(ticket.key)
-            self._service_us[ticket.key] = known + SMOOTHING * (run_us - known)
-            deviation = self._deviation_us.get(ticket.key, 0.0)
-            deviation += SMOOTHING * (abs(run_us - known) - deviation)
-            self._deviation_us[ticket.key] = deviation
-            if ticket.is_alone:
-                alone = self._alone_us.get(ticket.key, float(run_us))
-                self._alone_us[ticket.key] = alone + SMOOTHING * (run_us - alone)
+            if ticket.key not in self.run_times:
+                self.run_times[ticket.key] = RunTimes(SERVICE_US_UNKNOWN)
+            self.run_times[ticket.key].add(ticket.size, run_us, now_s, is_alone=ticket.is_alone)
 
     def _ahead_us(self, share: _Share, priority: Priority) -> float:
         """Return the work that runs before a new request.

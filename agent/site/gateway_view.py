@@ -156,4 +156,5 @@ def remote_site(site: Site, other: SiteId) -> RemoteSite | None:
         needs_relay=bool(homes) and is_hidden(site.swim.record),
         is_unrelayed=is_unrelayed,
         may_be_relayed=is_hidden(record) or not is_unrelayed,
+        pays_for_traffic=record.is_metered,
     )

@@ -132,6 +132,8 @@ class RemoteSite:
     """It is not known to need a relay."""
     may_be_relayed: bool = False
     """It is hidden, or the last connection to it was relayed."""
+    pays_for_traffic: bool = False
+    """Its own link is metered, so it gets only requests that no other site can answer."""
 
     def served(self, key: bytes) -> Served | None:
         """Its entry for a model; None if it does not serve it."""
@@ -543,8 +545,8 @@ class PairKnown:
     """1: just measured; 0: long ago."""
     service_ms: Annotated[float, Range(0.0, 1e9)]
     """The run time assumed in ``late_ms``."""
-    runs: Annotated[float, Range(1.0, 1e9)] = 1.0
-    """Number of runs assumed: the request's own, and those of the sender's earlier requests."""
+    runs: Annotated[float, Range(0.0, 1e9)] = 1.0
+    """Number of runs assumed: the request's own, and those of the sender's earlier requests. 0: they are known."""
 
 
 @dataclass(frozen=True, slots=True)

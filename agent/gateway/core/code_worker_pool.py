@@ -125,7 +125,7 @@ class CodeWorkerPool:
     def run_us(self) -> int | None:
         """Expected time to run, microseconds; None if the code has not run yet."""
         times = self.token_times
-        return self.admission.known_services().get(self.key) if times is None else times.run_us()
+        return self.admission.known_services(monotonic_s()).get(self.key) if times is None else times.run_us()
 
     @property
     def wait_us(self) -> int:

@@ -92,6 +92,8 @@ class InferenceResponse:
     """False if more answers to the same request follow; see ``InferenceHandler.stream``."""
     is_replayed: bool = False
     """True for the response to an earlier request with the same idempotency key."""
+    run_report: str = ""
+    """For the site that has forwarded the request: the value of ``load_reports.RUN_HEADER``."""
 
 
 def extended_deadline(deadline: float, text_until: float, now_s: float) -> float:

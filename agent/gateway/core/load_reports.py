@@ -1,5 +1,7 @@
 """Tells other sites this site's load with each response, and reads theirs. Older releases send none and ignore it."""
 
+import re
+
 from aiohttp import web
 
 from agent.foundation.ids import SiteId
@@ -11,6 +13,9 @@ LOAD_HEADER = "Atoll-Load"
 """Requests that the model workers have or that wait for them, per slot."""
 WAIT_HEADER = "Atoll-Wait-Ms"
 """Expected wait for the requested model, if it has a queue of its own."""
+RUN_HEADER = "Atoll-Run"
+"""The request's run time in microseconds, how many requests run at once, and ``RunTimes.report``."""
+_RUN = re.compile(r"(\d{1,12});([1-9]\d{0,5});([^;]+)", re.ASCII)
 AMOUNT_MAX = 1e9
 
 
@@ -33,6 +38,14 @@ def note_load(state: SiteState, site: SiteId, answer: PeerResponse, in_flight: i
         state.site_latency.load_reported(site, load, in_flight, answer.begun_at)
     if key and (wait_ms := _amount(answer, WAIT_HEADER)) is not None:
         state.site_latency.wait_reported(site, key, wait_ms, answer.begun_at)
+
+
+def note_run(state: SiteState, site: SiteId, key: bytes, answer: PeerResponse) -> float | None:
+    """Record the run times that an answer reports, and return its own in milliseconds; None if it reports none."""
+    if (found := _RUN.match(answer.headers.get(RUN_HEADER, ""))) is None:
+        return None
+    state.router.run_times_reported(site, key, found[3], int(found[2]), answer.begun_at)
+    return int(found[1]) / 1000
 
 
 def _amount(answer: PeerResponse, header: str) -> float | None:

@@ -25,8 +25,18 @@ BATCH_SIZES_MAX = 128
 APPLICATIONS_MAX = 300
 """Applications with counters: as many as a site may have tokens, and some other sites."""
 
-DECISIONS = ("away", "retried", "retry refused", "hedged", "hedge won", "hedge refused", "left silent", "broken")
-"""``away``: forwarded although this site could answer.
+DECISIONS = (
+    "away",
+    "retried",
+    "retry refused",
+    "hedged",
+    "hedge won",
+    "hedge refused",
+    "left silent",
+    "broken",
+    "trial copy",
+)
+"""``away``: forwarded although this site could answer. ``trial copy``: also sent to a site to measure it again.
 
 ``retried``: sent to another site after a failure. ``hedged``: sent to another site as the first was late. ``left
 silent``: the same because the first may be dead. ``broken``: a circuit breaker opened.

@@ -207,7 +207,7 @@ class SiteState:
 
         In a small cluster, they include the wait of models with code.
         """
-        times_us = self.admission.known_services()
+        times_us = self.admission.known_services(monotonic_s())
         for key, pool in self.code.pools.items():
             if (run_us := pool.run_us) is not None:
                 times_us[key] = run_us + (pool.wait_us if self._is_wait_gossiped else 0)

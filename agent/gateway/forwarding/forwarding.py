@@ -12,6 +12,7 @@ leaves for any of them. The deadline is never extended.
 import asyncio
 from collections import Counter, deque
 from collections.abc import AsyncGenerator, Awaitable, Callable, Mapping
+from contextlib import suppress
 from dataclasses import replace
 from functools import partial
 from typing import Any
@@ -26,7 +27,7 @@ from agent.foundation.ids import SiteId
 from agent.gateway.core import forwarded_answer_framing
 from agent.gateway.core.dead_peer_cancellation import PeerGone, PeerMoved
 from agent.gateway.core.inference_dataclasses import InferenceRequest, InferenceResponse, extended_deadline
-from agent.gateway.core.load_reports import note_load
+from agent.gateway.core.load_reports import note_load, note_run
 from agent.gateway.core.peer_calls import (
     DEPTH_HEADER,
     HOPS_HEADER,
@@ -59,6 +60,7 @@ from agent.serving.error_responses import (
 )
 from agent.serving.fair_queue import Priority
 from agent.serving.request import HEADER_NAME
+from agent.serving.run_times import size_class
 from agent.serving.trace_context import Trace
 from agent.wire.gateway_control_messages import RemoteSite
 from agent.wire.residency_matching import spelled_for
@@ -78,6 +80,8 @@ NOTHING_RAN = frozenset({403, 404})
 HELD_MAX = 256
 """Requests that wait for a restarting site; more would take the connections that other models need."""
 HELD_LOOK_S = 0.25
+TRIALS_MAX = 4
+"""Trial copies (``routing.remote_run_times``) that are under way at once; each keeps a body in memory."""
 
 Send = Callable[[RoutingRequest, Eligibility], Awaitable[InferenceResponse]]
 
@@ -129,12 +133,13 @@ class Forwarding:
         """Unanswered requests by site and model."""
         self._hedges = Budget(HEDGE_SHARE, HEDGES_SAVED_MAX, HEDGES_SAVED_MAX)
         self._held = 0
+        self._trials: set[asyncio.Task[None]] = set()
 
-    def candidates(self, routing: RoutingRequest) -> list[tuple[Eligibility, Prediction]]:
-        """The best few other sites that may answer, the best first."""
-        return self._state.router.candidates(routing, self._peers.under_way, monotonic_s())
+    def candidates(self, routing: RoutingRequest, size: int | None = None) -> list[tuple[Eligibility, Prediction]]:
+        """The best few other sites that may answer, the best first; ``size``: the request's size class."""
+        return self._state.router.candidates(routing, self._peers.under_way, monotonic_s(), size)
 
-    def is_better(self, routing: RoutingRequest, local: Eligibility) -> bool:
+    def is_better(self, routing: RoutingRequest, local: Eligibility, size: int = 0) -> bool:
         """Whether another site would answer clearly sooner than this one, which could answer itself."""
         key, state = routing.model.key, self._state
         if routing.hops or routing.stays_here or not state.router.is_served_elsewhere(key):
@@ -148,21 +153,18 @@ class Forwarding:
         if pool is not None and pool.awaits_measurement:
             # A model server's speed is only assumed, and would stay so if its requests went elsewhere.
             return False
-        admission, runners = state.queue(key)
-        wait_ms = admission.wait_s(runners) * 1000
-        if (service_us := state.text_us(routing)) is not None:
-            local = replace(local, service_us=service_us, wait_us=0)
-        elif admission is not state.admission:
-            # The run time in the view includes the wait, because it is meant for other sites.
-            local = replace(local, service_us=admission.service_us(key))
+        local, wait_ms = self._times_here(routing, local, size)
         home = predict(local, local_wait_ms=wait_ms, in_flight=0)
         is_text, best = routing.text is not None, None
         if not is_text and self._site_latency.stays_home(key, home.total_ms):
             return False
+        if wait_ms and not is_text and (times := state.queue(key)[0].run_times.get(key)) is not None:
+            # This site's times show how those of sites that have not answered yet grow with size.
+            state.router.run_times_reported(local.site, key, times.report, 1, monotonic_s())
         # Generating a text may take long, so forwarding can pay even if this site is idle.
-        if (wait_ms or is_text) and (found := self.candidates(routing)):
+        if (wait_ms or is_text) and (found := self.candidates(routing, size)):
             candidate, _ = found[0]
-            if self._site_latency.is_trusted(candidate.site, monotonic_s()):
+            if self._may_take_extra(candidate):
                 best = found[0]
         if is_text:
             is_away = best is not None and is_text_better_away((local, home), best)
@@ -171,6 +173,19 @@ class Forwarding:
             is_away = self._site_latency.is_better_away(key, home.total_ms, best_ms)
         state.metrics.routing["away"] += is_away
         return is_away
+
+    def _times_here(self, routing: RoutingRequest, local: Eligibility, size: int) -> tuple[Eligibility, float]:
+        """Return this site with its run time for the request, and the wait here in milliseconds."""
+        key, state = routing.model.key, self._state
+        admission, runners = state.queue(key)
+        wait_ms = admission.wait_s(runners) * 1000
+        if (service_us := state.text_us(routing)) is not None:
+            local = replace(local, service_us=service_us, wait_us=0)
+        elif wait_ms:
+            local = local.with_times(admission.service_us(key, size), 0, 0.0)
+            if 0 < admission.in_flight < runners:  # a long request on another runner is no reason to leave
+                wait_ms = min(wait_ms, local.service_us / 1000)
+        return local, wait_ms
 
     async def run(self, request: InferenceRequest) -> InferenceResponse:
         """Have another site answer the request.
@@ -183,6 +198,7 @@ class Forwarding:
             request.deadline,
             partial(self._forward, request),
             may_hedge=request.idempotency_key is None,
+            size=size_class(len(request.body), request.header),
         )
         if isinstance(outcome, InferenceResponse):
             return outcome
@@ -253,7 +269,7 @@ class Forwarding:
         raise failure or self._no_site_error(routing)
 
     async def try_sites(
-        self, routing: RoutingRequest, deadline: float, send: Send, *, may_hedge: bool = True
+        self, routing: RoutingRequest, deadline: float, send: Send, *, may_hedge: bool = True, size: int | None = None
     ) -> InferenceResponse | AtollError | None:
         """Send the request to one site after the other until one answers; wait if the only one is restarting.
 
@@ -262,6 +278,7 @@ class Forwarding:
             deadline: monotonic seconds.
             send: sends the request to one site.
             may_hedge: a second site may get the request while the first may still answer.
+            size: the size class of a request that has a single answer.
 
         Returns:
             The first good response, else the last failure; None if no other site may answer.
@@ -272,7 +289,7 @@ class Forwarding:
         self._retries.deposit()
         self._hedges.deposit()
         while True:
-            outcome = await self._try_each(routing, deadline, send, may_hedge=may_hedge)
+            outcome = await self._try_each(routing, deadline, send, size, may_hedge=may_hedge)
             # Two restarting sites must not hold requests for each other: neither stops before its requests end.
             if (
                 outcome is None
@@ -305,7 +322,7 @@ class Forwarding:
         return not _may_have_run(failure) or self._retries.withdraw()
 
     async def _try_each(
-        self, routing: RoutingRequest, deadline: float, send: Send, *, may_hedge: bool
+        self, routing: RoutingRequest, deadline: float, send: Send, size: int | None, *, may_hedge: bool
     ) -> InferenceResponse | AtollError | None:
         failure: AtollError | None = None
         tried: list[Eligibility] = []
@@ -314,7 +331,7 @@ class Forwarding:
         while worked < ATTEMPTS_MAX and len(tried) < SITES_MAX:
             if tried:
                 routing = replace(routing, excluded=excluded | {one.site for one in tried})
-            found = [candidate for candidate, _ in self.candidates(routing)]
+            found = [candidate for candidate, _ in self.candidates(routing, size)]
             if not found:
                 break
             if monotonic_s() >= deadline:
@@ -326,6 +343,8 @@ class Forwarding:
                 self._state.metrics.routing["retried"] += 1
             self._state.router.forwarding(routing, found, monotonic_s())
             if may_hedge and len(found) > 1:
+                if size is not None and not tried:
+                    self._start_trial(routing, size, found[0], send)
                 outcome = await self._race(routing, found, tried, send)
             else:  # nobody else can get the request meanwhile
                 tried.append(found[0])
@@ -393,10 +412,29 @@ class Forwarding:
         under_way = self._peers.under_way.get(candidate.site, 0)
         return self._site_latency.hedge_delay_ms(routing.model.key, candidate, under_way) / 1000
 
+    def _may_take_extra(self, site: Eligibility) -> bool:
+        """Whether a site may get a request that would be answered without it."""
+        assert site.remote is not None
+        return not site.remote.pays_for_traffic and self._site_latency.is_trusted(site.site, monotonic_s())
+
+    def _start_trial(self, routing: RoutingRequest, size: int, chosen: Eligibility, send: Send) -> None:
+        """Send a copy of the request to a site whose run time may be outdated, if that is due."""
+
+        async def measure(site: Eligibility) -> None:
+            with suppress(AtollError):
+                await send(routing, site)
+
+        if len(self._trials) >= TRIALS_MAX or self._state.shutdown.is_begun:
+            return
+        if site := self._state.router.trial_site(routing, size, chosen, self._peers.under_way, monotonic_s()):
+            self._state.metrics.routing["trial copy"] += 1
+            self._trials.add(task := asyncio.create_task(measure(site)))
+            task.add_done_callback(self._trials.discard)
+
     def _may_hedge(self, following: Eligibility, tried: list[Eligibility]) -> bool:
         if len(tried) >= ATTEMPTS_MAX:
             return False
-        if not self._site_latency.is_trusted(following.site, monotonic_s()):
+        if not self._may_take_extra(following):
             return False
         is_allowed = self._hedges.withdraw()
         self._state.metrics.routing["hedged" if is_allowed else "hedge refused"] += 1
@@ -507,6 +545,8 @@ class Forwarding:
         is_text = candidate.wait_us is not None
         gate = _AuditGate(audited, partial(site_latency.sent, site), may_be_relayed=remote.may_be_relayed)
         self._under_way[site, key] += 1
+        run_times = self._state.router.run_times.get(key)
+        long_end = None if run_times is None else run_times.sent(candidate, monotonic_s())
         try:
             async with self._state.peer_failures.watch(remote, may_repeat=may_repeat):
                 answer = await self._peers.call(
@@ -540,14 +580,17 @@ class Forwarding:
             site_latency.timed_out(site, key, expectation, waited_ms, now_s)
             raise
         finally:
+            if run_times is not None and long_end is not None:
+                run_times.ended(site, long_end)
             self._under_way[site, key] -= 1
             if not self._under_way[site, key]:
                 del self._under_way[site, key]
         assert gate.opened_at is not None, "an answer to a request that was not sent"
         self._note_response(remote, key, answer)
+        run_ms = note_run(self._state, site, key, answer)
         if answer.status == OK and method == "POST" and not (answer.is_cold or is_text):
             now_s = monotonic_s()
-            site_latency.answered(site, key, expectation, (now_s - gate.opened_at) * 1000, now_s)
+            site_latency.answered(site, key, expectation, (now_s - gate.opened_at) * 1000, now_s, run_ms)
         return answer
 
     def _note_response(self, remote: RemoteSite, key: bytes, answer: PeerResponse) -> None:

@@ -28,6 +28,7 @@ from agent.serving.admission import Admission, QueueTooLong, Ticket
 from agent.serving.error_responses import OK, UNAVAILABLE, DeadlineExceeded, RequestLost
 from agent.serving.fair_queue import QueueTurn
 from agent.serving.request import header_length
+from agent.serving.run_times import size_class
 
 WAIT_SHARE_MAX = 0.5
 """A request without its own deadline is refused if its expected wait exceeds this share of the time allowed."""
@@ -126,11 +127,13 @@ class InferenceHandler:
         """Return where to try a request for several answers, the best first; ``pool``: None if not here."""
         if pool is None:
             return [self.forwarding.stream(request)]
-        attempts = [self._stream_here(request, pool), self.forwarding.stream(replace(request, is_patient=False))]
-        if self.forwarding.is_better(request.routing, local):
+        attempts = [self._stream_here(request, pool), self.forwarding.stream(_impatient(request))]
+        if self.forwarding.is_better(request.routing, local, size_class(len(request.body), request.header)):
             attempts.reverse()
         if request.is_patient:
             attempts.append(self._stream_here(request, pool, is_patient=True))
+            if self._state.router.has_metered_server(request.model.key):
+                attempts.append(self.forwarding.stream(request))
         return attempts
 
     async def _stream_here(
@@ -155,7 +158,7 @@ class InferenceHandler:
             pool.measure(reply, ticket)
             self._state.queue_metrics.note(ticket.application, request.priority, reply.ran.queue_us)
         finally:
-            admission.release(ticket, run_us)
+            admission.release(ticket, run_us, monotonic_s())
         # Yield outside the blocks above: callers stop after the last answer, which would count as a cancellation there.
         yield answer
 
@@ -183,9 +186,11 @@ class InferenceHandler:
                     raise
         # The code of a model may send a larger body to another model, but only at this site.
         may_leave = len(request.body) <= self._state.limits.request_bytes_max
-        if may_leave and self.forwarding.is_better(request.routing, local):
+        if may_leave and self.forwarding.is_better(
+            request.routing, local, size_class(len(request.body), request.header)
+        ):
             with suppress(Busy, Unreachable, Refused):
-                return await self.forwarding.run(replace(request, is_patient=False))
+                return await self.forwarding.run(_impatient(request))
             return await self._run_here(request, is_patient=True)
         try:
             return await self._run_here(request, is_patient=not may_leave)
@@ -193,8 +198,10 @@ class InferenceHandler:
             if not may_leave:
                 raise
             may_wait = isinstance(error, QueueTooLong) and request.is_patient
+            # If this site or the one before can still answer it, no metered site has to.
+            routing = replace(request.routing, spares_metered=may_wait or not request.is_patient)
             try:
-                return await self.forwarding.run(replace(request, is_patient=not may_wait))
+                return await self.forwarding.run(replace(request, routing=routing, is_patient=not may_wait))
             except (Busy, Unreachable, Refused):
                 if not may_wait:
                     raise error from None
@@ -220,16 +227,21 @@ class InferenceHandler:
             if (pool := state.code.pools.get(request.model.key)) is not None:
                 pool.measure(reply, ticket)
             run_us = reply.ran.run_us // max(1, reply.ran.together)  # its share of the run
+            if reply.status != OK and run_us < ticket.turn.cost_us:
+                run_us = None  # a quick failure must not make the site look fast
             if not request.is_call:
                 state.queue_metrics.note(ticket.application, request.priority, reply.ran.queue_us)
         finally:
-            admission.release(ticket, run_us)
+            admission.release(ticket, run_us, monotonic_s())
         if reply.status == UNAVAILABLE and admission is state.admission:
             # the worker lacks the model or memory
             raise Busy("the model worker cannot take the request now", why="it is changing models")
-        return self._response(request, reply)
+        report = ""
+        if run_us and request.routing.hops:
+            report = f"{run_us};{state.queue(ticket.key)[1]};{admission.run_times[ticket.key].report}"
+        return self._response(request, reply, report)
 
-    def _response(self, request: InferenceRequest, reply: Reply) -> InferenceResponse:
+    def _response(self, request: InferenceRequest, reply: Reply, run_report: str = "") -> InferenceResponse:
         limit = self._state.limits.request_bytes_max
         is_local_call = request.depth and not request.routing.hops  # it may have more
         if len(reply.body) > limit and not is_local_call:
@@ -255,6 +267,7 @@ class InferenceHandler:
             served_by=self._state.view.name,
             ran=reply.ran,
             is_last=reply.is_last,
+            run_report=run_report,
         )
 
     def _admit(self, request: InferenceRequest, *, is_patient: bool) -> tuple[Admission, Ticket]:
@@ -262,11 +275,11 @@ class InferenceHandler:
         state = self._state
         admission, runners = state.queue(request.model.key)
         left_s = request.deadline - monotonic_s()
-        service_us = state.text_us(request.routing)
+        service_us, size = state.text_us(request.routing), size_class(len(request.body), request.header)
         if request.text_until:
             # Only the first piece of text must arrive by the deadline, but the requests ahead may take longer than
             # expected.
-            service_us = service_us or admission.service_us(request.model.key)
+            service_us = service_us or admission.service_us(request.model.key, size)
             left_s = left_s * WAIT_SHARE_MAX + service_us / 1e6
         try:
             ticket = admission.admit(
@@ -277,6 +290,7 @@ class InferenceHandler:
                 left_s=left_s,
                 is_patient=is_patient,
                 service_us=service_us,
+                size=size,
             )
         except QueueTooLong:
             raise
@@ -335,6 +349,11 @@ class InferenceHandler:
                 mend="use ask, or ModelStreamInfer over gRPC",
             )
         return await pool.infer(request, header_bytes, turn, is_patient=is_patient)
+
+
+def _impatient(request: InferenceRequest) -> InferenceRequest:
+    """Return a request that this site could answer itself, as other sites get it."""
+    return replace(request, routing=replace(request.routing, spares_metered=True), is_patient=False)
 
 
 def takes_no_key(model: str) -> UsageError:

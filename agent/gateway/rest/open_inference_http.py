@@ -23,6 +23,7 @@ from agent.drivers.system.clock import monotonic_s
 from agent.foundation.errors import AtollError, Busy, Unreachable, UsageError
 from agent.foundation.ids import SiteId
 from agent.gateway.core.inference_dataclasses import InferenceRequest, InferenceResponse
+from agent.gateway.core.load_reports import RUN_HEADER
 from agent.gateway.core.long_responses import in_turns, json_list, long_response
 from agent.gateway.core.peer_calls import ID_HEADER, IMPATIENT_HEADER, LOST_HEADER, MODEL_BUSY_HEADER, SERVED_BY_HEADER
 from agent.gateway.core.request_outcomes import RequestOutcome
@@ -388,6 +389,8 @@ def _response(answered: InferenceResponse) -> web.Response:
         headers[HEADER_NAME] = str(answered.json_bytes)
     if answered.retry_after is not None:
         headers[RETRY_AFTER] = answered.retry_after
+    if answered.run_report:
+        headers[RUN_HEADER] = answered.run_report
     if answered.is_replayed:
         headers[REPLAYED_HEADER] = "true"
     return web.Response(status=answered.status, body=answered.body, headers=headers)

@@ -133,7 +133,7 @@ def test_a_site_where_nothing_is_under_way_tells_what_its_models_take_alone() ->
     assert admission.known_services()[KEY] > 2500
     admission.release(rush[-1], 3000)
     assert admission.service_us(KEY) > 2500
-    assert admission.known_services() == {KEY: 1200}  # the first of the rush had met nobody
+    assert admission.known_services() == {KEY: 1060}  # the first of the rush had met nobody, and was an outlier
 
 
 def test_one_that_has_nothing_waiting_is_let_in_however_much_another_sends() -> None:
@@ -270,3 +270,15 @@ def test_weights_change_while_requests_are_admitted() -> None:
     for ticket in tickets:
         admission.release(ticket)
     assert admit(admission, "till").turn.weight == 3
+
+
+def test_a_long_list_on_one_runner_does_not_get_short_requests_refused():
+    admission = busy()
+
+    def admit_size(size, left_s=60.0):
+        return admission.admit(KEY, "a", Priority.NORMAL, runners=2, left_s=left_s, size=size)
+
+    for size, run_us in ((4, 20_000), (24, 20_000_000)):
+        admission.release(admit_size(size), run_us)
+    assert admit_size(24).turn.cost_us == 20_000_000
+    assert [admit_size(4, left_s=0.5).turn.cost_us for _ in range(3)] == [20_000] * 3

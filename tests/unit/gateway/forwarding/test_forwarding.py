@@ -403,3 +403,50 @@ async def test_only_a_guest_that_has_answered_before_gets_time_to_connect_again(
     for now_s in (0.0, 4.0):
         router.connection_failed(server, now_s)
     assert [router.expects_server(IN_DE, now_s) for now_s in (4.0, 6.0)] == [is_guest and has_answered, False]
+
+
+MOBILE = replace(remote(1), is_metered=True, pays_for_traffic=True)
+
+
+async def slowly() -> InferenceResponse:
+    await asyncio.sleep(1.0)
+    return said(200, b"late")
+
+
+async def test_a_metered_site_gets_no_request_or_hedge_until_the_other_fails(world: World) -> None:
+    show(world.state, replace(VIEW, sites=(MOBILE, remote(2, rtt_ms=300.0))))
+    world.acts["s2"] = slowly
+    await world.ask()
+    assert world.asked == ["s2"]
+    world.acts["s2"] = gone
+    assert await world.ask() == said(200, b"s1")
+
+
+async def test_a_busy_site_keeps_its_requests_rather_than_use_a_metered_one(world: World) -> None:
+    show(world.state, replace(VIEW, sites=(MOBILE,)))
+    world.state.admission.wait_s = Mock(return_value=5.0)
+    assert not world.forwarding.is_better(IN_DE, evaluate_local(world.state.view, IN_DE, is_worker_up=True))
+    assert await world.ask(replace(IN_DE, spares_metered=True)) is None
+
+
+@pytest.mark.parametrize(
+    ("is_metered", "may_repeat", "asked"), [(False, True, {"s1", "s2"}), (True, True, {"s2"}), (False, False, {"s2"})]
+)
+async def test_a_trial_copy_respects_labels_metered_links_and_idempotency(world, is_metered, may_repeat, asked):
+    sites = replace(remote(1), is_metered=is_metered), remote(2), remote(3, "US")
+    show(world.state, replace(VIEW, sites=sites))
+    for site, report in zip(sites, ("4=900000", "4=100000", "4=990000"), strict=True):
+        world.state.router.run_times_reported(site.site, KEY, report, 1, time.monotonic() - 11)
+    answer = await world.forwarding.try_sites(IN_DE, time.monotonic() + 5, world.send, may_hedge=may_repeat, size=4)
+    await asyncio.sleep(0.1)
+    assert (answer, set(world.asked)) == (said(200, b"s2"), asked)
+
+
+async def test_an_answer_teaches_the_run_time_for_each_size(world: World) -> None:
+    sites = [site for site, _ in world.forwarding.candidates(IN_DE)]
+    for site, report in zip(sites, ("1000;1;4=1000,20=900000", "1000;1;4=1000,20=9000"), strict=True):
+        world.members.call = member(
+            return_value=PeerResponse(200, {"Atoll-Run": report}, b"", begun_at=time.monotonic())
+        )
+        await call(world, site)
+    assert [world.forwarding.candidates(IN_DE, size)[0][0].name for size in (4, 18, 30)] == ["s1", "s2", "s2"]
