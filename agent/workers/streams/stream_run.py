@@ -153,7 +153,7 @@ class StreamRun:
                 if isinstance(error, InputRejected) or not isinstance(error, lasting):
                     self._problem = self._input_problem(error)
                     break
-                self._problem = self._model_problem(error, may_quote=not isinstance(error, ImportError))
+                self._problem = self._model_problem(error, may_quote=isinstance(error, UNAVAILABLE))
                 await asyncio.sleep(RETRY_S)
                 if not must_wait:
                     break
@@ -220,7 +220,7 @@ class StreamRun:
             remedy = "deploy the model at this site"
             remedy += "" if self._part.residency else "; other sites get only inputs whose source has a residency label"
         evidence, why = f"stream {self._stream.name} cannot use its model", why[:ERROR_CHARS_MAX]
-        if may_quote:  # the model has seen the input
+        if may_quote:  # a model's server may have written it
             return StreamProblem("stream-model", evidence, remedy or _SEE_LIST, "; ".join(filter(None, (why, remedy))))
         return StreamProblem("stream-model", f"{evidence}: {why}", remedy)
 
