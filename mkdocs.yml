@@ -53,6 +53,7 @@ nav:
       - operate/reload.md
       - operate/upgrade.md
       - operate/backup.md
+      - operate/holdings.md
       - operate/web-ui.md
       - operate/reverse-proxy.md
       - operate/history.md

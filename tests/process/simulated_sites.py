@@ -11,6 +11,7 @@ from typing import Any
 from aiohttp import web
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PublicKey
 
+from agent.config.holding_kinds import LOCAL_MODELS
 from agent.daemon.api import site_questions
 from agent.daemon.page import document_signing, sites, upgrade_drafts, upgrades
 from agent.daemon.page.sites import SiteReports, SiteViews
@@ -227,7 +228,12 @@ class SimulatedSites:
     def routes(self, reports: SiteReports, admin_key: Path) -> list[web.RouteDef]:
         """What the page asks of these sites."""
         views = SiteViews(self, lambda _: self.places, reports, PLACES)
+
+        async def holdings(_):
+            return web.json_response({"holdings": [LOCAL_MODELS.row("drain", ["digits"])]})
+
         return [
+            web.get("/1/holdings", holdings),
             *upgrades.routes(self.upgrade, views),
             *sites.routes(views),
             *upgrade_drafts.routes(lambda: self.release),

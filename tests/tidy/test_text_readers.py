@@ -60,6 +60,8 @@ MACHINES = {
     "workers/learning/sample_routes.py": {"SampleRoutes._picture"},
     "config/stored_documents.py": {"read_state"},
     "cli/site/backup.py": {"_database", "back_up"},
+    "cli/site/backup_samples.py": {"sample_parts"},
+    "drivers/database/deferred_audit_entries.py": {"write_deferred"},
     "cli/site/backup_file.py": {"read_backup"},
     "cli/site/restore.py": {"restore"},
     "cli/upgrades/upgrade.py": {"_pack"},

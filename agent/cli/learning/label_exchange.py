@@ -9,6 +9,8 @@ from typing import Any
 from zipfile import ZIP_DEFLATED, ZIP_STORED, ZipFile, is_zipfile
 
 from agent.cli.learning.label_table import LabelTable
+from agent.cli.learning.labelled_export import write_export
+from agent.cli.shared.client import AdminClient
 from agent.cli.shared.config_lookup import admin_client
 from agent.cli.shared.output import print_json
 from agent.cli.shared.text_files import read_spreadsheet_text, unwritable
@@ -29,6 +31,11 @@ TASKS, CVAT_FILE = "tasks.json", "annotations.xml"
 def export_samples(args: argparse.Namespace) -> int:
     """Copy the samples without a label into a new folder: pictures as files, rows and texts as Label Studio's tasks."""
     client, path, skip = admin_client(args), f"/1/samples/{args.dataset}", 0
+    if args.format and not args.labelled:
+        raise UsageError("--format is for labelled samples", mend="add --labelled")
+    client.post(f"{path}/access", {"action": "exported"})
+    if args.labelled:
+        return _export_labelled(args, client, path)
     samples: dict[str, Any] = {}
     while some := client.get(path, skip=str(skip))["samples"]:
         samples, skip = samples | {one["id"]: one for one in some}, skip + len(some)
@@ -48,6 +55,30 @@ def export_samples(args: argparse.Namespace) -> int:
         print_json({"samples": count})
     else:
         print(f"Wrote {count} samples to {args.folder}. These copies do not expire; delete them after the import.")
+        print("Samples that have a label are left out; --labelled exports those.")
+    return 0
+
+
+def _export_labelled(args: argparse.Namespace, client: AdminClient, path: str) -> int:
+    samples, after = [], 0
+    while after is not None:
+        page = client.get(path, labelled_after=str(after))
+        samples += page["samples"]
+        after = page["next"]
+
+    def picture_of(sample: str) -> bytes:
+        return b"".join(client.download(f"{path}/pictures/{sample}"))
+
+    try:
+        count = write_export(args.folder, page, samples, args.format or "", picture_of)
+    except OSError as error:
+        raise unwritable(args.folder, error, "name a new folder") from None
+    by_model = sum(sample["labeller"] == "model" for sample in samples)
+    if args.json:
+        print_json({"samples": count, "model_labelled": by_model})
+    else:
+        print(f"Wrote {count} labelled samples to {args.folder}; {by_model} of them are model-labelled.")
+        print("These copies do not expire, and `atoll dataset forget` cannot reach them.")
     return 0
 
 

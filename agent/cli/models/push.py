@@ -116,7 +116,7 @@ def _preflight(args: argparse.Namespace) -> Publish:
     client = admin_client(args)
     check_can_publish(client, signer, "model", (*(args.residency or ()), *args.jurisdictions))
     drafts = draft_documents(client, args, ONNX if args.upstream is None else UPSTREAM)
-    if confirm_losses(client, args, drafts)[args.name]["losing"]:
+    if confirm_losses(client, args, drafts)[args.name]["is_confirmed"]:
         args.yes = True  # not asked again for the real documents
     return args.publish if signer is None else partial(submit_bodies, client, signer)
 

@@ -7,11 +7,12 @@ from collections.abc import Sequence
 from typing import Any
 
 from agent.cli.shared.catalog_document_submission import requests_of
-from agent.cli.shared.client import AdminClient
+from agent.cli.shared.client import AdminClient, Json
 from agent.cli.shared.output import abridged, clean
 from agent.foundation.errors import UsageError
 from agent.wire.catalog_documents import Body, Deployment, ModelVersion
 from agent.wire.documents.kinds import BODIES
+from agent.wire.documents.stream import Stream
 
 NAMES_SHOWN_MAX = 8
 _KEEP = "; to keep it there, name those sites too or leave out the placement options"
@@ -23,7 +24,7 @@ def confirm_losses(
     """Ask for confirmation if sites would lose a model; returns the plan of each changed deployment, by model.
 
     A deployment changes also when the version that it names gets another residency label. Whoever withdraws
-    a deployment has said so, and is not asked.
+    a deployment has said so, and is asked only if a site's own work would stop.
 
     ``is_needed``: see ``confirm``.
 
@@ -38,18 +39,38 @@ def confirm_losses(
         changes.append((one,) if version is None else (one, version))
     placed = {one.model for one in deployments}
     changes += [(version,) for version in versions.values() if version.name not in placed]
-    rows: list[dict[str, Any]] = []
-    for packed in requests_of([BODIES.pack(one) for one in change] for change in changes):
-        given = {"bodies": [base64.b64encode(one).decode() for one in packed]}
-        rows += client.post("/1/publishing/plan", given)["plans"]
+    rows, holdings = plan_changes(client, [*changes, *((body,) for body in bodies if isinstance(body, Stream))])
     withdrawn = {b.model for b in bodies if isinstance(b, Deployment) and not b.is_active}
     losses = [row for row in rows if row["losing"] and row["model"] not in withdrawn]
     texts = [f"{abridged(row['losing'], NAMES_SHOWN_MAX)} would lose {clean(row['model'])}" for row in losses]
-    confirm(args, "; ".join(texts), _KEEP, is_needed=is_needed)
-    return {row["model"]: row for row in rows}
+    confirm(args, "; ".join(texts), _KEEP if texts else "", is_needed=is_needed, holdings=holdings)
+    return {row["model"]: row | {"is_confirmed": bool(texts or _refusals(holdings))} for row in rows}
 
 
-def confirm(args: argparse.Namespace, loss: str, keep: str = "", *, is_needed: bool = True) -> None:
+def plan_changes(client: AdminClient, changes: Sequence[Sequence[Body]]) -> tuple[list[Json], list[Json]]:
+    """Return the plans of the deployments, and the affected holdings of sites. Each change is judged as a whole."""
+    plans, holdings = [], []
+    for packed in requests_of([BODIES.pack(body) for body in change] for change in changes):
+        told = client.post("/1/publishing/plan", {"bodies": [base64.b64encode(body).decode() for body in packed]})
+        plans += told["plans"]
+        holdings += told.get("holdings", ())
+    return plans, holdings
+
+
+def _refusals(holdings: Sequence[Json]) -> list[Json]:
+    return [holding for holding in holdings if holding["action"] == "refuse"]
+
+
+def _sentences(holdings: Sequence[Json]) -> list[str]:
+    sites: dict[str, list[str]] = {}
+    for holding in holdings:
+        sites.setdefault(holding["text"], []).append(holding["site"])
+    return [f"{abridged(names, NAMES_SHOWN_MAX)}: {clean(text)}" for text, names in sites.items()]
+
+
+def confirm(
+    args: argparse.Namespace, loss: str, keep: str = "", *, is_needed: bool = True, holdings: Sequence[Json] = ()
+) -> None:
     """Return if no site loses a model, or the user confirms it.
 
     Args:
@@ -57,10 +78,17 @@ def confirm(args: argparse.Namespace, loss: str, keep: str = "", *, is_needed: b
         loss: the sites that lose a model.
         keep: how to avoid it.
         is_needed: False: without a terminal, only warn.
+        holdings: from ``plan_changes``. They are named even with ``--yes``.
 
     Raises:
         UsageError: the user does not, or cannot be asked.
     """
+    told = vars(args).setdefault("told_holdings", set())  # a push checks its drafts, and then its documents
+    for text in _sentences([holding for holding in holdings if args.yes or holding["action"] != "refuse"]):
+        if text not in told:
+            print(f"note: {text}", file=sys.stderr)
+    told.update(_sentences(holdings))
+    loss = "; ".join(filter(None, (loss, *_sentences(_refusals(holdings)))))
     if not loss or args.yes:
         return
     if not args.json and sys.stdin.isatty():
@@ -70,6 +98,4 @@ def confirm(args: argparse.Namespace, loss: str, keep: str = "", *, is_needed: b
     elif not is_needed:
         print(f"note: {loss}", file=sys.stderr)
         return
-    raise UsageError(
-        loss, why="the model is served there now, and would no longer be", mend=f"add --yes if you mean it{keep}"
-    )
+    raise UsageError(loss, why="the model would not be served there afterwards", mend=f"add --yes if you mean it{keep}")

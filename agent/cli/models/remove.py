@@ -8,7 +8,7 @@ from typing import Any
 
 from agent.catalog.rollout import at_once
 from agent.cli.models.push import POLL_S
-from agent.cli.models.removal_confirmation import confirm
+from agent.cli.models.removal_confirmation import confirm, plan_changes
 from agent.cli.models.retire import find_version, refuse_if_deployed
 from agent.cli.shared.catalog_document_submission import find_bodies, find_body, load_signer, submit_bodies, unpack_body
 from agent.cli.shared.client import AdminClient
@@ -36,11 +36,11 @@ def remove(args: argparse.Namespace) -> int:
     elif not any(row["deployed"] and row["version"] == number for row in rows):
         refuse_if_deployed(client, name, number)  # it may be what serves until a rollout has ended
         successor = next((row["version"] for row in rows if row["deployed"]), "")
-    if not successor:
-        served = _served_at(rows, number)
-        confirm(args, f"{', '.join(served)} would lose {name}" if served else "")
     if not version.is_retired:
         changed.append(replace(version, is_retired=True))
+    served = [] if successor else _served_at(rows, number)
+    loss = f"{', '.join(served)} would lose {name}" if served else ""
+    confirm(args, loss, holdings=plan_changes(client, [changed])[1])
     results = submit_bodies(client, load_signer(args), changed) if changed else []
     if args.json:
         print_json({"name": name, "version": number, "now": successor, "results": results})

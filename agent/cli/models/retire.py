@@ -3,6 +3,7 @@
 import argparse
 from dataclasses import replace
 
+from agent.cli.models.removal_confirmation import confirm, plan_changes
 from agent.cli.shared.catalog_document_submission import find_body, load_signer, submit_bodies
 from agent.cli.shared.client import AdminClient
 from agent.cli.shared.config_lookup import admin_client
@@ -20,7 +21,9 @@ def retire(args: argparse.Namespace) -> int:
     version = find_version(client, name, number)
     if not version.is_retired:
         refuse_if_deployed(client, name, number)
-        submit_bodies(client, load_signer(args), [replace(version, is_retired=True)])
+        retired = [replace(version, is_retired=True)]
+        confirm(args, "", holdings=plan_changes(client, [retired])[1])
+        submit_bodies(client, load_signer(args), retired)
     if args.json:
         print_json({"name": name, "version": number, "is_retired": True})
     elif version.is_retired:

@@ -4,24 +4,19 @@ import argparse
 import sys
 import time
 from collections.abc import Sequence
+from contextlib import suppress
+from typing import TYPE_CHECKING
 
 from agent.cli.shared.client import AdminClient, Json
-from agent.cli.shared.output import abridged
+from agent.cli.shared.output import clean
 from agent.foundation.errors import NotFound, RemoteFault, UsageError
+
+if TYPE_CHECKING:
+    from agent.config.holding_kinds import Operation
 
 NAMES_SHOWN_MAX = 20
 PAUSE_S = 15
 """Time to read a few warnings."""
-
-_OF_A_SITE = {
-    "only_copies": "no other running site has the files of {names}; to keep them, first deploy them at another site"
-    " (atoll apply), or else push them again later",
-    "only_served": "no other site serves {names}",
-    "committees": "it votes in the jobs {names}",
-    "renewals": "it is the only issuer, so these sites cannot renew their certificates without it: {names}"
-    " (atoll issuer add NAME)",
-    "guests": "it is the only site that these can call: {names}",
-}
 
 
 def warn_first(args: argparse.Namespace, warnings: Sequence[str]) -> None:
@@ -39,20 +34,48 @@ def warn_first(args: argparse.Namespace, warnings: Sequence[str]) -> None:
         time.sleep(PAUSE_S)
 
 
-def warn_of_site(args: argparse.Namespace, client: AdminClient, name: str, site: str = "") -> Json:
-    """As ``warn_first``, for the site with this id in hex, or this one; returns what depends on it."""
+def holdings_of(client: AdminClient, operation: "Operation", **which: str) -> list[Json]:
+    """Return what the operation does with what a site holds; see ``agent.daemon.core.holdings``."""
     try:
-        found = client.get("/1/dependents", site=site)
-    except (NotFound, UsageError, RemoteFault):
-        return {}  # an agent of an earlier release
-    warn_first(args, warnings_of(name, found))
-    return found
+        return [*client.get("/1/holdings", operation=operation, **which)["holdings"]]
+    except (NotFound, UsageError, RemoteFault) as error:
+        if error.what.startswith("no site is called"):
+            raise
+        from agent.config.holding_kinds import KINDS, unknown_row  # noqa: PLC0415 - loads the settings and cryptography
+
+    known: Json = {}
+    with suppress(NotFound, UsageError, RemoteFault):
+        known = client.get("/1/dependents", **which) if operation == "retire" else {}
+    rows = [KINDS[kind].row(operation, names) for kind, names in known.items() if names]
+    return [*rows, unknown_row(operation, "the agent here is older than this command")]
 
 
-def warnings_of(name: str, found: Json) -> list[str]:
-    """Return a warning for each kind of thing that depends on a site; ``found``: the answer of ``/1/dependents``."""
-    return [
-        f"{name}: {text.format(names=abridged(found[key], NAMES_SHOWN_MAX))}"
-        for key, text in _OF_A_SITE.items()
-        if found[key]
-    ]
+def warn_of_site(args: argparse.Namespace, client: AdminClient, name: str, site: str = "") -> list[Json]:
+    """As ``warn_first``, for the site with this id in hex, or this one; returns its holdings."""
+    holdings = holdings_of(client, "retire", site=site, urgent="yes")
+    warn_first(args, warnings_of(name, holdings))
+    return holdings
+
+
+def is_harmed(holding: Json) -> bool:
+    """Whether the thing stops or is lost, or may be."""
+    return holding["action"] not in ("keep", "hand over")
+
+
+def warnings_of(name: str, holdings: Sequence[Json]) -> list[str]:
+    """Return a warning for each of a site's holdings that the operation harms."""
+    return [f"{name}: {clean(holding['text'])}" for holding in holdings if is_harmed(holding)]
+
+
+def print_unharmed(args: argparse.Namespace, holdings: Sequence[Json]) -> None:
+    """Say what is kept or handed over."""
+    for holding in holdings:
+        if not (args.json or is_harmed(holding)):
+            print(f"note: {clean(holding['text'])}", file=sys.stderr)
+
+
+def as_json(holdings: Sequence[Json]) -> Json:
+    """Return the keys ``holdings`` and ``dependents`` of ``--json``."""
+    names = {holding["kind"]: holding["names"] for holding in holdings}
+    released = ("only_copies", "only_served", "committees", "renewals", "guests")
+    return {"holdings": [*holdings], "dependents": {kind: names.get(kind, []) for kind in released}}

@@ -121,7 +121,7 @@ def _files(settings: SiteSettings) -> Iterator[Path]:
     yield from state.glob(settings.audit_journal.name)
     yield from state.glob(f"{settings.recent_log.name}*")
     founding = settings.identity_dir.with_name(f"{settings.identity_dir.name}.founding")
-    for folder in (founding, settings.enrolling_dir, settings.deploy_dir, *settings.folders):
+    for folder in (founding, settings.enrolling_dir, settings.deploy_dir, settings.samples_dir, *settings.folders):
         if folder.is_dir() and not folder.is_symlink():
             yield folder
             for place, folders, files in os.walk(folder):

@@ -5,23 +5,30 @@ import os
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager, suppress
 from io import BytesIO
+from itertools import chain
 from pathlib import Path
 from typing import BinaryIO
 
 from agent import __version__
-from agent.cli.shared.client import UPLOAD_TIMEOUT_S
+from agent.audit.sample_access import access_decision
+from agent.cli.shared.client import UPLOAD_TIMEOUT_S, Json
 from agent.cli.shared.config_lookup import admin_client, config_path, settings
-from agent.cli.shared.output import print_json, size
+from agent.cli.shared.output import clean, print_json, size, utc
 from agent.cli.shared.passphrase import new_passphrase
+from agent.cli.shared.removal_warnings import holdings_of
+from agent.cli.shared.service_user import account_of, adopt
 from agent.cli.shared.text_files import create_private, read_text, unwritable
 from agent.cli.site.backup_file import SETTINGS, STATE, read_backup, write_backup
+from agent.cli.site.backup_samples import datasets_in, sample_parts
+from agent.config.holding_kinds import KINDS, LABELS
 from agent.config.read import FILE_BYTES_MAX
 from agent.config.settings import SiteSettings
+from agent.drivers.database.deferred_audit_entries import defer_entry
 from agent.drivers.system import keystore
 from agent.drivers.system.clock import wall_s
 from agent.drivers.system.directory_fsync_and_listing import synced
 from agent.foundation.errors import Busy, Corruption, Unreachable, UsageError
-from agent.foundation.ids import short
+from agent.foundation.ids import SiteId, short
 
 BACKUP = "the backup"
 _SCHEMA = slice(60, 64)
@@ -35,12 +42,17 @@ def back_up(args: argparse.Namespace) -> int:
     if args.file.exists():
         raise UsageError(f"{args.file} exists already", mend="name a new file")
     passphrase = new_passphrase(args.passphrase_file, BACKUP)
+    samples = datasets_in(found.samples_dir) if args.with_samples else []
+    omitted = [row for row in _holdings(args, found) if not (args.with_samples and row["kind"] == LABELS.name)]
+    for dataset in samples:
+        _record_access(args, found, keys.site, dataset)
     about = {
         "atoll": __version__,
         "made_at": wall_s(),
         "site": keys.site.hex(),
         "name": keys.identity.claims.name,
         "cluster": keys.cluster.hex(),
+        "samples": samples,
     }
     # The file gets its name last: the database's files are checked when ``stack`` is left.
     with _new_file(args.file) as file, ExitStack() as stack:
@@ -56,21 +68,45 @@ def back_up(args: argparse.Namespace) -> int:
         ]
         head = database[0][1].read(_SCHEMA.stop) if database else b""  # a new site has none yet
         about["database"] = int.from_bytes(head[_SCHEMA])
-        write_backup(file, passphrase, about, parts)
-        _check(file, passphrase, len(parts) + 1)
+        of_samples = (part for dataset in samples for part in sample_parts(found, dataset))
+        _check(file, passphrase, write_backup(file, passphrase, about, chain(parts, of_samples)))
     names = [str(path.relative_to(found.identity_dir)) for path in _identity_files(found)]
     written = args.file.stat().st_size
     if args.json:
-        print_json({"file": str(args.file), "bytes": written, **about, "identity": names})
+        print_json({"file": str(args.file), "bytes": written, **about, "identity": names, "omits": omitted})
         return 0
     print(f"{about['name']} ({short(keys.site)}) is in {args.file}: {size(written)}, read back and verified")
     kept = {"admin.key": "an admin key", "operator/root.key": "the cluster's root key"}
     more = [text for name, text in kept.items() if name in names]
     print(f"contains   settings, keys, database and audit log{''.join(f', {one}' for one in more)}")
-    print("omits      models, which come from other sites; data sets; other files that the")
-    print("           settings refer to")
+    if samples:
+        print(f"contains   the samples of {', '.join(samples)}; `atoll dataset forget` cannot reach this copy")
+    for row in omitted:
+        print(f"omits      {clean(row['text'])}")
+    print("omits      the files of data sets, and other files that the settings refer to")
     print("next       store the file and its passphrase separately; atoll restore FILE brings the site back")
     return 0
+
+
+def _holdings(args: argparse.Namespace, found: SiteSettings) -> list[Json]:
+    """Ask the site what a backup omits. If it cannot say, that is everything that its files do not rule out."""
+    with suppress(Unreachable):
+        holdings = holdings_of(admin_client(args), "backup")
+        if all(row["kind"] for row in holdings):
+            return holdings
+    possible = (kind for kind in KINDS.values() if kind.paths is None or kind.files(found))
+    return [kind.row("backup") for kind in possible if kind.backup.text]
+
+
+def _record_access(args: argparse.Namespace, found: SiteSettings, site: SiteId, dataset: str) -> None:
+    try:
+        admin_client(args).post(f"/1/samples/{dataset}/access", {"action": "backed up"})
+    except Unreachable:
+        sudo_user = os.environ.get("SUDO_USER", "")
+        user = account_of(os.getuid(), os.getgid()).name + (sudo_user and f" (sudo by {sudo_user:.40})")
+        when = f"at {utc(wall_s(), with_seconds=True)}, while the agent was stopped"
+        defer_entry(found.identity_dir, access_decision(dataset, "backed up", f"user {user}", site, when))
+        adopt(found, config_path(args))
 
 
 def _identity_files(found: SiteSettings) -> list[Path]:

@@ -3,7 +3,7 @@
 ===============  =====================================================================
 ``backup.json``  version of this format, of Atoll and of the database; site; time
 ``atoll.toml``   the site's settings
-``state/``       files of the state folder: database, audit journal, keys and certificates
+``state/``       files of the state folder: database, audit journal, keys and certificates; samples if chosen
 ===============  =====================================================================
 
 Without Atoll, ``age --decrypt FILE | tar --extract --gzip`` unpacks it.
@@ -19,6 +19,7 @@ import zlib
 from collections.abc import Iterable, Iterator
 from contextlib import closing, contextmanager
 from dataclasses import dataclass
+from itertools import chain
 from typing import IO, Any, BinaryIO, cast
 
 from agent.cli.shared.tar_entries import CheckedEntry
@@ -27,12 +28,14 @@ from agent.foundation.errors import Corruption, Refused
 from agent.foundation.text_file_encoding import decode_text
 
 FORMAT = 1
+FORMAT_WITH_SAMPLES = 2
+"""Earlier releases refuse it, and still restore a backup without samples."""
 ABOUT = "backup.json"
 SETTINGS = "atoll.toml"
 STATE = "state/"
 ABOUT_BYTES_MAX = 1 << 16
 
-_STATE_FILE = re.compile(r"state/(atoll\.db(-wal)?|audit\.journal|identity(/[^/.][^/]*)+)")
+_STATE_FILE = re.compile(r"state/(atoll\.db(-wal)?|audit\.journal|(identity|samples)(/[^/.][^/]*)+)")
 """Files that may be unpacked. None is outside the state folder, whoever made the archive."""
 _MADE_AT_MAX = 1e11
 """Unix time of a year that still has four digits."""
@@ -55,20 +58,22 @@ class Part:
         return decode_text(self.read(bytes_max), self.backup.name, Corruption)
 
 
-def write_backup(file: BinaryIO, passphrase: str, about: dict[str, Any], parts: Iterable[tuple[str, BinaryIO]]) -> None:
-    """Write a backup with ``parts`` (name in the archive, open file)."""
-    head = io.BytesIO(json.dumps({"format": FORMAT, **about}).encode())
+def write_backup(file: BinaryIO, passphrase: str, about: dict[str, Any], parts: Iterable[tuple[str, BinaryIO]]) -> int:
+    """Write a backup with ``parts`` (name in the archive, open file); return the number of its files."""
+    form = FORMAT_WITH_SAMPLES if about.get("samples") else FORMAT
+    head = io.BytesIO(json.dumps({"format": form, **about}).encode())
     with (
         closing(EncryptedWriter(file, passphrase)) as encrypted,
         # The lowest level: signatures and hashes, most of the content, do not become smaller.
         gzip.GzipFile(fileobj=cast("BinaryIO", encrypted), mode="wb", compresslevel=1) as packed,
         tarfile.open(fileobj=packed, mode="w|") as archive,
     ):
-        for name, part in ((ABOUT, head), *parts):
+        for name, part in chain([(ABOUT, head)], parts):
             entry = tarfile.TarInfo(name)
             entry.size, entry.mode = part.seek(0, os.SEEK_END), 0o600
             part.seek(0)
             archive.addfile(entry, part)
+        return len(archive.getmembers())
 
 
 def read_backup(file: BinaryIO, passphrase: str) -> Iterator[tuple[str, Part]]:
@@ -115,10 +120,13 @@ def read_about(part: Part, database: int) -> dict[str, Any]:
     with _reporting_damage(part.backup):
         about: dict[str, Any] = json.loads(part.read(ABOUT_BYTES_MAX))
     match about:
-        case {"format": int(form), "database": int(schema), "atoll": version} if form > FORMAT or schema > database:
+        case {"format": int(form), "database": int(schema), "atoll": version} if (
+            form > FORMAT_WITH_SAMPLES or schema > database
+        ):
             raise Refused(
                 f"the backup was made by a newer Atoll ({version})",
-                why=f"its format is {form} and its database {schema}; this version knows {FORMAT} and {database}",
+                why=f"its format is {form} and its database {schema};"
+                f" this version knows {FORMAT_WITH_SAMPLES} and {database}",
                 mend=f"install Atoll {version} or a newer one, then restore it",
             )
         case {"format": int(), "database": int(), "atoll": _, "name": str(), "site": str(), "made_at": at} if (

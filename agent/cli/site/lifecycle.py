@@ -1,11 +1,12 @@
 """Commands that control the agent: run, renew, drain, leave and stop."""
 
 import argparse
+import sys
 
 from agent import __version__
 from agent.cli.shared.config_lookup import admin_client, config_path, own_config
 from agent.cli.shared.output import clean, print_json, utc
-from agent.cli.shared.removal_warnings import warn_of_site
+from agent.cli.shared.removal_warnings import holdings_of, print_unharmed, warn_of_site, warnings_of
 from agent.cli.shared.unexpected_errors import explained
 
 
@@ -58,7 +59,11 @@ def renew(args: argparse.Namespace) -> int:
 
 
 def drain(args: argparse.Namespace) -> int:
-    """Take no more work from other sites; this site's own applications are served as before."""
+    """Take no more work from other sites, after saying what stops and what goes on."""
+    holdings = holdings_of(admin_client(args), "drain", name=args.site or "")
+    for text in warnings_of(clean(args.site or "this site"), holdings):
+        print(f"atoll: WARNING: {text}", file=sys.stderr)
+    print_unharmed(args, holdings)
     return _set_draining(args, draining=True)
 
 

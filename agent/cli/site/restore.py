@@ -8,6 +8,7 @@ import argparse
 import asyncio
 import os
 import shutil
+import sys
 from contextlib import suppress
 from pathlib import Path
 from typing import Any
@@ -20,8 +21,10 @@ from agent.cli.shared.service_user import adopt
 from agent.cli.shared.text_files import create_private, read_text, unreadable
 from agent.cli.site.backup import BACKUP
 from agent.cli.site.backup_file import STATE, Part, read_about, read_backup
+from agent.cli.site.backup_samples import datasets_in, restore_samples
 from agent.cli.site.new_site_files import keep_root_certificate, make_state_dir, write_new_settings
 from agent.cli.site.packaged_service import is_packaged
+from agent.config.holding_kinds import KINDS
 from agent.config.read import FILE_BYTES_MAX, load, parse
 from agent.config.settings import SiteSettings
 from agent.drivers.database.store import Store
@@ -61,12 +64,19 @@ def restore(args: argparse.Namespace) -> int:
             _check_unused(found, is_replacing=args.replace)
         make_state_dir(found)
         staged = found.state_dir / "restoring"
+        staged_samples = staged / found.samples_dir.name
         shutil.rmtree(staged, ignore_errors=True)  # left by an interrupted restoration
         try:
             for name, part in parts:
-                _write(staged / name.removeprefix(STATE), part)
+                path = staged / name.removeprefix(STATE)
+                if not (args.without_samples and path.is_relative_to(staged_samples)):
+                    _write(path, part)
             keys = keystore.load(staged / found.identity_dir.name)
             asyncio.run(_prepare(staged / found.store_path.name, keys, about["made_at"]))
+            about["samples_kept"] = datasets_in(found.samples_dir)
+            for folder, _, _ in os.walk(staged):
+                synced(Path(folder))
+            about["samples_restored"] = restore_samples(staged_samples, found.samples_dir)
             former = _move(staged, found)
         except OSError as error:
             raise ConfigError(
@@ -141,8 +151,6 @@ async def _prepare(path: Path, keys: SiteKeys, made_at: float) -> None:
 
 def _move(staged: Path, found: SiteSettings) -> Path | None:
     """Put everything in its place; return the folder with what was there before."""
-    for folder, _, _ in os.walk(staged):
-        synced(Path(folder))
     state = found.state_dir
     store = found.store_path
     log = store.with_name(f"{store.name}-wal")
@@ -170,10 +178,21 @@ def _print_result(
     if settings is not None and settings != read_text(config, FILE_BYTES_MAX):
         beside = config.with_name(f"{config.name}.restored")
         beside.write_text(settings, encoding="utf-8")
+    # The site may have got things after the backup, so only files that are here now rule out a loss.
+    lacking = (kind for kind in KINDS.values() if not kind.files(found))
+    not_back = [kind.row("restore") for kind in lacking if kind.restore.text]
+    if restored := ", ".join(about["samples_restored"]):
+        print(
+            f"atoll: WARNING: the samples of {clean(restored)} are back as of {utc(about['made_at'])}, without later"
+            " labels, and with every person who was forgotten since; repeat each later `atoll dataset forget` as soon"
+            " as the site runs",
+            file=sys.stderr,
+        )
     if args.json:
         print_json(
             {
                 **about,
+                "not_back": not_back,
                 "state_dir": str(found.state_dir),
                 "former": former and str(former),
                 "config": str(config),
@@ -186,6 +205,10 @@ def _print_result(
     print(f"settings   {config}" + (f" is unchanged; the backup's are in {beside}" if beside else ""))
     if former is not None:
         print(f"former     the site that was here is in {former}")
+    if kept := ", ".join(about["samples_kept"]):
+        print(f"samples    those of {kept} in {found.samples_dir} are unchanged; a backup never replaces them")
+    for row in not_back:
+        print(f"check      {row['text']}")
     print("first      make sure that the old machine does not run: two sites with one identity")
     print("           exclude each other")
     if is_packaged(config):
@@ -194,5 +217,3 @@ def _print_result(
         print(f"next       atoll run{config_option(args)}   (or: systemctl enable --now atoll)")
     print("then       atoll app token list: tokens revoked since the backup are valid again")
     print("           atoll token create: unused join tokens are no longer valid")
-    print("           atoll audit report: nothing with epsilon leaves until you confirm the ledgers")
-    print("note       the site does not vote in training jobs until it has fetched their state from other sites")

@@ -12,7 +12,7 @@ from agent.cli.shared.catalog_document_submission import load_signer
 from agent.cli.shared.client import AdminClient
 from agent.cli.shared.config_lookup import admin_client
 from agent.cli.shared.output import abridged, clean, print_json
-from agent.cli.shared.removal_warnings import NAMES_SHOWN_MAX, warn_first, warn_of_site
+from agent.cli.shared.removal_warnings import NAMES_SHOWN_MAX, as_json, warn_first, warn_of_site
 from agent.cli.trust.log_files import (
     VerifiedTrustLog,
     from_agent,
@@ -49,7 +49,7 @@ def revoke(args: argparse.Namespace) -> int:
         return print_result(args, known, f"{who} is revoked already", {"site": site.hex(), "name": name})
     if not args.yes and any(row["self"] and row["id"] == site.hex() for row in known.sites):
         raise UsageError(f"{who} is this site itself", mend="add --yes to shut it out of the cluster")
-    dependents = warn_of_site(args, client, who, site.hex())
+    holdings = warn_of_site(args, client, who, site.hex())
 
     def sign(now_known: VerifiedTrustLog) -> bytes:
         return sign_revocation(now_known.log, site, args.reason, signer, wall(), name)
@@ -62,7 +62,7 @@ def revoke(args: argparse.Namespace) -> int:
             f"\nIt keeps issuer key {kept[0]['id'][:8]}, which still admits and renews others:\n"
             f"  atoll issuer remove {kept[0]['id'][:16]} --root-key FILE"
         )
-    fields = {"site": site.hex(), "name": name, "is_issuer": bool(kept), "dependents": dependents}
+    fields = {"site": site.hex(), "name": name, "is_issuer": bool(kept), **as_json(holdings)}
     return print_result(args, known, text, fields)
 
 

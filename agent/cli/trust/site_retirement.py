@@ -9,7 +9,14 @@ from agent.cli.shared.catalog_document_submission import load_signer
 from agent.cli.shared.client import AdminClient, Json
 from agent.cli.shared.config_lookup import admin_client
 from agent.cli.shared.output import abridged, clean, print_json
-from agent.cli.shared.removal_warnings import NAMES_SHOWN_MAX, warn_first, warnings_of
+from agent.cli.shared.removal_warnings import (
+    NAMES_SHOWN_MAX,
+    as_json,
+    holdings_of,
+    print_unharmed,
+    warn_first,
+    warnings_of,
+)
 from agent.cli.shared.site_questions import SiteAsker
 from agent.cli.trust.issuer_retirement import hand_over, has_sites_left, plan_hand_over, print_sites
 from agent.cli.trust.log_changes import append_entry, print_result
@@ -36,14 +43,15 @@ def retire(args: argparse.Namespace) -> int:
     if key_id(signer.public_key()) not in known.log.admins():
         raise Refused("this key is not an admin's", mend="give an admin's key with --admin-key FILE")
     issuer = next((row for row in known.issuers if row["site"] == site.hex()), None)
-    dependents = client.get("/1/dependents", site=site.hex())
-    result: Json = {"site": site.hex(), "name": name, "is_revoked": False, "dependents": dependents, "warnings": []}
+    holdings = holdings_of(client, "retire", site=site.hex())
+    result: Json = {"site": site.hex(), "name": name, "is_revoked": False, **as_json(holdings), "warnings": []}
     result |= plan_hand_over(client, who) if issuer else {}
     is_running = any(row["id"] == site.hex() and not row.get("is_away") for row in known.sites)
     if is_running and not args.force:
-        _require_dispensable(who, dependents)
+        _require_dispensable(who, holdings)
     root = open_root(args) if issuer else None
-    warn_first(args, [*result["warnings"], *warnings_of(who, dependents)])
+    warn_first(args, [*result["warnings"], *warnings_of(who, holdings)])
+    print_unharmed(args, holdings)
     if issuer:
         hand_over(args, client, issuer, result)
         if not args.json:
@@ -59,21 +67,19 @@ def retire(args: argparse.Namespace) -> int:
         known = append_entry(
             client, known, lambda now: sign_revocation(now.log, site, args.reason, signer, wall(), name)
         )
-    text = f"{who} is revoked{', and its issuer key removed' if issuer else ''}; you can switch its machine off"
+    is_clear = not any(holding["action"] in ("refuse", "unknown") for holding in holdings)
+    advice = "you can switch its machine off" if is_clear else "keep its disk until you have dealt with the warnings"
+    text = f"{who} is revoked{', and its issuer key removed' if issuer else ''}; {advice}"
     return print_result(args, known, text, result | {"is_revoked": True})
 
 
-def _require_dispensable(name: str, dependents: Json) -> None:
-    for key, why, mend in (
-        ("only_served", "no other site serves {}", "deploy them at another site that is not drained, or remove them"),
-        ("guests", "it is the only site that these can call: {}", "add another hub"),
-    ):
-        if names := dependents[key]:
-            raise Refused(
-                f"requests would fail without {name}",
-                why=why.format(abridged(names, NAMES_SHOWN_MAX)),
-                mend=f"{mend}; or add --force",
-            )
+def _require_dispensable(name: str, holdings: list[Json]) -> None:
+    if reasons := [clean(holding["text"]) for holding in holdings if holding["action"] == "refuse"]:
+        raise Refused(
+            f"requests would fail or data be lost without {name}",
+            why=". Also: ".join(reasons),
+            mend="deal with that first, or add --force",
+        )
 
 
 def _drain(args: argparse.Namespace, known: VerifiedTrustLog, site: str, *, checks_again: bool) -> None:
@@ -85,9 +91,9 @@ def _drain(args: argparse.Namespace, known: VerifiedTrustLog, site: str, *, chec
         if not args.json:
             print(f"{clean(name)} is drained; its requests get {args.grace:g} s to finish", file=sys.stderr)
         time.sleep(args.grace)
-    if checks_again:  # another admin may be retiring the site that was to take over
+    if checks_again:  # another admin may be retiring the site that was to take over, or a sink may have failed
         try:
-            _require_dispensable(clean(name), admin_client(args).get("/1/dependents", site=site))
+            _require_dispensable(clean(name), holdings_of(admin_client(args), "retire", site=site))
         except Refused:
             with contextlib.suppress(AtollError):
                 SiteAsker(args, name).ask("undrain")

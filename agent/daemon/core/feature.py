@@ -5,6 +5,7 @@ import logging
 
 from agent.daemon.api import site_questions
 from agent.daemon.core.feature_interface import Core, Feature
+from agent.daemon.core.holdings import QUESTION
 from agent.daemon.core.outlets import NO_DATA
 from agent.daemon.core.reachability import clock_check
 from agent.daemon.core.state_machine_driver import Driver
@@ -23,7 +24,8 @@ def wire_core(core: Core) -> Feature:
     """The core's own routes, tasks and metrics."""
     return Feature(
         derives_from=NO_DATA,
-        routes=site_questions.routes(core.questions),
+        routes=[*site_questions.routes(core.questions), *core.holdings.routes()],
+        member_questions={QUESTION: core.holdings.answer},
         checks=[lambda: [clock_check(core.site)]],
         tasks=[lambda: _follow_clocks(core.driver), core.lifecycle.watchdog, keep_collecting_garbage],
         metrics=[core.driver.lag.render],

@@ -14,6 +14,7 @@ from aiohttp import web
 
 from agent.config.announced_addresses import Location
 from agent.config.data_origins import live_origins
+from agent.config.holding_kinds import HoldingKind
 from agent.config.settings import SiteSettings
 from agent.daemon.api.derived import RECIPIENT
 from agent.daemon.api.json_bodies import Json
@@ -22,6 +23,7 @@ from agent.daemon.core.addresses import Addresses
 from agent.daemon.core.capabilities import capabilities_after
 from agent.daemon.core.effect_runner import EffectRunner
 from agent.daemon.core.findings import Check, Finding, Reader
+from agent.daemon.core.holdings import Finder, Holdings
 from agent.daemon.core.lifecycle import Lifecycle
 from agent.daemon.core.outlets import (
     NO_DATA,
@@ -92,6 +94,8 @@ class Feature:
     documents: Mapping[type[Body], Callable[[], object]] = field(default_factory=dict)
     """For each kind of document that it follows, what to call when such documents have changed in ``site.catalog``.
     The call must not block. It is not made for the documents that the catalog has at the start."""
+    holdings: Mapping[HoldingKind, Finder] = field(default_factory=dict)
+    """What the feature needs or holds at a site. Push, apply, drain, move, retire and backup ask before they act."""
     tasks: Sequence[Task] = ()
     """They run from when the admin socket is open until the site stops; an exception stops the site."""
     metrics: Sequence[Callable[[], str]] = ()
@@ -142,6 +146,7 @@ class Core:
         self.questions = SiteQuestions(
             self.site, self.mesh, lambda: (identity.claims.name for identity, _ in self.away())
         )
+        self.holdings = Holdings(self.site, self.questions)
         self._handle = self.questions.wrap(self.effect_runner.handle)
 
     def add(self, feature: F) -> F:
@@ -151,6 +156,7 @@ class Core:
             self.questions.register(name, guarded(answer, feature.derives_from))
         for name, answer in feature.member_questions.items():
             self.questions.register(name, guarded(answer, feature.derives_from), is_for_members=True)
+        self.holdings.register(feature.holdings, feature.derives_from)
         self.effect_runner.on_documents += feature.documents.items()
         for wrap in feature.calls:
             self._handle = wrap(self._handle)

@@ -133,7 +133,7 @@ class SiteQuestions:
             if question == CHALLENGE:
                 return {"site": self._site.me.hex(), "challenge": ""}  # no proof is needed
             return _object(encode(await self._ask_here(question, _object(arguments))))
-        member = self._member(name)
+        member = self.member(name)
         if member.state in LOST:
             has_left = member.state == "left"
             raise _offline(name, "it was stopped" if has_left else "the other sites do not hear it")
@@ -160,7 +160,8 @@ class SiteQuestions:
         self.on_admin_answered(question, by, self._site.me)
         return answer
 
-    def _member(self, name: str) -> Member:
+    def member(self, name: str) -> Member:
+        """Return the member of this name; raises as ``ask``."""
         site, members = self._site, self._site.swim.members()
         known = self._by_name.get(name, [])
         is_current = all(

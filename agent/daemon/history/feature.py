@@ -1,7 +1,9 @@
 """Wires the site's history."""
 
+from agent.config.holding_kinds import HISTORY
 from agent.daemon.api.roles import View
 from agent.daemon.core.feature_interface import Core, Feature
+from agent.daemon.core.holdings import always
 from agent.daemon.core.outlets import Itemized
 from agent.daemon.hardware.machine_sensors import MachineSensors
 from agent.daemon.history.machine_readings import Reading, read_machine
@@ -24,6 +26,7 @@ def wire_history(core: Core, inference: GatewayProcess, traffic: MonthlyTraffic,
 
     return Feature(
         derives_from=core.live_origins,
+        holdings={HISTORY: always},
         views=VIEWS,
         member_questions={QUESTION: Itemized(history.answer)},
         checks=[Itemized(lambda: [history.check()])],

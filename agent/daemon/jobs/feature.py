@@ -6,11 +6,13 @@ from dataclasses import dataclass
 from aiohttp import web
 
 from agent.config.data_origins import dataset_origin
+from agent.config.holding_kinds import BUDGETS, TRAINING, VOTES, HoldingKind
 from agent.config.settings import SiteSettings
 from agent.daemon.api.json_bodies import Json
 from agent.daemon.api.roles import View
 from agent.daemon.core.feature_interface import Core, Feature
 from agent.daemon.core.findings import Finding, Reader, for_each, problem_if
+from agent.daemon.core.holdings import Finder
 from agent.daemon.core.outlets import Itemized, itemized_routes
 from agent.daemon.jobs import result_routes
 from agent.daemon.jobs.budget_witnesses import SPENDING_QUESTION, BudgetWitnesses
@@ -28,6 +30,7 @@ from agent.daemon.jobs.statistics_collection import AdminStatistics
 from agent.daemon.jobs.statistics_contribution import StatisticsContribution
 from agent.daemon.jobs.trainer_settings import limit_trainers
 from agent.drivers.database.audit_log import AuditLog
+from agent.federation.job_state_machine import JobMachine
 
 JOBS_AGE_S = 10.0
 """A site that does not follow a job reads it at most this often, because monitoring may poll every site."""
@@ -79,6 +82,7 @@ async def wire_jobs(core: Core, audit: AuditLog) -> JobsFeature:
     return JobsFeature(
         derives_from=lambda: [dataset_origin(core.settings, name) for name in datasets],
         # What a job shows has passed agent.training.egress_policy already, and every member may know the ledgers.
+        holdings=_holdings(core),
         views=VIEWS,
         routes=itemized_routes(
             *jobs.routes(),
@@ -144,6 +148,17 @@ def _checks(core: Core) -> Iterator[Finding]:
         if one.value is not None and one.value.recoveries and not (one.is_over or one.job.repeat)
     )
     yield from for_each("recovered-job", "advice", recovered, readers=Reader.STATUS)
+
+
+def _holdings(core: Core) -> dict[HoldingKind, Finder]:
+    def running() -> list[JobMachine]:
+        return [machine for machine in core.site.site_jobs.machines.values() if not machine.is_over]
+
+    return {
+        VOTES: lambda site, _: [machine.job.id for machine in running() if site in machine.holders],
+        TRAINING: lambda *_: [machine.job.id for machine in running() if machine.job.dataset in core.settings.datasets],
+        BUDGETS: lambda *_: [name for name, dataset in core.settings.datasets.items() if dataset.privacy.epsilon_total],
+    }
 
 
 def _contract_route(core: Core) -> web.RouteDef:

@@ -7,6 +7,7 @@ from agent.daemon.core.findings import Finding, for_each
 from agent.daemon.core.outlets import Itemized, itemized_routes
 from agent.daemon.learning.access_log import AccessLog
 from agent.daemon.learning.admin_samples import LABEL_VIEW, AdminSamples
+from agent.daemon.learning.holdings import learning_holdings
 from agent.daemon.learning.overview import QUESTION, VIEW, LearningOverview
 from agent.daemon.learning.supervisor import LearningSupervisor
 from agent.drivers.database.audit_log import AuditLog
@@ -25,6 +26,7 @@ def wire_learning(core: Core, audit: AuditLog) -> Feature:
             *AdminSamples(core, supervisor, AccessLog(core.site, audit)).routes(),
             *itemized_routes(*overview.routes()),
         ],
+        holdings=learning_holdings(core, supervisor),
         views=[VIEW, LABEL_VIEW],
         member_questions={QUESTION: Itemized(overview.answer)},
         metrics=[Itemized(overview.metrics)],

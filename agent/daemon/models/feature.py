@@ -18,6 +18,7 @@ from agent.daemon.models.application_tokens import AdminApplications
 from agent.daemon.models.cluster_request_stats import QUESTION, ClusterModelRequests
 from agent.daemon.models.downloads import DOWNLOADS_QUESTION, Downloads
 from agent.daemon.models.gateway_settings import gateway_settings
+from agent.daemon.models.holdings import ModelHoldings
 from agent.daemon.models.idempotency_key_store import IdempotencyKeys
 from agent.daemon.models.loading import AdminModels
 from agent.daemon.models.publish_preflight import AdminPublishing
@@ -86,7 +87,7 @@ async def wire_models(core: Core, audit: AuditLog, connections: GatewayConnectio
             core.driver.spawn(inference.tell_applications())  # the gateway then checks anew
 
     admin, rollouts = AdminModels(core.driver, core.effect_runner, inference), AdminRollouts(site)
-    publishing = AdminPublishing(site, core.blobs, core.mesh, inference.workers)
+    publishing = AdminPublishing(site, core.blobs, core.mesh, inference.workers, core.holdings)
     requests = ClusterModelRequests(site, core.questions, inference.model_requests)
     http = host_port(core.settings.listen.http_host, core.settings.listen.http_port)
     downloads = Downloads(site, core.blobs, core.questions)
@@ -102,6 +103,7 @@ async def wire_models(core: Core, audit: AuditLog, connections: GatewayConnectio
 
     return ModelsFeature(
         derives_from=NO_DATA,  # except for the counts of requests
+        holdings=ModelHoldings(site, core.mesh).finders(),
         views=VIEWS,
         routes=[route for part in with_routes for route in part.routes()],
         member_questions={

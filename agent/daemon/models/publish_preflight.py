@@ -11,6 +11,8 @@ from aiohttp import web
 from agent.catalog.deployment_impact import Holder, lose
 from agent.catalog.deployment_site_matching import place_of, selects
 from agent.daemon.api.json_bodies import Json, answer, read_digest, read_object
+from agent.daemon.core.holdings import Holdings
+from agent.daemon.models.deploy_impact import DeployImpact
 from agent.daemon.models.llama_server_sites import without_llama_server
 from agent.daemon.models.trial import UNCHECKED
 from agent.daemon.models.workers import Workers
@@ -37,7 +39,8 @@ TRIALS_WAITING_MAX = 8
 class AdminPublishing:
     """Shows an admin where a new model will be served, and whether this site can run it."""
 
-    def __init__(self, site: Site, blobs: BlobStore, mesh: MeshClient, workers: Workers) -> None:
+    def __init__(self, site: Site, blobs: BlobStore, mesh: MeshClient, workers: Workers, holdings: Holdings) -> None:
+        self._holdings = holdings
         self._site, self._blobs, self._mesh, self._workers = site, blobs, mesh, workers
         self._one_at_a_time = asyncio.Lock()
         self._waiting = 0
@@ -92,6 +95,10 @@ class AdminPublishing:
                 rows[-1]["expected"] = sorted({*expected} - lacking)
                 rows[-1]["lacking"] = sorted({*expected} & lacking)
         return rows
+
+    async def affected_holdings(self, bodies: Sequence[Body], plans: Sequence[Json]) -> list[Json]:
+        """The work at sites that would lack its model; see ``DeployImpact``."""
+        return await DeployImpact(self._site, bodies, plans).rows(self._holdings)
 
     def _named_by_others(self, bodies: Sequence[Body]) -> list[Deployment]:
         """Current deployments that are not in ``bodies`` but name a model version that is."""
@@ -216,7 +223,9 @@ class AdminPublishing:
                 bodies = [cast("Body", BODIES.unpack(base64.b64decode(one, validate=True))) for one in given]
             except (binascii.Error, TypeError, ValueError):
                 raise UsageError("bodies: expected base64 text") from None
-            return answer({"plans": self.plan(bodies)})
+            plans = self.plan(bodies)
+            holdings = await self.affected_holdings(bodies, plans)
+            return answer({"plans": plans, "holdings": holdings})
 
         async def reason(request: web.Request) -> web.Response:
             site, model = request.query.get("site", ""), request.query.get("model", "")

@@ -5,11 +5,12 @@ from collections.abc import Iterator
 from fnmatch import fnmatchcase
 from pathlib import Path
 
+from agent.config.holding_kinds import ONLY_COPIES
 from agent.daemon.api.derived import RECIPIENT
 from agent.daemon.core.feature_interface import Core
+from agent.daemon.core.holdings import Change
 from agent.daemon.moves.cleanup import OUTBOX, Cleanup
 from agent.daemon.moves.samples import former_file_lists, plan_samples
-from agent.daemon.trust.site_dependents import SiteDependents
 from agent.drivers.processes.job_logs import KEPT
 from agent.foundation.countries import folded
 from agent.foundation.ids import Digest
@@ -75,7 +76,7 @@ async def obstacles(core: Core, place: str) -> list[str]:
     if forbidden := forbidden_versions(site, place):
         found += [
             f"it has the only copy of {name}, which may not be in {place}: deploy that at another site, or retire it"
-            for name in (await SiteDependents(site, core.mesh).of(site.me))["only_copies"]
+            for name in await core.holdings.find(ONLY_COPIES, site.me, Change("move"))
             if name in forbidden
         ]
     return found + (await _plan_samples(core, place))[0]

@@ -11,6 +11,7 @@ from agent.catalog.deployment_site_matching import place_of, selects
 from agent.catalog.settings_documents import selects_place
 from agent.daemon.api.json_bodies import Json
 from agent.daemon.core.feature_interface import Core
+from agent.daemon.core.holdings import Change
 from agent.daemon.moves.border import forbidden_versions, is_crossed, what_stays
 from agent.daemon.moves.former_names import users_of
 from agent.foundation.errors import Busy, NotFound, Refused, Unreachable, UsageError
@@ -45,7 +46,7 @@ async def plan(core: Core, known: Sequence[Identity], wanted: Mapping[str, Any])
 
     Raises:
         UsageError, NotFound: there is no such site, or the name or place cannot be used.
-        Refused: the site is too old, or a model would lose its last server and ``force`` is not set.
+        Refused: the site is too old, or a model's last server or its own work would stop and ``force`` is not set.
     """
     for key, value in wanted.items():
         if not isinstance(value, bool if key == "force" else str):
@@ -67,9 +68,13 @@ async def plan(core: Core, known: Sequence[Identity], wanted: Mapping[str, Any])
         return result
     if after.name != before.name and (clash := name_clash(move, known, site.catalog.of_kind(SiteMove))):
         raise UsageError(f"the name {after.name} is taken", why=clash, mend="choose another name")
+    is_forced = wanted.get("force", False)
+    gained, lost = _model_notes(site, known, target, after, is_forced=is_forced)
     result["notes"] += [
         *(f"this replaces the waiting move to {', '.join(one['after'].values())}" for one in waiting),
-        *_model_notes(site, known, target, after, is_forced=wanted.get("force", False)),
+        *gained,
+        *lost.values(),
+        *await _holding_notes(core, target, Change("move", tuple(lost)), is_forced=is_forced),
         *_settings_notes(site, before, after),
         *([what_stays(after.jurisdiction)] if is_crossed(before, after) else []),
     ]
@@ -110,7 +115,9 @@ def _users_of(site: Site, name: str) -> list[str]:
 
 def _model_notes(
     site: Site, known: Sequence[Identity], target: Identity, after: Claims, *, is_forced: bool
-) -> Iterator[str]:
+) -> tuple[list[str], dict[str, str]]:
+    """Return sentences on the models that the site gains, and one for each model that it loses."""
+    gained, lost = list[str](), dict[str, str]()
     groups, versions = site.trust.groups, site.versions.all_versions()
     running = {site.me, *(key for key, one in site.swim.members().items() if one.state == "alive")}
     others = [place_of(one.claims) for one in known if one.site in running and one is not target]
@@ -121,7 +128,7 @@ def _model_notes(
             continue
         was, will = (selects(deployment, version.residency, place_of(one), groups) for one in (target.claims, after))
         if will and not was:
-            yield f"it {'may begin' if deployment.replicas else 'begins'} to serve {name}"
+            gained.append(f"it {'may begin' if deployment.replicas else 'begins'} to serve {name}")
         elif was and not will:
             is_last = not any(selects(deployment, version.residency, one, groups) for one in others)
             if is_last and not is_forced:
@@ -130,7 +137,19 @@ def _model_notes(
                     why=f"its deployment or its residency excludes the new place of {target.claims.name}",
                     mend="deploy it at another site first, or add --force",
                 )
-            yield f"it no longer serves {name}" + ", and no other running site does" * is_last
+            lost[name] = f"it no longer serves {name}" + ", and no other running site does" * is_last
+    return gained, lost
+
+
+async def _holding_notes(core: Core, target: Identity, change: Change, *, is_forced: bool) -> list[str]:
+    holdings = await core.holdings.of(target.site, change)
+    if not is_forced and (reasons := [row["text"] for row in holdings if row["action"] == "refuse"]):
+        raise Refused(
+            f"work at {target.claims.name} would stop after the move",
+            why=". Also: ".join(reasons),
+            mend="let the deployments select its new place first, or add --force",
+        )
+    return [row["text"] for row in holdings if change.lost_models or row["action"] != "unknown"]
 
 
 def _settings_notes(site: Site, before: Claims, after: Claims) -> Iterator[str]:

@@ -10,6 +10,7 @@ from agent.daemon.api.json_bodies import Json, answer
 from agent.daemon.api.roles import PageRoute
 from agent.daemon.core.feature_interface import Core, Feature
 from agent.daemon.core.outlets import Itemized
+from agent.daemon.streams.holdings import stream_holdings
 from agent.daemon.streams.page import VIEW, PageStreams
 from agent.daemon.streams.status import StreamStatus
 from agent.daemon.streams.supervisor import StreamSupervisor
@@ -38,6 +39,7 @@ def wire_streams(core: Core, audit: AuditLog) -> Feature:
 
     return Feature(
         derives_from=status.origins,
+        holdings=stream_holdings(core, status, worker, shapes),
         views=[VIEW],
         routes=[*page.routes(), PageRoute("viewer", web.get("/1/streams", show)), web.get("/1/own-streams", show)],
         member_questions={"streams": Itemized(listing)},

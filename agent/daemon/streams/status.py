@@ -74,6 +74,11 @@ class StreamStatus:
         self._origins = {run.source: run.origin for run in self._plan.values()}
 
     @property
+    def backlog(self) -> dict[str, int] | None:
+        """The events that wait, by sink, without those that are just being sent; None before the first report."""
+        return self._delivery.get("backlog")
+
+    @property
     def has_waiting_events(self) -> bool:
         """Whether any sink has yet to get events."""
         return any(one["waiting"] for one in self._delivery["sinks"].values())

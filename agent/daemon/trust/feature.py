@@ -13,11 +13,11 @@ from agent.daemon.core.findings import Check, Finding
 from agent.daemon.core.outlets import NO_DATA
 from agent.daemon.trust import only_admin_key, people, removed_key_checks
 from agent.daemon.trust.certificate_renewal import CertificateRenewal, CertificateUsers
+from agent.daemon.trust.holdings import dependent_sites
 from agent.daemon.trust.issuer_promotion import IssuerSetup
 from agent.daemon.trust.join_server import JoinServer, living_records
 from agent.daemon.trust.log_commands import AdminTrust
 from agent.daemon.trust.retired_issuers import retired_issuers, sync_certificates
-from agent.daemon.trust.site_dependents import SiteDependents
 from agent.drivers.mesh.server import MeshServer
 from agent.identity.certificates import key_id
 from agent.identity.expired_certificate_instructions import join_commands
@@ -87,14 +87,9 @@ def wire_trust(core: Core, book: Sequence[Introduction]) -> TrustFeature:
 
     return TrustFeature(
         derives_from=NO_DATA,
+        holdings=dependent_sites(site),
         views=VIEWS,
-        routes=[
-            *joining.routes(),
-            *renewing.routes(),
-            *admin.routes(),
-            *people.routes(core),
-            *SiteDependents(site, core.mesh).routes(),
-        ],
+        routes=[*joining.routes(), *renewing.routes(), *admin.routes(), *people.routes(core)],
         questions={
             "token": joining.token_for_admin,
             "renew": renewing.renew_for_admin,

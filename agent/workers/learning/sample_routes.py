@@ -2,6 +2,7 @@
 
 ======  ============================  ===========================================================================
 GET     /1/samples/NAME               ``?labeller=L&skip=N``: some samples; by default those without a label
+                                      ``?labelled_after=NEXT``: all labelled samples, page by page from 0
 GET     /1/samples/NAME/pictures/ID   a sample's picture
 POST    /1/samples/NAME/labels        ``{"labels": {ID: LABEL}}`` from a person, or with ``"is_import"`` from a tool
 GET     /1/samples/NAME/keys          ``?column=C&after=NEXT``: rows as ``[KEYS, ROWS, *ADDRESS]``; by default the
@@ -63,9 +64,11 @@ class SampleRoutes:
         labeller: Any = request.query.get("labeller") or None
         if labeller not in (None, *get_args(Labeller)) or not skip.isdecimal():
             raise UsageError(f"labeller must be one of {', '.join(get_args(Labeller))}, and skip a number")
-        samples = collector.store.queue(labeller, LISTED_MAX, skipped=int(skip))
         kind = {"task": collector.task, "classes": collector.classes, "label_column": collector.label_column}
-        return answer({**kind, "samples": samples})
+        if (after := request.query.get("labelled_after", "")).isdecimal():
+            page, last = collector.store.page(int(after), LISTED_MAX)
+            return answer({**kind, "samples": [sample for sample in page if sample.label is not None], "next": last})
+        return answer({**kind, "samples": collector.store.queue(labeller, LISTED_MAX, skipped=int(skip))})
 
     async def _picture(self, request: web.Request) -> web.Response:
         store = self._collector(request).store

@@ -153,7 +153,7 @@ def roll_out(fleet: Fleet, *options: str) -> None:
     fleet.good_version = str(version)
     fleet.versions.append(str(version))
     while len(fleet.versions) > VERSIONS_KEPT:
-        fleet.as_admin("model", "retire", f"scale:{fleet.versions.pop(0)}")
+        fleet.as_admin("model", "retire", f"scale:{fleet.versions.pop(0)}", "--yes")
 
 
 def roll_out_wrong_version(fleet: Fleet) -> None:

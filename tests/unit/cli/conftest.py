@@ -392,6 +392,9 @@ class CannedSite:
     def check_intent(self, author: bytes, kind: str, _labels: Sequence[str]) -> None:
         check_author(author, kind, self.admin_keys, self._submitters())
 
+    async def affected_holdings(self, _bodies, _plans):
+        return []
+
     def plan(self, bodies: Sequence[Body]) -> list[Json]:
         """Berlin alone is alive; it is in DE."""
         labels = {(b.name, b.version): b.residency for b in bodies if isinstance(b, ModelVersion)}

@@ -82,7 +82,7 @@ export const move = (site, row) => ({
     { name: "region", title: "Region", value: row.region },
     { name: "tier", title: "Tier", value: row.tier, options: TIERS },
     { name: "jurisdiction", title: "Jurisdiction", value: row.jurisdiction, hint: "A change needs the site's own consent. You first see which data and models must go." },
-    { name: "force", title: "Force", value: false, hint: "Also if a model loses its last server." },
+    { name: "force", title: "Force", value: false, hint: "Also if a model loses its last server, or a stream its model." },
   ],
   run: (place, progress) => change(site, row, place, progress),
 });

@@ -41,10 +41,15 @@ export function siteDetails(aside, name, site, near) {
   );
   heading.focus({ preventScroll: false });
 
+  async function drainConsequences() {
+    const { holdings } = await site.get(`/1/holdings?operation=drain&name=${encodeURIComponent(name)}`);
+    return ["It takes no more work from other sites.", ...holdings.map(({ text }) => `${text[0].toUpperCase()}${text.slice(1)}.`)].join(" ");
+  }
+
   function changeDrain() {
     return site.attempt(async () => {
       const question = isDraining ? `Give ${name} work again?` : `Drain ${name}?`;
-      const why = isDraining ? "Other sites send it requests and training rounds again." : "It takes no more work from other sites. Its own applications are served as before.";
+      const why = isDraining ? "Other sites send it requests and training rounds again." : await drainConsequences();
       if (!(await site.confirm(question, isDraining ? "Undrain" : "Drain", why))) return;
       await site.ask(name, isDraining ? "undrain" : "drain");
       site.tell(isDraining ? `${name} takes work again` : `${name} is draining`);

@@ -26,7 +26,7 @@ from agent.drivers.network.http_proxy import Proxy
 from agent.drivers.system.clock import monotonic_s
 from agent.foundation.errors import AtollError, Busy, StoreFault, Unreachable
 from agent.workers.streams.sinks.connections import MqttSink, WebhookSink, connect
-from agent.workers.streams.sinks.outbox import BYTES_MAX, Event, Outbox
+from agent.workers.streams.sinks.outbox import BATCH_EVENTS_MAX, BYTES_MAX, Event, Outbox
 
 EVENT_BYTES_MAX: Final = 64 << 10
 """Half of what AWS IoT takes in one message."""
@@ -138,8 +138,12 @@ class Delivery:
     def status(self) -> dict[str, Any]:
         """Return counters since the start, and the current problems."""
         outbox = self._outbox
+        working = {name for name, sender in self._senders.items() if sender.delivered and sender.problem is None}
+        waiting = dict(outbox.waiting).items()
         return {
             "bytes": outbox.used_bytes,
+            # Beside a busy camera, one batch is nearly always on its way.
+            "backlog": {sink: count for sink, count in waiting if count > (BATCH_EVENTS_MAX if sink in working else 0)},
             "dropped": outbox.dropped + self._unstored,
             "sinks": {
                 name: {"waiting": outbox.waiting[name], "delivered": one.delivered, "problem": str(one.problem or "")}

@@ -371,7 +371,7 @@ def test_a_push_depends_only_on_the_sites_that_it_is_for(
     canned.model_states, rows = [(state, "the operator did it")], canned.models
     paris = {"name": "paris", "state": "ready", "reason": "", "service_us": 10}
     monkeypatch.setattr(canned, "models", lambda _: [{**row, "sites": [*row["sites"], paris]} for row in rows()])
-    plan = {"magika": {"expected": sites or ["berlin", "paris"], "losing": []}}
+    plan = {"magika": {"expected": sites or ["berlin", "paris"], "losing": [], "is_confirmed": False}}
     monkeypatch.setattr(model_push, "confirm_losses", lambda *_: plan)
     found = push(*(["--sites", *sites] if sites else ["--everywhere"]), "--timeout", "1s", "--json")
     assert (found.code, json.loads(found.out)["ready"]) == (0, True)

@@ -15,6 +15,7 @@ import pytest
 from agent.cli.site import backup, backup_file
 from agent.config.read import load
 from agent.daemon.core.startup_state_loading import BOOT_EPOCH_JUMP, barred_because, raise_boot_epoch
+from agent.drivers.database.sample_store import Sample, SampleStore
 from agent.drivers.database.store import Store
 from agent.drivers.database.store_downgrade import copy_for
 from agent.drivers.system import age_encryption, keystore
@@ -140,7 +141,7 @@ def test_what_cannot_be_restored_is_named_and_leaves_nothing(
         return found.err
 
     with monkeypatch.context() as newer:
-        newer.setattr(backup_file, "FORMAT", 2)
+        newer.setattr(backup_file, "FORMAT", 3)
         assert bare("backup", file, "--config", founded, *secret).code == 0
     assert "was made by a newer Atoll" in refusal()
     file.unlink()
@@ -186,3 +187,34 @@ def test_the_copy_that_a_newer_version_has_made_comes_back(bare: "Atoll", founde
     done = bare("restore", copy, "--config", founded, "--replace")
     assert "does not vote in training jobs" in done.out, done.err
     assert write(founded, []) > former + BOOT_EPOCH_JUMP
+
+
+def test_samples_come_back_only_if_chosen_and_never_replace_newer_ones(founded, bare, tmp_path, secret):
+    folder = load(founded).samples_dir / "door"
+    with closing(SampleStore(folder)) as store:
+        for name in ("ann", "bob", "evicted"):
+            store.add(Sample(name, 1.0, "random", file=f"{name}.jpg", label="cat", labeller="person"), name.encode())
+    (folder / "pictures/evicted.jpg").unlink()
+
+    def run(verb, file, *options):
+        done = bare(verb, tmp_path / file, "--config", founded, *secret, *options)
+        assert done.code == 0, done.err
+        return done.out + done.err
+
+    def pictures():
+        with closing(SampleStore(folder)) as store:
+            return [(store.pictures / sample.file).read_bytes() for sample in store.labelled()]
+
+    assert "omits      labelled samples" in run("backup", "small")
+    assert "omits      labelled samples" not in run("backup", "whole", "--with-samples")
+    with closing(SampleStore(folder)) as store:
+        store.remove([store.sample("bob"), store.sample("evicted")])
+    assert "are unchanged" in run("restore", "whole", "--replace")
+    assert pictures() == [b"ann"]
+
+    shutil.rmtree(folder)
+    assert "labelled samples" in run("restore", "small", "--replace")
+    run("restore", "whole", "--replace", "--without-samples")
+    assert not folder.exists()
+    assert "every person who was forgotten since" in run("restore", "whole", "--replace")
+    assert pictures() == [b"ann", b"bob"]

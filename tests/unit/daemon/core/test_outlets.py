@@ -1,7 +1,7 @@
 """A feature that only names its origins gives nothing to those who may not get their figures."""
 
 from types import SimpleNamespace
-from unittest.mock import AsyncMock
+from unittest.mock import AsyncMock, Mock
 
 import orjson
 import pytest
@@ -23,7 +23,9 @@ FALL = Finding("falls", "problem", "somebody has fallen")
 
 
 def core_with(origin, **outlets):
-    core = SimpleNamespace(features=[], questions=made(), effect_runner=SimpleNamespace(on_documents=[]))
+    core = SimpleNamespace(
+        features=[], holdings=Mock(), questions=made(), effect_runner=SimpleNamespace(on_documents=[])
+    )
     Core.add(core, Feature(derives_from=lambda: [origin], **outlets))
     return core
 

@@ -1,0 +1,101 @@
+"""Writes labelled samples in formats that other tools, and Atoll's own jobs, read."""
+
+import json
+import sys
+from collections.abc import Callable, Mapping, Sequence
+from contextlib import suppress
+from datetime import UTC, datetime
+from pathlib import Path
+from typing import Any
+
+from agent.bundles.column_kinds import column_name
+from agent.cli.shared.client import Json
+from agent.cli.shared.csv_tables import csv_text
+from agent.foundation.errors import NotFound, UsageError
+
+
+def write_export(
+    folder: Path, dataset: Mapping[str, Any], samples: Sequence[Json], wanted: str, picture_of: Callable[[str], bytes]
+) -> int:
+    """Fill a new folder, and return the number of its samples. ``wanted``: the format; empty: the usual one."""
+    has_pictures = any(sample["file"] for sample in samples)
+    formats = ("coco", "yolo") if dataset["task"] == "boxes" else ("folders",) if has_pictures else ("csv", "jsonl")
+    if (chosen := wanted or formats[0]) not in formats and samples:
+        raise UsageError(f"these samples cannot be written as {chosen}", mend=f"choose {' or '.join(formats)}")
+    folder.mkdir(0o700, parents=True)
+    written = []
+    for sample in samples:
+        with suppress(NotFound):  # it has given way to a newer one
+            if sample["file"]:
+                parent = str(sample["label"]) if chosen == "folders" else "images"
+                _write(folder, f"{parent}/{sample['file']}", picture_of(sample["id"]))
+            written.append(sample)
+    files = {}
+    if chosen in ("coco", "yolo"):
+        # The model's order comes first, so that all sites give a class the same number.
+        used = sorted({box["label"] for sample in written for box in sample["label"]})
+        classes = {name: number for number, name in enumerate(dict.fromkeys([*dataset["classes"], *used]))}
+        files = (_coco if chosen == "coco" else _yolo)(written, classes)
+    elif chosen != "folders":
+        files = {f"labelled.{chosen}": _table(written, dataset["label_column"], chosen)}
+    for name, text in (files | {"provenance.log": "".join(map(_provenance, written))}).items():
+        _write(folder, name, text.encode())
+    return len(written)
+
+
+def _write(folder: Path, name: str, content: bytes) -> None:
+    if not (path := folder / name).resolve().is_relative_to(folder.resolve()):
+        raise UsageError(f"the class of {name!r:.120} cannot be the name of a folder", mend="label it again")
+    path.parent.mkdir(parents=True, exist_ok=True)
+    path.write_bytes(content)
+
+
+def _provenance(sample: Json) -> str:
+    """Kept apart from the data, where a job would take it for features."""
+    told = {key: sample[key] for key in ("id", "labeller", "request", "row", "keys", "source", "version")}
+    return json.dumps(told | {"at": datetime.fromtimestamp(sample["at"], UTC).isoformat()}) + "\n"
+
+
+def _table(samples: Sequence[Json], label_column: str, chosen: str) -> str:
+    rows = [
+        {column_name(name): cell for name, cell in (*sample["cells"].items(), (label_column, sample["label"]))}
+        for sample in samples
+    ]
+    if chosen == "jsonl":
+        return "".join(json.dumps(row) + "\n" for row in rows)
+    columns = [*dict.fromkeys(name for row in rows for name in row)]
+    lines = [
+        [json.dumps(cell) if isinstance(cell, list | dict) else cell for cell in map(row.get, columns)] for row in rows
+    ]
+    text = csv_text(columns, lines, "\r\n")
+    if text.count("'") > sum(str(cell).count("'") for line in (columns, *lines) for cell in line):
+        print("note: texts that look like formulas got an apostrophe; --format jsonl changes nothing", file=sys.stderr)
+    return text
+
+
+def _coco(samples: Sequence[Json], classes: Mapping[str, int]) -> dict[str, str]:
+    images, annotations = list[Json](), list[Json]()
+    for number, sample in enumerate(samples, 1):
+        size = {"width": sample["width"], "height": sample["height"]}
+        images.append({"id": number, "file_name": f"images/{sample['file']}", **size})
+        for box in sample["label"]:
+            left, top, right, bottom = box["box"]
+            width, height = round(right - left, 2), round(bottom - top, 2)
+            ids = {"id": len(annotations) + 1, "image_id": number, "category_id": classes[box["label"]] + 1}
+            annotations.append({**ids, "bbox": [left, top, width, height], "area": width * height, "iscrowd": 0})
+    categories = [{"id": number + 1, "name": name} for name, number in classes.items()]
+    content = {"info": {"type": "bbox"}, "images": images, "annotations": annotations, "categories": categories}
+    return {"annotations.json": json.dumps(content)}
+
+
+def _yolo(samples: Sequence[Json], classes: Mapping[str, int]) -> dict[str, str]:
+    # Ultralytics demands `val`; its own small data sets also name one folder twice.
+    files = {"data.yaml": f"train: images\nval: images\nnames: {json.dumps([*classes], ensure_ascii=False)}\n"}
+    for sample in samples:
+        lines, sizes = [], (sample["width"], sample["height"]) * 2
+        for box in sample["label"]:
+            left, top, right, bottom = (edge / size for edge, size in zip(box["box"], sizes, strict=True))
+            shares = ((left + right) / 2, (top + bottom) / 2, right - left, bottom - top)
+            lines.append(f"{classes[box['label']]} {' '.join(f'{share:.6f}' for share in shares)}\n")
+        files[f"labels/{Path(sample['file']).stem}.txt"] = "".join(lines)
+    return files

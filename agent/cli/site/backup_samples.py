@@ -1,0 +1,65 @@
+"""Puts the samples of data sets that collect into a backup, and brings them back."""
+
+import shutil
+import sqlite3
+from collections.abc import Iterator
+from contextlib import closing, suppress
+from pathlib import Path
+from tempfile import TemporaryFile
+from typing import BinaryIO
+
+from agent.cli.site.backup_file import STATE
+from agent.config.settings import SiteSettings
+from agent.drivers.system.directory_fsync_and_listing import synced
+from agent.foundation.errors import StoreFault
+
+DATABASE = "samples.db"
+LOCK_WAIT_S = 60.0
+"""The learning worker writes the whole file anew after samples are forgotten."""
+
+
+def datasets_in(samples_dir: Path) -> list[str]:
+    """Return the names of the data sets that have a database there."""
+    return sorted(file.parent.name for file in samples_dir.glob(f"[!.]*/{DATABASE}"))
+
+
+def sample_parts(settings: SiteSettings, dataset: str) -> Iterator[tuple[str, BinaryIO]]:
+    """Yield the parts for ``write_backup``, whether or not the site runs. Each is open until the next is asked for."""
+    folder = settings.samples_dir / dataset
+    prefix = f"{STATE}{folder.relative_to(settings.state_dir)}"
+    # The copy has no name, so a killed command leaves nothing that `atoll dataset forget` would miss.
+    with TemporaryFile(dir=folder) as copy:
+        try:
+            with closing(sqlite3.connect(folder / DATABASE, LOCK_WAIT_S)) as database:
+                database.execute("begin")  # from the first read on, this keeps writers out
+                pictures = [name for (name,) in database.execute("select file from samples where file != ''")]
+                with (folder / DATABASE).open("rb") as original:
+                    shutil.copyfileobj(original, copy)
+        except (sqlite3.Error, OSError) as error:
+            mend = f"check {folder} and its free space, or leave out --with-samples"
+            raise StoreFault(f"the samples of {dataset} cannot be copied", why=str(error), mend=mend) from error
+        yield f"{prefix}/{DATABASE}", copy
+    for name in (Path(picture).name for picture in pictures):
+        with suppress(FileNotFoundError), (folder / "pictures" / name).open("rb") as picture:  # or deleted meanwhile
+            yield f"{prefix}/pictures/{name}", picture
+
+
+def restore_samples(staged: Path, samples_dir: Path) -> list[str]:
+    """Move unpacked data sets to their place, and return their names.
+
+    A data set that is still on this machine stays: it has newer labels, and lacks what was forgotten since the backup.
+    """
+    restored = [name for name in datasets_in(staged) if not (samples_dir / name).exists()]
+    for name in restored:
+        with closing(sqlite3.connect(staged / name / DATABASE)) as database, database:
+            database.execute("pragma secure_delete = on")
+            pictures = database.execute("select id, file from samples where file != ''").fetchall()
+            deleted = [(sample,) for sample, file in pictures if not (staged / name / "pictures" / file).exists()]
+            database.executemany("delete from samples where id = ?", deleted)  # while the backup was being written
+        samples_dir.mkdir(0o700, exist_ok=True)
+        unfinished = samples_dir / f"{name}.restoring"  # the folder may be on another disk
+        shutil.rmtree(unfinished, ignore_errors=True)
+        shutil.move(staged / name, unfinished)
+        unfinished.rename(samples_dir / name)
+        synced(samples_dir)
+    return restored

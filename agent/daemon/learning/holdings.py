@@ -1,0 +1,28 @@
+"""Finds this site's labelled samples, its teachers, and the data sets whose requests wait for feedback."""
+
+from agent.config.holding_kinds import AWAITED_FEEDBACK, LABELS, TEACHERS, HoldingKind
+from agent.daemon.core.feature_interface import Core
+from agent.daemon.core.holdings import Change, Finder, Found, Uncertain
+from agent.daemon.learning.supervisor import LearningSupervisor
+from agent.foundation.ids import SiteId
+
+
+def learning_holdings(core: Core, supervisor: LearningSupervisor) -> dict[HoldingKind, Finder]:
+    """For ``Feature.holdings``."""
+
+    def labels(*_: object) -> Found:
+        for name in (file.parent.name for file in LABELS.files(core.settings)):
+            if (counts := supervisor.status["datasets"].get(name)) is None:
+                yield Uncertain(name, "that data set does not collect now")
+            elif counts["labelled"]:
+                yield f"{counts['labelled']} in {name}"
+
+    def teachers(_: SiteId, change: Change) -> Found:
+        for name, dataset in core.settings.datasets.items():
+            if dataset.teacher and change.affects(dataset.teacher):
+                yield f"{dataset.teacher} for {name}"
+
+    def awaiting(*_: object) -> Found:
+        return [name for name, dataset in core.settings.datasets.items() if dataset.feedback_days]
+
+    return {LABELS: labels, TEACHERS: teachers, AWAITED_FEEDBACK: awaiting}

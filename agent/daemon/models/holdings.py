@@ -1,0 +1,108 @@
+"""Finds the models that a site serves, and those that the cluster would lose with it."""
+
+import asyncio
+from collections.abc import Iterable, Sequence
+from contextlib import suppress
+
+from agent.config.holding_kinds import LOCAL_MODELS, ONLY_COPIES, ONLY_SERVED, HoldingKind
+from agent.daemon.core.holdings import Change, Finder
+from agent.drivers.mesh.client import MeshClient
+from agent.foundation.errors import AtollError
+from agent.foundation.ids import Digest, SiteId
+from agent.membership.member import Member
+from agent.site.site import Site
+from agent.wire.catalog_documents import ModelVersion
+from agent.wire.gateway_control_messages import model_key
+from agent.wire.mesh_calls import Have, HaveReply
+
+ASKED_MAX = 64
+"""Most members that are asked which files they have.
+
+In a larger fleet, a copy may be missed at a site that neither serves the model nor received the push.
+"""
+BLOBS_PER_CALL = 256
+"""As many as ``Have`` takes."""
+ASKING_S_MAX = 4.0
+"""Time limit for the answers. It is short, because the revocation of a stolen site waits for them."""
+
+
+class ModelHoldings:
+    """Answers for this site or any member."""
+
+    def __init__(self, site: Site, mesh: MeshClient) -> None:
+        self._site, self._mesh = site, mesh
+
+    def finders(self) -> dict[HoldingKind, Finder]:
+        """For ``Feature.holdings``."""
+        return {LOCAL_MODELS: self._local, ONLY_SERVED: self._only_served, ONLY_COPIES: self._only_copies}
+
+    def _local(self, target: SiteId, change: Change) -> set[str]:
+        versions = ready_at(self._site, target, self._site.versions.all_versions().values())
+        return {version.name for version in versions if change.affects(version.name)}
+
+    def _only_served(self, target: SiteId, _: Change) -> list[str]:
+        return _named(ready_at(self._site, target, self._not_served_elsewhere(target)))
+
+    def _living(self, target: SiteId) -> list[Member]:
+        members = self._site.swim.members().values()
+        return [member for member in members if member.state == "alive" and member.site != target]
+
+    def _not_served_elsewhere(self, target: SiteId) -> list[ModelVersion]:
+        site = self._site
+        records = [site.swim.record, *(member.record for member in self._living(target))]
+        # A drained site answers no other site.
+        running = {record.site for record in records if record.status == "alive"} - {target}
+        elsewhere = frozenset[bytes]().union(*(_ready_keys(site, other) for other in running))
+        versions = (version for version in site.versions.all_versions().values() if not version.is_retired)
+        return [version for version in versions if model_key(version.name, version.version) not in elsewhere]
+
+    async def _only_copies(self, target: SiteId, _: Change) -> list[str]:
+        """The versions whose files no other site has, unless ``target`` says that it lacks them too."""
+        site, versions, living = self._site, self._not_served_elsewhere(target), self._living(target)
+        member = site.swim.members().get(target)
+        if target != site.me and member is None:
+            versions = [one for one in versions if one.origin == target]
+        kept = set() if target == site.me else set(site.held)
+        blobs = sorted({blob for one in versions for blob in one.blobs} - kept)
+        origins = {one.origin for one in versions}
+        asked = sorted(living, key=lambda one: one.site not in origins)[:ASKED_MAX]
+        if member is not None and member.state == "alive":
+            asked.append(member)
+        answers = await asyncio.gather(*(self._held_by(one, blobs) for one in asked))
+        held = {one.site: found for one, found in zip(asked, answers, strict=True)}
+        there = site.held if target == site.me else held.pop(target, None)
+        kept = kept.union(*filter(None, held.values()))
+        missing = ((version, set(version.blobs) - kept) for version in versions)
+        return _named(version for version, lacking in missing if lacking and (there is None or lacking & there))
+
+    async def _held_by(self, member: Member, blobs: Sequence[Digest]) -> set[Digest] | None:
+        """Return which of the blobs a member has; None if the member does not answer."""
+        found: set[Digest] = set()
+        with suppress(AtollError, TimeoutError):
+            async with asyncio.timeout(ASKING_S_MAX):
+                for first in range(0, len(blobs), BLOBS_PER_CALL):
+                    call = Have(tuple(blobs[first : first + BLOBS_PER_CALL]))
+                    endpoint = member.record.endpoint
+                    _, reply = await self._mesh.call(member.site, endpoint, call, ASKING_S_MAX)
+                    if not isinstance(reply, HaveReply):
+                        return None
+                    found.update(one for one, has in zip(call.blobs, reply.held, strict=False) if has)
+                return found
+        return None
+
+
+def ready_at(site: Site, target: SiteId, versions: Iterable[ModelVersion]) -> list[ModelVersion]:
+    """Return those of the versions that are ready at ``target``, as far as ``site`` knows."""
+    keys = _ready_keys(site, target)
+    return [version for version in versions if model_key(version.name, version.version) in keys]
+
+
+def _ready_keys(site: Site, target: SiteId) -> frozenset[bytes]:
+    if target == site.me:
+        return frozenset(key for key, item in site.site_models.items.items() if item.stage == "ready")
+    member = site.swim.members().get(target)
+    return frozenset() if member is None else member.ready
+
+
+def _named(versions: Iterable[ModelVersion]) -> list[str]:
+    return [f"{version.name}:{version.version}" for version in versions]

@@ -1,0 +1,53 @@
+"""Finds this site's streams, its undelivered events and its drawings."""
+
+import asyncio
+import sqlite3
+from contextlib import closing
+from pathlib import Path
+
+from agent.config.drawn_shapes import DrawnShapes
+from agent.config.holding_kinds import DRAWINGS, EVENTS, STREAMS, HoldingKind
+from agent.daemon.core.feature_interface import Core
+from agent.daemon.core.holdings import Change, Finder, Found, Uncertain
+from agent.daemon.core.on_demand_worker import OnDemandWorker
+from agent.daemon.streams.plan import plan_runs
+from agent.daemon.streams.status import StreamStatus
+from agent.foundation.ids import SiteId
+from agent.wire.documents.stream import Stream
+
+
+def stream_holdings(
+    core: Core, status: StreamStatus, worker: OnDemandWorker, shapes: DrawnShapes
+) -> dict[HoldingKind, Finder]:
+    """For ``Feature.holdings``."""
+
+    def streams(_: SiteId, change: Change) -> Found:
+        for run in plan_runs(core.site.catalog.of_kind(Stream), core.settings, core.site.identities.groups):
+            model = change.stream_models.get(run.stream.name, run.stream.model)
+            if run.may_run and change.affects(model):
+                may_leave = change.lost_models and core.settings.sources[run.source].residency
+                fallback = " from here or another site within its residency" if may_leave else ""
+                yield f"{run.stream.name} on {run.source} needs {model}{fallback}"
+
+    async def events(*_: object) -> Found:
+        if not (outbox := next(iter(EVENTS.files(core.settings)), None)):
+            return []
+        backlog = status.backlog if worker.process else await asyncio.to_thread(_read_backlog, outbox)
+        if backlog is None:
+            return [Uncertain("", "its outbox cannot be read now")]
+        return [f"{count} for sink {sink}" for sink, count in backlog.items()]
+
+    def drawings(*_: object) -> Found:
+        sources = core.settings.sources
+        return [name for name, source in shapes.applied(sources).items() if source != sources[name]]
+
+    return {STREAMS: streams, EVENTS: events, DRAWINGS: drawings}
+
+
+def _read_backlog(outbox: Path) -> dict[str, int] | None:
+    """Events outlive their stream and their sink, and then no worker runs that could count them."""
+    try:
+        with closing(sqlite3.connect(outbox, timeout=0)) as database:
+            return dict(database.execute("SELECT sink, count(*) FROM events WHERE sink > '' GROUP BY sink"))
+    except sqlite3.Error:
+        return None

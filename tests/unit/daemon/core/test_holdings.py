@@ -1,0 +1,43 @@
+"""A site that cannot say what it holds never counts as empty."""
+
+from unittest.mock import AsyncMock, Mock
+
+import pytest
+
+from agent.config.holding_kinds import KINDS, LABELS
+from agent.daemon.api.derived import answering
+from agent.daemon.core.holdings import Change, Holdings
+from agent.foundation.errors import Refused, Unreachable
+from agent.training.origin_policy import Recipient
+from agent.wire.origin import Origin
+
+HERE, SHOP = b"h" * 32, b"s" * 32
+
+
+def empty_site(reply=None):
+    holdings = Holdings(Mock(me=HERE), Mock(ask=AsyncMock(side_effect=[reply])))
+    holdings.register(dict.fromkeys(KINDS.values(), lambda *_: []), list)
+    return holdings
+
+
+@pytest.mark.parametrize(
+    "reply",
+    [Unreachable("off"), Refused("older"), {"site": "another", "holdings": []}, {"site": SHOP.hex(), "holdings": [1]}],
+)
+async def test_a_site_without_a_usable_answer_is_unknown(reply):
+    (row,) = await empty_site(reply).of(SHOP, Change("retire"))
+    assert row["action"] == "unknown"
+    assert "undelivered events" in row["text"]
+
+
+async def test_a_site_outside_the_residency_does_not_learn_whether_there_are_labels():
+    async def told(place, labels):
+        holdings = empty_site()
+        holdings.register({LABELS: lambda *_: labels}, lambda: [Origin("dataset", "visits", ("DE",))])
+        with answering(Recipient("elsewhere", place)):
+            return (await holdings.answer({"operation": "retire"}, ""))["holdings"]
+
+    assert await told("DE", []) == []
+    assert (await told("DE", ["3 in visits"]))[0]["names"] == ["3 in visits"]
+    assert await told("US", ["3 in visits"]) == (abroad := await told("US", []))
+    assert abroad[0]["action"] == "refuse"
