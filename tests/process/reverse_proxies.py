@@ -14,7 +14,7 @@ NGINX = """daemon off; master_process off; pid pid; events {{}}
 http {{
     access_log off;
     client_body_temp_path t; proxy_temp_path t; fastcgi_temp_path t; uwsgi_temp_path t; scgi_temp_path t;
-    map $remote_user $groups {{ dana staff; omar "staff, platform"; eve guests; }}
+    map $remote_user $groups {{ dana staff; omar "staff,platform"; eve "guests, platform"; }}
     server {{
         listen {host}:{port} ssl; ssl_certificate {pem}; ssl_certificate_key {key};
         {more}

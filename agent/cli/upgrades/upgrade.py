@@ -161,8 +161,9 @@ def status(args: argparse.Namespace) -> int:
         print("There has been no upgrade.")
         return 0
     _print_release(release)
-    for site, text in [*progress_by_site(admin_client(args), RELEASE, "", release["version"]).items()][:ROWS_MAX]:
-        print(f"download   {clean(site)}: {text}")
+    if any(site["stage"] == "waiting" for wave in release["waves"] for site in wave):
+        for site, text in [*progress_by_site(admin_client(args), RELEASE, "", release["version"]).items()][:ROWS_MAX]:
+            print(f"download   {clean(site)}: {text}")
     return 0
 
 

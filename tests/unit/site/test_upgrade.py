@@ -360,6 +360,7 @@ def test_a_site_on_a_paid_link_waits_for_the_night_unless_it_alone_is_named() ->
     fleet.submit(release(sites=names, rollout=terms))
     fleet.run(10)
     assert "22:00-06:00" in site.upgrade.part.why_waiting
+    assert site.upgrade.missing_package(fleet.world.now)[1:] == (Build("m1", PACKAGE, 10), True)
     fleet.submit(release("2.1", sites=names[:1], rollout=terms))
     fleet.run(15)
     assert paid.version == "2.1"
