@@ -10,7 +10,6 @@ from agent.daemon.api.derived import RECIPIENT
 from agent.daemon.core.feature_interface import Core
 from agent.daemon.core.holdings import Change
 from agent.daemon.moves.cleanup import OUTBOX, Cleanup
-from agent.daemon.moves.samples import former_file_lists, plan_samples
 from agent.drivers.processes.job_logs import KEPT
 from agent.foundation.countries import folded
 from agent.foundation.ids import Digest
@@ -95,6 +94,8 @@ async def deletions(core: Core, place: str) -> list[str]:
 
 
 async def _plan_samples(core: Core, place: str) -> tuple[list[str], list[str]]:
+    from agent.daemon.moves.samples import plan_samples  # noqa: PLC0415 - few sites ever move
+
     deleted = {folder.name for folder, _ in _forbidden_samples(core, place)}
     return await asyncio.to_thread(plan_samples, core.settings, place, core.site.trust.groups, deleted)
 
@@ -132,6 +133,8 @@ def cleanup_for(core: Core, place: str) -> tuple[Cleanup, list[str]]:
 
 def _forbidden_records(core: Core, place: str) -> Iterator[tuple[str, list[Path]]]:
     """Yield what the site has recorded itself, for people and as files."""
+    from agent.daemon.moves.samples import former_file_lists  # noqa: PLC0415 - few sites ever move
+
     if logs := _forbidden_logs(core, place):
         yield f"logs of models and jobs that may not be in {place}: {len(logs)}", logs
     if any(core.settings.streams_dir.glob(f"{OUTBOX}*")):  # only the stream worker can open it now

@@ -14,7 +14,6 @@ from pathlib import Path
 
 from agent.config.settings import SiteSettings
 from agent.daemon.core.printed_data import empty_logs
-from agent.daemon.moves.samples import delete_samples
 from agent.drivers.blobs.blob_store import BlobStore
 from agent.drivers.system import keystore
 from agent.drivers.system.directory_fsync_and_listing import synced
@@ -54,6 +53,8 @@ async def clean_up_after_move(settings: SiteSettings, place: str, groups: Sequen
     file = settings.identity_dir / FILE_NAME
     if not file.exists():
         return
+    from agent.daemon.moves.samples import delete_samples  # noqa: PLC0415 - few sites ever move
+
     try:
         data = await asyncio.to_thread(file.read_bytes)
         cleanup = unpack(Cleanup, data, len(data))
