@@ -244,7 +244,7 @@ def _text_and_numbers(value: object) -> object:
     if isinstance(value, tuple):
         return tuple(_text_and_numbers(one) for one in value)
     if isinstance(value, Privacy):
-        return {key: one for key, one in asdict(value).items() if key != "rounds"}
+        return {key: one for key, one in asdict(value).items() if key != "rounds" and one != ""}
     if is_dataclass(value):
         return {one.name: _text_and_numbers(getattr(value, one.name)) for one in fields(value)}
     return value

@@ -71,6 +71,8 @@ class LocalData:
     samples: PathText = omitted("")
     """The labelled samples of a data set that collects beside its ``path``; jobs read both."""
     minimum: Minimum = omitted(NO_MINIMUM)
+    holds_out_persons: bool = omitted(False)
+    """Divide the rows as for ``Privacy.group_column``: a trial evaluates such a job without its privacy."""
     samples_origin: PathText = omitted("")
     """If ``samples`` is a launcher's copy, the path of the original; the keys of its pictures depend on that path."""
     hidden: Annotated[str, AtMost(200)] = omitted("")

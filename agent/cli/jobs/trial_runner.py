@@ -80,6 +80,7 @@ class JobTrial:
         ``gpu``: as ``training.gpu``, for all sites.
         """
         self._jobs = [replace(job, id=JobId(f"site-{number + 1}")) for number in range(sites)]
+        sample = replace(sample, holds_out_persons=bool(job.privacy.group_column))
         self._data = [replace(sample, part=number, parts=sites) for number in range(sites)]
         self._job, self._folder, self._start = job, folder, start
         self._code = None if code is None else JobFiles(folder / "code", base, wheels)

@@ -56,7 +56,7 @@ def read_for_job(
         may_want_paths=names_paths,
         is_for_recipe=is_recipe,
         is_lenient=is_lenient,
-        is_by_person=is_by_person,
+        is_by_person=is_by_person or data.holds_out_persons,
         advanced=advanced,
         rows=rows,
         wants_samples=not wants_paths or "dataset" in source,
@@ -70,6 +70,7 @@ def read_for_job(
     if rows.change:
         print(f"warning: this site {ROWS_CHANGED[rows.change]}")  # noqa: T201 - into the job's log
     for table in tables:
+        table.is_by_person = is_by_person
         _merge_others(table, closed)
     for line in skipped_files(tables[0]):
         print(f"warning: {line}")  # noqa: T201 - into the job's log

@@ -44,6 +44,13 @@ def test_the_number_of_a_persons_rows_changes_neither_the_sizes_nor_who_is_held_
     assert {tuple(map(count_units, tables)) for tables in readings} == {(18, 2)}
 
 
+def test_a_trial_evaluates_on_all_rows_of_the_persons_that_its_training_holds_out(tmp_path):
+    data = visits(tmp_path, PATIENTS * 3, holds_out_persons=True)
+    _, held = read_for_job(data, CodeBundle("", (), group_column="patient"), is_recipe=False)
+    assert held["patient"] == read_local_data(data, {}, **BY_PERSON)[1]["patient"]
+    assert count_units(held) == 6
+
+
 def test_a_standing_job_counts_a_person_with_many_new_rows_once(tmp_path):
     stored, added = b"", []
     for cycle, patients in enumerate((PATIENTS * 2, PATIENTS * 2 + ["P3", "new", ""] * 15), start=1):
