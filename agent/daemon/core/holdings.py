@@ -111,6 +111,8 @@ class Holdings:
                 ]
         except Refused:
             why = "it runs an older version of Atoll, or declines to answer"
+            if change.operation == "drain":
+                why += " (before 0.4.0, a drained site does not answer its own streams and applications either)"
         except (AtollError, TimeoutError, KeyError, TypeError):
             pass
         return [unknown_row(change.operation, why)]
