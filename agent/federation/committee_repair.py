@@ -130,7 +130,7 @@ class CommitteeChange:
 
     def _replacement_of_revoked(self, roster: CommitteeRoster) -> MemberReplacement | None:
         gone = next((s for s in roster.members if self._context.is_gone(s)), None)
-        if gone is None:
+        if gone is None or len(roster.members) == 1:  # an only member cannot vote for its replacement
             return None
         by = self._context.substitute(self._job, roster.members, gone)
         return None if by is None else MemberReplacement(gone, by)
@@ -335,6 +335,10 @@ class CommitteeChange:
     def stop(self) -> None:
         """Stop the change, as the job is over."""
         self._is_over = True
+        self.cancel_retry()
+
+    def cancel_retry(self) -> None:
+        """Do not try the last change again."""
         self._retry_at, self._wanted, self._again = NEVER, None, None
 
     def woke(self, value: JobValue | None, now: float, *, is_aggregator: bool) -> None:

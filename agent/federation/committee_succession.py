@@ -13,7 +13,7 @@ from dataclasses import replace
 from functools import partial
 
 from agent.election.committee_selection import Seat, choose_committee
-from agent.election.unique_ballots import quorum_of
+from agent.election.unique_ballots import PROPOSER_BYTES, quorum_of
 from agent.federation.committee_repair import READ_TIMEOUT_S, CommitteeChange, Remains
 from agent.federation.standby import Standby
 from agent.federation.state.effect_queue import JobEnv, seats_of
@@ -22,7 +22,7 @@ from agent.federation.state.job_register_transitions import ENDED, JobValue, dec
 from agent.foundation.errors import Malformed
 from agent.foundation.ids import SiteId
 from agent.foundation.state_machine_interface import NEVER
-from agent.wire.mesh_calls import Buried, Read, ReadReply, Reply
+from agent.wire.mesh_calls import Accept, Ballot, Buried, Read, ReadReply, Reply
 
 SETTLE_S = 10.0
 """Time to hear of sites that have joined since the backup, and of an old machine that still runs."""
@@ -102,6 +102,21 @@ class Succession:
             is_witness=self._first_read_at != NEVER,
         )
 
+    def introduce(self, sender: SiteId, reply: ReadReply) -> ReadReply:
+        """Tell a site of an older release that this site has succeeded; it has asked because no member answers it.
+
+        It believes a roster that another site reports without a value, if its own acceptor holds that roster too. The
+        committed value under a lower ballot than its own can displace nothing.
+        """
+        is_successor = self._register.members == (self._me,) and reply.members
+        if not is_successor or reply.accepted is None or reply.committed is None:
+            return reply
+        if not any(seat.site == sender and seat.is_outdated for seat in self._context.seats()):
+            return reply
+        ballot = Ballot(reply.accepted.number - 1, self._me.ljust(PROPOSER_BYTES, b"\0"))
+        self._outbox.ask(sender, Accept(self._job.id, ballot, reply.committed), READ_TIMEOUT_S, lambda *_: None)
+        return replace(reply, committed=None)
+
     def wake_at(self) -> float:
         """When the next poll is due."""
         return NEVER if self._asking else self._poll_at
@@ -116,6 +131,7 @@ class Succession:
             return
         self._poll_at = now + min(max(POLL_MIN_S, POLL_SHARE * (now - self._since)), POLL_MAX_S)
         (lost,), seats, alive = self._register.members, seats_of(self._job, self._context), self._context.alive()
+        self._change.cancel_retry()  # it would wait for the lost member for ever
         if not self._change.is_idle or not (self._ordered or lost == self._me or self._is_candidate(lost, seats)):
             return
         self._asking = {self._me, *(seat.site for seat in seats if seat.site in alive)}

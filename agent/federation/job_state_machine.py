@@ -993,8 +993,9 @@ class JobMachine:
             # The caller does not know of the cancellation, or has a newer document that lacks it.
             return tombstone_of(self.value, is_cancelled=True).reply(self.job.id)
         reply = self.register.called(sender, message)
-        if isinstance(message, mesh_calls.Read) and message.succeeds and isinstance(reply, mesh_calls.ReadReply):
-            return self.succession.answer(sender, message.succeeds, reply)
+        if isinstance(message, mesh_calls.Read) and isinstance(reply, mesh_calls.ReadReply):
+            lost = message.succeeds
+            return self.succession.answer(sender, lost, reply) if lost else self.succession.introduce(sender, reply)
         is_rival = self.value is None or self.value.aggregator != sender
         if is_rival and isinstance(reply, mesh_calls.Promise | mesh_calls.Accepted):
             self._claims.voted(now)

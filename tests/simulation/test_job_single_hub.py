@@ -128,6 +128,7 @@ def test_a_hub_that_is_restored_twice_from_an_old_backup_loses_no_round(seed, sh
 @pytest.mark.parametrize("is_restored", [True, False])
 def test_the_hub_is_lost_at_any_moment_of_a_cycle_on_a_bad_network(seed, is_restored):
     fleet = Shops(seed, 3, loss=0.05, duplicate=0.05, fetch_failure=0.2, outer="none")
+    fleet.first.is_idle = fleet.spare.is_idle = seed % 2 == 1  # then a shop aggregates
     fleet.rest_after(1)
     backup = fleet.backup(fleet.first)
     fleet.until(lambda: fleet.value.cycle.number == 2)
@@ -155,6 +156,33 @@ def test_a_restored_hub_opens_no_second_secure_sum(seed, monkeypatch):
     fleet.restore(backup)
     fleet.until(lambda: fleet.value.completed_cycle >= 3 or "subtracted" in fleet.value.reason, 2000)
     assert not list(secrecy(fleet.evidence))
+
+
+@pytest.mark.parametrize("seed", SEEDS)
+def test_a_shop_succeeds_a_revoked_hub_even_if_it_aggregates_and_hands_over_to_a_new_hub(seed):
+    fleet = Shops(seed)
+    fleet.first.is_idle = fleet.spare.is_idle = fleet.shops[seed % 2].is_idle = True
+    fleet.rest_after(1)
+    fleet.lose(fleet.first)
+    fleet.rest_after(2)
+    fleet.switch_on(fleet.spare)
+    fleet.finish()
+    assert fleet.value.roster.members == (fleet.spare.id,)
+
+
+def test_a_successor_tells_an_older_release_its_roster_in_the_two_ways_that_it_needs(monkeypatch):
+    seats = SimulatedContext.seats
+    monkeypatch.setattr(
+        SimulatedContext, "seats", lambda self: [replace(seat, is_outdated=seat.is_hidden) for seat in seats(self)]
+    )
+    fleet = Shops(shops=1)
+    fleet.rest_after(1)
+    fleet.lose(fleet.first)
+    fleet.switch_on(fleet.spare)
+    fleet.rest_after(2)
+    (shop,) = fleet.shops
+    assert shop.machine.register.accepted().roster.members == shop.machine.committee == (fleet.spare.id,)
+    fleet.finish()
 
 
 def test_a_job_goes_on_while_all_shops_are_switched_off():
