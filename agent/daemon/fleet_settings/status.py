@@ -18,7 +18,6 @@ from agent.catalog.settings_documents import (
     values_of,
 )
 from agent.config.layers import overridden
-from agent.config.origins import with_origins
 from agent.daemon.api.json_bodies import Json, answer
 from agent.daemon.api.many_sites import ask_sites
 from agent.daemon.api.roles import PageRoute
@@ -86,6 +85,8 @@ class AdminSettings:
 
     def shown(self, *, is_for_operator: bool) -> Json:
         """Keys: settings [{key, value, origin, overrides}], needs_restart [keys], reasons [str]."""
+        from agent.config.origins import with_origins  # noqa: PLC0415 - loaded on first use
+
         return {
             "settings": list(with_origins(self._trials.layers(), is_for_operator=is_for_operator)),
             "needs_restart": self._core.reloading.needs_restart,

@@ -9,7 +9,7 @@ from collections.abc import AsyncGenerator, Callable, Mapping
 from contextlib import suppress
 from dataclasses import asdict, replace
 from functools import partial
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from aiohttp import web
 
@@ -19,9 +19,7 @@ from agent.daemon.api.roles import PageRoute
 from agent.daemon.core.site_names import name_of
 from agent.daemon.core.state_machine_driver import Driver
 from agent.daemon.core.store_queries import read_rows
-from agent.daemon.jobs.draft_checks import check_earlier_residency, check_recipe_is_understood
 from agent.daemon.jobs.election import election
-from agent.daemon.jobs.job_warnings import job_warnings
 from agent.daemon.jobs.metrics import by_site, final_sites, mean_over_sites, newest, of_round, outcome, underway
 from agent.daemon.jobs.observation import observe
 from agent.daemon.jobs.participants import JobCohorts
@@ -32,7 +30,6 @@ from agent.drivers.database.store import Store
 from agent.drivers.mesh.client import MeshClient
 from agent.drivers.system.clock import monotonic_s, wall_s
 from agent.election.committee_selection import SIZES, Seat, choose_committee, choose_regions
-from agent.federation.job_spec import JobSpec, parse_job_spec
 from agent.federation.job_state_machine import JobMachine
 from agent.federation.state.events import Observed
 from agent.federation.state.history import OUTLIER, split_pooled
@@ -50,6 +47,9 @@ from agent.wire.catalog_documents import Job
 from agent.wire.documents.kinds import BODIES, feature_for_job
 from agent.wire.membership_records import Feature
 from agent.wire.residency_matching import is_within
+
+if TYPE_CHECKING:
+    from agent.federation.job_spec import JobSpec
 
 PROGRESS_EVERY_S = 10.0
 """Interval at which watchers of a job get this site's training progress."""
@@ -176,6 +176,8 @@ class AdminJobs:
         Raises:
             NotFound: no such job in the catalog.
         """
+        from agent.daemon.jobs.job_warnings import job_warnings  # noqa: PLC0415
+
         machine = self._site.site_jobs.find(job)
         results = self._results
         await observe(self._driver, [machine], Observed(wants_rounds=True))
@@ -341,7 +343,7 @@ class AdminJobs:
             brief["reason"] = f"no aggregator: {told}"
         return {**brief, **newest(machine), **outcome(machine), "sites": by_site(machine, self._name)}
 
-    async def draft_job(self, spec: JobSpec, start_job: str = "") -> Job:
+    async def draft_job(self, spec: "JobSpec", start_job: str = "") -> Job:
         """The job for an admin to sign: a fresh id, and a committee chosen and pinned.
 
         ``start_job``: the job whose result ``spec.start`` is.
@@ -350,6 +352,8 @@ class AdminJobs:
             Busy: no committee can be formed now.
             Refused: see ``agent.daemon.jobs.draft_checks``.
         """
+        from agent.daemon.jobs.draft_checks import check_earlier_residency, check_recipe_is_understood  # noqa: PLC0415
+
         check_earlier_residency(self._site, spec, start_job)
         check_recipe_is_understood(self._site, spec)
         nonce = os.urandom(8)
@@ -433,7 +437,7 @@ class AdminJobs:
         more = f" and {len(names) - NAMED_MAX} more" if len(names) > NAMED_MAX else ""
         return ", ".join(names[:NAMED_MAX]) + more
 
-    def _seats(self, spec: JobSpec) -> list[Seat]:
+    def _seats(self, spec: "JobSpec") -> list[Seat]:
         """Living sites that may hold the register; unreachable ones only if there are no others."""
         site, is_protected = self._site, spec.is_protected
         candidates = [
@@ -468,6 +472,8 @@ class AdminJobs:
             return await stream_json(request, self.watch_job(request.match_info["job"]))
 
         async def draft(request: web.Request) -> web.Response:
+            from agent.federation.job_spec import parse_job_spec  # noqa: PLC0415 - loaded on first use
+
             raw = dict(await read_object(request))
             start_job = str(raw.pop("start_job", ""))
             spec = parse_job_spec(raw)

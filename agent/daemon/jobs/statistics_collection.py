@@ -28,7 +28,6 @@ from agent.foundation.ids import ID_BYTES, SiteId
 from agent.identity.certificates import Identity
 from agent.membership.roster import LOST
 from agent.site.site import Site
-from agent.training.data_statistics.disclosure import describe
 from agent.training.data_statistics.masked_sums import CohortTotal, check_offer
 from agent.training.data_statistics.request import StatisticsRequest
 from agent.training.data_statistics.sums import ADDED_COLUMNS_MAX, Totals
@@ -91,6 +90,8 @@ class AdminStatistics:
             self._under_way -= 1
 
     async def _collect(self, request: StatisticsRequest, wanted: StatisticsWanted) -> Json:
+        from agent.training.data_statistics.disclosure import describe  # noqa: PLC0415 - loaded on first use
+
         sites = self._sites(request)
         names = {one.site: one.claims.name for one in sites}
         offers, left_out = await self._offers(names, wanted)

@@ -8,7 +8,6 @@ from agent.daemon.api.requester import Requester, requester_of
 from agent.daemon.api.roles import PageRoute, View
 from agent.daemon.core.feature_interface import Core
 from agent.daemon.learning.access_log import AccessLog
-from agent.daemon.learning.erasure import Erasure
 from agent.daemon.learning.supervisor import LearningSupervisor
 from agent.foundation.errors import NotFound, Refused, StoreFault, UsageError
 
@@ -91,6 +90,8 @@ class AdminSamples:
         return name, requester
 
     async def _forget(self, request: web.Request) -> web.Response:
+        from agent.daemon.learning.erasure import Erasure  # noqa: PLC0415 - loaded on first use
+
         name, conditions = request.match_info["name"], dict(await read_object(request))
         requester, is_trial = await requester_of(request), conditions.pop("is_trial", False)
         if name not in self._supervisor.abandoned:

@@ -19,7 +19,6 @@ from agent.daemon.models.serving_supervisor import GatewayProcess
 from agent.drivers.system.clock import monotonic_s
 from agent.foundation.errors import Busy, NotFound, UsageError
 from agent.foundation.valid_name_patterns import JURISDICTION, MODEL
-from agent.routing.explain import explain
 from agent.routing.view import View
 from agent.serving.fair_queue import is_application_name
 from agent.serving.token_authentication import LOCAL
@@ -136,6 +135,8 @@ class AdminModels:
         Raises:
             NotFound: the catalog has no such model.
         """
+        from agent.routing.explain import explain  # noqa: PLC0415 - loaded on first use
+
         name, _, version = model.partition(":")
         traffic = self._inference.traffic
         found = explain(

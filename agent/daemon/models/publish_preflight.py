@@ -12,7 +12,6 @@ from agent.catalog.deployment_impact import Holder, lose
 from agent.catalog.deployment_site_matching import place_of, selects
 from agent.daemon.api.json_bodies import Json, answer, read_digest, read_object
 from agent.daemon.core.holdings import Holdings
-from agent.daemon.models.deploy_impact import DeployImpact
 from agent.daemon.models.llama_server_sites import without_llama_server
 from agent.daemon.models.trial import UNCHECKED
 from agent.daemon.models.workers import Workers
@@ -98,6 +97,8 @@ class AdminPublishing:
 
     async def affected_holdings(self, bodies: Sequence[Body], plans: Sequence[Json]) -> list[Json]:
         """The work at sites that would lack its model; see ``DeployImpact``."""
+        from agent.daemon.models.deploy_impact import DeployImpact  # noqa: PLC0415 - loaded on first use
+
         return await DeployImpact(self._site, bodies, plans).rows(self._holdings)
 
     def _named_by_others(self, bodies: Sequence[Body]) -> list[Deployment]:

@@ -18,7 +18,6 @@ from agent.daemon.core.findings import Finding
 from agent.daemon.core.restart import require_startable
 from agent.daemon.moves import border
 from agent.daemon.moves.cleanup import schedule_cleanup
-from agent.daemon.moves.former_names import name_obstacles
 from agent.daemon.trust.certificate_renewal import CertificateRenewal
 from agent.daemon.trust.join_server import JoinServer
 from agent.drivers.database.audit_log import AuditLog
@@ -106,6 +105,8 @@ class OwnMove:
         return []
 
     async def _obstacles(self, after: Claims) -> list[str]:
+        from agent.daemon.moves.former_names import name_obstacles  # noqa: PLC0415 - loaded on first use
+
         core = self._core
         found = border.job_obstacles(self._site, after) + name_obstacles(self._site, after)
         if border.is_crossed(self._claims, after):

@@ -10,7 +10,6 @@ from agent.daemon.core.site_names import name_of
 from agent.daemon.jobs.feature import JobsFeature
 from agent.daemon.models.feature import ModelsFeature
 from agent.daemon.models.rollout_status import AdminRollouts
-from agent.daemon.page.model_views import PageModels
 from agent.daemon.storage.catalog_listing import AdminCatalog
 
 _LOCAL = {"0.0.0.0": "127.0.0.1", "[::]": "[::1]"}  # noqa: S104 - compared, not bound
@@ -20,6 +19,7 @@ _LOCAL = {"0.0.0.0": "127.0.0.1", "[::]": "[::1]"}  # noqa: S104 - compared, not
 def view_routes(core: Core, audit: AuditFeature, jobs: JobsFeature, serving: ModelsFeature) -> list[web.RouteDef]:
     """Return them. Called in a thread, as loading the modules takes a moment."""
     from agent.daemon.page import commands, flows, history, model_trials, models, training  # noqa: PLC0415
+    from agent.daemon.page.model_views import PageModels  # noqa: PLC0415
 
     site, applications = core.site, serving.applications
     catalog = AdminCatalog(site.catalog, core.store, site.trust.admin_names)

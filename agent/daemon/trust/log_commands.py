@@ -13,7 +13,6 @@ from agent.daemon.core.effect_runner import EffectRunner
 from agent.daemon.core.findings import Finding, Reader, problem_if
 from agent.daemon.core.state_machine_driver import Driver
 from agent.daemon.trust.issuer_promotion import IssuerSetup
-from agent.daemon.trust.log_report import day, report
 from agent.daemon.trust.retired_issuers import retired_issuers
 from agent.drivers.mesh.client import MeshClient
 from agent.drivers.system.clock import wall_s
@@ -51,6 +50,8 @@ class AdminTrust:
 
     def trust(self) -> Json:
         """``report`` of the log."""
+        from agent.daemon.trust.log_report import report  # noqa: PLC0415 - loaded on first use
+
         site = self.driver.site
         names: dict[bytes, str] = {}
         certified: dict[bytes, list[str]] = {}
@@ -146,6 +147,8 @@ class AdminTrust:
         fork = self.trust_log.fork
         if fork is None:
             return "there is none"
+        from agent.daemon.trust.log_report import day  # noqa: PLC0415 - loaded on first use
+
         stamps = [read_entry(branch.entries[0])[0].content.at_ms / 1000 for branch in fork.branches]
         when = ", ".join(day(at) for at in sorted(stamps) if at <= wall_s() + 86_400)
         return (

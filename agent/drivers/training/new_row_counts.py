@@ -14,7 +14,6 @@ from pathlib import Path
 
 from agent.bundles.error_summary import summary_of
 from agent.training.code_report_filter import BAD_ROW, BELOW_MINIMUM, COLUMN_UNCLEAR, TOO_FEW_ROWS
-from agent.training.data_format_detection import files_in
 from agent.training.egress_policy import EgressPolicy, full_text
 from agent.training.trainer_messages import AttemptFailed, LocalData
 from agent.wire.catalog_documents import Job
@@ -117,6 +116,8 @@ def _with_origin(text: str, data: LocalData) -> str:
 
 
 def _files(path: Path) -> Iterable[Path]:
+    from agent.training.data_format_detection import files_in  # noqa: PLC0415 - loaded on first use
+
     return (path / file for file in files_in(path)) if path.is_dir() else (path, Path(f"{path}-wal"))
 
 

@@ -32,7 +32,6 @@ from agent.drivers.training.code_resource_monitor import LIMITS, CodeLimits
 from agent.drivers.training.fork_server_client import ForkServerClient
 from agent.drivers.training.gate_process import Gate
 from agent.drivers.training.isolated_training import READER, WEIGHT, IsolatedRound
-from agent.drivers.training.launched_round import launched_round
 from agent.drivers.training.row_files import RowFiles
 from agent.drivers.training.secure_sums import SecureSums
 from agent.drivers.training.sum_secrets import SumSecrets
@@ -295,6 +294,8 @@ class Trainers:
         advanced: Callable[[TrainProgress], object],
     ) -> TrainReply:
         if self._launcher is not None and trainer.code is not None and not job.privacy.epsilon:
+            from agent.drivers.training.launched_round import launched_round  # noqa: PLC0415 - loaded on first use
+
             site = (self._launcher, self._attempt_prefix, self._device)
             # In this order, so that the time in the engine's queue does not count as training.
             async with launched_round(*site, trainer, request, parameters, advanced) as launched, _time_for_round(job):
