@@ -14,7 +14,8 @@ then passes no hub.
 Idle traffic is counted at the network interface, in both directions and with all headers, in a cluster of its own with
 two hubs. The run is too short for the rare costs, so they are provoked afterwards and added: a state sync for each half
 hour, and for the checks that are due every six hours a whole restart of the site, which includes them. The sum is an
-upper bound, because a cluster that is minutes old gossips more than a settled one.
+upper bound, because a cluster that is minutes old gossips more than a settled one. A month is 30 such days. The
+site's own counter leaves out Ethernet headers and ARP, which a mobile link does not carry.
 """
 
 import contextlib
@@ -49,7 +50,7 @@ MEGABITS_PER_S = 200
 CLIENTS = 4
 """For large requests, so that the link is busy while a model computes."""
 FAULT_S = 4.0
-SETTLE_S, IDLE_S, PROVOKED_S = 120.0, 210.0, 20.0
+SETTLE_S, IDLE_S, PROVOKED_S = 200.0, 120.0, 20.0
 """Metered sites are left alone, then measured for at least so long; a provoked cost is counted for ``PROVOKED_S``."""
 DAY_S = 86_400
 Path = tuple[NetworkSite, NetworkSite]
@@ -59,7 +60,7 @@ Path = tuple[NetworkSite, NetworkSite]
 def main() -> int:
     """Measure and publish."""
     parser = harness.argument_parser(__doc__)
-    parser.add_argument("parts", nargs="*", metavar="PART", help=f"{', '.join(PARTS)}; prints only")
+    parser.add_argument("parts", nargs="*", metavar="PART", help=", ".join(PARTS))
     parser.add_argument("--quick", action="store_true", help="one run of each; prints only")
     asked = parser.parse_args()
     if unknown := set(asked.parts) - set(PARTS):
@@ -83,7 +84,7 @@ def main() -> int:
                     tables["loss of power"] = cluster.deaths(runs)
         if idle:
             tables["idle on a metered link"] = idle.end()
-    if asked.quick or asked.parts:
+    if asked.quick:
         show(one for rows in tables.values() for one in rows)
     else:
         publish("networks", tables)
@@ -359,10 +360,19 @@ class IdleShops:
     def begin(self) -> None:
         """Start counting, once the traffic of the start is over."""
         time.sleep(max(0.0, self._formed_at + SETTLE_S - time.monotonic()))
+        self._own_before = self._own_counts()
         self._before, self._began = self._counts(), time.monotonic()
 
     def _counts(self) -> dict[str, int]:
         return {what: shop.machine.traffic_bytes() for what, shop in self._shops.items()}
+
+    def _own_counts(self) -> dict[str, tuple[int, int]]:
+        """What each shop has counted itself, and the kernel's count right afterwards."""
+        counts = {}
+        for what, shop in self._shops.items():
+            traffic = json.loads(shop.cli("status", "--json").stdout)["traffic"]
+            counts[what] = traffic["sent_bytes"] + traffic["received_bytes"], shop.machine.traffic_bytes()
+        return counts
 
     def _cost(self, provoke: Callable[[], None]) -> dict[str, int]:
         """Bytes of each shop during and after an event, with the steady traffic of that time."""
@@ -390,6 +400,7 @@ class IdleShops:
         """Stop counting, and provoke the rare costs."""
         time.sleep(max(0.0, self._began + IDLE_S - time.monotonic()))
         after, took_s = self._counts(), time.monotonic() - self._began
+        own_after = self._own_counts()
         sync, restart = self._cost(self._change_catalog), self._cost(self._restart)
         rows = []
         for what in self._shops:
@@ -400,6 +411,9 @@ class IdleShops:
             }
             a_day = {name: rate * DAY_S / 1e6 for name, rate in shares.items()}
             rows.append(row(f"a hidden site {what}", sum(a_day.values()), "MB a day", 10.0, others=a_day))
+            rows.append(row(f"a month {what}", 30 * sum(a_day.values()), "MB"))
+            own, kernel = (end - begin for begin, end in zip(self._own_before[what], own_after[what], strict=True))
+            rows.append(row(f"the site's own counter {what}", 100 * own / kernel, "% of the kernel's"))
         return rows
 
 
