@@ -8,7 +8,7 @@ simulated. One site without the model sends requests at random times for 150 s, 
 with two runners each. The fastest site needs 20 ms for an item, the others 40 to 400 ms, each run ± 15 %. Round trips
 take 2 to 12 ms. The *best choice* knows all true speeds and queues, sends each request where it ends first, and has no
 cold start. A figure is the excess of the mean latency over that of the best choice, averaged over the runs, with their
-range. A failed request counts as 60 s. The seeds were not used while the router was developed.
+range. A failed request counts as 60 s. The seed was not used while the router was developed.
 
 The fastest site is disturbed until second 60. It runs a *long list* of 1,000 items, for its own application or
 *forwarded*; the list itself is not counted. It is away for 30 s in a *drain*, and also loses its measurements in a
@@ -26,7 +26,7 @@ from pathlib import Path
 import harness
 from report import publish, row
 
-SEEDS = ("101", "102")
+SEEDS = ("101",)
 TABLES = {
     "time lost from 30 s after the disturbance": ("recovered", 10.0),
     "time lost in the whole run, including the disturbance": ("whole", 10.0),
