@@ -9,7 +9,7 @@ After a site was restored from a backup, its log contradicts what its witnesses 
 Only an admin can tell the difference, and has the witnesses accept the log (``Witness.accept``).
 
 A dishonest site can still cut off entries that no witness has seen. These are the entries of the last ``TELL_EVERY_S``,
-if a witness can be reached.
+if a witness can be reached. A witness cannot tell whether a longer log continues the one that it has seen.
 """
 
 import hashlib
@@ -115,8 +115,8 @@ class Witness:
             text = _describe(former.testimony, testimony)
             self.alarms.setdefault(sender, Alarm(text, former.testimony, testimony))
             raise Refused("the testimony contradicts a former one", why=text)
-        if former is not None and former.testimony.head.sequence == head.sequence:
-            return former, []
+        if former is not None and former.testimony.head.sequence >= head.sequence:
+            return former, []  # the furthest end stays known, whatever the sender's clock says
         if former is None and len(self._known) >= MEMBERS_MAX:
             raise Refused("no more logs can be witnessed here", why=f"there are {MEMBERS_MAX}")
         signature = self._signer.sign(seen_part(testimony, self._me, seen_ms))

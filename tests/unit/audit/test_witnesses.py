@@ -108,3 +108,10 @@ def test_a_site_keeps_its_witnesses_while_they_are_there() -> None:
     assert len(chosen) == WITNESSES
     assert choose(ME, reversed(others)) == chosen
     assert choose(ME, [one for one in others if one != chosen[0]])[:2] == chosen[1:]
+
+
+def test_a_shorter_log_with_an_earlier_time_does_not_replace_the_known_end(witness):
+    receipt, _ = witness.take(OTHER, said(9, 50), 0)
+    assert witness.take(OTHER, said(5, 10), 1) == (receipt, [])
+    with pytest.raises(Refused, match="ended at entry 9 before"):
+        witness.take(OTHER, said(6, 60), 2)
