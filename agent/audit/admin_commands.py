@@ -19,6 +19,11 @@ def move_decision(change: str, by: str, site: SiteId) -> Decision:
     return command_decision(_MOVE + change, by, site)
 
 
+def recovery_decision(job: str, round_: int, site: SiteId) -> Decision:
+    """Return the entry for a job that this site has recovered. As a command, it counts as no data that has left."""
+    return command_decision(f"recover job {job} at round {round_}", "this site", site)
+
+
 def command_in(entry: AuditEntry) -> dict[str, Any] | None:
     """Return at (Unix time), command, by and site of such an entry; None for other entries."""
     one = entry.decision

@@ -17,7 +17,7 @@ from functools import partial
 from agent.election.committee_reconfiguration import CommitteeRoster, KnownCommittee, Voters
 from agent.federation.state.blob_pins import KEEP_TIMEOUT_S
 from agent.federation.state.effect_queue import JobEnv, sources
-from agent.federation.state.events import FetchBlob, Label
+from agent.federation.state.events import FetchBlob, Label, Recovered
 from agent.federation.state.job_register import Committed, Outcome, Register
 from agent.federation.state.job_register_transitions import (
     EPOCH_JUMP,
@@ -321,6 +321,8 @@ class CommitteeChange:
                 self.trouble = "" if outcome.is_ours else "the register has moved on meanwhile"
                 self._pause_s = RETRY_S
                 if outcome.value is not None:
+                    if holders is not None and outcome.is_ours:
+                        self._outbox.emit(Recovered(self._job.id, outcome.value.round))
                     self._adopt(outcome.value, at)
                 return
             self._again = lambda later: self._change(change, later, holders, after, is_retry=True)

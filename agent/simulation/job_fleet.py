@@ -521,7 +521,7 @@ class Fleet:
                 caller = site.callers.pop(call, None)
                 if caller is not None:
                     self.network.post(site.index, caller[0], _Response(caller[1], reply))
-            case job_events.Persist() | job_events.Progressed() | job_events.VersionsChanged():
+            case job_events.Persist() | job_events.Progressed() | job_events.VersionsChanged() | job_events.Recovered():
                 pass
             case job_events.FetchBlob(digest, sources):
                 self._effects.fetch(site, digest, sources)

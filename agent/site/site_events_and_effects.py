@@ -561,6 +561,7 @@ SiteEffect = (
     | job.ForgetBlob
     | job.Label
     | job.Progressed
+    | job.Recovered
     | job.Train
     | job.Evaluate
     | job.Check

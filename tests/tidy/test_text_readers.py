@@ -36,6 +36,7 @@ READERS = {
 They or their callers decode it with ``decode_text``, ``plain_pem`` or ``encoding_of``.
 """
 MACHINES = {
+    "drivers/training/labelled_residency.py": {"read_marks"},  # the learning worker
     "cli/doctor/machine.py": {"_seccomp"},  # from here on: the kernel
     "cli/shared/standard_streams.py": {"_null"},
     "config/address_detection.py": {"_lines"},

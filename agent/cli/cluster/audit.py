@@ -244,7 +244,7 @@ def _print_reviews(reviews: Sequence[dict[str, Any]]) -> None:
 
 def _print_commands(commands: Sequence[dict[str, Any]]) -> None:
     if commands:
-        print("\nWhat admins have ordered from other sites or in the web UI:")
+        print("\nWhat admins have ordered from other sites or in the web UI, and recoveries of jobs:")
         rows = [(utc(one["at"], with_seconds=True), one["command"], one["by"], one["site"]) for one in commands]
         print_table(("time", "command", "by", "from"), rows, nothing="")
 

@@ -4,7 +4,7 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from functools import partial
 
-from agent.audit.admin_commands import command_decision
+from agent.audit.admin_commands import command_decision, recovery_decision
 from agent.config.holding_kinds import AUDIT_LOG
 from agent.daemon.api.roles import View
 from agent.daemon.audit.egress import AdminEgressAudit, described
@@ -50,6 +50,9 @@ async def wire_audit(core: Core, keys: Callable[[], SiteKeys]) -> AuditFeature:
             log.note(command_decision(question, admin, sender), int(wall_s() * 1000))
 
     core.questions.on_admin_answered = record
+    core.effect_runner.on_recovery = lambda recovered: log.note(
+        recovery_decision(recovered.job, recovered.round, site.me), int(wall_s() * 1000)
+    )
     remedy = (
         "keep both logs (atoll audit export), and ask who had access to that machine; if it was restored"
         " from a backup, `atoll audit accept NAME` ends this"

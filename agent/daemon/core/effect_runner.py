@@ -17,6 +17,7 @@ from agent.drivers.blobs.blob_store import BlobStore
 from agent.drivers.mesh.client import MeshClient, RemoteBlobs
 from agent.drivers.mesh.gossip_transport import GossipSocket
 from agent.drivers.training.aggregation_process import WeightedUpdate
+from agent.drivers.training.labelled_residency import require_current
 from agent.drivers.training.new_row_counts import NewRowCounts
 from agent.drivers.training.processes import Trainers, TrainingResult
 from agent.drivers.training.trainer_client import JobFiles
@@ -143,6 +144,7 @@ class EffectRunner:
         self.on_documents: list[tuple[type[Body], Callable[[], object]]] = []
         """See ``Feature.documents``."""
         self.on_reviews: Callable[[], None] = lambda: None
+        self.on_recovery: Callable[[job.Recovered], None] = lambda _: None
         self.on_trust: list[Callable[[], object]] = []
         """Called when new trust log entries are on disk."""
         self._model_watchers: set[Callable[[], object]] = set()
@@ -213,6 +215,8 @@ class EffectRunner:
                 self._run(self._sum_step(effect))
             case job.ForgetSecrets():
                 self._run(self._sums.forget(effect))
+            case job.Recovered():
+                self.on_recovery(effect)
             case job.Progressed():
                 for changed in tuple(self._job_watchers):
                     changed()
@@ -438,7 +442,7 @@ class EffectRunner:
         Call this after the last ``await``, because the operator may withdraw the data at any time.
 
         Raises:
-            AttemptFailed: its code may not run here any more.
+            AttemptFailed: its code may not run here any more, or the samples wait for the learning worker.
         """
         allowed, bound = self.permissions(the_job), self.datasets.get(the_job.dataset)
         if "code" not in allowed:
@@ -446,6 +450,8 @@ class EffectRunner:
         if bound is None or "data" not in allowed:
             return None
         samples = self._samples_dir / the_job.dataset / LABELLED
+        if bound.collect:
+            require_current(samples, bound.residency)
         has_both = bound.collect and bound.path != samples and samples.exists()
         return replace(bound.local_data(), cycle=self.cycle_of(the_job), samples=str(samples) if has_both else "")
 

@@ -12,6 +12,7 @@ from agent.daemon.jobs.observation import observe
 from agent.daemon.jobs.result_routes import Part
 from agent.drivers.blobs.blob_store import BlobStore
 from agent.drivers.mesh.client import MeshClient, RemoteBlobs
+from agent.drivers.training.labelled_residency import require_current
 from agent.drivers.training.processes import Trainers
 from agent.drivers.training.trainer_client import JobFiles
 from agent.federation.job_state_machine import JobMachine
@@ -85,7 +86,9 @@ class AdminJobResults:
             return None
         if not self._driver.site.permissions(job) >= {"code", "data"}:
             raise Refused(f"the job may no longer use the data set {job.dataset!r} here")
-        return self._datasets[job.dataset].local_data()
+        bound = self._datasets[job.dataset]
+        require_current(bound.path, bound.residency)
+        return bound.local_data()
 
     async def result(self, job: str, part: Part) -> Path:
         """See ``ResultOperations.result``."""

@@ -18,6 +18,7 @@ from agent.drivers.database.audit_log import AuditLog
 from agent.drivers.mesh.server import Handle
 from agent.drivers.system.clock import wall_s
 from agent.drivers.training.dataset_sums_process import read_sums
+from agent.drivers.training.labelled_residency import OUTDATED, is_outdated
 from agent.foundation.errors import AtollError, Busy, Refused
 from agent.foundation.ids import SiteId
 from agent.identity.admin_names import admin_title
@@ -256,7 +257,10 @@ class StatisticsContribution:
         limits = (training.memory_bytes, training.code.memory_mib << 20)
         memory_bytes = min((one for one in limits if one), default=0)
         async with self._reading:
-            found = await read_sums(SumsRequest(bound.local_data(), bound.statistics, request, memory_bytes))
+            if is_outdated(bound.path, bound.residency):
+                found: DataSums | SumsFailed = SumsFailed(OUTDATED, OUTDATED)
+            else:
+                found = await read_sums(SumsRequest(bound.local_data(), bound.statistics, request, memory_bytes))
         if isinstance(found, SumsFailed):
             # The reason may have a cell, and admins of other sites can read this log.
             dataset = parse_request(request).dataset

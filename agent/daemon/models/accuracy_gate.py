@@ -25,6 +25,7 @@ from agent.drivers.system.extras import site_advice
 from agent.drivers.system.python_command import module_command
 from agent.drivers.system.short_process import run_process_async
 from agent.drivers.training.holdout_files import Holdout
+from agent.drivers.training.labelled_residency import OUTDATED, is_outdated
 from agent.foundation.errors import AtollError, Busy, Corruption, NotFound, UsageError
 from agent.serving.named.model_names import needs_code
 from agent.site.site_events_and_effects import BlobDamaged, Judged, LoadModel, ModelFailed
@@ -181,6 +182,9 @@ class AccuracyGate:
 
     async def _measure(self, wanted: LoadModel, judged: Judged) -> AccuracyReply:
         version = wanted.version
+        bound = self._plan.holdouts[judged.holdout]
+        if not bound.has_floor and is_outdated(bound.folder, ()):  # every member could read the accuracy
+            raise Busy(OUTDATED)
         if find_spec("torch") is None:
             raise UsageError(f"the data are read with PyTorch, which is not installed here; {site_advice('train')}")
         async with AsyncExitStack() as stack:

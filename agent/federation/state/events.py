@@ -646,6 +646,14 @@ class Tell:
 
 
 @dataclass(frozen=True, slots=True)
+class Recovered:
+    """This site has set up the job's register anew, by itself or for an operator."""
+
+    job: JobId
+    round: int
+
+
+@dataclass(frozen=True, slots=True)
 class VersionsChanged:
     """A standing job has published a version."""
 
@@ -686,6 +694,7 @@ JobEffect = (
     | Progressed
     | Doubt
     | Tell
+    | Recovered
     | VersionsChanged
     | Finished
     | SumEffect

@@ -17,6 +17,7 @@ import orjson
 from agent.bundles.column_kinds import column_name
 from agent.drivers.database.sample_store import Draft, Keys, Sample, SampleStore
 from agent.drivers.system.clock import monotonic_s, wall_s
+from agent.drivers.training.labelled_residency import read_marks, write_marks
 from agent.foundation.errors import UsageError
 from agent.learning.feedback_bias import FeedbackCounts
 from agent.learning.labels import Label, Task, checked_label, declared_class, label_of, task_of
@@ -25,7 +26,7 @@ from agent.learning.silence import outcome_of
 from agent.serving.model_signature import Signature
 from agent.serving.named.model_names import Prediction, names_of
 from agent.serving.onnx.class_labels import labels_in
-from agent.wire.internal.learning_messages import CollectionTerms
+from agent.wire.internal.learning_messages import LABELLED, CollectionTerms
 from agent.wire.origin import Origin
 from agent.wire.residency_matching import Group, stays_within
 from agent.workers.learning.labelled_data import write_labelled
@@ -346,7 +347,12 @@ class Collector:
 
     def _write(self, *, may_remove: bool) -> bool:
         columns = self.label_column, self.terms.person
+        copy, residency = self.store.folder / LABELLED, self.terms.residency
+        before, marks = read_marks(copy), {residency} if residency else set()
+        write_marks(copy, before | marks)
+        may_remove |= bool(before - marks)  # the residency may have changed while no worker ran
         if is_written := write_labelled(self.store, self._for_jobs(), *columns, may_remove=may_remove):
+            write_marks(copy, marks)
             self._written, self._written_at = (self.revision, self.label_column), monotonic_s()
         return is_written
 
