@@ -71,6 +71,7 @@ def test_committees_outlive_their_members(sites: list[Daemon]) -> None:
     berlin.cli("audit", "export", str(log))
     entries = [json.loads(line).get("entry", "") for line in log.read_text().splitlines()]
     assert any(b"register taken over by the operator" in base64.b64decode(one) for one in entries)
+    wait_for(lambda: f"recover job {job} at round" in berlin.cli("audit", "report").stdout, 60, "it is logged")
     reached = view(berlin, job)["round"]
     wait_for(lambda: view(berlin, job)["round"] > reached, 60, "it goes on alone", [berlin])  # type: ignore[operator]
 

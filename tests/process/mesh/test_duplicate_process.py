@@ -104,6 +104,11 @@ def test_a_cloned_disk_becomes_a_new_site_and_a_moved_one_stays_the_old() -> Non
                 assert not told(site)
                 assert "Traceback" not in site.log(), site.log()
             assert not [*copy.state_dir.glob("replaced-1/identity/*.key")]
+            for site in (moved, copy):
+                site.configure(f'[datasets.d]\npath = "{site.folder}/d.csv"\nprivacy.epsilon_total = 1.0')
+                site.cli("reload")
+                (ledger,) = site.get("/1/privacy")["datasets"]
+                assert ledger["is_in_doubt"] == (site is copy), "a copy gets no new budget"
 
 
 def test_an_old_image_of_a_dead_site_stays_a_member_on_another_machine() -> None:

@@ -245,3 +245,12 @@ def forget_the_last_entry(state_dir: Path) -> None:
     database = sqlite3.connect(state_dir / "atoll.db")
     with contextlib.closing(database), database:
         database.execute("DELETE FROM audit WHERE sequence = (SELECT max(sequence) FROM audit)")
+
+
+def test_what_an_admin_orders_from_another_site_is_on_record(sites):
+    berlin, paris = sites
+    for command in ("audit accept berlin", "drain paris", "undrain paris", "reload paris"):
+        berlin.cli(*command.split())
+    orders = paris.json("audit", "report")["commands"]
+    assert {order["command"] for order in orders} >= {"accept-audit-log", "drain", "undrain", "reload"}
+    assert {order["site"] for order in orders} == {"berlin"}

@@ -172,3 +172,9 @@ def test_each_value_has_its_origin_and_other_sites_do_not_learn_where_own_data_a
     assert there["datasets.sales.path"] == ("/srv/data/sales.csv", "settings.d0")
     assert there["datasets.sales.holdout"] == (0.1, "default")
     assert (here["datasets.own.path"][0], there["datasets.own.path"][0]) == ("/srv/own.csv", "[hidden]")
+
+
+def test_an_admin_names_reviewers_only_where_that_is_delegated():
+    text = f'review.reviewers = ["eve={"ab" * 32}"]'
+    assert "does not delegate" in layers("", text).refused["d0"]
+    assert layers('[fleet]\ndelegate = ["review"]', text).settings.review.reviewers

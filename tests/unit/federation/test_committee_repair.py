@@ -5,9 +5,9 @@ from random import Random
 import pytest
 
 from agent.election.committee_reconfiguration import CommitteeRoster
-from agent.federation.committee_repair import RETRY_S, CommitteeChange, MemberReplacement
+from agent.federation.committee_repair import RETRY_S, CommitteeChange, MemberReplacement, Remains
 from agent.federation.state.effect_queue import JobEnv
-from agent.federation.state.events import Ask, FetchBlob, JobEffect, Label, Persist
+from agent.federation.state.events import Ask, FetchBlob, JobEffect, Label, Persist, Recovered
 from agent.federation.state.job_register import Register
 from agent.federation.state.job_register_transitions import (
     EPOCH_JUMP,
@@ -42,6 +42,7 @@ class Bench:
         self.held: dict[bytes, tuple[Ballot, bytes]] = {}
         for site in (ANNA, BERT):
             self.held[site] = (Ballot(1, ANNA + bytes(16)), encode_value(held))
+        self.recoveries: list[Recovered] = []
         self.dead: set[bytes] = set()
         self.full: set[bytes] = set()
         self.asks: list[tuple[bytes, str]] = []
@@ -64,6 +65,7 @@ class Bench:
         return found
 
     def _answer(self, effects: list[JobEffect]) -> None:
+        self.recoveries += of(effects, Recovered)
         for ask in of(effects, Ask):
             self.asks.append((ask.site, type(ask.message).__name__))
             accepted, held = self.held.get(ask.site, (None, None))
@@ -285,3 +287,10 @@ def test_a_recovery_gives_what_it_goes_on_from_to_the_new_committee() -> None:
         assert not keeps or labels == far.blobs, "before anybody is asked to fetch them"
         bench._answer(effects)
     assert labels == far.blobs
+
+
+def test_a_recovery_from_standbys_is_reported_for_the_audit_log():
+    bench = Bench(held := value(aggregator=BERT, round=2))
+    bench.committee_change.recover_from(Remains([held], 1), (ME,), 0.0)
+    bench.settle()
+    assert bench.recoveries == [Recovered(THE_JOB.id, 2)]

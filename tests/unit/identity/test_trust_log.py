@@ -563,3 +563,10 @@ def test_an_impossible_jurisdiction_or_key_is_malformed_although_the_root_signed
     with pytest.raises(Malformed):
         log.append(seal_entry(2, log.head, AddIssuer(b"no"), cluster.root.private_key, NOW))
     assert log.height == 1
+
+
+def test_an_admin_cannot_define_a_group():
+    cluster = Cluster()
+    log = cluster.log()
+    with pytest.raises(Refused, match="only the root may sign it"):
+        log.append(seal_entry(2, log.head, SetGroup("EU", ("US",)), cluster.admin, NOW))

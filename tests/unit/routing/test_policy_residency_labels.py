@@ -110,3 +110,10 @@ def test_nothing_in_common_is_refused_and_never_anywhere() -> None:
 def test_groups_that_name_each_other_leave_a_label() -> None:
     odd = (Group("A", ("B", "DE")), Group("B", ("A",)))
     assert set(forwarded_label(("A", "B"), [PolicyLabel("p", ("A", "B"))], odd)) == {"A", "B"}
+
+
+def test_a_request_must_match_all_conditions_of_a_policy():
+    scans = policy(models=("scan",), origins=("EU",), applications=("ward",))
+    assert is_about(scans, "scan", RequestOrigin("DE", "ward"))
+    for model, place, application in (("chat", "DE", "ward"), ("scan", "NO", "ward"), ("scan", "DE", "till")):
+        assert not is_about(scans, model, RequestOrigin(place, application))

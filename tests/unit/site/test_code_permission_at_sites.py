@@ -53,6 +53,7 @@ def test_a_job_begins_when_its_code_is_approved_and_not_before(world):
     assert not of(site, job.Initialise)
     world.feed(site, CodeDecided(1, CODE, is_approved=True))
     assert site.resolved[1] == ("",)
+    assert f"code {CODE.hex()} is approved by the operator" in site.noted
     assert site.persisted[-1].row["key"] == f"code_approved {CODE.hex()}"
     world.run(5)
     assert of(site, job.Initialise)
@@ -322,3 +323,14 @@ def test_the_code_of_a_model_may_be_judged_on_a_data_set_while_it_is_signed(revi
     assert give(world, site, signed(world, BOB, is_approved=False)) == ""
     world.run(2)
     assert not site.loaded[-1].judged.is_approved, "the measurement has begun anew, without rows"
+
+
+@pytest.mark.parametrize(
+    "rule", [{"dataset_code": {"d": "none"}}, {"datasets": {"d": ()}}, {"dataset_labels": {"d": ("DE",)}}]
+)
+def test_signatures_override_no_other_rule_of_the_site(reviewed, rule):
+    world, site, _ = reviewed
+    signed_job = site.site.site_jobs.find("j-1").job
+    assert site.site.permissions(signed_job) >= {"code", "data"}
+    world.feed(site, Reconfigured(replace(site.site.settings, **rule)))
+    assert not site.site.permissions(signed_job) >= {"code", "data"}

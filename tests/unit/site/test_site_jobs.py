@@ -350,3 +350,10 @@ def test_a_restored_site_joins_no_secure_sum_of_an_earlier_job(
     assert node.site.site_jobs.refusal(wanted) == (FORGOTTEN_SUMS if is_refused else "")
     node.site.bar_from_voting("it runs twice", NOW.timestamp() + 1)
     assert bool(node.site.site_jobs.refusal(wanted)) == is_secure
+
+
+@pytest.mark.parametrize(("patterns", "is_open"), [((), False), (("other-*",), False), (("j-*",), True)])
+def test_a_data_set_is_closed_to_jobs_that_it_does_not_list(patterns, is_open):
+    site = World().add().site
+    site._job_context.settings = replace(site.settings, datasets={"d": patterns})
+    assert ("data" in site.permissions(a_job("j-1", site.me))) == is_open

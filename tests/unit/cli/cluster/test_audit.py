@@ -1,9 +1,12 @@
 """``atoll audit accept``: the witnesses of a restored site are asked, each with the site's id."""
 
+import json
 from typing import TYPE_CHECKING, Any
+from unittest.mock import Mock
 
 import pytest
 
+from agent.cli.cluster import audit
 from agent.cli.shared import site_questions
 from agent.foundation.errors import Refused
 
@@ -39,3 +42,21 @@ def test_the_witnesses_of_a_restored_site_accept_its_log(
     assert "accepted by paris" in done.out
     assert "not asked  rome" in done.out
     assert "no site nowhere" in atoll("audit", "accept", "nowhere").err
+
+
+@pytest.mark.parametrize("options", [(), ("--json",), ("--csv",), ("--relays-csv",)])
+@pytest.mark.parametrize(("is_within", "code"), [(True, 0), (False, 1)])
+def test_a_report_exits_with_1_if_a_label_was_violated(atoll, monkeypatch, options, is_within, code):
+    row = {"kind": "forward", "label": ["DE"], "name": "paris", "jurisdiction": "FR", "is_within": is_within}
+    answer = {"rows": [row | dict.fromkeys(("entries", "bytes", "answered", "bytes_back"), 1)], "datasets": []}
+    monkeypatch.setattr(audit, "admin_client", lambda _: Mock(get=Mock(return_value=answer)))
+    done = atoll("audit", "report", *options)
+    assert (done.code, done.err) == (code, "")
+
+
+def test_a_period_selects_accounts_and_leaves_the_total(atoll, monkeypatch):
+    accounts = [{"first_at": at, "last_at": at} for at in (1e9, 1.5e9, 2e9)]
+    answers = [{"rows": []}, {"datasets": [{"spent": 3, "accounts": accounts}]}]
+    monkeypatch.setattr(audit, "admin_client", Mock(return_value=Mock(get=Mock(side_effect=answers))))
+    done = atoll("audit", "report", "--json", "--since", "2010-01-01", "--until", "2020-01-01")
+    assert json.loads(done.out)["datasets"] == [{"spent": 3, "accounts": accounts[1:2]}]

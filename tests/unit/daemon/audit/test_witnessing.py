@@ -1,5 +1,6 @@
 """A witness objects to a log that has become shorter, until an admin accepts it."""
 
+import asyncio
 from types import SimpleNamespace
 from typing import Any
 from unittest.mock import AsyncMock
@@ -100,3 +101,14 @@ async def test_a_former_witness_can_withdraw_its_objection(monkeypatch) -> None:
     monkeypatch.setattr("agent.daemon.audit.witnessing.choose", lambda *_: [])
     await site.tell_now()
     assert site.reasons() == []
+
+
+async def test_a_witness_has_each_new_end_after_30_seconds():
+    mesh, log = Mesh(), SimpleNamespace(fault="", flush=AsyncMock())
+    mesh.witness, site = made(WITNESS, RESTORED, mesh, log), made(RESTORED, WITNESS, mesh, log)
+    running = asyncio.create_task(site.run())
+    for sequence in range(1, 20):
+        log.head = SimpleNamespace(sequence=sequence, hash=b"g" * 32)
+        await asyncio.sleep(30.1)
+        assert site._receipts[WITNESS].testimony.head.sequence == sequence
+    running.cancel()

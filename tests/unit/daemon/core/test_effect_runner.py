@@ -11,6 +11,7 @@ import pytest
 from agent.config.sections.datasets import DatasetPart
 from agent.daemon.core.effect_runner import SMALL_BLOB_BYTES_MAX, EffectRunner
 from agent.drivers.blobs.blob_store import BlobStore
+from agent.drivers.training.labelled_residency import OUTDATED, write_marks
 from agent.drivers.training.processes import TrainingResult
 from agent.federation.state import events as job
 from agent.foundation.errors import OutcomeUnknown, StoreFault, Unreachable
@@ -314,3 +315,16 @@ async def test_only_the_event_for_the_operator_has_the_withheld_text_of_an_error
     assert "Anna" in ended.event.reason
     assert "main.py:3" in caplog.text
     assert "Anna" not in caplog.text
+
+
+@pytest.mark.parametrize("path", ["samples/d/labelled", "own.csv"])
+@pytest.mark.parametrize(("residency", "reason"), [(("DE",), "no data"), (("DE", "US"), OUTDATED), ((), OUTDATED)])
+async def test_no_trainer_gets_samples_that_were_written_for_a_narrower_residency(
+    rig, tmp_path, path, residency, reason
+):
+    (copy := tmp_path / "samples/d/labelled").mkdir(parents=True)
+    write_marks(copy, {("DE", "FR")})
+    rig.effect_runner.datasets["d"] = DatasetPart(tmp_path / path, collect="m", residency=residency)
+    rig.effect_runner.perform(job.Train(replace(JOB, dataset="d"), 1, await rig.blobs.put_bytes(b"base"), None))
+    (ended,) = await rig.settled()
+    assert reason in ended.event.reason

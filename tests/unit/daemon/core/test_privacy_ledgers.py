@@ -298,3 +298,9 @@ async def test_another_name_for_the_same_file_does_not_renew_a_budget(store):
     await renamed.load()
     assert renamed.unconfirmed() == ["e"]
     assert renamed.predecessor("e") == ("data set d", spent(renamed))
+
+
+async def test_a_confirmed_total_cannot_be_lowered(store):
+    await (await started(store)).confirm("d", 4.0)
+    with pytest.raises(UsageError, match="at least epsilon 4"):
+        await (await started(store)).confirm("d", 1.0)

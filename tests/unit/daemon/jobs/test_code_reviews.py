@@ -13,11 +13,11 @@ from tests.unit.site.sites_of_one_cluster import NOW, World, a_job
 OLD, UNREAD, NEW, OTHER = (Digest(bytes([one]) * 32) for one in range(1, 5))
 
 
-def made(answers: dict | None = None):
+def made(answers: dict | None = None, reviewers: dict | None = None):
     """The first of three sites, which has the admin as its reviewer; the others answer as given."""
     world = World()
     key = world.keys.admin.public_key().public_bytes_raw()
-    node = world.add(code="approved", reviewers={key: "root"})
+    node = world.add(code="approved", reviewers=reviewers or {key: "root"})
     for _ in range(2):
         world.meet(world.add(), node)
     world.run(5)
@@ -70,3 +70,10 @@ async def test_sites_wait_only_for_jobs_that_they_could_run() -> None:
     assert (await reviews.review(NEW.hex()[:8]))["waiting"] == [
         {"site": "site-1", "refused": False, "missing": 1, "reviewers": ["root"]}
     ]
+
+
+async def test_a_signature_that_the_site_does_not_count_is_no_earlier_approval():
+    reviews, submit = made(reviewers={bytes(32): "alice"})
+    submit("churn-00000001", OLD, is_signed=True)
+    submit("churn-00000002", NEW)
+    assert (await reviews.review(NEW.hex()))["previous"] is None

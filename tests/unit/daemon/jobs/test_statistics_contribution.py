@@ -5,6 +5,7 @@ import json
 from dataclasses import replace
 from pathlib import Path
 from types import SimpleNamespace
+from unittest.mock import AsyncMock
 
 import pytest
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
@@ -14,10 +15,12 @@ from agent.config.sections.training import TrainingPart
 from agent.daemon.jobs import statistics_contribution
 from agent.daemon.jobs.statistics_contribution import REQUESTS_AT_ONCE_MAX, StatisticsContribution
 from agent.drivers.system.clock import wall_s
+from agent.drivers.training.labelled_residency import OUTDATED, write_marks
 from agent.foundation.errors import StoreFault
 from agent.identity.certificates import key_id
 from agent.training.data_statistics.masked_sums import CohortTotal
 from agent.training.data_statistics.request import signed_text
+from agent.training.data_statistics.worker_messages import SumsFailed
 from agent.training.privacy_floor import PrivacyFloor
 from agent.wire.catalog_documents import Submitter
 from agent.wire.mesh_calls import Declined
@@ -194,3 +197,18 @@ async def test_a_request_keeps_the_numbers_out_of_smaller_sums_also_without_a_fl
     signed = wanted(sites_min=4)
     call = CohortTotal(signed.request, [await site.answer(ME, signed)]).wanted
     assert "only into a sum of 4 different sites" in (await site.answer(ME, call)).reason
+
+
+async def test_samples_of_a_narrower_residency_give_no_statistics(site, tmp_path):
+    write_marks(tmp_path / "labelled", {("DE",)})
+    site.datasets["d"] = replace(site.datasets["d"], path=tmp_path / "labelled")
+    assert OUTDATED in (await site.answer(ME, wanted())).reason
+    assert site.reads == 0
+
+
+async def test_data_that_cannot_be_read_cost_no_budget(site, monkeypatch):
+    site.datasets["d"] = replace(site.datasets["d"], privacy=PrivacyFloor(epsilon_total=1.05))
+    with monkeypatch.context() as patch:
+        patch.setattr(statistics_contribution, "read_sums", AsyncMock(return_value=SumsFailed("a cell", "unreadable")))
+        assert "unreadable" in (await site.answer(ME, wanted(columns=["a"], epsilon=1.0))).reason
+    assert isinstance(await site.answer(ME, wanted(columns=["b"], epsilon=1.0)), StatisticsOffer)

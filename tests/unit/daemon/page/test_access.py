@@ -129,3 +129,12 @@ def test_a_labeller_keeps_their_name_and_limits_through_a_restart() -> None:
     assert after.resume(before.kept(1.0, 100.0), 0.0, 101.0)
     session = after.find(secret, "127.0.0.1", 1.0)
     assert (after.role(session), session.link_of, session.dataset) == ("labeller", "anna", "door")
+
+
+def test_a_labellers_link_signs_in_once_for_twelve_hours(access):
+    link = access.make_link(0.0, link_of="anna", dataset="door")
+    secret = access.open_link(link, "127.0.0.1", 0.0)
+    with pytest.raises(Refused):
+        access.open_link(link, "127.0.0.1", 1.0)
+    assert access.find(secret, "127.0.0.1", 12 * 3600 - 1)
+    assert not access.find(secret, "127.0.0.1", 12 * 3600 + 1)

@@ -4,6 +4,7 @@ from collections.abc import AsyncIterator
 from dataclasses import replace
 from hashlib import sha256
 from pathlib import Path
+from unittest.mock import AsyncMock
 
 import numpy as np
 import pytest
@@ -243,3 +244,17 @@ async def test_a_load_that_picks_two_rows_is_below_the_minimum(site):
             "whole = load\ndef load(table):\n    return tuple(part[:2] for part in whole(table))", Privacy()
         )
     assert (raised.value.summary, raised.value.cause) == (BELOW_MINIMUM, "site")
+
+
+@pytest.mark.system
+@pytest.mark.parametrize("privacy", [RECORD, SITE], ids=["record", "site"])
+async def test_code_sees_no_row_before_the_round_is_paid(site, privacy):
+    (site.folder / "rows.csv").write_text("row,other\n" + "".join(f"{row},61873\n" for row in range(ROWS)))
+    source = "plain = load\ndef load(table):\n    print(table['other'][0].item(), flush=True)\n    return plain(table)"
+    await site.begin(source, privacy)
+    pay = AsyncMock(side_effect=AttemptFailed("no budget"))
+    with pytest.raises(AttemptFailed, match="no budget"):
+        await site.trainers.train(site.job, site.data, 1, site.base, 0, code=site.code, pay=pay)
+    assert "61873" not in site.log()
+    await site.train()
+    assert "61873" in site.log()

@@ -183,3 +183,15 @@ async def test_requests_with_keys_are_bounded(world: World, monkeypatch: pytest.
     world.gate.set()
     await first
     assert (await world.ask(asked("other"))).status == 200
+
+
+async def test_each_answer_leaves_the_memory_after_ten_minutes_without_another_request():
+    world = World()
+    for key in ("first", "second"):
+        await world.ask(asked(key))
+        await asyncio.sleep(299)
+    for kept in (2, 1, 0):  # after 598, 749 and 900 seconds
+        assert sum(record.answer is not None for record in world.once._known.values()) == kept
+        await asyncio.sleep(151)
+    with pytest.raises(KeySpent):
+        await world.ask(asked("second"))

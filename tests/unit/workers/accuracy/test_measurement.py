@@ -13,6 +13,7 @@ from agent.serving.named.model_names import NOTE, Column, ModelNames, Prediction
 from agent.serving.python_function_signature import kinds_of
 from agent.training.trainer_messages import LocalData
 from agent.wire.catalog_documents import Rollout
+from agent.wire.data_minimum import Minimum
 from agent.workers.accuracy.errors import RowFailed, Unmeasurable
 from agent.workers.accuracy.held_out_rows import HeldOutRows
 from agent.workers.accuracy.measurement import measure
@@ -114,3 +115,15 @@ def test_rows_that_fail_are_wrong_and_only_the_log_says_why(data: LocalData, cap
 def test_nothing_is_guessed(data: LocalData, terms: Rollout, inputs: list[str], saying: str):
     with pytest.raises(Unmeasurable, match=saying):
         measure(data, terms, [Recorder(**dict.fromkeys(inputs, ("FP32", (-1, 1))))])
+
+
+@pytest.mark.parametrize(
+    ("enough", "too_many"), [(Minimum(rows=30), Minimum(rows=50)), (Minimum(0, 1, "patient"), Minimum(0, 2, "patient"))]
+)
+def test_only_rows_that_the_model_is_asked_about_count_for_the_minimum(data, enough, too_many):
+    """Fifty rows of two patients are held out, but one patient's have no target."""
+    model = Recorder(dose=("FP32", (-1, 1)))
+    with pytest.raises(Unmeasurable, match="less data than"):
+        measure(replace(data, minimum=too_many), Rollout(target="ill"), [model])
+    assert model.asked == 0
+    assert measure(replace(data, minimum=enough), Rollout(target="ill"), [model]).rows

@@ -113,3 +113,9 @@ def test_exact_statistics_need_the_minimum_in_each_column(tmp_path):
     assert [column.name for column in sums_of(data, ["row", "dose"], StatisticsRequest("d")).columns] == ["row"]
     with pytest.raises(Unsuitable, match="persons_min"):
         sums_of(replace(data, minimum=Minimum(persons=21, person="patient")), ["*"], StatisticsRequest("d"))
+
+
+def test_a_job_with_noise_needs_the_minimum_among_the_rows_to_train_on(tmp_path):
+    data = visits(tmp_path, PATIENTS, minimum=Minimum(rows=19))
+    with pytest.raises(AttemptFailed, match="trains on 18 rows"):
+        read_for_job(data, CodeBundle("", ()), is_recipe=False, is_lenient=True)

@@ -7,6 +7,7 @@ import pytest
 
 from agent.config.sections.datasets import DatasetPart
 from agent.drivers.system.clock import wall_s
+from agent.drivers.training.labelled_residency import is_outdated
 from agent.foundation.errors import Refused
 from agent.serving.named.model_names import NOTE, Column, ModelNames, Prediction
 from agent.wire.internal.calls import Caller
@@ -123,3 +124,43 @@ async def test_a_teacher_may_not_pass_a_restricted_sample_to_a_public_upstream(t
     await Teacher(site.collector, models).label_next()
     with pytest.raises(Refused, match="public"):
         callers[0].require_allowed("cloud")
+
+
+@pytest.mark.parametrize("is_restarted", [False, True])
+async def test_the_copy_for_jobs_is_outdated_until_it_is_written_for_a_wider_residency(tmp_path, is_restarted):
+    site, wider = Site(tmp_path, residency=("DE",)), ("DE", "US")
+    await visit(site, "free", {"age": 1})
+    await visit(site, "bound", {"age": 2}, residency=("DE",))
+    assert len(written(site.collector)) == 2
+    assert is_outdated(tmp_path / "labelled", wider)
+    if is_restarted:
+        site = Site(tmp_path, residency=wider)
+    site.collector.is_in_training = True
+    site.collector.configure(replace(site.collector.terms, residency=wider), (), ())
+    assert [row["age"] for row in written(site.collector)] == [1]
+    assert not is_outdated(tmp_path / "labelled", wider)
+
+
+async def test_a_nested_call_is_forgotten_with_any_of_a_hundred_persons(tmp_path):
+    site, persons = Site(tmp_path, person="patient"), tuple(("patient", f"P{number}") for number in range(100))
+    exchange = b'{"age": 1}', b'{"class": "no"}', "application/json"
+    request = TappedRequest("a", "app", "m", "2", *exchange, persons=persons, person_fields=("patient",))
+    await site.collector.observe(seen := read_observations(request, TRAINED, wall_s()), TRAINED)
+    site.recent.add(seen)
+    await site.report("a", "yes")
+    assert written(site.collector) == []
+    assert (await forget(site, person="P99"))["forgotten"] == 1
+
+
+async def test_samples_from_before_the_setting_are_found_by_their_column(tmp_path):
+    earlier = Site(tmp_path)
+    await earlier.ask("a", 7, 8)
+    await earlier.report("a", "yes", "no")
+    site = Site(tmp_path, person="x_0")
+    assert (await forget(site, person="7")).items() >= {"forgotten": 1, "left": 1, "unsearchable": 0}.items()
+
+
+async def test_a_key_of_256_characters_is_found(tmp_path):
+    site = Site(tmp_path, person="patient")
+    await visit(site, "a", {"patient": "k" * 256, "age": 1}, {"patient": "k" * 257, "age": 2})
+    assert (await forget(site, person="K" * 256)).items() >= {"forgotten": 1, "unsearchable": 1}.items()

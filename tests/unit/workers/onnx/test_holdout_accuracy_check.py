@@ -88,3 +88,8 @@ def test_files_that_are_no_hold_out_are_refused(files: Files, content: bytes, tm
     with pytest.raises(LoadRefused, match="hold-out"):
         check_accuracy(session(), files.images, bad, 0.5)
     os.close(bad)
+
+
+def test_a_refusal_can_hide_the_accuracy(files):
+    with pytest.raises(LoadRefused, match="hold-out is too low;"):
+        check_accuracy(session(), files.images, files.labels, 0.91, hides_accuracy=True)

@@ -13,9 +13,19 @@ from sklearn.metrics import roc_auc_score
 from agent.cli.jobs.model_use import names_in
 from agent.federation.state.region import regional
 from agent.foundation.errors import Malformed
-from agent.training.trainer_messages import AttemptFailed, CheckReply, CheckRequest, EvaluateRequest
+from agent.training.code_report_filter import BELOW_MINIMUM
+from agent.training.trainer_messages import (
+    AttemptFailed,
+    CheckReply,
+    CheckRequest,
+    EvaluateRequest,
+    LocalData,
+    PrepareRequest,
+)
 from agent.wire.catalog_documents import Region
+from agent.wire.data_minimum import Minimum
 from agent.workers.aggregation.parameter_files import Parameters, parse, write
+from agent.workers.training.trainer import Trainer
 from agent.workers.trees.forest import SUMS, Forest
 from tests.unit.workers.trees_bench import Sites, aggregate, ask, job_of, outputs_of, write_table
 
@@ -286,3 +296,17 @@ def test_a_request_with_a_time_falls_into_the_bin_of_its_row(tmp_path: Path):
     sites = sites_of(tmp_path, columns, (0.9,), holdout=0.3, rounds=20)
     model = sites.export(final := sites.train())
     assert ask(sites.trainers[0], CheckRequest(), final, model) == CheckReply(True, rows="held-out")
+
+
+@pytest.mark.parametrize("minimum", [Minimum(rows=30), Minimum(persons=30, person="patient")])
+def test_only_rows_with_a_target_count_for_the_minimum(tmp_path, minimum):
+    def prepare(targets):
+        rows = np.arange(100)
+        columns = {"patient": rows, "x": rows, "y": np.where(rows < targets, rows, np.nan)}
+        data = LocalData(str(write_table(tmp_path / "rows.csv", columns)), holdout=0.5, minimum=minimum)
+        return ask(Trainer(tmp_path), PrepareRequest(job_of("y", ["x"]), data))
+
+    assert prepare(90).samples
+    with pytest.raises(AttemptFailed) as raised:
+        prepare(40)
+    assert raised.value.summary == BELOW_MINIMUM
