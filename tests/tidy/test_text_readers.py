@@ -37,6 +37,7 @@ They or their callers decode it with ``decode_text``, ``plain_pem`` or ``encodin
 """
 MACHINES = {
     "drivers/training/labelled_residency.py": {"read_marks"},  # the learning worker
+    "workers/data/local_data.py": {"_persons_of_files"},  # the same
     "cli/doctor/machine.py": {"_seccomp"},  # from here on: the kernel
     "cli/shared/standard_streams.py": {"_null"},
     "config/address_detection.py": {"_lines"},
@@ -83,7 +84,7 @@ MACHINES = {
     "drivers/launcher/attempt_folder.py": {"AttemptFolder.put", "_regular_file"},
     "drivers/launcher_rank.py": {"HostRank.run", "HostRank._follow_agent", "main"},
     "drivers/processes/job_logs.py": {"end_of"},
-    "drivers/telemetry/recent_log.py": {"_append", "read_recent"},
+    "drivers/telemetry/recent_log.py": {"forget_quotes", "_append", "read_recent"},
     "drivers/training/secure_sums.py": {"_small_file", "SecureSums.join.copy"},
     "drivers/training/sum_secrets.py": {"SumSecrets.keep", "SumSecrets.use"},
     "workers/aggregation/masked_files.py": {"mask_update"},
