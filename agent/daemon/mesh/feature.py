@@ -22,7 +22,7 @@ from agent.daemon.mesh.network_status import AdminNetwork
 from agent.daemon.mesh.peer_listing import counters
 from agent.drivers.mesh.mdns import Mdns
 from agent.drivers.mesh.server import Enrol, Join, MeshServer
-from agent.drivers.mesh.traffic import MeshTraffic, TrafficBytes
+from agent.drivers.mesh.traffic import WEB_PORTS, MeshTraffic, TrafficBytes
 from agent.drivers.system.clock import monotonic_s
 from agent.site.site_events_and_effects import Discovered
 from agent.wire.membership_records import Endpoint
@@ -121,9 +121,10 @@ async def wire_mesh(
 async def _open_traffic(core: Core, network: MeshNetwork, seeds: Sequence[tuple[str, int]]) -> MonthlyTraffic:
     listen, gossip = core.settings.listen, core.gossip
     ports = {listen.mesh_port, listen.data_port, *(port for _, port in seeds)}
-    if network.proxy is not None:
-        ports.add(network.proxy.port)
-    counted = MeshTraffic(frozenset(ports), lambda: TrafficBytes(gossip.sent_bytes, gossip.received_bytes))
+    shared = (ports & WEB_PORTS) | ({network.proxy.port} if network.proxy else set())
+    counted = MeshTraffic(
+        frozenset(ports), lambda: TrafficBytes(gossip.sent_bytes, gossip.received_bytes), frozenset(shared)
+    )
     core.lifecycle.close_later(counted.close)
     traffic = await MonthlyTraffic.open(core.store, counted.read)
     core.lifecycle.close_later(lambda: traffic.save(core.store))

@@ -7,11 +7,13 @@ connections. Gossip is counted where it is sent.
 
 import contextlib
 import ctypes
+import os
 import socket
 import struct
 from collections.abc import Callable, Iterable, Iterator
 from typing import Final, NamedTuple
 
+WEB_PORTS: Final = frozenset({80, 443, 8080, 8443})
 NETLINK_SOCK_DIAG: Final = 4
 ENDED_GROUPS: Final = 0b101
 """The bits of SKNLGRP_INET_TCP_DESTROY and SKNLGRP_INET6_TCP_DESTROY."""
@@ -25,6 +27,9 @@ TCP_HEADER_BYTES, UDP_HEADER_BYTES = 52, 28
 """Sizes with IPv4 and TCP's usual timestamps."""
 BUFFER_BYTES: Final = 1 << 20
 """Room for some hundred connections that end between two readings; what does not fit is not counted."""
+_COOKIE_AT, _USER_AT = _HEADER.size + 44, _HEADER.size + 64
+REMEMBERED_MAX: Final = 16_384
+"""Connections and addresses whose user is remembered; the kernel's report of an end may get lost."""
 SO_ATTACH_FILTER: Final = 26
 _LOAD, _IF_EQUAL, _RETURN = 0x28, 0x15, 0x06
 """Instructions of a socket filter (linux/filter.h): load two bytes, jump if they are a number, end."""
@@ -48,15 +53,22 @@ def _total(parts: Iterable[TrafficBytes]) -> TrafficBytes:
 class MeshTraffic:
     """Traffic with other sites since the start."""
 
-    def __init__(self, ports: frozenset[int], gossip: Callable[[], TrafficBytes]) -> None:
-        """Connections from or to one of ``ports`` count; ``gossip`` returns what was sent and received by UDP."""
-        self._ports, self._gossip = ports, gossip
+    def __init__(
+        self, ports: frozenset[int], gossip: Callable[[], TrafficBytes], shared: frozenset[int] = frozenset()
+    ) -> None:
+        """Connections from or to one of ``ports`` count; ``gossip`` returns what was sent and received by UDP.
+
+        ``shared``: ports that other programs call too, such as 443 or a proxy's. Only this user's calls to them count.
+        """
+        self._ports, self._gossip, self._shared = ports, gossip, shared
+        self._is_own: dict[bytes, bool] = {}
+        """By the cookie of a connection to a shared port, and by its remote address."""
         self._ended = self._latest = NOTHING
         self._events: socket.socket | None = None
         with contextlib.suppress(OSError):  # a kernel without inet_diag: only gossip is counted
             self._events = _diagnostics(ENDED_GROUPS)
             self._events.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, BUFFER_BYTES)
-            _attach_filter(self._events, ports)
+            _attach_filter(self._events, ports | shared)
 
     def read(self) -> TrafficBytes:
         """Return the totals so far; takes a fraction of a millisecond."""
@@ -65,9 +77,9 @@ class MeshTraffic:
         # Reading ends when no message is left. After ENOBUFS some were lost, and the rest is read next time.
         with contextlib.suppress(OSError):
             while True:
-                self._ended = _total([self._ended, *self._counted(_receive(self._events))])
+                self._ended = _total([self._ended, *self._counted(_receive(self._events), is_open=False)])
         with contextlib.suppress(OSError):  # no descriptor is left
-            found = _total([self._ended, self._gossip(), *self._counted(self._open())])
+            found = _total([self._ended, self._gossip(), *self._counted(self._open(), is_open=True)])
             # The kernel reports a closed connection a moment late, so never let the totals fall.
             self._latest = TrafficBytes(*map(max, found, self._latest))
         return self._latest
@@ -93,12 +105,28 @@ class MeshTraffic:
                         if not is_done:
                             yield message
 
-    def _counted(self, messages: Iterator[bytes]) -> Iterator[TrafficBytes]:
+    def _is_own_call(self, message: bytes, address: bytes, *, is_open: bool) -> bool:
+        """The kernel names the user only of an open connection, so a short one is judged by its address."""
+        cookie = message[_COOKIE_AT : _COOKIE_AT + 8]
+        if not is_open:
+            return self._is_own.pop(cookie, address in self._is_own)
+        if len(self._is_own) >= REMEMBERED_MAX:
+            self._is_own.clear()
+        self._is_own[cookie] = struct.unpack_from("=I", message, _USER_AT)[0] == os.geteuid()
+        if self._is_own[cookie]:
+            self._is_own[address] = True
+        return self._is_own[cookie]
+
+    def _counted(self, messages: Iterator[bytes], *, is_open: bool) -> Iterator[TrafficBytes]:
         for message in messages:
             ports = struct.unpack_from("!HH", message, _HEADER.size + 4)
             here, there = message[_HEADER.size + 8 :][:16], message[_HEADER.size + 24 :][:16]
-            if here == there or self._ports.isdisjoint(ports):
-                continue  # within this machine, or not between sites
+            if ports[1] in self._shared:
+                is_between_sites = self._is_own_call(message, there, is_open=is_open)
+            else:
+                is_between_sites = not self._ports.isdisjoint(ports)
+            if here == there or not is_between_sites:
+                continue
             info = _attribute(message, _INFO)
             if len(info) < _ACKED_AT + _COUNTS.size:
                 continue

@@ -1,8 +1,11 @@
 """Bytes between sites, as the kernel counts them for real connections."""
 
 import asyncio
+import os
 import socket
 import threading
+
+import pytest
 
 from agent.drivers.mesh import traffic as mesh_traffic
 from agent.drivers.mesh.traffic import NOTHING, MeshTraffic, TrafficBytes
@@ -77,4 +80,19 @@ def test_more_connections_than_the_buffer_holds_are_no_error(monkeypatch):
             client.close()
             accepted.close()
     block_until(lambda: traffic.read() != NOTHING)
+    asyncio.run(traffic.close())
+
+
+@pytest.mark.parametrize("is_own", [True, False])
+def test_calls_of_other_users_to_a_shared_port_do_not_count(is_own, monkeypatch):
+    user = os.geteuid() + (not is_own)
+    monkeypatch.setattr(os, "geteuid", lambda: user)
+    client, accepted = exchange("127.0.7.1", "127.0.7.2")
+    traffic = MeshTraffic(frozenset(), lambda: NOTHING, shared=frozenset({accepted.getsockname()[1]}))
+    assert round(traffic.read().sent / len(BODY)) == is_own
+    remembered = len(traffic._is_own)
+    accepted.close()
+    client.close()
+    block_until(lambda: traffic.read() and len(traffic._is_own) < remembered)
+    assert round(traffic._ended.sent / len(BODY)) == is_own
     asyncio.run(traffic.close())
