@@ -1,6 +1,7 @@
 """Finds this site's labelled samples, its teachers, and the data sets whose requests wait for feedback."""
 
 from agent.config.holding_kinds import AWAITED_FEEDBACK, LABELS, TEACHERS, HoldingKind
+from agent.daemon.core.called_models import affected_model
 from agent.daemon.core.feature_interface import Core
 from agent.daemon.core.holdings import Change, Finder, Found, Uncertain
 from agent.daemon.learning.supervisor import LearningSupervisor
@@ -17,10 +18,12 @@ def learning_holdings(core: Core, supervisor: LearningSupervisor) -> dict[Holdin
             elif counts["labelled"]:
                 yield f"{counts['labelled']} in {name}"
 
-    def teachers(_: SiteId, change: Change) -> Found:
-        for name, dataset in core.settings.datasets.items():
-            if dataset.teacher and change.affects(dataset.teacher):
-                yield f"{dataset.teacher} for {name}"
+    async def teachers(_: SiteId, change: Change) -> Found:
+        return [
+            f"{needed} for {name}"
+            for name, dataset in core.settings.datasets.items()
+            if dataset.teacher and (needed := await affected_model(core, change, dataset.teacher))
+        ]
 
     def awaiting(*_: object) -> Found:
         return [name for name, dataset in core.settings.datasets.items() if dataset.feedback_days]

@@ -7,6 +7,7 @@ from pathlib import Path
 
 from agent.config.drawn_shapes import DrawnShapes
 from agent.config.holding_kinds import DRAWINGS, EVENTS, STREAMS, HoldingKind
+from agent.daemon.core.called_models import affected_model
 from agent.daemon.core.feature_interface import Core
 from agent.daemon.core.holdings import Change, Finder, Found, Uncertain
 from agent.daemon.core.on_demand_worker import OnDemandWorker
@@ -21,13 +22,15 @@ def stream_holdings(
 ) -> dict[HoldingKind, Finder]:
     """For ``Feature.holdings``."""
 
-    def streams(_: SiteId, change: Change) -> Found:
+    async def streams(_: SiteId, change: Change) -> Found:
+        found = []
         for run in plan_runs(core.site.catalog.of_kind(Stream), core.settings, core.site.identities.groups):
             model = change.stream_models.get(run.stream.name, run.stream.model)
-            if run.may_run and change.affects(model):
+            if run.may_run and (needed := await affected_model(core, change, model)):
                 may_leave = change.lost_models and core.settings.sources[run.source].residency
                 fallback = " from here or another site within its residency" if may_leave else ""
-                yield f"{run.stream.name} on {run.source} needs {model}{fallback}"
+                found.append(f"{run.stream.name} on {run.source} needs {needed}{fallback}")
+        return found
 
     async def events(*_: object) -> Found:
         if not (outbox := next(iter(EVENTS.files(core.settings)), None)):
