@@ -35,6 +35,11 @@ def write_export(
         # The model's order comes first, so that all sites give a class the same number.
         used = sorted({box["label"] for sample in written for box in sample["label"]})
         classes = {name: number for number, name in enumerate(dict.fromkeys([*dataset["classes"], *used]))}
+        if len(classes) > len(dataset["classes"]):
+            print(
+                "note: other exports may number the classes differently; list them all in the data set's `classes`",
+                file=sys.stderr,
+            )
         files = (_coco if chosen == "coco" else _yolo)(written, classes)
     elif chosen != "folders":
         files = {f"labelled.{chosen}": _table(written, dataset["label_column"], chosen)}

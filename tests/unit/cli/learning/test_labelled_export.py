@@ -58,3 +58,10 @@ def test_rows_keep_their_cells_and_a_changed_formula_is_reported(tmp_path, capsy
         assert [*csv.reader(file)] == [["age", "note", "ill"], ["-1.5", 'a,"b"\rc', "yes"], ["", "'=1+1", "no"]]
     assert "--format jsonl" in capsys.readouterr().err
     assert json.loads((tmp_path / "jsonl/labelled.jsonl").read_text().splitlines()[1]) == {"note": "=1+1", "ill": "no"}
+
+
+@pytest.mark.parametrize("classes", [[], ["bus", "car"]])
+def test_class_numbers_that_depend_on_the_samples_are_reported(tmp_path, capsys, classes):
+    samples = [sample("a", [{"label": "car", "box": [20, 20, 60, 90]}])]
+    write_export(tmp_path / "out", {"task": "boxes", "classes": classes}, samples, "yolo", picture_of)
+    assert ("number the classes differently" in capsys.readouterr().err) == (not classes)

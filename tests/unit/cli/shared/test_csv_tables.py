@@ -20,3 +20,4 @@ def test_no_cell_begins_a_formula_whatever_the_delimiter(text, delimiter) -> Non
 
 def test_numbers_and_plain_text_are_unchanged() -> None:
     assert csv_text(["top-5", "f1@10"], [(-1.5, "-"), (None, "a,b")]) == ('top-5,f1@10\n-1.5,-\n,"a,b"\n')
+    assert csv_text(["label"], [("-1",), ("-0.5",)]) == "label\n-1\n-0.5\n"
