@@ -24,7 +24,7 @@ from agent.cli.site.backup_file import STATE, Part, read_about, read_backup
 from agent.cli.site.backup_samples import datasets_in, restore_samples
 from agent.cli.site.new_site_files import keep_root_certificate, make_state_dir, write_new_settings
 from agent.cli.site.packaged_service import is_packaged
-from agent.config.holding_kinds import KINDS
+from agent.config.holding_kinds import KINDS, LOCAL_MODELS
 from agent.config.read import FILE_BYTES_MAX, load, parse
 from agent.config.settings import SiteSettings
 from agent.drivers.database.store import Store
@@ -181,6 +181,12 @@ def _print_result(
     # The site may have got things after the backup, so only files that are here now rule out a loss.
     lacking = (kind for kind in KINDS.values() if not kind.files(found))
     not_back = [kind.row("restore") for kind in lacking if kind.restore.text]
+    if found.membership.link == "metered" and found.membership.transfers and not LOCAL_MODELS.files(found):
+        print(
+            f"atoll: WARNING: this metered site fetches its models only at {found.membership.transfers}, and its"
+            " streams wait for them; once it runs, `atoll model load NAME` fetches one at once",
+            file=sys.stderr,
+        )
     if restored := ", ".join(about["samples_restored"]):
         print(
             f"atoll: WARNING: the samples of {clean(restored)} are back as of {utc(about['made_at'])}, without later"
