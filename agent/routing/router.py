@@ -195,9 +195,11 @@ class Router:
         return next(self._eligible(request, set(), now_s), None) is not None
 
     def with_stand_in(self, request: RoutingRequest, now_s: float) -> RoutingRequest:
-        """Give a request that names no version to this site's stand-in, if no site can answer with the default."""
-        stand_in = self.view.stand_in(request.model.name)
-        return request if stand_in is None or self.can_answer(request, now_s) else replace(request, model=stand_in)
+        """Give a request that names no version to this site's stand-in, unless the default is reachable for free."""
+        if (stand_in := self.view.stand_in(request.model.name)) is None:
+            return request
+        best = next(self._eligible(request, set(), now_s), None)  # metered sites come last
+        return request if best and best.remote and not best.remote.is_metered else replace(request, model=stand_in)
 
     def expects_server(self, request: RoutingRequest, now_s: float) -> bool:
         """Whether a site that could have answered the request is about to be reachable again."""

@@ -5,10 +5,12 @@ clearly faster; run it here if the queue is short; otherwise forward it; and if 
 here as long as its deadline allows.
 """
 
-from collections.abc import AsyncGenerator
+from collections.abc import AsyncGenerator, Awaitable, Callable
 from contextlib import aclosing, suppress
 from dataclasses import replace
+from http import HTTPStatus
 from math import ceil
+from typing import Protocol, TypeVar
 
 from agent.drivers.system.clock import monotonic_s
 from agent.foundation.errors import AtollError, Busy, Refused, Unreachable, UsageError
@@ -25,7 +27,7 @@ from agent.gateway.requests.idempotency import IdempotencyCache
 from agent.gateway.requests.tap import Tap
 from agent.routing.site_eligibility import Eligibility, RoutingRequest, evaluate_local, resolve
 from agent.serving.admission import Admission, QueueTooLong, Ticket
-from agent.serving.error_responses import OK, UNAVAILABLE, DeadlineExceeded, RequestLost
+from agent.serving.error_responses import OK, UNAVAILABLE, DeadlineExceeded, KeyReused, RequestLost
 from agent.serving.fair_queue import QueueTurn
 from agent.serving.request import header_length
 from agent.serving.run_times import size_class
@@ -34,6 +36,16 @@ WAIT_SHARE_MAX = 0.5
 """A request without its own deadline is refused if its expected wait exceeds this share of the time allowed."""
 WORKERS_LOST_MAX = 2
 """Retry on at most one other worker: the request itself may be what crashes them."""
+STAND_IN_SHARE = 0.25
+"""At least this share of a request's time is kept for the stand-in, in case the link to the new version is dead."""
+
+
+class _HasStatus(Protocol):
+    @property
+    def status(self) -> int: ...
+
+
+_Response = TypeVar("_Response", bound=_HasStatus)
 
 
 class InferenceHandler:
@@ -53,6 +65,37 @@ class InferenceHandler:
         Raises:
             AtollError: no site may or can answer; the error's type determines the status.
         """
+        return await self.try_versions(request, self._answer_once)
+
+    async def try_versions(
+        self, request: InferenceRequest, attempt: Callable[[InferenceRequest], Awaitable[_Response]]
+    ) -> _Response:
+        """Call ``attempt``, and again for this site's stand-in if the sites with the default version fail.
+
+        Versions may differ in their inputs and classes, so ``attempt`` must include all that depends on those.
+        """
+        stand_in = self._state.view.stand_in(request.model.name) if request.is_default else None
+        if stand_in is None or self.is_here(request.routing):
+            return await attempt(request)
+        routing = replace(request.routing, model=stand_in)
+        if (local := self._local(routing)).removed:
+            return await attempt(request)
+        left_s = request.deadline - monotonic_s()
+        kept_s = max(STAND_IN_SHARE * left_s, 2 * local.service_us / 1e6)
+        if request.idempotency_key is not None or kept_s > left_s / 2:
+            kept_s = 0.0  # it must not run twice, or has no time to
+        try:
+            response = await attempt(replace(request, is_default=False, deadline=request.deadline - kept_s))
+            if response.status != HTTPStatus.GATEWAY_TIMEOUT or not kept_s:
+                return response
+        except (Unreachable, Busy, KeyReused):  # the stand-in may have answered the first request with this key
+            pass
+        except DeadlineExceeded:
+            if not kept_s:
+                raise
+        return await attempt(replace(request, routing=routing))
+
+    async def _answer_once(self, request: InferenceRequest) -> InferenceResponse:
         if is_tapped := self.tap.wants(request):
             # The answer to a model's call may overwrite the body.
             request = replace(self._with_current_version(request)[0], body=bytes(request.body))
@@ -179,9 +222,7 @@ class InferenceHandler:
             try:
                 return await self.forwarding.run(request)
             except (Unreachable, Busy):
-                if request.is_default and (stand_in := self._state.view.stand_in(request.model.name)):
-                    request = replace(request, routing=replace(request.routing, model=stand_in))
-                # This site may also have taken the model over while the request waited for a restarting one.
+                # This site may have taken the model over while the request waited for a restarting one.
                 if (local := self._local(request.routing)).removed:
                     raise
         # The code of a model may send a larger body to another model, but only at this site.

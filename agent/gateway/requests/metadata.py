@@ -8,6 +8,7 @@ from typing import Any
 import agent
 from agent.drivers.system.clock import monotonic_s
 from agent.foundation.errors import NotFound
+from agent.foundation.state_machine_interface import NEVER
 from agent.gateway.core.long_responses import in_turns
 from agent.gateway.core.shared_state import SiteState
 from agent.gateway.forwarding.forwarding import Forwarding
@@ -109,7 +110,7 @@ class ServerMetadata:
             await self._signature(routing, request_id), others=others, batch_max=self._state.batch_max.get(model.name)
         )
 
-    async def tensors(self, routing: RoutingRequest, request_id: str) -> Signature:
+    async def tensors(self, routing: RoutingRequest, request_id: str, deadline: float = NEVER) -> Signature:
         """Return the inputs and outputs of a request's model; another site's answer is cached until models change.
 
         Raises:
@@ -119,17 +120,18 @@ class ServerMetadata:
         if changes != self._model_changes:
             self._model_changes, self._known = changes, {}
         if (known := self._known.get(key)) is None:
-            known = await self._signature(routing, request_id)
+            known = await self._signature(routing, request_id, deadline)
             if changes == self._model_changes and len(self._known) < KNOWN_MAX:
                 self._known[key] = known
         return known
 
-    async def _signature(self, routing: RoutingRequest, request_id: str) -> Signature:
+    async def _signature(self, routing: RoutingRequest, request_id: str, deadline: float = NEVER) -> Signature:
         local = self._state.local(routing.model.key)
         if local is not None and local.metadata:
             return signature_of_metadata(local.metadata)
         path = f"/v2/models/{routing.model.name}/versions/{routing.model.version}"
-        status, body = await self._forwarding.fetch(routing, path, request_id, monotonic_s() + METADATA_TIMEOUT_S)
+        deadline = min(deadline, monotonic_s() + METADATA_TIMEOUT_S)
+        status, body = await self._forwarding.fetch(routing, path, request_id, deadline)
         if status != OK:
             raise error_of(status, error_message(body))
         return signature_of_metadata(body)

@@ -10,6 +10,7 @@ Source: kserve/open-inference-protocol ``inference_rest.md``; triton-inference-s
 import logging
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import aclosing
+from functools import partial
 from itertools import chain
 from math import ceil
 from typing import Any
@@ -351,26 +352,34 @@ class Endpoints:
         return response
 
     async def _ask(self, request: web.Request, asked: InferenceRequest, outcome: RequestOutcome) -> web.StreamResponse:
-        headers = request.headers
-        signature = await self._server_metadata.tensors(asked.routing, asked.id)
         async with self._bodies.body(request, asked.application, deadline=asked.deadline) as body:
-            asked.priority = priority_of(headers, None, b"")
-            content_type = headers.get(CONTENT_TYPE, "")
-            plain, ignored = None, self._inference.tap.person_fields
-            if (question := read_question(body, content_type, signature, ignored)) is not None:
-                answered, plain = await self._named.answer(question, asked, body, content_type)
-                plain = plain and question.accepted(plain, headers.get(ACCEPT, ""))
+            attempt = partial(self._ask_version, request, body, outcome, asked.deadline)
+            return await self._inference.try_versions(asked, attempt)
+
+    async def _ask_version(
+        self, request: web.Request, body: bytes, outcome: RequestOutcome, deadline: float, asked: InferenceRequest
+    ) -> web.StreamResponse:
+        """``deadline``: the caller's. An answer in pieces gets all of it, because no stand-in could continue it."""
+        headers, outcome.model = request.headers, asked.model
+        signature = await self._server_metadata.tensors(asked.routing, asked.id, asked.deadline)
+        asked.priority = priority_of(headers, None, b"")
+        content_type = headers.get(CONTENT_TYPE, "")
+        plain, ignored = None, self._inference.tap.person_fields
+        if (question := read_question(body, content_type, signature, ignored)) is not None:
+            answered, plain = await self._named.answer(question, asked, body, content_type)
+            plain = plain and question.accepted(plain, headers.get(ACCEPT, ""))
+        else:
+            signature = signature_for_body(signature, body, content_type)
+            asked.body, json_bytes = infer_request(body, content_type, signature, ignored)
+            asked.header, asked.original = str(json_bytes), (body, content_type, signature)
+            if kinds_of(signature).is_stream:
+                asked.deadline = deadline
+                return await self._stream(request, asked, events(signature), outcome)
+            if asked.model.kind.hears_long and is_transcriber(signature):
+                asked.deadline, asked.text_until = deadline, text_until(self._state, headers)
+                answered = await last_answer(self._inference, asked)
             else:
-                signature = signature_for_body(signature, body, content_type)
-                asked.body, json_bytes = infer_request(body, content_type, signature, ignored)
-                asked.header, asked.original = str(json_bytes), (body, content_type, signature)
-                if kinds_of(signature).is_stream:
-                    return await self._stream(request, asked, events(signature), outcome)
-                if asked.model.kind.hears_long and is_transcriber(signature):
-                    asked.text_until = text_until(self._state, headers)
-                    answered = await last_answer(self._inference, asked)
-                else:
-                    answered = await self._inference.answer(asked)
+                answered = await self._inference.answer(asked)
         outcome.answered(answered)
         response = _response(answered)
         if answered.status == OK:

@@ -1,7 +1,8 @@
 """Keeps the version that a site has answered with until the next one is ready at that site.
 
 Such a version is a *stand-in*. It answers only the requests that name no version and cannot go to a site with the new
-one, such as the frames of a camera. A download can take days, so the site remembers the version across restarts.
+one, such as the frames of a camera, or could go there only over a metered link. A download can take days, so the site
+remembers the version across restarts.
 """
 
 from collections.abc import Callable, Container, Iterable, Mapping

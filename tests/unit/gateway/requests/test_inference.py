@@ -505,3 +505,30 @@ async def test_a_request_for_an_unloaded_model_waits_only_if_no_other_site_has_i
         with pytest.raises(DeadlineExceeded):
             await inference.answer(asked)
     assert state.take_demand() == ((KEY, 0, False),), "so that it is loaded again"
+
+
+@pytest.mark.parametrize(
+    ("failure", "changes", "is_answered"),
+    [
+        (DeadlineExceeded("silent"), {}, True),
+        (InferenceResponse(504, b"", None, "other"), {}, True),
+        (NotConnected("off"), {"idempotency_key": "k"}, True),
+        (DeadlineExceeded("silent"), {"idempotency_key": "k"}, False),
+        (NotConnected("off"), {"is_default": False}, False),
+    ],
+)
+async def test_the_old_version_answers_if_the_site_with_the_new_one_fails(state, failure, changes, is_answered):
+    known = replace(VIEW.known[0], is_default=False), KnownModel(NEXT, "m", "2", True, ())
+    hub = replace(REMOTE, serving=(Served(NEXT, 1000),))
+    show(state, replace(VIEW, local=(replace(VIEW.local[0], is_stand_in=True),), known=known, sites=(hub,)))
+    state.is_up = lambda _: True
+    inference = alone(state, Mock(claim=AsyncMock(return_value=True)))
+    inference.forwarding.run = forward = AsyncMock(side_effect=[failure])
+    inference._run_here = run_here = AsyncMock(return_value=InferenceResponse(200, b"", None, "home"))
+    routing = read_routing(state, "m", None, {}, None)
+    request = InferenceRequest("r", routing, None, b"{}", time.monotonic() + 60, **{"is_default": True} | changes)
+    with contextlib.nullcontext() if is_answered else pytest.raises(type(failure)):
+        assert (await inference.answer(request)).served_by == "home"
+        assert not request.idempotency_key or (await inference.answer(request)).is_replayed
+    assert [call.args[0].model.version for call in run_here.await_args_list] == ["1"] * is_answered
+    assert (forward.await_args.args[0].deadline < request.deadline) == (not changes)
