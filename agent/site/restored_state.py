@@ -136,8 +136,8 @@ class SiteCapabilities:
     """How long to keep a blob that nothing refers to."""
     transfer_hours: str = ""
     """When models and releases are fetched, as ``TransferHours``; empty: at any time."""
-    second_of_day: Callable[[float], float] = lambda wall_s: wall_s % DAY_S
-    """Gives the local time of the day for a Unix time."""
+    second_of_day: Callable[[float, str], float] = lambda wall_s, _: wall_s % DAY_S
+    """Gives the local time of the day for a Unix time and the name of a time zone."""
     jobs_kept: int = JOBS_KEPT
     """Ended jobs whose rounds and updates are kept."""
     abilities: Abilities = Abilities()  # noqa: RUF009 - immutable

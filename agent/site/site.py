@@ -256,7 +256,8 @@ class Site:
             jobs_kept=settings.jobs_kept,
         )
         self._transfers = transfers = TransferHours(
-            settings.transfer_hours, lambda at: settings.second_of_day(self.wall_s(at))
+            settings.transfer_hours,
+            lambda at: settings.second_of_day(self.wall_s(at), self.settings.maintenance.time_zone),
         )
         self.site_blobs = site_blobs = SiteBlobs(
             claims=identity.claims,
@@ -798,6 +799,7 @@ class Site:
         self._reviews_changed(now)
         self.blob_retention.keep_unnamed_for(settings.unnamed_s)
         self._members.step(swim_events.LocalChanged(sends_alerts=settings.sends_alerts), now)
+        self.site_models.check_hours_again(now)
         self.site_blobs.reconfigured(settings.abilities.upstreams, now)
         for one, had in zip(whole, before, strict=True):
             has, region = context.permissions(one), self.site_jobs.region(one.id)

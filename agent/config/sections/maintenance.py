@@ -32,7 +32,7 @@ class MaintenancePart:
     """Hours in which a restart may begin, such as `["Mon-Fri 22:00-05:00", "Sun 00:00-24:00"]`. Empty: at any time."""
 
     time_zone: Annotated[str, LengthLimit(64), _is_time_zone] = setting("", ANY_ADMIN, is_live=True)
-    """Time zone of the windows, such as `Europe/Berlin`. Empty: that of the machine."""
+    """Time zone of the windows and of `membership.transfers`, such as `Europe/Berlin`. Empty: the machine's."""
 
     @property
     def schedule(self) -> MaintenanceWindows:

@@ -2,6 +2,7 @@
 
 import time
 from datetime import UTC, datetime
+from zoneinfo import ZoneInfo
 
 
 def monotonic_s() -> float:
@@ -19,9 +20,9 @@ def thread_cpu_s() -> float:
     return time.thread_time()
 
 
-def second_of_day(unix_s: float) -> float:
-    """Return the seconds since midnight in this machine's time zone."""
-    local = datetime.fromtimestamp(unix_s).astimezone()
+def second_of_day(unix_s: float, time_zone: str = "") -> float:
+    """Return the seconds since midnight in a time zone; by default in this machine's."""
+    local = datetime.fromtimestamp(unix_s, ZoneInfo(time_zone) if time_zone else None)
     return local.hour * 3600.0 + local.minute * 60 + local.second
 
 

@@ -179,6 +179,12 @@ class SiteModels:
         item.reason = f"{self._transfers.why_waiting()}; {now_by}"
         return True
 
+    def check_hours_again(self, now: float) -> None:
+        """The site's time zone may have changed, and with it the time at which paused downloads go on."""
+        for item in self.items.values():
+            if item.is_put_off:
+                item.retry_at = now + self._transfers.closed_for_s(now)
+
     def must_pause(self, digest: Digest, now: float) -> bool:
         """Whether the hours for transfers have ended, and the operator has not asked for a model with this file."""
         asked_for = (self.items[key].version for key in self._asked_for if key in self.items)

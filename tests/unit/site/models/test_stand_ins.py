@@ -6,13 +6,15 @@ from random import Random
 import pytest
 
 from agent.catalog.deployment_site_matching import Abilities
+from agent.drivers.system.clock import second_of_day
 from agent.routing.explain import explain
 from agent.routing.router import Router
 from agent.routing.site_eligibility import RoutingRequest, evaluate_local, resolve
 from agent.site.gateway_view import view_of
 from agent.site.models.stand_ins import UNLOADING_S
-from agent.site.site_events_and_effects import BlobStored, FetchBlob, LoadModel, ModelFailed
-from tests.unit.site.sites_of_one_cluster import World, deployment, model, remembered
+from agent.site.site_events_and_effects import BlobStored, FetchBlob, LoadModel, ModelFailed, Reconfigured
+from agent.upgrades.maintenance_windows import MaintenanceWindows
+from tests.unit.site.sites_of_one_cluster import OFFSET_S, World, deployment, model, remembered
 
 
 class SlowShop(World):
@@ -114,3 +116,23 @@ def test_two_versions_are_loaded_together_only_if_they_fit(memory_mib, stage):
     fleet.is_loading_slow = True
     fleet.download("2")
     assert fleet.shop.stage("1") == stage
+
+
+def test_no_request_crosses_a_metered_link_while_the_old_version_can_answer(fleet):
+    view, router = view_of(fleet.shop.site), Router(Random(0))
+    router.apply(replace(view, sites=tuple(replace(site, is_metered=True) for site in view.sites)), fleet.now)
+    request = RoutingRequest(resolve(router.view, "m", None))
+    assert (request.model.version, router.with_stand_in(request, fleet.now).model.version) == ("2", "1")
+    assert explain(router.view, "m").chosen == "site-2"
+
+
+def test_the_hours_for_transfers_follow_the_time_zone_of_the_site():
+    hour = int(OFFSET_S // 3600) + 9  # in Tokyo
+    hours = f"{(hour - 2) % 24:02}:00-{(hour + 2) % 24:02}:00"
+    fleet = SlowShop(transfer_hours=hours, second_of_day=second_of_day, maintenance=MaintenanceWindows((), "UTC"))
+    site = fleet.shop.site
+    (download,) = (item for item in site.site_models.items.values() if item.needs_fetch)
+    assert download.is_put_off
+    fleet.feed(fleet.shop, Reconfigured(replace(site.settings, maintenance=MaintenanceWindows((), "Asia/Tokyo"))))
+    fleet.run(1)
+    assert not download.is_put_off
