@@ -22,6 +22,9 @@ def status(args: argparse.Namespace) -> int:
         downloads = {row["site"]: row for row in found["downloads"] if (row["name"], row["version"]) == key}
         states = dict.fromkeys(downloads, ("fetching", ""))
         states |= {site["name"]: (site["state"], site["reason"]) for site in model["sites"]}
+        for site in downloads:
+            if states[site][0] == "refused":  # gossip has no other word for a download that is stuck
+                states[site] = "fetching", f"its download keeps failing; {states[site][1]}"
         for site, (state, reason) in states.items():
             download = None if state == "ready" else downloads.get(site)
             rows.append({"model": ":".join(key), "site": site, "state": state, "reason": reason, "download": download})

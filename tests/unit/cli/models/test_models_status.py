@@ -1,0 +1,20 @@
+"""The states that ``atoll model status`` shows."""
+
+import json
+from unittest.mock import Mock
+
+from agent.cli.models import status
+
+
+def test_a_stuck_download_is_not_shown_as_a_refusal(monkeypatch, capsys):
+    model = {"name": "m", "version": "1"}
+    sites = [{"name": name, "state": "refused", "reason": ""} for name in ("stuck", "unable")]
+    answer = {
+        "downloads": [model | {"site": "stuck"}],
+        "silent": [],
+        "not_asked": 0,
+        "models": [model | {"sites": sites}],
+    }
+    monkeypatch.setattr(status, "admin_client", lambda _: Mock(get=Mock(return_value=answer)))
+    status.status(Mock(model="m", json=True))
+    assert [row["state"] for row in json.loads(capsys.readouterr().out)["sites"]] == ["fetching", "refused"]
