@@ -27,10 +27,13 @@ def status(args: argparse.Namespace) -> int:
     if args.json:
         print_json({"datasets": rows, "silent": silent})
         return 0
+    nothing = f"No data set collects{f' for {clean(args.model)}' if args.model else ''}. See docs/train/learning.md."
+    if unreported := sites[0].get("unreported"):
+        nothing = f"No figures of {clean(', '.join(unreported))} yet. If that lasts, atoll status says why."
     print_table(
         ("site", "data set", "serves", "samples", "labels", "model-labelled", "drift"),
         [_cells(row) for row in rows],
-        nothing=f"No data set collects{f' for {clean(args.model)}' if args.model else ''}. See docs/train/learning.md.",
+        nothing=nothing,
     )
     shown = slice(1 if args.fleet else None)
     _print_quality(rows, "versions", shown)

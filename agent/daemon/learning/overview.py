@@ -50,7 +50,9 @@ class LearningOverview:
 
         async def own(request: web.Request) -> web.Response:
             report = await self._report(request.query.get("history"), may_ask_all=True)
-            return answer({"site": self._core.site.identity.claims.name} | report)
+            collecting = {name for name, dataset in self._core.settings.datasets.items() if dataset.collect}
+            unreported = sorted(collecting - self._worker.status["datasets"].keys())
+            return answer({"site": self._core.site.identity.claims.name, "unreported": unreported} | report)
 
         return [
             web.get("/1/own-learning", own),

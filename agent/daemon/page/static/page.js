@@ -472,7 +472,7 @@ function openDialog(content, answers) {
 function confirm(question, answer, why = "") {
   return new Promise((resolve) => {
     openDialog(
-      [element("h2", {}, question), why && element("p", {}, why)].filter(Boolean),
+      [element("h2", {}, question), ...[why].flat().filter(Boolean).map((paragraph) => element("p", {}, paragraph))],
       [
         [answer, () => resolve(true), "primary"],
         ["Cancel", () => resolve(false)],

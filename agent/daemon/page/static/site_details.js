@@ -43,7 +43,7 @@ export function siteDetails(aside, name, site, near) {
 
   async function drainConsequences() {
     const { holdings } = await site.get(`/1/holdings?operation=drain&name=${encodeURIComponent(name)}`);
-    return ["It takes no more work from other sites.", ...holdings.map(({ text }) => `${text[0].toUpperCase()}${text.slice(1)}.`)].join(" ");
+    return ["It takes no more work from other sites.", ...holdings.map(({ text }) => `${text[0].toUpperCase()}${text.slice(1).replace("); ", "): ")}.`)];
   }
 
   function changeDrain() {
