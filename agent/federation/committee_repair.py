@@ -15,8 +15,9 @@ from dataclasses import dataclass, replace
 from functools import partial
 
 from agent.election.committee_reconfiguration import CommitteeRoster, KnownCommittee, Voters
+from agent.election.committee_selection import next_committee
 from agent.federation.state.blob_pins import KEEP_TIMEOUT_S
-from agent.federation.state.effect_queue import JobEnv, sources
+from agent.federation.state.effect_queue import JobEnv, seats_of, sources
 from agent.federation.state.events import FetchBlob, Label, Recovered
 from agent.federation.state.job_register import Committed, Outcome, Register
 from agent.federation.state.job_register_transitions import (
@@ -123,6 +124,9 @@ class CommitteeChange:
             return
         if wanted is None and is_aggregator:
             wanted = self._replacement_of_revoked(roster)
+            if wanted is not None and (smaller := self._smaller_committee(roster.members)):
+                self.move_to(smaller, value, now)
+                return
         if wanted is not None:
             kept, operation = frozenset(value.blobs), self._outbox.operation()
             change = replace_member(self._job, wanted.gone, wanted.by, kept, operation)
@@ -134,6 +138,14 @@ class CommitteeChange:
             return None
         by = self._context.substitute(self._job, roster.members, gone)
         return None if by is None else MemberReplacement(gone, by)
+
+    def _smaller_committee(self, members: tuple[SiteId, ...]) -> tuple[SiteId, ...]:
+        """The members to keep, if a new job would get fewer: a shop is no substitute for a retired hub."""
+        context = self._context
+        seats = [seat for seat in seats_of(self._job, context) if not context.is_gone(seat.site)]
+        may_resize = not any(seat.is_outdated for seat in context.seats())
+        kept = next_committee(self._job.id, members, seats, may_resize=may_resize)
+        return kept if len(kept) < len(members) and all(site in context.alive() for site in kept) else ()
 
     def _after_keeping(self, by: SiteId, value: JobValue, change: Change, now: float) -> None:
         """Make the change once ``by`` keeps all blobs that the register names."""

@@ -304,3 +304,15 @@ def test_a_metered_site_aggregates_only_while_no_other_can():
     fleet.switch_on(*fleet.shops)
     fleet.until(lambda: fleet.value.aggregator != fleet.first.id, 150)
     fleet.finish()
+
+
+@pytest.mark.parametrize("seed", SEEDS)
+def test_the_new_hub_votes_alone_once_the_old_one_is_retired(seed):
+    fleet = Shops(seed)
+    fleet.switch_on(fleet.spare)
+    fleet.until(lambda: len(fleet.roster.members) == 3 and not fleet.roster.others)
+    fleet.wait(5)
+    fleet.lose(fleet.first)
+    fleet.until(lambda: fleet.first.id not in fleet.roster.members)
+    assert fleet.roster.members == (fleet.spare.id,)
+    fleet.finish()
