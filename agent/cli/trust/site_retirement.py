@@ -60,7 +60,6 @@ def retire(args: argparse.Namespace) -> int:
             if args.json:
                 print_json(result)
             return 1
-    if issuer:
         print(
             f"atoll: WARNING: back up the other sites again; one that is restored with a certificate from {who}"
             " must join again",
