@@ -23,8 +23,14 @@ _UNREADABLE: Final = (AtollError, AttributeError, LookupError, TypeError, ValueE
 
 def written_key(value: Any) -> str:
     """Return a cell as the text of a key; empty if it cannot be one."""
+    if isinstance(value, str):
+        with suppress(UnicodeEncodeError):
+            value = value.encode(errors="surrogateescape")  # the bytes of a header as they were sent
     if isinstance(value, bytes):
-        value = value.decode(errors="replace")
+        try:
+            value = value.decode()
+        except UnicodeDecodeError:  # Python's clients and browsers write headers in Latin-1
+            value = value.decode("cp1252", errors="replace")
     elif isinstance(value, float) and value.is_integer():
         value = int(value)
     text = str(value).strip() if isinstance(value, str | int | float) else ""

@@ -80,6 +80,8 @@ class Keys:
     """The data set's ``person`` at that time."""
     ids: Sequence[str] = ()
     """As ``TappedRequest.ids``."""
+    header: str = ""
+    """The key in ``Atoll-Person``. It finds the sample even if a field names the person in another way."""
 
 
 NO_KEYS: Final = Keys()

@@ -150,3 +150,11 @@ def test_labellers_can_only_label_and_everybody_is_on_record(site, page, tmp_pat
     assert "account 'cleo'" in site.cli("audit", "report").stdout
     site.cli("audit", "export", str(tmp_path / "log"))
     site.cli("audit", "verify", str(tmp_path / "log"))
+
+
+def test_a_key_in_a_header_is_found_in_either_encoding_and_beside_a_field(site):
+    for encoding in ("utf-8", "latin-1"):
+        ask(site, "risk", b"Xaver in a header", person="Müller".encode(encoding))
+    ask(site, "risk", {"patient": "case-9", "note": "Xaver with two keys"}, person="Müller".encode())
+    assert site.json("dataset", "forget", "visits", "--person", "Müller")["forgotten"] == 3
+    assert kept_files_with(site, b"Xaver") == []
