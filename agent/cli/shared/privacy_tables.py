@@ -52,7 +52,7 @@ def budget_lines(ledger: Json) -> Iterator[str]:
             "so the ledger may lack releases"
         )
         if predecessor := ledger.get("predecessor"):
-            yield f"  {clean(predecessor)} or more; confirm at least that if these are the same data"
+            yield f"  {clean(predecessor)} or more; count that too if these are the same data"
         for one in ledger["unknown_jobs"]:
             yield (
                 f"  it may lack some of {clean(one['job'])}: {clean(one['protection'])}; "

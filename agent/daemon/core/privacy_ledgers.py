@@ -154,8 +154,8 @@ class PrivacyLedgers:
         return (f"site {site}", float(epsilon)) if site and dataset not in self._confirmed else None
 
     async def note_predecessor(self, dataset: str, site: str, epsilon: float) -> None:
-        """Have a budget wait for its operator, unless it is in use already."""
-        if not self._is_charged(dataset) and epsilon > (self.predecessor(dataset) or ("", 0.0))[1]:
+        """Have a budget wait for its operator, unless they have confirmed it already."""
+        if dataset not in self._confirmed and epsilon > (self.predecessor(dataset) or ("", 0.0))[1]:
             self._predecessors[dataset] = told = f"{site} {epsilon}"
             await self._store.commit([Put("meta", {"key": PREDECESSOR_KEY + dataset, "value": told})])
 

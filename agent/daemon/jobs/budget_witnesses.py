@@ -1,14 +1,16 @@
 """Keeps a note of each site's spent epsilon at a few other sites, its *witnesses*, so that it outlives the machine.
 
-A site whose ledger is still empty learns from them which former site may have had its data, and then waits for its
+A site learns from them, and from its own notes, which former site may have had its data, and then waits for its
 operator. A note has only what every member may ask for anyway. It has no digest of the data, with which others could
 test a guess about a row, so only the data set's name suggests that the data are the same.
 """
 
 import asyncio
-from collections.abc import Mapping
+import math
+from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from heapq import nsmallest
+from itertools import chain
 from typing import Any
 
 import orjson
@@ -50,6 +52,8 @@ class BudgetWitnesses:
         self._notes: dict[SiteId, Json] = {}
         """At most one for each site that an issuer has ever admitted."""
         self._told: dict[SiteId, object] = {}
+        self._turn = 0
+        """Numbers what this site hears. By data set, a note has the turns at which it ``began`` and last ``rose``."""
         ledgers.before_first_use = self.ask_again
 
     async def load(self) -> None:
@@ -57,6 +61,8 @@ class BudgetWitnesses:
         for row in await read_rows(self._store, "SELECT key, value FROM meta WHERE key GLOB ?", f"{NOTE_KEY}*"):
             with suppress(ValueError):  # a damaged note must not keep this site from starting
                 self._notes[SiteId(bytes.fromhex(row["key"].removeprefix(NOTE_KEY)))] = orjson.loads(row["value"])
+        turns = (note.get(key, {}).values() for note in self._notes.values() for key in ("began", "rose"))
+        self._turn = max(chain.from_iterable(turns), default=0)
 
     async def run(self) -> None:
         """Tell the witnesses of each change."""
@@ -77,19 +83,22 @@ class BudgetWitnesses:
         if not (spent := ledgers.spent_by_dataset()):
             return
         ledgers.has_joined_again |= site.trust.has_revoked(site.identity.claims.names)
-        state = spent, site.identity.claims.name, 0 in spent.values() and site.trust.revoked()
+        state = spent, site.identity.claims.name, site.trust.revoked()
 
         async def tell(witness: SiteId) -> None:
             with suppress(AtollError, TimeoutError):
-                async with asyncio.timeout(ASK_S):
-                    arguments = orjson.dumps({"site": site.me.hex(), "spent": spent})
-                    found = await self._questions.ask(name_of(site, witness), SPENDING_QUESTION, arguments)
+                if witness == site.me:  # it may be the only witness of the site that it replaces
+                    found = await self._hear(witness, site.identity.claims.names, spent)
+                else:
+                    async with asyncio.timeout(ASK_S):
+                        arguments = orjson.dumps({"site": site.me.hex(), "spent": spent})
+                        found = await self._questions.ask(name_of(site, witness), SPENDING_QUESTION, arguments)
                 for dataset in spent:
                     for name, epsilon in _amounts(found.get(dataset)).items():
                         await ledgers.note_predecessor(dataset, name, epsilon)
                 self._told[witness] = state
 
-        self._told = {witness: self._told.get(witness) for witness in self._witnesses()}
+        self._told = {witness: self._told.get(witness) for witness in (site.me, *self._witnesses())}
         await asyncio.gather(*(tell(witness) for witness, told in self._told.items() if told != state))
 
     def _witnesses(self) -> list[SiteId]:
@@ -101,31 +110,48 @@ class BudgetWitnesses:
         return nsmallest(WITNESSES, able, key=lambda site: (site not in issuers, site))
 
     async def answer(self, arguments: Mapping[str, Any], by: str) -> Json:
-        """Note what ``site`` has ``spent`` by data set. Where that is 0, return a predecessor's name and epsilon."""
+        """Note what ``site`` has ``spent`` by data set, and return the name and epsilon of any predecessor."""
         try:
             asker = SiteId(bytes.fromhex(str(arguments.get("site"))))
         except ValueError:
             raise UsageError("site: expected the id of the site that asks") from None
         if short(asker) != by or (identity := self._site.identities.get(asker)) is None:
             raise Refused("a site can tell only of its own budgets")
-        spent, old = _amounts(arguments.get("spent")), self._notes.get(asker, {"names": [], "spent": {}})
+        return await self._hear(asker, identity.claims.names, _amounts(arguments.get("spent")))
+
+    async def _hear(self, asker: SiteId, its_names: Sequence[str], spent: Mapping[str, float]) -> Json:
+        old: Json = {"names": [], "spent": {}, "began": {}, "rose": {}} | self._notes.get(asker, {})
+        self._turn += 1
         raised = {dataset: epsilon for dataset, epsilon in spent.items() if epsilon > old["spent"].get(dataset, 0)}
-        names = [*dict.fromkeys((*identity.claims.names, *old["names"]))][:NAMES_MAX]
-        note = {"names": names, "spent": _amounts(old["spent"] | raised)}
-        if note["spent"] and note != old:
+        names = [*dict.fromkeys((*its_names, *old["names"]))][:NAMES_MAX]
+        began = {dataset: self._turn for dataset in spent if not spent[dataset]} | old["began"]
+        # What a site tells first, it may have spent long ago.
+        rose = old["rose"] | {dataset: self._turn for dataset in raised if dataset in began or dataset in old["spent"]}
+        note: Json = {"names": names, "spent": _amounts(old["spent"] | raised)}
+        note["began"] = {dataset: began[dataset] for dataset in spent if dataset in began}
+        note["rose"] = {dataset: rose[dataset] for dataset in note["spent"] if dataset in rose}
+        if note != old:
             await self._store.commit([Put("meta", {"key": NOTE_KEY + asker.hex(), "value": orjson.dumps(note)})])
             self._notes[asker] = note
-        unused = [dataset for dataset, epsilon in spent.items() if not epsilon]
-        former = [self._notes[site] for site in self._notes if self._may_precede(site, asker, names)] if unused else []
+        former = [site for site in self._notes if self._may_precede(site, asker, names)]
+        # A site that is merely unknown here, as after a start, must not stop a budget that works.
+        gone = [site for site in former if self._site.identities.is_gone(site)]
         found = {}
-        for dataset in unused:
-            epsilon, name = max(((note["spent"].get(dataset, 0), note["names"][0]) for note in former), default=(0, ""))
+        for dataset in spent:
+            # A machine often works before the old one is retired. But sites that have spent side by side are peers.
+            start = began.get(dataset, 0) if spent[dataset] else math.inf
+            notes = (self._notes[site] for site in (gone if spent[dataset] or asker == self._site.me else former))
+            earlier = (note for note in notes if note.get("rose", {}).get(dataset, 0) < start)
+            amounts = ((note["spent"].get(dataset, 0), note["names"][0]) for note in earlier)
+            epsilon, name = max(amounts, default=(0, ""))
             found[dataset] = {name: epsilon} if epsilon else {}
         return found
 
     def _may_precede(self, other: SiteId, asker: SiteId, names: list[str]) -> bool:
         """Whether the asker, with these names, may have the data of ``other``: it is gone, and nobody else has them."""
         identities, its_names = self._site.identities, self._notes[other]["names"]
+        if other == self._site.me:
+            return False
         if other == asker:  # it has lost its database
             return True
         if not set(names).isdisjoint(its_names):

@@ -65,3 +65,16 @@ def test_the_successor_of_a_revoked_site_waits_for_its_operator_under_any_name(s
         assert "site hospital has spent epsilon 1.00 or more" in site.cli("audit", "report").stdout
         assert site.json("dataset", "confirm", "visits", "--spent", "1", "--for-person")["spent_unit"] == "person"
         told(hub, "its budget is 1.05")
+
+
+def test_a_machine_that_has_spent_before_the_old_one_was_revoked_waits_too():
+    with that_met({"old": "DE"}, bind) as (old,):
+        old.cli(*BY_PATIENT)
+        with running(first := joined(old, "first"), second := joined(old, "second")):
+            for site in (first, second):
+                site.start().wait_ready(120)
+                wait_for(lambda site=site: old.json(*BY_PATIENT)["sites"] == [site.name], 120, "it answers", [site])
+            old.cli("site", "revoke", "first", "--yes")
+            told(old, "second: the ledger of data set 'visits' may be out of date")
+            assert "site first has spent epsilon 1.00" in second.cli("audit", "report").stdout
+            assert "NOT CONFIRMED" not in old.cli("audit", "report").stdout
