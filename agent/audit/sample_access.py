@@ -11,7 +11,7 @@ from agent.audit.admin_commands import command_decision, command_in
 from agent.audit.hash_chain import AuditEntry, Decision
 from agent.foundation.ids import SiteId
 
-Action: TypeAlias = Literal["viewed", "searched", "labelled", "exported", "backed up", "forgot"]
+Action: TypeAlias = Literal["viewed", "searched", "labelled", "exported", "backed up", "forgot", "released"]
 
 TEXT_BYTES_MAX: Final = 180
 """Fits into a text of an entry, with its prefix."""

@@ -1,4 +1,4 @@
-"""``atoll label`` and ``atoll dataset forget``: the samples that this site has collected."""
+"""``atoll label``, ``atoll dataset forget`` and ``release``: the samples that this site has collected."""
 
 import argparse
 from collections.abc import Mapping
@@ -43,6 +43,16 @@ def forget(args: argparse.Namespace) -> int:
         _print_forgotten(args, done, has_matched=has_matched)
         _print_left(args, done)
     return int(args.person is not None and bool(done["unsearchable"] or not has_matched))
+
+
+def release(args: argparse.Namespace) -> int:
+    """Let jobs read the samples that a backup has brought back."""
+    admin_client(args).post(f"/1/samples/{args.dataset}/release")
+    if args.json:
+        print_json({"released": args.dataset})
+    else:
+        print(f"Jobs can read the samples of {args.dataset}.")
+    return 0
 
 
 def _print_forgotten(args: argparse.Namespace, done: Mapping[str, Any], *, has_matched: bool) -> None:

@@ -10,6 +10,7 @@ from typing import BinaryIO
 
 from agent.cli.site.backup_file import STATE
 from agent.config.settings import SiteSettings
+from agent.drivers.database.sample_store import RESTORED
 from agent.drivers.system.directory_fsync_and_listing import synced
 from agent.foundation.errors import StoreFault
 
@@ -56,6 +57,7 @@ def restore_samples(staged: Path, samples_dir: Path) -> list[str]:
             pictures = database.execute("select id, file from samples where file != ''").fetchall()
             deleted = [(sample,) for sample, file in pictures if not (staged / name / "pictures" / file).exists()]
             database.executemany("delete from samples where id = ?", deleted)  # while the backup was being written
+            database.execute("replace into facts values (?, 'true')", (RESTORED,))
         samples_dir.mkdir(0o700, exist_ok=True)
         unfinished = samples_dir / f"{name}.restoring"  # the folder may be on another disk
         shutil.rmtree(unfinished, ignore_errors=True)

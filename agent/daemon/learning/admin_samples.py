@@ -33,6 +33,7 @@ class AdminSamples:
             web.get("/1/samples/{name}/keys", self._read),
             web.post("/1/samples/{name}/feedback", self._label),
             web.post("/1/samples/{name}/access", self._record_copy),
+            web.post("/1/samples/{name}/release", self._release),
         ]
 
     async def _counts(self, request: web.Request) -> web.Response:
@@ -81,6 +82,11 @@ class AdminSamples:
             self._require_collecting(name)
         await self._access.record(await requester_of(request), name, action)
         return answer({})
+
+    async def _release(self, request: web.Request) -> web.Response:
+        name, requester = await self._admit(request)
+        await self._access.record(requester, name, "released")
+        return answer(await self._supervisor.call("POST", request.raw_path, {}))
 
     async def _admit(self, request: web.Request) -> tuple[str, Requester]:
         name, requester = request.match_info["name"], await requester_of(request)

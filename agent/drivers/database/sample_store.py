@@ -64,6 +64,8 @@ Earlier releases open the same file, and only they fill ``disputes``.
 The triggers make them erase a request and the keys with a sample.
 """
 _JSON_FIELDS: Final = ("cells", "answer", "label")
+RESTORED: Final = "restored"
+"""The fact that the samples are from a backup, and may include persons who were forgotten since."""
 RESERVE: Final = "reserve"
 """In ``Sample.held_for``: no job has read the label, and it is kept for later candidates."""
 REQUESTS_SHARE: Final = 0.25

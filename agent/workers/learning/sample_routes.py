@@ -9,6 +9,7 @@ GET     /1/samples/NAME/keys          ``?column=C&after=NEXT``: rows as ``[KEYS,
                                       keys are request ids. An address is application, request, digest and row
 POST    /1/samples/NAME/feedback      ``{"labels": [[*ADDRESS, LINE, LABEL]]}`` from a table, in order
 POST    /1/samples/NAME/forget        the conditions of ``atoll dataset forget``
+POST    /1/samples/NAME/release       lets jobs read restored samples
 ======  ============================  ===========================================================================
 """
 
@@ -52,6 +53,7 @@ class SampleRoutes:
             web.get("/1/samples/{name}/keys", self._keys),
             web.post("/1/samples/{name}/feedback", self._feedback),
             web.post("/1/samples/{name}/forget", self._forget),
+            web.post("/1/samples/{name}/release", self._release),
         ]
 
     def _collector(self, request: web.Request) -> Collector:
@@ -127,6 +129,10 @@ class SampleRoutes:
                 if (size := size + sum(draft.sample.bytes for draft in feedback[-1].drafts)) > SETTLED_BYTES_MAX:
                     feedback, count, size = [], count + store_feedback(collector, feedback), 0
         return answer({"labelled": count + store_feedback(collector, feedback)})
+
+    async def _release(self, request: web.Request) -> web.Response:
+        self._collector(request).release()
+        return answer({})
 
     async def _forget(self, request: web.Request) -> web.Response:
         conditions = dict(await read_object(request, (*CONDITIONS, "is_trial")))

@@ -2,6 +2,7 @@
 
 import json
 import os
+import shutil
 import socket
 import urllib.error
 import urllib.request
@@ -158,3 +159,21 @@ def test_a_key_in_a_header_is_found_in_either_encoding_and_beside_a_field(site):
     ask(site, "risk", {"patient": "case-9", "note": "Xaver with two keys"}, person="Müller".encode())
     assert site.json("dataset", "forget", "visits", "--person", "Müller")["forgotten"] == 3
     assert kept_files_with(site, b"Xaver") == []
+
+
+def test_restored_samples_reach_no_job_until_erasures_were_repeated(site, tmp_path):
+    for name in ("Wanda", "Victor"):
+        assert feedback(site, "risk", ask(site, "risk", {"patient": name, "note": name}), "ill")[0] == 200
+    backup = str(tmp_path / "backup"), "--passphrase-file", str(site.folder / "passphrase")
+    site.cli("backup", *backup, "--with-samples")
+    site.stop()
+    shutil.rmtree(site.state_dir / "samples")
+    site.cli("restore", *backup, "--replace")
+    site.start().wait_ready(120)
+    wait_for(lambda: "atoll dataset release visits" in site.cli("status", ok=False).stdout, 60, "a reminder", [site])
+    assert "labelled" not in files_with(site, b"Wanda")
+    site.cli("dataset", "forget", "visits", "--person", "Wanda")
+    site.cli("dataset", "release", "visits")
+    assert "labelled" in files_with(site, b"Victor")
+    assert kept_files_with(site, b"Wanda") == []
+    assert site.json("audit", "report")["access"][-1]["action"] == "released"
