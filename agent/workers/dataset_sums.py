@@ -147,7 +147,10 @@ def sums_of(data: LocalData, allowed: Collection[str], request: StatisticsReques
 def _checked_rows(tables: Sequence[ColumnTable], request: StatisticsRequest, minimum: Minimum) -> int:
     if (rows := sum(one.count for one in tables)) < CELL_ROWS_MIN:
         raise Unsuitable(f"its data set has fewer than {CELL_ROWS_MIN} {'persons' if request.group_column else 'rows'}")
-    if not is_enough(minimum, range(rows), [*tables[0].persons, *tables[1].persons]):
+    persons = [*tables[0].persons, *tables[1].persons]
+    if len({*persons} - {""}) < CELL_ROWS_MIN <= minimum.persons:
+        raise Unsuitable(f"its data set has fewer than {CELL_ROWS_MIN} persons")
+    if not is_enough(minimum, range(rows), persons):
         raise Unsuitable("its data set is smaller than its privacy.rows_min or privacy.persons_min")
     return rows
 

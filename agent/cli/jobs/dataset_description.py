@@ -96,7 +96,8 @@ def absent_columns(found: Json, named: Sequence[str]) -> list[str]:
 def _print(found: Json, *, is_detailed: bool) -> None:
     sites, columns = found["sites"], found["columns"]
     where = f"{len(sites)} site{'s' * (len(sites) > 1)}"
-    print(f"{found['dataset']}: {found['rows']:,} rows at {where} ({abridged(sites, NAMES_SHOWN)})\n")
+    unit = "persons" if found.get("group_column") else "rows"
+    print(f"{found['dataset']}: {found['rows']:,} {unit} at {where} ({abridged(sites, NAMES_SHOWN)})\n")
     print_table(
         ("column", "type", "missing", "mean", "deviation", "25 %", "median", "75 %", "histogram"),
         (_row(name, one) for name, one in columns.items()),
@@ -106,9 +107,9 @@ def _print(found: Json, *, is_detailed: bool) -> None:
     for name, one in columns.items():
         if lines := [*_remarks(one, len(sites)), *_cells(one, is_detailed=is_detailed)]:
             print(f"\n{clean(name)}", *lines, sep="\n  ")
-    print(f"\nWhat would tell of fewer than {CELL_ROWS_MIN} rows is hidden (? in a histogram).")
+    print(f"\nWhat would tell of fewer than {CELL_ROWS_MIN} {unit} is hidden (? in a histogram).")
     if epsilon := found.get("epsilon"):
-        print(f"All but the rows have noise; each site has charged its ledger epsilon {epsilon:g}.")
+        print(f"All but the {unit} have noise; each site has charged its ledger epsilon {epsilon:g}.")
         if column := found.get("group_column"):
             print(f"It protects all rows of one {clean(column)}: only a random one of them is counted.")
         else:

@@ -69,7 +69,7 @@ def test_the_successor_of_a_revoked_site_waits_for_its_operator_under_any_name(s
 
 def test_a_machine_that_has_spent_before_the_old_one_was_revoked_waits_too():
     with that_met({"old": "DE"}, bind) as (old,):
-        old.cli(*BY_PATIENT)
+        assert "400 persons at" in old.cli(*BY_PATIENT).stdout
         with running(first := joined(old, "first"), second := joined(old, "second")):
             for site in (first, second):
                 site.start().wait_ready(120)

@@ -177,3 +177,11 @@ def test_restored_samples_reach_no_job_until_erasures_were_repeated(site, tmp_pa
     assert "labelled" in files_with(site, b"Victor")
     assert kept_files_with(site, b"Wanda") == []
     assert site.json("audit", "report")["access"][-1]["action"] == "released"
+
+
+def test_many_rows_of_two_persons_give_no_statistics(site):
+    (path := site.folder / "archive.csv").write_text("patient,age\n" + "A,41\nB,42\n" * 20)
+    with site.config.open("a") as settings:
+        settings.write("\n" + table("datasets.archive", path=str(path), person="patient", statistics=["age"]))
+    site.cli("reload")
+    assert "fewer than 10 persons" in site.cli("dataset", "describe", "archive", ok=False).stderr
