@@ -100,9 +100,9 @@ class AdminSamples:
 
         name, conditions = request.match_info["name"], dict(await read_object(request))
         requester, is_trial = await requester_of(request), conditions.pop("is_trial", False)
-        if name not in self._supervisor.abandoned:
-            self._require_collecting(name)
         erasure = Erasure(self._core, self._supervisor)
+        if name not in self._supervisor.abandoned and not erasure.has_only_logs(name, conditions):
+            self._require_collecting(name)
         found = await erasure.count(name, conditions)
 
         async def record() -> None:

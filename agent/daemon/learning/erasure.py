@@ -5,6 +5,7 @@ import shutil
 from collections.abc import Collection, Iterator, Mapping
 from typing import Any
 
+from agent.bundles.column_kinds import column_name
 from agent.daemon.api.json_bodies import Json
 from agent.daemon.core.feature_interface import Core
 from agent.daemon.core.printed_data import empty_logs
@@ -12,6 +13,7 @@ from agent.daemon.learning.supervisor import LearningSupervisor
 from agent.drivers.system.disk_errors import as_store_fault
 from agent.drivers.training.isolated_training import READER, SHARD
 from agent.foundation.errors import AtollError, UsageError
+from agent.identity.claims import is_name
 from agent.site.site_events_and_effects import Reconfigured
 from agent.wire.catalog_documents import Job
 
@@ -25,8 +27,18 @@ class Erasure:
     def __init__(self, core: Core, supervisor: LearningSupervisor) -> None:
         self._core, self._supervisor = core, supervisor
 
+    def has_only_logs(self, name: str, conditions: Mapping[str, Any]) -> bool:
+        """Whether a person is to be forgotten in a data set of files, or at a site that only answers requests."""
+        datasets = self._core.settings.datasets
+        meant = [datasets[name]] if name in datasets else datasets.values()  # an unknown name may be misspelt
+        has_samples = name in self._supervisor.abandoned or any(part.collect for part in meant)
+        return "person" in conditions and is_name(name) and not has_samples
+
     async def count(self, name: str, conditions: Mapping[str, Any]) -> Json:
         """Return what ``forget`` would; raises ``UsageError`` for wrong conditions."""
+        if self.has_only_logs(name, conditions):
+            counts = dict.fromkeys(("forgotten", "labelled", "left", "unsearchable"), 0)
+            return {**counts, "not_reached": [*self._not_searched(name), *self._not_reached(name)]}
         if name not in self._supervisor.abandoned:
             await asyncio.sleep(TAP_S)
             return await self._ask_worker(name, {**conditions, "is_trial": True})
@@ -37,6 +49,9 @@ class Erasure:
 
     async def forget(self, name: str, conditions: Mapping[str, Any]) -> Json:
         """Delete the rows, and what trainers and logs have of them."""
+        if self.has_only_logs(name, conditions):
+            await self._erase_copies({name}, ())
+            return await self.count(name, conditions)
         if name in self._supervisor.abandoned:
             done = await self.count(name, conditions)
             await self._erase_copies({name}, {name})
@@ -57,7 +72,8 @@ class Erasure:
         # Also if nothing has matched: a log can quote a request that was never kept, or has expired.
         if changed := done.pop("affects_jobs"):
             await self._erase_copies(changed, {key for key, has_shrunk in changed.items() if has_shrunk})
-        return done | {"not_reached": [*self._not_reached(name)]}
+        others = self._not_searched(name) if body.keys() & {"person", "where"} else ()
+        return done | {"not_reached": [*others, *self._not_reached(name)]}
 
     async def _erase_copies(self, datasets: Collection[str], shrunk: Collection[str]) -> None:
         """Trainers have the rows in memory. Started again, they go on without the forgotten ones."""
@@ -73,6 +89,17 @@ class Erasure:
         finally:
             if shrunk:
                 core.driver.feed(Reconfigured(core.site.settings, frozenset(shrunk)))
+
+    def _not_searched(self, name: str) -> Iterator[str]:
+        """Name the other data sets that may have the person. Under another column, a key may mean somebody else."""
+        settings = self._core.settings
+        own = settings.datasets.get(name)
+        model, key = (own.collect, column_name(own.person)) if own and own.collect else ("", "")
+        for other, part in settings.datasets.items():
+            if other != name and not part.path.is_relative_to(settings.samples_dir):
+                yield f"your own data in {part.path}, and the logs of the jobs on data set {other}"
+            if part.collect not in ("", model) and not (key and column_name(part.person) == key):
+                yield f"other samples of the person in data set {other}: forget them there"
 
     def _not_reached(self, name: str) -> Iterator[str]:
         settings, supervisor = self._core.settings, self._supervisor

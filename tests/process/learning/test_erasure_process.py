@@ -185,3 +185,22 @@ def test_many_rows_of_two_persons_give_no_statistics(site):
         settings.write("\n" + table("datasets.archive", path=str(path), person="patient", statistics=["age"]))
     site.cli("reload")
     assert "fewer than 10 persons" in site.cli("dataset", "describe", "archive", ok=False).stderr
+
+
+def test_forget_names_the_data_sets_that_it_has_not_searched(site):
+    with site.config.open("a") as settings:
+        settings.write(table("datasets.scans", collect="scan", person="patient_id"))
+    site.cli("reload")
+    said = site.cli("dataset", "forget", "visits", "--person", "Victor").stdout
+    assert ("archive.csv" in said, "person in data set scans" in said, "data set desk" in said) == (True, True, False)
+    assert "these do: visits" in site.cli("dataset", "forget", "vists", "--person", "Victor", ok=False).stderr
+    assert "Emptied the logs" in site.cli("dataset", "forget", "archive", "--person", "A", ok=False).stdout
+
+
+def test_a_site_that_only_answers_forgets_what_its_models_have_printed():
+    settings = table("serving.code", allowed="signers", processes=1)
+    with that_met({"hub": "DE"}, lambda site: site.configure(settings)) as (hub,):
+        push_code(hub, "risk", RISK, "--no-check")
+        wait_for(lambda: post(hub, "risk/ask", {"note": "Ursula"}) and kept_files_with(hub, b"Ursula"), 90)
+        assert "Emptied the logs" in hub.cli("dataset", "forget", "visits", "--person", "Ursula", ok=False).stdout
+        assert kept_files_with(hub, b"Ursula") == []
