@@ -15,7 +15,7 @@ from typing import Any, Final
 import orjson
 
 from agent.bundles.column_kinds import column_name
-from agent.drivers.database.sample_store import Draft, Keys, Sample, SampleStore
+from agent.drivers.database.sample_store import RESTORED, Draft, Keys, Sample, SampleStore
 from agent.drivers.system.clock import monotonic_s, wall_s
 from agent.drivers.training.labelled_residency import read_marks, write_marks
 from agent.foundation.errors import UsageError
@@ -195,9 +195,8 @@ class Collector:
     def described(self, seen: Observation, reason: Reason = "feedback") -> Sample:
         """Return the sample for an observation, without its picture."""
         request, field = seen.request, column_name(self.terms.person)
-        persons = [key for name, key in seen.persons if name == field] or [
-            key for name, key in seen.persons if not name
-        ]
+        in_header = [key for name, key in seen.persons if not name]
+        persons = [key for name, key in seen.persons if name == field] or in_header
         return Sample(
             f"s{os.urandom(8).hex()}",
             seen.at,
@@ -212,7 +211,7 @@ class Collector:
             seen.digest,
             cells=None if isinstance(seen.input, Picture) else seen.input,
             answer=label_of(seen.result, self.classes),
-            keys=Keys(persons or (), field if persons else "", request.ids),
+            keys=Keys(persons or (), field if persons else "", request.ids, next(iter(in_header), "")),
             derives_from=request.origins,
         )
 
@@ -282,6 +281,11 @@ class Collector:
             self._write(may_remove=True)
         self.store.compact()
         return needs_removal
+
+    def release(self) -> None:
+        """Let jobs read the samples after a restoration."""
+        self.store.set_fact(RESTORED, value=False)
+        self._write(may_remove=False)
 
     def forget_counts(self) -> None:
         """Begin anew to judge the feedback."""
@@ -359,8 +363,14 @@ class Collector:
     def _for_jobs(self) -> Iterator[Sample]:
         """Jobs and statistics are checked against the data set's terms, so they get only samples that these protect."""
         terms, begin = self.terms, f"jobs do not get some samples of data set {self.name}"
-        for cause in ("residency", "person"):
+        for cause in ("residency", "person", RESTORED):
             self.problems.pop(cause, None)
+        if self.store.fact(RESTORED):
+            self.problems[RESTORED] = (
+                f"jobs get no samples of data set {self.name}, because a backup may have brought forgotten persons"
+                f" back; forget them again, then run `atoll dataset release {self.name}`"
+            )
+            return
         labels = (origin.residency for origin in self.store.origins())
         stricter = {label for label in labels if not stays_within(terms.residency, label, self._groups)}
         for sample, _ in self.counted():
