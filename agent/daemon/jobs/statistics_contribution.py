@@ -26,6 +26,7 @@ from agent.identity.certificates import is_signed_with
 from agent.identity.submitters import author_of, key_of_submitter
 from agent.training.data_statistics.masked_sums import SECURE_SITES_MIN, SPANS, OwnSums, request_digest
 from agent.training.data_statistics.request import ALL, StatisticsRequest, parse_request, signed_text
+from agent.training.data_statistics.sums import CELL_ROWS_MIN
 from agent.training.data_statistics.worker_messages import SumsFailed, SumsRequest
 from agent.training.privacy_floor import grouping_refusal
 from agent.training.secure_sums.site_secret import SECRET_BYTES
@@ -256,11 +257,17 @@ class StatisticsContribution:
         training = self._settings.training
         limits = (training.memory_bytes, training.code.memory_mib << 20)
         memory_bytes = min((one for one in limits if one), default=0)
+        data = bound.local_data()
+        # Original data beside samples need not have the key that requests have.
+        has_key = bound.person and (not bound.collect or bound.path.is_relative_to(self._settings.samples_dir))
+        if has_key and not parse_request(request).epsilon:
+            persons = max(data.minimum.persons, CELL_ROWS_MIN)
+            data = replace(data, minimum=replace(data.minimum, persons=persons, person=bound.person))
         async with self._reading:
             if is_outdated(bound.path, bound.residency):
                 found: DataSums | SumsFailed = SumsFailed(OUTDATED, OUTDATED)
             else:
-                found = await read_sums(SumsRequest(bound.local_data(), bound.statistics, request, memory_bytes))
+                found = await read_sums(SumsRequest(data, bound.statistics, request, memory_bytes))
         if isinstance(found, SumsFailed):
             # The reason may have a cell, and admins of other sites can read this log.
             dataset = parse_request(request).dataset
