@@ -43,7 +43,8 @@ class DatasetPart:
 
     person: Annotated[str, LengthLimit(200)] = setting("", DELEGATED, stricter=operator.ne)
     """The column, or field of collected requests, that identifies a person, such as `patient`. It can be a job's
-    `group_column`, and `atoll dataset forget --person` finds samples by it; see docs/compliance/erasure.md."""
+    `group_column`, and `atoll dataset forget NAME --person KEY` finds samples by it; see
+    docs/compliance/erasure.md."""
 
     holdout: Annotated[float, Between(0.01, 0.9)] = setting(0.1, DELEGATED)
     """Share of the rows that models are evaluated on, and not trained on. IDX files of test images, or a subfolder
