@@ -191,7 +191,7 @@ def _print_result(
         print(
             f"atoll: WARNING: the samples of {clean(restored)} are back as of {utc(about['made_at'])}, without later"
             " labels, and with every person who was forgotten since; repeat each later `atoll dataset forget` as soon"
-            " as the site runs",
+            " as the site runs. Jobs get no samples until you then run `atoll dataset release NAME`",
             file=sys.stderr,
         )
     if args.json:
