@@ -28,7 +28,7 @@ from agent.cli.models.removal_confirmation import NAMES_SHOWN_MAX, confirm_losse
 from agent.cli.shared.catalog_document_submission import check_can_publish, load_signer, submit_bodies
 from agent.cli.shared.client import AdminClient
 from agent.cli.shared.config_lookup import admin_client
-from agent.cli.shared.download_progress import PushProgress, print_paused
+from agent.cli.shared.download_progress import PushProgress
 from agent.cli.shared.output import ROWS_MAX, abridged, clean, print_json, size, span
 from agent.foundation.errors import AtollError, NotFound, UsageError
 from agent.serving.pipeline_tasks import TASKS
@@ -38,8 +38,6 @@ from agent.wire.model_kinds import CODE, LANGUAGE, ONNX, PIPELINE, UPSTREAM, Mod
 Publish = Callable[[Sequence[Body]], list[dict[str, Any]]]
 """Signs documents and submits them."""
 
-LONG_WAIT_S = 3600.0
-"""With at least this timeout, a push also waits for metered sites whose hours have yet to begin."""
 POLL_S = 0.2
 """Loading takes seconds; a person waits."""
 POLL_RATIO = 10
@@ -359,9 +357,7 @@ def _wait(
         pause_s = max(POLL_S, POLL_RATIO * (time.monotonic() - asked_at))
         _require_ours(answer, version)
         places = _places(answer, args.name, args.version)
-        # Wait for paused sites only if the timeout is meant for that, or if no other site is to serve the model.
-        paused = progress.paused if args.timeout < LONG_WAIT_S and {*expected} - progress.paused else set()
-        state = _readiness(places, [site for site in expected if site not in paused], deployment, version)
+        state = _readiness(places, expected, deployment, version)
         took_s = time.monotonic() - before
         if state.is_settled or took_s > args.timeout:
             break
@@ -369,7 +365,7 @@ def _wait(
         time.sleep(pause_s)  # only this command waits
     if args.json:
         digest = version.manifest.hex()
-        is_ready = state.is_settled and not state.refused and not paused
+        is_ready = state.is_settled and not state.refused
         print_json({"digest": digest, "ready": is_ready, "sites": list(places)})
     for place in places:
         if place["state"] == "unloaded" and place["name"] in expected and place not in state.refused:
@@ -383,9 +379,9 @@ def _wait(
         raise AtollError(
             f"{args.name}:{args.version} is not ready everywhere after {span(args.timeout)}",
             why="; ".join(filter(None, (str(state), progress.line()))),
-            mend="check later with `atoll model status`; `atoll members` shows which sites are alive",
+            mend="downloads go on, and --no-wait skips this wait; check later with `atoll model status`;"
+            " `atoll members` shows which sites are alive",
         )
-    print_paused(paused)
     ready = [clean(place["name"]) for place in state.places if place["state"] == "ready"]
     if ready and not args.json:
         print(f"ready after {took_s:.1f} s: {abridged(ready, ROWS_MAX)}")

@@ -19,41 +19,27 @@ class PushProgress:
     def __init__(self, client: AdminClient, version: ModelVersion, *, is_quiet: bool) -> None:
         self._client, self._version, self._is_quiet = client, version, is_quiet
         self._shown, self._asked_at = "", time.monotonic()
-        self.paused: set[str] = set()
-        """The sites that waited for their hours for transfers when they were last asked."""
 
     def line(self) -> str:
         """Return the progress of each site that still downloads."""
-        rows = _downloads(self._client, "model", self._version.name, self._version.version)
-        self.paused = {row["site"] for row in rows if row["waits_for_hours"]}
-        return abridged([f"{row['site']} has {progress_of(row)}" for row in rows], SITES_SHOWN_MAX)
+        progress = progress_by_site(self._client, "model", self._version.name, self._version.version)
+        return abridged([f"{site} has {text}" for site, text in progress.items()], SITES_SHOWN_MAX)
 
     def print_if_due(self) -> None:
-        """Ask again after each ``PAUSE_S``, and print the line if it has changed."""
-        if time.monotonic() >= self._asked_at + PAUSE_S:
-            if (line := self.line()) not in ("", self._shown) and not self._is_quiet:
+        """Print the line after each ``PAUSE_S``, if it has changed."""
+        if not self._is_quiet and time.monotonic() >= self._asked_at + PAUSE_S:
+            if (line := self.line()) not in ("", self._shown):
                 print(line, file=sys.stderr)
             self._shown, self._asked_at = line, time.monotonic()
 
 
-def print_paused(paused: set[str]) -> None:
-    """Name the sites that a push has not waited for."""
-    if paused:
-        names = abridged(sorted(map(clean, paused)), SITES_SHOWN_MAX)
-        print(f"atoll: {names} will fetch it in the hours for transfers; see atoll model status", file=sys.stderr)
-
-
 def progress_by_site(client: AdminClient, kind: str, name: str, version: str) -> dict[str, str]:
     """Return ``progress_of`` each site that downloads this version; nothing if the agent is too old to know."""
-    return {row["site"]: progress_of(row) for row in _downloads(client, kind, name, version)}
-
-
-def _downloads(client: AdminClient, kind: str, name: str, version: str) -> list[Json]:
     try:
         rows = client.get("/1/downloads", kind=kind, name=name)["downloads"]
     except AtollError:
-        return []
-    return [row for row in rows if row["version"] == version]
+        return {}
+    return {row["site"]: progress_of(row) for row in rows if row["version"] == version}
 
 
 def progress_of(row: Json) -> str:

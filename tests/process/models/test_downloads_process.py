@@ -44,7 +44,6 @@ async def test_the_progress_of_each_site_is_shown_in_the_terminal_and_the_web_ui
                     await browser.until(f"document.querySelector('.downloads').innerText.includes('{hours}')")
                     hub.configure()
                     hub.cli("reload")
-                    assert "van will fetch it in the hours" in hub.cli(*push).stderr
                     van.cli("model", "load", "types:1")
                     wait_for(lambda: fetched() == dict.fromkeys(("hub", "shop", "van")), 60, "all have it", [shop, van])
                     await browser.until("document.querySelector('.downloads').hidden")
