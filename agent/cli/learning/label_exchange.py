@@ -60,11 +60,11 @@ def export_samples(args: argparse.Namespace) -> int:
 
 
 def _export_labelled(args: argparse.Namespace, client: AdminClient, path: str) -> int:
-    samples, after = [], 0
-    while after is not None:
-        page = client.get(path, labelled_after=str(after))
+    page = client.get(path, labelled_after="0")
+    samples = [*page["samples"]]
+    while page["next"] is not None:
+        page = client.get(path, labelled_after=str(page["next"]))
         samples += page["samples"]
-        after = page["next"]
 
     def picture_of(sample: str) -> bytes:
         return b"".join(client.download(f"{path}/pictures/{sample}"))

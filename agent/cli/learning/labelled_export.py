@@ -5,6 +5,7 @@ import sys
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from datetime import UTC, datetime
+from itertools import chain
 from pathlib import Path
 from typing import Any
 
@@ -73,7 +74,7 @@ def _table(samples: Sequence[Json], label_column: str, chosen: str) -> str:
         [json.dumps(cell) if isinstance(cell, list | dict) else cell for cell in map(row.get, columns)] for row in rows
     ]
     text = csv_text(columns, lines, "\r\n")
-    if text.count("'") > sum(str(cell).count("'") for line in (columns, *lines) for cell in line):
+    if text.count("'") > sum(str(cell).count("'") for cell in chain(columns, *lines)):
         print("note: texts that look like formulas got an apostrophe; --format jsonl changes nothing", file=sys.stderr)
     return text
 

@@ -72,7 +72,7 @@ class LearningOverview:
 
     def checks(self) -> Iterator[Finding]:
         """Yield the worker's problems, and the findings about drift, quality, answers and one-sided labels."""
-        origins_by_problem = {}
+        origins_by_problem: dict[str, tuple[Origin, ...]] = {}
         for name, status in self._worker.status["datasets"].items():
             origins = self._origins_of(name)
             origins_by_problem |= dict.fromkeys(status.get("problems", ()), origins)

@@ -103,7 +103,7 @@ class StreamStatus:
         planned = self._plan[key]
         names = {"stream": run.stream, "source": run.source, "model": planned.stream.model, "sink": planned.stream.sink}
         problem = Derived(_in_words(run.problems, has_quotes=True), [planned.origin], _in_words(run.problems), "quotes")
-        withheld = {
+        withheld: Json = {
             "state": "withheld",
             "version": "",
             "served_by": "",

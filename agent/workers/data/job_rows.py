@@ -130,7 +130,7 @@ class JobRows:
         """Make ``added`` the number of persons with a new row. ``persons``: of the rows that ``split`` has returned."""
         if self.added:
             is_known = np.isin(np.concatenate(self._sides[:2]), np.concatenate([self._present[:0], *self._earlier]))
-            self.added = len({persons[row] for row in np.flatnonzero(~is_known)})
+            self.added = len({persons[row] for row in np.flatnonzero(~is_known).tolist()})
 
     def _continued(self, fresh: Rows, keys: Keys, groups: Sequence[str] | None, *, is_by_time: bool) -> Rows:
         """Correct a division of all rows, so that known rows and groups stay on their side.
