@@ -154,6 +154,7 @@ class Session:
             " .venv/": f" {ROOT}/.venv/",
             "/srv/patients.csv": f"{self.folder}/patients.csv",
             "/srv/sales.csv": f"{self.folder}/sales.csv",
+            "/srv/admissions.csv": f"{self.folder}/admissions.csv",
             " .cache/mnist": f" {self.folder}/digits",
             "(ls .venv/": f"(ls {ROOT}/.venv/",
         }.items():
@@ -209,6 +210,9 @@ class Session:
             clinic.executemany("insert into visits values (?, 25, 1)", [[age] for age in range(50)])
         (self.folder / "patients.csv").write_text("age,ill\n" + "50,0\n60,1\n" * 10)
         (self.folder / "sales.csv").write_text("area,price\n" + "50,200000\n60,240000\n" * 10)
+        (self.folder / "admissions.csv").write_text(
+            "patient,age\n" + "".join(f"P{row // 2},50\n" for row in range(2000))
+        )
         (self.folder / "passphrase").write_text("correct horse battery staple\n")
         shutil.copy(ROOT / "examples/double.onnx", self.work / "m.onnx")
         (self.work / "notes.txt").write_text("A parcel came.\n")
