@@ -144,6 +144,7 @@ MACHINES = {
     # wheels, and what pip writes
     "cli/bundles/wheel_locking.py": {"_append", "_downloaded", "_installed", "_pip", "_resolved"},
     "daemon/core/effect_runner.py": {"_start_of"},  # a blob
+    "daemon/core/called_models.py": {"_called_by"},  # a blob
     "cli/jobs/trial_runner.py": {"JobTrial.printed"},  # a trainer's log
     "workers/onnx/holdout_accuracy_check.py": {"_read"},
     "workers/streams/sinks/outbox.py": {"Outbox.after"},
