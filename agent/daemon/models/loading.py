@@ -52,6 +52,7 @@ class AdminModels:
     # --- reading ---------------------------------------------------------------------------------
     def status(self) -> list[Json]:
         """``models`` in ``AdminStatus.status``: the models to serve here, and unloaded ones."""
+        self._inference.view.hurry()
         site, without_copy = self._driver.site, self._inference.workers.placer.without_copy()
         rows = [
             {

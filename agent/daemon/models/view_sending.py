@@ -3,7 +3,7 @@
 import asyncio
 from collections.abc import Awaitable, Callable
 
-from agent.drivers.system.clock import monotonic_s
+from agent.drivers.system.clock import monotonic_s, thread_cpu_s
 from agent.foundation.ids import SiteId
 from agent.site.gateway_view_changes import ViewChanges
 from agent.wire.gateway_control_messages import TO_GATEWAY
@@ -100,9 +100,9 @@ class ViewSender:
         longest_s = 0.0
         while True:
             if self._unsent is None:
-                began = monotonic_s()
+                began = thread_cpu_s()  # on a busy machine, the clock would make a small view look large
                 piece = self.changes.take()
-                longest_s = max(longest_s, monotonic_s() - began)
+                longest_s = max(longest_s, thread_cpu_s() - began)
                 if piece is None:
                     break
                 self._unsent = TO_GATEWAY.pack(piece)

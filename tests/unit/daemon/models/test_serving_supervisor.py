@@ -286,7 +286,7 @@ async def test_what_moves_without_an_event_is_looked_at_again(rig: Rig, monkeypa
 
 async def test_large_views_are_composed_less_often(rig: Rig, monkeypatch: pytest.MonkeyPatch) -> None:
     clock = itertools.count(step=0.1)
-    monkeypatch.setattr(view_sending, "monotonic_s", lambda: next(clock))
+    monkeypatch.setattr(view_sending, "thread_cpu_s", lambda: next(clock))
     await rig.inference.view.flush()
     rig.inference.view.changed()
     rig.inference.view.changed(SITE)
@@ -367,6 +367,17 @@ async def test_a_change_that_somebody_is_told_of_is_sent_at_once(rig: Rig, monke
     rig.inference.view.hurry()
     await rig.settled()
     assert [type(one) for one in rig.to_gateway] == [gateway_control_messages.ViewChange]
+
+
+async def test_a_busy_machine_does_not_delay_a_change_that_somebody_is_told_of(rig, monkeypatch):
+    clock = itertools.count(step=100.0)  # other processes get the CPU during each comparison
+    monkeypatch.setattr(view_sending, "monotonic_s", lambda: next(clock))
+    monkeypatch.setattr(view_sending, "DELAY_S", 60.0)
+    await rig.inference.view.flush()
+    rig.inference.view.changed()
+    rig.inference.view.hurry()
+    await rig.settled()
+    assert len(rig.to_gateway) == 2
 
 
 async def test_many_tokens_are_sent_in_parts(rig: Rig) -> None:
