@@ -49,7 +49,7 @@ class HoldingKind:
     is_known_to_members: bool = False
     """Every member can find them for another site, even while that is off."""
     depends_on_data: bool = True
-    """False if settings and catalog alone determine them. Otherwise ``Feature.derives_from`` limits who is told."""
+    """False if settings and catalog alone determine them. Otherwise their finder must say what it derives from."""
     paths: Callable[[SiteSettings], Iterable[Path]] | None = None
     """Files without which a site has none."""
 

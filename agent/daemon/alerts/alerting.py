@@ -20,10 +20,11 @@ from aiohttp import web
 
 from agent.config.sections.monitoring import AlertsPart
 from agent.daemon.alerts.delivery import as_event, as_json, channels, failed, receiver, send
+from agent.daemon.api.derived import Question, itemized, no_data
 from agent.daemon.api.json_bodies import Json, answer
 from agent.daemon.core.findings import Finding, Reader, problem_if
 from agent.daemon.core.site_names import name_of
-from agent.daemon.core.site_questions import QuestionHandler, SiteQuestions, recipient_at
+from agent.daemon.core.site_questions import SiteQuestions, recipient_at
 from agent.daemon.core.store_queries import read_meta
 from agent.drivers.database.store import Store
 from agent.drivers.network.http_proxy import Proxy
@@ -137,9 +138,13 @@ class Alerting:
         stored = await read_meta(store, KEY) or b""
         return cls(settings, site, store, questions, causes, stored, proxy)
 
-    def questions(self) -> dict[str, QuestionHandler]:
+    def questions(self) -> dict[str, Question]:
         """What members may ask this site; it declines unless it sends alerts."""
-        return {QUESTION: self._answer_exchange, TELL: self._relay, CONFIRM: self._answer_confirmation}
+        return {
+            QUESTION: itemized(self._answer_exchange),
+            TELL: no_data(self._relay),
+            CONFIRM: itemized(self._answer_confirmation),
+        }
 
     def _require_sender(self) -> None:
         if not self._is_sender:

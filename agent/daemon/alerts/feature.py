@@ -3,8 +3,8 @@
 from agent.config.proxy_settings import proxy_of
 from agent.daemon.alerts.alerting import Alerting
 from agent.daemon.alerts.causes import Causes
+from agent.daemon.api.derived import no_data
 from agent.daemon.core.feature_interface import Core, Feature
-from agent.daemon.core.outlets import NO_DATA
 from agent.daemon.hardware.machine_sensors import MachineSensors
 
 
@@ -14,10 +14,9 @@ async def wire_alerts(core: Core, sensors: MachineSensors) -> Feature:
     proxy = proxy_of(core.settings.network)
     alerting = await Alerting.open(core.settings.alerts, core.site, core.store, core.questions, causes.find, proxy)
     return Feature(
-        derives_from=NO_DATA,
         routes=alerting.routes(),
         member_questions=alerting.questions(),
-        slow_checks=[lambda: [alerting.check(), *alerting.check_reach(core.live_origins())]],
+        slow_checks=[no_data(lambda: [alerting.check(), *alerting.check_reach(core.live_origins())])],
         tasks=[alerting.run],
         reconfigure=[lambda settings: alerting.reconfigure(settings.alerts)],
     )

@@ -1,8 +1,10 @@
-"""Parts of answers that derive from the site's data, and the recipient for whom an answer is encoded."""
+"""How outlets and parts of answers say what they derive from, and the recipient for whom an answer is encoded."""
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Awaitable, Callable, Iterable, Iterator, Sequence
 from contextlib import contextmanager
 from contextvars import ContextVar
+from functools import partial
+from typing import Any, Final, TypeAlias, TypeVar
 
 import orjson
 
@@ -11,6 +13,66 @@ from agent.wire.origin import Origin
 
 RECIPIENT: ContextVar[Recipient] = ContextVar("recipient", default=ANYONE)
 """Who gets the answer that is being made. The server that took the request sets it, never a feature."""
+
+
+T = TypeVar("T")
+Origins: TypeAlias = Callable[[], Sequence[Origin]]
+NO_DATA: Final[Origins] = tuple
+
+
+class Outlet(partial[T]):
+    """A question, a viewer's route, a check, a status or a function for metrics, with what it derives from."""
+
+    origins: Origins
+    detail: Detail
+    is_itemized = False
+
+    def is_told(self) -> bool:
+        """Whether the present recipient gets its result, apart from marked parts."""
+        return self.is_itemized or RECIPIENT.get().may_get(self.origins(), self.detail)
+
+
+Question: TypeAlias = Outlet[Awaitable[dict[str, Any]]]
+
+
+def figures_of(origins: Origins, function: Callable[..., T], detail: Detail = "figures") -> Outlet[T]:
+    """Declare that all of the result derives from all of ``origins``."""
+    outlet = Outlet(function)
+    outlet.origins, outlet.detail = origins, detail
+    return outlet
+
+
+def itemized(function: Callable[..., T], origins: Origins = NO_DATA) -> Outlet[T]:
+    """Declare that each part that derives from data is marked, or has come through another outlet.
+
+    The marks are ``Derived`` in an answer, ``origins`` in a finding, and the label ``dataset`` in a metric. Checks and
+    metrics also give all ``origins`` that their marks may name.
+    """
+    outlet = figures_of(origins, function)
+    outlet.is_itemized = True
+    return outlet
+
+
+def no_data(function: Callable[..., T]) -> Outlet[T]:
+    """Declare that the result depends on no row, frame, reading or request."""
+    return figures_of(NO_DATA, function)
+
+
+def open_to_members(function: Callable[..., T]) -> Outlet[T]:
+    """Declare that data affect the result, but that members need it to run or audit the mesh, as with a machine's load.
+
+    The limits in docs/compliance/residency.md list these results.
+    """
+    return figures_of(NO_DATA, function)
+
+
+def declared(function: Callable[..., T]) -> Outlet[T]:
+    """Return ``function`` if it says what it derives from, and raise ``TypeError`` otherwise."""
+    if not isinstance(function, Outlet):
+        raise TypeError(
+            f"{function!r} does not say what it derives from; use figures_of, itemized, open_to_members or no_data"
+        )
+    return function
 
 
 class Derived:

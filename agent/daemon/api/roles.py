@@ -5,6 +5,8 @@ from typing import Literal, TypeAlias, get_args
 
 from aiohttp import hdrs, web
 
+from agent.daemon.api.derived import declared
+
 Role: TypeAlias = Literal["labeller", "viewer", "reviewer", "admin"]
 """A labeller sees and labels samples, as only admins also may. Each other role may do all that the one before it may.
 
@@ -33,6 +35,8 @@ class PageRoute(web.RouteDef):
 
     def __init__(self, role: Role, route: web.RouteDef) -> None:
         assert role != "viewer" or route.method == hdrs.METH_GET, "viewers change nothing"
+        if role == "viewer":
+            declared(route.handler)
         super().__init__(route.method, route.path, route.handler, route.kwargs)
         object.__setattr__(self, "role", role)  # the base class is frozen
 

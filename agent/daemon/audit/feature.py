@@ -6,6 +6,7 @@ from functools import partial
 
 from agent.audit.admin_commands import command_decision, recovery_decision
 from agent.config.holding_kinds import AUDIT_LOG
+from agent.daemon.api.derived import no_data, open_to_members
 from agent.daemon.api.roles import View
 from agent.daemon.audit.egress import AdminEgressAudit, described
 from agent.daemon.audit.routes import routes
@@ -13,7 +14,6 @@ from agent.daemon.audit.witnessing import AuditWitnessing
 from agent.daemon.core.feature_interface import Core, Feature
 from agent.daemon.core.findings import for_each
 from agent.daemon.core.holdings import always
-from agent.daemon.core.outlets import NO_DATA
 from agent.drivers.database.audit_log import AuditLog
 from agent.drivers.database.deferred_audit_entries import write_deferred
 from agent.drivers.system.clock import wall_s
@@ -58,14 +58,14 @@ async def wire_audit(core: Core, keys: Callable[[], SiteKeys]) -> AuditFeature:
         " from a backup, `atoll audit accept NAME` ends this"
     )
     return AuditFeature(
-        derives_from=NO_DATA,  # the log is about what has left the site, and admins anywhere must be able to check that
         holdings={AUDIT_LOG: always},
         views=VIEWS,
         routes=routes(egress),
-        questions={"data-flows": egress.answer, "accept-audit-log": witnessing.accept},
+        # The log is about what has left the site, and admins anywhere must be able to check that.
+        questions={"data-flows": open_to_members(egress.answer), "accept-audit-log": no_data(witnessing.accept)},
         audited=["accept-audit-log"],
         calls=[witnessing.wrap],
-        checks=[lambda: for_each("audit-log", "problem", witnessing.reasons(), remedy)],
+        checks=[no_data(lambda: for_each("audit-log", "problem", witnessing.reasons(), remedy))],
         tasks=[partial(write_deferred, core.settings.identity_dir, log), witnessing.run],
         log=log,
         egress=egress,

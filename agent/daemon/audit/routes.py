@@ -17,6 +17,7 @@ from typing import Protocol
 from aiohttp import web
 
 from agent.audit.data_flows import Selection
+from agent.daemon.api.derived import open_to_members
 from agent.daemon.api.json_bodies import Json, answer, read_hex
 from agent.daemon.api.response_keepalive import answer_slowly
 from agent.daemon.api.roles import PageRoute
@@ -113,7 +114,7 @@ def routes(operations: AuditOperations) -> list[web.RouteDef]:
 
     handlers = (verify, report, entries, proof, witnessed)
     return [
-        PageRoute("viewer", web.get("/1/audit/flows", flows)),
+        PageRoute("viewer", web.get("/1/audit/flows", open_to_members(flows))),
         *(web.get(f"/1/audit/{handler.__name__}", handler) for handler in handlers),
     ]
 

@@ -4,9 +4,9 @@ import asyncio
 import logging
 
 from agent.daemon.api import site_questions
+from agent.daemon.api.derived import itemized, no_data, open_to_members
 from agent.daemon.core.feature_interface import Core, Feature
 from agent.daemon.core.holdings import QUESTION
-from agent.daemon.core.outlets import NO_DATA
 from agent.daemon.core.reachability import clock_check
 from agent.daemon.core.state_machine_driver import Driver
 from agent.drivers.system.clock import monotonic_s, wall_s
@@ -23,12 +23,11 @@ WALL_REPORT_S = 30.0
 def wire_core(core: Core) -> Feature:
     """The core's own routes, tasks and metrics."""
     return Feature(
-        derives_from=NO_DATA,
         routes=[*site_questions.routes(core.questions), *core.holdings.routes()],
-        member_questions={QUESTION: core.holdings.answer},
-        checks=[lambda: [clock_check(core.site)]],
+        member_questions={QUESTION: itemized(core.holdings.answer)},
+        checks=[no_data(lambda: [clock_check(core.site)])],
         tasks=[lambda: _follow_clocks(core.driver), core.lifecycle.watchdog, keep_collecting_garbage],
-        metrics=[core.driver.lag.render],
+        metrics=[open_to_members(core.driver.lag.render)],
         reconfigure=[lambda settings: logging.getLogger().setLevel(settings.log.level.upper())],
     )
 

@@ -16,28 +16,19 @@ from agent.config.announced_addresses import Location
 from agent.config.data_origins import live_origins
 from agent.config.holding_kinds import HoldingKind
 from agent.config.settings import SiteSettings
-from agent.daemon.api.derived import RECIPIENT
+from agent.daemon.api.derived import NO_DATA, RECIPIENT, Origins, Outlet, Question, declared
 from agent.daemon.api.json_bodies import Json
 from agent.daemon.api.roles import View
 from agent.daemon.core.addresses import Addresses
 from agent.daemon.core.capabilities import capabilities_after
 from agent.daemon.core.effect_runner import EffectRunner
-from agent.daemon.core.findings import Check, Finding, Reader
+from agent.daemon.core.findings import Finding, Reader
 from agent.daemon.core.holdings import Finder, Holdings
 from agent.daemon.core.lifecycle import Lifecycle
-from agent.daemon.core.outlets import (
-    NO_DATA,
-    Itemized,
-    Origins,
-    guarded,
-    guarded_route,
-    told_findings,
-    told_metrics,
-    withheld_notice,
-)
+from agent.daemon.core.outlets import guarded, guarded_route, told_findings, told_metrics, withheld_notice
 from agent.daemon.core.reachability import obstacles
 from agent.daemon.core.reloading import Reconfigure, Reloading
-from agent.daemon.core.site_questions import QuestionHandler, SiteQuestions
+from agent.daemon.core.site_questions import SiteQuestions
 from agent.daemon.core.state_machine_driver import Driver
 from agent.drivers.blobs.blob_store import BlobStore
 from agent.drivers.database.store import Store
@@ -66,28 +57,28 @@ Task = Callable[[], Coroutine[Any, Any, None]]
 
 @dataclass(kw_only=True, eq=False, repr=False)
 class Feature:
-    """What a feature adds to the site. A subclass also has the parts that later features use."""
+    """What a feature adds to the site. A subclass also has the parts that later features use.
 
-    derives_from: Origins
-    """Returns the origins of the data on which the feature's answers, findings, status and metrics depend, or is
-    ``NO_DATA``. ``agent.daemon.core.outlets`` withholds them from those who may not get them."""
+    Each ``Outlet`` says what it derives from, and the core withholds it from those who may not get that.
+    """
+
     routes: Sequence[web.RouteDef] = ()
     """The feature's routes of the admin API. The web UI also serves each ``PageRoute`` among them."""
     views: Sequence[View] = ()
     """The feature's views in the web UI."""
-    questions: Mapping[str, QuestionHandler] = field(default_factory=dict)
+    questions: Mapping[str, Question] = field(default_factory=dict)
     """What admins may ask from other sites, by name."""
     audited: Sequence[str] = ()
     """Those of the ``questions`` that change something; the audit log records which admin has asked them."""
-    member_questions: Mapping[str, QuestionHandler] = field(default_factory=dict)
+    member_questions: Mapping[str, Question] = field(default_factory=dict)
     """What every member may ask."""
     calls: Sequence[Callable[[Handle], Handle]] = ()
     """Each function wraps a handler: it answers some calls of other sites, and passes the rest to that handler."""
-    checks: Sequence[Check] = ()
+    checks: Sequence[Outlet[Iterable[Finding]]] = ()
     """Health checks. Their findings are shown by the doctor, the status and the web UI, and are sent as alerts."""
-    slow_checks: Sequence[Check] = ()
+    slow_checks: Sequence[Outlet[Iterable[Finding]]] = ()
     """Checks that run only for the doctor and for alerts, because the status may be read every second."""
-    status: Callable[[], Awaitable[Json]] | None = None
+    status: Outlet[Awaitable[Json]] | None = None
     """Returns the feature's keys of ``atoll status --json``."""
     processes: Callable[[], list[Json]] = list
     """Returns the feature's rows among the ``processes`` of ``atoll status``."""
@@ -98,10 +89,17 @@ class Feature:
     """What the feature needs or holds at a site. Push, apply, drain, move, retire and backup ask before they act."""
     tasks: Sequence[Task] = ()
     """They run from when the admin socket is open until the site stops; an exception stops the site."""
-    metrics: Sequence[Callable[[], str]] = ()
+    metrics: Sequence[Outlet[str]] = ()
     """Each returns metrics in the Prometheus text format."""
     reconfigure: Sequence[Reconfigure] = ()
     """Each gets the settings whenever keys that are declared with ``is_live`` have changed."""
+
+    def __post_init__(self) -> None:
+        """Refuse an outlet that does not say what it derives from."""
+        questions = (*self.questions.values(), *self.member_questions.values())
+        for outlet in (*questions, *self.checks, *self.slow_checks, *self.metrics, self.status):
+            if outlet is not None:
+                declared(outlet)
 
 
 F = TypeVar("F", bound=Feature)
@@ -153,10 +151,10 @@ class Core:
         """Answer the feature's questions and calls from now on, and keep its routes, tasks and checks for later."""
         self.features.append(feature)
         for name, answer in feature.questions.items():
-            self.questions.register(name, guarded(answer, feature.derives_from))
+            self.questions.register(name, guarded(answer))
         for name, answer in feature.member_questions.items():
-            self.questions.register(name, guarded(answer, feature.derives_from), is_for_members=True)
-        self.holdings.register(feature.holdings, feature.derives_from)
+            self.questions.register(name, guarded(answer), is_for_members=True)
+        self.holdings.register(feature.holdings)
         self.effect_runner.on_documents += feature.documents.items()
         for wrap in feature.calls:
             self._handle = wrap(self._handle)
@@ -178,7 +176,7 @@ class Core:
 
     def routes(self) -> list[web.RouteDef]:
         """The routes of the features added so far."""
-        return [guarded_route(route, feature.derives_from) for feature in self.features for route in feature.routes]
+        return [guarded_route(route) for feature in self.features for route in feature.routes]
 
     def live_origins(self) -> list[Origin]:
         """The origins of all that streams read and data sets collect."""
@@ -187,12 +185,12 @@ class Core:
     def findings(self, reader: Reader) -> list[Finding]:
         """What the checks of all features find now for this reader, as far as the present recipient may get it."""
         recipient = ALERT_RECEIVER if reader is Reader.ALERTS else RECIPIENT.get()
-        checks = [(check, feature.derives_from) for feature in self.features for check in feature.checks]
+        checks = [check for feature in self.features for check in feature.checks]
         if Reader.STATUS not in reader:
-            checks += [(check, feature.derives_from) for feature in self.features for check in feature.slow_checks]
-        found = [finding for check, origins in checks for finding in told_findings(check, origins, recipient)]
+            checks += [check for feature in self.features for check in feature.slow_checks]
+        found = [finding for check in checks for finding in told_findings(check, recipient)]
         if reader is Reader.DOCTOR:
-            found += withheld_notice(chain(*(feature.derives_from() for feature in self.features)), recipient)
+            found += withheld_notice(chain(*(check.origins() for check in checks)), recipient)
         return [finding for finding in found if finding.readers & reader]
 
     async def status(self) -> Json:
@@ -200,16 +198,14 @@ class Core:
         found: Json = {}
         for feature in self.features:
             if feature.status:
-                is_told = isinstance(feature.status, Itemized) or RECIPIENT.get().may_get(feature.derives_from())
+                is_told = feature.status.is_told()
                 keys = await feature.status()
                 found |= keys if is_told else dict.fromkeys(keys)
         return found
 
     def metrics(self) -> str:
         """The metrics of all features."""
-        return "".join(
-            told_metrics(render, feature.derives_from) for feature in self.features for render in feature.metrics
-        )
+        return "".join(told_metrics(render) for feature in self.features for render in feature.metrics)
 
     def start_tasks(self) -> None:
         """Start the tasks of all features."""

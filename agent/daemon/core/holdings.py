@@ -9,10 +9,9 @@ import orjson
 from aiohttp import web
 
 from agent.config.holding_kinds import KINDS, HoldingKind, Operation, unknown_row
-from agent.daemon.api.derived import RECIPIENT
+from agent.daemon.api.derived import NO_DATA, RECIPIENT, Origins, declared
 from agent.daemon.api.json_bodies import Json, answer
 from agent.daemon.api.roles import PageRoute
-from agent.daemon.core.outlets import Origins
 from agent.daemon.core.site_names import name_of
 from agent.daemon.core.site_questions import HERE, SiteQuestions
 from agent.foundation.errors import AtollError, Refused, UsageError
@@ -64,9 +63,11 @@ class Holdings:
         self._site, self._questions = site, questions
         self._finders: dict[HoldingKind, tuple[Finder, Origins]] = {}
 
-    def register(self, finders: Mapping[HoldingKind, Finder], origins: Origins) -> None:
-        """Take the holdings of a feature, and what it derives from."""
-        self._finders |= {kind: (finder, origins) for kind, finder in finders.items()}
+    def register(self, finders: Mapping[HoldingKind, Finder]) -> None:
+        """Take the holdings of a feature. Those that depend on data must say on which."""
+        for kind, finder in finders.items():
+            is_figure = kind.depends_on_data and not kind.is_known_to_members
+            self._finders[kind] = finder, declared(finder).origins if is_figure else NO_DATA
 
     async def of(self, site: SiteId, change: Change, timeout_s: float = ASKING_S_MAX) -> list[Json]:
         """Return what the operator must be told about this site or another."""
@@ -80,7 +81,7 @@ class Holdings:
         if kind not in self._finders:
             return [Uncertain("", "it has not started yet")]
         finder, origins = self._finders[kind]
-        if kind.depends_on_data and not kind.is_known_to_members and not RECIPIENT.get().may_get(origins()):
+        if not RECIPIENT.get().may_get(origins()):
             return [Uncertain("", "a residency or privacy floor keeps that from this site")]
         found = finder(site, change)
         return [*(await found if isinstance(found, Awaitable) else found)]

@@ -1,79 +1,58 @@
-"""Applies ``agent.training.origin_policy`` to what a feature gives out.
+"""Applies ``agent.training.origin_policy`` to what a feature gives out."""
 
-An outlet is a question, a viewer's route, a check, the status or a function for metrics. All that it gives counts as a
-figure of all the feature's origins, unless it is ``Itemized``.
-"""
-
-from collections.abc import Awaitable, Callable, Iterable, Sequence
+from collections.abc import Awaitable, Callable, Iterable
 from dataclasses import replace
-from functools import partial
-from typing import Any, Final, TypeAlias, TypeVar
+from typing import Any, TypeVar
 
 from aiohttp import web
 
-from agent.daemon.api.derived import RECIPIENT, answering
+from agent.daemon.api.derived import Outlet, answering, itemized
 from agent.daemon.api.roles import PageRoute
-from agent.daemon.core.findings import Check, Finding
+from agent.daemon.core.findings import Finding
 from agent.foundation.errors import Refused
-from agent.training.origin_policy import PAGE_ADMIN, VIEWER, WITHHELD, Detail, Recipient
+from agent.training.origin_policy import PAGE_ADMIN, VIEWER, WITHHELD, Recipient
 from agent.wire.origin import Origin
 
 T = TypeVar("T")
-Origins: TypeAlias = Callable[[], Sequence[Origin]]
-NO_DATA: Final[Origins] = tuple
-"""Declares that nothing of a feature depends on rows, frames, readings or requests."""
 
 
-class Itemized(partial[T]):
-    """Declares that an outlet marks each part that derives from data, and that every member may get the rest.
-
-    The marks are ``Derived`` in an answer, ``origins`` in a finding, and the label ``dataset`` in a metric.
-    """
-
-
-def itemized_routes(*routes: web.RouteDef) -> list[web.RouteDef]:
-    """Declare the handlers of these routes ``Itemized``."""
-    return [_with_handler(route, Itemized(route.handler)) for route in routes]
-
-
-def guarded(
-    handler: Callable[..., Awaitable[T]], origins: Origins, detail: Detail = "figures"
-) -> Callable[..., Awaitable[T]]:
+def guarded(outlet: Outlet[Awaitable[T]]) -> Callable[..., Awaitable[T]]:
     """Return a handler that refuses the recipients who may not get its answer."""
 
     async def answer(*arguments: Any) -> T:
-        if not RECIPIENT.get().may_get(origins(), detail):
+        if not outlet.is_told():
             raise Refused(f"the answer is {WITHHELD}", mend="run the command at that site")
-        return await handler(*arguments)
+        return await outlet(*arguments)
 
-    return handler if origins is NO_DATA or isinstance(handler, Itemized) else answer
+    return answer
 
 
-def guarded_route(route: web.RouteDef, origins: Origins) -> web.RouteDef:
-    """Guard a route for viewers. Other roles are given to people so that they can work with the site."""
-    is_for_viewers = isinstance(route, PageRoute) and route.role == "viewer"
-    return _with_handler(route, guarded(route.handler, origins)) if is_for_viewers else route
+def guarded_route(route: web.RouteDef) -> web.RouteDef:
+    """Guard a route that says what it derives from, as each route for viewers does."""
+    return _with_handler(route, guarded(route.handler)) if isinstance(route.handler, Outlet) else route
 
 
 def for_its_role(route: web.RouteDef) -> web.RouteDef:
     """Have a route of the web UI answer as for its lowest role, because all who may use it share its answers."""
     recipient = VIEWER if isinstance(route, PageRoute) and route.role != "admin" else PAGE_ADMIN
+    handler = guarded_route(route).handler
 
     async def handle(request: web.Request) -> web.StreamResponse:
         with answering(recipient):
-            return await route.handler(request)
+            return await handler(request)
 
     return _with_handler(route, handle)
 
 
 def _with_handler(route: web.RouteDef, handler: Callable[..., Any]) -> web.RouteDef:
-    changed = web.RouteDef(route.method, route.path, handler, route.kwargs)
+    """``handler`` applies the policy itself."""
+    changed = web.RouteDef(route.method, route.path, itemized(handler), route.kwargs)
     return PageRoute(route.role, changed) if isinstance(route, PageRoute) else changed
 
 
-def told_findings(check: Check, origins: Origins, recipient: Recipient) -> Iterable[Finding]:
+def told_findings(check: Outlet[Iterable[Finding]], recipient: Recipient) -> Iterable[Finding]:
     """Yield the findings that ``recipient`` may get, with their origins. Others leave no trace: that would tell too."""
-    common = () if isinstance(check, Itemized) else tuple(origins())
+    common = () if check.is_itemized else tuple(check.origins())
     for found in check():
         finding = replace(found, origins=common) if common and not found.origins else found
         if finding.quote:
@@ -91,10 +70,10 @@ def withheld_notice(origins: Iterable[Origin], recipient: Recipient) -> list[Fin
     return [Finding("withheld", "ok", evidence)] if names else []
 
 
-def told_metrics(render: Callable[[], str], origins: Origins) -> str:
+def told_metrics(render: Outlet[str]) -> str:
     """Return the metrics that the site's monitoring may get."""
-    closed = [f'{origin.kind}="{origin.name}"' for origin in origins() if not VIEWER.may_get([origin])]
+    closed = [f'{origin.kind}="{origin.name}"' for origin in render.origins() if not VIEWER.may_get([origin])]
     if not closed:
         return render()
-    lines = render().splitlines(keepends=True) if isinstance(render, Itemized) else []
+    lines = render().splitlines(keepends=True) if render.is_itemized else []
     return "".join(line for line in lines if not any(label in line for label in closed))

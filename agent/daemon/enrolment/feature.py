@@ -7,7 +7,6 @@ import orjson
 from agent.daemon.api.json_bodies import Json
 from agent.daemon.api.roles import View
 from agent.daemon.core.feature_interface import Core, Feature
-from agent.daemon.core.outlets import NO_DATA
 from agent.daemon.enrolment import overview
 from agent.daemon.enrolment.copied_state import CopiedState
 from agent.daemon.enrolment.issuer import EnrolmentIssuer
@@ -41,7 +40,6 @@ async def wire_enrolment(core: Core, joining: JoinServer, state: CopiedState) ->
     issuer = EnrolmentIssuer(core.site, joining, core.store, ask)
     await issuer.load()
     return EnrolmentFeature(
-        derives_from=NO_DATA,
         views=VIEWS,
         routes=overview.routes(core.site, issuer, ask),
         questions=issuer.questions(),

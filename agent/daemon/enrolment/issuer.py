@@ -13,9 +13,10 @@ from contextlib import suppress
 from dataclasses import asdict, replace
 from typing import Any
 
+from agent.daemon.api.derived import Question, no_data
 from agent.daemon.api.json_bodies import Json, read_hex
 from agent.daemon.core.remote_admin import require_key_to_replace
-from agent.daemon.core.site_questions import CHALLENGE, QuestionHandler
+from agent.daemon.core.site_questions import CHALLENGE
 from agent.daemon.core.store_queries import read_rows
 from agent.daemon.trust.join_server import JoinServer
 from agent.daemon.trust.retired_issuers import retired_issuers
@@ -290,17 +291,17 @@ class EnrolmentIssuer:
         return {"used": {key.name: self._admissions.used[key.public_key] for key in keys}}
 
     # --- admins ----------------------------------------------------------------------------------
-    def member_questions(self) -> dict[str, QuestionHandler]:
+    def member_questions(self) -> dict[str, Question]:
         """What every member may ask."""
-        return {ADMISSIONS: self._tell_admissions, "enrolled": self._tell_counts}
+        return {ADMISSIONS: no_data(self._tell_admissions), "enrolled": no_data(self._tell_counts)}
 
-    def questions(self) -> dict[str, QuestionHandler]:
+    def questions(self) -> dict[str, Question]:
         """The questions for admins only, because with a serial number a thief of the key could pose as that machine."""
         return {
-            "waiting": self._list,
-            "accept": self._accept,
-            "reject": self._reject,
-            "copy-admissions": self._copy_now,
+            "waiting": no_data(self._list),
+            "accept": no_data(self._accept),
+            "reject": no_data(self._reject),
+            "copy-admissions": no_data(self._copy_now),
         }
 
     async def _copy_now(self, _: Mapping[str, Any], by: str) -> Json:  # noqa: ARG002 - the same for all

@@ -1,10 +1,10 @@
 """Wires the settings from the catalog."""
 
 from agent.config.stored_documents import StoredDocuments
+from agent.daemon.api.derived import no_data
 from agent.daemon.api.roles import View
 from agent.daemon.core.feature_interface import Core, Feature
 from agent.daemon.core.findings import for_each
-from agent.daemon.core.outlets import NO_DATA
 from agent.daemon.fleet_settings.health import SiteHealth
 from agent.daemon.fleet_settings.status import LABELS_QUESTION, AdminSettings
 from agent.daemon.fleet_settings.trials import SettingsTrials
@@ -23,13 +23,12 @@ def wire_fleet_settings(core: Core, stored: StoredDocuments, inference: GatewayP
     trials.protect()
     remedy = "an admin changes the document, or the operator here [fleet]: atoll settings status"
     return Feature(
-        derives_from=NO_DATA,
         views=VIEWS,
         routes=admin.routes(),
-        questions={"settings-origins": admin.origins},
-        member_questions={"settings-reasons": admin.own_reasons, LABELS_QUESTION: admin.own_labels},
+        questions={"settings-origins": no_data(admin.origins)},
+        member_questions={"settings-reasons": no_data(admin.own_reasons), LABELS_QUESTION: no_data(admin.own_labels)},
         documents={FleetSettings: trials.protect},
-        checks=[lambda: for_each("fleet-settings", "advice", admin.reasons(), remedy)],
+        checks=[no_data(lambda: for_each("fleet-settings", "advice", admin.reasons(), remedy))],
         tasks=[trials.run],
         reconfigure=[lambda _: trials.wake()],
     )

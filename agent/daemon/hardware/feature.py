@@ -4,10 +4,10 @@ from collections.abc import Iterator
 from dataclasses import dataclass, replace
 
 from agent.config.sections.site import HardwarePart
+from agent.daemon.api.derived import open_to_members
 from agent.daemon.api.json_bodies import Json
 from agent.daemon.core.feature_interface import Core, Feature
 from agent.daemon.core.findings import Finding
-from agent.daemon.core.outlets import NO_DATA
 from agent.daemon.hardware.machine_sensors import MachineSensors
 from agent.daemon.hardware.power_headroom import follow_power
 from agent.drivers.hardware.detect import detect_hardware
@@ -38,15 +38,14 @@ def wire_hardware(core: Core) -> HardwareFeature:
         return {"hardware": core.hardware.summary(), **sensors.summary()}
 
     return HardwareFeature(
-        derives_from=NO_DATA,
-        checks=[checks],
-        status=status,
+        checks=[open_to_members(checks)],
+        status=open_to_members(status),
         tasks=[
             lambda: follow_power(part.power_supply_w, feed, gpus_w=sensors.gpus.power_w),
             sensors.run,
             *([sensors.gpus.run] if core.hardware.gpus else ()),
         ],
-        metrics=[sensors.metrics],
+        metrics=[open_to_members(sensors.metrics)],
         sensors=sensors,
     )
 

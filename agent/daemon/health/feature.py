@@ -2,8 +2,8 @@
 
 from dataclasses import dataclass
 
+from agent.daemon.api.derived import itemized, no_data, open_to_members
 from agent.daemon.core.feature_interface import Core, Feature
-from agent.daemon.core.outlets import NO_DATA
 from agent.daemon.health import limit_usage
 from agent.daemon.health.commands import AdminCommands
 from agent.daemon.health.doctor import AdminDoctor
@@ -32,14 +32,13 @@ def wire_health(core: Core, audit: AuditLog, models: ModelsFeature) -> HealthFea
     asked = AdminQuestions(settings, core.driver, status, doctor, core.live_origins)
     restarting = ReloadAndRestart(site, core.reloading, core.lifecycle)
     return HealthFeature(
-        derives_from=NO_DATA,  # findings and log records come with their own origins
         routes=[*status.routes(), *commands.routes(), *doctor.routes()],
         questions={**asked.questions(), **restarting.questions()},
         audited=["drain", "undrain", "reload", "restart"],
-        member_questions={"report": report.answer},
-        checks=[restarting.checks],
-        slow_checks=[lambda: limit_usage.checks(limit_usage.uses(site, audit, models.applications.here))],
-        metrics=[lambda: render_site(site, settings.state_dir)],
+        member_questions={"report": itemized(report.answer)},
+        checks=[no_data(restarting.checks)],
+        slow_checks=[no_data(lambda: limit_usage.checks(limit_usage.uses(site, audit, models.applications.here)))],
+        metrics=[open_to_members(lambda: render_site(site, settings.state_dir))],
         reconfigure=[asked.reconfigure],
         commands=commands,
     )

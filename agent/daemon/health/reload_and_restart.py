@@ -6,13 +6,13 @@ from collections.abc import Iterator, Mapping
 from dataclasses import asdict
 from typing import Any
 
+from agent.daemon.api.derived import Question, no_data
 from agent.daemon.api.json_bodies import Json
 from agent.daemon.core.findings import Finding, Reader
 from agent.daemon.core.lifecycle import Lifecycle
 from agent.daemon.core.reloading import Reloading
 from agent.daemon.core.restart import require_startable
 from agent.daemon.core.site_names import NAMED_MAX
-from agent.daemon.core.site_questions import QuestionHandler
 from agent.daemon.health.commands import STOP_GRACE_S
 from agent.drivers.system.clock import wall_s
 from agent.foundation.errors import Busy, ConfigError, Refused, UsageError
@@ -35,9 +35,9 @@ class ReloadAndRestart:
         if self._site.settings.maintenance.windows:
             yield Finding("maintenance", "ok", self._why_outside_window() or "a maintenance window is open", "")
 
-    def questions(self) -> dict[str, QuestionHandler]:
+    def questions(self) -> dict[str, Question]:
         """The questions of this module, by name."""
-        return {"reload": self._reload, "restart": self._restart}
+        return {"reload": no_data(self._reload), "restart": no_data(self._restart)}
 
     async def _reload(self, _: Mapping[str, Any], by: str) -> Json:
         """Reload the settings; answers with ``applied`` and ``needs_restart``, as in ``Outcome``."""

@@ -8,10 +8,8 @@ from typing import Any
 
 from agent.config.settings import SiteSettings
 from agent.config.shown_settings import shown_settings
-from agent.daemon.api.derived import RECIPIENT
+from agent.daemon.api.derived import RECIPIENT, Origins, Question, itemized, no_data
 from agent.daemon.api.json_bodies import Json
-from agent.daemon.core.outlets import Origins
-from agent.daemon.core.site_questions import QuestionHandler
 from agent.daemon.core.state_machine_driver import Driver
 from agent.daemon.health.doctor import AdminDoctor
 from agent.daemon.health.status import AdminStatus
@@ -42,15 +40,15 @@ class AdminQuestions:
         """Show these settings from now on."""
         self._settings = settings
 
-    def questions(self) -> dict[str, QuestionHandler]:
+    def questions(self) -> dict[str, Question]:
         """The questions of this module, by name."""
         return {
-            "status": self._show_status,
-            "doctor": self._run_checks,
-            "log": self._read_log,
-            "settings": self._show_settings,
-            "drain": partial(self._drain, is_draining=True),
-            "undrain": partial(self._drain, is_draining=False),
+            "status": itemized(self._show_status),
+            "doctor": itemized(self._run_checks),
+            "log": itemized(self._read_log),
+            "settings": no_data(self._show_settings),
+            "drain": no_data(partial(self._drain, is_draining=True)),
+            "undrain": no_data(partial(self._drain, is_draining=False)),
         }
 
     async def _show_status(self, _: Mapping[str, Any], by: str) -> Json:  # noqa: ARG002 - the same for all

@@ -6,6 +6,7 @@ from collections.abc import Iterable
 from aiohttp import web
 
 import agent
+from agent.daemon.api.derived import itemized
 from agent.daemon.api.json_bodies import Json, answer
 from agent.daemon.api.roles import PageRoute
 from agent.daemon.core.feature_interface import Core
@@ -131,7 +132,7 @@ class AdminStatus:
         async def show(_: web.Request) -> web.Response:
             return answer(await self.status())
 
-        return [PageRoute("viewer", web.get("/1/status", show))]
+        return [PageRoute("viewer", web.get("/1/status", itemized(show)))]
 
 
 def reasons_of(findings: Iterable[Finding]) -> list[str]:

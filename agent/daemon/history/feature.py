@@ -1,10 +1,10 @@
 """Wires the site's history."""
 
 from agent.config.holding_kinds import HISTORY
+from agent.daemon.api.derived import itemized, no_data
 from agent.daemon.api.roles import View
 from agent.daemon.core.feature_interface import Core, Feature
 from agent.daemon.core.holdings import always
-from agent.daemon.core.outlets import Itemized
 from agent.daemon.hardware.machine_sensors import MachineSensors
 from agent.daemon.history.machine_readings import Reading, read_machine
 from agent.daemon.history.site_history import QUESTION, SiteHistory
@@ -25,10 +25,9 @@ def wire_history(core: Core, inference: GatewayProcess, traffic: MonthlyTraffic,
         return read_machine(traffic.read, core.site.swim.load, sensors.temperature_c)
 
     return Feature(
-        derives_from=core.live_origins,
         holdings={HISTORY: always},
         views=VIEWS,
-        member_questions={QUESTION: Itemized(history.answer)},
-        checks=[Itemized(lambda: [history.check()])],
+        member_questions={QUESTION: itemized(history.answer)},
+        checks=[no_data(lambda: [history.check()])],
         tasks=[lambda: history.follow_machine(read), history.keep_writing],
     )

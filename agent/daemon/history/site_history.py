@@ -8,10 +8,9 @@ from concurrent.futures import ThreadPoolExecutor
 from dataclasses import replace
 from typing import Any, TypeVar
 
-from agent.daemon.api.derived import RECIPIENT
+from agent.daemon.api.derived import NO_DATA, RECIPIENT, Origins
 from agent.daemon.api.json_bodies import Json
 from agent.daemon.core.findings import Finding, Reader
-from agent.daemon.core.outlets import NO_DATA, Origins
 from agent.daemon.history.machine_readings import Reading
 from agent.drivers.database.history_file import PERIODS, HistoryFile, Period, Steps
 from agent.drivers.system.clock import wall_s

@@ -18,6 +18,7 @@ from typing import Any, NamedTuple
 
 from aiohttp import web
 
+from agent.daemon.api.derived import no_data
 from agent.daemon.api.json_bodies import Json, answer, read_digest, read_hex, read_object
 from agent.daemon.api.many_sites import ask_sites
 from agent.daemon.api.roles import PageRoute
@@ -256,8 +257,8 @@ class AdminReviews:
             return answer(self.draft(digest, author, is_approved=is_approved))
 
         return [
-            PageRoute("viewer", web.get("/1/reviews", overview)),
-            PageRoute("viewer", web.get("/1/reviews/{digest}", show)),
+            PageRoute("viewer", web.get("/1/reviews", no_data(overview))),
+            PageRoute("viewer", web.get("/1/reviews/{digest}", no_data(show))),
             PageRoute("reviewer", web.post("/1/reviews", draft)),
         ]
 

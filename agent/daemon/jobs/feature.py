@@ -2,18 +2,19 @@
 
 from collections.abc import Iterator
 from dataclasses import dataclass
+from functools import partial
 
 from aiohttp import web
 
 from agent.config.data_origins import dataset_origin
 from agent.config.holding_kinds import BUDGETS, TRAINING, VOTES, HoldingKind
 from agent.config.settings import SiteSettings
+from agent.daemon.api.derived import itemized, no_data, open_to_members
 from agent.daemon.api.json_bodies import Json
 from agent.daemon.api.roles import View
 from agent.daemon.core.feature_interface import Core, Feature
 from agent.daemon.core.findings import Finding, Reader, for_each, problem_if
 from agent.daemon.core.holdings import Finder
-from agent.daemon.core.outlets import Itemized, itemized_routes
 from agent.daemon.jobs import result_routes
 from agent.daemon.jobs.budget_witnesses import SPENDING_QUESTION, BudgetWitnesses
 from agent.daemon.jobs.code_approval import AdminCode
@@ -31,6 +32,7 @@ from agent.daemon.jobs.statistics_contribution import StatisticsContribution
 from agent.daemon.jobs.trainer_settings import limit_trainers
 from agent.drivers.database.audit_log import AuditLog
 from agent.federation.job_state_machine import JobMachine
+from agent.wire.origin import Origin
 
 JOBS_AGE_S = 10.0
 """A site that does not follow a job reads it at most this often, because monitoring may poll every site."""
@@ -79,12 +81,13 @@ async def wire_jobs(core: Core, audit: AuditLog) -> JobsFeature:
     async def dataset_names(arguments: object, by: str) -> Json:  # noqa: ARG001 - all members may know
         return {"names": sorted(datasets)}
 
+    def origins() -> list[Origin]:
+        return [dataset_origin(core.settings, name) for name in datasets]
+
     return JobsFeature(
-        derives_from=lambda: [dataset_origin(core.settings, name) for name in datasets],
-        # What a job shows has passed agent.training.egress_policy already, and every member may know the ledgers.
         holdings=_holdings(core),
         views=VIEWS,
-        routes=itemized_routes(
+        routes=[
             *jobs.routes(),
             _contract_route(core),
             *code.routes(),
@@ -95,16 +98,16 @@ async def wire_jobs(core: Core, audit: AuditLog) -> JobsFeature:
             *result_routes.routes(results),
             *statistics.routes(),
             *privacy.routes(),
-        ),
+        ],
         member_questions={
-            QUESTION: Itemized(reviews.answer),
-            ACCOUNT_QUESTION: Itemized(privacy.answer),
-            SPENDING_QUESTION: Itemized(witnesses.answer),
-            "dataset-names": Itemized(dataset_names),
+            QUESTION: no_data(reviews.answer),
+            ACCOUNT_QUESTION: open_to_members(privacy.answer),
+            SPENDING_QUESTION: open_to_members(witnesses.answer),
+            "dataset-names": no_data(dataset_names),
         },
-        checks=[Itemized(_checks, core)],
-        slow_checks=[Itemized(lambda: [privacy.check()])],
-        status=Itemized(status),
+        checks=[itemized(partial(_checks, core), origins)],
+        slow_checks=[open_to_members(lambda: [privacy.check()])],
+        status=itemized(status),
         tasks=[review_log.run, witnesses.run],
         calls=[sums.wrap],
         reconfigure=[reconfigure, sums.reconfigure],

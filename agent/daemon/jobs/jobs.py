@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Any
 
 from aiohttp import web
 
+from agent.daemon.api.derived import itemized
 from agent.daemon.api.http_server import stream_json
 from agent.daemon.api.json_bodies import Json, answer, read_object
 from agent.daemon.api.roles import PageRoute
@@ -488,7 +489,7 @@ class AdminJobs:
             )
 
         return [
-            PageRoute("viewer", web.get("/1/jobs", jobs)),
+            PageRoute("viewer", web.get("/1/jobs", itemized(jobs))),
             web.post("/1/jobs/draft", draft),
             web.get("/1/jobs/{job}", show),
             web.get("/1/jobs/{job}/watch", watch),

@@ -20,6 +20,7 @@ from typing import Any, cast
 import orjson
 from aiohttp import web
 
+from agent.daemon.api.derived import open_to_members
 from agent.daemon.api.json_bodies import Json, answer, read_object
 from agent.daemon.api.many_sites import ask_sites
 from agent.daemon.api.roles import PageRoute
@@ -197,7 +198,10 @@ class AdminPrivacy:
             await self._ledgers.confirm(dataset, spent, is_for_person=unit == "person")
             return answer(self._described(self._ledgers.ledger(dataset)))
 
-        return [PageRoute("viewer", web.get("/1/privacy", ledgers)), web.post("/1/privacy/confirm", confirm)]
+        return [
+            PageRoute("viewer", web.get("/1/privacy", open_to_members(ledgers))),
+            web.post("/1/privacy/confirm", confirm),
+        ]
 
 
 def _cost(job: Job, delta: float) -> float:

@@ -1,10 +1,11 @@
 """Wires the data sets that collect."""
 
 from collections.abc import Iterator
+from functools import partial
 
+from agent.daemon.api.derived import figures_of, itemized, no_data
 from agent.daemon.core.feature_interface import Core, Feature
 from agent.daemon.core.findings import Finding, for_each
-from agent.daemon.core.outlets import Itemized, itemized_routes
 from agent.daemon.learning.access_log import AccessLog
 from agent.daemon.learning.admin_samples import LABEL_VIEW, AdminSamples
 from agent.daemon.learning.holdings import learning_holdings
@@ -21,16 +22,16 @@ def wire_learning(core: Core, audit: AuditLog) -> Feature:
     core.sample_origins = overview.origins
 
     return Feature(
-        derives_from=overview.origins,
-        routes=[
-            *AdminSamples(core, supervisor, AccessLog(core.site, audit)).routes(),
-            *itemized_routes(*overview.routes()),
-        ],
+        routes=[*AdminSamples(core, supervisor, AccessLog(core.site, audit)).routes(), *overview.routes()],
         holdings=learning_holdings(core, supervisor),
         views=[VIEW, LABEL_VIEW],
-        member_questions={QUESTION: Itemized(overview.answer)},
-        metrics=[Itemized(overview.metrics)],
-        checks=[Itemized(supervisor.worker.checks), Itemized(_checks, supervisor), overview.checks],
+        member_questions={QUESTION: itemized(overview.answer)},
+        metrics=[itemized(overview.metrics, overview.origins)],
+        checks=[
+            no_data(supervisor.worker.checks),
+            itemized(partial(_checks, supervisor), overview.origins),
+            figures_of(overview.origins, overview.checks),
+        ],
         processes=supervisor.worker.processes,
         tasks=[supervisor.worker.run],
         reconfigure=[supervisor.worker.follow],

@@ -1,6 +1,7 @@
 """Finds this site's labelled samples, its teachers, and the data sets whose requests wait for feedback."""
 
 from agent.config.holding_kinds import AWAITED_FEEDBACK, LABELS, TEACHERS, HoldingKind
+from agent.daemon.api.derived import figures_of
 from agent.daemon.core.called_models import affected_model
 from agent.daemon.core.feature_interface import Core
 from agent.daemon.core.holdings import Change, Finder, Found, Uncertain
@@ -28,4 +29,4 @@ def learning_holdings(core: Core, supervisor: LearningSupervisor) -> dict[Holdin
     def awaiting(*_: object) -> Found:
         return [name for name, dataset in core.settings.datasets.items() if dataset.feedback_days]
 
-    return {LABELS: labels, TEACHERS: teachers, AWAITED_FEEDBACK: awaiting}
+    return {LABELS: figures_of(core.sample_origins, labels), TEACHERS: teachers, AWAITED_FEEDBACK: awaiting}

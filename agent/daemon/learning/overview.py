@@ -11,7 +11,7 @@ from typing import Any
 import orjson
 from aiohttp import web
 
-from agent.daemon.api.derived import Derived
+from agent.daemon.api.derived import Derived, itemized
 from agent.daemon.api.json_bodies import Json, answer
 from agent.daemon.api.many_sites import ask_sites
 from agent.daemon.api.roles import PageRoute, View
@@ -56,7 +56,7 @@ class LearningOverview:
 
         return [
             web.get("/1/own-learning", own),
-            PageRoute("viewer", web.get("/1/learning", self._of_sites)),
+            PageRoute("viewer", web.get("/1/learning", itemized(self._of_sites))),
             PageRoute("admin", web.get("/1/admin-learning", self._of_sites)),
         ]
 

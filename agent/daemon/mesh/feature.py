@@ -6,11 +6,11 @@ from random import SystemRandom
 from typing import Protocol
 
 from agent.config.announced_addresses import Location
+from agent.daemon.api.derived import no_data, open_to_members
 from agent.daemon.api.json_bodies import Json
 from agent.daemon.api.roles import View
 from agent.daemon.core.feature_interface import Core, Feature
 from agent.daemon.core.findings import Check
-from agent.daemon.core.outlets import NO_DATA
 from agent.daemon.core.startup_state_loading import token_seeds
 from agent.daemon.mesh.dial_back_server import DialBackServer
 from agent.daemon.mesh.health import identity_check, members_check, outbound_check
@@ -97,20 +97,19 @@ async def wire_mesh(
         return {"network": status.summary(), **traffic.summary(), "gossip": gossip, "discovery": counters(site, mdns)}
 
     return MeshFeature(
-        derives_from=NO_DATA,
         views=VIEWS,
         routes=members.routes(),
         checks=[
-            lambda: [identity_check(site, monotonic_s()), status.inbound_check()],
-            lambda: traffic.allowance_check(core.settings.membership.monthly_allowance_mb),
+            no_data(lambda: [identity_check(site, monotonic_s()), status.inbound_check()]),
+            open_to_members(lambda: traffic.allowance_check(core.settings.membership.monthly_allowance_mb)),
         ],
         slow_checks=[
-            lambda: [members_check(site, certificate), outbound_check(site, core.obstacles())],
-            lambda: status.checks(monotonic_s()),
+            no_data(lambda: [members_check(site, certificate), outbound_check(site, core.obstacles())]),
+            no_data(lambda: status.checks(monotonic_s())),
         ],
-        status=summary,
+        status=open_to_members(summary),
         tasks=[lambda: traffic.keep(core.store, is_metered=site.swim.is_metered)],
-        metrics=[status.metrics, traffic.metrics],
+        metrics=[open_to_members(status.metrics), open_to_members(traffic.metrics)],
         server=server,
         members=members,
         traffic=traffic,

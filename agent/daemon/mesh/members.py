@@ -6,6 +6,7 @@ from operator import itemgetter
 
 from aiohttp import web
 
+from agent.daemon.api.derived import open_to_members
 from agent.daemon.api.json_bodies import Json, answer
 from agent.daemon.api.roles import PageRoute
 from agent.daemon.api.site_listing import SiteFilter, by_region
@@ -208,7 +209,7 @@ class AdminMembers:
         async def peers(_: web.Request) -> web.Response:
             return answer({"peers": self.peers()})
 
-        return [PageRoute("viewer", web.get("/1/members", members)), web.get("/1/peers", peers)]
+        return [PageRoute("viewer", web.get("/1/members", open_to_members(members))), web.get("/1/peers", peers)]
 
 
 def _state(brief: Json) -> str:

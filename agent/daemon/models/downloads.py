@@ -12,6 +12,7 @@ from typing import Any
 from aiohttp import web
 
 from agent.catalog.deployment_site_matching import place_of, selects
+from agent.daemon.api.derived import no_data
 from agent.daemon.api.json_bodies import Json, answer
 from agent.daemon.api.many_sites import ask_sites
 from agent.daemon.api.roles import PageRoute
@@ -114,7 +115,7 @@ class Downloads:
         async def show(request: web.Request) -> web.Response:
             return answer(await self.of_fleet(request.query.get("kind", "model"), request.query.get("name", "")))
 
-        return [PageRoute("viewer", web.get("/1/downloads", show))]
+        return [PageRoute("viewer", web.get("/1/downloads", no_data(show)))]
 
 
 def bytes_here(blobs: BlobStore, files: Iterable[Digest]) -> int:

@@ -6,13 +6,13 @@ import logging
 from dataclasses import dataclass, replace
 
 from agent.config.settings import SiteSettings
+from agent.daemon.api.derived import figures_of, no_data, open_to_members
 from agent.daemon.api.json_bodies import Json
 from agent.daemon.api.roles import View
 from agent.daemon.core.feature_interface import Core, Feature
 from agent.daemon.core.gateway_connections import GatewayConnections
 from agent.daemon.core.lifecycle import Lifecycle
 from agent.daemon.core.listen_checks import host_port
-from agent.daemon.core.outlets import NO_DATA, guarded
 from agent.daemon.models import health
 from agent.daemon.models.application_tokens import AdminApplications
 from agent.daemon.models.cluster_request_stats import QUESTION, ClusterModelRequests
@@ -102,23 +102,22 @@ async def wire_models(core: Core, audit: AuditLog, connections: GatewayConnectio
         }
 
     return ModelsFeature(
-        derives_from=NO_DATA,  # except for the counts of requests
         holdings=ModelHoldings(site, core.mesh).finders(),
         views=VIEWS,
         routes=[route for part in with_routes for route in part.routes()],
         member_questions={
-            DOWNLOADS_QUESTION: downloads.answer,
-            QUESTION: guarded(requests.answer, core.live_origins, "load"),
+            DOWNLOADS_QUESTION: no_data(downloads.answer),
+            QUESTION: figures_of(core.live_origins, requests.answer, "load"),
         },
         checks=[
-            lambda: [tokens.check(), health.process_check("gateway", inference.gateway, monotonic_s())],
-            lambda: health.worker_checks(inference.workers, monotonic_s()),
-            lambda: health.unknown_model_checks(plan, site.catalog),
-            lambda: health.rollout_checks(site),
+            no_data(lambda: [tokens.check(), health.process_check("gateway", inference.gateway, monotonic_s())]),
+            no_data(lambda: health.worker_checks(inference.workers, monotonic_s())),
+            no_data(lambda: health.unknown_model_checks(plan, site.catalog)),
+            open_to_members(lambda: health.rollout_checks(site)),
         ],
-        slow_checks=[lambda: [admin.check(), *health.refused_models(site, admin.troubles())]],
-        status=status,
-        metrics=[inference.workers.render, rollouts.metrics],
+        slow_checks=[no_data(lambda: [admin.check(), *health.refused_models(site, admin.troubles())])],
+        status=open_to_members(status),
+        metrics=[open_to_members(inference.workers.render), open_to_members(rollouts.metrics)],
         reconfigure=[reconfigure],
         inference=inference,
         admin=admin,

@@ -8,6 +8,7 @@ from operator import itemgetter
 from aiohttp import web
 
 from agent.catalog.deployment_site_matching import NO_LLAMA_SERVER
+from agent.daemon.api.derived import open_to_members
 from agent.daemon.api.json_bodies import Json, answer, read_object
 from agent.daemon.api.roles import PageRoute
 from agent.daemon.core.effect_runner import EffectRunner
@@ -356,8 +357,8 @@ class AdminModels:
             return answer({})
 
         return [
-            PageRoute("viewer", web.get("/1/models", models)),
-            PageRoute("viewer", web.get("/1/route/explain", route)),
+            PageRoute("viewer", web.get("/1/models", open_to_members(models))),
+            PageRoute("viewer", web.get("/1/route/explain", open_to_members(route))),
             web.post("/1/models/release", release),
             web.post("/1/models/load", partial(control, is_load=True)),
             web.post("/1/models/unload", partial(control, is_load=False)),

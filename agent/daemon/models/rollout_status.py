@@ -6,6 +6,7 @@ from aiohttp import web
 
 from agent.catalog.rollout import GONE_BACK, has_ended_elsewhere
 from agent.catalog.rollout_gates import NO_COUNTS, RequestCounts
+from agent.daemon.api.derived import open_to_members
 from agent.daemon.api.json_bodies import Json, answer
 from agent.daemon.api.roles import PageRoute
 from agent.daemon.core.wave_report import own_progress, wave_report
@@ -77,7 +78,7 @@ class AdminRollouts:
         async def show(request: web.Request) -> web.Response:
             return answer({"rollouts": self.rollouts(request.query.get("model", ""))})
 
-        return [PageRoute("viewer", web.get("/1/rollouts", show))]
+        return [PageRoute("viewer", web.get("/1/rollouts", open_to_members(show)))]
 
 
 def _compared(of: RolloutProgress) -> Json:

@@ -14,6 +14,7 @@ from typing import Any
 
 from aiohttp import web
 
+from agent.daemon.api.derived import open_to_members
 from agent.daemon.api.json_bodies import answer
 from agent.daemon.api.roles import PageRoute
 from agent.daemon.models.accuracy_gate import AccuracyGate
@@ -330,7 +331,7 @@ class Workers:
         async def gpus(_: web.Request) -> web.Response:
             return answer({"gpus": self.placer.rows()})
 
-        return [web.get("/1/models/{name}/log", log), PageRoute("viewer", web.get("/1/gpus", gpus))]
+        return [web.get("/1/models/{name}/log", log), PageRoute("viewer", web.get("/1/gpus", open_to_members(gpus)))]
 
     # --- status ----------------------------------------------------------------------------------
     def crash_loops(self, now: float) -> list[str]:

@@ -2,10 +2,10 @@
 
 from aiohttp import web
 
+from agent.daemon.api.derived import itemized
 from agent.daemon.api.json_bodies import answer, read_object
 from agent.daemon.api.roles import PageRoute
 from agent.daemon.core.feature_interface import Core, Feature
-from agent.daemon.core.outlets import Itemized
 from agent.daemon.moves.own_move import OwnMove
 from agent.daemon.trust.feature import TrustFeature
 from agent.drivers.database.audit_log import AuditLog
@@ -33,15 +33,14 @@ def wire_moves(core: Core, trust: TrustFeature, audit: AuditLog) -> Feature:
         return answer(await own.consent((await read_object(request, ("jurisdiction",))).get("jurisdiction")))
 
     return Feature(
-        derives_from=core.live_origins,
         routes=[
             PageRoute("admin", web.post("/1/moves/plan", plan)),
             PageRoute("admin", web.get("/1/moves", pending)),
             web.post("/1/moves/consent", consent),  # not in the web UI, where admins of other sites sign in
         ],
-        member_questions={MOVE: Itemized(own.answer)},
+        member_questions={MOVE: itemized(own.answer)},
         documents={SiteMove: own.wake},
         reconfigure=[own.wake],
-        checks=[Itemized(own.checks)],
+        checks=[itemized(own.checks, core.live_origins)],
         tasks=[own.run],
     )

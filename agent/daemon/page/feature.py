@@ -8,7 +8,6 @@ from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PublicKey
 from agent.daemon.api.roles import Role
 from agent.daemon.audit.feature import AuditFeature
 from agent.daemon.core.feature_interface import Core, Feature
-from agent.daemon.core.outlets import NO_DATA
 from agent.daemon.health.commands import AdminCommands
 from agent.daemon.jobs.feature import JobsFeature
 from agent.daemon.mesh.feature import MeshFeature
@@ -53,7 +52,6 @@ def wire_page(
     )
     core.lifecycle.close_later(page.stop)
     return PageFeature(
-        derives_from=NO_DATA,  # it shows what other features and sites have given out
         routes=page.routes(),
         reconfigure=[page.reconfigure],
         tasks=[deployments.remove_files],

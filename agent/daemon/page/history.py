@@ -18,6 +18,7 @@ from dataclasses import dataclass, field
 import orjson
 from aiohttp import web
 
+from agent.daemon.api.derived import itemized
 from agent.daemon.api.json_bodies import Json, answer
 from agent.daemon.api.many_sites import ask_sites
 from agent.daemon.api.roles import PageRoute
@@ -76,7 +77,7 @@ class PageHistory:
 
     def routes(self) -> list[web.RouteDef]:
         """Routes of this module."""
-        return [PageRoute("viewer", web.get("/data/history", self._history))]
+        return [PageRoute("viewer", web.get("/data/history", itemized(self._history)))]
 
     async def _history(self, request: web.Request) -> web.Response:
         (period, model), site = read_selection(request.query), request.query.get("site", "")

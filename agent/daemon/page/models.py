@@ -12,6 +12,7 @@ from typing import Literal, Protocol, TypeAlias, cast, get_args
 
 from aiohttp import web
 
+from agent.daemon.api.derived import itemized
 from agent.daemon.api.json_bodies import Json, answer, read_object
 from agent.daemon.api.roles import PageRoute
 from agent.foundation.errors import NotFound
@@ -86,8 +87,8 @@ def routes(views: ModelViews) -> list[web.RouteDef]:
         return answer(await views.draft(str(name), cast("Change", change)))
 
     return [
-        PageRoute("viewer", web.get("/data/models", models)),
-        PageRoute("viewer", web.get("/data/models/requests", requests)),
-        PageRoute("viewer", web.get("/data/model", model)),
+        PageRoute("viewer", web.get("/data/models", itemized(models))),
+        PageRoute("viewer", web.get("/data/models/requests", itemized(requests))),
+        PageRoute("viewer", web.get("/data/model", itemized(model))),
         web.post("/data/rollout/{change}", draft),
     ]

@@ -38,6 +38,7 @@ from aiohttp.hdrs import METH_GET, ORIGIN
 from aiohttp.typedefs import Handler
 
 from agent.config.sections.people import PagePart
+from agent.daemon.api.derived import itemized
 from agent.daemon.api.error_responses import error_body, failure
 from agent.daemon.api.json_bodies import Json, answer, read_object
 from agent.daemon.api.requester import REQUESTER, Requester
@@ -256,7 +257,7 @@ class PageServer:
             web.post("/session", self._sign_in),
             web.post("/session/challenge", self._challenge),
             web.delete("/session", self._sign_out),
-            PageRoute("viewer", web.get("/events", self._events)),
+            PageRoute("viewer", web.get("/events", itemized(self._events))),
             *routes,
         ]
         self._roles = {f"{one.method} {one.path}": one.role for one in routes if isinstance(one, PageRoute)}

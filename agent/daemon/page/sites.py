@@ -21,6 +21,7 @@ from typing import Any, Protocol
 
 from aiohttp import web
 
+from agent.daemon.api.derived import itemized, no_data
 from agent.daemon.api.json_bodies import Json, answer
 from agent.daemon.api.many_sites import answer_of, ask_sites
 from agent.daemon.api.roles import PageRoute
@@ -322,9 +323,9 @@ def routes(views: SiteViews) -> list[web.RouteDef]:
         return answer(await views.site(request.match_info["name"]))
 
     return [
-        PageRoute("viewer", web.get("/data/sites", sites)),
-        PageRoute("viewer", web.get("/data/sites/{name}", site)),
-        PageRoute("viewer", web.get("/data/site-names", names)),
+        PageRoute("viewer", web.get("/data/sites", itemized(sites))),
+        PageRoute("viewer", web.get("/data/sites/{name}", itemized(site))),
+        PageRoute("viewer", web.get("/data/site-names", no_data(names))),
     ]
 
 

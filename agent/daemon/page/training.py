@@ -17,6 +17,7 @@ from typing import cast, get_args
 from aiohttp import web
 
 from agent.catalog.catalog import Catalog
+from agent.daemon.api.derived import itemized
 from agent.daemon.api.json_bodies import Json, answer, read_object
 from agent.daemon.api.roles import PageRoute
 from agent.daemon.jobs.result_routes import Part, ResultOperations
@@ -79,7 +80,7 @@ def routes(
     return [
         web.get("/1/jobs/{job}", whole),
         web.get("/data/job", show),
-        PageRoute("viewer", web.get("/data/job/summary", summary)),
+        PageRoute("viewer", web.get("/data/job/summary", itemized(summary))),
         web.get("/data/job/result/{part}", result),
         web.post("/data/job/cancel", cancel),
     ]

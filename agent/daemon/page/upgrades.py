@@ -12,6 +12,7 @@ from collections.abc import Callable
 
 from aiohttp import web
 
+from agent.daemon.api.derived import open_to_members
 from agent.daemon.api.json_bodies import Json, answer
 from agent.daemon.api.roles import PageRoute
 from agent.daemon.api.site_listing import SiteFilter, by_attention, shortened
@@ -33,6 +34,6 @@ def routes(upgrade: Callable[[], Json], views: SiteViews) -> list[web.RouteDef]:
         return answer({"release": release and shortened(release, [request.query.get("site", "")])})
 
     return [
-        PageRoute("viewer", web.get("/data/upgrade", show)),
-        PageRoute("viewer", web.get("/data/upgrade/release", at_site)),
+        PageRoute("viewer", web.get("/data/upgrade", open_to_members(show))),
+        PageRoute("viewer", web.get("/data/upgrade/release", open_to_members(at_site))),
     ]

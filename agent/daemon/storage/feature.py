@@ -4,10 +4,10 @@ from collections.abc import Iterator
 from random import SystemRandom
 
 from agent.config.settings import SiteSettings
+from agent.daemon.api.derived import no_data
 from agent.daemon.api.json_bodies import Json
 from agent.daemon.core.feature_interface import Core, Feature
 from agent.daemon.core.findings import Finding, Reader, for_each, problem_if
-from agent.daemon.core.outlets import NO_DATA
 from agent.daemon.storage.blob_maintenance import AdminBlobs
 from agent.daemon.storage.blob_scrubbing import BlobScrubbing
 from agent.daemon.storage.catalog_listing import AdminCatalog, orphan_routes
@@ -29,17 +29,16 @@ def wire_storage(core: Core, audit: AuditLog) -> Feature:
         return {"store": _store_troubles(core)}
 
     return Feature(
-        derives_from=NO_DATA,
         routes=[
             *AdminCatalog(site.catalog, core.store, site.trust.admin_names).routes(),
             *orphan_routes(site.removed_keys),
             *AdminBlobs(core.driver, core.effect_runner, blobs).routes(),
             *AdminDatabase(core.store, audit, core.settings.store_path).routes(),
         ],
-        checks=[lambda: _checks(core)],
-        status=status,
+        checks=[no_data(lambda: _checks(core))],
+        status=no_data(status),
         tasks=[scrubbing.run],
-        metrics=[blobs.room.render],
+        metrics=[no_data(blobs.room.render)],
         reconfigure=[reconfigure],
     )
 

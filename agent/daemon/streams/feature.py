@@ -6,10 +6,10 @@ from typing import Any
 from aiohttp import web
 
 from agent.config.drawn_shapes import DrawnShapes
+from agent.daemon.api.derived import figures_of, itemized, no_data
 from agent.daemon.api.json_bodies import Json, answer
 from agent.daemon.api.roles import PageRoute
 from agent.daemon.core.feature_interface import Core, Feature
-from agent.daemon.core.outlets import Itemized
 from agent.daemon.streams.holdings import stream_holdings
 from agent.daemon.streams.page import VIEW, PageStreams
 from agent.daemon.streams.status import StreamStatus
@@ -38,15 +38,18 @@ def wire_streams(core: Core, audit: AuditLog) -> Feature:
         return answer(await listing({"takes_null": True}))
 
     return Feature(
-        derives_from=status.origins,
         holdings=stream_holdings(core, status, worker, shapes),
         views=[VIEW],
-        routes=[*page.routes(), PageRoute("viewer", web.get("/1/streams", show)), web.get("/1/own-streams", show)],
-        member_questions={"streams": Itemized(listing)},
-        checks=[Itemized(worker.checks), Itemized(status.findings)],
+        routes=[
+            *page.routes(),
+            PageRoute("viewer", web.get("/1/streams", itemized(show))),
+            web.get("/1/own-streams", show),
+        ],
+        member_questions={"streams": itemized(listing)},
+        checks=[no_data(worker.checks), itemized(status.findings, status.origins)],
         processes=worker.processes,
         documents={Stream: worker.follow},
         tasks=[worker.run],
-        metrics=[status.metrics],
+        metrics=[figures_of(status.origins, status.metrics)],
         reconfigure=[worker.follow],
     )

@@ -7,6 +7,7 @@ from pathlib import Path
 
 from agent.config.drawn_shapes import DrawnShapes
 from agent.config.holding_kinds import DRAWINGS, EVENTS, STREAMS, HoldingKind
+from agent.daemon.api.derived import figures_of
 from agent.daemon.core.called_models import affected_model
 from agent.daemon.core.feature_interface import Core
 from agent.daemon.core.holdings import Change, Finder, Found, Uncertain
@@ -44,7 +45,7 @@ def stream_holdings(
         sources = core.settings.sources
         return [name for name, source in shapes.applied(sources).items() if source != sources[name]]
 
-    return {STREAMS: streams, EVENTS: events, DRAWINGS: drawings}
+    return {STREAMS: streams, EVENTS: figures_of(status.origins, events), DRAWINGS: drawings}
 
 
 def _read_backlog(outbox: Path) -> dict[str, int] | None:

@@ -19,6 +19,7 @@ from typing import Final
 from aiohttp import ClientError, ClientSession, ClientTimeout, UnixConnector, web
 
 from agent.config.drawn_shapes import DrawnShapes, shapes_of
+from agent.daemon.api.derived import itemized
 from agent.daemon.api.json_bodies import Json, answer, read_object
 from agent.daemon.api.many_sites import ask_sites
 from agent.daemon.api.roles import PageRoute, View
@@ -58,7 +59,7 @@ class PageStreams:
     def routes(self) -> list[web.RouteDef]:
         """Routes of this module."""
         return [
-            PageRoute("viewer", web.get("/1/streams/fleet", self._fleet)),
+            PageRoute("viewer", web.get("/1/streams/fleet", itemized(self._fleet))),
             PageRoute("admin", web.post("/1/sources/{name}/frame", self._frame)),
             PageRoute("admin", web.get("/1/sources/{name}/shapes", self._show_shapes)),
             PageRoute("admin", web.post("/1/sources/{name}/shapes", self._save_shapes)),

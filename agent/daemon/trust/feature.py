@@ -6,11 +6,11 @@ from functools import partial
 from random import SystemRandom
 
 from agent.config.proxy_settings import proxy_of
+from agent.daemon.api.derived import no_data
 from agent.daemon.api.json_bodies import Json
 from agent.daemon.api.roles import View
 from agent.daemon.core.feature_interface import Core, Feature
 from agent.daemon.core.findings import Check, Finding
-from agent.daemon.core.outlets import NO_DATA
 from agent.daemon.trust import only_admin_key, people, removed_key_checks
 from agent.daemon.trust.certificate_renewal import CertificateRenewal, CertificateUsers
 from agent.daemon.trust.holdings import dependent_sites
@@ -86,24 +86,23 @@ def wire_trust(core: Core, book: Sequence[Introduction]) -> TrustFeature:
         return {"certificate": renewing.summary(), "trust": admin.summary()}
 
     return TrustFeature(
-        derives_from=NO_DATA,
         holdings=dependent_sites(site),
         views=VIEWS,
         routes=[*joining.routes(), *renewing.routes(), *admin.routes(), *people.routes(core)],
         questions={
-            "token": joining.token_for_admin,
-            "renew": renewing.renew_for_admin,
-            "sync-certificates": partial(sync_certificates, driver),
+            "token": no_data(joining.token_for_admin),
+            "renew": no_data(renewing.renew_for_admin),
+            "sync-certificates": no_data(partial(sync_certificates, driver)),
         },
         audited=["token", "renew"],
         calls=[issuing.wrap],
-        checks=[certificate_checks, admin.checks],
+        checks=[no_data(certificate_checks), no_data(admin.checks)],
         slow_checks=[
-            renewing.issuer_checks,
-            lambda: removed_key_checks.checks(site) + removed_key_checks.advice(site),
-            partial(only_admin_key.advice, site.trust, own_admin, settings.identity_dir / "admin.key"),
+            no_data(renewing.issuer_checks),
+            no_data(lambda: removed_key_checks.checks(site) + removed_key_checks.advice(site)),
+            no_data(partial(only_admin_key.advice, site.trust, own_admin, settings.identity_dir / "admin.key")),
         ],
-        status=status,
+        status=no_data(status),
         renewing=renewing,
         joining=joining,
         certificate_checks=certificate_checks,

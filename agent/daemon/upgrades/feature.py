@@ -1,9 +1,9 @@
 """Wires the link to the installer, and the status of an upgrade."""
 
+from agent.daemon.api.derived import no_data
 from agent.daemon.api.roles import View
 from agent.daemon.core.feature_interface import Core, Feature
 from agent.daemon.core.findings import for_each
-from agent.daemon.core.outlets import NO_DATA
 from agent.daemon.upgrades.installer_link import InstallerLink
 from agent.daemon.upgrades.status import AdminUpgrade
 
@@ -15,9 +15,8 @@ def wire_upgrades(core: Core) -> Feature:
     installer = InstallerLink(core.settings.runtime_dir, core.blobs, core.site.trust)
     remedy = "atoll upgrade status; atoll upgrade resume --again tries once more"
     return Feature(
-        derives_from=NO_DATA,
         views=VIEWS,
         routes=AdminUpgrade(core.site).routes(),
-        checks=[lambda: for_each("upgrade", "advice", core.site.upgrade.reasons(), remedy)],
+        checks=[no_data(lambda: for_each("upgrade", "advice", core.site.upgrade.reasons(), remedy))],
         tasks=[lambda: installer.run(core.effect_runner, core.driver.feed)],
     )

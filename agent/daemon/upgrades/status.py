@@ -2,6 +2,7 @@
 
 from aiohttp import web
 
+from agent.daemon.api.derived import open_to_members
 from agent.daemon.api.json_bodies import Json, answer
 from agent.daemon.api.roles import PageRoute
 from agent.daemon.core.wave_report import own_progress, wave_report
@@ -49,4 +50,4 @@ class AdminUpgrade:
         async def show(_: web.Request) -> web.Response:
             return answer(self.upgrade())
 
-        return [PageRoute("viewer", web.get("/1/upgrade", show))]
+        return [PageRoute("viewer", web.get("/1/upgrade", open_to_members(show)))]

@@ -6,9 +6,9 @@ from types import SimpleNamespace
 
 from agent import daemon
 from agent.daemon.alerts.causes import cause_of
+from agent.daemon.api.derived import no_data
 from agent.daemon.core.feature_interface import Core, Feature
 from agent.daemon.core.findings import Finding, Reader
-from agent.daemon.core.outlets import NO_DATA
 from agent.daemon.health import doctor, status
 from agent.daemon.health.doctor import AdminDoctor
 from agent.daemon.health.status import reasons_of
@@ -24,8 +24,7 @@ def findings_of(*features: Feature):
 
 async def test_a_new_finding_reaches_every_reader_and_follows_the_released_ones() -> None:
     findings = findings_of(
-        Feature(derives_from=NO_DATA, checks=[lambda: [CAMERA]]),
-        Feature(derives_from=NO_DATA, checks=[lambda: [TOKENS, CLOCK]]),
+        Feature(checks=[no_data(lambda: [CAMERA])]), Feature(checks=[no_data(lambda: [TOKENS, CLOCK])])
     )
     assert await AdminDoctor(findings).doctor() == [
         {"check": "clock", "ok": False, "evidence": "+45 s", "mend": "set it"},
@@ -38,13 +37,13 @@ async def test_a_new_finding_reaches_every_reader_and_follows_the_released_ones(
 
 def test_a_finding_reaches_only_its_readers() -> None:
     found = Finding("restart", "advice", "settings wait", "restart", readers=~Reader.ALERTS)
-    findings = findings_of(Feature(derives_from=NO_DATA, checks=[lambda: [found]]))
+    findings = findings_of(Feature(checks=[no_data(lambda: [found])]))
     assert [findings(one) for one in (Reader.DOCTOR, Reader.STATUS, Reader.ALERTS)] == [[found], [found], []]
 
 
 def test_the_status_does_not_run_slow_checks() -> None:
     runs = []
-    findings = findings_of(Feature(derives_from=NO_DATA, slow_checks=[lambda: runs.append(CAMERA) or [CAMERA]]))
+    findings = findings_of(Feature(slow_checks=[no_data(lambda: runs.append(CAMERA) or [CAMERA])]))
     assert (findings(Reader.STATUS), runs) == ([], [])
     assert findings(Reader.DOCTOR) == findings(Reader.ALERTS) == [CAMERA]
 

@@ -5,7 +5,7 @@ from unittest.mock import AsyncMock, Mock
 import pytest
 
 from agent.config.holding_kinds import KINDS, LABELS
-from agent.daemon.api.derived import answering
+from agent.daemon.api.derived import answering, figures_of, no_data
 from agent.daemon.core.holdings import Change, Holdings
 from agent.foundation.errors import Refused, Unreachable
 from agent.training.origin_policy import Recipient
@@ -16,7 +16,7 @@ HERE, SHOP = b"h" * 32, b"s" * 32
 
 def empty_site(reply=None):
     holdings = Holdings(Mock(me=HERE), Mock(ask=AsyncMock(side_effect=[reply])))
-    holdings.register(dict.fromkeys(KINDS.values(), lambda *_: []), list)
+    holdings.register(dict.fromkeys(KINDS.values(), no_data(lambda *_: [])))
     return holdings
 
 
@@ -33,7 +33,7 @@ async def test_a_site_without_a_usable_answer_is_unknown(reply):
 async def test_a_site_outside_the_residency_does_not_learn_whether_there_are_labels():
     async def told(place, labels):
         holdings = empty_site()
-        holdings.register({LABELS: lambda *_: labels}, lambda: [Origin("dataset", "visits", ("DE",))])
+        holdings.register({LABELS: figures_of(lambda: [Origin("dataset", "visits", ("DE",))], lambda *_: labels)})
         with answering(Recipient("elsewhere", place)):
             return (await holdings.answer({"operation": "retire"}, ""))["holdings"]
 

@@ -1,4 +1,4 @@
-"""A feature that only names its origins gives nothing to those who may not get their figures."""
+"""An outlet that only names its origins gives nothing to those who may not get their figures."""
 
 from types import SimpleNamespace
 from unittest.mock import AsyncMock, Mock
@@ -7,10 +7,12 @@ import orjson
 import pytest
 from aiohttp import web
 
-from agent.daemon.api.derived import Derived, answering, encode
+from agent.config.holding_kinds import LABELS
+from agent.daemon.api.derived import Derived, answering, encode, figures_of, no_data
 from agent.daemon.api.roles import PageRoute
 from agent.daemon.core.feature_interface import Core, Feature
 from agent.daemon.core.findings import Finding, Reader
+from agent.daemon.core.holdings import Holdings
 from agent.daemon.core.outlets import for_its_role
 from agent.foundation.errors import Refused
 from agent.training.origin_policy import OPERATOR
@@ -22,28 +24,46 @@ FLOOR = Origin("dataset", "visits", has_floor=True)
 FALL = Finding("falls", "problem", "somebody has fallen")
 
 
-def core_with(origin, **outlets):
+def core_with(**outlets):
     core = SimpleNamespace(
         features=[], holdings=Mock(), questions=made(), effect_runner=SimpleNamespace(on_documents=[])
     )
-    Core.add(core, Feature(derives_from=lambda: [origin], **outlets))
+    Core.add(core, Feature(**outlets))
     return core
 
 
-def test_a_feature_must_say_what_it_derives_from():
-    with pytest.raises(TypeError, match="derives_from"):
-        Feature(checks=[list])
+def of(origin, function):
+    return figures_of(lambda: [origin], function)
+
+
+@pytest.mark.parametrize(
+    "register",
+    [
+        lambda new: Feature(questions={"old": no_data(dict), "new": new}),
+        lambda new: Feature(member_questions={"old": no_data(dict), "new": new}),
+        lambda new: Feature(checks=[no_data(list), new]),
+        lambda new: Feature(slow_checks=[new]),
+        lambda new: Feature(metrics=[new]),
+        lambda new: Feature(status=new),
+        lambda new: PageRoute("viewer", web.get("/1/new", new)),
+        lambda new: Holdings(None, None).register({LABELS: new}),
+    ],
+)
+def test_each_outlet_must_say_what_it_derives_from(register):
+    register(no_data(list))
+    with pytest.raises(TypeError, match="derives from"):
+        register(list)
 
 
 @pytest.mark.parametrize(("residency", "is_answered"), [("FR", True), ("IT", False)])
 async def test_the_askers_certificate_decides_whether_a_question_is_answered(residency, is_answered):
-    core = core_with(Origin("source", "bed", (residency,)), member_questions={"falls": AsyncMock(return_value={})})
+    core = core_with(member_questions={"falls": of(Origin("source", "bed", (residency,)), AsyncMock(return_value={}))})
     reply = await core.questions.wrap(None)(PARIS, SiteAsked("falls", b'{"jurisdiction": "IT"}'))
     assert isinstance(reply, SiteAnswered) == is_answered
 
 
 def test_others_cannot_tell_whether_a_warning_is_on():
-    on, off = (core_with(FLOOR, checks=[check]) for check in (lambda: [FALL], list))
+    on, off = (core_with(checks=[of(FLOOR, check)]) for check in (lambda: [FALL], list))
     assert Core.findings(on, Reader.STATUS) == []
     assert Core.findings(on, Reader.DOCTOR) == Core.findings(off, Reader.DOCTOR) != []
     with answering(OPERATOR):
@@ -51,15 +71,15 @@ def test_others_cannot_tell_whether_a_warning_is_on():
 
 
 async def test_status_and_metrics_are_withheld():
-    core = core_with(FLOOR, status=AsyncMock(return_value={"falls": 3}), metrics=[lambda: "falls 3\n"])
+    core = core_with(status=of(FLOOR, AsyncMock(return_value={"falls": 3})), metrics=[of(FLOOR, lambda: "falls 3\n")])
     assert (await Core.status(core), Core.metrics(core)) == ({"falls": None}, "")
     with answering(OPERATOR):
         assert await Core.status(core) == {"falls": 3}
 
 
 async def test_a_route_of_the_web_ui_answers_as_for_its_lowest_role():
-    route = web.get("/1/falls", AsyncMock(return_value=3))
-    core = core_with(FLOOR, routes=[PageRoute("admin", route), PageRoute("viewer", route)])
+    route = web.get("/1/falls", of(FLOOR, AsyncMock(return_value=3)))
+    core = core_with(routes=[PageRoute("admin", route), PageRoute("viewer", route)])
     for_admins, for_viewers = map(for_its_role, Core.routes(core))
     assert await for_admins.handler(None) == 3
     with answering(OPERATOR), pytest.raises(Refused, match="withheld"):

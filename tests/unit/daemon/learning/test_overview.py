@@ -7,7 +7,8 @@ import pytest
 
 from agent.cli.learning import status as command
 from agent.config.read import parse
-from agent.daemon.core.outlets import Itemized, told_findings, told_metrics
+from agent.daemon.api.derived import figures_of, itemized
+from agent.daemon.core.outlets import told_findings, told_metrics
 from agent.daemon.learning.overview import LearningOverview, shown, shown_quality
 from agent.training.origin_policy import ALERT_RECEIVER, OPERATOR, Recipient
 from tests.unit.workers.learning.test_quality_watch import Rig
@@ -43,7 +44,9 @@ def test_findings_name_no_class_and_go_only_where_the_samples_origins_allow(stat
     overview = LearningOverview(core, worker)
 
     def told(recipient):
-        return {finding.code: finding for finding in told_findings(overview.checks, overview.origins, recipient)}
+        return {
+            finding.code: finding for finding in told_findings(figures_of(overview.origins, overview.checks), recipient)
+        }
 
     findings = told(ALERT_RECEIVER)
     assert findings.keys() == {"quality", "answer-shares", "label-bias", "samples"}
@@ -51,7 +54,7 @@ def test_findings_name_no_class_and_go_only_where_the_samples_origins_allow(stat
     assert "fraud" not in str(findings)
     assert [told(OPERATOR)["samples"].evidence] == problems
     assert {place for place in ("DE", "US") if told(Recipient("elsewhere", place))} == places
-    assert ('kind="recall"} 1' in told_metrics(Itemized(overview.metrics), overview.origins)) == bool(places)
+    assert ('kind="recall"} 1' in told_metrics(itemized(overview.metrics, overview.origins))) == bool(places)
 
 
 def test_members_get_only_the_models_own_class_names_and_nothing_under_a_floor(status):

@@ -10,6 +10,7 @@ import aiohttp
 import pytest
 from aiohttp import web
 
+from agent.daemon.api.derived import no_data
 from agent.daemon.api.json_bodies import answer, read_object
 from agent.daemon.api.roles import PageRoute, View
 from agent.daemon.page import models, server, shared_answers, training
@@ -104,7 +105,7 @@ async def test_data_is_for_people_who_are_signed_in() -> None:
 async def test_a_viewer_can_use_only_the_routes_that_state_its_role() -> None:
     site = Site()
     site.routes += [
-        PageRoute("viewer", web.get("/data/sites/{name}", site.show)),
+        PageRoute("viewer", web.get("/data/sites/{name}", no_data(site.show))),
         PageRoute("reviewer", web.get("/data/code", site.show)),
         web.post("/data/sites/{name}", site.change),
     ]
