@@ -9,7 +9,7 @@ from typing import Annotated, Final
 
 from agent.wire.catalog_documents import SUM_SITES_MAX
 from agent.wire.membership_records import Counter, Identifier, Jurisdictions, Site
-from agent.wire.messagepack_codec import AtMost, Length, Range
+from agent.wire.messagepack_codec import AtMost, Length, Range, omitted
 
 REQUEST_CHARS_MAX: Final = 256 << 10
 """Room for the names of all columns, or of ten thousand classes."""
@@ -63,6 +63,8 @@ class DataSums:
     columns: Annotated[tuple[ColumnSums, ...], AtMost(DESCRIBED_COLUMNS_MAX)]
     label: Jurisdictions = ()
     """Where these numbers may be; empty: anywhere."""
+    is_by_person: bool = omitted(False)
+    """Whether only one row of each person is counted."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -114,6 +116,7 @@ class StatisticsOffer:
     shapes: Shapes
     key: StatisticsKey
     label: Jurisdictions
+    is_by_person: bool = omitted(False)
 
 
 @dataclass(frozen=True, slots=True)

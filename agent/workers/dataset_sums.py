@@ -6,11 +6,14 @@ No cell is among the sums, and no name of a class, because the request lists the
 
 import os
 import re
+import secrets
 import sys
-from collections.abc import Collection, Iterator, Sequence
+from collections.abc import Callable, Collection, Iterator, Sequence
 from contextlib import suppress
 from dataclasses import replace
 from datetime import UTC, datetime
+from functools import partial
+from hashlib import sha256
 from itertools import chain, starmap
 from pathlib import Path
 
@@ -35,8 +38,8 @@ from agent.wire.messagepack_codec import unpack
 from agent.wire.statistics_messages import COLUMN_CHARS_MAX, DESCRIBED_COLUMNS_MAX, ColumnSums, DataSums
 from agent.workers.data.column_table import ColumnTable, ColumnUnclear
 from agent.workers.data.label_encoding import LabelEncoder
-from agent.workers.data.local_data import read_local_data
-from agent.workers.data.persons import counted_rows, is_enough
+from agent.workers.data.local_data import GroupColumnUnsuitable, read_local_data
+from agent.workers.data.persons import is_enough
 from agent.workers.sandbox.library_aborts import report_aborts_with
 from agent.workers.sandbox.sandbox import confine
 
@@ -85,6 +88,9 @@ def _write_error(error: Exception) -> None:
 def sums_of(data: LocalData, allowed: Collection[str], request: StatisticsRequest) -> DataSums:
     """Return the sums of all rows, also of those held out, for the columns that are asked for and ``allowed``.
 
+    Where persons are named, one row of each is counted. So every rule about few rows, at whichever site it is
+    applied, holds for persons.
+
     Raises:
         AtollError: the data cannot be read or are too few. Only the error's summary may leave the site.
     """
@@ -105,21 +111,21 @@ def sums_of(data: LocalData, allowed: Collection[str], request: StatisticsReques
     is_cell_by_cell = bool(request.epsilon) and not path.is_dir()
     if is_cell_by_cell:
         types = {name: "text" for name in lists[1] if is_wanted(name) and name not in classes}
-    tables = read_local_data(
-        data,
-        {name: [*some, *NO_CLASSES] for name, some in declared.items()},
+    read = partial(
+        read_local_data,
+        classes={name: [*some, *NO_CLASSES] for name, some in declared.items()},
         types=types,
         group_column=request.group_column,
         is_lenient=bool(request.epsilon),
         is_by_person=bool(request.group_column),
     )
-    tables = _counted(tables[0]), _counted(tables[1])
-    rows = _checked_rows(tables, request, data.minimum)
+    tables, minimum = _counted_tables(read, data, request)
+    rows = _checked_rows(tables, minimum)
     infos = tables[0].infos
     if len(wanted := [one for one in infos if is_wanted(one.name)]) > DESCRIBED_COLUMNS_MAX:
         raise Unsuitable(f"it has more than {DESCRIBED_COLUMNS_MAX:,} columns; ask for some by name")
-    if data.minimum != NO_MINIMUM and not request.epsilon:  # with noise, no cell may decide which columns leave
-        wanted = [info for info in wanted if _has_enough_values(tables, info, classes.get(info.name, ()), data.minimum)]
+    if minimum != NO_MINIMUM and not request.epsilon:  # with noise, no cell may decide which columns leave
+        wanted = [info for info in wanted if _has_enough_values(tables, info, classes.get(info.name, ()), minimum)]
     form = format_of(path)
     policy = EgressPolicy(is_guarded=data.has_floor or bool(request.epsilon) or request.sites_min > 1)
     told = policy.told_names(infos, {*lists[0], *lists[1], *classes}, are_all_allowed=True)
@@ -141,26 +147,51 @@ def sums_of(data: LocalData, allowed: Collection[str], request: StatisticsReques
         if not (has_sure_names or info.name in told) or len(info.name) > COLUMN_CHARS_MAX:
             column = replace(column, name=f"number {at + 1}")
         columns.append(column)
-    return DataSums(rows, tuple(columns))
+    return DataSums(rows, tuple(columns), is_by_person=bool(minimum.persons))
 
 
-def _checked_rows(tables: Sequence[ColumnTable], request: StatisticsRequest, minimum: Minimum) -> int:
+def _checked_rows(tables: Sequence[ColumnTable], minimum: Minimum) -> int:
     if (rows := sum(one.count for one in tables)) < CELL_ROWS_MIN:
-        raise Unsuitable(f"its data set has fewer than {CELL_ROWS_MIN} {'persons' if request.group_column else 'rows'}")
+        raise Unsuitable(f"its data set has fewer than {CELL_ROWS_MIN} {'persons' if minimum.persons else 'rows'}")
     persons = [*tables[0].persons, *tables[1].persons]
-    if len({*persons} - {""}) < CELL_ROWS_MIN <= minimum.persons:
-        raise Unsuitable(f"its data set has fewer than {CELL_ROWS_MIN} persons")
     if not is_enough(minimum, range(rows), persons):
         raise Unsuitable("its data set is smaller than its privacy.rows_min or privacy.persons_min")
     return rows
 
 
-def _counted(table: ColumnTable) -> ColumnTable:
-    if not table.is_by_person:
-        return table
-    rows = counted_rows(table)
-    taken = table.take(rows)
-    taken.persons = [table.persons[row] for row in rows]
+def _counted_tables(
+    read: Callable[[LocalData], Sequence[ColumnTable]], data: LocalData, request: StatisticsRequest
+) -> tuple[Sequence[ColumnTable], Minimum]:
+    """Return the rows that count, and their minimum. Unless persons are demanded, the data need not name any."""
+    needs_persons, of_rows = data.minimum.persons or request.group_column, Minimum(data.minimum.rows)
+    try:
+        tables = read(data)
+    except GroupColumnUnsuitable:
+        if needs_persons:
+            raise
+        return read(replace(data, minimum=of_rows)), of_rows
+    if not needs_persons and not any(any(table.persons) for table in tables):
+        return tables, of_rows
+    minimum = replace(data.minimum, persons=max(data.minimum.persons, CELL_ROWS_MIN))
+    return _one_row_of_each_person(tables, is_random=bool(request.epsilon)), minimum
+
+
+def _one_row_of_each_person(tables: Sequence[ColumnTable], *, is_random: bool) -> list[ColumnTable]:
+    """Exact answers always count the same rows, or the difference of two would be a person's values."""
+    places: dict[str, list[tuple[int, int]]] = {}
+    for number, table in enumerate(tables):
+        for row, person in enumerate(table.persons):
+            if person:
+                places.setdefault(person, []).append((number, row))
+    chosen: list[list[int]] = [[] for _ in tables]
+    for person, own in places.items():
+        fixed = int.from_bytes(sha256(person.encode(errors="replace")).digest())
+        number, row = secrets.choice(own) if is_random else own[fixed % len(own)]
+        chosen[number].append(row)
+    taken = []
+    for table, rows in zip(tables, chosen, strict=True):
+        taken.append(table.take(rows))
+        taken[-1].persons = [table.persons[row] for row in rows]
     return taken
 
 

@@ -82,6 +82,8 @@ def notes(found: Json, named: Sequence[str] = ()) -> Iterator[str]:
         reasons.setdefault(one["why"], []).append(one["site"])
     for why, sites in reasons.items():
         yield f"left out: {abridged(sites, NAMES_SHOWN)}: {clean(why)}"
+    if found.get("by_person") and not found.get("group_column"):
+        yield f"only one row of each person is counted at {abridged(found['by_person'], NAMES_SHOWN)}"
     if not found["sites"]:
         yield f"no site {'gives statistics of' if reasons else 'has'} the data set {found['dataset']!r}"
     elif absent := absent_columns(found, named):
@@ -96,7 +98,7 @@ def absent_columns(found: Json, named: Sequence[str]) -> list[str]:
 def _print(found: Json, *, is_detailed: bool) -> None:
     sites, columns = found["sites"], found["columns"]
     where = f"{len(sites)} site{'s' * (len(sites) > 1)}"
-    unit = "persons" if found.get("group_column") else "rows"
+    unit = "persons" if found.get("group_column") or found.get("by_person") == sites else "rows"
     print(f"{found['dataset']}: {found['rows']:,} {unit} at {where} ({abridged(sites, NAMES_SHOWN)})\n")
     print_table(
         ("column", "type", "missing", "mean", "deviation", "25 %", "median", "75 %", "histogram"),

@@ -118,6 +118,7 @@ class AdminStatistics:
             "labels": sorted({one.label for one in counted.values()} - {()}),
             "epsilon": request.epsilon or None,
             "group_column": request.group_column or None,
+            "by_person": sorted(names[site] for site, offer in counted.items() if offer.is_by_person),
             **await asyncio.to_thread(describe, totals),
         }
 

@@ -161,7 +161,8 @@ class StatisticsContribution:
         self._check_new(digest, request)  # two calls may have waited for this reading
         self._answered.add(digest)
         asyncio.get_running_loop().call_later(2 * SIGNED_S_MAX, self._answered.discard, digest)
-        sums = replace(await self._ledgers.pay_for_statistics(request, sums), label=bound.residency)
+        paid = await self._ledgers.pay_for_statistics(request, sums)
+        sums = replace(paid, label=bound.residency, is_by_person=sums.is_by_person)
         floor = bound.privacy
         sites_min = max(
             request.sites_min, floor.sites_min, floor.secure_sum * max(SECURE_SITES_MIN, floor.colluders + 2)
@@ -260,9 +261,8 @@ class StatisticsContribution:
         data = bound.local_data()
         # Original data beside samples need not have the key that requests have.
         has_key = bound.person and (not bound.collect or bound.path.is_relative_to(self._settings.samples_dir))
-        if has_key and not parse_request(request).epsilon:
-            persons = max(data.minimum.persons, CELL_ROWS_MIN)
-            data = replace(data, minimum=replace(data.minimum, persons=persons, person=bound.person))
+        persons = max(data.minimum.persons, CELL_ROWS_MIN if has_key else 0)
+        data = replace(data, minimum=replace(data.minimum, persons=persons, person=bound.person))
         async with self._reading:
             if is_outdated(bound.path, bound.residency):
                 found: DataSums | SumsFailed = SumsFailed(OUTDATED, OUTDATED)

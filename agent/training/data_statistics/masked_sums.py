@@ -136,7 +136,7 @@ class OwnSums:
         key = StatisticsKey(me, public_key(secret), _digest_of(shapes), sites_min, bytes(64))
         key = replace(key, signature=signer.sign(_statement(request, key)))
         names = tuple((one.name, one.kind) for one in sums.columns)
-        self.offer = StatisticsOffer(sums.rows, names, shapes, key, sums.label)
+        self.offer = StatisticsOffer(sums.rows, names, shapes, key, sums.label, sums.is_by_person)
         self._cohort: StatisticsCohort | None = None
 
     def join(self, cohort: StatisticsCohort) -> None:

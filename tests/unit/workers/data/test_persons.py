@@ -8,7 +8,9 @@ from PIL import Image
 from torch.utils.data import DataLoader, TensorDataset
 
 from agent.bundles.code_bundle import CodeBundle
+from agent.training.data_statistics.disclosure import describe
 from agent.training.data_statistics.request import StatisticsRequest
+from agent.training.data_statistics.sums import Totals
 from agent.training.trainer_messages import AttemptFailed, LocalData
 from agent.wire.data_minimum import Minimum
 from agent.workers.data.data_use import read_for_job
@@ -19,6 +21,7 @@ from agent.workers.data.samples import count_samples
 from agent.workers.dataset_sums import Unsuitable, sums_of
 
 PATIENTS = [f"P{number}" for number in range(20)]
+BESIDE_SAMPLES = {"minimum": Minimum(person="patient"), "hidden": "patient"}
 BY_PERSON = {"group_column": "patient", "is_lenient": True, "is_by_person": True}
 
 
@@ -106,6 +109,25 @@ def test_a_person_is_one_row_in_statistics_with_noise(tmp_path):
     request = StatisticsRequest("d", ("ill",), {"ill": ["yes", "no"]}, epsilon=1.0, group_column="patient")
     sums = sums_of(visits(tmp_path, PATIENTS * 3 + ["P0", ""] * 100), ["ill"], request)
     assert (sums.rows, sums.columns[0].classes) == (20, (1, 19))
+
+
+@pytest.mark.parametrize("settings", [{"minimum": Minimum(persons=10, person="patient")}, BESIDE_SAMPLES])
+def test_no_class_or_bar_of_exact_statistics_is_one_persons(tmp_path, settings):
+    request = StatisticsRequest("d", classes={"ill": ["yes", "no"]})
+    data = visits(tmp_path, PATIENTS * 3 + ["P0", ""] * 100, **settings)
+    (totals := Totals(request)).add(sums := sums_of(data, ["ill", "row"], request))
+    assert (sums.rows, sums.is_by_person) == (20, True)
+    assert describe(totals)["columns"]["ill"]["classes"]["yes"] is None
+    assert totals.columns["row", "numbers"].buckets.total() == 20
+    assert sums == sums_of(data, ["ill", "row"], request)
+    with pytest.raises(Unsuitable, match="fewer than 10 persons"):
+        sums_of(visits(tmp_path, ["A", "B"] * 20, **settings), ["*"], request)
+
+
+def test_original_data_without_the_key_of_the_samples_count_by_rows(tmp_path):
+    data = visits(tmp_path, PATIENTS * 3, minimum=Minimum(person="customer"), hidden="customer")
+    sums = sums_of(data, ["row"], StatisticsRequest("d"))
+    assert (sums.rows, sums.is_by_person) == (60, False)
 
 
 def test_exact_statistics_need_the_minimum_in_each_column(tmp_path):
