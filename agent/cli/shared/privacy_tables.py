@@ -51,8 +51,7 @@ def budget_lines(ledger: Json) -> Iterator[str]:
             "NOT CONFIRMED: this site was restored, copied or damaged, or these data may have had another ledger, "
             "so the ledger may lack releases"
         )
-        if predecessor := ledger.get("predecessor"):
-            yield f"  {clean(predecessor)} or more; count that too if these are the same data"
+        yield from _predecessor_lines(ledger, name)
         for one in ledger["unknown_jobs"]:
             yield (
                 f"  it may lack some of {clean(one['job'])}: {clean(one['protection'])}; "
@@ -63,6 +62,15 @@ def budget_lines(ledger: Json) -> Iterator[str]:
             "add lost statistics and deleted jobs"
         )
         yield f"  nothing with epsilon leaves until you run: atoll dataset confirm {name} --spent EPSILON"
+
+
+def _predecessor_lines(ledger: Json, name: str) -> Iterator[str]:
+    if predecessor := ledger.get("predecessor"):
+        yield f"  {clean(predecessor)} or more; count that too if these are the same data"
+        if predecessor.startswith("site "):
+            yield f"  to say whether they are: atoll dataset confirm {name} --continues SITE, or --other-data"
+    if ledger.get("waits_for_witness"):
+        yield "  no site answers that knows what former machines have spent; this wait ends when one does"
 
 
 def print_accounts_of_job(privacy: Json | None) -> None:

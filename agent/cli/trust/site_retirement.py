@@ -42,6 +42,7 @@ def retire(args: argparse.Namespace) -> int:
         )
     if key_id(signer.public_key()) not in known.log.admins():
         raise Refused("this key is not an admin's", mend="give an admin's key with --admin-key FILE")
+    successor = _successor(args, known, site)
     issuer = next((row for row in known.issuers if row["site"] == site.hex()), None)
     holdings = holdings_of(client, "retire", site=site.hex())
     result: Json = {"site": site.hex(), "name": name, "is_revoked": False, **as_json(holdings), "warnings": []}
@@ -66,6 +67,7 @@ def retire(args: argparse.Namespace) -> int:
             file=sys.stderr,
         )
     _drain(args, known, site.hex(), checks_again=is_running and not args.force)
+    result |= _settle_budgets(args, site.hex(), successor)
     if issuer and root:
         _remove_issuer(client, issuer, root)
     if site not in (known := from_agent(client)).log.revoked():
@@ -76,6 +78,31 @@ def retire(args: argparse.Namespace) -> int:
     advice = "you can switch its machine off" if is_clear else "keep its disk until you have dealt with the warnings"
     text = f"{who} is revoked{', and its issuer key removed' if issuer else ''}; {advice}"
     return print_result(args, known, text, result | {"is_revoked": True})
+
+
+def _successor(args: argparse.Namespace, known: VerifiedTrustLog, retired: bytes) -> str | None:
+    if not args.successor:
+        return None
+    if args.no_successor:
+        raise UsageError("--successor and --no-successor contradict each other", mend="give one of them")
+    site, name = known.find(args.successor)
+    if site == retired or not name or site in known.log.revoked():
+        raise UsageError(f"{clean(args.successor)} cannot be the successor", mend="name a site that stays")
+    return name
+
+
+def _settle_budgets(args: argparse.Namespace, site: str, successor: str | None) -> Json:
+    """This comes before the revocation, which would make other budgets wait for the answer."""
+    if not (successor or args.no_successor):
+        return {}
+    spent = SiteAsker(args, successor).ask("privacy-succession", site=site, is_successor=bool(successor))["spent"]
+    amounts = ", ".join(f"epsilon {epsilon} of {dataset}" for dataset, epsilon in spent.items())
+    if amounts:
+        print(clean(f"{successor or 'no site'} inherits {amounts}"), file=sys.stderr)
+    elif successor:
+        mend = f"if it has spent some, run atoll dataset confirm NAME --spent EPSILON at {clean(successor)}"
+        print(f"atoll: WARNING: no epsilon is known of that site; {mend}", file=sys.stderr)
+    return {"successor": successor, "spent": spent}
 
 
 def _require_dispensable(name: str, holdings: list[Json]) -> None:

@@ -9,9 +9,12 @@ import logging
 from collections import defaultdict
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import suppress
-from dataclasses import replace
+from dataclasses import dataclass, field, replace
+from math import ceil
 from random import Random
 from typing import Any
+
+import orjson
 
 from agent.config.sections.datasets import DatasetPart
 from agent.daemon.core.store_queries import read_meta, read_rows
@@ -42,14 +45,36 @@ CONFIRMED_KEY = "privacy_confirmed "
 """Start of the key of the row that says for which loss the operator has confirmed a ledger; the data set follows."""
 CLOSED_KEY = "privacy_closed "
 """Start of the key of the row with the Unix time of that confirmation; the data set follows."""
-PREDECESSOR_KEY = "privacy_predecessor "
-"""Start of the key of the row with the name and epsilon of a site that may have had the data; the data set follows."""
+SUCCESSION_KEY = "privacy_succession "
+"""Start of the key of the row with a ``Succession``, as JSON; the data set follows."""
 SOURCE_KEY = "privacy_source "
 """Start of the key of the row with the path and the query that a ledger was last charged for; the data set follows."""
 
 Pay = Callable[[Plan], Awaitable[None]]
 
 _log = logging.getLogger("atoll.privacy")
+
+
+Spendings = dict[str, tuple[str, float]]
+"""The site's name and the spent epsilon of other ledgers. A key is ``MACHINE/DATASET``, as names can be reused."""
+
+
+@dataclass(frozen=True, slots=True)
+class Succession:
+    """How a ledger relates to those of other machines, by the keys of ``Spendings``."""
+
+    unanswered: Spendings = field(default_factory=dict)
+    """Ledgers that may have had the same data; the budget waits while there are any."""
+    answered: dict[str, float] = field(default_factory=dict)
+    """What each had spent when the operator answered."""
+    inherited: dict[str, float] = field(default_factory=dict)
+    is_other_data: bool = False
+    """The operator says that no machine has had these data, except those in ``inherited``."""
+
+    def closed(self) -> "Succession":
+        """Return the state after the operator's answer."""
+        amounts = {key: epsilon for key, (_, epsilon) in self.unanswered.items()}
+        return replace(self, unanswered={}, answered=self.answered | amounts | self.inherited)
 
 
 class PrivacyLedgers:
@@ -77,7 +102,10 @@ class PrivacyLedgers:
         self._stored_loss, self._barred_because = "", jobs.barred_because
         self._confirmed: dict[str, str] = {}
         self._changing = asyncio.Lock()
-        self._predecessors: dict[str, str] = {}
+        self.successions: defaultdict[str, Succession] = defaultdict(Succession)
+        self._answering = asyncio.Lock()
+        self.lacks_witness = False
+        """No witness has answered when a budget was to be used for the first time."""
         self._sources: dict[str, str] = {}
         self.changed = asyncio.Event()
         self.before_first_use: Callable[[], Awaitable[None]] | None = None
@@ -98,7 +126,10 @@ class PrivacyLedgers:
         self._stored_loss = " ".join(str(one) for one in marks if one)
         self._confirmed = dict(await self._rows(CONFIRMED_KEY))
         self._closed_s = {name: float(at) for name, at in await self._rows(CLOSED_KEY)}
-        self._predecessors, self._sources = dict(await self._rows(PREDECESSOR_KEY)), dict(await self._rows(SOURCE_KEY))
+        self._sources = dict(await self._rows(SOURCE_KEY))
+        for name, value in await self._rows(SUCCESSION_KEY):
+            with suppress(ValueError, TypeError):  # the witnesses raise the question again
+                self.successions[name] = Succession(**orjson.loads(value))
         for name in self._accounts.keys() & self._datasets.keys() - self._sources.keys():  # from an earlier release
             with suppress(StoreFault):
                 await self._change(name, lambda _: [])
@@ -128,10 +159,10 @@ class PrivacyLedgers:
         bound = self._datasets.get(dataset)
         floor = PrivacyFloor() if bound is None else bound.privacy
         # Only with a budget, so that a reinstalled site without an operator still takes part in other jobs.
-        is_renewed = (
-            floor.epsilon_total
-            and dataset not in self._confirmed
-            and (self.has_joined_again or self.predecessor(dataset))
+        is_renewed = floor.epsilon_total and (
+            (self.has_joined_again and dataset not in self._confirmed)
+            or self.predecessors(dataset)
+            or self.waits_for_witness(dataset)
         )
         is_in_doubt = bool(is_renewed) or self._confirmed.get(dataset, "") != self._loss
         person = "" if bound is None else bound.person
@@ -144,20 +175,67 @@ class PrivacyLedgers:
         bound = self._datasets.get(dataset)
         return "" if bound is None else ascii((str(bound.path), bound.query))
 
-    def predecessor(self, dataset: str) -> tuple[str, float] | None:
-        """Return the former site or data set that may have had the same data, and the epsilon that it has spent."""
-        own = "" if self._is_charged(dataset) else self._source(dataset)
-        for name, source in self._sources.items():
-            if source == own != self._source(name) and self._is_charged(name):
-                return f"data set {name}", self._spent(name)
-        site, _, epsilon = self._predecessors.get(dataset, "").partition(" ")
-        return (f"site {site}", float(epsilon)) if site and dataset not in self._confirmed else None
+    def is_confirmed(self, dataset: str) -> bool:
+        """Whether the operator has ever stated the data set's total."""
+        return dataset in self._confirmed
 
-    async def note_predecessor(self, dataset: str, site: str, epsilon: float) -> None:
-        """Have a budget wait for its operator, unless they have confirmed it already."""
-        if dataset not in self._confirmed and epsilon > (self.predecessor(dataset) or ("", 0.0))[1]:
-            self._predecessors[dataset] = told = f"{site} {epsilon}"
-            await self._store.commit([Put("meta", {"key": PREDECESSOR_KEY + dataset, "value": told})])
+    def waits_for_witness(self, dataset: str) -> bool:
+        """Whether neither a witness nor the operator has said if an unused budget has a predecessor."""
+        is_answered = self.is_confirmed(dataset) or self.successions[dataset].is_other_data
+        return self.lacks_witness and not is_answered and not self._is_charged(dataset)
+
+    def predecessors(self, dataset: str) -> list[tuple[str, float]]:
+        """Return the former sites and data sets that may have had the same data, each with its spent epsilon."""
+        own = "" if self._is_charged(dataset) or self.is_confirmed(dataset) else self._source(dataset)
+        found = [
+            (f"data set {name}", self._spent(name))
+            for name, source in self._sources.items()
+            if source == own != self._source(name) and self._is_charged(name)
+        ]
+        for key, (site, epsilon) in self.successions[dataset].unanswered.items():
+            name = key.partition("/")[2]
+            found.append((f"site {site}" if name == dataset else f"site {site}/{name}", epsilon))
+        return found
+
+    async def note_predecessors(self, dataset: str, spendings: Spendings) -> None:
+        """Have a budget wait for just these ledgers, except for those that its operator has answered for."""
+        async with self._answering:
+            old = self.successions[dataset]
+            unanswered = {
+                key: (site, epsilon)
+                for key, (site, epsilon) in spendings.items()
+                if epsilon > old.answered.get(key, 0) and (key in old.inherited or not old.is_other_data)
+            }
+            if unanswered != old.unanswered:
+                self.successions[dataset] = new = replace(old, unanswered=unanswered)
+                await self._store.commit([_succession_row(dataset, new)])
+
+    async def declare_other_data(self, dataset: str) -> None:
+        """Take the operator's word that no further machine has had these data."""
+        async with self._answering:
+            new = replace(self.successions[dataset].closed(), is_other_data=True)
+            await self._store.commit([_succession_row(dataset, new)])
+            self.successions[dataset] = new
+        _log.warning("the operator confirms that %s has other data than former sites", dataset)
+
+    async def inherit(self, dataset: str, spendings: Spendings, *, is_for_person: bool = False) -> None:
+        """Add what these ledgers have spent, once. Earlier jobs are closed, as they may have used the data there."""
+        async with self._answering:
+            old, now_s = self.successions[dataset], wall_s()
+            raised = {key: epsilon for key, (_, epsilon) in spendings.items() if epsilon > old.inherited.get(key, 0)}
+            added = sum(epsilon - old.inherited.get(key, 0) for key, epsilon in raised.items())
+            new = replace(old, inherited=old.inherited | raised).closed()
+
+            def corrected(ledger: Ledger) -> list[Account]:
+                total = ceil(round(100 * (self._spent(dataset) + added), 2)) / 100
+                return ledger.confirm(total, [], is_for_person=is_for_person) if added else []
+
+            closing = [Put("meta", {"key": CLOSED_KEY + dataset, "value": str(now_s)})] if added else []
+            await self._change(dataset, corrected, [_succession_row(dataset, new), *closing])
+            self.successions[dataset] = new
+            if added:
+                self._closed_s[dataset] = now_s
+        _log.warning("%s inherits epsilon %g from %s", dataset, added, ", ".join(spendings))
 
     def spent_by_dataset(self) -> dict[str, float]:
         """The epsilon of each bound data set that has a budget or has spent something."""
@@ -310,7 +388,10 @@ class PrivacyLedgers:
         rows = [Put("meta", {"key": CONFIRMED_KEY + dataset, "value": loss})]
         if is_in_doubt:
             rows.append(Put("meta", {"key": CLOSED_KEY + dataset, "value": str(now_s)}))
-        await self._change(dataset, confirmed, rows)
+        async with self._answering:
+            succession = self.successions[dataset].closed()
+            await self._change(dataset, confirmed, [*rows, _succession_row(dataset, succession)])
+            self.successions[dataset] = succession
         self._confirmed[dataset] = loss
         if is_in_doubt:
             self._closed_s[dataset] = now_s
@@ -363,3 +444,7 @@ class PrivacyLedgers:
             self._accounts[dataset] = accounts
             self._sources |= sources
             self.changed.set()
+
+
+def _succession_row(dataset: str, succession: Succession) -> Put:
+    return Put("meta", {"key": SUCCESSION_KEY + dataset, "value": orjson.dumps(succession)})

@@ -16,7 +16,7 @@ from agent.daemon.core.feature_interface import Core, Feature
 from agent.daemon.core.findings import Finding, Reader, for_each, problem_if
 from agent.daemon.core.holdings import Finder
 from agent.daemon.jobs import result_routes
-from agent.daemon.jobs.budget_witnesses import SPENDING_QUESTION, BudgetWitnesses
+from agent.daemon.jobs.budget_witnesses import SPENDING_QUESTION, SUCCESSION_QUESTION, BudgetWitnesses
 from agent.daemon.jobs.code_approval import AdminCode
 from agent.daemon.jobs.code_reviews import QUESTION, AdminReviews
 from agent.daemon.jobs.committees import AdminCommittees
@@ -58,9 +58,9 @@ async def wire_jobs(core: Core, audit: AuditLog) -> JobsFeature:
     await core.trainers.tidy([job for job, one in machines.items() if not one.is_over])
     datasets = core.effect_runner.datasets
     results = AdminJobResults(driver, blobs, core.mesh, core.trainers, datasets)
-    privacy = AdminPrivacy(site, core.effect_runner.ledgers, core.questions)
     witnesses = BudgetWitnesses(site, store, core.effect_runner.ledgers, core.questions)
     await witnesses.load()
+    privacy = AdminPrivacy(site, core.effect_runner.ledgers, core.questions, witnesses)
     jobs = AdminJobs(site, driver, store, blobs, core.mesh, results, core.obstacles, privacy)
     sums = StatisticsContribution(core.settings, driver, audit, core.effect_runner.ledgers)
     statistics = AdminStatistics(site, core.mesh, sums, lambda: (one for one, _ in core.away()))
@@ -73,6 +73,7 @@ async def wire_jobs(core: Core, audit: AuditLog) -> JobsFeature:
         results.stop_using({name for name, one in datasets.items() if one != settings.datasets.get(name)})
         datasets.clear()
         datasets.update(settings.datasets)
+        core.effect_runner.ledgers.changed.set()  # so that a new budget is noted at once
         limit_trainers(core.trainers, settings.training)
 
     async def status() -> Json:
@@ -99,6 +100,8 @@ async def wire_jobs(core: Core, audit: AuditLog) -> JobsFeature:
             *statistics.routes(),
             *privacy.routes(),
         ],
+        questions={SUCCESSION_QUESTION: open_to_members(witnesses.settle)},
+        audited=[SUCCESSION_QUESTION],
         member_questions={
             QUESTION: no_data(reviews.answer),
             ACCOUNT_QUESTION: open_to_members(privacy.answer),
@@ -106,7 +109,7 @@ async def wire_jobs(core: Core, audit: AuditLog) -> JobsFeature:
             "dataset-names": no_data(dataset_names),
         },
         checks=[itemized(partial(_checks, core), origins)],
-        slow_checks=[open_to_members(lambda: [privacy.check()])],
+        slow_checks=[open_to_members(lambda: [privacy.check(), *witnesses.check()])],
         status=itemized(status),
         tasks=[review_log.run, witnesses.run],
         calls=[sums.wrap],

@@ -2,7 +2,7 @@
 
 ======  ====================  ==========================================================================
 GET     /1/privacy            ``{"datasets": [...]}``: this site's ledgers, as ``ledgers`` describes them
-POST    /1/privacy/confirm    ``{"dataset", "spent", "unit"}`` -> that data set's ledger
+POST    /1/privacy/confirm    ``{"dataset", "spent", "unit", "continues", "is_other_data"}`` -> the ledger
 ======  ====================  ==========================================================================
 
 Every member may ask a site for one job's account and that data set's budget. They follow from the jobs and the numbers
@@ -28,6 +28,7 @@ from agent.daemon.core.findings import Finding, Reader
 from agent.daemon.core.privacy_ledgers import PrivacyLedgers
 from agent.daemon.core.site_names import name_of
 from agent.daemon.core.site_questions import SiteQuestions
+from agent.daemon.jobs.budget_witnesses import SPENT_MAX, BudgetWitnesses
 from agent.drivers.system.clock import monotonic_s
 from agent.federation.job_state_machine import JobMachine
 from agent.foundation.errors import AtollError, NotFound, UsageError
@@ -36,7 +37,7 @@ from agent.site.site import Site
 from agent.training.budget.accountant import add, epsilon_of
 from agent.training.budget.ledger import Account, Ledger, protection_of
 from agent.training.budget.plan import epsilon_max
-from agent.wire.catalog_documents import EPSILON_MAX, Job
+from agent.wire.catalog_documents import Job
 
 ACCOUNT_QUESTION = "privacy-account"
 ASKED_MAX = 64
@@ -46,7 +47,6 @@ ASK_S = 2.0
 FRESH_S = 10.0
 """Answers about a job are reused for this long within a round, because the web UI asks every second."""
 NAMED_MAX = 3
-SPENT_MAX = 100 * EPSILON_MAX
 _NUMBERS = ("updates", "evaluations", "epsilon", "epsilon_total", "spent", "room")
 _UNITS = ("unit", "spent_unit")
 
@@ -54,9 +54,11 @@ _UNITS = ("unit", "spent_unit")
 class AdminPrivacy:
     """Reports this site's ledgers, and asks other sites for theirs."""
 
-    def __init__(self, site: Site, ledgers: PrivacyLedgers, questions: SiteQuestions) -> None:
+    def __init__(
+        self, site: Site, ledgers: PrivacyLedgers, questions: SiteQuestions, witnesses: BudgetWitnesses
+    ) -> None:
         """Keeps the answers about one job only."""
-        self._site, self._ledgers, self._questions = site, ledgers, questions
+        self._site, self._ledgers, self._questions, self._witnesses = site, ledgers, questions, witnesses
         self._last: tuple[object, float, list[Json]] = (None, 0.0, [])
 
     def ledgers(self) -> list[Json]:
@@ -69,7 +71,7 @@ class AdminPrivacy:
         (``spent`` and all of these), accounts [{name, protection, updates, evaluations, answers, epsilon (None: no
         noise), unit, first_at, last_at}], person (the data set's column; None: it names none), budget_unit (what the
         floor demands), spent_unit (what ``spent`` holds for), predecessor (while in doubt: who may have spent of the
-        same data, in words; ``spent_max`` includes it). A unit is ``record`` or ``person``.
+        same data, in words; ``spent_max`` includes it), waits_for_witness. A unit is ``record`` or ``person``.
         """
         return [self._described(self._ledgers.ledger(one)) for one in self._ledgers.names()]
 
@@ -78,10 +80,12 @@ class AdminPrivacy:
         jobs = self._ledgers.cycles_with_epsilon(ledger.dataset) if ledger.is_in_doubt else []
         delta = ledger.floor.delta
         unknown = [(one, _cost(one, delta)) for one in jobs if ledger.may_lack(one)]
-        who, inherited = (ledger.is_in_doubt and self._ledgers.predecessor(ledger.dataset)) or ("", 0.0)
+        former = self._ledgers.predecessors(ledger.dataset) if ledger.is_in_doubt else []
+        inherited = sum(epsilon for _, epsilon in former)
         return {
             **_budget(ledger),
-            "predecessor": f"{who} has spent epsilon {inherited:.2f}" if who else None,
+            "predecessor": ", ".join(f"{who} has spent epsilon {epsilon:.2f}" for who, epsilon in former) or None,
+            "waits_for_witness": ledger.is_in_doubt and self._ledgers.waits_for_witness(ledger.dataset),
             "unknown_jobs": [
                 {"job": one.id, "protection": protection_of(one.privacy), "epsilon": _up(cost)} for one, cost in unknown
             ],
@@ -184,18 +188,27 @@ class AdminPrivacy:
             return answer({"datasets": self.ledgers()})
 
         async def confirm(request: web.Request) -> web.Response:
-            body = await read_object(request, ("dataset", "spent", "unit"))
+            body = await read_object(request, ("dataset", "spent", "unit", "continues", "is_other_data"))
             dataset, spent = str(body.get("dataset")), _number(body.get("spent"))
             if dataset not in self._ledgers.names():
                 raise NotFound(
                     f"this site has no data set {dataset!r:.80}",
                     mend="atoll audit report names its data sets; confirm each at its own site",
                 )
-            if spent is None or not 0 <= spent <= SPENT_MAX:
+            former, is_other_data = body.get("continues"), body.get("is_other_data") is True
+            if sum((body.get("spent") is not None, bool(former), is_other_data)) > 1:
+                raise UsageError("expected only one of spent, continues and is_other_data")
+            if not (former or is_other_data) and (spent is None or not 0 <= spent <= SPENT_MAX):
                 raise UsageError(f"spent: expected an epsilon from 0 to {SPENT_MAX:g}")
             if (unit := body.get("unit", "record")) not in ("record", "person"):
                 raise UsageError("unit: expected record or person")
-            await self._ledgers.confirm(dataset, spent, is_for_person=unit == "person")
+            if spent is not None:
+                await self._witnesses.refresh()  # so that the total also answers for what they know
+                await self._ledgers.confirm(dataset, spent, is_for_person=unit == "person")
+            elif former:
+                await self._witnesses.continue_ledger(dataset, str(former), is_for_person=unit == "person")
+            else:
+                await self._ledgers.declare_other_data(dataset)
             return answer(self._described(self._ledgers.ledger(dataset)))
 
         return [

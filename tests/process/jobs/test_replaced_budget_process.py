@@ -62,7 +62,7 @@ def test_the_successor_of_a_revoked_site_waits_for_its_operator_under_any_name(s
     with running(site := joined(hub, name)):
         site.start().wait_ready(120)
         told(hub, f"{name}: the ledger of data set 'visits' may be out of date")
-        assert "site hospital has spent epsilon 1.00 or more" in site.cli("audit", "report").stdout
+        assert "site hospital has spent epsilon 1.00" in site.cli("audit", "report").stdout
         assert site.json("dataset", "confirm", "visits", "--spent", "1", "--for-person")["spent_unit"] == "person"
         told(hub, "its budget is 1.05")
 
@@ -78,3 +78,8 @@ def test_a_machine_that_has_spent_before_the_old_one_was_revoked_waits_too():
             told(old, "second: the ledger of data set 'visits' may be out of date")
             assert "site first has spent epsilon 1.00" in second.cli("audit", "report").stdout
             assert "NOT CONFIRMED" not in old.cli("audit", "report").stdout
+            assert "first has spent epsilon, and nobody" in old.cli("doctor", ok=False).stdout
+            assert old.json("site", "retire", "first", "--successor", "second", "--yes")["spent"] == {"visits": 1.0}
+            for answer in (("--continues", "first/visits"), ("--other-data",)):
+                ledger = second.json("dataset", "confirm", "visits", *answer)
+                assert (ledger["spent"], ledger["is_in_doubt"]) == (2.0, False)

@@ -297,7 +297,17 @@ async def test_another_name_for_the_same_file_does_not_renew_a_budget(store):
     renamed = played_ledgers({"e": DATASETS["d"], "other": replace(DATASETS["d"], path=Path("/other"))}, store)
     await renamed.load()
     assert renamed.unconfirmed() == ["e"]
-    assert renamed.predecessor("e") == ("data set d", spent(renamed))
+    assert renamed.predecessors("e") == [("data set d", spent(renamed))]
+
+
+async def test_an_open_question_and_an_inheritance_survive_a_restart(store):
+    former = {"0123456789abcdef/d": ("kiel", 1.0)}
+    await (await started(store)).note_predecessors("d", former)
+    assert (await started(store)).unconfirmed() == ["d"]
+    for _ in range(2):
+        await (await started(store)).inherit("d", former)
+    assert not (ledgers := await started(store)).unconfirmed()
+    assert spent(ledgers) == pytest.approx(1.0, abs=0.01)
 
 
 async def test_a_confirmed_total_cannot_be_lowered(store):

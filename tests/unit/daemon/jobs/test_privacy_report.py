@@ -33,7 +33,7 @@ class Fleet:
             swim=SimpleNamespace(members=lambda: members),
             site_jobs=SimpleNamespace(may_hold=lambda *_: True),
         )
-        self.privacy = AdminPrivacy(site, self.ledgers, self)
+        self.privacy = AdminPrivacy(site, self.ledgers, self, None)
 
     async def ask(self, name: str, _: str, arguments: bytes) -> dict:
         self.asked.append(name)
@@ -97,7 +97,7 @@ async def test_the_proposed_total_covers_lost_jobs_whatever_their_delta(
     for one in lost:
         await run(true, one)
     restored._jobs.barred_because = "restored"
-    (shown,) = AdminPrivacy(None, restored, None).ledgers()
+    (shown,) = AdminPrivacy(None, restored, None, None).ledgers()
     assert spent(true) <= shown["spent_max"] < 4 * spent(true)
     print_ledgers([shown])
     assert f"at most epsilon {shown['spent_max']:.2f}" in capsys.readouterr().out
@@ -108,7 +108,7 @@ async def test_a_job_of_which_only_the_last_evaluation_may_be_lost_is_named() ->
     for _ in range(one.rounds):
         await attempt(ledgers, one)
     ledgers._jobs.barred_because = "restored"
-    assert AdminPrivacy(None, ledgers, None).ledgers()[0]["unknown_jobs"]
+    assert AdminPrivacy(None, ledgers, None, None).ledgers()[0]["unknown_jobs"]
 
 
 def grouped(name, column):
