@@ -33,6 +33,10 @@ def export_samples(args: argparse.Namespace) -> int:
     client, path, skip = admin_client(args), f"/1/samples/{args.dataset}", 0
     if args.format and not args.labelled:
         raise UsageError("--format is for labelled samples", mend="add --labelled")
+    # This skips all samples. If they are locked, it fails before an export is on record.
+    task = client.get(path, skip=str(1 << 62))["task"]
+    if args.classes and not (args.labelled and task == "boxes"):
+        raise UsageError("--classes numbers the classes of labelled boxes", mend="add --labelled, or leave it out")
     client.post(f"{path}/access", {"action": "exported"})
     if args.labelled:
         return _export_labelled(args, client, path)
@@ -66,11 +70,13 @@ def _export_labelled(args: argparse.Namespace, client: AdminClient, path: str) -
         page = client.get(path, labelled_after=str(page["next"]))
         samples += page["samples"]
 
+    dataset = page | {"classes": args.classes or page["classes"]}
+
     def picture_of(sample: str) -> bytes:
         return b"".join(client.download(f"{path}/pictures/{sample}"))
 
     try:
-        count = write_export(args.folder, page, samples, args.format or "", picture_of)
+        count = write_export(args.folder, dataset, samples, args.format or "", picture_of)
     except OSError as error:
         raise unwritable(args.folder, error, "name a new folder") from None
     by_model = sum(sample["labeller"] == "model" for sample in samples)

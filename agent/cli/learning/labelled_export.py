@@ -23,6 +23,8 @@ def write_export(
     formats = ("coco", "yolo") if dataset["task"] == "boxes" else ("folders",) if has_pictures else ("csv", "jsonl")
     if (chosen := wanted or formats[0]) not in formats and samples:
         raise UsageError(f"these samples cannot be written as {chosen}", mend=f"choose {' or '.join(formats)}")
+    if chosen in ("coco", "yolo"):
+        _require_listed(dataset["classes"], samples)
     folder.mkdir(0o700, parents=True)
     written = []
     for sample in samples:
@@ -33,20 +35,22 @@ def write_export(
             written.append(sample)
     files = {}
     if chosen in ("coco", "yolo"):
-        # The model's order comes first, so that all sites give a class the same number.
-        used = sorted({box["label"] for sample in written for box in sample["label"]})
-        classes = {name: number for number, name in enumerate(dict.fromkeys([*dataset["classes"], *used]))}
-        if len(classes) > len(dataset["classes"]):
-            print(
-                "note: other exports may number the classes differently; list them all in the data set's `classes`",
-                file=sys.stderr,
-            )
-        files = (_coco if chosen == "coco" else _yolo)(written, classes)
+        files = (_coco if chosen == "coco" else _yolo)(written, dataset["classes"])
     elif chosen != "folders":
         files = {f"labelled.{chosen}": _table(written, dataset["label_column"], chosen)}
     for name, text in (files | {"provenance.log": "".join(map(_provenance, written))}).items():
         _write(folder, name, text.encode())
     return len(written)
+
+
+def _require_listed(listed: Sequence[str], samples: Sequence[Json]) -> None:
+    """The numbers of classes must not depend on the samples, so that the exports of several sites can be joined."""
+    if unlisted := sorted({box["label"] for sample in samples for box in sample["label"]} - {*listed}):
+        raise UsageError(
+            f"these classes have no number: {', '.join(unlisted):.400}",
+            why="they are not in the list of classes" if listed else "neither the model nor the data set lists classes",
+            mend="list all classes with --classes A,B, in the same order at every site",
+        )
 
 
 def _write(folder: Path, name: str, content: bytes) -> None:
@@ -79,7 +83,7 @@ def _table(samples: Sequence[Json], label_column: str, chosen: str) -> str:
     return text
 
 
-def _coco(samples: Sequence[Json], classes: Mapping[str, int]) -> dict[str, str]:
+def _coco(samples: Sequence[Json], classes: Sequence[str]) -> dict[str, str]:
     images, annotations = list[Json](), list[Json]()
     for number, sample in enumerate(samples, 1):
         size = {"width": sample["width"], "height": sample["height"]}
@@ -87,14 +91,14 @@ def _coco(samples: Sequence[Json], classes: Mapping[str, int]) -> dict[str, str]
         for box in sample["label"]:
             left, top, right, bottom = box["box"]
             width, height = round(right - left, 2), round(bottom - top, 2)
-            ids = {"id": len(annotations) + 1, "image_id": number, "category_id": classes[box["label"]] + 1}
+            ids = {"id": len(annotations) + 1, "image_id": number, "category_id": classes.index(box["label"]) + 1}
             annotations.append({**ids, "bbox": [left, top, width, height], "area": width * height, "iscrowd": 0})
-    categories = [{"id": number + 1, "name": name} for name, number in classes.items()]
+    categories = [{"id": number + 1, "name": name} for number, name in enumerate(classes)]
     content = {"info": {"type": "bbox"}, "images": images, "annotations": annotations, "categories": categories}
     return {"annotations.json": json.dumps(content)}
 
 
-def _yolo(samples: Sequence[Json], classes: Mapping[str, int]) -> dict[str, str]:
+def _yolo(samples: Sequence[Json], classes: Sequence[str]) -> dict[str, str]:
     # Ultralytics demands `val`; its own small data sets also name one folder twice.
     files = {"data.yaml": f"train: images\nval: images\nnames: {json.dumps([*classes], ensure_ascii=False)}\n"}
     for sample in samples:
@@ -102,6 +106,6 @@ def _yolo(samples: Sequence[Json], classes: Mapping[str, int]) -> dict[str, str]
         for box in sample["label"]:
             left, top, right, bottom = (edge / size for edge, size in zip(box["box"], sizes, strict=True))
             shares = ((left + right) / 2, (top + bottom) / 2, right - left, bottom - top)
-            lines.append(f"{classes[box['label']]} {' '.join(f'{share:.6f}' for share in shares)}\n")
+            lines.append(f"{classes.index(box['label'])} {' '.join(f'{share:.6f}' for share in shares)}\n")
         files[f"labels/{Path(sample['file']).stem}.txt"] = "".join(lines)
     return files

@@ -33,7 +33,7 @@ def picture_of(name):
 def test_boxes_and_empty_scenes_are_read_back(tmp_path, form, read, corners):
     samples = [sample("a", [{"label": "no: één", "box": [20, 20, 60, 90]}]), sample("b", []), sample("gone", [])]
     folder = tmp_path / "out"
-    assert write_export(folder, {"task": "boxes", "classes": ["car"]}, samples, form, picture_of) == 2
+    assert write_export(folder, {"task": "boxes", "classes": ["car", "no: één"]}, samples, form, picture_of) == 2
     assert format_of(folder).name.lower() == form
     files = sorted(path.relative_to(folder) for path in folder.rglob("*.*"))
     full, empty = read(folder, files, [file for file in files if file.suffix == ".jpg"]).samples
@@ -60,8 +60,10 @@ def test_rows_keep_their_cells_and_a_changed_formula_is_reported(tmp_path, capsy
     assert json.loads((tmp_path / "jsonl/labelled.jsonl").read_text().splitlines()[1]) == {"note": "=1+1", "ill": "no"}
 
 
-@pytest.mark.parametrize("classes", [[], ["bus", "car"]])
-def test_class_numbers_that_depend_on_the_samples_are_reported(tmp_path, capsys, classes):
+def test_class_numbers_never_depend_on_the_samples(tmp_path):
     samples = [sample("a", [{"label": "car", "box": [20, 20, 60, 90]}])]
-    write_export(tmp_path / "out", {"task": "boxes", "classes": classes}, samples, "yolo", picture_of)
-    assert ("number the classes differently" in capsys.readouterr().err) == (not classes)
+    for classes, form in (([], "yolo"), (["bus"], "coco")):
+        with pytest.raises(UsageError, match="--classes"):
+            write_export(tmp_path / "out", {"task": "boxes", "classes": classes}, samples, form, picture_of)
+    write_export(tmp_path / "out", {"task": "boxes", "classes": ["N/A", "N/A", "car"]}, samples, "yolo", picture_of)
+    assert (tmp_path / "out/labels/a.txt").read_text().startswith("2 ")
