@@ -152,6 +152,7 @@ MACHINES = {
     "workers/streams/sources/decoder.py": {"_decode_video", "main"},
     "workers/data/idx_images.py": {"_read"},
     "workers/data/workbook.py": {"read_workbook"},
+    "drivers/database/erasure_record.py": {"ErasureRecord._read"},
     "drivers/database/sample_store.py": {"SampleStore.drafts"},
     "drivers/training/new_row_counts.py": {"_with_origin"},
     "drivers/training/row_files.py": {"RowFiles.opened", "RowFiles.keep"},

@@ -10,7 +10,8 @@ from typing import BinaryIO
 
 from agent.cli.site.backup_file import STATE
 from agent.config.settings import SiteSettings
-from agent.drivers.database.sample_store import RESTORED
+from agent.drivers.database.erasure_record import ErasureRecord
+from agent.drivers.database.sample_store import RESTORED, SampleStore
 from agent.drivers.system.directory_fsync_and_listing import synced
 from agent.foundation.errors import StoreFault
 
@@ -45,19 +46,23 @@ def sample_parts(settings: SiteSettings, dataset: str) -> Iterator[tuple[str, Bi
             yield f"{prefix}/pictures/{name}", picture
 
 
-def restore_samples(staged: Path, samples_dir: Path) -> list[str]:
-    """Move unpacked data sets to their place, and return their names.
+def restore_samples(staged: Path, samples_dir: Path) -> dict[str, int | None]:
+    """Move unpacked data sets to their place. Return how many samples erasures took from each; None if it is locked.
 
     A data set that is still on this machine stays: it has newer labels, and lacks what was forgotten since the backup.
     """
-    restored = [name for name in datasets_in(staged) if not (samples_dir / name).exists()]
-    for name in restored:
-        with closing(sqlite3.connect(staged / name / DATABASE)) as database, database:
-            database.execute("pragma secure_delete = on")
-            pictures = database.execute("select id, file from samples where file != ''").fetchall()
-            deleted = [(sample,) for sample, file in pictures if not (staged / name / "pictures" / file).exists()]
-            database.executemany("delete from samples where id = ?", deleted)  # while the backup was being written
-            database.execute("replace into facts values (?, 'true')", (RESTORED,))
+    restored: dict[str, int | None] = {}
+    for name in (name for name in datasets_in(staged) if not (samples_dir / name).exists()):
+        try:
+            with closing(SampleStore(staged / name)) as store:
+                # These were deleted while the backup was being written.
+                gone = [sample for sample in store.samples() if not (store.pictures / sample.file).exists()]
+                store.forget(gone, {sample.origin for sample in gone}, is_by_cell=False)
+                restored[name] = ErasureRecord(samples_dir, name).apply(store)
+                store.set_fact(RESTORED, restored[name] is None)
+        except sqlite3.Error as error:
+            mend = "check the free space, or add --without-samples"
+            raise StoreFault(f"the samples of {name} cannot be restored", why=str(error), mend=mend) from error
         samples_dir.mkdir(0o700, exist_ok=True)
         unfinished = samples_dir / f"{name}.restoring"  # the folder may be on another disk
         shutil.rmtree(unfinished, ignore_errors=True)

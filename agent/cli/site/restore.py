@@ -24,7 +24,8 @@ from agent.cli.site.backup_file import STATE, Part, read_about, read_backup
 from agent.cli.site.backup_samples import datasets_in, restore_samples
 from agent.cli.site.new_site_files import keep_root_certificate, make_state_dir, write_new_settings
 from agent.cli.site.packaged_service import is_packaged
-from agent.config.holding_kinds import KINDS, LOCAL_MODELS
+from agent.cli.site.restored_audit_log import copy_later_entries, keep_audit_log
+from agent.config.holding_kinds import AUDIT_LOG, KINDS, LOCAL_MODELS
 from agent.config.read import FILE_BYTES_MAX, load, parse
 from agent.config.settings import SiteSettings
 from agent.drivers.database.store import Store
@@ -73,10 +74,14 @@ def restore(args: argparse.Namespace) -> int:
                     _write(path, part)
             keys = keystore.load(staged / found.identity_dir.name)
             asyncio.run(_prepare(staged / found.store_path.name, keys, about["made_at"]))
+            about["audit_log_kept"] = keep_audit_log(staged, found, keys.site)
             about["samples_kept"] = datasets_in(found.samples_dir)
             for folder, _, _ in os.walk(staged):
                 synced(Path(folder))
-            about["samples_restored"] = restore_samples(staged_samples, found.samples_dir)
+            erased = restore_samples(staged_samples, found.samples_dir)
+            about["samples_restored"] = [*erased]
+            about["samples_locked"] = [name for name, count in erased.items() if count is None]
+            about["samples_erased"] = {name: count for name, count in erased.items() if count is not None}
             former = _move(staged, found)
         except OSError as error:
             raise ConfigError(
@@ -104,6 +109,7 @@ def _use_copy(args: argparse.Namespace, found: SiteSettings | None) -> int:
         )
     me, staged = keystore.load(found.identity_dir).site, found.store_path.with_suffix(".former")
     asyncio.run(stage_copy(args.file, staged, me))
+    copy_later_entries(staged, found, me)
     replace_newer(found.store_path, staged)
     adopt(found, config_path(args))
     if args.json:
@@ -179,7 +185,9 @@ def _print_result(
         beside = config.with_name(f"{config.name}.restored")
         beside.write_text(settings, encoding="utf-8")
     # The site may have got things after the backup, so only files that are here now rule out a loss.
-    lacking = (kind for kind in KINDS.values() if not kind.files(found))
+    lacking = (
+        kind for kind in KINDS.values() if not (about["audit_log_kept"] if kind is AUDIT_LOG else kind.files(found))
+    )
     not_back = [kind.row("restore") for kind in lacking if kind.restore.text]
     if found.membership.link == "metered" and found.membership.transfers and not LOCAL_MODELS.files(found):
         print(
@@ -187,11 +195,11 @@ def _print_result(
             " streams wait for them; once it runs, `atoll model load NAME` fetches one at once",
             file=sys.stderr,
         )
-    if restored := ", ".join(about["samples_restored"]):
+    if restored := ", ".join(about["samples_locked"]):
         print(
             f"atoll: WARNING: the samples of {clean(restored)} are back as of {utc(about['made_at'])}, without later"
             " labels, and with every person who was forgotten since; repeat each later `atoll dataset forget` as soon"
-            " as the site runs. Jobs get no samples until you then run `atoll dataset release NAME`",
+            " as the site runs. The samples are locked until you then run `atoll dataset release NAME`",
             file=sys.stderr,
         )
     if args.json:
@@ -211,8 +219,7 @@ def _print_result(
     print(f"settings   {config}" + (f" is unchanged; the backup's are in {beside}" if beside else ""))
     if former is not None:
         print(f"former     the site that was here is in {former}")
-    if kept := ", ".join(about["samples_kept"]):
-        print(f"samples    those of {kept} in {found.samples_dir} are unchanged; a backup never replaces them")
+    _print_kept(about, found)
     for row in not_back:
         print(f"check      {row['text']}")
     print("first      make sure that the old machine does not run: two sites with one identity")
@@ -223,3 +230,12 @@ def _print_result(
         print(f"next       atoll run{config_option(args)}   (or: systemctl enable --now atoll)")
     print("then       atoll app token list: tokens revoked since the backup are valid again")
     print("           atoll token create: unused join tokens are no longer valid")
+
+
+def _print_kept(about: dict[str, Any], found: SiteSettings) -> None:
+    if kept := ", ".join(about["samples_kept"]):
+        print(f"samples    those of {kept} in {found.samples_dir} are unchanged; a backup never replaces them")
+    for name, count in about["samples_erased"].items():
+        print(f"samples    those of {clean(name)} are back, without later labels; {count} stay erased or expired")
+    if about["audit_log_kept"]:
+        print("audit log  it keeps the entries that this machine has written since the backup")

@@ -390,6 +390,10 @@ class SampleStore:
         """Yield all samples, the oldest first."""
         return self._select("1 order by rowid")
 
+    def ids(self) -> list[str]:
+        """Return the ids of all samples."""
+        return [sample_id for (sample_id,) in self._db.execute("select id from samples")]
+
     def oldest(self, before: float, count: int) -> list[Sample]:
         """Return the oldest samples from before this time."""
         return [*self._select("at < ? order by at, id limit ?", before, count)]

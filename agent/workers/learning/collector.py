@@ -7,6 +7,7 @@ import re
 import shutil
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator, Sequence
+from contextlib import nullcontext
 from dataclasses import replace
 from pathlib import Path
 from random import Random
@@ -15,6 +16,7 @@ from typing import Any, Final
 import orjson
 
 from agent.bundles.column_kinds import column_name
+from agent.drivers.database.erasure_record import ErasureRecord
 from agent.drivers.database.sample_store import RESTORED, Draft, Keys, Sample, SampleStore
 from agent.drivers.system.clock import monotonic_s, wall_s
 from agent.drivers.training.labelled_residency import read_marks, write_marks
@@ -55,9 +57,15 @@ _TAGS: Final = {b"\xff\xd8": rb"\xff[\xe1-\xed\xef\xfe]", b"\x89P": rb"eXIf|tEXt
 class Collector:
     """Its methods raise ``OSError`` or ``sqlite3.Error`` for trouble with the disk."""
 
-    def __init__(self, terms: CollectionTerms, folder: Path, reserve_bytes: int = 0) -> None:
+    def __init__(
+        self, terms: CollectionTerms, folder: Path, reserve_bytes: int = 0, erasures: ErasureRecord | None = None
+    ) -> None:
         self.name, self.terms, self.reserve_bytes = terms.name, terms, reserve_bytes
-        self.store = SampleStore(folder)
+        self.store, self._erasures = SampleStore(folder), erasures
+        self.awaits_release = bool(self.store.fact(RESTORED))
+        """A backup may have brought forgotten persons back, so only ``forget`` may read the samples."""
+        if erasures:
+            erasures.begin(self.store)
         self.is_boosted = self.is_in_training = False
         self.dropped = 0
         """Samples that gave way to newer ones or found no room, since the worker's start."""
@@ -156,7 +164,8 @@ class Collector:
 
     def counted(self) -> Iterator[tuple[Sample, float]]:
         """Yield the samples whose labels count, with their weights, in the order of labelling."""
-        return ((sample, weight) for sample in self.store.labelled() if (weight := self.weight(sample)))
+        labelled = () if self.awaits_release else self.store.labelled()
+        return ((sample, weight) for sample in labelled if (weight := self.weight(sample)))
 
     async def observe(self, seen: Sequence[Observation], signature: Signature) -> None:
         """Keep those rows of a request that the sampler chooses.
@@ -274,7 +283,8 @@ class Collector:
         """
         self._forgotten_at = wall_s()
         gone = [*samples]
-        self.store.forget(gone, {*origins, *(sample.origin for sample in gone)}, is_by_cell=is_by_cell)
+        with self._erasures.erasing(self.store) if self._erasures else nullcontext():
+            self.store.forget(gone, {*origins, *(sample.origin for sample in gone)}, is_by_cell=is_by_cell)
         for forget in self.on_forget:
             forget()
         if needs_removal := not self._write(may_remove=False):
@@ -283,8 +293,12 @@ class Collector:
         return needs_removal
 
     def release(self) -> None:
-        """Let jobs read the samples after a restoration."""
+        """Let the samples be used after a restoration."""
         self.store.set_fact(RESTORED, value=False)
+        self.awaits_release = False
+        self.store.revision += 1
+        if self._erasures:
+            self._erasures.begin(self.store)
         self._write(may_remove=False)
 
     def forget_counts(self) -> None:
@@ -365,9 +379,9 @@ class Collector:
         terms, begin = self.terms, f"jobs do not get some samples of data set {self.name}"
         for cause in ("residency", "person", RESTORED):
             self.problems.pop(cause, None)
-        if self.store.fact(RESTORED):
+        if self.awaits_release:
             self.problems[RESTORED] = (
-                f"jobs get no samples of data set {self.name}, because a backup may have brought forgotten persons"
+                f"the samples of data set {self.name} are locked, because a backup may have brought forgotten persons"
                 f" back; forget them again, then run `atoll dataset release {self.name}`"
             )
             return
@@ -430,7 +444,8 @@ def _may_have_tags(picture: Picture, rows: int) -> bool:
 def _told_by(signature: Signature) -> dict[str, Any]:
     """Return the classes and the predicted column, as far as a model names them."""
     if (names := names_of(signature)) is None:
-        return {"name": signature.name, "classes": [*labels_in(dict(signature.notes)).values()]}
+        numbered = sorted(labels_in(dict(signature.notes)).items())
+        return {"name": signature.name, "classes": [name for _, name in numbered]}
     predicted = names.prediction or Prediction(0)
     classes = predicted.classes or next((one.classes for one in names.entries if one.classes), ())
     columns = [one.column for one in predicted.values] or [one.name for one, _ in names.unused]

@@ -18,6 +18,7 @@ from aiohttp import web
 
 from agent.daemon.api.http_server import AdminServer
 from agent.daemon.api.json_bodies import Json, answer, read_object
+from agent.drivers.database.erasure_record import ErasureRecord
 from agent.drivers.database.sample_store import Draft
 from agent.drivers.processes.blocking_channel import exit_with_parent, inherited_descriptor
 from agent.drivers.processes.process_channel import Channel
@@ -74,7 +75,8 @@ class LearningWorker:
         for terms in settings.datasets:
             if (collector := self.collectors.get(terms.name)) is None:
                 try:
-                    collector = Collector(terms, Path(settings.samples_dir, terms.name))
+                    erasures = ErasureRecord(Path(settings.samples_dir), terms.name)
+                    collector = Collector(terms, Path(settings.samples_dir, terms.name), erasures=erasures)
                     self._monitors[terms.name] = Monitor(collector, self.models)
                     self.collectors[terms.name] = collector
                 except (OSError, sqlite3.Error) as error:

@@ -68,6 +68,8 @@ class Monitor:
 
     async def compare_next(self) -> bool:
         """See ``Shadow.compare_next``."""
+        if self.collector.awaits_release:
+            return False
         return True in [await shadow.compare_next() for shadow in [*self._shadows.values()]]
 
     def status(self) -> dict[str, Any]:

@@ -9,7 +9,7 @@ GET     /1/samples/NAME/keys          ``?column=C&after=NEXT``: rows as ``[KEYS,
                                       keys are request ids. An address is application, request, digest and row
 POST    /1/samples/NAME/feedback      ``{"labels": [[*ADDRESS, LINE, LABEL]]}`` from a table, in order
 POST    /1/samples/NAME/forget        the conditions of ``atoll dataset forget``
-POST    /1/samples/NAME/release       lets jobs read restored samples
+POST    /1/samples/NAME/release       unlocks restored samples; until then only ``forget`` works
 ======  ============================  ===========================================================================
 """
 
@@ -56,9 +56,15 @@ class SampleRoutes:
             web.post("/1/samples/{name}/release", self._release),
         ]
 
-    def _collector(self, request: web.Request) -> Collector:
+    def _collector(self, request: web.Request, *, may_be_locked: bool = False) -> Collector:
         if (found := self._collectors.get(request.match_info["name"])) is None:
             raise Busy("the data set is not open", mend="try again, or see atoll status")
+        if found.awaits_release and not may_be_locked:
+            raise UsageError(
+                f"the samples of data set {found.name} are locked",
+                why="a backup may have brought forgotten persons back",
+                mend=f"forget them again, then run `atoll dataset release {found.name}`",
+            )
         return found
 
     async def _list(self, request: web.Request) -> web.Response:
@@ -131,12 +137,12 @@ class SampleRoutes:
         return answer({"labelled": count + store_feedback(collector, feedback)})
 
     async def _release(self, request: web.Request) -> web.Response:
-        self._collector(request).release()
+        self._collector(request, may_be_locked=True).release()
         return answer({})
 
     async def _forget(self, request: web.Request) -> web.Response:
         conditions = dict(await read_object(request, (*CONDITIONS, "is_trial")))
-        collector, is_trial = self._collector(request), conditions.pop("is_trial", False)
+        collector, is_trial = self._collector(request, may_be_locked=True), conditions.pop("is_trial", False)
         forgetting = Forgetting(collector, self._recent, conditions)
         if "where" in conditions:
             recent = map(collector.described, self._recent.rows(collector.terms.model))

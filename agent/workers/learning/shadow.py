@@ -168,7 +168,8 @@ class Shadow:
             doubt = "it waits for a new request, to check that the candidate takes it as it is"
         elif verdict is Comparison.BETTER and stored:
             doubt = f"it leads, and {len(stored)} more stored requests are replayed to look for rare faults"
-        obstacle = self._obstacle or collector.bias() or doubt
+        locked = f"the restored samples wait for `atoll dataset release {collector.name}`" * collector.awaits_release
+        obstacle = locked or self._obstacle or collector.bias() or doubt
         self.report = self.report | {"unlabelled": len(unlabelled), "obstacle": obstacle}
         is_settled = now_s >= self._decided_s + STANDING_S or (not labelled and now_s >= self._labelled_s + QUIET_S)
         days = (PREVIOUS_DAYS_MAX if is_previous else DAYS_MAX) + collector.terms.feedback_days

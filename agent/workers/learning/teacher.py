@@ -30,7 +30,7 @@ class Teacher:
             self._terms = terms
         if not name:
             collector.problems.pop("teacher", None)
-        if not name or (sample := collector.store.untaught(name)) is None:
+        if not name or collector.awaits_release or (sample := collector.store.untaught(name)) is None:
             return False
         try:
             field, classes = collector.terms.answer_field, collector.terms.classes

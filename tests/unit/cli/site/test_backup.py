@@ -9,9 +9,11 @@ from collections.abc import Sequence
 from contextlib import closing
 from pathlib import Path
 from typing import TYPE_CHECKING, TypeVar
+from unittest.mock import Mock
 
 import pytest
 
+from agent.audit.hash_chain import AuditChain, Decision
 from agent.cli.site import backup, backup_file
 from agent.config.read import load
 from agent.daemon.core.startup_state_loading import BOOT_EPOCH_JUMP, barred_because, raise_boot_epoch
@@ -224,3 +226,20 @@ def test_restoring_a_metered_site_says_that_its_streams_wait_for_the_night(found
     founded.write_text(founded.read_text().replace('#link = "lan"', 'link = "metered"'))
     assert bare("backup", tmp_path / "file", "--config", founded, *secret).code == 0
     assert "only at 22:00-06:00" in bare("restore", tmp_path / "file", "--replace", "--config", founded, *secret).err
+
+
+@pytest.mark.parametrize("former", ["longer", "another", "damaged"])
+def test_the_replaced_audit_log_is_kept_only_if_it_continues_the_backup(founded, bare, tmp_path, secret, former):
+    def log(*subjects):
+        chain = AuditChain(signer=Mock(sign=lambda _: bytes(64)))
+        write(founded, [chain.append(Decision("other", subject, bytes(32), (), 0), 1)[0][0] for subject in subjects])
+
+    log("viewed")
+    assert bare("backup", tmp_path / "file", "--config", founded, *secret).code == 0
+    log("labelled" if former == "another" else "viewed", "forgot")
+    if former == "damaged":
+        load(founded).store_path.write_bytes(b"damaged" * 1000)
+    said = bare("restore", tmp_path / "file", "--replace", "--config", founded, *secret).out
+    with closing(sqlite3.connect(load(founded).store_path)) as database:
+        (entries,) = database.execute("select count(*) from audit").fetchone()
+    assert (entries, "lacks the entries" in said) == ((2, False) if former == "longer" else (1, True))

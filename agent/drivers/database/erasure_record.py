@@ -1,0 +1,85 @@
+"""Remembers, outside the folder of the samples, which of them were left after a data set's latest erasure.
+
+A list of the erased ones would miss a person's samples that had already expired here, but are still in a backup.
+The ids are random, so the record tells nothing about anybody. Without a record, restored samples wait for the operator.
+"""
+
+import os
+import sqlite3
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager, suppress
+from pathlib import Path
+from typing import Final, NamedTuple
+
+import orjson
+
+from agent.drivers.database.sample_store import RESTORED, SampleStore
+from agent.drivers.system.directory_fsync_and_listing import synced
+
+FOLDER: Final = "erasures"
+_FACT: Final = "erasures"
+"""``history`` and ``erasures`` of the record, kept in the store so that a backup has them."""
+
+
+class _Content(NamedTuple):
+    history: str
+    """A random name for the time during which no erasure went unrecorded."""
+    erasures: int
+    left: Sequence[str]
+
+
+class ErasureRecord:
+    """The record of one data set. Its methods block, and raise the errors of ``SampleStore``."""
+
+    def __init__(self, samples_dir: Path, dataset: str) -> None:
+        self._path = samples_dir.with_name(FOLDER) / f"{dataset}.json"
+
+    def begin(self, store: SampleStore) -> None:
+        """Start a new history, unless the record is that of this store."""
+        content = self._read()
+        if store.fact(RESTORED):
+            self._discard()
+        elif content is None or store.fact(_FACT) != [content.history, content.erasures]:
+            self._write(_Content(os.urandom(16).hex(), 0, ()), store)
+
+    @contextmanager
+    def erasing(self, store: SampleStore | None) -> Iterator[None]:
+        """Record the erasure in the block; without ``store``, of all samples. A crash leaves no outdated record."""
+        content = self._read()
+        self._discard()
+        yield
+        if content is not None:
+            self._write(_Content(content.history, content.erasures + 1, store.ids() if store else ()), store)
+
+    def apply(self, restored: SampleStore) -> int | None:
+        """Delete what may have been erased since a backup, and return how many; None if the record cannot tell."""
+        content, (history, erasures) = self._read(), restored.fact(_FACT) or ("", 0)
+        if content is None or content.history != history or content.erasures < erasures:
+            return None
+        if content.erasures == erasures:
+            return 0
+        left = {*content.left}
+        gone = [sample for sample in restored.samples() if sample.id not in left]
+        restored.forget(gone, {sample.origin for sample in gone}, is_by_cell=True)
+        restored.set_fact(_FACT, [history, content.erasures])
+        restored.compact()
+        return len(gone)
+
+    def _read(self) -> _Content | None:
+        try:
+            return _Content(**orjson.loads(self._path.read_bytes()))
+        except (OSError, ValueError, TypeError):
+            return None
+
+    def _discard(self) -> None:
+        with suppress(FileNotFoundError):
+            self._path.unlink()
+            synced(self._path.parent)
+
+    def _write(self, content: _Content, store: SampleStore | None) -> None:
+        self._discard()
+        with suppress(OSError, sqlite3.Error):  # a full disk must not prevent an erasure
+            if store is not None:
+                store.set_fact(_FACT, [content.history, content.erasures])
+            self._path.parent.mkdir(0o700, exist_ok=True)
+            self._path.write_bytes(orjson.dumps(content._asdict()))

@@ -1,0 +1,76 @@
+"""A restoration repeats the erasures since the backup, or locks the samples."""
+
+import shutil
+from unittest.mock import AsyncMock
+
+import pytest
+
+from agent.cli.site.backup_samples import restore_samples
+from agent.drivers.database.erasure_record import ErasureRecord
+from agent.workers.learning.collector import Collector
+from agent.workers.learning.teacher import Teacher
+from tests.unit.workers.learning.test_collector import written
+from tests.unit.workers.learning.test_forgetting import forget, visit
+from tests.unit.workers.learning.test_waiting import Site
+
+
+def started(state):
+    site = Site(state / "samples/d", person="patient", teacher="big", samples_per_day=1_000_000)
+    site.collector = Collector(site.collector.terms, site.store.folder, erasures=ErasureRecord(state / "samples", "d"))
+    site.store = site.collector.store
+    return site
+
+
+async def backed_up(state):
+    site = started(state)
+    await visit(site, "new", {"patient": "Secret", "age": 3}, is_labelled=False)
+    await visit(site, "batch", {"patient": "Secret", "age": 1}, {"patient": "P8", "age": 2})
+    (state / "backup/d").mkdir(parents=True)
+    shutil.copy(state / "samples/d/samples.db", state / "backup/d")
+    return site
+
+
+def restore(state):
+    shutil.rmtree(state / "samples")
+    return restore_samples(shutil.copytree(state / "backup", state / "staged", dirs_exist_ok=True), state / "samples")
+
+
+@pytest.mark.parametrize("has_expired", [False, True])
+async def test_a_forgotten_person_does_not_come_back(tmp_path, has_expired):
+    site = await backed_up(tmp_path)
+    site.store.remove([row for row in site.store.samples() if has_expired and row.keys.persons == ["Secret"]])
+    await forget(started(tmp_path), person="Secret")
+    assert "Secret" not in (tmp_path / "erasures/d.json").read_text()
+    for _ in range(2):
+        assert restore(tmp_path) == {"d": 2}
+        site = started(tmp_path)
+        assert [row["patient"] for row in written(site.collector)] == ["P8"]
+        assert not site.has(b"Secret")
+
+
+async def test_all_samples_come_back_unless_the_data_set_was_forgotten(tmp_path):
+    await backed_up(tmp_path)
+    assert restore(tmp_path) == {"d": 0}
+    with ErasureRecord(tmp_path / "samples", "d").erasing(None):
+        pass
+    assert restore(tmp_path) == {"d": 3}
+
+
+@pytest.mark.parametrize("mishap", ["empty disk", "started anew", "crash while erasing"])
+async def test_samples_are_locked_if_an_erasure_may_be_unknown(tmp_path, mishap):
+    site = await backed_up(tmp_path)
+    if mishap == "empty disk":
+        shutil.rmtree(tmp_path / "erasures")
+    elif mishap == "started anew":
+        shutil.rmtree(tmp_path / "samples")
+        started(tmp_path)
+    else:
+        with pytest.raises(SystemExit), ErasureRecord(tmp_path / "samples", "d").erasing(site.store):
+            raise SystemExit
+    for _ in range(2):
+        assert restore(tmp_path) == {"d": None}
+        collector = started(tmp_path).collector
+    await Teacher(collector, models := AsyncMock()).label_next()
+    assert written(collector) == [*collector.counted()] == models.mock_calls == []
+    collector.release()
+    assert len(written(collector)) == 2
