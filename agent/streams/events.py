@@ -6,7 +6,7 @@ survive a new version, a new resolution and a clock that jumps.
 
 from abc import ABC, abstractmethod
 from collections import Counter
-from collections.abc import Collection, Iterator
+from collections.abc import Callable, Collection, Iterator
 from dataclasses import dataclass, field, replace
 from typing import Any, Final, TypeAlias
 
@@ -119,6 +119,12 @@ class Changes(EventMachine):
             self.is_settled &= not run
         if len(self._states) > SENSORS_MAX:
             del self._states[next(iter(self._states))]
+
+    def forget(self, meets: Callable[[Event], bool | None]) -> None:
+        """Drop these answers, which the next event would repeat as ``previous``."""
+        self._states = {
+            key: state for key, state in self._states.items() if not meets({"topic": key[0], "answer": [*state]})
+        }
 
     def _answers(self, result: Result) -> Iterator[Event]:
         if result.detections is not None:

@@ -6,6 +6,7 @@ from datetime import datetime
 from typing import Any
 
 from agent.cli.cluster.ui import open_page
+from agent.cli.shared.client import UPLOAD_TIMEOUT_S
 from agent.cli.shared.config_lookup import admin_client
 from agent.cli.shared.output import print_json
 
@@ -35,23 +36,25 @@ def forget(args: argparse.Namespace) -> int:
         for key, one in given.items()
         if one not in (None, False)
     }
-    done = admin_client(args).post(f"/1/samples/{args.dataset}/forget", body)
-    has_matched = done["forgotten"] != 0 or any(map(done.get, ("waiting", "in_memory", "forgotten_elsewhere")))
+    done = admin_client(args).post(f"/1/samples/{args.dataset}/forget", body, timeout_s=UPLOAD_TIMEOUT_S)
+    has_matched = done["forgotten"] != 0 or any(
+        map(done.get, ("waiting", "in_memory", "forgotten_elsewhere", "events"))
+    )
     if args.json:
         print_json(done)
     else:
         _print_forgotten(args, done, has_matched=has_matched)
         _print_left(args, done)
-    return int(args.person is not None and bool(done["unsearchable"] or not has_matched))
+    return int(args.person is not None and bool(done["unsearchable"] or done.get("unclear_events") or not has_matched))
 
 
 def release(args: argparse.Namespace) -> int:
-    """Let jobs read the samples that a backup has brought back."""
+    """Unlock the samples that a backup has brought back."""
     admin_client(args).post(f"/1/samples/{args.dataset}/release")
     if args.json:
         print_json({"released": args.dataset})
     else:
-        print(f"Jobs can read the samples of {args.dataset}.")
+        print(f"The samples of {args.dataset} can be used.")
     return 0
 
 
@@ -67,6 +70,8 @@ def _print_forgotten(args: argparse.Namespace, done: Mapping[str, Any], *, has_m
         print(f"{verb} {waiting} rows that wait for feedback.")
     for name, copies in done.get("forgotten_elsewhere", {}).items():
         print(f"{verb} {copies} rows in data set {name} too.")
+    if events := done.get("events"):
+        print(f"{verb} {events} events of streams, of which {done['undelivered_events']} had not reached their sink.")
     if "not_reached" in done:  # else the agent is of an older release
         print(f"{'Would empty' if args.dry_run else 'Emptied'} the logs of models, and of the jobs on these samples.")
 
@@ -76,5 +81,8 @@ def _print_left(args: argparse.Namespace, done: Mapping[str, Any]) -> None:
         lacking = f"the column {args.where[0]}" if args.where else "the key of a person"
         print(f"NOT COMPLETE: {count} rows lack {lacking}, so they cannot be searched.")
         print("  Forget them by --request, or all of them by adding --unsearchable.")
+    if count := done.get("unclear_events"):
+        print(f"NOT COMPLETE: {count} events of streams have this number in a text, where it may mean something else.")
+        print("  Forget those of a source by adding --source NAME --unsearchable.")
     copies = [f"{count} such rows in data set {name}" for name, count in done.get("left_elsewhere", {}).items()]
     print("This does not reach:", *copies, *done.get("not_reached", ["trained models"]), sep="\n  - ")

@@ -141,6 +141,8 @@ class Core:
         """Sites that are no longer members because their certificates have expired; set by the feature ``trust``."""
         self.sample_origins: Origins = NO_DATA
         """Where the collected samples have come from; set by the feature ``learning``."""
+        self.forget_events: Callable[[Json], Awaitable[Json]] | None = None
+        """Erases a person's events from the outbox; set by the feature ``streams``."""
         self.questions = SiteQuestions(
             self.site, self.mesh, lambda: (identity.claims.name for identity, _ in self.away())
         )

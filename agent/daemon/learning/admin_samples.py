@@ -1,15 +1,17 @@
 """Gives this site's samples to its admins and labellers, on record. No query of another site leads here."""
 
+from contextlib import suppress
+
 from aiohttp import web
 
 from agent.bundles.column_kinds import column_name
-from agent.daemon.api.json_bodies import answer, read_object
+from agent.daemon.api.json_bodies import Json, answer, read_object
 from agent.daemon.api.requester import Requester, requester_of
 from agent.daemon.api.roles import PageRoute, View
 from agent.daemon.core.feature_interface import Core
 from agent.daemon.learning.access_log import AccessLog
 from agent.daemon.learning.supervisor import LearningSupervisor
-from agent.foundation.errors import NotFound, Refused, StoreFault, UsageError
+from agent.foundation.errors import AtollError, NotFound, Refused, StoreFault, UsageError
 
 LABEL_VIEW = View("label", "Label", "label.js", "labeller", position=45, group="Train")
 _COUNTS_FOR_LABELLERS = ("model", "samples", "labelled", "model_labelled")
@@ -110,15 +112,28 @@ class AdminSamples:
                 detail = f"{'all' if count is None else count} by {', '.join(conditions)}"  # never their values
                 await self._access.record(requester, dataset, "searched" if is_trial else "forgot", detail)
 
+        async def erase() -> Json:
+            try:
+                done = await erasure.forget(name, conditions)
+                return done | await erasure.forget_events(name, conditions, is_trial=False)
+            except AtollError:
+                with suppress(AtollError):  # the first entry alone would prove an erasure that has failed
+                    await self._access.record(requester, name, "forgot", "NOT COMPLETE, ended by an error")
+                raise
+
+        if is_trial:
+            await record()
+            return answer(found | await erasure.forget_events(name, conditions, is_trial=True))
         try:
             await record()
         except StoreFault:
-            if is_trial:
-                raise
-            done = await erasure.forget(name, conditions)  # which may be what frees the disk
+            done = await erase()  # which may be what frees the disk
             await record()
-            return answer(done)
-        return answer(found if is_trial else await erasure.forget(name, conditions))
+        else:
+            done = await erase()
+        if done.get("events"):
+            await self._access.record(requester, name, "forgot", f"{done['events']} events of streams")
+        return answer(done)
 
     def _require_collecting(self, name: str) -> None:
         if name not in (known := [key for key, one in self._core.settings.datasets.items() if one.collect]):

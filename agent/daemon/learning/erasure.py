@@ -3,6 +3,7 @@
 import asyncio
 import shutil
 from collections.abc import Collection, Iterator, Mapping
+from contextlib import suppress
 from typing import Any
 
 from agent.bundles.column_kinds import column_name
@@ -10,8 +11,8 @@ from agent.daemon.api.json_bodies import Json
 from agent.daemon.core.feature_interface import Core
 from agent.daemon.core.printed_data import empty_logs
 from agent.daemon.learning.supervisor import LearningSupervisor
+from agent.drivers.database.erasure_record import ErasureRecord
 from agent.drivers.system.disk_errors import as_store_fault
-from agent.drivers.training.isolated_training import READER, SHARD
 from agent.foundation.errors import AtollError, UsageError
 from agent.identity.claims import is_name
 from agent.site.site_events_and_effects import Reconfigured
@@ -19,6 +20,8 @@ from agent.wire.catalog_documents import Job
 
 TAP_S = 0.2
 """The gateway gathers answered requests for a quarter of this before the worker gets them."""
+_OF_EVENTS = {"before", "since", "source", "unsearchable", "all"}
+"""The conditions besides a key that an event can meet."""
 
 
 class Erasure:
@@ -36,6 +39,8 @@ class Erasure:
 
     async def count(self, name: str, conditions: Mapping[str, Any]) -> Json:
         """Return what ``forget`` would; raises ``UsageError`` for wrong conditions."""
+        if "person" in conditions and not str(conditions["person"]).strip():
+            raise UsageError("the key of the person is empty", mend="give it with --person KEY")
         if self.has_only_logs(name, conditions):
             counts = dict.fromkeys(("forgotten", "labelled", "left", "unsearchable"), 0)
             return {**counts, "not_reached": [*self._not_searched(name), *self._not_reached(name)]}
@@ -50,12 +55,13 @@ class Erasure:
     async def forget(self, name: str, conditions: Mapping[str, Any]) -> Json:
         """Delete the rows, and what trainers and logs have of them."""
         if self.has_only_logs(name, conditions):
-            await self._erase_copies({name}, ())
+            await self._erase_copies({name}, {name})
             return await self.count(name, conditions)
         if name in self._supervisor.abandoned:
             done = await self.count(name, conditions)
             await self._erase_copies({name}, {name})
-            with as_store_fault(f"the samples of {name} cannot be deleted"):
+            record = ErasureRecord(self._core.settings.samples_dir, name)
+            with as_store_fault(f"the samples of {name} cannot be deleted"), record.erasing(None):
                 await asyncio.to_thread(shutil.rmtree, self._core.settings.samples_dir / name)
             self._supervisor.worker.follow()
             return done
@@ -67,11 +73,31 @@ class Erasure:
             await self._erase_copies(collecting, collecting)
             raise
 
+    async def forget_events(self, name: str, conditions: Mapping[str, Any], *, is_trial: bool) -> Json:
+        """Erase the events that name the person, and return their counts; nothing if no person is named."""
+        core, keys = self._core, self._keys(name, conditions)
+        is_about_events = keys and len(conditions.keys() - _OF_EVENTS) == 1
+        if not (is_about_events and core.forget_events and core.settings.streams_dir.exists()):
+            return {}
+        order = {"keys": keys, "field": self._field(name), "conditions": conditions, "is_trial": is_trial}
+        return await core.forget_events(order)
+
+    def _field(self, name: str) -> str:
+        part = self._core.settings.datasets.get(name)
+        return column_name(part.person) if part else ""
+
+    def _keys(self, name: str, conditions: Mapping[str, Any]) -> list[str]:
+        if "person" in conditions:
+            return [str(conditions["person"])]
+        column, values = conditions.get("where", ("", ()))
+        return [*values] if column_name(column) == self._field(name) else []
+
     async def _ask_worker(self, name: str, body: Mapping[str, Any]) -> Json:
         done: Json = await self._supervisor.call("POST", f"/1/samples/{name}/forget", body)
-        # Also if nothing has matched: a log can quote a request that was never kept, or has expired.
+        # Also if nothing has matched: logs and jobs can have a request that was never kept, or has expired.
         if changed := done.pop("affects_jobs"):
-            await self._erase_copies(changed, {key for key, has_shrunk in changed.items() if has_shrunk})
+            is_person = bool(self._keys(name, body))
+            await self._erase_copies(changed, {key for key, has_shrunk in changed.items() if has_shrunk or is_person})
         others = self._not_searched(name) if body.keys() & {"person", "where"} else ()
         return done | {"not_reached": [*others, *self._not_reached(name)]}
 
@@ -80,12 +106,17 @@ class Erasure:
         core = self._core
         jobs = {job.id: job.dataset for job in core.site.catalog.of_kind(Job)} | self._supervisor.training()
         try:
-            with as_store_fault("the logs and shards that may have the samples cannot be erased"):
-                for job in (job for job, dataset in jobs.items() if dataset in shrunk):
-                    await core.trainers.release(job, is_paused=True)
-                    await asyncio.to_thread((core.settings.jobs_dir / job / READER / SHARD).unlink, missing_ok=True)
+            with as_store_fault("the logs and files of jobs that may have the samples cannot be erased"):
+                # One job that fails must not keep the others, or the logs, from being erased.
+                erasing = (core.trainers.erase_rows(job) for job, dataset in jobs.items() if dataset in shrunk)
+                errors = await asyncio.gather(*erasing, return_exceptions=True)
                 spared = {job for job, dataset in jobs.items() if dataset not in datasets}
                 await asyncio.to_thread(empty_logs, core.settings, spared)
+                with suppress(FileNotFoundError):  # a restoration that was killed has left its samples there
+                    await asyncio.to_thread(shutil.rmtree, core.settings.state_dir / "restoring")
+                for error in errors:
+                    if isinstance(error, BaseException):
+                        raise error
         finally:
             if shrunk:
                 core.driver.feed(Reconfigured(core.site.settings, frozenset(shrunk)))
@@ -108,16 +139,12 @@ class Erasure:
                 yield f"data set {folder.name}, which is not open: atoll dataset forget {folder.name} --all"
         if (part := settings.datasets.get(name)) and not part.path.is_relative_to(settings.samples_dir):
             yield f"your own data in {part.path}"
-        for path in sorted([*settings.state_dir.glob("replaced-*"), *settings.streams_dir.glob("*.damaged")]):
+        for path in sorted(settings.state_dir.glob("replaced-*")):
             yield f"{path}, which was set aside: delete it"
         if settings.streams_dir.exists():
-            yield "the files of sources, and the events of streams: in their sinks, and here for up to 7 days"
-        machines = self._core.site.site_jobs.machines.values()
-        if jobs := [machine.job.id for machine in machines if machine.job.dataset == name and not machine.is_over]:
-            yield f"checkpoints, and files that their own code has written, until these jobs end: {', '.join(jobs)}"
-            if folder_of_hosts := settings.training.launcher.folder:
-                yield f"the copy for a running round in {folder_of_hosts}, until its hosts have stopped"
-        yield "trained models, which keep what they have learned"
+            yield "the files of sources, and their names in the list that keeps a stream from reading them twice"
+            yield "events in sinks, and for up to 7 days events here that no person's key finds"
+        yield "trained models, which keep what they have learned, and what a Python model's own code keeps"
         yield "backups and exports"
         yield "other sites that have collected or answered such requests"
         yield "the system's journal, and request ids in the site's log and audit log"

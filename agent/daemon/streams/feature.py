@@ -22,7 +22,8 @@ def wire_streams(core: Core, audit: AuditLog) -> Feature:
     """``audit`` records the events that go to public sinks."""
     status = StreamStatus()
     shapes = DrawnShapes(core.settings.identity_dir)
-    worker = StreamSupervisor(core, audit, status, shapes).worker
+    supervisor = StreamSupervisor(core, audit, status, shapes)
+    worker, core.forget_events = supervisor.worker, supervisor.forget_events
     page = PageStreams(core, shapes, worker.follow)
     core.lifecycle.close_later(worker.close)
 

@@ -9,12 +9,14 @@ from agent.audit.hash_chain import Decision
 from agent.audit.sink_batches import permitted
 from agent.config.drawn_shapes import DrawnShapes
 from agent.config.settings import SiteSettings
+from agent.daemon.api.json_bodies import Json
 from agent.daemon.core.feature_interface import Core
 from agent.daemon.core.on_demand_worker import Demand, OnDemandWorker
 from agent.daemon.streams.plan import RATE_SHARES, plan_runs
 from agent.daemon.streams.status import StreamStatus
 from agent.drivers.database.audit_log import AuditLog
 from agent.drivers.processes.child_process import Callbacks, ChildProcess
+from agent.drivers.processes.learning_client import LearningClient
 from agent.drivers.system.clock import wall_s
 from agent.foundation.errors import AtollError
 from agent.serving.error_responses import OK, status_of
@@ -31,6 +33,8 @@ from agent.wire.internal.stream_messages import (
 from agent.wire.messagepack_codec import unpack
 
 WORKER = "agent.workers.streams.stream_worker"
+START_S_MAX = 60.0
+"""How long an erasure waits for the worker, which starts slowly on a busy small board."""
 FOLLOW_EVERY_S = 2.0
 """Heat and the groups of jurisdictions change without notice to features."""
 
@@ -42,10 +46,22 @@ class StreamSupervisor:
         self._shapes = shapes
         self._core, self._audit, self._status = core, audit, status
         self._may_have_events = core.settings.streams_dir.exists()
+        self._erasures = 0
         callbacks = Callbacks(self._received, status.forget, ping=TO_STREAM_WORKER.pack(ReportRequest()))
         self.worker = OnDemandWorker(
             "stream worker", WORKER, callbacks, self._demand, self._clean_up, core.driver.spawn
         )
+
+    async def forget_events(self, order: Json) -> Json:
+        """Have the worker erase a person's events. It is started if need be, because events outlast their streams."""
+        client = LearningClient(self._core.settings.streams_socket, "stream worker", START_S_MAX)
+        self._erasures += 1
+        self.worker.follow()
+        try:
+            return dict(await client.call("POST", "/forget", order))
+        finally:
+            self._erasures -= 1  # the next look at the demand stops the worker
+            await client.close()
 
     def _demand(self) -> Demand:
         core = self._core
@@ -53,7 +69,7 @@ class StreamSupervisor:
         self._status.follow(plan)
         runs = tuple((run.stream, run.source) for run in plan if run.may_run)
         self._may_have_events |= bool(runs)
-        if not (runs or (core.settings.sinks and self._may_have_events)):
+        if not (runs or self._erasures or (core.settings.sinks and self._may_have_events)):
             return Demand(None, FOLLOW_EVERY_S if plan else None)
         name, share = core.site.identity.claims.name, RATE_SHARES[core.site.throttled.step]
         settings = StreamWorkerSettings(name, _sections(core.settings, self._shapes), runs, share)

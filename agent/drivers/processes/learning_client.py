@@ -1,4 +1,4 @@
-"""Calls the learning worker at its Unix socket."""
+"""Calls the learning worker at its Unix socket, and the stream worker for an erasure."""
 
 import asyncio
 from pathlib import Path
@@ -20,8 +20,8 @@ START_S, RETRY_S = 10.0, 0.1
 class LearningClient:
     """Connects at the first call, and again after the worker has restarted."""
 
-    def __init__(self, path: Path) -> None:
-        self._path = path
+    def __init__(self, path: Path, worker: str = "learning worker", start_s: float | None = None) -> None:
+        self._path, self._worker, self._start_s = path, worker, start_s
         self._session: aiohttp.ClientSession | None = None
         self._gives_up_at: float | None = None
 
@@ -43,7 +43,7 @@ class LearningClient:
             async with await self._request(self._session, method, path, body) as response:
                 content = await response.read()
         except (aiohttp.ClientError, TimeoutError):
-            raise Unreachable("the learning worker does not answer", mend="try again, or see atoll status") from None
+            raise Unreachable(f"the {self._worker} does not answer", mend="try again, or see atoll status") from None
         if response.status != OK:
             told = orjson.loads(content)["error"]
             raise type(error_of(response.status, ""))(told["what"], why=told["why"], mend=told["mend"])
@@ -57,7 +57,7 @@ class LearningClient:
             try:
                 response = await session.request(method, f"http://localhost{path}", data=body)
             except aiohttp.ClientConnectorError:  # nothing was sent
-                self._gives_up_at = self._gives_up_at or monotonic_s() + START_S
+                self._gives_up_at = self._gives_up_at or monotonic_s() + (self._start_s or START_S)
                 if monotonic_s() >= self._gives_up_at:
                     raise
                 await asyncio.sleep(RETRY_S)

@@ -21,9 +21,10 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Sequ
 from dataclasses import dataclass, field, replace
 from functools import partial
 from pathlib import Path
+from zlib import crc32
 
 from agent.bundles.answer_checks import FALLBACKS, NAMES, PREDICT, TENSORS, AnswerForm, CheckedRows
-from agent.drivers.launcher.attempt import Launcher, delete_earlier_attempts
+from agent.drivers.launcher.attempt import LOOK_S, Launcher, delete_earlier_attempts
 from agent.drivers.processes.files_passed_to_workers import opened
 from agent.drivers.processes.job_logs import JobLogs, append
 from agent.drivers.processes.unpacked_wheels import UnpackedWheels
@@ -38,7 +39,7 @@ from agent.drivers.training.sum_secrets import SumSecrets
 from agent.drivers.training.trainer_client import PREPARE_S_MAX, JobFiles, JobTrainer, OwnCode, do_nothing, read_code
 from agent.drivers.training.trainer_oom_restart_limit import TrainerMemoryLimits
 from agent.drivers.training.worker_process import WorkerProcess
-from agent.foundation.errors import Malformed
+from agent.foundation.errors import Busy, Malformed
 from agent.foundation.valid_name_patterns import JOB_ID
 from agent.training import built_in_metrics
 from agent.training.budget.noise_shares import range_problem
@@ -85,6 +86,8 @@ OPTIMIZERS_BYTES_LEAST = 400 << 20
 recipes would have it too."""
 EXPORT_S_MAX = 300.0
 """Typically 6 s on a desktop, forty times that on a busy small board."""
+ERASE_S_MAX = 90.0
+"""A launcher has 30 s to end, and its guard tries as long to delete the folder."""
 FILE_BYTES_MAX = 9 << 30
 ON_THIS_MACHINE = "also with a launcher, the agent's machine must hold the data set and one copy of the model"
 WORK, SERVING, RESULT = "work", "work.serving", "work.result"
@@ -197,6 +200,8 @@ class Trainers:
         """Trainers for a single request, with their job."""
         self._starting: dict[object, str] = {}
         """The same, until their process is there; ``release`` removes them."""
+        self._erasing: list[str] = []
+        """Jobs whose files are being erased, so that no trainer may start."""
         self._uses = 0
         self._freed = asyncio.Event()
         """Set when a trainer becomes idle or ends."""
@@ -296,7 +301,7 @@ class Trainers:
         if self._launcher is not None and trainer.code is not None and not job.privacy.epsilon:
             from agent.drivers.training.launched_round import launched_round  # noqa: PLC0415 - loaded on first use
 
-            site = (self._launcher, self._attempt_prefix, self._device)
+            site = (self._launcher, self._attempts_of(job.id), self._device)
             # In this order, so that the time in the engine's queue does not count as training.
             async with launched_round(*site, trainer, request, parameters, advanced) as launched, _time_for_round(job):
                 return await launched.train(request)
@@ -565,6 +570,34 @@ class Trainers:
             await asyncio.to_thread(shutil.rmtree, folder, ignore_errors=True)
         await self.aggregation.end_if(lambda: not self._slots)
 
+    async def erase_rows(self, job_id: str) -> None:
+        """End the job's trainers, and return when its files that may have rows are gone, also at a launcher's hosts.
+
+        Raises:
+            Busy: the round does not end, or the launcher's copy stays.
+            OSError: a file cannot be deleted.
+        """
+        from agent.drivers.training.work_folder_erasure import erase_work  # noqa: PLC0415 - loaded on first use
+
+        slot, launcher, attempts = self._slots.get(job_id, _Slot()), self._launcher, f"{self._attempts_of(job_id)}*"
+        self._erasing.append(job_id)
+        try:
+            await self.release(job_id, is_paused=True)
+            # An interrupted round holds the lock while it fetches checkpoints and output from the hosts.
+            async with asyncio.timeout(ERASE_S_MAX), slot.lock:
+                await asyncio.to_thread(erase_work, self._path(job_id))
+                while launcher and await asyncio.to_thread(lambda: any(launcher.folder.glob(attempts))):  # noqa: ASYNC110 - the guard deletes them
+                    await asyncio.sleep(LOOK_S)
+        except TimeoutError:
+            mend = (f"delete {launcher.folder / attempts}, and " if launcher else "") + "run the command again"
+            raise Busy(f"job {job_id} still has a copy of its rows", why="its round does not end", mend=mend) from None
+        finally:
+            self._erasing.remove(job_id)
+
+    def _attempts_of(self, job_id: str) -> str:
+        """Return how the names of the job's folders in the launcher's folder begin."""
+        return f"{self._attempt_prefix}{crc32(job_id.encode()):08x}-"
+
     async def tidy(self, keep: Collection[str]) -> None:
         """Delete folders of other jobs, which a previous run may have left."""
         for name in await asyncio.to_thread(_folders, self._jobs_dir):
@@ -755,6 +788,8 @@ class Trainers:
                 summary="the file or folder of the site's data set is missing",
                 cause="site",
             )
+        if job.id in self._erasing:
+            raise Interrupted
         folder, limits = self._folder(job.id, name) / name, None if code is None else code.limits
         bytes_max = [one for one in (self._memory_bytes, limits and limits.memory_bytes) if one]
         processes = 1 if code is None or is_alone or job.privacy.epsilon or self._launcher else code.processes

@@ -21,7 +21,7 @@ from agent.drivers.system.extras import site_advice
 from agent.foundation.errors import AtollError, NotFound, Refused
 from agent.serving.fair_queue import APPLICATION_CHARS_MAX
 from agent.serving.model_signature import Signature
-from agent.streams.events import EventMachine, event_machine
+from agent.streams.events import Changes, Event, EventMachine, event_machine
 from agent.streams.model_requests import ModelRequest, frame_request, only_fields, window_request
 from agent.streams.source_spec import SourceSpec, finished_files_name
 from agent.streams.windows import Windows
@@ -97,6 +97,11 @@ class StreamRun:
             self.source = None
             self._counts.update(asdict(source.counts))
             await self._may_run.wait()
+
+    def forget(self, meets: Callable[[Event], bool | None]) -> None:
+        """Keep these answers out of later events."""
+        if isinstance(self._machine, Changes):
+            self._machine.forget(meets)
 
     def status(self) -> RunStatus:
         """Return the state, the problems and the counters."""

@@ -24,8 +24,9 @@ from agent.drivers.processes.gateway_client import GatewayClient
 from agent.drivers.processes.process_channel import Channel
 from agent.drivers.system import memory_tuning
 from agent.drivers.telemetry.recent_log import keep_recent
+from agent.foundation.errors import StoreFault
 from agent.foundation.toml_reading import keys_of, read_table
-from agent.serving.error_responses import OK, error_of
+from agent.serving.error_responses import OK, error_of, status_of
 from agent.wire.internal.stream_messages import (
     FROM_STREAM_WORKER,
     MESSAGE_BYTES_MAX,
@@ -59,7 +60,11 @@ class StreamWorker:
 
     def routes(self) -> list[web.RouteDef]:
         """Return the routes of the worker's socket."""
-        return [web.get("/streams/{name}/events", self._events), web.get("/frame/{source}", self._frame)]
+        return [
+            web.get("/streams/{name}/events", self._events),
+            web.get("/frame/{source}", self._frame),
+            web.post("/forget", self._forget),
+        ]
 
     async def run(self, first: StreamWorkerSettings) -> None:
         """Run until the channel closes."""
@@ -115,6 +120,19 @@ class StreamWorker:
         if all(stream != request.match_info["name"] for stream, _ in self._runs):
             raise web.HTTPNotFound(text="this stream does not run at this site; see atoll stream list --fleet")
         return await self._delivery.events_response(request)
+
+    async def _forget(self, request: web.Request) -> web.Response:
+        from agent.workers.streams.person_search import PersonSearch  # noqa: PLC0415 - loaded on first use
+
+        order = orjson.loads(await request.read())
+        search = PersonSearch(order["keys"], order["field"], order["conditions"])
+        for run, _ in () if order["is_trial"] else self._runs.values():
+            run.forget(search.names_person)
+        try:
+            return web.json_response(await self._delivery.forget(search.meets, is_trial=order["is_trial"]))
+        except StoreFault as error:
+            told = {"what": error.what, "why": error.why, "mend": error.mend}
+            return web.json_response({"error": told}, status=status_of(error))
 
     async def _frame(self, request: web.Request) -> web.Response:
         for (_, source), (run, _) in self._runs.items():

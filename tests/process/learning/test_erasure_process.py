@@ -11,7 +11,9 @@ import numpy as np
 import pytest
 import tritonclient.grpc as triton
 from daemon_cluster import that_met, wait_for
-from streams.stream_sites import push_code, table
+from PIL import Image
+from streams.stream_sites import apply_stream, has_stream_worker, push_code, stop_stream, table, wait_for_row
+from test_forgetting_in_a_job_process import SERVED
 from test_samples_process import ask, feedback, files_with, post, samples
 
 from tests.unit.daemon.api.stated_roles import stated_roles
@@ -161,22 +163,60 @@ def test_a_key_in_a_header_is_found_in_either_encoding_and_beside_a_field(site):
     assert kept_files_with(site, b"Xaver") == []
 
 
-def test_restored_samples_reach_no_job_until_erasures_were_repeated(site, tmp_path):
+def test_a_restoration_does_not_undo_an_erasure(site, tmp_path):
     for name in ("Wanda", "Victor"):
         assert feedback(site, "risk", ask(site, "risk", {"patient": name, "note": name}), "ill")[0] == 200
     backup = str(tmp_path / "backup"), "--passphrase-file", str(site.folder / "passphrase")
     site.cli("backup", *backup, "--with-samples")
-    site.stop()
-    shutil.rmtree(site.state_dir / "samples")
-    site.cli("restore", *backup, "--replace")
-    site.start().wait_ready(120)
+    site.cli("dataset", "forget", "visits", "--person", "Wanda")
+    proof = site.json("audit", "report")["access"]
+
+    def restore(*lost):
+        site.kill()
+        for folder in lost:
+            shutil.rmtree(site.state_dir / folder)
+        site.cli("restore", *backup, "--replace")
+        site.start().wait_ready(120)
+
+    restore("samples")
+    wait_for(lambda: "labelled" in files_with(site, b"Victor"), 60)
+    assert kept_files_with(site, b"Wanda") == []
+    assert site.json("audit", "report")["access"] == proof
+    site.cli("audit", "verify")
+
+    restore("samples", "erasures")
     wait_for(lambda: "atoll dataset release visits" in site.cli("status", ok=False).stdout, 60, "a reminder", [site])
+    for words in (("label", "visits"), ("dataset", "export", "visits", str(tmp_path / "copy"), "--labelled")):
+        assert "are locked" in site.cli(*words, ok=False).stderr
     assert "labelled" not in files_with(site, b"Wanda")
     site.cli("dataset", "forget", "visits", "--person", "Wanda")
     site.cli("dataset", "release", "visits")
     assert "labelled" in files_with(site, b"Victor")
     assert kept_files_with(site, b"Wanda") == []
     assert site.json("audit", "report")["access"][-1]["action"] == "released"
+
+
+def test_undelivered_events_are_forgotten_whether_or_not_their_stream_runs(site, tmp_path):
+    for name in ("Tamara", "Simon", "Rosa"):
+        Image.new("RGB", (8, 8)).save(tmp_path / f"scan-{name}.png")
+    before = site.config.read_text()
+    with socket.socket() as closed:
+        closed.bind(("127.0.0.1", 0))
+        sink = table("sinks.desk", url=f"http://127.0.0.1:{closed.getsockname()[1]}/")
+        site.config.write_text(f"{before}\n{sink}" + table("sources.scans", url=tmp_path))
+        site.cli("reload")
+        push_code(site, "shade", SERVED, "--no-check")
+        apply_stream(site, "scans", source="scans", model="shade", events="all", sink="desk")
+        wait_for_row(site, "scans", "scans", lambda row: row["events"] == 3)
+        assert site.json("dataset", "forget", "visits", "--person", "Rosa", "--dry-run")["events"] == 1
+        assert site.json("dataset", "forget", "visits", "--person", "Tamara")["undelivered_events"] == 1
+        stop_stream(site, "scans")
+        site.config.write_text(before)
+        site.cli("reload")
+        wait_for(lambda: not has_stream_worker(site))
+    assert "Forgot 1 events" in site.cli("dataset", "forget", "visits", "--person", "Simon").stdout
+    stored = b"".join(file.read_bytes() for file in site.state_dir.glob("streams/outbox*"))
+    assert [name in stored for name in (b"Tamara", b"Simon", b"Rosa")] == [False, False, True]
 
 
 def test_many_rows_of_two_persons_give_no_statistics(site):

@@ -22,6 +22,7 @@ pytestmark = [
 HOST = 'mount -t tmpfs none "$1" && hostname rack && shift 2 && RANK=0 exec "$@"'
 TRAINED = """
 import os
+import time
 from torch import nn
 
 def model():
@@ -29,6 +30,10 @@ def model():
 
 def load(table):
     print(os.uname().nodename, "has", len(table["label"]), "rows", flush=True)
+    if table["image"].max() == 255:
+        open(os.path.expanduser("~/checkpoint-rows"), "w").close()
+        if os.uname().nodename == "rack":
+            time.sleep(600)
     return table["image"][:, 0].flatten(1) / 255, table["label"]
 """
 JOB = 'name="shade"\ncode="shade.py"\ndataset="d"\nrounds=1\nsites_min=1\nclasses={label=["dark", "light"]}'
@@ -48,7 +53,7 @@ def configure(site):
     )
 
 
-def test_hosts_get_a_copy_of_the_samples_that_goes_with_the_round():
+def test_hosts_get_a_copy_of_the_samples_that_goes_with_an_erasure_or_the_round():
     with that_met({"clinic": "DE"}, configure) as (site,):
 
         def send(grey):
@@ -57,12 +62,16 @@ def test_hosts_get_a_copy_of_the_samples_that_goes_with_the_round():
             return feedback(site, "shade", f"r{grey}", "dark" if grey < 100 else "light")[0] == 200
 
         push_code(site, "shade", SERVED, "--no-check")
-        for grey in range(0, 160, 10):
+        for grey in (*range(0, 160, 10), 255):
             wait_for(lambda grey=grey: send(grey), 60, "feedback", [site])
-        wait_for(lambda: len([*site.state_dir.glob("samples/d/labelled/*/*")]) == 16)
+        wait_for(lambda: len([*site.state_dir.glob("samples/d/labelled/*/*")]) == 17)
         (site.folder / "shade.py").write_text(TRAINED)
         (site.folder / "job.toml").write_text(JOB)
         job = site.json("job", "submit", str(site.folder / "job.toml"))["id"]
+        (cache,) = wait_for(lambda: [*site.folder.glob("shared/*/work/checkpoint-rows")], 240, "the round", [site])
+        site.cli("dataset", "forget", "d", "--request", "r255")
+        assert not cache.parents[1].exists()
+        assert not [*site.state_dir.glob("jobs/*/*/checkpoint-rows")]
         wait_for(lambda: has_finished(site.get(f"/1/jobs/{job}")), 240, "the job ends", [site])
         assert sum(map(int, re.findall(r"rack has (\d+) rows", site.cli("job", "logs", job).stdout))) == 20
         wait_for(lambda: not [*(site.folder / "shared").iterdir()], 30, "the copy is deleted")

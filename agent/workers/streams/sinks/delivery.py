@@ -135,6 +135,22 @@ class Delivery:
         self._added.set()
         self._added = asyncio.Event()
 
+    async def forget(self, meets: Callable[[Mapping[str, Any]], bool | None], *, is_trial: bool) -> dict[str, int]:
+        """Erase the events that meet a condition, and count those for which it gives None. Streams go on meanwhile."""
+        ids: list[int] = []
+        last_id = undelivered = unclear = 0
+        end = await self._stored(self._outbox.last_id)
+        while last_id < end and (events := await self._stored(self._outbox.page, last_id)):
+            last_id = events[-1].id
+            for event in events:
+                if verdict := meets(orjson.loads(event.body)):
+                    ids.append(event.id)
+                    undelivered += bool(event.sink)
+                unclear += verdict is None
+        if not is_trial:
+            await self._stored(self._outbox.erase, ids)
+        return {"events": len(ids), "undelivered_events": undelivered, "unclear_events": unclear}
+
     def status(self) -> dict[str, Any]:
         """Return counters since the start, and the current problems."""
         outbox = self._outbox

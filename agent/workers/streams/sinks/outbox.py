@@ -145,6 +145,20 @@ class Outbox:
                 self._synced_id = self._last_id
             return events
 
+    def page(self, last_id: int) -> list[Event]:
+        """Return the next batch of the events of all streams."""
+        with self._opened() as database:
+            return _select(database, "id > ?", last_id)
+
+    def erase(self, ids: Sequence[int]) -> None:
+        """Delete events, which do not count as dropped, and what the files still have of any deleted event."""
+        with self._opened() as database:
+            self.damaged_path.unlink(missing_ok=True)  # it cannot be searched
+            for start in range(0, len(ids), BATCH_EVENTS_MAX):
+                batch = ids[start : start + BATCH_EVENTS_MAX]
+                self._delete(database, [event for number in batch for event in _select(database, "id = ?", number)])
+            database.executescript("VACUUM; PRAGMA wal_checkpoint(TRUNCATE);")
+
     def last_id(self) -> int:
         """Return an id that no stored event exceeds, and every later one will."""
         with self._opened():
@@ -157,7 +171,7 @@ class Outbox:
             first_kept = "SELECT id FROM events WHERE running_s > ? ORDER BY id LIMIT 1"
             kept = database.execute(first_kept, (self._running_s() - AGE_S_MAX,)).fetchone()
             while expired := _select(database, "id < ?", kept[0] if kept else self._last_id + 1):
-                self._delete(database, expired)
+                self.dropped += self._delete(database, expired)
             self.used_bytes = _sizes(database)[1]
 
     def close(self) -> None:
@@ -175,14 +189,15 @@ class Outbox:
         while _sizes(database)[1] + wanted_bytes > limit:
             if not (oldest := _select(database, "sink = ''") or _select(database, "TRUE")):
                 break
-            self._delete(database, oldest)
+            self.dropped += self._delete(database, oldest)
 
-    def _delete(self, database: sqlite3.Connection, events: Sequence[Event]) -> None:
+    def _delete(self, database: sqlite3.Connection, events: Sequence[Event]) -> int:
+        """Return how many of them were waiting."""
         with database:
             database.executemany("DELETE FROM events WHERE id = ?", [(one.id,) for one in events])
         lost = Counter(one.sink for one in events if one.sink and one.id > self._taken.get(one.sink, 0))
         self.waiting.subtract(lost)
-        self.dropped += lost.total()
+        return lost.total()
 
     def _clock_id(self) -> int:
         return min(int(self._wall_s() * 1e6), _CLOCK_ID_MAX)

@@ -44,7 +44,7 @@ async def test_trainers_restart_if_forgetting_may_have_failed_halfway(answers, r
     client, core = served(tmp_path, answers)
     async with client:
         assert not (await client.post("/1/samples/door/forget", json={"all": True})).ok
-    assert [one.args[0] for one in core.trainers.release.await_args_list] == restarted
+    assert [one.args[0] for one in core.trainers.erase_rows.await_args_list] == restarted
 
 
 async def test_a_full_disk_prevents_viewing_but_not_forgetting(tmp_path):
@@ -56,8 +56,8 @@ async def test_a_full_disk_prevents_viewing_but_not_forgetting(tmp_path):
         assert "P7" in await (await client.get("/1/samples/door")).text()
 
 
-async def test_forgetting_erases_shards_and_logs_except_those_of_jobs_on_other_data(tmp_path):
-    names = ("jobs/job/work.reader/shard", "jobs/.logs/job.log", "jobs/.logs/unknown.log", "jobs/.logs/other.log")
+async def test_forgetting_erases_logs_except_those_of_jobs_on_other_data(tmp_path):
+    names = ("restoring/samples/door", "jobs/.logs/job.log", "jobs/.logs/unknown.log", "jobs/.logs/other.log")
     for file in map(tmp_path.joinpath, names):
         file.parent.mkdir(parents=True, exist_ok=True)
         file.write_text("P7")
@@ -101,6 +101,18 @@ async def test_entries_have_counts_and_kinds_of_conditions_but_no_values(tmp_pat
         "searched: 1 by where",
         "forgot: 1 by person, request",
     ]
+
+
+async def test_an_erasure_that_fails_is_on_record_as_incomplete(tmp_path):
+    subjects, log = [], tmp_path / "model-logs/risk.log"
+    log.parent.mkdir()
+    log.write_text("P7")
+    answers = [found(), {"affects_jobs": {"door": False}}]
+    client, core = served(tmp_path, answers, lambda decision, _: subjects.append(decision.subject))
+    core.trainers.erase_rows.side_effect = Busy("the launcher's copy stays")
+    async with client:
+        assert not (await client.post("/1/samples/door/forget", json={"person": "P7"})).ok
+    assert ("NOT COMPLETE" in subjects[-1], log.read_text()) == (True, "")
 
 
 async def test_views_share_an_entry_for_a_minute(tmp_path, virtual_clock):

@@ -119,3 +119,12 @@ def test_the_outbox_leaves_room_on_a_nearly_full_disk_and_works_on_a_full_one(tm
             assert outbox.damages == 0
     finally:
         subprocess.run(["umount", tmp_path], check=True)
+
+
+def test_erased_events_leave_no_trace_and_the_others_are_delivered(tmp_path):
+    with closing(Outbox(tmp_path)) as outbox:
+        outbox.add("visitors", "shop", (), [b'{"n":1}', b'{"n":"Secret"}', b'{"n":3}'])
+        outbox.damaged_path.write_text("Secret")
+        outbox.erase([outbox.page(0)[1].id])
+        assert not [file for file in tmp_path.iterdir() if b"Secret" in file.read_bytes()]
+        assert (outbox.waiting["shop"], outbox.dropped, drain(outbox)) == (2, 0, [1, 3])
