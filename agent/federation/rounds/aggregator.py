@@ -861,6 +861,7 @@ class Aggregator:
             counts if self._whole_job else None,
             self._cohort.data_check(round_, self._counted),
             self._is_fresh,
+            max(0, int(1000 * self._context.unix_s(now))),
         )
         if summed is not None:
             content = replace(
@@ -1062,7 +1063,7 @@ class Aggregator:
             return
         empty = Contributions(job.id, value.round + 1, self.epoch, self._me, base, base, (), value.contributions)
         left_out = left_out or self._cohort.left_out((), now)
-        empty = replace(empty, carried=value.carried, left_out=left_out, is_fresh=self._is_fresh)
+        empty = replace(empty, carried=value.carried, left_out=left_out, is_fresh=self._is_fresh, at_ms=unix_ms)
         if last := self._history.content(value.round):
             empty = replace(empty, data=last.data)
         restored = []
@@ -1083,7 +1084,7 @@ class Aggregator:
         def settled(outcome: Outcome, at: float) -> None:
             if isinstance(outcome, Committed) and outcome.value is not None:
                 if outcome.is_ours and made is not None:
-                    self._history.record(*made, at)
+                    self._history.record(*made)
                 self._adopt(outcome.value, at)
                 if begun != self._begun:
                     return

@@ -365,6 +365,8 @@ class Contributions:
     """What the comparison of the sites' columns has found so far."""
     is_fresh: bool = omitted(False)
     """``base`` does not follow from the round before, because each cycle of trees begins anew."""
+    at_ms: Counter = omitted(0)
+    """When the aggregator completed the round, Unix time; 0 if its release did not record that."""
 
 
 Change = Callable[[bytes | None], bytes | Refusal]
