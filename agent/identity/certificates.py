@@ -295,9 +295,7 @@ def check_standing(
         raise Refused(f"{who} is revoked", why=reason, mend=mend)
     if identity.issuer in revoked:
         raise Refused(
-            f"{who} is revoked",
-            why=f"its issuer {short(identity.issuer)} was removed from the cluster",
-            mend="join again with a token of another issuer",
+            f"{who} is revoked", why=issuer_removed(identity.issuer), mend="join again with a token of another issuer"
         )
     if now > identity.not_after + grace:
         raise Refused(
@@ -314,6 +312,11 @@ def check_standing(
             why=f"it begins {identity.not_before.isoformat()}, the clock here says {now.isoformat(timespec='seconds')}",
             mend="set the clock of this site",
         )
+
+
+def issuer_removed(issuer: bytes) -> str:
+    """Return why certificates of ``issuer`` are refused. The refused site looks for this text, so never change it."""
+    return f"its issuer {short(issuer)} was removed from the cluster"
 
 
 def read_passport(passport: Passport, root_der: bytes) -> Identity:

@@ -4,7 +4,8 @@ The renewal is due after a third of the certificate's lifetime plus a random del
 asks one candidate after the other: known issuers first, living ones before others, then a few other
 addresses, because every member can name the issuers. If nobody grants it, the next round follows
 after a back-off: up to an hour, but at most a minute once the certificate has expired. A site with
-an issuer key certifies itself. A certificate of a retired issuer is due at once.
+an issuer key certifies itself. A certificate of a retired or removed issuer is due at once, and has
+the short back-off too.
 
 A certificate may begin in the future. If other sites' certificates are not valid either, this clock
 is behind and has to be set. If they are, the certificate was made when a clock was ahead, and is
@@ -137,7 +138,7 @@ class RenewalPlan:
             wall_offset_s: see ``ClockMoved``.
             are_others_valid: whether most other sites' certificates are valid by this clock.
             join_commands: shown to the operator when a new token is needed.
-            is_retired: whether the issuer with this id is retired.
+            is_retired: whether the issuer with this id is retired or removed.
         """
         self._join_commands, self._is_retired = join_commands, is_retired
         self._are_others_valid = are_others_valid
@@ -265,6 +266,8 @@ class RenewalPlan:
         wait_s = min(RETRY_MIN_S * 2.0 ** min(self._failures - 1, 12), RETRY_MAX_S)
         left_s = self._left_s(now)
         longest_s = left_s / LEFT_SHARE if left_s > 0 else RETRY_ENDED_MAX_S
+        if self._is_retired(self._identity.issuer):
+            longest_s = min(longest_s, RETRY_ENDED_MAX_S)
         wait_s = min(wait_s, max(longest_s, RETRY_MIN_S))
         self._retry_at = now + wait_s * self._rng.uniform(0.7, 1.0)
         return [RoundEnded("; ".join(self.attempts) or "no other site is known to ask")]

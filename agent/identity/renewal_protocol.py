@@ -5,9 +5,13 @@ An expired certificate may be renewed for ``EXPIRED_GRACE``, a revoked one never
 key, so no TLS client certificate is needed, and a site with an expired certificate can return
 (``agent.drivers.network.tls.renew_context``).
 
+A certificate of a removed issuer proves nothing. But a site that is restored from an old backup has no other, so the
+asked site goes by the certificate that it knows for the same key, if an issuer that is still trusted has signed that.
+
 Replaying a request is harmless: the new certificate is for the same key.
 """
 
+from collections.abc import Iterable
 from dataclasses import dataclass, replace
 from datetime import datetime, timedelta
 from typing import Annotated
@@ -17,7 +21,15 @@ from cryptography.hazmat.primitives.asymmetric.x25519 import X25519PrivateKey
 
 from agent.foundation.errors import Refused
 from agent.foundation.ids import SiteId, short
-from agent.identity.certificates import EXPIRED_GRACE, Identity, IssuerKey, is_signed_with, issue_site, verify_passport
+from agent.identity.certificates import (
+    EXPIRED_GRACE,
+    Identity,
+    IssuerKey,
+    check_standing,
+    is_signed_with,
+    issue_site,
+    verify_passport,
+)
 from agent.identity.claims import Claims
 from agent.identity.trust_log import TrustLog
 from agent.wire.documents.site_move import SiteMove
@@ -106,7 +118,9 @@ def with_trust(reply: RenewalReply, request: RenewalRequest, log: TrustLog) -> R
     return replace(reply, trust_entries=entries)
 
 
-def check_renewal(me: SiteId, request: RenewalRequest, log: TrustLog, now: datetime) -> Identity:
+def check_renewal(
+    me: SiteId, request: RenewalRequest, log: TrustLog, now: datetime, known: Iterable[Identity] = ()
+) -> Identity:
     """Verify a renewal request and return the site that sent it.
 
     Args:
@@ -114,6 +128,7 @@ def check_renewal(me: SiteId, request: RenewalRequest, log: TrustLog, now: datet
         request: as received.
         log: has the root and the revocations.
         now: wall-clock time, with time zone.
+        known: the verified certificates that this site has of others; they may be expired or revoked.
 
     Raises:
         Refused: revoked, expired for too long, not signed with the certified key, meant for another
@@ -130,7 +145,12 @@ def check_renewal(me: SiteId, request: RenewalRequest, log: TrustLog, now: datet
             f" {_span(abs(apart_s))} {'behind' if apart_s > 0 else 'ahead'}",
             mend="set the clock that is wrong; the renewal is tried again by itself",
         )
-    identity = verify_passport(request.passport, log.root, now, log.reasons(), grace=EXPIRED_GRACE)
+    identity = verify_passport(request.passport, log.root, now, (), grace=EXPIRED_GRACE)
+    revoked = log.reasons()
+    if identity.issuer in revoked:
+        trusted = [other for other in known if other.site == identity.site and other.issuer not in revoked]
+        identity = max(trusted, key=lambda other: other.not_before, default=identity)
+    check_standing(identity, now, revoked, grace=EXPIRED_GRACE)
     body = _DOMAIN + pack(replace(request, signature=b"", trust_head=b"", move=None))
     if not is_signed_with(identity.public_key, request.signature, body):
         raise Refused(f"the renewal is not signed by {short(identity.site)}")
@@ -138,14 +158,20 @@ def check_renewal(me: SiteId, request: RenewalRequest, log: TrustLog, now: datet
 
 
 def renew(
-    issuer: IssuerKey, me: SiteId, request: RenewalRequest, log: TrustLog, now: datetime, claims: Claims | None = None
+    issuer: IssuerKey,
+    me: SiteId,
+    request: RenewalRequest,
+    log: TrustLog,
+    now: datetime,
+    claims: Claims | None = None,
+    known: Iterable[Identity] = (),
 ) -> RenewalReply:
-    """Certify a member again; ``claims`` replace those of its certificate.
+    """Certify a member again; ``claims`` replace those of its certificate. ``known``: see ``check_renewal``.
 
     Raises:
         Refused, Malformed: as ``check_renewal``; or the issuer's own certificate has expired.
     """
-    identity = check_renewal(me, request, log, now)
+    identity = check_renewal(me, request, log, now, known)
     claims = replace(claims or identity.claims, gossip_key=request.gossip_public_key)
     leaf = issue_site(issuer, identity.public_key, claims, now)
     return RenewalReply((leaf, issuer.certificate))

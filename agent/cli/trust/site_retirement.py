@@ -61,11 +61,6 @@ def retire(args: argparse.Namespace) -> int:
             if args.json:
                 print_json(result)
             return 1
-        print(
-            f"atoll: WARNING: back up the other sites again; one that is restored with a certificate from {who}"
-            " must join again",
-            file=sys.stderr,
-        )
     _drain(args, known, site.hex(), checks_again=is_running and not args.force)
     result |= _settle_budgets(args, site.hex(), successor)
     if issuer and root:

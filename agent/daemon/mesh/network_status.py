@@ -173,7 +173,7 @@ class AdminNetwork:
         if not others:
             mend = f"{ADD_A_HUB}; it needs [relay] enabled (the default) and a link that is not metered"
             return Finding("homes", "problem", "none, because no member both accepts calls and relays", mend)
-        repair += "; if they were retired while this site was away, it must join again"
+        repair += "; if a new hub has replaced them, add its address to [discovery] seeds and restart"
         mend = repair if failures else "wait a few seconds; then see atoll peers --why"
         return Finding("homes", "problem", "; ".join(["none is connected", *failures]), mend)
 

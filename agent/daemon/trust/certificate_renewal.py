@@ -20,6 +20,7 @@ from agent.drivers.mesh.certificate_renewal_client import RenewalCalls
 from agent.drivers.mesh.client import MeshClient
 from agent.drivers.mesh.routes import JOIN_BODY_BYTES_MAX
 from agent.drivers.mesh.server import MeshServer
+from agent.drivers.network.http_client import url_host
 from agent.drivers.network.http_proxy import Proxy
 from agent.drivers.system import keystore
 from agent.drivers.system.clock import monotonic_s, wall, wall_s
@@ -28,7 +29,7 @@ from agent.foundation.errors import AtollError, Refused, Unreachable
 from agent.foundation.ids import SiteId, short
 from agent.foundation.private_addresses import is_private
 from agent.foundation.state_machine_interface import NEVER, Woke
-from agent.identity.certificates import RENEWAL_SHARE, Identity, issuer_end, key_id, read_passport
+from agent.identity.certificates import RENEWAL_SHARE, Identity, issuer_end, issuer_removed, key_id, read_passport
 from agent.identity.claims import LIFE_S_MAX, Claims
 from agent.identity.known_identities import KnownIdentities
 from agent.identity.renewal_plan import (
@@ -160,14 +161,17 @@ class CertificateRenewal:
             wall_offset_s=wall_s() - now,
             are_others_valid=self._are_others_valid,
             join_commands=self._join_commands,
-            is_retired=lambda issuer: issuer in self._retired(),
+            is_retired=self._is_out_of_service,
         )
+        users.client.on_refusal = self._wake
         if problem := self._plan.problem(now):
             _log.warning("%s", problem)
         self._step(Woke())
 
     async def stop(self) -> None:
         """Stop renewing."""
+        if self._users is not None:
+            self._users.client.on_refusal = lambda: None
         if self._timer is not None:
             self._timer.cancel()
         for waiter in self._waiting:
@@ -238,7 +242,7 @@ class CertificateRenewal:
     def _wanted_move(self) -> SiteMove | None:
         """A renewal that is due comes first, so that a refused move cannot let the certificate expire."""
         own = self.keys.identity
-        is_due = wall() >= own.renew_at() or own.issuer in self._retired()
+        is_due = wall() >= own.renew_at() or self._is_out_of_service(own.issuer)
         return None if self.moving is None or is_due else self.moving.wanted()
 
     async def _claims_for(self, asker: Identity, move: SiteMove | None) -> Claims:
@@ -273,6 +277,8 @@ class CertificateRenewal:
         users = self._users
         users.joining.recertified(keys)
         users.client.recertified(keys)
+        for where in self._refusing(own.issuer):
+            del users.client.refusals[where]
         users.server.recertified(keys, users.joining.issuer_proof)
         users.feed(Recertified(keys.identity, keys.passport))
         users.tell_gateway()
@@ -281,6 +287,15 @@ class CertificateRenewal:
         self.renewed_by = by
         _log.info("certificate renewed by %s, good until %s", by, self.keys.identity.not_after)
         self._step(Granted(self.keys.identity))
+
+    def _is_out_of_service(self, issuer: bytes) -> bool:
+        """Whether the issuer is retired or removed. A site with an old backup's trust log learns it from refusals."""
+        return issuer in self._retired() or issuer in self._trust.revoked() or bool(self._refusing(issuer))
+
+    def _refusing(self, issuer: bytes) -> list[str]:
+        """Addresses of the members that refuse this site because ``issuer`` was removed."""
+        assert self._users is not None, "started"
+        return [where for where, said in self._users.client.refusals.items() if issuer_removed(issuer) in said]
 
     def _may_certify(self) -> bool:
         issuer = self.keys.issuer
@@ -313,10 +328,14 @@ class CertificateRenewal:
         hints = self._site.discovery.hints
         known += [(one.endpoint, one.site) for one in hints if one.mechanisms != {"book"}]
         found: dict[tuple[str, int], RenewalAddress] = {}
+        refusing = self._refusing(self.keys.identity.issuer)
         for endpoint, site in known:
             is_alive = site is not None and site in members and members[site].state == "alive"
             if site != self._site.me:
                 candidate = RenewalAddress(endpoint, site, site in holders, is_alive)
+                # It is asked first, because it knows today's issuers.
+                if f"{url_host(endpoint.host)}:{endpoint.mesh_port}" in refusing:
+                    candidate = RenewalAddress(endpoint, None, is_issuer=True, is_alive=True)
                 found.setdefault((endpoint.host, endpoint.mesh_port), candidate)
         return list(found.values())
 
@@ -341,15 +360,19 @@ class CertificateRenewal:
         """
         request = unpack(RenewalRequest, body, JOIN_BODY_BYTES_MAX)
         me, issuer = self.keys.site, self.keys.issuer
-        asker = check_renewal(me, request, self._trust, wall())
+        asker = check_renewal(me, request, self._trust, wall(), self._known_certificates())
         self._identities.learn_retired(asker)
         self._identities.require_current(asker)
         if issuer is None or not self._may_certify():
             referred = RenewalReply((), tuple(self._referrals()))
             return pack(with_trust(referred, request, self._trust))
-        reply = renew(issuer, me, request, self._trust, wall(), await self._claims_for(asker, request.move))
+        reply = renew(issuer, me, request, self._trust, wall(), await self._claims_for(asker, request.move), [asker])
         _log.info("certificate of %s (%s) renewed", asker.claims.name, short(asker.site))
         return pack(with_trust(reply, request, self._trust))
+
+    def _known_certificates(self) -> Iterator[Identity]:
+        yield from self._identities.identities()
+        yield from (identity for identity, _ in self._book)  # it also has those that had expired at the start
 
     def _referrals(self) -> list[Referral]:
         issuers = [one for one in self._candidates() if one.is_issuer and one.site is not None]

@@ -48,6 +48,7 @@ class MeshClient:
         self._use(keys)
         self.refusals: OrderedDict[str, str] = OrderedDict()
         """Refusals by members, by address; removed when a call there succeeds."""
+        self.on_refusal: Callable[[], None] = lambda: None
         self._late = LateRequests()
         self._pool = CallPool(
             verify,
@@ -113,6 +114,7 @@ class MeshClient:
         self.refusals.move_to_end(where)
         if len(self.refusals) > REFUSALS_MAX:
             self.refusals.popitem(last=False)
+        self.on_refusal()
 
     async def call(
         self, site: SiteId | None, endpoint: Endpoint, message: Call, timeout_s: float, *, may_detour: bool = True

@@ -71,7 +71,6 @@ def test_a_hub_is_retired_from_another_site() -> None:  # noqa: PLR0915 - the st
         wait_for(lambda: "late" in keys(new), 30, "new has heard", sites)
         retired = new.cli(*for_good)
         assert "old is revoked, and its issuer key removed" in retired.stdout
-        assert "back up the other sites again" in retired.stderr
         assert new.json(*for_good)["is_revoked"]
         assert sorted(one["kind"] for one in new.get("/1/trust")["revoked"]) == ["issuer", "site"]
         old.stop()

@@ -19,7 +19,8 @@ from agent.identity.renewal_protocol import (
     renew_myself,
     with_trust,
 )
-from agent.identity.trust_log_signing import sign_revocation
+from agent.identity.trust_log_entries import AddIssuer, RemoveIssuer
+from agent.identity.trust_log_signing import sign_entry, sign_revocation
 from agent.wire.membership_records import Passport
 from agent.wire.messagepack_codec import pack, unpack
 
@@ -153,3 +154,24 @@ def test_a_site_that_may_only_renew_learns_of_revocations_by_doing_so() -> None:
     assert with_trust(RenewalReply(()), silent, log) == RenewalReply(())
     unknown = replace(request, trust_head=bytes(32))
     assert with_trust(RenewalReply(()), unknown, log).trust_entries == log.entries()
+
+
+def test_a_certificate_of_a_removed_issuer_is_renewed_only_if_a_trusted_one_has_certified_the_same_key() -> None:
+    second, log = make_issuer(CLUSTER.root, CLUSTER.entropy, NOW), CLUSTER.log()
+    old, old_hub = (verify_passport(site.passport, ROOT, NOW, ()) for site in (EDGE, HUB))
+    new, new_hub = (check_renewed(site, renew_myself(second, site, NOW), log, NOW) for site in (old, old_hub))
+    for action in (AddIssuer(second.certificate), RemoveIssuer(old.issuer)):
+        log.append(sign_entry(log, action, CLUSTER.root.private_key, NOW))
+    with pytest.raises(Refused, match="was removed from the cluster"):
+        check_renewal(HUB.site, asked(0), log, NOW, [old, new_hub])
+
+    other_claims = CLUSTER.certified(EDGE, replace(EDGE.claims, jurisdiction="US", moves=9))
+    request = make_renewal(HUB.site, other_claims, EDGE.private, EDGE.gossip, NOW)
+    reply = renew(second, HUB.site, request, log, NOW, known=[old, new_hub, new])
+    assert check_renewed(old, reply.chain, log, NOW).claims == EDGE.claims
+
+    with pytest.raises(Refused, match="not signed"):
+        check_renewal(HUB.site, replace(request, signature=bytes(64)), log, NOW, [new])
+    log.append(sign_revocation(log, EDGE.site, "stolen", CLUSTER.admin, NOW))
+    with pytest.raises(Refused, match="stolen"):
+        check_renewal(HUB.site, request, log, NOW, [new])
