@@ -1,7 +1,7 @@
 """Each routine operation against each declared holding, on a hub and two shops behind NAT.
 
 ``Fleet`` has a method ``has_KIND`` for every kind, which tries the thing as its user would. After an operation, each
-thing must still work, unless the operation has warned of it.
+thing must still work, unless the operation has warned of it. The hub is restored too, and then replaced.
 """
 
 import base64
@@ -26,7 +26,7 @@ from agent.config.holding_kinds import KINDS, Operation
 from agent.wire.history_points import Curve
 from agent.wire.messagepack_codec import unpack
 
-pytestmark = [*NEEDS_ROUTERS, pytest.mark.timeout(600)]
+pytestmark = [*NEEDS_ROUTERS, pytest.mark.timeout(900)]
 
 SHOP = """
 [serving]
@@ -64,6 +64,8 @@ rounds = 1
 sites_min = 2
 repeat = { labels_new = 20, hours_min = 0 }
 """
+OMITTED = {"only_copies", "events", "awaited_feedback", "history"}
+"""What every backup leaves out."""
 LINES = {"entrance": [[0.0, 0.5], [1.0, 0.5]]}
 
 
@@ -123,6 +125,10 @@ def named_in(said, operation):
     }
 
 
+def harmed_in(said, operation):
+    return {name for name in named_in(said, operation) if KINDS[name].outcome(operation).action == "warn"}
+
+
 class Fleet:
     """``shop`` holds something of every kind that a shop can hold."""
 
@@ -131,7 +137,9 @@ class Fleet:
         net.name("hub.example.org", cloud := net.cloud("hub"))
         self.hub = net.site("hub", cloud, "[serving]\nworkers = 1", 'announce = ["hub.example.org"]').found()
         self.shop, self.other = self.shops = [net.site(name, net.shop(name)) for name in ("shop-1", "shop-2")]
-        self.admin = ("--admin-key", str(self.hub.identity_dir / "admin.key"))
+        self.keys = shutil.copytree(self.hub.identity_dir, self.folder / "keys")
+        self.admin = ("--admin-key", str(self.keys / "admin.key"))
+        self.secret = ("--passphrase-file", self.hub.folder / "passphrase")
         self.add_sales()
         for shop, settings in zip(self.shops, (SHOP + LEARNING, SHOP), strict=True):
             (shop.folder / "frames").mkdir()
@@ -156,7 +164,7 @@ class Fleet:
         self.visits = [f"visit-{number}" for number in range(20)]
         for visit in self.visits:
             assert ask(self.shop, request_id=visit)[0] == 200
-        self.frames = self.labels = self.cycle = 0
+        self.frames = self.labels = self.labels_backed_up = self.cycle = 0
         self.audit_entries = []
         self.history_start = self.wait(self.history, "the shop has a history")[0]
 
@@ -190,10 +198,12 @@ class Fleet:
     def counts(self):
         return self.shop.get("/1/samples")["datasets"]["visits"]
 
+    def round_times(self):
+        return {(row["round"], row["committed_at"]) for row in self.hub.get(f"/1/jobs/{self.job}")["rounds_done"]}
+
     def check(self, operation, said, *, warned):
         """The operation has warned of exactly ``warned``, and all else works."""
-        harmed = {name for name in named_in(said, operation) if KINDS[name].outcome(operation).action == "warn"}
-        assert harmed == warned, said
+        assert harmed_in(said, operation) == warned, said
         self.try_all(but=warned)
         self.checked.add(operation)
 
@@ -212,15 +222,15 @@ class Fleet:
         return self.wait(lambda: ask(self.shop, "oracle") == (200, "shop-1"), "the shop has its own model")
 
     def has_guests(self):
-        return self.wait(lambda: "hub" in self.other.alive(), "a shop reaches the hub")
+        return self.wait(lambda: self.hub.name in self.other.alive(), "a shop reaches the hub")
 
     def has_renewals(self):
-        return self.other.json("renew")["renewed_by"] == "hub"
+        return self.other.json("renew")["renewed_by"] == self.hub.name
 
     def has_committees(self):
         def is_held():
             job = self.hub.get(f"/1/jobs/{self.job}")
-            return "hub" in str(job["committee"]) and job["standbys"]
+            return self.hub.name in str(job["committee"]) and job["standbys"]
 
         return self.wait(is_held, "the hub and a shop hold the job's state")
 
@@ -315,28 +325,72 @@ def move(fleet):
     fleet.check("move", said_by(fleet.hub, "site", "move", "shop-1", "--region", "south"), warned=set())
 
 
-def back_up_and_restore(fleet):
-    shop, secret = fleet.shop, ("--passphrase-file", fleet.hub.folder / "passphrase")
-    omitted = {"only_copies", "events", "awaited_feedback", "history"}
-    fleet.check("backup", said_by(shop, "backup", fleet.folder / "small", *secret), warned=omitted | {"labels"})
-    fleet.check("backup", said_by(shop, "backup", fleet.folder / "whole", "--with-samples", *secret), warned=omitted)
+def restore_hub(fleet):
+    """The hub loses its disk, and its backup lacks several cycles of the job."""
+    hub, times = fleet.hub, fleet.round_times()
+    hub.crash()
+    shutil.rmtree(hub.state_dir)
+    assert fleet.has_streams()
+    assert "committees" in named_in(said_by(hub, "restore", fleet.folder / "hub.backup", *fleet.secret), "restore")
+    hub.start().wait_ready()
+    fleet.try_all()
+    fleet.wait(lambda: times < fleet.round_times(), "the earlier rounds have their times")
+
+
+def replace_hub(fleet, net):
+    old, times = fleet.hub, fleet.round_times()
+    root = ("--root-key", fleet.keys / "operator/root.key", *fleet.secret)
+    net.name("new.example.org", cloud := net.cloud("hub-2"))
+    fleet.hub = new = net.site("hub-2", cloud, "[serving]\nworkers = 1", 'announce = ["new.example.org"]').join(old)
+    fleet.wait(lambda: all(len(site.alive()) == 4 for site in (old, new, *fleet.shops)), "all know the new hub")
+    said_by(old, "issuer", "add", "hub-2", *root)
+    fleet.wait(lambda: new.get("/1/trust")["own_issuer"], "the new hub is an issuer")
+    assert "switch its machine off" in said_by(new, "site", "retire", "hub", "--grace", "1s", *fleet.admin, *root)
+    old.crash()
+    fleet.try_all()
+    fleet.wait(lambda: times < fleet.round_times(), "the earlier rounds have their times")
+
+
+def back_up(fleet):
+    shop, secret = fleet.shop, fleet.secret
+    assert harmed_in(said_by(shop, "backup", fleet.folder / "small", *secret), "backup") == OMITTED | {"labels"}
+    fleet.check("backup", said_by(shop, "backup", fleet.folder / "whole", "--with-samples", *secret), warned=OMITTED)
+
+
+def back_up_while_off(fleet):
+    shop, secret = fleet.shop, fleet.secret
     shop.stop()
     assert "not known whether it has" in said_by(fleet.hub, "drain", "shop-1", code=1)
-    assert named_in(said_by(shop, "backup", fleet.folder / "off", "--with-samples", *secret), "backup") >= omitted
+    assert named_in(said_by(shop, "backup", fleet.folder / "off", "--with-samples", *secret), "backup") >= OMITTED
+    fleet.labels_backed_up = fleet.labels
+    shop.start().wait_ready()
+    assert fleet.has_only_served()
+    fleet.wait(lambda: ask(shop) == (200, "shop-1"), "the shop answers itself")
+
+
+def restore_shop(fleet):
+    """Its backup knows only the retired hub, and has a certificate from that hub."""
+    shop, secret = fleet.shop, fleet.secret
+    shop.stop()
     shutil.rmtree(shop.state_dir)
     said = said_by(shop, "restore", fleet.folder / "off", *secret)
+    fleet.labels = fleet.labels_backed_up
+    shop.config.write_text(shop.config.read_text() + '[discovery]\nseeds = ["new.example.org:7411"]\n')
     shop.start().wait_ready()
+    fleet.wait(lambda: shop.alive() == {"hub-2", "shop-1", "shop-2"}, "the shop is back")
+    assert "refuse this site" not in str(shop.get("/1/status")["reasons"])
     fleet.push_oracle()  # as it says
-    fleet.check("restore", said, warned=omitted | {"budgets", "audit_log"})
+    shop.cli("dataset", "release", "visits")
+    fleet.check("restore", said, warned=OMITTED | {"budgets", "audit_log"})
     (row,) = (row for row in shop.json("audit", "report")["access"] if row["action"] == "backed up")
     assert row["entries"] == 2
 
 
 def retire(fleet):
-    hub, words = fleet.hub, ("site", "retire", "shop-1", "--grace", "1s")
+    hub, words = fleet.hub, ("site", "retire", "shop-1", "--grace", "1s", *fleet.admin)
     assert named_in(said_by(hub, *words, code=1), "retire") == {"only_served", "events", "labels"}
     assert fleet.has_only_served()
-    of_hub = {row["kind"] for row in fleet.other.get("/1/holdings", operation="retire", name="hub")["holdings"]}
+    of_hub = {row["kind"] for row in fleet.other.get("/1/holdings", operation="retire", name=hub.name)["holdings"]}
     assert of_hub >= {"guests", "renewals", "committees"}
     said = said_by(hub, *words, "--force")
     assert named_in(said, "retire") >= KINDS.keys() - {"guests", "renewals", "committees"}
@@ -354,8 +408,14 @@ def test_nothing_stops_or_is_lost_unless_the_operation_has_said_so():
         with application_at(fleet.other):
             with application_at(fleet.shop):
                 deploy(fleet)
+                said_by(fleet.hub, "backup", fleet.folder / "hub.backup", *fleet.secret)
                 drain(fleet)
                 move(fleet)
-            back_up_and_restore(fleet)
+                back_up(fleet)
+            back_up_while_off(fleet)
+            with application_at(fleet.shop):
+                restore_hub(fleet)
+                replace_hub(fleet, net)
+            restore_shop(fleet)
             retire(fleet)
         assert fleet.checked == {*get_args(Operation)}
