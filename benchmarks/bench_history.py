@@ -87,7 +87,7 @@ async def costs(title: str, path: Path, models: int, requests: Requests) -> list
     steps = sorted({at for period in PERIODS.values() for at in period.starts(now)})
     file.add({at: {WHOLE_SITE: whole, **points} for at in steps}, now)
     history, counts = SiteHistory(file, lambda: now), HistoryCounts(0.0)
-    traffic = MeshTraffic(frozenset({7411}), lambda: NOTHING)
+    traffic = MeshTraffic(lambda: NOTHING)
     before = read_machine(traffic.read, 0.0, None)
     written, began_s = psutil.Process().io_counters().write_chars, time.process_time()
     for second in range(1, WRITES * int(WRITE_EVERY_S) + 1):

@@ -15,7 +15,8 @@ Idle traffic is counted at the network interface, in both directions and with al
 two hubs. The run is too short for the rare costs, so they are provoked afterwards and added: a state sync for each half
 hour, and for the checks that are due every six hours a whole restart of the site, which includes them. The sum is an
 upper bound, because a cluster that is minutes old gossips more than a settled one. A month is 30 such days. The
-site's own counter leaves out Ethernet headers and ARP, which a mobile link does not carry.
+site's own counter is compared with what a carrier bills: the IP packets that the shop's router passes on, counted by
+nftables. The interface also counts Ethernet headers and what stays in the shop, such as ARP.
 """
 
 import contextlib
@@ -44,7 +45,7 @@ from serving_site import save_model
 from agent.membership.settings import METERED_SYNC_S, Settings
 from agent.site.mesh.inbound_reachability import METERED_PAUSE_S
 
-PARTS = ("requests", "failover", "deaths", "punching", "idle")
+PARTS = ("requests", "failover", "deaths", "punching", "idle", "counter")
 SMALL_BYTES, LARGE_BYTES = 1024, 4_000_000
 MEGABITS_PER_S = 200
 CLIENTS = 4
@@ -84,6 +85,9 @@ def main() -> int:
                     tables["loss of power"] = cluster.deaths(runs)
         if idle:
             tables["idle on a metered link"] = idle.end()
+    if "counter" in parts:
+        with internet() as net:
+            tables["traffic counter"] = IdleShops(net).counter_accuracy()
     if asked.quick:
         show(one for rows in tables.values() for one in rows)
     else:
@@ -360,19 +364,31 @@ class IdleShops:
     def begin(self) -> None:
         """Start counting, once the traffic of the start is over."""
         time.sleep(max(0.0, self._formed_at + SETTLE_S - time.monotonic()))
-        self._own_before = self._own_counts()
         self._before, self._began = self._counts(), time.monotonic()
 
     def _counts(self) -> dict[str, int]:
         return {what: shop.machine.traffic_bytes() for what, shop in self._shops.items()}
 
-    def _own_counts(self) -> dict[str, tuple[int, int]]:
-        """What each shop has counted itself, and the kernel's count right afterwards."""
+    def _own_counts(self) -> dict[str, tuple[int, int, int]]:
+        """What each shop has counted itself, and the counts of its router and its interface right afterwards."""
         counts = {}
         for what, shop in self._shops.items():
             traffic = json.loads(shop.cli("status", "--json").stdout)["traffic"]
-            counts[what] = traffic["sent_bytes"] + traffic["received_bytes"], shop.machine.traffic_bytes()
+            own = traffic["sent_bytes"] + traffic["received_bytes"]
+            counts[what] = own, shop.machine.billed_bytes(), shop.machine.traffic_bytes()
         return counts
+
+    def counter_accuracy(self) -> list[Row]:
+        """Compare each shop's own count with its router's, for ``IDLE_S``."""
+        time.sleep(PROVOKED_S)
+        before = self._own_counts()
+        time.sleep(IDLE_S)
+        rows = []
+        for what, after in self._own_counts().items():
+            own, billed, cable = (end - begin for begin, end in zip(before[what], after, strict=True))
+            others = {"the network interface": 100 * cable / billed}
+            rows.append(row(f"the site's own counter {what}", 100 * own / billed, "% of billed bytes", others=others))
+        return rows
 
     def _cost(self, provoke: Callable[[], None]) -> dict[str, int]:
         """Bytes of each shop during and after an event, with the steady traffic of that time."""
@@ -400,7 +416,6 @@ class IdleShops:
         """Stop counting, and provoke the rare costs."""
         time.sleep(max(0.0, self._began + IDLE_S - time.monotonic()))
         after, took_s = self._counts(), time.monotonic() - self._began
-        own_after = self._own_counts()
         sync, restart = self._cost(self._change_catalog), self._cost(self._restart)
         rows = []
         for what in self._shops:
@@ -412,8 +427,6 @@ class IdleShops:
             a_day = {name: rate * DAY_S / 1e6 for name, rate in shares.items()}
             rows.append(row(f"a hidden site {what}", sum(a_day.values()), "MB a day", 10.0, others=a_day))
             rows.append(row(f"a month {what}", 30 * sum(a_day.values()), "MB"))
-            own, kernel = (end - begin for begin, end in zip(self._own_before[what], own_after[what], strict=True))
-            rows.append(row(f"the site's own counter {what}", 100 * own / kernel, "% of the kernel's"))
         return rows
 
 

@@ -111,6 +111,10 @@ class Host(Machine):
         """The IPv4 address that others on the internet see."""
         return self._uplink.address if isinstance(self._uplink, Router) else self.address
 
+    def billed_bytes(self) -> int:
+        """See ``Router.billed_bytes``."""
+        return self._uplink.billed_bytes()
+
     def cable(self, state: str) -> None:
         super().cable(state)
         if state == "up" and self.address and not isinstance(self._uplink, Router):
@@ -184,6 +188,12 @@ class Router(Host):
                 oifname eth0 masquerade {"fully-random" * firewall.has_random_ports};
             }}
             chain itself {{ type filter hook input priority filter; iifname eth0 ct state {{ new, invalid }} drop; }}
+            counter billed {{ }}
+            chain billing {{
+                type filter hook forward priority filter + 1;
+                iifname eth0 counter name billed;
+                oifname eth0 counter name billed;
+            }}
             chain outgoing {{ {"".join(f"{rule};" for rule in outgoing)} }}
             chain passing {{
                 type filter hook forward priority filter; policy drop;
@@ -199,6 +209,10 @@ class Router(Host):
                 netfilter__nf_conntrack_tcp_loose=0,  # or the next packet would restore the mapping
                 **{f"netfilter__nf_conntrack_{kind}": seconds for kind in kinds},
             )
+
+    def billed_bytes(self) -> int:
+        """The IP packets that it has passed to and from the internet, which a carrier would bill."""
+        return int(self.run(tool("nft"), "list counter ip home billed").partition(" bytes ")[2].split()[0])
 
     def machine(self, name: str) -> Host:
         """The next machine in its network; the first behind every router has the same address."""

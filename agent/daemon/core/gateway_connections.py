@@ -29,6 +29,8 @@ class GatewayConnections:
         """Bytes that were carried by relayed connections that have ended."""
         self.post: Callable[[object, Sequence[int]], bool] = lambda *_: False
         """Sends a message with descriptors; False if the gateway is not running."""
+        self.pid: Callable[[], int | None] = lambda: None
+        """Returns the process id of the gateway, if it is running."""
         self.record: Callable[[Decision], None] = lambda _: None
         """Adds an entry to the audit log."""
 

@@ -1,6 +1,6 @@
 """Wires the mesh port, the discovery of other sites, and what the operator sees of them."""
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
 from dataclasses import dataclass
 from random import SystemRandom
 from typing import Protocol
@@ -22,7 +22,7 @@ from agent.daemon.mesh.network_status import AdminNetwork
 from agent.daemon.mesh.peer_listing import counters
 from agent.drivers.mesh.mdns import Mdns
 from agent.drivers.mesh.server import Enrol, Join, MeshServer
-from agent.drivers.mesh.traffic import WEB_PORTS, MeshTraffic, TrafficBytes
+from agent.drivers.mesh.traffic import MeshTraffic, TrafficBytes
 from agent.drivers.system.clock import monotonic_s
 from agent.site.site_events_and_effects import Discovered
 from agent.wire.membership_records import Endpoint
@@ -78,7 +78,7 @@ async def wire_mesh(
     core.lifecycle.close_later(server.stop)
     await network.serve(server, core.addresses.mesh_host, settings.listen.mesh_port)
     of_token = await token_seeds(core.store)
-    traffic = await _open_traffic(core, network, [*settings.seeds, *of_token])
+    traffic = await _open_traffic(core, network)
     mdns = _mdns(core) if settings.discovery.mdns else None
     status = AdminNetwork(site, network)
     members = AdminMembers(site, status, mdns, core.away, core.obstacles)
@@ -117,12 +117,11 @@ async def wire_mesh(
     )
 
 
-async def _open_traffic(core: Core, network: MeshNetwork, seeds: Sequence[tuple[str, int]]) -> MonthlyTraffic:
-    listen, gossip = core.settings.listen, core.gossip
-    ports = {listen.mesh_port, listen.data_port, *(port for _, port in seeds)}
-    shared = (ports & WEB_PORTS) | ({network.proxy.port} if network.proxy else set())
+async def _open_traffic(core: Core, network: MeshNetwork) -> MonthlyTraffic:
+    gossip = core.gossip
     counted = MeshTraffic(
-        frozenset(ports), lambda: TrafficBytes(gossip.sent_bytes, gossip.received_bytes), frozenset(shared)
+        lambda: TrafficBytes(gossip.sent_bytes, gossip.received_bytes),
+        lambda: network.gateway.pid(),  # noqa: PLW0108 - ``pid`` is set later
     )
     core.lifecycle.close_later(counted.close)
     traffic = await MonthlyTraffic.open(core.store, counted.read)

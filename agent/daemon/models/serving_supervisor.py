@@ -102,6 +102,7 @@ class GatewayProcess:
         """
         self._once_keys, self._connections = once_keys, connections
         connections.post = self._post
+        connections.pid = lambda: self.gateway.pid
         connections.record = lambda decision: audit.note(decision, int(wall_s() * 1000))
         self._audit_log, self._feed, self._spawn = audit, feed, spawn
         self._applications = applications

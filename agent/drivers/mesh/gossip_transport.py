@@ -19,7 +19,7 @@ from collections import OrderedDict
 from collections.abc import Callable, Sequence
 from typing import Protocol
 
-from agent.drivers.mesh.traffic import UDP_HEADER_BYTES
+from agent.drivers.mesh.traffic import udp_packet_bytes
 from agent.drivers.system.clock import monotonic_s
 from agent.foundation.errors import AtollError, ConfigError, Malformed
 from agent.foundation.ids import SiteId, short
@@ -159,7 +159,7 @@ class GossipSocket:
             except OSError:  # reports an error of an earlier packet
                 self._drain_errors(bound)
                 continue
-            self.received_bytes += len(data) + UDP_HEADER_BYTES
+            self.received_bytes += udp_packet_bytes(data, source[0])
             self._take(data, Address(*source[:2]))
             if not self._sockets:  # closed by a callback
                 return
@@ -259,9 +259,9 @@ class GossipSocket:
     def _send(self, bound: socket.socket, packet: bytes, where: tuple[str, int]) -> bool:
         """Return False if this machine refuses to send."""
         self.sent += 1
-        self.sent_bytes += len(packet) + UDP_HEADER_BYTES
         try:
             self._sendto(bound, packet, where)
+            self.sent_bytes += udp_packet_bytes(packet, where[0])
         except BlockingIOError:
             pass  # the kernel's buffer is full: counts as packet loss
         except OSError as error:

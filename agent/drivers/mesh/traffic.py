@@ -3,6 +3,9 @@
 The kernel reports each TCP connection that ends and, when asked, all open ones with what they have carried (inet_diag,
 include/uapi/linux/inet_diag.h, tcp.h). So one process counts for all processes of the site, without touching their
 connections. Gossip is counted where it is sent.
+
+Ports do not tell which connections lead to other sites: all programs share 443 and a proxy's port, and hole punching
+uses any port. But only those connections have the segment size ``SEGMENT_BYTES``, which the kernel reports too.
 """
 
 import contextlib
@@ -10,39 +13,51 @@ import ctypes
 import os
 import socket
 import struct
+import sys
 from collections.abc import Callable, Iterable, Iterator
+from functools import cache
+from pathlib import Path
 from typing import Final, NamedTuple
 
-WEB_PORTS: Final = frozenset({80, 443, 8080, 8443})
+from agent.drivers.network.tcp_connect import SEGMENT_BYTES
+
 NETLINK_SOCK_DIAG: Final = 4
 ENDED_GROUPS: Final = 0b101
 """The bits of SKNLGRP_INET_TCP_DESTROY and SKNLGRP_INET6_TCP_DESTROY."""
 _SOCK_DIAG_BY_FAMILY, _DUMP, _DONE, _INFO = 20, 0x301, 3, 2
 _HEADER, _SOCKET_BYTES, _ATTRIBUTE = struct.Struct("=IHHII"), 72, struct.Struct("=HH")
 _ESTABLISHED = 1 << 1
-_ACKED_AT: Final = 120
-_COUNTS = struct.Struct("=QQII")
-"""Fields of struct tcp_info: bytes acknowledged and received, segments sent and received."""
-TCP_HEADER_BYTES, UDP_HEADER_BYTES = 52, 28
-"""Sizes with IPv4 and TCP's usual timestamps."""
+_SEGMENT_AT: Final = 84
+_TCP_INFO = struct.Struct("=5xB78xI40xQII56xQ")
+"""Fields of struct tcp_info: options, advmss, bytes_received, segs_out, segs_in, bytes_sent (with repetitions)."""
+_HAS_TIMESTAMPS, _TIMESTAMPS_BYTES = 1, 12
+_IPV4_BYTES, _IPV6_BYTES, _TCP_BYTES, _UDP_BYTES = 20, 40, 20, 8
+_IPV4_MAPPED = bytes(10) + b"\xff\xff"
 BUFFER_BYTES: Final = 1 << 20
 """Room for some hundred connections that end between two readings; what does not fit is not counted."""
-_COOKIE_AT, _USER_AT = _HEADER.size + 44, _HEADER.size + 64
+_COOKIE_AT, _INODE_AT = _HEADER.size + 44, _HEADER.size + 68
 REMEMBERED_MAX: Final = 16_384
-"""Connections and addresses whose user is remembered; the kernel's report of an end may get lost."""
+"""Connections whose owner is remembered; the kernel's report of an end may get lost."""
 SO_ATTACH_FILTER: Final = 26
-_LOAD, _IF_EQUAL, _RETURN = 0x28, 0x15, 0x06
-"""Instructions of a socket filter (linux/filter.h): load two bytes, jump if they are a number, end."""
+_SET_A, _SET_X, _LOAD, _A_TO_X, _LOAD_BYTE_AFTER_X, _IF_GREATER, _RETURN = 0x00, 0x01, 0x20, 0x07, 0x50, 0x25, 0x06
+"""Instructions of a socket filter, whose registers are A and X (linux/filter.h)."""
+_FIND_ATTRIBUTE = 0xFFFF_F00C
+"""SKF_AD_NLATTR: loading it gives the position of the attribute X, searched from position A."""
 
 
 class TrafficBytes(NamedTuple):
-    """Bytes, with the headers of all packets."""
+    """Bytes of whole IP packets, as carriers bill them."""
 
     sent: int
     received: int
 
 
 NOTHING = TrafficBytes(0, 0)
+
+
+def udp_packet_bytes(payload: bytes, host: str) -> int:
+    """Return the size of the IP packet that carries a datagram to or from this address."""
+    return len(payload) + _UDP_BYTES + (_IPV4_BYTES if "." in host else _IPV6_BYTES)
 
 
 def _total(parts: Iterable[TrafficBytes]) -> TrafficBytes:
@@ -54,24 +69,21 @@ class MeshTraffic:
     """Traffic with other sites since the start."""
 
     def __init__(
-        self, ports: frozenset[int], gossip: Callable[[], TrafficBytes], shared: frozenset[int] = frozenset()
+        self, gossip: Callable[[], TrafficBytes], gateway_pid: Callable[[], int | None] = lambda: None
     ) -> None:
-        """Connections from or to one of ``ports`` count; ``gossip`` returns what was sent and received by UDP.
-
-        ``shared``: ports that other programs call too, such as 443 or a proxy's. Only this user's calls to them count.
-        """
-        self._ports, self._gossip, self._shared = ports, gossip, shared
+        """``gossip`` returns what was sent and received by UDP. Only this process and the gateway talk to sites."""
+        self._gossip, self._gateway_pid = gossip, gateway_pid
         self._is_own: dict[bytes, bool] = {}
-        """By the cookie of a connection to a shared port, and by its remote address."""
+        """By the cookie of an open connection."""
         self._ended = self._latest = NOTHING
         self._events: socket.socket | None = None
         with contextlib.suppress(OSError):  # a kernel without inet_diag: only gossip is counted
             self._events = _diagnostics(ENDED_GROUPS)
             self._events.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, BUFFER_BYTES)
-            _attach_filter(self._events, ports | shared)
+            _attach_filter(self._events)
 
     def read(self) -> TrafficBytes:
-        """Return the totals so far; takes a fraction of a millisecond."""
+        """Return the totals so far."""
         if self._events is None:
             return self._gossip()
         # Reading ends when no message is left. After ENOBUFS some were lost, and the rest is read next time.
@@ -105,33 +117,40 @@ class MeshTraffic:
                         if not is_done:
                             yield message
 
-    def _is_own_call(self, message: bytes, address: bytes, *, is_open: bool) -> bool:
-        """The kernel names the user only of an open connection, so a short one is judged by its address."""
-        cookie = message[_COOKIE_AT : _COOKIE_AT + 8]
-        if not is_open:
-            return self._is_own.pop(cookie, address in self._is_own)
-        if len(self._is_own) >= REMEMBERED_MAX:
-            self._is_own.clear()
-        self._is_own[cookie] = struct.unpack_from("=I", message, _USER_AT)[0] == os.geteuid()
-        if self._is_own[cookie]:
-            self._is_own[address] = True
-        return self._is_own[cookie]
+    def _own_descriptors(self) -> set[str] | None:
+        """Return what the descriptors of this site lead to, such as ``socket:[7]``; None if that is hidden."""
+        targets = set()
+        try:
+            for pid in filter(None, (os.getpid(), self._gateway_pid())):
+                for descriptor in Path(f"/proc/{pid}/fd").iterdir():
+                    with contextlib.suppress(FileNotFoundError):  # closed meanwhile
+                        targets.add(os.readlink(descriptor))  # noqa: PTH115 - not a path
+        except OSError:
+            return None
+        return targets
 
     def _counted(self, messages: Iterator[bytes], *, is_open: bool) -> Iterator[TrafficBytes]:
-        for message in messages:
-            ports = struct.unpack_from("!HH", message, _HEADER.size + 4)
+        own_descriptors = cache(self._own_descriptors)
+        for message in list(messages):  # all of them first, so that none is newer than the descriptors
             here, there = message[_HEADER.size + 8 :][:16], message[_HEADER.size + 24 :][:16]
-            if ports[1] in self._shared:
-                is_between_sites = self._is_own_call(message, there, is_open=is_open)
-            else:
-                is_between_sites = not self._ports.isdisjoint(ports)
-            if here == there or not is_between_sites:
+            if here == there or len(info := _attribute(message, _INFO)) < _TCP_INFO.size:
                 continue
-            info = _attribute(message, _INFO)
-            if len(info) < _ACKED_AT + _COUNTS.size:
+            options, segment_bytes, received, packets_out, packets_in, sent = _TCP_INFO.unpack_from(info)
+            option_bytes = _TIMESTAMPS_BYTES if options & _HAS_TIMESTAMPS else 0
+            if segment_bytes + option_bytes > SEGMENT_BYTES:  # a narrow link may make ours smaller
                 continue
-            acked, received, packets_out, packets_in = _COUNTS.unpack_from(info, _ACKED_AT)
-            yield TrafficBytes(acked + packets_out * TCP_HEADER_BYTES, received + packets_in * TCP_HEADER_BYTES)
+            # Only an open connection has an owner, which may be another site on this machine.
+            cookie, (inode,) = message[_COOKIE_AT : _COOKIE_AT + 8], struct.unpack_from("=I", message, _INODE_AT)
+            if is_open and inode and not self._is_own.get(cookie) and (own := own_descriptors()) is not None:
+                if len(self._is_own) >= REMEMBERED_MAX:
+                    self._is_own.clear()
+                self._is_own[cookie] = f"socket:[{inode}]" in own
+            if self._is_own.get(cookie, segment_bytes + option_bytes == SEGMENT_BYTES):
+                is_ipv6 = message[_HEADER.size] == socket.AF_INET6 and not there.startswith(_IPV4_MAPPED)
+                headers = (_IPV6_BYTES if is_ipv6 else _IPV4_BYTES) + _TCP_BYTES + option_bytes
+                yield TrafficBytes(sent + packets_out * headers, received + packets_in * headers)
+            if not is_open:
+                self._is_own.pop(cookie, None)
 
 
 def _diagnostics(groups: int) -> socket.socket:
@@ -145,23 +164,21 @@ def _diagnostics(groups: int) -> socket.socket:
     return found
 
 
-def _attach_filter(events: socket.socket, ports: frozenset[int]) -> None:
-    """Have the kernel drop messages about other ports: connections of applications would fill the buffer."""
-    count = 2 * (1 + len(ports)) + 2
-    code = list[bytes]()
-
-    def add(operation: int, number: int) -> None:
-        to_last = count - 2 - len(code) if operation == _IF_EQUAL else 0
-        code.append(struct.pack("=HBBI", operation, to_last, 0, number))
-
-    for at in (_HEADER.size + 4, _HEADER.size + 6):  # the port here, and the other one
-        add(_LOAD, at)
-        for port in ports:
-            add(_IF_EQUAL, port)
-    add(_RETURN, 0)
-    add(_RETURN, 0xFFFF_FFFF)  # the whole message
-    program = ctypes.create_string_buffer(b"".join(code))
-    given = struct.pack("HP", count, ctypes.addressof(program))
+def _attach_filter(events: socket.socket) -> None:
+    """Have the kernel drop messages about larger segments: connections of applications would fill the buffer."""
+    high_byte_at = _ATTRIBUTE.size + _SEGMENT_AT + (1 if sys.byteorder == "little" else 2)
+    code = [  # operation, instructions to skip if true and if false, number
+        (_SET_A, 0, 0, _HEADER.size + _SOCKET_BYTES),
+        (_SET_X, 0, 0, _INFO),
+        (_LOAD, 0, 0, _FIND_ATTRIBUTE),
+        (_A_TO_X, 0, 0, 0),
+        (_LOAD_BYTE_AFTER_X, 0, 0, high_byte_at),
+        (_IF_GREATER, 0, 1, SEGMENT_BYTES >> 8),
+        (_RETURN, 0, 0, 0),
+        (_RETURN, 0, 0, 0xFFFF_FFFF),  # the whole message
+    ]
+    program = ctypes.create_string_buffer(b"".join(struct.pack("=HBBI", *instruction) for instruction in code))
+    given = struct.pack("HP", len(code), ctypes.addressof(program))
     events.setsockopt(socket.SOL_SOCKET, SO_ATTACH_FILTER, given)
 
 

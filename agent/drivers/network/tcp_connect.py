@@ -19,9 +19,10 @@ IDLE_KEEPALIVE_AFTER_S: Final = 15
 """Idle time before a keepalive probe while no call waits. Some routers forget a silent connection after 30 s."""
 SILENT_MS_MAX: Final = 6_000
 """Time after which unacknowledged data closes the connection; gossip also declares a member dead after it."""
-SEGMENT_BYTES: Final = 1220
+SEGMENT_BYTES: Final = 1216
 """Fits the smallest MTU of IPv6, 1,280 bytes. Some tunnels have it but do not report it, so larger packets
-would be lost, and every handshake with them."""
+would be lost, and every handshake with them. No usual link gives exactly this size, so the traffic count recognizes
+connections between sites by it."""
 HEAD_START_S: Final = 0.25
 """Time until the next address is tried as well (RFC 8305, section 5)."""
 RESOLVED_MAX: Final = 8
