@@ -38,7 +38,8 @@ def move(args: argparse.Namespace) -> int:
 def _order(args: argparse.Namespace, wanted: Json, *, may_delete: bool) -> int:
     """Print the plan, order the move, and wait for it; 1 if the site has not made it yet."""
     client = admin_client(args)
-    plan = client.post("/1/moves/plan", {"site": args.site, "force": args.force, **wanted})
+    urgency = {"now": True} if args.now else {}  # an older agent refuses the key
+    plan = client.post("/1/moves/plan", {"site": args.site, "force": args.force, **urgency, **wanted})
     orders = [cast("SiteMove", unpack_body(one)) for one in plan.pop("bodies")]
     _tell(args, f"{_place(plan['before'])} -> {_place(plan['after'])}", plan)
     state, last = ("planned", "nothing was changed") if orders else ("unchanged", "there is nothing to change")

@@ -21,7 +21,7 @@ def wire_moves(core: Core, trust: TrustFeature, audit: AuditLog) -> Feature:
     async def plan(request: web.Request) -> web.Response:
         from agent.daemon.moves import planning  # noqa: PLC0415 - few sites ever need it
 
-        wanted = await read_object(request, ("site", "force", *PLACE))
+        wanted = await read_object(request, ("site", "force", "now", *PLACE))
         return answer(await planning.plan(core, trust.joining.known_sites(), wanted))
 
     async def pending(_: web.Request) -> web.Response:

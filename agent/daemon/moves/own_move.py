@@ -94,7 +94,7 @@ class OwnMove:
         """Return what the move waits for."""
         try:
             await self.require_allowed(self._site.identity, move)
-            if obstacles := await self._obstacles(moved(self._claims, move)):
+            if obstacles := await self._obstacles(moved(self._claims, move), is_urgent=move.is_urgent):
                 return obstacles
             self._cleared = move
             await self._renewing.renew()
@@ -104,7 +104,7 @@ class OwnMove:
             self._cleared = None
         return []
 
-    async def _obstacles(self, after: Claims) -> list[str]:
+    async def _obstacles(self, after: Claims, *, is_urgent: bool) -> list[str]:
         from agent.daemon.moves.former_names import name_obstacles  # noqa: PLC0415 - loaded on first use
 
         core = self._core
@@ -118,6 +118,8 @@ class OwnMove:
             found += await border.obstacles(core, after.jurisdiction)
         if self._site.upgrade.is_under_way:
             found.append("it is being upgraded")
+        if not is_urgent and (closed := self._site.settings.maintenance.closed_until(wall_s())):
+            found.append(f"it restarts only in its next maintenance window, on {closed.local}, unless you add --now")
         try:
             await asyncio.to_thread(lambda: require_startable(core.reloading.running, core.reloading.read()))
         except ConfigError:  # its text is not for every member
@@ -162,7 +164,9 @@ class OwnMove:
 
     async def require_allowed(self, asker: Identity, move: SiteMove) -> None:
         """See ``Moving``."""
-        if move != self._pending(asker):
+        ordered = self._pending(asker)
+        # An older site repeats the order without ``is_urgent``.
+        if ordered is None or replace(move, is_urgent=ordered.is_urgent) != ordered:
             raise Refused("no admin's order for this move is known here")
         allowed = self._site.trust.jurisdictions
         if allowed and move.jurisdiction not in (*allowed, asker.claims.jurisdiction):
@@ -208,7 +212,8 @@ class OwnMove:
         check_place(claims.name, region, claims.tier, place, ())
         after = replace(claims, region=region, jurisdiction=place)
         deletes = await border.deletions(self._core, place) if border.is_crossed(claims, after) else []
-        return {"moves": claims.moves, "waits_for": await self._obstacles(after), "deletes": deletes}
+        obstacles = await self._obstacles(after, is_urgent=arguments.get("now") is True)
+        return {"moves": claims.moves, "waits_for": obstacles, "deletes": deletes}
 
     def checks(self) -> Iterator[Finding]:
         """Whether a move waits."""

@@ -49,8 +49,9 @@ async def plan(core: Core, known: Sequence[Identity], wanted: Mapping[str, Any])
         Refused: the site is too old, or a model's last server or its own work would stop and ``force`` is not set.
     """
     for key, value in wanted.items():
-        if not isinstance(value, bool if key == "force" else str):
-            raise UsageError(f"{key}: expected {'true or false' if key == 'force' else 'text'}")
+        is_flag = key in ("force", "now")
+        if not isinstance(value, bool if is_flag else str):
+            raise UsageError(f"{key}: expected {'true or false' if is_flag else 'text'}")
     site, target = core.site, _find(known, wanted.get("site", ""))
     before, move = target.claims, _draft(site, target, wanted)
     after = moved(before, move)
@@ -78,7 +79,8 @@ async def plan(core: Core, known: Sequence[Identity], wanted: Mapping[str, Any])
         *_settings_notes(site, before, after),
         *([what_stays(after.jurisdiction)] if is_crossed(before, after) else []),
     ]
-    return result | await _ask(core, before, after) | {"bodies": [base64.b64encode(BODIES.pack(move)).decode()]}
+    told = await _ask(core, before, after, is_urgent=move.is_urgent)
+    return result | told | {"bodies": [base64.b64encode(BODIES.pack(move)).decode()]}
 
 
 def _find(known: Sequence[Identity], name: str) -> Identity:
@@ -106,7 +108,7 @@ def _draft(site: Site, target: Identity, wanted: Mapping[str, Any]) -> SiteMove:
             mend=f"replace {aliases[-1]} by {before.name} in {', '.join(_users_of(site, aliases[-1]))}",
         )
     last = max([before.moves, *(one.number for one in site.catalog.of_kind(SiteMove) if one.name == key)])
-    return SiteMove(MOVE, key, last + 1, name, region, tier, place, aliases)
+    return SiteMove(MOVE, key, last + 1, name, region, tier, place, aliases, is_urgent=wanted.get("now", False))
 
 
 def _users_of(site: Site, name: str) -> list[str]:
@@ -160,10 +162,10 @@ def _settings_notes(site: Site, before: Claims, after: Claims) -> Iterator[str]:
             yield f"settings.{body.name} {'begins' if will else 'ceases'} to apply to it{condition}"
 
 
-async def _ask(core: Core, before: Claims, after: Claims) -> Json:
+async def _ask(core: Core, before: Claims, after: Claims, *, is_urgent: bool) -> Json:
     """Return ``deletes`` and ``waits_for`` as the site tells them, or as far as the catalog does if it is off."""
     place = after.jurisdiction
-    arguments = orjson.dumps({"region": after.region, "jurisdiction": place})
+    arguments = orjson.dumps({"region": after.region, "jurisdiction": place, "now": is_urgent})
     try:
         told = await core.questions.ask(before.name, MOVE, arguments)
     except (Unreachable, NotFound):

@@ -7,7 +7,7 @@ from agent.wire.catalog_documents import Body
 from agent.wire.documents.retired_issuer import ID_DIGITS
 from agent.wire.limits import ALIASES_MAX
 from agent.wire.membership_records import Counter, Name
-from agent.wire.messagepack_codec import AtMost
+from agent.wire.messagepack_codec import AtMost, omitted
 
 MOVE: Final = "move"
 
@@ -28,6 +28,8 @@ class SiteMove(Body):
     aliases: Annotated[tuple[Name, ...], AtMost(ALIASES_MAX)] = ()
     is_active: bool = True
     """False cancels the move, unless the site has made it already."""
+    is_urgent: bool = omitted(False)
+    """The site restarts for it also outside its maintenance windows."""
 
 
 def move_name(site: bytes) -> str:

@@ -3,6 +3,7 @@
 import asyncio
 import http.client
 import json
+import time
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing, contextmanager
 from threading import Event
@@ -18,6 +19,7 @@ from released_sites import ReleasedSite, released_program
 from agent.drivers.mesh.certificate_renewal_client import RenewalCalls
 from agent.drivers.network import tls
 from agent.drivers.system import keystore
+from agent.drivers.system.clock import wall_s
 from agent.foundation.errors import Refused
 from agent.wire.documents.site_move import MOVE, SiteMove, move_name
 from agent.wire.membership_records import Endpoint
@@ -345,3 +347,17 @@ class TestWithAnOlderIssuer:
             admin = ("--admin-key", str(hub.identity_dir / "admin.key"))
             assert "too old to certify" in waiting(shop, "rename", "shop", "kehl", "--timeout", "10s", *admin)
             arrives(hub.upgrade(), shop, name="kehl")
+
+
+def test_a_rename_waits_for_the_maintenance_window_unless_it_is_urgent():
+    with that_met({"hub": "DE", "shop": "DE"}) as (hub, shop):
+        window = time.strftime("%H:00-%H:30", time.localtime(wall_s() + 3 * 3600))
+        shop.configure(f'[maintenance]\nwindows = ["{window}"]')
+        shop.cli("reload")
+        hub.cli("site", "rename", "shop", "kehl", "--now")
+        assert "maintenance window" in waiting(hub, "rename", "kehl", "bonn")
+        wait_for(lambda: hub.admin.post("/1/sites/kehl/move")["waits_for"], 30, "the site has the order", [hub, shop])
+        assert claims(shop).name == "kehl"
+        shop.configure('[maintenance]\nwindows = ["00:00-24:00"]')
+        shop.cli("reload")
+        arrives(hub, shop, name="bonn")
