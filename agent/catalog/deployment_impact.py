@@ -22,6 +22,8 @@ class Holder:
     """Whether any version of the model is ready there."""
     refuses: bool
     """Whether it cannot serve the deployed version, or has unloaded it."""
+    is_spared: bool = False
+    """See ``ReplicaCandidate``."""
 
 
 def lose(
@@ -43,7 +45,7 @@ def lose(
     selected = [one for one in sites if selects(deployment, version.residency, one.place, groups)]
     kept = {one.site for one in selected}
     if deployment.replicas and len(having & kept) > deployment.replicas:
-        candidates = [ReplicaCandidate(one.site, one.place.tier, one.capacity) for one in selected]
+        candidates = [ReplicaCandidate(one.site, one.place.tier, one.capacity, one.is_spared) for one in selected]
         kept = set(holders(deployment.model, deployment.replicas, candidates))
     return sorted(one.place.name for one in sites if one.site in having - kept)
 

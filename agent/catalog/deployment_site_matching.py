@@ -68,6 +68,8 @@ class PlacementCandidate:
     """Alive and not draining."""
     refuses: frozenset[bytes] = frozenset()
     """Keys of models that it cannot serve, so that other sites replace it."""
+    is_spared: bool = False
+    """See ``ReplicaCandidate``."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -182,7 +184,7 @@ def chosen_among(
     """Choose the sites for the replicas. A chosen site that lacks resources reports a refusal and is skipped."""
     key = model_key(model.name, model.version)
     candidates = [
-        ReplicaCandidate(one.site, one.place.tier, one.capacity)
+        ReplicaCandidate(one.site, one.place.tier, one.capacity, one.is_spared)
         for one in sites
         if one.is_taking and key not in one.refuses and selects(deployment, model.residency, one.place, groups)
     ]

@@ -1,9 +1,9 @@
 """Chooses the sites for a deployment's replicas, with the same result at every site.
 
 Of the matching sites, those with the highest scores are chosen (rendezvous hashing, Thaler and Ravishankar
-1998; weighted by capacity as in Schindelhauer and Schomaker 2005), edge sites before regional before core. When
-a site leaves, only its own replicas move; a new site takes at most the replicas for which it ranks first. While
-the sites' views differ there may be more or fewer replicas than wanted.
+1998; weighted by capacity as in Schindelhauer and Schomaker 2005), edge sites before regional before core, and
+metered sites last. When a site leaves, only its own replicas move; a new site takes at most the replicas for which
+it ranks first. While the sites' views differ there may be more or fewer replicas than wanted.
 
 Availability affects only which of the allowed sites serve; residency is checked before
 (``catalog/deployment_site_matching.py``).
@@ -34,6 +34,8 @@ class ReplicaCandidate:
     tier: str
     capacity: float
     """Relative capacity; 0: never chosen."""
+    is_spared: bool = False
+    """It pays for its traffic, and is chosen only if there are too few others."""
 
 
 def holders(model: str, replicas: int, candidates: Iterable[ReplicaCandidate]) -> list[SiteId]:
@@ -45,9 +47,11 @@ def holders(model: str, replicas: int, candidates: Iterable[ReplicaCandidate]) -
         candidates: each site once, in any order.
     """
     ranked = sorted(
-        (_tier(one.tier), -_score(one.site, model, one.capacity), one.site) for one in candidates if one.capacity > 0
+        (candidate.is_spared, _tier(candidate.tier), -_score(candidate.site, model, candidate.capacity), candidate.site)
+        for candidate in candidates
+        if candidate.capacity > 0
     )
-    return [site for _, _, site in ranked[:replicas]]
+    return [site for _, _, _, site in ranked[:replicas]]
 
 
 def _tier(name: str) -> int:

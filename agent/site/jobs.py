@@ -164,7 +164,7 @@ class SiteJobContext:
                 job.start: "the parameters that the job starts from",
             }
             what = names.get(missing[0], "the job's packages")
-            reason = f"this site still fetches {what}"
+            reason = self.resting_because or f"this site still fetches {what}"
         reason = reason or ("this site is draining" if self.is_draining else self.resting_because)
         return reason or self._loss_refusal(job) or BEHIND * self.is_behind
 

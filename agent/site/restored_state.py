@@ -134,6 +134,8 @@ class SiteCapabilities:
     """Tags of the wheels that this site's Python can load, the best first."""
     unnamed_s: float = UNNAMED_S
     """How long to keep a blob that nothing refers to."""
+    sources: tuple[str, ...] = ()
+    """Names of the cameras and other sources of streams."""
     transfer_hours: str = ""
     """When models and releases are fetched, as ``TransferHours``; empty: at any time."""
     second_of_day: Callable[[float, str], float] = lambda wall_s, _: wall_s % DAY_S

@@ -274,6 +274,8 @@ class Site:
             abilities=settings.abilities,
             permission=self.code_permission,
             transfers=transfers,
+            lost_s=stored.lost_s,
+            sources=lambda: self.settings.sources,
             rng=rng,
             emit=self.emit,
             ask=self.ask,
@@ -872,7 +874,7 @@ class Site:
                         continue
                     self._outbox.append(Ask(call, site, member.record.endpoint, message, timeout_s))
                 case job.FetchBlob():
-                    self.site_blobs.fetch_for_job(effect)
+                    self.site_blobs.fetch_for_job(effect, now)
                 case job.Label():
                     self.site_blobs.label(effect)
                 case job.ForgetBlob(digest):

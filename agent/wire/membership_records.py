@@ -222,6 +222,8 @@ class Feature(IntFlag):
     """It reads a ``StandingJob``, and takes a job's model through the rollout of its deployment."""
     STANDING_TREES = 32768
     """It reads ``StandingTrees``."""
+    SPARES_METERED = STANDING_TREES
+    """It places replicas at metered sites last."""
     STANDBYS = STANDING_TREES
     """It copies the state of a committee of one, and follows committees that change their size."""
     CONTRACTS = STANDING_TREES

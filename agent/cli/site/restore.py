@@ -191,8 +191,8 @@ def _print_result(
     not_back = [kind.row("restore") for kind in lacking if kind.restore.text]
     if found.membership.link == "metered" and found.membership.transfers and not LOCAL_MODELS.files(found):
         print(
-            f"atoll: WARNING: this metered site fetches its models only at {found.membership.transfers}, and its"
-            " streams wait for them; once it runs, `atoll model load NAME` fetches one at once",
+            "atoll: this metered site fetches the models of its streams at once, and other models only at"
+            f" {found.membership.transfers}; once it runs, `atoll model load NAME` fetches one earlier",
             file=sys.stderr,
         )
     if restored := ", ".join(about["samples_locked"]):

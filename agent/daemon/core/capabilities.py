@@ -43,6 +43,7 @@ def capabilities(settings: SiteSettings, hardware: Hardware, program: Program) -
         package_advice=package_advice,
         wheel_tags=wheel_tags(),
         jobs_kept=settings.training.jobs_kept,
+        sources=tuple(settings.sources),
         transfer_hours=settings.membership.transfers if settings.membership.link == "metered" else "",
         second_of_day=second_of_day,
         program=program,

@@ -194,9 +194,12 @@ class AdminCode:
             leads.of_job(user) if isinstance(user, Job) else leads.of_model(user)
         )
         sources = [RemoteBlobs(self.mesh, one, members[one].record.endpoint) for one in holders]
+        metered = {
+            source.name for source, holder in zip(sources, holders, strict=True) if members[holder].record.is_metered
+        }
         try:
             async with asyncio.timeout(FETCH_S):
-                await self.blobs.fetch(digest, sources, BUNDLE_BYTES_MAX)
+                await self.blobs.fetch(digest, sources, BUNDLE_BYTES_MAX, metered)
         except (TimeoutError, Unreachable):
             raise Unreachable(
                 f"code {short} is not here yet",

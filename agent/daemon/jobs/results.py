@@ -23,7 +23,7 @@ from agent.federation.state.effect_queue import sources
 from agent.federation.state.events import Observed
 from agent.federation.state.job_register_transitions import NO_FINDINGS, JobValue
 from agent.foundation.errors import AtollError, Corruption, NotFound, Refused, Unreachable
-from agent.foundation.ids import Digest, JobId
+from agent.foundation.ids import Digest, JobId, short
 from agent.site.site_events_and_effects import BlobDamaged, BlobStored
 from agent.training.trainer_messages import LocalData
 from agent.wire.catalog_documents import Job
@@ -181,14 +181,16 @@ class AdminJobResults:
             one: member.record for one, member in site.swim.members().items() if member.state in ("alive", "suspect")
         }
         first = () if machine.value is None else (machine.value.aggregator,)
-        order = sources((*first, *machine.holders), dict.fromkeys(records, 0.0), site.me)
+        others = sorted(records, key=lambda other: records[other].is_metered)
+        order = sources((*first, *machine.holders), dict.fromkeys(others, 0.0), site.me)
         if not order:
             raise Unreachable(
                 f"the result of {machine.job.id} is not here, and no other site is alive",
                 mend="run the command at a site that took part, or when one is back",
             )
         remote = [RemoteBlobs(self._mesh, one, records[one].endpoint) for one in order]
-        path = await self._blobs.fetch(digest, remote)
+        metered = {short(holder) for holder in order if records[holder].is_metered}
+        path = await self._blobs.fetch(digest, remote, metered=metered)
         self._driver.feed(BlobStored(digest))
         return path
 

@@ -138,6 +138,7 @@ class AdminPublishing:
                 any(k in keys and item.stage == "ready" for k, item in items.items()),
                 (key in items and items[key].stage == "refused")
                 or site.site_blobs.overrides.is_unloaded(model, version),
+                site.site_blobs.index.is_spared(site.swim.record),
             )
         ]
         for member in site.swim.members().values():
@@ -153,6 +154,7 @@ class AdminPublishing:
                         member.state == "alive",
                         serves,
                         refuses,
+                        site.site_blobs.index.is_spared(member.record),
                     )
                 )
         return found

@@ -125,7 +125,7 @@ class BlobFetch:
 
     def add(self, sources: Sequence[ChunkSource], metered: Container[str] = ()) -> None:
         """Add sources; ``metered``: the names of those that pay for their traffic."""
-        for source in sources:
+        for source in sorted(sources, key=lambda source: source.name in metered):
             if source.name not in self._sources and len(self._sources) < SOURCES_MAX:
                 self._sources[source.name] = source
                 if source.name in metered:

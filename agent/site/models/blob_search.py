@@ -78,6 +78,8 @@ class _Search:
     """The sources of the last try."""
     has_tried_holders: bool = False
     unasked: deque[SiteId] = field(default_factory=deque)
+    found: list[SiteId] = field(default_factory=list)
+    """The asked sites that have the blob. The search goes on while all of them are metered."""
     open_calls: int = 0
     is_last_try: bool = False
 
@@ -242,8 +244,8 @@ class BlobSearch:
             for site in self._living([search.unasked.popleft()]):
                 search.open_calls += 1
                 self.ask_if_held(site, digest, partial(self._answered, digest, search, site))
-        if not search.open_calls:  # this fetch gives the reason for the operator
-            self._try_last(digest, search, search.sources)
+        if not search.open_calls:  # if nobody has it, this fetch gives the reason for the operator
+            self._try_last(digest, search, search.found or search.sources)
 
     def _answered(self, digest: Digest, search: _Search, site: SiteId, _now: float, *, is_held: bool) -> None:
         search.open_calls -= 1
@@ -252,8 +254,12 @@ class BlobSearch:
         if is_held:
             if digest in self._asked:
                 self._asked[digest].holders.append(site)
-            self._try_last(digest, search, [site])
+            search.found.append(site)
+        if any(not self._is_metered(holder) for holder in self._living(search.found)):
+            self._try_last(digest, search, search.found[::-1])
         else:
+            if search.found:  # one metered holder is enough
+                search.unasked = deque(filterfalse(self._is_metered, self._living(search.unasked)))
             self._ask_next(digest, search)
 
     def _guesses(self, leads: Leads) -> list[SiteId]:

@@ -103,6 +103,8 @@ class SiteModels:
         self._transfers = transfers
         self._asked_for: set[bytes] = set()
         """Models that the operator wants at once, whatever the hour."""
+        self.needed_at_once: set[bytes] = set()
+        """Models without which a restored site's streams are blind; they do not wait either."""
         self.permission = permission or CodePermission({}, lambda _: None)
         self._accuracy_required = accuracy_required
         self._is_held, self._fetch, self._crashes = is_held, fetch, crashes
@@ -133,6 +135,8 @@ class SiteModels:
             elif item.unable and key not in unable:
                 item.stage, item.reason = "fetching", ""
             item.unable = unable.get(key, "")
+            if item.is_put_off and key in self.needed_at_once:
+                item.retry_at = now
         return [*effects, *self.advance(now)]
 
     def advance(self, now: float) -> list[SiteEffect]:
@@ -167,9 +171,13 @@ class SiteModels:
         else:
             item.is_damaged = True
 
+    def paused_for_s(self, key: bytes, now: float) -> float:
+        """Seconds until a model may be fetched."""
+        return 0.0 if key in self._asked_for or key in self.needed_at_once else self._transfers.closed_for_s(now)
+
     def _must_wait(self, key: bytes, item: ModelState, now: float) -> bool:
         """Whether to fetch a model only later, because traffic is expensive."""
-        closed_s = 0.0 if key in self._asked_for else self._transfers.closed_for_s(now)
+        closed_s = self.paused_for_s(key, now)
         if not closed_s:
             if item.is_put_off:
                 item.reason, item.is_put_off = "", False
@@ -186,9 +194,9 @@ class SiteModels:
                 item.retry_at = now + self._transfers.closed_for_s(now)
 
     def must_pause(self, digest: Digest, now: float) -> bool:
-        """Whether the hours for transfers have ended, and the operator has not asked for a model with this file."""
-        asked_for = (self.items[key].version for key in self._asked_for if key in self.items)
-        return self._transfers.closed_for_s(now) > 0 and not any(digest in version.blobs for version in asked_for)
+        """Whether the hours for transfers have ended, and no model with this file is wanted at once."""
+        urgent = (self.items[key].version for key in self._asked_for | self.needed_at_once if key in self.items)
+        return self._transfers.closed_for_s(now) > 0 and not any(digest in version.blobs for version in urgent)
 
     def _load(self, key: bytes, item: ModelState) -> list[SiteEffect]:
         """Have a model loaded whose files are here, or refuse it."""

@@ -11,7 +11,7 @@ from agent.identity.known_identities import KnownIdentities
 from agent.membership.member import REACHABLE, Member
 from agent.membership.member_addresses import has_one_port, is_reachable
 from agent.membership.swim import Swim
-from agent.wire.membership_records import RolloutProgress, SiteRecord, Stage
+from agent.wire.membership_records import Feature, RolloutProgress, SiteRecord, Stage
 
 K = TypeVar("K")
 _NO_KEYS = frozenset[bytes]()
@@ -22,6 +22,7 @@ class _Entry:
     ready: frozenset[bytes] = _NO_KEYS
     trials: tuple[RolloutProgress, ...] = ()
     is_older: bool = False
+    ignores_metering: bool = False
     presence: tuple[object, ...] = ()
     """All that decides whether rollouts wait for it."""
     fitness: tuple[object, ...] = ()
@@ -52,7 +53,7 @@ class MemberIndex:
         self._serving = Counter[bytes]()
         self._trials: dict[bytes, dict[SiteId, RolloutProgress]] = {}
         self._stages = Counter[tuple[bytes, Stage]]()
-        self._older = 0
+        self._older = self._ignoring_metering = 0
         self.ready_changes = 0
         """How often ``ready`` has changed."""
         self.changed_for_rollouts: set[SiteId] = set()
@@ -69,6 +70,15 @@ class MemberIndex:
     def has_older(self) -> bool:
         """See ``member_addresses.has_older``."""
         return self._older > 0
+
+    @property
+    def all_spare_metered(self) -> bool:
+        """Whether every living member places replicas at metered sites last."""
+        return not self._ignoring_metering
+
+    def is_spared(self, record: SiteRecord) -> bool:
+        """Whether a site gets replicas last. All must agree on that, or an older site would not take its place."""
+        return record.is_metered and self.all_spare_metered
 
     def trials(self, rollout: bytes) -> Mapping[SiteId, RolloutProgress]:
         """What each member announced about a rollout, dead ones included."""
@@ -88,6 +98,7 @@ class MemberIndex:
         else:
             self._entries[site] = after
         self._older += after.is_older - before.is_older
+        self._ignoring_metering += after.ignores_metering - before.ignores_metering
         if before.ready is not after.ready:
             came, went = after.ready - before.ready, before.ready - after.ready
             if _recount(self._serving, came, went):
@@ -143,7 +154,7 @@ def _recount(counts: Counter[K], came: Iterable[K], went: Iterable[K]) -> bool:
 
 
 def _fitness(record: SiteRecord) -> tuple[object, ...]:
-    return record.status, record.capacity, record.closed, is_reachable(record)
+    return record.status, record.capacity, record.closed, is_reachable(record), record.is_metered
 
 
 def _entry_of(member: Member | None, identity: Identity | None) -> _Entry:
@@ -151,11 +162,13 @@ def _entry_of(member: Member | None, identity: Identity | None) -> _Entry:
         return _NOBODY
     record, is_living = member.record, member.state in REACHABLE
     is_older = is_living and not has_one_port(record)
+    ignores_metering = is_living and not record.features & Feature.SPARES_METERED.value
     claims = None if identity is None else identity.claims
     return _Entry(
         member.ready if member.state == "alive" else _NO_KEYS,
         record.trials,
         is_older,
+        ignores_metering,
         (member.state, record.status, claims),
-        (is_living, is_older, _fitness(record), member.refused, claims),
+        (is_living, is_older, ignores_metering, _fitness(record), member.refused, claims),
     )

@@ -49,12 +49,13 @@ from agent.site.site_events_and_effects import (
     LoadMeasured,
     ModelOverridden,
     Noted,
+    PauseFetch,
     Persist,
     Resolved,
     SiteEffect,
 )
 from agent.site.transfer_hours import TransferHours
-from agent.wire.catalog_documents import ModelVersion
+from agent.wire.catalog_documents import Job, ModelVersion
 from agent.wire.gateway_control_messages import model_key
 from agent.wire.limits import BLOB_BYTES_MAX
 from agent.wire.membership_records import Device, Served, Stage
@@ -89,6 +90,8 @@ class SiteBlobs:
         abilities: Abilities,
         permission: CodePermission,
         transfers: TransferHours,
+        lost_s: float,
+        sources: Callable[[], Collection[str]],
         rng: Random,
         emit: Callable[[SiteEffect], None],
         ask: AskSite,
@@ -96,11 +99,12 @@ class SiteBlobs:
     ) -> None:
         """``emit`` takes effects in order; ``update_record`` changes this site's record.
 
-        ``rollouts``: state from the database, by model.
+        ``rollouts``: state from the database, by model. ``lost_s``: see ``StoredState``. ``sources``: of streams.
         """
         self._catalog, self._swim = catalog, swim
         self._identities, self._site_jobs = identities, site_jobs
         self._emit, self._update_record = emit, update_record
+        self._transfers, self._lost_s, self._sources = transfers, lost_s, sources
         self.held = held
         self.damaged_here: set[Digest] = set()
         """Complete blobs that are damaged on this site's disk and were not fetched again yet."""
@@ -161,6 +165,11 @@ class SiteBlobs:
             blobs = [one for one in version.blobs if not (version.kind.is_attached and one in self.labels)]
             self.labels.update(dict.fromkeys(blobs, version.residency))
         self._label_models(self.held)
+        if self._lost_s and self._transfers.text:
+            from agent.site.models.models_after_restore import needed_at_once  # noqa: PLC0415 - few sites need it
+
+            needed = needed_at_once(self._catalog, self.versions, versions, self._sources(), self._lost_s)
+            self.site_models.needed_at_once = needed
         for effect in self.site_models.want(versions, now, unable(placed)):
             self._emit(effect)
         self.serving_changed(now)
@@ -348,13 +357,26 @@ class SiteBlobs:
         self.serving_changed(now)
 
     # --- blobs -----------------------------------------------------------------------------------
-    def fetch_for_job(self, wanted: job.FetchBlob) -> None:
+    def fetch_for_job(self, wanted: job.FetchBlob, now: float) -> None:
         """Fetch a blob as a job asks."""
         if wanted.submitted_with is None:
             self.search.fetch(wanted.digest, wanted.sources, wanted.bytes_max)
+            return
+        must_pause = partial(self._must_pause_for_job, wanted.submitted_with, wanted.digest)
+        if must_pause(now):
+            self._emit(PauseFetch(wanted.digest))  # the job tries again
         else:
-            leads = self.leads.of_job(wanted.submitted_with)
-            self.search.find(wanted.digest, leads, wanted.bytes_max)
+            self.search.find(wanted.digest, self.leads.of_job(wanted.submitted_with), wanted.bytes_max, must_pause)
+
+    def _must_pause_for_job(self, submitted: Job, digest: Digest, now: float) -> bool:
+        """Whether a large file of a job waits for the hours for transfers, as training does.
+
+        The code is small and must be read to be approved. A site that leads the job would hold up all others.
+        """
+        if digest == submitted.code or not self.site_models.must_pause(digest, now):
+            return False
+        machine, me = self._site_jobs.machines.get(submitted.id), self._swim.record.site
+        return machine is None or (machine.aggregation is None and me not in machine.register.members)
 
     def stored(self, digest: Digest, now: float) -> None:
         """A blob is complete: label it, and continue with the models that need it."""

@@ -26,7 +26,7 @@ class ReplicaShortlists:
         self._candidates: dict[SiteId, PlacementCandidate] = {}
         self._lists: dict[str, dict[_Wanted, list[SiteId]]] = {}
         """By model."""
-        self._valid_for = (index.has_older, identities.groups)
+        self._valid_for = (index.has_older, index.all_spare_metered, identities.groups)
 
     def takes_replicas(self, record: SiteRecord) -> bool:
         """Whether a member can get replicas.
@@ -49,8 +49,8 @@ class ReplicaShortlists:
 
     def _catch_up(self) -> None:
         changed, groups = self._index.changed_for_replicas, self._identities.groups
-        if self._valid_for != (self._index.has_older, groups):
-            self._valid_for = (self._index.has_older, groups)
+        if self._valid_for != (rules := (self._index.has_older, self._index.all_spare_metered, groups)):
+            self._valid_for = rules
             self._lists.clear()
             changed.update(self._swim.members())
         if not changed:
@@ -78,4 +78,5 @@ class ReplicaShortlists:
             member.record.capacity,
             self.takes_replicas(member.record),
             refuses=member.refused,
+            is_spared=self._index.is_spared(member.record),
         )

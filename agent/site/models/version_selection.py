@@ -139,8 +139,8 @@ class ModelVersions:
         ``name``: only the deployment of this model.
         """
         record = self._swim.record
-        is_taking = self._shortlists.takes_replicas(record)
-        me = PlacementCandidate(record.site, place_of(self._claims), record.capacity, is_taking)
+        is_taking, is_spared = self._shortlists.takes_replicas(record), self._index.is_spared(record)
+        me = PlacementCandidate(record.site, place_of(self._claims), record.capacity, is_taking, is_spared=is_spared)
         deployed = self._rollouts.deployed
         catalog = deployed if as_written else RolloutCatalog(deployed, self._rollouts)
         return placements(catalog, me, self._shortlists.of, self.abilities, self._identities.groups, name=name)

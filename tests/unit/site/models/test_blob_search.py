@@ -10,6 +10,7 @@ from types import SimpleNamespace
 
 import pytest
 
+from agent.federation.state.events import FetchBlob
 from agent.foundation.ids import Digest, SiteId
 from agent.site.models.blob_search import SOURCES_MAX, BlobSearch, Leads
 from agent.site.site_events_and_effects import BlobStored, CallEnded, PauseFetch, Submitted
@@ -152,6 +153,18 @@ def test_a_holder_that_answers_but_sends_nothing_does_not_hide_another() -> None
     assert me in crowd.held_at
 
 
+@pytest.mark.parametrize("has_wired_holder", [True, False])
+def test_a_metered_holder_ends_a_search_only_if_no_other_site_has_the_file(has_wired_holder):
+    crowd = Crowd(40)
+    metered, wired, me = crowd.ids[0], crowd.ids[30], crowd.ids[39]
+    crowd.members[metered].record = SimpleNamespace(endpoint=None, is_metered=True, closed=0)
+    crowd.held_at |= dict.fromkeys([metered, wired] if has_wired_holder else [metered], 0.0)
+    crowd.find(me, Leads(()))
+    crowd.run()
+    assert me in crowd.held_at
+    assert crowd.readers[wired] == has_wired_holder
+
+
 # --- whole sites ---------------------------------------------------------------------------------
 def tell(world: World, nodes: list[Node], *bodies: Body) -> None:
     documents = tuple(map(world.keys.document, bodies))
@@ -206,3 +219,21 @@ def test_a_fetch_finds_the_wired_origin_among_metered_holders_and_pauses_when_it
         search.woke(now := search.wake_at())
     assert (now, effects) == (60, [PauseFetch(BLOB)])
     assert not search.goes_on(BLOB, now)
+
+
+def test_a_metered_site_fetches_the_code_of_a_job_at_once_and_its_base_at_night():
+    world, clock = World(), SimpleNamespace(hour=12)
+    hub = world.add()
+    shop = world.add(transfer_hours="22:00-06:00", second_of_day=lambda *_: clock.hour * 3600)
+    world.meet(shop, hub)
+    job = replace(a_job("j-12345678", hub.site.me), code=b"c" * 32, base=BLOB)
+    led = replace(a_job("j-87654321", shop.site.me), code=job.code, base=b"l" * 32)
+    tell(world, [shop], job, led)
+
+    def is_fetched(digest, submitted):
+        shop.site.site_blobs.fetch_for_job(FetchBlob(digest, (), 100, submitted), world.now)
+        return digest in shop.site.site_blobs.search._searches
+
+    assert [is_fetched(job.code, job), is_fetched(BLOB, job), is_fetched(led.base, led)] == [True, False, True]
+    clock.hour = 23
+    assert is_fetched(BLOB, job)

@@ -10,7 +10,16 @@ from agent.catalog.rollout import rollout_id
 from agent.site.site_events_and_effects import CallReceived
 from agent.wire.catalog_documents import Rollout
 from agent.wire.gateway_control_messages import model_key
-from agent.wire.membership_records import STATEMENTS, Endpoint, RolloutProgress, Served, Signed, SiteRecord, Stage
+from agent.wire.membership_records import (
+    STATEMENTS,
+    Endpoint,
+    Feature,
+    RolloutProgress,
+    Served,
+    Signed,
+    SiteRecord,
+    Stage,
+)
 from agent.wire.mesh_calls import Introduction, Push
 from tests.unit.site.sites_of_one_cluster import World, deployment, model
 
@@ -83,3 +92,22 @@ def test_a_record_that_changes_nothing_for_this_site_causes_no_placement_and_no_
     assert blobs.wake_at() == float("inf")
     around.change(1, status="draining")
     assert blobs.wake_at() <= around.world.now + 1.0
+
+
+def test_metered_sites_get_replicas_last_once_no_member_is_older():
+    around = Surrounded(4)
+    new = {"features": int(Feature.SPARES_METERED)}
+    strong_but_metered = {"is_metered": True, "capacity": 1000.0} | new
+
+    def holders():
+        return around.site.versions.placements()[1].holders
+
+    around.change(0, **strong_but_metered)
+    around.change(1, **new)
+    around.change(2, **new)
+    assert around.keys[0].site in holders()  # as the older member 3 expects
+    around.change(3, **new)
+    assert around.keys[0].site not in holders()
+    around.change(1, status="draining", **new)
+    around.change(2, status="draining", **new)
+    assert holders()[2] == around.keys[0].site
