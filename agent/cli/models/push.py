@@ -4,7 +4,7 @@ import argparse
 import contextlib
 import sys
 import time
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass, replace
 from functools import partial
 from io import BytesIO
@@ -82,6 +82,12 @@ class Readiness:
         if self.replicas:
             return ()
         return tuple(place for place in self.places if place["state"] in ("refused", "unloaded"))
+
+    def lacks_only(self, sites: set[str]) -> bool:
+        """Whether it would be settled if these sites were ready."""
+        others = [place for place in self.places if place["name"] not in sites]
+        places = (*others, *({"name": name, "state": "ready"} for name in sites))
+        return replace(self, places=places, missing=tuple({*self.missing} - sites)).is_settled
 
     def __str__(self) -> str:
         """One line for a person."""
@@ -351,6 +357,7 @@ def _wait(
     version: ModelVersion,
 ) -> int:
     before, progress = time.monotonic(), PushProgress(client, version, is_quiet=args.json)
+    paused: list[str] = []
     while True:
         asked_at = time.monotonic()
         answer = client.get("/1/models", model=args.name)
@@ -359,23 +366,27 @@ def _wait(
         places = _places(answer, args.name, args.version)
         state = _readiness(places, expected, deployment, version)
         took_s = time.monotonic() - before
-        if state.is_settled or took_s > args.timeout:
+        if state.is_settled:
             break
-        progress.print_if_due()
+        progress.update(is_last=took_s > args.timeout)
+        late = progress.paused_beyond(0 if args.allow_paused else args.timeout - took_s) & {*expected}
+        paused = sorted(late) if state.lacks_only(late) else []
+        if paused or took_s > args.timeout:
+            break
         time.sleep(pause_s)  # only this command waits
     if args.json:
         digest = version.manifest.hex()
         is_ready = state.is_settled and not state.refused
-        print_json({"digest": digest, "ready": is_ready, "sites": list(places)})
-    for place in places:
-        if place["state"] == "unloaded" and place["name"] in expected and place not in state.refused:
-            print(f"atoll: {clean(place['name'])} does not serve it: {clean(place['reason'])}", file=sys.stderr)
+        print_json({"digest": digest, "ready": is_ready, "sites": list(places), "paused": paused})
+    _print_unloaded(place for place in places if place["name"] in expected and place not in state.refused)
     for place in state.refused:
         refusal = _refusal(client, place, f"{args.name}:{args.version}")
         if APPROVES not in refusal.why:
             raise refusal
         print(f"atoll: {clean(place['name'])} does not serve it yet: {refusal.why}", file=sys.stderr)
-    if not state.is_settled:
+    if paused:
+        _report_paused(args, paused, progress)
+    elif not state.is_settled:
         raise AtollError(
             f"{args.name}:{args.version} is not ready everywhere after {span(args.timeout)}",
             why="; ".join(filter(None, (str(state), progress.line()))),
@@ -386,6 +397,25 @@ def _wait(
     if ready and not args.json:
         print(f"ready after {took_s:.1f} s: {abridged(ready, ROWS_MAX)}")
     return 0
+
+
+def _print_unloaded(places: Iterable[dict[str, Any]]) -> None:
+    for place in places:
+        if place["state"] == "unloaded":
+            print(f"atoll: {clean(place['name'])} does not serve it: {clean(place['reason'])}", file=sys.stderr)
+
+
+def _report_paused(args: argparse.Namespace, paused: Sequence[str], progress: PushProgress) -> None:
+    """Name the sites that wait for their hours. That fails by default: scripts take exit code 0 for "ready"."""
+    names = abridged([*map(clean, paused)], NAMES_SHOWN_MAX)
+    if not args.allow_paused:
+        raise AtollError(
+            f"{args.name}:{args.version} is not ready everywhere: the hours for transfers at {names} begin only after"
+            f" the timeout of {span(args.timeout)}",
+            why=progress.line(),
+            mend="--allow-paused counts this as success; check later with `atoll model status`",
+        )
+    print(f"atoll: {names} will fetch it in the hours for transfers; see atoll model status", file=sys.stderr)
 
 
 def _refusal(client: AdminClient, place: dict[str, Any], model: str) -> AtollError:

@@ -19,27 +19,39 @@ class PushProgress:
     def __init__(self, client: AdminClient, version: ModelVersion, *, is_quiet: bool) -> None:
         self._client, self._version, self._is_quiet = client, version, is_quiet
         self._shown, self._asked_at = "", time.monotonic()
+        self._rows: list[Json] = []
 
     def line(self) -> str:
         """Return the progress of each site that still downloads."""
-        progress = progress_by_site(self._client, "model", self._version.name, self._version.version)
-        return abridged([f"{site} has {text}" for site, text in progress.items()], SITES_SHOWN_MAX)
+        return abridged([f"{row['site']} has {progress_of(row)}" for row in self._rows], SITES_SHOWN_MAX)
 
-    def print_if_due(self) -> None:
-        """Print the line after each ``PAUSE_S``, if it has changed."""
-        if not self._is_quiet and time.monotonic() >= self._asked_at + PAUSE_S:
-            if (line := self.line()) not in ("", self._shown):
+    def paused_beyond(self, seconds: float) -> set[str]:
+        """Return the sites whose hours for transfers begin more than ``seconds`` from now."""
+        least_s = seconds + time.monotonic() - self._asked_at
+        return {
+            row["site"] for row in self._rows if isinstance(left_s := row.get("resumes_in_s"), int) and left_s > least_s
+        }
+
+    def update(self, *, is_last: bool) -> None:
+        """Ask again after each ``PAUSE_S`` and at the end, and print the line if it has changed."""
+        if is_last or time.monotonic() >= self._asked_at + PAUSE_S:
+            self._rows = _downloads(self._client, "model", self._version.name, self._version.version)
+            if (line := self.line()) not in ("", self._shown) and not (self._is_quiet or is_last):
                 print(line, file=sys.stderr)
             self._shown, self._asked_at = line, time.monotonic()
 
 
 def progress_by_site(client: AdminClient, kind: str, name: str, version: str) -> dict[str, str]:
     """Return ``progress_of`` each site that downloads this version; nothing if the agent is too old to know."""
+    return {row["site"]: progress_of(row) for row in _downloads(client, kind, name, version)}
+
+
+def _downloads(client: AdminClient, kind: str, name: str, version: str) -> list[Json]:
     try:
         rows = client.get("/1/downloads", kind=kind, name=name)["downloads"]
     except AtollError:
-        return {}
-    return {row["site"]: progress_of(row) for row in rows if row["version"] == version}
+        return []
+    return [row for row in rows if row["version"] == version]
 
 
 def progress_of(row: Json) -> str:

@@ -46,7 +46,10 @@ class Downloads:
         self._asking = asyncio.Lock()
 
     async def answer(self, _: Mapping[str, Any], by: str) -> Json:  # noqa: ARG002 - the same for all
-        """Answer with ``downloads``, which have the keys of ``_TYPES``; ``waits_for_hours`` is empty unless paused."""
+        """Answer with ``downloads``, which have the keys of ``_TYPES``; ``waits_for_hours`` is empty unless paused.
+
+        A paused model also has ``resumes_in_s``.
+        """
         site, rows = self._site, []
 
         async def add(kind: str, name: str, version: str, files: Iterable[Digest], total: int, *, waits: bool) -> None:
@@ -57,6 +60,9 @@ class Downloads:
         for item in [item for item in site.site_models.items.values() if item.needs_fetch][:MODELS_TOLD_MAX]:
             model = item.version
             await add("model", model.name, model.version, model.blobs, model.bytes, waits=item.is_put_off)
+            if item.is_put_off:
+                key = model_key(model.name, model.version)
+                rows[-1]["resumes_in_s"] = int(site.site_models.paused_for_s(key, monotonic_s()))
         if missing := site.upgrade.missing_package(monotonic_s()):
             release, build, waits = missing
             await add(release.kind, release.name, release.version, [build.manifest], build.bytes, waits=waits)

@@ -32,7 +32,8 @@ async def test_the_progress_of_each_site_is_shown_in_the_terminal_and_the_web_ui
             hub.cli(*push, "--no-wait")
             wait_for(lambda: 0 < fetched()["shop"] < MAGIKA.stat().st_size, 60, "a part has arrived", [hub, shop])
             wait_for(lambda: fetched()["van"] == 0, 60, "the van waits", [hub, van])
-            waited = hub.cli(*push, "--timeout", "5", ok=False).stderr
+            waited = hub.cli(*push, "--timeout", "5", "--allow-paused", ok=False).stderr
+            assert "is not ready everywhere after" in waited  # the shop is slow, not paused
             assert re.search(rf"van has 0 B of .* paused until its hours {hours}", waited)
             async with aiohttp.ClientSession() as http:
                 browser = await Chromium.start(http, tmp_path)
@@ -44,6 +45,10 @@ async def test_the_progress_of_each_site_is_shown_in_the_terminal_and_the_web_ui
                     await browser.until(f"document.querySelector('.downloads').innerText.includes('{hours}')")
                     hub.configure()
                     hub.cli("reload")
+                    ended = hub.cli(*push, "--timeout", "1h", ok=False)
+                    assert (ended.returncode, "at van begin only after" in ended.stderr) == (1, True)
+                    allowed = hub.json(*push, "--allow-paused")
+                    assert (allowed["ready"], allowed["paused"]) == (False, ["van"])
                     van.cli("model", "load", "types:1")
                     wait_for(lambda: fetched() == dict.fromkeys(("hub", "shop", "van")), 60, "all have it", [shop, van])
                     await browser.until("document.querySelector('.downloads').hidden")
