@@ -70,8 +70,8 @@ def main() -> int:
     tables: dict[str, list[Row]] = {}
     with contextlib.ExitStack() as stack:
         idle = IdleShops(stack.enter_context(internet())) if "idle" in parts else None
-        if "punching" in parts:
-            tables["hole punching"] = _punching()
+        apart = (("punching", "hole punching", _punching), ("counter", "traffic counter", _counter))
+        tables |= {title: measure() for part, title, measure in apart if part in parts}
         if idle:
             idle.begin()
         if {"requests", "failover", "deaths"} & set(parts):
@@ -85,9 +85,6 @@ def main() -> int:
                     tables["loss of power"] = cluster.deaths(runs)
         if idle:
             tables["idle on a metered link"] = idle.end()
-    if "counter" in parts:
-        with internet() as net:
-            tables["traffic counter"] = IdleShops(net).counter_accuracy()
     if asked.quick:
         show(one for rows in tables.values() for one in rows)
     else:
@@ -346,6 +343,11 @@ def _punching() -> list[Row]:
             Client(path, LARGE_BYTES).took_s()
             direct += hub.machine.traffic_bytes() - before < LARGE_BYTES
     return [row(f"direct connections in {len(paths)} tries", direct, "", 19, is_least=True)]
+
+
+def _counter() -> list[Row]:
+    with internet() as net:
+        return IdleShops(net).counter_accuracy()
 
 
 class IdleShops:
