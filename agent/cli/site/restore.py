@@ -224,6 +224,7 @@ def _print_result(
         print(f"check      {row['text']}")
     print("first      make sure that the old machine does not run: two sites with one identity")
     print("           exclude each other")
+    print("           if the hub was replaced since, add the new one's address to [discovery] seeds")
     if is_packaged(config):
         print("next       systemctl enable --now atoll")
     else:
