@@ -18,13 +18,15 @@ from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 from typing import Final, Literal, TypeAlias
 
+from agent.wire.catalog_documents import Job
 from agent.wire.origin import Origin
 from agent.wire.residency_matching import Group, is_within
 
-Detail: TypeAlias = Literal["figures", "load", "samples", "quotes"]
+Detail: TypeAlias = Literal["figures", "load", "verdict", "samples", "quotes"]
 """``figures``: counts, times, and whether a warning is on. ``samples``: what a data set has collected, with its labels.
 ``quotes``: any other text that may repeat data, such as an error or the name of a file. ``load``: figures about
-requests to models. Viewers get them under a floor too, as the site's applications do."""
+requests to models. Viewers get them under a floor too, as the site's applications do. ``verdict``: whether a version
+has proved better on the samples, which a floor allows too."""
 WITHHELD: Final = "withheld because of a residency or a privacy floor"
 
 
@@ -44,7 +46,8 @@ class Recipient:
         if self.kind in ("operator", "admin", "alert receiver") or (self.kind, detail) == ("viewer", "load"):
             return True
         return all(
-            not origin.has_floor and (self.kind == "viewer" or may_be_in(self.jurisdiction, [origin], self.groups))
+            (detail == "verdict" or not origin.has_floor)
+            and (self.kind == "viewer" or may_be_in(self.jurisdiction, [origin], self.groups))
             for origin in origins
         )
 
@@ -59,3 +62,8 @@ ANYONE: Final = Recipient("elsewhere")
 def may_be_in(jurisdiction: str, origins: Iterable[Origin], groups: Sequence[Group]) -> bool:
     """Whether the residency of every origin allows ``jurisdiction``."""
     return all(is_within(jurisdiction, origin.residency, groups) for origin in origins)
+
+
+def job_origins(job: Job) -> list[Origin]:
+    """Return the origin of a job's figures. ``egress_policy`` has applied the floors where the rows are."""
+    return [Origin("dataset", job.dataset, job.residency)]

@@ -24,6 +24,7 @@ from agent.wire.membership_records import (
 from agent.wire.messagepack_codec import AtMost, Length, Range, Tagged
 from agent.wire.model_inventory import find_model
 from agent.wire.model_kinds import KINDS, ONNX, ModelKind
+from agent.wire.origin import ORIGINS_MAX, Origin
 from agent.wire.residency_matching import GROUPS_MAX, Group, RulesDigest
 from agent.wire.worker_messages import LivenessCheck, ModelKey, Pong, Text
 
@@ -646,6 +647,8 @@ class RequestsEnded:
     took_ms: Counter
     models: Annotated[tuple[tuple[str, Requests, Requests], ...], AtMost(ENDED_MODELS_MAX)]
     """The name or ``WHOLE_SITE``, the requests of this site's applications, and those of other sites."""
+    origins: Annotated[tuple[Origin, ...], AtMost(ORIGINS_MAX)] = ()
+    """The labels of the requests that were run or forwarded."""
 
 
 TO_GATEWAY = Tagged(

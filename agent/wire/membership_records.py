@@ -157,6 +157,8 @@ class RolloutProgress:
     """It begins only in a maintenance window. Until then the stage is ``UNABLE``, for the same reason."""
     window_at_s: Annotated[int, Range(0, 2**37)] = omitted(0)
     """Unix time of the window that it waits for; 0: not told."""
+    is_withheld: bool = omitted(False)
+    """``comparison`` says nothing, because the samples have a residency."""
 
     @property
     def waits_for_window(self) -> bool:

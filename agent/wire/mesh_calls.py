@@ -816,40 +816,43 @@ Reply = (
     | NoSumsYet
     | SumReply
 )
-CALLS = Tagged(
-    {
-        1: SyncRequest,
-        2: Push,
-        3: Prepare,
-        4: Accept,
-        5: Read,
-        6: Notice,
-        7: Offer,
-        8: Withdraw,
-        9: Keep,
-        10: Watch,
-        11: Have,
-        12: IssuerKeyWanted,
-        13: Testify,
-        14: ReceiptWanted,
-        15: SumRange,
-        16: InventoriesWanted,
-        17: DialBack,
-        18: TakeOver,
-        19: ModelReasonWanted,
-        20: CohortWanted,
-        21: SiteAsked,
-        35: Nominate,
-        36: StandingWanted,
-        38: Volunteer,
-        47: StatisticsWanted,
-        48: MaskedSumsWanted,
-        49: LetFetch,
-        50: MaskWanted,
-        51: SignatureWanted,
-        52: SharesWanted,
-    }
-)
+DerivesFrom = Literal["job", "itemized", "open to members", "no data"]
+"""What the reply to a call derives from. ``job``: the rows of the named job, whose residency then applies.
+``itemized``: whoever makes the reply asks the policy. The others are as in ``agent.daemon.api.derived``."""
+_CALLS: dict[int, tuple[type, DerivesFrom]] = {
+    1: (SyncRequest, "open to members"),
+    2: (Push, "open to members"),
+    3: (Prepare, "job"),
+    4: (Accept, "job"),
+    5: (Read, "job"),
+    6: (Notice, "job"),
+    7: (Offer, "job"),
+    8: (Withdraw, "no data"),
+    9: (Keep, "job"),
+    10: (Watch, "open to members"),
+    11: (Have, "open to members"),
+    12: (IssuerKeyWanted, "no data"),
+    13: (Testify, "open to members"),
+    14: (ReceiptWanted, "open to members"),
+    15: (SumRange, "job"),
+    16: (InventoriesWanted, "open to members"),
+    17: (DialBack, "no data"),
+    18: (TakeOver, "no data"),
+    19: (ModelReasonWanted, "itemized"),
+    20: (CohortWanted, "job"),
+    21: (SiteAsked, "itemized"),
+    35: (Nominate, "no data"),
+    36: (StandingWanted, "job"),
+    38: (Volunteer, "no data"),
+    47: (StatisticsWanted, "itemized"),
+    48: (MaskedSumsWanted, "itemized"),
+    49: (LetFetch, "no data"),
+    50: (MaskWanted, "job"),
+    51: (SignatureWanted, "job"),
+    52: (SharesWanted, "job"),
+}
+CALLS = Tagged({tag: call for tag, (call, _) in _CALLS.items()})
+CALL_DERIVES_FROM = dict(_CALLS.values())
 REPLIES = Tagged(
     {
         1: SyncReply,

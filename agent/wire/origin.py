@@ -20,3 +20,9 @@ class Origin:
     residency: Annotated[tuple[str, ...], AtMost(MEMBERS_MAX)] = ()
     """Jurisdictions and groups; empty: any."""
     has_floor: bool = False
+
+
+RESTRICTIONS_MAX = 128
+"""Different restrictions that a site keeps track of; applications choose their labels freely."""
+UNKNOWN = Origin("request", has_floor=True)
+"""Stands for origins that are too many or were lost. No other site gets its figures."""

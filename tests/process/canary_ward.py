@@ -69,6 +69,7 @@ def ward(folder: Path, commit: str = "") -> Iterator[tuple[Watched, SmallModelSe
 
 def post(site: Site, path: str, body: dict, request_id: str = "chat") -> tuple[int, str]:
     headers = {"Content-Type": "application/json", "Atoll-Request-Id": request_id}
+    headers |= {"Atoll-Residency": "DE"} if site.name == "west" else {}
     request = urllib.request.Request(f"http://{site.http}{path}", json.dumps(body).encode(), headers)
     try:
         response = urllib.request.urlopen(request, timeout=60)
@@ -118,6 +119,10 @@ def treat_patients(cluster: Watched, server: SmallModelServer) -> None:
     chat = {"model": "big", "messages": [{"role": "user", "content": f"{MARK}Prompt"}]}
     until("the upstream quotes the prompt", lambda: MARK in post(site, "/v1/chat/completions", chat)[1])
 
+    # The neighbour has no source or data set: only the label restricts its counts.
+    neighbour = cluster.sites[2]
+    until("a forwarded answer", lambda: post(neighbour, "/v2/models/risk/ask", {"patient": "", "age": 1})[0] == 200)
+
     # This alert tells nothing of a patient. Once it has come, so have all earlier ones.
     apply_stream(hub, "last", source="bed", model="shade", sink="missing")
     until("an alert", lambda: "sinks.missing" in str(server.asked))
@@ -144,8 +149,10 @@ def _has_figure(value, *, is_bound: bool = False) -> bool:
     match value:
         case {"curve": curve}:
             return any(point.own.count for _, point in unpack(Curve, base64.b64decode(curve)).points)
-        case {"requests": count, "p99_ms": _}:  # only the ward has requests
+        case {"requests": count, "p99_ms": _}:  # all requests are bound to Germany
             return bool(count)
+        case {"verdict": str()}:
+            return True
         case dict():
             is_bound |= any(value.get(key) in names for key, names in BOUND.items())
             # A comparison begins when an admin publishes a version.
@@ -179,6 +186,9 @@ def forget_and_move(cluster: Watched) -> dict[str, list[str]]:
     left = {"erasure": files_with(PATIENT)}
     site.configure(site.discovery + CODE + FRAMES)
     site.cli("reload")
+    abroad = hub.json("logs", "south", "--lines", "5000")
+    assert abroad["is_withheld"], "the removed source still restricts the log"
+    assert not [record for record in abroad["records"] if record["process"] in ("streams", "learning")]
     site.cli("site", "consent", "US")
     cluster.ask(hub, "site", "move", "south", "--jurisdiction", "US", "--yes")
     wait_for(lambda: site.get("/1/status")["jurisdiction"] == "US", 60, f"the move: {cluster.got[-1]}", [site])

@@ -84,7 +84,7 @@ MACHINES = {
     "drivers/launcher/attempt_folder.py": {"AttemptFolder.put", "_regular_file"},
     "drivers/launcher_rank.py": {"HostRank.run", "HostRank._follow_agent", "main"},
     "drivers/processes/job_logs.py": {"end_of"},
-    "drivers/telemetry/recent_log.py": {"forget_quotes", "_append", "read_recent"},
+    "drivers/telemetry/recent_log.py": {"forget_quotes", "_append", "read_recent", "keep_origins", "_read_origins"},
     "drivers/training/secure_sums.py": {"_small_file", "SecureSums.join.copy"},
     "drivers/training/sum_secrets.py": {"SumSecrets.keep", "SumSecrets.use"},
     "workers/aggregation/masked_files.py": {"mask_update"},

@@ -234,6 +234,9 @@ def _outcome(answer: dict[str, Any]) -> list[str]:
 
 def _about_metrics(answer: dict[str, Any]) -> Iterator[str]:
     """Say that the metrics have noise, or why the result has no metrics."""
+    if answer.get("withheld"):
+        yield clean(answer["withheld"])
+        return
     noise = answer.get("metrics_noise")
     if noise and (answer.get("final") or answer.get("best")):
         units = "persons" if (answer.get("privacy") or {}).get("group_column") else "rows"

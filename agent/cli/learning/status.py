@@ -105,7 +105,7 @@ def _comparison_cells(comparison: Json) -> tuple[object, ...]:
 
 def _notes(row: Json) -> Iterator[str]:
     if row["samples"] is None:
-        yield f"its figures are {WITHHELD}"
+        yield f"its figures are {WITHHELD}; run atoll learning status at that site"
     yield from row.get("problems") or ()
     if row.get("bias"):
         yield row["bias"]

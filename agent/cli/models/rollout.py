@@ -117,6 +117,8 @@ def _print_rollout(row: Mapping[str, Any]) -> None:
             site["gate"] or "-",
         ),
     )
+    if any(site["stage"] == "withheld" for wave in row["waves"] for site in wave):
+        print("  withheld: the samples have a residency; run atoll learning status --fleet at a site within it")
 
 
 def _conditions(terms: Mapping[str, Any]) -> str:

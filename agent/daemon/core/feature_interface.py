@@ -25,7 +25,15 @@ from agent.daemon.core.effect_runner import EffectRunner
 from agent.daemon.core.findings import Finding, Reader
 from agent.daemon.core.holdings import Finder, Holdings
 from agent.daemon.core.lifecycle import Lifecycle
-from agent.daemon.core.outlets import guarded, guarded_route, told_findings, told_metrics, withheld_notice
+from agent.daemon.core.outlets import (
+    RecentRestrictions,
+    guarded,
+    guarded_route,
+    told_findings,
+    told_metrics,
+    told_reply,
+    withheld_notice,
+)
 from agent.daemon.core.reachability import obstacles
 from agent.daemon.core.reloading import Reconfigure, Reloading
 from agent.daemon.core.site_questions import SiteQuestions
@@ -143,6 +151,7 @@ class Core:
         """Where the collected samples have come from; set by the feature ``learning``."""
         self.forget_events: Callable[[Json], Awaitable[Json]] | None = None
         """Erases a person's events from the outbox; set by the feature ``streams``."""
+        self._restrictions = RecentRestrictions()
         self.questions = SiteQuestions(
             self.site, self.mesh, lambda: (identity.claims.name for identity, _ in self.away())
         )
@@ -163,6 +172,7 @@ class Core:
         return feature
 
     def _reconfigure(self, settings: SiteSettings) -> None:
+        self.input_origins()  # remembers those that the new settings may lack
         before, self.settings = self.settings, settings
         for feature in self.features:
             for reconfigure in feature.reconfigure:
@@ -183,6 +193,10 @@ class Core:
     def live_origins(self) -> list[Origin]:
         """The origins of all that streams read and data sets collect."""
         return [*live_origins(self.settings), *self.sample_origins()]
+
+    def input_origins(self, requests: Iterable[Origin] = ()) -> list[Origin]:
+        """The restrictions on the site's recent frames, samples and requests, to which ``requests`` are added."""
+        return self._restrictions.note([*self.live_origins(), *requests], monotonic_s())
 
     def findings(self, reader: Reader) -> list[Finding]:
         """What the checks of all features find now for this reader, as far as the present recipient may get it."""
@@ -217,7 +231,7 @@ class Core:
 
     async def handle(self, sender: SiteId, message: Call) -> Reply:
         """Answer a call of another site; the site's machine gets those that no feature takes."""
-        return await self._handle(sender, message)
+        return await told_reply(self.site, self._handle, sender, message)
 
     def obstacles(self, only: Iterable[Member] | None = None) -> dict[SiteId, str]:
         """Return why each living member cannot be called from here; ``only`` limits the members that are considered."""

@@ -9,11 +9,36 @@ from aiohttp import web
 from agent.daemon.api.derived import Outlet, answering, itemized
 from agent.daemon.api.roles import PageRoute
 from agent.daemon.core.findings import Finding
+from agent.daemon.core.site_questions import recipient_at
+from agent.drivers.mesh.server import Handle
 from agent.foundation.errors import Refused
-from agent.training.origin_policy import PAGE_ADMIN, VIEWER, WITHHELD, Recipient
-from agent.wire.origin import Origin
+from agent.foundation.ids import JobId, SiteId
+from agent.site.site import Site
+from agent.training.origin_policy import ANYONE, PAGE_ADMIN, VIEWER, WITHHELD, Recipient, job_origins, may_be_in
+from agent.wire.catalog_documents import Job
+from agent.wire.mesh_calls import CALL_DERIVES_FROM, Call, Declined, Reply
+from agent.wire.origin import RESTRICTIONS_MAX, UNKNOWN, Origin
 
 T = TypeVar("T")
+RECENT_S = 900.0
+"""Longer than the five minutes of ``RecentModelRequests`` and a slow request together."""
+
+
+class RecentRestrictions:
+    """The residencies and floors of what the site has lately handled, since counts outlive a source or a request."""
+
+    def __init__(self) -> None:
+        self._seen_at: dict[Origin, float] = {}
+
+    def note(self, origins: Iterable[Origin], now: float) -> list[Origin]:
+        """Add those of ``origins``, and return all recent ones."""
+        self._seen_at = {origin: at for origin, at in self._seen_at.items() if now - at < RECENT_S}
+        for origin in origins:
+            if not ANYONE.may_get([origin]):
+                nameless = replace(origin, name="")
+                has_room = nameless in self._seen_at or len(self._seen_at) < RESTRICTIONS_MAX
+                self._seen_at[nameless if has_room else UNKNOWN] = now
+        return [*self._seen_at]
 
 
 def guarded(outlet: Outlet[Awaitable[T]]) -> Callable[..., Awaitable[T]]:
@@ -77,3 +102,32 @@ def told_metrics(render: Outlet[str]) -> str:
         return render()
     lines = render().splitlines(keepends=True) if render.is_itemized else []
     return "".join(line for line in lines if not any(label in line for label in closed))
+
+
+def is_outside(site: Site, job: Job) -> bool:
+    """Whether this site is outside the job's residency."""
+    return bool(job.residency) and not may_be_in(
+        site.identity.claims.jurisdiction, job_origins(job), site.identities.groups
+    )
+
+
+async def told_reply(site: Site, handle: Handle, sender: SiteId, call: Call) -> Reply:
+    """Answer a call of another site with what that site may get."""
+    is_about_job = CALL_DERIVES_FROM[type(call)] == "job"
+    machine = site.site_jobs.machines.get(JobId(getattr(call, "job", ""))) if is_about_job else None
+    if machine is None or not machine.job.residency:
+        return await handle(sender, call)
+    from agent.federation import calls_from_outside as outside  # noqa: PLC0415 - only for jobs with a residency
+
+    # One of these that has moved abroad has the value already, and must be able to hand it over.
+    keepers = (site.me, *machine.holders, machine.value and machine.value.aggregator)
+    recipient = recipient_at(site, sender)
+    if sender in keepers or recipient.may_get(job_origins(machine.job)):
+        reply = await handle(sender, call)
+        lacks_figures = is_outside(site, machine.job) and site.me not in machine.holders
+        return outside.without_reports(reply) if lacks_figures else reply
+    if recipient is ANYONE:  # it may be within the residency, and would keep an incomplete value for good
+        return Declined("the calling site is not known here yet")
+    if not outside.is_answered(call):
+        return outside.REFUSAL
+    return outside.without_figures(machine.job, await handle(sender, call))

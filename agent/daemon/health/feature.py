@@ -29,7 +29,7 @@ def wire_health(core: Core, audit: AuditLog, models: ModelsFeature) -> HealthFea
     commands, doctor = AdminCommands(core), AdminDoctor(core.findings)
     status = AdminStatus(core, models.inference, commands)
     report = SiteReport(status.status, lambda: site.swim.load, settings.state_dir)
-    asked = AdminQuestions(settings, core.driver, status, doctor, core.live_origins)
+    asked = AdminQuestions(settings, core.driver, status, doctor, core.input_origins)
     restarting = ReloadAndRestart(site, core.reloading, core.lifecycle)
     return HealthFeature(
         routes=[*status.routes(), *commands.routes(), *doctor.routes()],

@@ -13,7 +13,7 @@ from agent.daemon.api.json_bodies import Json
 from agent.daemon.core.state_machine_driver import Driver
 from agent.daemon.health.doctor import AdminDoctor
 from agent.daemon.health.status import AdminStatus
-from agent.drivers.telemetry.recent_log import READ_MAX, read_recent
+from agent.drivers.telemetry.recent_log import READ_MAX, read_recent, withheld_until
 from agent.foundation.errors import UsageError
 from agent.site.site_events_and_effects import DrainRequested
 from agent.wire.limits import ANSWER_BYTES_MAX
@@ -75,7 +75,8 @@ class AdminQuestions:
             recipient=RECIPIENT.get(),
             origins=self._origins(),
         )
-        return {"records": records, "after": mark, "is_withheld": not RECIPIENT.get().may_get(self._origins())}
+        until = await asyncio.to_thread(withheld_until, self._settings.recent_log, RECIPIENT.get(), self._origins())
+        return {"records": records, "after": mark, "is_withheld": until > since}
 
     async def _show_settings(self, _: Mapping[str, Any], by: str) -> Json:  # noqa: ARG002 - the same for all
         return {"settings": shown_settings(self._settings)}

@@ -8,6 +8,7 @@ from aiohttp import web
 
 from agent.audit.hash_chain import Decision
 from agent.daemon.api.json_bodies import Json, answer, read_object
+from agent.daemon.core.outlets import is_outside
 from agent.daemon.core.site_names import name_of
 from agent.daemon.core.state_machine_driver import Driver
 from agent.daemon.jobs.observation import observe
@@ -169,6 +170,12 @@ class AdminCommittees:
         await observe(self._driver, [machine], Observed(is_watching=True))
         if machine.is_over:
             raise Refused(f"{job} is over", why="the committee of a finished job does not change")
+        if is_outside(self._driver.site, machine.job) and self._driver.site.me not in machine.holders:
+            raise Refused(
+                f"this site cannot change the committee of {job}",
+                why="the job's register holds its metrics, which stay within its residency",
+                mend=f"run the command at a site in {' or '.join(machine.job.residency)}",
+            )
         if is_claimed and machine.value is None:
             raise Refused(f"no site runs {job} yet", mend="wait, or see atoll job show")
         return machine

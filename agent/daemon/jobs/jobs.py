@@ -13,10 +13,11 @@ from typing import TYPE_CHECKING, Any
 
 from aiohttp import web
 
-from agent.daemon.api.derived import itemized
+from agent.daemon.api.derived import RECIPIENT, itemized
 from agent.daemon.api.http_server import stream_json
 from agent.daemon.api.json_bodies import Json, answer, read_object
 from agent.daemon.api.roles import PageRoute
+from agent.daemon.core.outlets import is_outside
 from agent.daemon.core.site_names import name_of
 from agent.daemon.core.state_machine_driver import Driver
 from agent.daemon.core.store_queries import read_rows
@@ -43,6 +44,7 @@ from agent.foundation.valid_name_patterns import JOB_ID
 from agent.membership.member_addresses import is_reachable
 from agent.site.jobs import seat_of, without_data
 from agent.site.site import Site
+from agent.training.origin_policy import job_origins
 from agent.training.privacy_floor import floor_refusal
 from agent.wire.catalog_documents import Job
 from agent.wire.documents.kinds import BODIES, feature_for_job
@@ -95,7 +97,8 @@ class AdminJobs:
         round (rounds committed),
         rounds, aggregator (site name or None), reason, metrics ({name: value}; the one that selects the best round
         first), mean_over_sites (the names of those that are not computed over all held-out rows), trained (share of
-        this site's present training, or None), left_s (seconds until the job is over, or None).
+        this site's present training, or None), left_s (seconds until the job is over, or None), withheld (empty, or
+        where to find the metrics).
         """
         site_jobs = self._site.site_jobs
         outdated = [
@@ -108,7 +111,7 @@ class AdminJobs:
         return [
             {
                 **self._brief(machine),
-                "metrics": newest(machine)["metrics"],
+                "metrics": {} if self._withheld(machine.job) else newest(machine)["metrics"],
                 "mean_over_sites": mean_over_sites(machine),
                 **underway(machine, site_jobs, now),
             }
@@ -119,6 +122,13 @@ class AdminJobs:
             for job in self._site.catalog.of_kind(Job)
             if (stone := site_jobs.tombstone(job.id)) is not None
         ]
+
+    def _withheld(self, job: Job) -> str:
+        """Where to find the job's metrics if this site or the present recipient does not get them; else empty."""
+        if RECIPIENT.get().may_get(job_origins(job)) and not is_outside(self._site, job):
+            return ""
+        places = " or ".join(job.residency)
+        return f"metrics are withheld outside the job's residency; run atoll job show {job.id} at a site in {places}"
 
     def _brief(self, machine: JobMachine) -> Json:
         job, value = machine.job, machine.value
@@ -144,6 +154,8 @@ class AdminJobs:
         elif not reason and not machine.is_over:
             refusal = self._site.site_jobs.refusal(job)
             reason = f"this site takes no part: {refusal}" if refusal else ""
+        if reason and not RECIPIENT.get().may_get(job_origins(job)):  # it may count rows or name a metric
+            reason = self._withheld(job)
         return {
             "id": job.id,
             "recipe": job.recipe,
@@ -155,6 +167,7 @@ class AdminJobs:
             "round": round_,
             "rounds": machine.cycle.after + job.rounds,
             "reason": reason,
+            "withheld": self._withheld(job),
             "aggregator": self._name(value.aggregator) if value else None,
             "activity": machine.participant.activity,
         }
@@ -522,6 +535,7 @@ def _tombstone_row(job: Job, stone: Tombstone) -> Json:
         "round": stone.round,
         "rounds": job.rounds,
         "reason": "its rounds are not kept any more",
+        "withheld": "",
         "aggregator": None,
         "activity": "over",
         "metrics": {},

@@ -86,7 +86,7 @@ def _evaluation(job: Job, one: Evaluation | None) -> Json | None:
     if one is None:
         return None
     known = dict(one.all_metrics)
-    held_out = int(known.get("holdout", 0))
+    held_out = int(known.get("holdout", 0)) if known or not job.residency else None
     return {
         "round": one.round,
         "parameters": one.parameters.hex(),
@@ -94,7 +94,7 @@ def _evaluation(job: Job, one: Evaluation | None) -> Json | None:
         "images": held_out,
         "held_out": held_out,
         "metrics": _metrics(job, one.all_metrics),
-        "is_at_chance": one.is_at_chance,
+        "is_at_chance": None if held_out is None else one.is_at_chance,
         "is_personal": one.findings.is_personal,
         "checked_by": one.findings.checked_by,
         "answers": one.findings.answers or None,

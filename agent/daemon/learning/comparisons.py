@@ -48,6 +48,8 @@ def follow_comparisons(core: Core, status: Json) -> tuple[Watched, ...]:
                 and ANYONE.may_get(sample_origins(core, status, dataset))
             ):
                 reason = f"{reason}: {details}"
+            if reason and not is_verdict_public(core, status, dataset):  # every member may ask for the reason
+                reason = "atoll learning status at that site says why"
         if (comparison, reason) != (own.comparison, own.reason):
             core.driver.feed(Compared(own.candidate.name, own.rollout, comparison, reason))
     return tuple(
@@ -63,6 +65,11 @@ def sample_origins(core: Core, status: Json, dataset: str) -> tuple[Origin, ...]
         return (Origin("dataset", dataset, has_floor=True),)
     others = (Origin(**fields | {"residency": tuple(fields["residency"])}) for fields in stored)
     return dataset_origin(core.settings, dataset), *others
+
+
+def is_verdict_public(core: Core, status: Json, dataset: str) -> bool:
+    """Whether every member may know the verdicts on a data set. Until it is open, its samples' origins are unknown."""
+    return dataset in status["datasets"] and ANYONE.may_get(sample_origins(core, status, dataset), "verdict")
 
 
 def may_look_back(core: Core) -> bool:

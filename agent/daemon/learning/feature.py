@@ -8,6 +8,7 @@ from agent.daemon.core.feature_interface import Core, Feature
 from agent.daemon.core.findings import Finding, for_each
 from agent.daemon.learning.access_log import AccessLog
 from agent.daemon.learning.admin_samples import LABEL_VIEW, AdminSamples
+from agent.daemon.learning.comparisons import is_verdict_public
 from agent.daemon.learning.holdings import learning_holdings
 from agent.daemon.learning.overview import QUESTION, VIEW, LearningOverview
 from agent.daemon.learning.supervisor import LearningSupervisor
@@ -20,6 +21,7 @@ def wire_learning(core: Core, audit: AuditLog) -> Feature:
     core.lifecycle.close_later(supervisor.close)
     overview = LearningOverview(core, supervisor)
     core.sample_origins = overview.origins
+    core.site.site_blobs.rollouts.is_verdict_public = lambda name: is_verdict_public(core, supervisor.status, name)
 
     return Feature(
         routes=[*AdminSamples(core, supervisor, AccessLog(core.site, audit)).routes(), *overview.routes()],

@@ -1,6 +1,7 @@
 """How learning goes at each site: versions, samples, labels, comparisons, quality and drift.
 
-Every member may ask. Where the origins of the samples forbid more, it learns only versions and verdicts.
+Every member may ask. Where the origins of the samples forbid more, it learns only versions, and within the
+residency verdicts.
 """
 
 import asyncio
@@ -116,7 +117,11 @@ class LearningOverview:
             if problems := row["problems"]:  # the reason of a problem may repeat a part of a request
                 row["problems"] = [Derived(text, origins, text.partition(": ")[0], "samples") for text in problems]
             names = {"dataset": name, "serving": versions.get(name, [])}
-            rows.append(Derived(names | row, origins, names | shown(status, has_figures=False)))
+            bare = names | shown(status, has_figures=False)
+            # A site looks back at its previous version only after the verdict "better".
+            candidates = [result | {"verdict": None} for result in bare["comparisons"] if not result["is_previous"]]
+            bare["comparisons"] = Derived(bare["comparisons"], origins, candidates, "verdict")
+            rows.append(Derived(names | row, origins, bare))
         return {"datasets": rows}
 
     async def _of_sites(self, request: web.Request) -> web.Response:

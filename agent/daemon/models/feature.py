@@ -107,7 +107,7 @@ async def wire_models(core: Core, audit: AuditLog, connections: GatewayConnectio
         routes=[route for part in with_routes for route in part.routes()],
         member_questions={
             DOWNLOADS_QUESTION: no_data(downloads.answer),
-            QUESTION: figures_of(core.live_origins, requests.answer, "load"),
+            QUESTION: figures_of(core.input_origins, requests.answer, "load"),
         },
         checks=[
             no_data(lambda: [tokens.check(), health.process_check("gateway", inference.gateway, monotonic_s())]),

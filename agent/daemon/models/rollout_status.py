@@ -83,8 +83,8 @@ class AdminRollouts:
 
 def _compared(of: RolloutProgress) -> Json:
     """Name the stage of a site that is outside the waves because of ``better_on``."""
-    stage = _OUTSIDE_WAVES.get(of.comparison) if of.stage is Stage.UNABLE else None
-    return _counts(of) | ({"stage": stage} if stage else {})
+    stage = "withheld" if of.is_withheld else _OUTSIDE_WAVES.get(of.comparison)
+    return _counts(of) | ({"stage": stage} if stage and of.stage is Stage.UNABLE else {})
 
 
 def _counts(of: RolloutProgress | RequestCounts) -> Json:

@@ -7,6 +7,8 @@ written to standard error. What model workers print there is not kept, because i
 
 The workers of streams and samples handle data all the time, so every value in their records counts as a quote. Their
 ``text`` and their standard error have only our own fixed words. ``quote`` has the whole line, for the operator.
+
+A file beside the log says until when each restriction held, so that records stay closed after their source is removed.
 """
 
 import fcntl
@@ -15,11 +17,12 @@ import os
 import queue
 import re
 from collections import deque
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Collection, Sequence
 from contextlib import suppress
 from copy import copy
 from functools import partial
 from logging.handlers import QueueHandler, QueueListener
+from math import inf
 from pathlib import Path
 from traceback import format_tb
 from typing import Any
@@ -30,7 +33,7 @@ import orjson
 from agent.foundation.errors import AtollError
 from agent.foundation.secret_redaction import HIDDEN, redacted
 from agent.training.origin_policy import ANYONE, Recipient
-from agent.wire.origin import Origin
+from agent.wire.origin import RESTRICTIONS_MAX, UNKNOWN, Origin
 
 FILE_BYTES_MAX = 2 << 20
 """About 15,000 records; there are two such files."""
@@ -44,6 +47,8 @@ READ_MAX = 5000
 """Records read at once."""
 _OLD_JOB_ERROR = re.compile(r"job \S+: (no update for round \d+|the [a-z ]+ was not evaluated here|\w+ failed): ")
 """Earlier releases have logged the errors of jobs' code in full, as ``atoll.site``. The file outlives an upgrade."""
+_JOB_METRICS = re.compile(r"job \S+ ended after \d+ rounds(?:, model \w+)?+, ")
+"""The metrics follow, and the record does not name the job's residency."""
 _DATA_PROCESSES = ("streams", "learning")
 _DATA_LOGGERS = ("atoll.streams", "gateway.requests")
 """Each of their records in other processes tells that an input has come."""
@@ -169,9 +174,9 @@ def read_recent(
         after: a mark from an earlier call; an unknown mark is ignored.
         bytes_max: limit of their total size.
         recipient: who gets the records.
-        origins: of the site's streams and samples. Records about inputs and alerts are figures of them all.
+        origins: of the site's present inputs. Records about inputs and alerts are figures of them all.
     """
-    has_figures, has_quotes = recipient.may_get(origins), recipient.may_get(origins, "quotes")
+    closed_until, has_quotes = withheld_until(path, recipient, origins), recipient.may_get(origins, "quotes")
     lines: deque[bytes] = deque()
     mark = after
     for part in (_former(path), path):
@@ -197,14 +202,67 @@ def read_recent(
             record = orjson.loads(line)
             if record.get("name") == "atoll.site" and (old := _OLD_JOB_ERROR.match(record["text"])):
                 record["text"] = old[0] + HIDDEN
+            if recipient.kind == "elsewhere" and (ended := _JOB_METRICS.match(record["text"])):
+                record["text"] = ended[0] + "see atoll job show for its metrics"
             if quote := record.pop("quote", ""):
                 record["text"] = quote if has_quotes else record["text"]
             elif record.get("process") in _DATA_PROCESSES and not has_quotes:
                 record["text"] = HIDDEN  # an earlier release has written it
             is_figure = _is_about_input(record) or record.get("name") == "atoll.alerts"
-            if record["at"] >= since and (has_figures or not is_figure):
+            if record["at"] >= since and (record["at"] > closed_until or not is_figure):
                 found.append(record)
     return found[::-1], mark
+
+
+def withheld_until(path: Path, recipient: Recipient, origins: Sequence[Origin]) -> float:
+    """Return the Unix time up to which ``recipient`` gets no records about inputs and alerts; 0 if it gets all."""
+    ends = _read_origins(path) | dict.fromkeys(origins, inf)
+    return max((end for origin, end in ends.items() if not recipient.may_get([origin])), default=0.0)
+
+
+def keep_origins(path: Path, origins: Collection[Origin], now: float) -> None:
+    """Store that ``origins`` restrict the log from now on. Former ones go on restricting the records that it has.
+
+    Raises:
+        OSError: they cannot be stored.
+    """
+    file, ends = _origins_file(path), _read_origins(path)
+    oldest, newest, has_data = now, now, False  # the clock may have been set back
+    for part in (path, _former(path)):
+        with suppress(FileNotFoundError):
+            for line in part.read_bytes().splitlines():
+                with suppress(ValueError):
+                    record = orjson.loads(line)
+                    oldest, newest = min(oldest, record["at"]), max(newest, record["at"])
+                    has_data |= record.get("process") in _DATA_PROCESSES
+    if has_data and not file.exists():  # an earlier release has written them, perhaps of a source that is gone
+        ends[UNKNOWN] = inf
+    ends = {origin: min(end, newest) for origin, end in ends.items() if end >= oldest}
+    if len(ends) > RESTRICTIONS_MAX:
+        ends = {UNKNOWN: newest}
+    fresh = file.with_name(f"{file.name}.new")
+    with open(fresh, "wb", opener=partial(os.open, mode=0o600)) as out:
+        out.write(orjson.dumps([*(ends | dict.fromkeys(origins)).items()]))
+        out.flush()
+        os.fsync(out.fileno())
+    fresh.replace(file)
+
+
+def _read_origins(path: Path) -> dict[Origin, float]:
+    """Return until when each origin restricts the log."""
+    try:
+        return {
+            Origin(**fields | {"residency": tuple(fields["residency"])}): inf if end is None else float(end)
+            for fields, end in orjson.loads(_origins_file(path).read_bytes())
+        }
+    except FileNotFoundError:
+        return {}
+    except (OSError, ValueError, TypeError, KeyError):
+        return {UNKNOWN: inf}
+
+
+def _origins_file(path: Path) -> Path:
+    return path.with_name(f"{path.name}.origins")
 
 
 def forget_quotes(path: Path) -> None:

@@ -515,6 +515,7 @@ class ControlChannel:
 
     async def keep_reporting_history(self) -> None:
         """Send the requests for the site's history, until cancelled."""
+        self._state.history.on_new_label = self.report_history
         while True:
             await asyncio.sleep(MODELS_EVERY_S)
             self.report_history()

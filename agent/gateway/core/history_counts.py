@@ -2,10 +2,12 @@
 
 from bisect import bisect_left
 from collections import Counter
+from collections.abc import Callable
 
 from agent.serving.error_responses import CLIENT_ERROR, SERVER_ERROR
 from agent.wire.gateway_control_messages import ENDED_MODELS_MAX, RequestsEnded
 from agent.wire.history_points import BOUNDS_S, NO_REQUESTS, WHOLE_SITE, Requests
+from agent.wire.origin import RESTRICTIONS_MAX, UNKNOWN, Origin
 
 _FAILED, _REJECTED = -1, -2
 _LAST = len(BOUNDS_S) - 1
@@ -19,6 +21,23 @@ class HistoryCounts:
         self._since = now
         self._counts: dict[str, tuple[Counter[int], Counter[int]]] = {}
         """Own and received requests of each model, by bucket or kind of error."""
+        self._origins: dict[tuple[str, ...], Origin] = {}
+        self._known_labels: set[tuple[str, ...]] = set()
+        self.on_new_label: Callable[[], None] = lambda: None
+        """Reports at once, so that the control process knows a label before any count or log record that it binds."""
+
+    def note_label(self, label: tuple[str, ...]) -> None:
+        """Note the residency of a request that is about to be run or forwarded."""
+        if not label or label in self._origins:
+            return
+        if len(self._origins) >= RESTRICTIONS_MAX:
+            self._origins[()] = UNKNOWN
+            return
+        self._origins[label] = Origin("request", "", label)
+        if label not in self._known_labels and len(self._known_labels) < RESTRICTIONS_MAX:
+            known = {label, *self._known_labels}
+            self.on_new_label()
+            self._known_labels = known
 
     def note(self, model: str, status: int, took_s: float, *, is_received: bool = False) -> None:
         """Count a request for ``model``, or for ``WHOLE_SITE``."""
@@ -37,7 +56,9 @@ class HistoryCounts:
         counts, took_s = self._counts, now - self._since
         self._counts, self._since = {}, now
         models = ((name, _summed(own), _summed(other)) for name, (own, other) in counts.items())
-        return RequestsEnded(round(1000 * took_s), tuple(models))
+        origins, self._origins = self._origins, {}
+        self._known_labels = {*origins}
+        return RequestsEnded(round(1000 * took_s), tuple(models), tuple(origins.values()))
 
 
 def _summed(counts: Counter[int]) -> Requests:

@@ -14,6 +14,7 @@ from agent.gateway.core.failed_and_slow_request_log import RequestLog
 from agent.gateway.core.inference_dataclasses import InferenceRequest, InferenceResponse
 from agent.gateway.core.request_spans import Kind
 from agent.gateway.core.shared_state import SiteState
+from agent.routing.site_eligibility import RoutingRequest
 from agent.serving.error_responses import (
     CANCELLED,
     CLIENT_ERROR,
@@ -192,8 +193,12 @@ class RequestRecorder:
             "" if status == CANCELLED else outcome.error,
         )
 
-    def run(self, model: KnownModel) -> Measurement:
+    def run(self, model: KnownModel, routing: RoutingRequest) -> Measurement:
         """Count a run in this site's workers for or against the model version."""
+        if routing.residency:
+            self._state.history.note_label(routing.residency)
+        for bound in routing.bounds:
+            self._state.history.note_label(bound.label)
 
         def record(outcome: RequestOutcome) -> None:
             if (counts := self._state.version_counts.get(model.key)) is not None:
@@ -207,6 +212,8 @@ class RequestRecorder:
 
         The block must await ``Forward.written`` before the first byte leaves.
         """
+        if label:
+            self._state.history.note_label(label)
         trace = "" if request.trace is None else request.trace.id
         entries: dict[SiteId | None, asyncio.Future[None]] = {}
         """By relay; there are several only if the way changes after the first entry."""

@@ -188,7 +188,7 @@ class InferenceHandler:
         admission, ticket = self._admit(request, is_patient=is_patient)
         run_us = None
         try:
-            with self.recorder.run(request.model) as outcome:
+            with self.recorder.run(request.model, request.routing) as outcome:
                 running = pool.stream(request, header_bytes, ticket.turn, is_patient=is_patient)
                 async with aclosing(running) as replies:
                     while True:
@@ -262,7 +262,7 @@ class InferenceHandler:
         admission, ticket = self._admit(request, is_patient=is_patient)
         run_us = None
         try:
-            with self.recorder.run(request.model) as outcome:
+            with self.recorder.run(request.model, request.routing) as outcome:
                 reply = await self._ask_workers(request, header_bytes, ticket.turn, is_patient=is_patient)
                 outcome.status = reply.status
             if (pool := state.code.pools.get(request.model.key)) is not None:

@@ -6,7 +6,7 @@ before they take effect. The progress announced in this site's record needs no s
 what has happened and promises nothing.
 """
 
-from collections.abc import Collection, Iterable, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass, replace
 from functools import reduce
 from typing import Literal
@@ -116,6 +116,8 @@ class Rollouts:
         """Number of peers in the last check."""
         self.release_trial: RolloutProgress | None = None
         """This site's progress in an upgrade of the agent (``site/upgrade.py``)."""
+        self.is_verdict_public: Callable[[str], bool] = lambda _dataset: True
+        """Whether every member may know what a comparison on a data set has found."""
         self.counts_all = False
         """Whether an upgrade needs the requests of all models."""
         self.counts_for_settings = False
@@ -213,12 +215,21 @@ class Rollouts:
 
     def trials(self) -> tuple[RolloutProgress, ...]:
         """The progress to announce in this site's record; rollouts that other sites wait for come first."""
-        found = [part.trial for _, part in sorted(self.parts.items())]
+        found = [self._announced(model, part.trial) for model, part in sorted(self.parts.items())]
         found = [one for one in found if one.stage is not Stage.WAITING or one.comparison]
         found.sort(key=lambda trial: _TRIAL_ORDER.index(trial.stage))
         if self.release_trial is not None:
             found.insert(0, self.release_trial)
         return tuple(found[:TRIALS_PER_RECORD_MAX])
+
+    def _announced(self, model: str, trial: RolloutProgress) -> RolloutProgress:
+        """Leave out a verdict that has a residency. The waves need only the stage and the counts."""
+        if trial.comparison in (Comparison.NONE, Comparison.UNABLE):
+            return trial
+        deployment = self.deployed.deployment(model)
+        if deployment and deployment.rollout and self.is_verdict_public(deployment.rollout.better_on):
+            return trial
+        return replace(trial, comparison=Comparison.UNABLE, is_withheld=True)
 
     def wake_at(self) -> float:
         """When to check again if nothing changes."""

@@ -6,6 +6,8 @@
 release.
 """
 
+import struct
+
 import pytest
 from canary_cluster import WEIGHTS, Watched, canaries, watched
 from canary_ward import forget_and_move, places_with_figures, treat_patients, ward, warnings_of
@@ -180,6 +182,27 @@ def test_the_search_finds_the_leaks_of_an_earlier_release() -> None:
         "the result's model.onnx",
     } <= {*leaks}
     assert all(f"atoll logs {name}" in leaks for name in WEIGHTS)
+
+
+def test_the_metrics_of_a_job_stay_within_its_residency() -> None:
+    with scratch() as folder, watched(folder, hub_in="US") as cluster:
+        hub, site, neighbour = cluster.sites
+        cluster.submit("bound", CODE, dataset="open", residency=["DE"], sites_min=2)
+        abroad, job = cluster.outcome("bound"), cluster.jobs["bound"]
+        assert (abroad["state"], abroad["final"]["loss"], abroad["final"]["held_out"]) == ("finished", None, None)
+        loss = wait_for(lambda: site.get(f"/1/jobs/{job}")["final"]["loss"], 60, "the result", [site])
+        assert "at a site in DE" in cluster.ask(hub, "job", "show", job)
+        assert "at a site in DE" in cluster.ask(hub, "job", "watch", job)
+        subjects, forms = [{"job": job, "id": job}], (str(loss).encode(), b"loss %.4g" % loss, struct.pack(">d", loss))
+
+        def places(got):
+            return {place for place, content, _ in got if any(form in content for form in forms)}
+
+        assert "the question status" in places(cluster.answers(site, subjects, neighbour))
+        cluster.got += cluster.answers(site, subjects) + cluster.pages(hub, subjects)
+        hub.clean_up()
+        cluster.got += [(path.name, path.read_bytes(), "") for path in hub.state_dir.rglob("*") if path.is_file()]
+        assert places(cluster.got) == set()
 
 
 def search_ward(commit: str = "") -> tuple[dict, set[str], dict]:

@@ -13,7 +13,7 @@ const WITHHELD = "Figures are withheld under a privacy floor, and outside the re
 export const mount = (root, site) => mountItems(root, site, showAll, showOne);
 
 const count = (title, value) => ({ title, value: (row) => value(row) ?? -1, show: (row) => number(value(row)), numeric: true });
-const verdict = (one) => (one ? badge(VERDICTS[one.verdict] ?? "off", one.verdict) : "–");
+const verdict = (one) => (one ? badge(VERDICTS[one.verdict] ?? "off", one.verdict ?? "withheld") : "–");
 const versions = (row) => row.serving.map((one) => (one.startsWith(`${row.model}:`) ? one.slice(row.model.length + 1) : one)).join(", ");
 
 function driftBadge(drift) {

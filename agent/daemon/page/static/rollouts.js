@@ -13,6 +13,7 @@ const KINDS = {
   comparing: ["warning", "comparing"],
   accepted: ["good", "found it better"],
   declined: ["off", "not better there"],
+  withheld: ["off", "verdict withheld"],
   alone: ["warning", "went back alone"],
   unchanged: ["good", "unchanged"],
   refuses: ["warning", "refused"],
@@ -34,7 +35,7 @@ const CHANGES = [
   ["back", "Go back", "danger"],
 ];
 const LATE_NAMED_MAX = 10;
-const ORDER = ["passed", "ended", "accepted", "trying", "comparing", "declined", "alone", "failed", "stopped", "unable", "waiting", "unchanged", "refuses", "older", "silent"];
+const ORDER = ["passed", "ended", "accepted", "trying", "comparing", "declined", "withheld", "alone", "failed", "stopped", "unable", "waiting", "unchanged", "refuses", "older", "silent"];
 
 function stateOf(rollout) {
   if (rollout.is_stopped) return ["bad", "failed; the previous version serves"];

@@ -272,7 +272,7 @@ function drawResult(place, job) {
     element("li", { class: "for-admins" }, element("a", { href: `data/job/result/${part}?job=${encodeURIComponent(job.id)}`, download: "" }, text));
   return place.replaceChildren(
     element("h3", {}, "Result"),
-    element("p", {}, job.final ? `${measured(job.final.metrics, job.mean_over_sites)} on ${number(job.final.held_out)} samples held out` : "It was not evaluated."),
+    element("p", {}, job.withheld ? job.withheld : job.final ? `${measured(job.final.metrics, job.mean_over_sites)} on ${number(job.final.held_out)} samples held out` : "It was not evaluated."),
     element(
       "ul",
       {},

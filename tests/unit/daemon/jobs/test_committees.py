@@ -34,7 +34,9 @@ def _up_to_date(monkeypatch: pytest.MonkeyPatch) -> None:
 class Machine:
     """Stands in for ``JobMachine``."""
 
-    job: Any = field(default_factory=lambda: SimpleNamespace(id=JobId(JOB), privacy=Privacy(), is_protected=False))
+    job: Any = field(
+        default_factory=lambda: SimpleNamespace(id=JobId(JOB), residency=(), privacy=Privacy(), is_protected=False)
+    )
     committee: tuple[SiteId, ...] = (BERLIN, PARIS, ROME)
     value: Any = field(default_factory=lambda: SimpleNamespace(recoveries=0, round=4, epoch=2, parameters=None))
     committee_change: Any = field(default_factory=lambda: SimpleNamespace(trouble="paris does not answer"))

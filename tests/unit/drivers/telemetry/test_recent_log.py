@@ -1,13 +1,14 @@
 """The latest log records of all processes are kept in a bounded file, without secrets."""
 
 import io
+import json
 import logging
 
 import pytest
 
 from agent.drivers.telemetry import recent_log
-from agent.drivers.telemetry.recent_log import keep_recent, read_recent
-from agent.training.origin_policy import OPERATOR
+from agent.drivers.telemetry.recent_log import keep_origins, keep_recent, read_recent
+from agent.training.origin_policy import OPERATOR, Recipient
 from agent.wire.origin import Origin
 
 
@@ -97,3 +98,37 @@ def test_only_the_operator_reads_the_values_in_a_data_workers_records_until_they
     recent_log.forget_quotes(path)
     assert name not in path.read_text()
     assert texts(path, recipient=OPERATOR) == ["ready"]
+
+
+def write_frames(path, *times):
+    path.write_text("".join(json.dumps({"at": at, "process": "streams", "text": "a frame"}) + "\n" for at in times))
+
+
+def times_told(path, recipient):
+    return [record["at"] for record in read_recent(path, 9, recipient=recipient)[0]]
+
+
+@pytest.mark.parametrize("removed_at", [30, 5])  # the clock may have been set back
+def test_records_stay_closed_after_their_source_is_removed(tmp_path, removed_at):
+    keep_origins(path := tmp_path / "recent.log", [Origin("source", "", ("DE",))], 10)
+    write_frames(path, 20)
+    keep_origins(path, [], removed_at)
+    write_frames(path, 20, 40)
+    keep_origins(path, [], 50)
+    assert [times_told(path, Recipient("elsewhere", place)) for place in ("US", "DE")] == [[40], [20, 40]]
+
+
+@pytest.mark.parametrize("is_damaged", [False, True])
+def test_only_the_site_gets_records_whose_origins_are_unknown(tmp_path, is_damaged):
+    write_frames(path := tmp_path / "recent.log", 20)
+    if is_damaged:
+        (tmp_path / "recent.log.origins").write_text("[[{")
+    keep_origins(path, [], 30)
+    assert (times_told(path, Recipient("elsewhere", "DE")), times_told(path, OPERATOR)) == ([], [20])
+
+
+def test_the_log_tells_other_sites_no_metrics_of_a_job(tmp_path):
+    record = {"at": 1, "text": "job j ended after 2 rounds, model ab12, accuracy 0.618"}
+    (path := tmp_path / "recent.log").write_text(json.dumps(record) + "\n")
+    assert "0.618" not in str(read_recent(path, 9))
+    assert read_recent(path, 9, recipient=OPERATOR)[0] == [record]

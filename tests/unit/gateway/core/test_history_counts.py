@@ -22,3 +22,17 @@ def test_too_many_models_leave_room_for_the_whole_site() -> None:
     for name in (*map(str, range(ENDED_MODELS_MAX + 5)), WHOLE_SITE):
         counts.note(name, 200, 0.01)
     assert FROM_GATEWAY.unpack(FROM_GATEWAY.pack(counts.take(1.0))).models[-1][0] == WHOLE_SITE
+
+
+def test_a_new_label_is_reported_at_once_and_a_known_one_with_the_counts():
+    counts, reports = HistoryCounts(0.0), []
+    counts.on_new_label = lambda: reports.append(counts.take(1.0))
+    for place in ("DE", "FR") * 3:
+        counts.note_label((place,))
+    reports += [counts.take(2.0), counts.take(3.0)]
+    assert [[origin.residency[0] for origin in report.origins] for report in reports] == [
+        ["DE"],
+        ["FR"],
+        ["DE", "FR"],
+        [],
+    ]
