@@ -106,7 +106,7 @@ def application_at(site):
 
 
 def said_by(site, *words, code=0, text=""):
-    done = site.cli(*map(str, words), ok=False, text=text)
+    done = site.cli(*map(str, words), ok=False, text=text, timeout_s=180)  # a move waits for a restart
     assert bool(done.returncode) == bool(code), done.stderr + done.stdout
     print(f"$ atoll {' '.join(map(str, words))}\n{done.stderr}{done.stdout}")  # noqa: T201 - for a failure's report
     return done.stderr + done.stdout
