@@ -126,7 +126,7 @@ def explain(
     if known.key in own_queues:
         is_worker_up, local_wait_ms = True, dict(own_waits).get(known.key, 0) / 1000
     sites = evaluate_sites(view, request, is_worker_up=is_worker_up, obstacles=obstacles)
-    is_out_of_reach = all(site.removed or (site.remote and site.remote.is_metered) for site in sites)
+    is_out_of_reach = not any(site.is_better_than_stand_in for site in sites)
     if version is None and (stand_in := view.stand_in(model)) and is_out_of_reach:
         known, is_worker_up = stand_in, is_worker_up or stand_in.key in own_queues
         request = RoutingRequest(known, label, bounds=bounds, text=text)

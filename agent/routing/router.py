@@ -198,8 +198,8 @@ class Router:
         """Give a request that names no version to this site's stand-in, unless the default is reachable for free."""
         if (stand_in := self.view.stand_in(request.model.name)) is None:
             return request
-        best = next(self._eligible(request, set(), now_s), None)  # metered sites come last
-        return request if best and best.remote and not best.remote.is_metered else replace(request, model=stand_in)
+        best = next(self._eligible(request, set(), now_s), None)  # suspects and metered sites come last
+        return request if best and best.is_better_than_stand_in else replace(request, model=stand_in)
 
     def expects_server(self, request: RoutingRequest, now_s: float) -> bool:
         """Whether a site that could have answered the request is about to be reachable again."""

@@ -99,6 +99,12 @@ class Eligibility:
     own_wait_ms: float = 0.0
     """With ``quickest_us``: the expected wait behind this sender's other requests."""
 
+    @property
+    def is_better_than_stand_in(self) -> bool:
+        """Whether it may answer, is not suspected to be dead, and is reached without a metered link."""
+        remote = self.remote
+        return not self.removed and (remote is None or (remote.status == "alive" and not remote.is_metered))
+
     def with_times(self, run_us: float, quickest_us: float, own_wait_ms: float) -> "Eligibility":
         """Return this with the times for a request of a known size; ``replace`` is too slow for every request."""
         site = self.site, self.name, self.is_local, self.jurisdiction, self.removed, self.remote

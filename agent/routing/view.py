@@ -99,8 +99,9 @@ class View:
         return self._versions.get(name, ())
 
     def stand_in(self, name: str) -> KnownModel | None:
-        """Return the version that this site still has of a model whose default version is not ready here."""
-        return self.known.get(self.stand_ins.get(name, b""))
+        """Return the version that can answer here for a model whose default version is not ready here."""
+        model = self.local.get(self.stand_ins.get(name, b""))
+        return self.known.get(model.key) if model and model.is_ready and not model.awaits_code else None
 
     def all_versions(self) -> Iterator[KnownModel]:
         """Yield the versions of all models, sorted; the view may change meanwhile."""

@@ -71,8 +71,10 @@ def local_models(site: Site) -> tuple[LocalModel, ...]:
             key in watched,
             *item.token_times,
             is_candidate=key in site.versions.candidates,
-            is_stand_in=key in site.versions.stand_ins.versions
-            and site.site_models.can_answer(item.version.name, item.version.version),
+            is_stand_in=key in site.versions.stand_ins.versions,
+            awaits_code=key in site.versions.stand_ins.versions
+            and item.stage == "ready"
+            and not site.site_models.can_answer(item.version.name, item.version.version),
         )
         for key, item in sorted(site.site_models.items.items())
     )

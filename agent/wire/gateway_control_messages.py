@@ -68,6 +68,8 @@ class LocalModel:
     """Loaded only to be compared with the served version, so it answers only requests that pin it."""
     is_stand_in: bool = False
     """It answers for the default version, which is not ready here, if a request cannot go to another site."""
+    awaits_code: bool = False
+    """It is a stand-in that is ready, but the worker with its job's code is still starting."""
 
     @property
     def is_about_to_be_ready(self) -> bool:

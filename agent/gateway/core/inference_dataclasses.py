@@ -1,6 +1,6 @@
 """An inference request and its response, as the gateway's parts pass them on."""
 
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from typing import Final
 
@@ -65,6 +65,8 @@ class InferenceRequest:
     """For a call between models: the request with which the chain began."""
     identified: tuple[tuple[str, ...], tuple[tuple[str, str], ...]] | None = None
     """The ids and persons that the tap has read from the body, once for all calls that the request causes."""
+    on_answer: Callable[[], None] | None = None
+    """Called when an answer in pieces has begun; see ``agent.gateway.requests.stand_in_fallback``."""
 
     @property
     def is_call(self) -> bool:

@@ -24,7 +24,7 @@ from agent.gateway.core.request_spans import RequestSpans
 from agent.gateway.core.shutdown import Shutdown
 from agent.gateway.core.worker_link import WorkerLink
 from agent.routing.router import Router
-from agent.routing.site_eligibility import RoutingRequest
+from agent.routing.site_eligibility import Eligibility, RoutingRequest, evaluate_local
 from agent.routing.view import View
 from agent.serving.admission import RESERVED_PART, Admission, QueueTooLong
 from agent.serving.error_responses import deadline_exceeded, site_starting
@@ -54,6 +54,8 @@ class SiteState:
         self.limits = limits
         self.admission = self._new_admission()
         """Admission control of the model workers; each model with code has its own."""
+        self.waiting_for_stand_ins = 0
+        """Requests that wait until a stand-in is loaded."""
         self.rejoins_until = 0.0
         """Until then, this restarted site may not have met the servers of a model again; monotonic seconds."""
         self.metrics = GatewayMetrics()
@@ -172,6 +174,13 @@ class SiteState:
         """Whether there is a process that can run the model."""
         pool = self.code.pools.get(key)
         return (self.is_worker_up or key in self.movable) if pool is None else pool.is_up
+
+    def eligibility(self, routing: RoutingRequest) -> Eligibility:
+        """Return whether this site may answer the request, and its run time."""
+        key = routing.model.key
+        # A gateway that has just started is not connected to a language model's process yet.
+        is_up = self.is_up(key) and (key in self.code.pools or not routing.model.kind.takes_text)
+        return evaluate_local(self.view, routing, is_worker_up=is_up)
 
     def queue(self, key: bytes) -> tuple[Admission, int]:
         """Return the admission control for a model, and how many of its requests run at once."""

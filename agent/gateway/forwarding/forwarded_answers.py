@@ -1,7 +1,7 @@
 """Receives another site's answers to a forwarded request: a single one, or a stream."""
 
 import asyncio
-from collections.abc import Coroutine
+from collections.abc import Callable, Coroutine
 from typing import Any
 
 from aiohttp.hdrs import RETRY_AFTER
@@ -41,9 +41,11 @@ class ForwardedAnswers:
     as its answers: the audit entry's outcome, the deadline, and the watch over the site.
     """
 
-    def __init__(self, remote: RemoteSite, *, wants_last_only: bool = False) -> None:
-        """Needs a running loop. ``wants_last_only``: see ``InferenceRequest``."""
-        self._wants_last_only = wants_last_only
+    def __init__(
+        self, remote: RemoteSite, *, wants_last_only: bool = False, on_answer: Callable[[], None] | None = None
+    ) -> None:
+        """Needs a running loop. ``wants_last_only`` and ``on_answer``: see ``InferenceRequest``."""
+        self._wants_last_only, self._on_answer = wants_last_only, on_answer
         self.has_begun = False
         """Whether an answer has come that is not the last; no other site can take over then."""
         self.outcome = RequestOutcome()
@@ -60,6 +62,8 @@ class ForwardedAnswers:
         """Take an answer; returns when there is room for the next."""
         self.outcome.answer_bytes += len(answer.body)
         if self._wants_last_only:
+            if self._on_answer is not None:
+                self._on_answer()
             return
         self.has_begun = True
         await self._coming.put(response_of(self._remote, answer))

@@ -221,7 +221,9 @@ class Forwarding:
             if request.wants_last_only:  # a site that takes over begins anew
                 until = extended_deadline(request.deadline, request.text_until, monotonic_s())
                 asked = replace(request, deadline=until)
-            answers = ForwardedAnswers(candidate.remote, wants_last_only=request.wants_last_only)
+            answers = ForwardedAnswers(
+                candidate.remote, wants_last_only=request.wants_last_only, on_answer=request.on_answer
+            )
             answers.start(self._forward(asked, routing, candidate, answers))
             first = None
             try:

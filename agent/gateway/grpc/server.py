@@ -297,7 +297,7 @@ class GrpcServer:
     async def _signature(self, request: Any, context: Context) -> Signature:
         headers = _headers(context)
         routing = self._routing(request.name, request.version, headers)
-        return await self._metadata.signature(routing, read_request_id(headers))
+        return await self._metadata.signature(routing, read_request_id(headers), is_default=not request.version)
 
     async def _model_config(self, request: Any, context: Context) -> Any:
         signature = await self._signature(request, context)
@@ -431,7 +431,10 @@ class GrpcServer:
                 is_own=True,
                 headers=headers,
             )
-            yield converted, outcome
+            try:
+                yield converted, outcome
+            finally:
+                outcome.model = converted.routing.model  # a stand-in may have taken over
 
     async def _handle_call(self, name: str, method: Method, request: Any, context: Context) -> Any:
         """Return the method's response, or end the call with a gRPC status that reveals no internal details."""

@@ -30,9 +30,10 @@ from agent.gateway.openai.translated_routes import CALLER_TOKEN, ItemMemory, ans
 from agent.gateway.requests.authorization import APPLICATION, READ_MODEL, READ_SITE, RUN_MODEL, Scope
 from agent.gateway.requests.headers import priority_of, read_request_id, text_until
 from agent.gateway.requests.inference import last_answer, takes_no_key
+from agent.gateway.requests.stand_in_fallback import try_versions
 from agent.gateway.rest.answer_streams import EVENTS, Encoding, send_answers
 from agent.gateway.rest.gateway_parts import Gateway
-from agent.gateway.rest.open_inference_http import errors_as_json, json_response
+from agent.gateway.rest.open_inference_http import Responder, errors_as_json, json_response
 from agent.gateway.rest.openapi import Schema, documented
 from agent.gateway.rest.routes import Route, Undocumented
 from agent.routing.site_eligibility import RoutingRequest, resolve
@@ -72,6 +73,9 @@ class Client:
 
 
 _Handler = Callable[[web.Request, Client], Awaitable[web.StreamResponse]]
+_JsonResponder = Callable[
+    [dict[str, Any], web.Request, InferenceRequest, RequestOutcome], Awaitable[web.StreamResponse]
+]
 
 
 def openai_routes(gateway: Gateway) -> list[Route]:
@@ -212,12 +216,12 @@ class OpenAiApi:
             self._choose_language(request, client, model)
 
             async def answer(
-                request: web.Request, asked: InferenceRequest, outcome: RequestOutcome
+                content: dict[str, Any], request: web.Request, asked: InferenceRequest, outcome: RequestOutcome
             ) -> web.StreamResponse:
                 asked = with_content(request, asked, content, task=task)
                 return await self._answer_at_end(asked, outcome, lambda text: list_response(text, model))
 
-            return await self._endpoints.recorded(request, answer)
+            return await self._respond_to_json(request, body, content, answer)
 
     async def transcribe(self, request: web.Request, client: Client) -> web.StreamResponse:
         """``POST /v1/audio/transcriptions`` and ``translations``: the code of a model gets the file."""
@@ -233,8 +237,8 @@ class OpenAiApi:
                 signature = await self._server_metadata.tensors(asked.routing, asked.id)
                 converted, json_bytes = form_request(wanted.fields(signature), signature)
                 priority = priority_of(request.headers, None, b"")
-                until = text_until(self._state, request.headers)
-                asked = replace(asked, header=str(json_bytes), body=converted, priority=priority, text_until=until)
+                asked.text_until = text_until(self._state, request.headers)
+                asked = replace(asked, header=str(json_bytes), body=converted, priority=priority)
                 found = await last_answer(self._inference, asked)
                 outcome.answered(found)
                 response = response_of(asked, found)
@@ -243,15 +247,15 @@ class OpenAiApi:
                     response.headers[CONTENT_TYPE], response.body = wanted.response(plain)
                 return response
 
-            return await self._endpoints.recorded(request, answer)
+            return await self._respond(request, answer)
 
     async def translate(self, path: str, request: web.Request, client: Client) -> web.StreamResponse:
         """``POST /v1/responses``, ``POST /v1/messages``, and the paths below them that count tokens."""
         async with self._bodies.body(request, client.application.name) as body:
             content = _read(body)
             self._choose_language(request, client, content["model"])
-            answer = partial(answer_translated, self._state, self._inference, self._memory, ROUTES[path], content)
-            return await self._endpoints.recorded(request, answer)
+            answer = partial(answer_translated, self._state, self._inference, self._memory, ROUTES[path])
+            return await self._respond_to_json(request, body, content, answer)
 
     async def complete(self, request: web.Request, client: Client) -> web.StreamResponse:
         """``POST /v1/chat/completions`` and ``POST /v1/completions``."""
@@ -264,15 +268,29 @@ class OpenAiApi:
                     mend="send messages to /v1/chat/completions, and a prompt to /v1/completions",
                 )
             self._choose_language(request, client, content["model"])
-            answer = partial(self._answer, content=content, is_chat=is_chat)
-            return await self._endpoints.recorded(request, answer)
+            return await self._respond_to_json(request, body, content, partial(self._answer, is_chat=is_chat))
+
+    async def _respond(self, request: web.Request, answer: Responder) -> web.StreamResponse:
+        """Return what ``answer`` makes of the request, with the default version or else with its stand-in."""
+
+        async def respond(_: web.Request, asked: InferenceRequest, outcome: RequestOutcome) -> web.StreamResponse:
+            return await try_versions(self._state, asked, lambda attempt: answer(request, attempt, outcome))
+
+        return await self._endpoints.recorded(request, respond)
+
+    async def _respond_to_json(
+        self, request: web.Request, body: bytes, content: dict[str, Any], answer: _JsonResponder
+    ) -> web.StreamResponse:
+        """As ``_respond``. ``answer`` empties ``content``, so the body is read again for a stand-in."""
+        unused = [content]
+        return await self._respond(request, lambda *parts: answer(unused.pop() if unused else _read(body), *parts))
 
     async def _answer(
         self,
+        content: dict[str, Any],
         request: web.Request,
         asked: InferenceRequest,
         outcome: RequestOutcome,
-        content: dict[str, Any],
         *,
         is_chat: bool,
     ) -> web.StreamResponse:

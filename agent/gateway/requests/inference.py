@@ -5,12 +5,10 @@ clearly faster; run it here if the queue is short; otherwise forward it; and if 
 here as long as its deadline allows.
 """
 
-from collections.abc import AsyncGenerator, Awaitable, Callable
-from contextlib import aclosing, suppress
+from collections.abc import AsyncGenerator
+from contextlib import AsyncExitStack, aclosing, suppress
 from dataclasses import replace
-from http import HTTPStatus
 from math import ceil
-from typing import Protocol, TypeVar
 
 from agent.drivers.system.clock import monotonic_s
 from agent.foundation.errors import AtollError, Busy, Refused, Unreachable, UsageError
@@ -24,10 +22,11 @@ from agent.gateway.core.worker_link import Reply, WorkerGone, WorkerLink
 from agent.gateway.forwarding.forwarding import TRY_ELSEWHERE, Forwarding
 from agent.gateway.forwarding.prefix_aware_routing import PrefixAwareRouting
 from agent.gateway.requests.idempotency import IdempotencyCache
+from agent.gateway.requests.stand_in_fallback import try_versions
 from agent.gateway.requests.tap import Tap
-from agent.routing.site_eligibility import Eligibility, RoutingRequest, evaluate_local, resolve
+from agent.routing.site_eligibility import Eligibility, RoutingRequest, resolve
 from agent.serving.admission import Admission, QueueTooLong, Ticket
-from agent.serving.error_responses import OK, UNAVAILABLE, DeadlineExceeded, KeyReused, RequestLost
+from agent.serving.error_responses import OK, UNAVAILABLE, DeadlineExceeded, RequestLost
 from agent.serving.fair_queue import QueueTurn
 from agent.serving.request import header_length
 from agent.serving.run_times import size_class
@@ -36,16 +35,6 @@ WAIT_SHARE_MAX = 0.5
 """A request without its own deadline is refused if its expected wait exceeds this share of the time allowed."""
 WORKERS_LOST_MAX = 2
 """Retry on at most one other worker: the request itself may be what crashes them."""
-STAND_IN_SHARE = 0.25
-"""At least this share of a request's time is kept for the stand-in, in case the link to the new version is dead."""
-
-
-class _HasStatus(Protocol):
-    @property
-    def status(self) -> int: ...
-
-
-_Response = TypeVar("_Response", bound=_HasStatus)
 
 
 class InferenceHandler:
@@ -65,35 +54,7 @@ class InferenceHandler:
         Raises:
             AtollError: no site may or can answer; the error's type determines the status.
         """
-        return await self.try_versions(request, self._answer_once)
-
-    async def try_versions(
-        self, request: InferenceRequest, attempt: Callable[[InferenceRequest], Awaitable[_Response]]
-    ) -> _Response:
-        """Call ``attempt``, and again for this site's stand-in if the sites with the default version fail.
-
-        Versions may differ in their inputs and classes, so ``attempt`` must include all that depends on those.
-        """
-        stand_in = self._state.view.stand_in(request.model.name) if request.is_default else None
-        if stand_in is None or self.is_here(request.routing):
-            return await attempt(request)
-        routing = replace(request.routing, model=stand_in)
-        if (local := self._local(routing)).removed:
-            return await attempt(request)
-        left_s = request.deadline - monotonic_s()
-        kept_s = max(STAND_IN_SHARE * left_s, 2 * local.service_us / 1e6)
-        if request.idempotency_key is not None or kept_s > left_s / 2:
-            kept_s = 0.0  # it must not run twice, or has no time to
-        try:
-            response = await attempt(replace(request, is_default=False, deadline=request.deadline - kept_s))
-            if response.status != HTTPStatus.GATEWAY_TIMEOUT or not kept_s:
-                return response
-        except (Unreachable, Busy, KeyReused):  # the stand-in may have answered the first request with this key
-            pass
-        except DeadlineExceeded:
-            if not kept_s:
-                raise
-        return await attempt(replace(request, routing=routing))
+        return await try_versions(self._state, request, self._answer_once)
 
     async def _answer_once(self, request: InferenceRequest) -> InferenceResponse:
         if is_tapped := self.tap.wants(request):
@@ -110,13 +71,13 @@ class InferenceHandler:
 
     def is_here(self, routing: RoutingRequest) -> bool:
         """Whether this site may and can answer."""
-        return not self._local(routing).removed
+        return not self._state.eligibility(routing).removed
 
     async def answer_here(self, request: InferenceRequest) -> InferenceResponse:
         """As ``answer``, but never by another site; check ``is_here`` first."""
         return await self._run_here(request, is_patient=True)
 
-    async def stream(self, request: InferenceRequest) -> AsyncGenerator[InferenceResponse, None]:
+    def stream(self, request: InferenceRequest) -> AsyncGenerator[InferenceResponse, None]:
         """Yield every answer of a model that gives several, and the only one of any other model.
 
         The last answer has ``is_last`` and may be without outputs. The model makes the next one when the caller asks
@@ -125,13 +86,33 @@ class InferenceHandler:
         Raises:
             AtollError: as ``answer``; also after some answers.
         """
+        if self._state.view.stand_ins or request.on_answer is not None:
+            return self._stream_any_version(request)
+        return self._stream(request)
+
+    async def _stream_any_version(self, request: InferenceRequest) -> AsyncGenerator[InferenceResponse, None]:
+        begun: list[AsyncGenerator[InferenceResponse, None]] = []
+        async with AsyncExitStack() as closing:
+
+            async def begin(asked: InferenceRequest) -> InferenceResponse:
+                begun.append(await closing.enter_async_context(aclosing(self._stream(asked))))
+                return await anext(begun[-1])
+
+            first = await try_versions(self._state, request, begin)
+            if request.on_answer is not None:
+                request.on_answer()
+            yield first
+            async for answer in begun[-1]:
+                yield answer
+
+    async def _stream(self, request: InferenceRequest) -> AsyncGenerator[InferenceResponse, None]:
         request, local = self._with_current_version(request)
         pool = self._state.code.pools.get(request.model.key)
         text = None
         if request.model.kind.takes_text:
             text = self._texts.read(request)
             request = replace(request, routing=replace(request.routing, text=text.length))
-            local = self._local(request.routing)
+            local = self._state.eligibility(request.routing)
         if local.removed:
             # With an idempotency key, another site is asked for one answer.
             has_one = request.idempotency_key is not None
@@ -207,13 +188,13 @@ class InferenceHandler:
 
     def _with_current_version(self, request: InferenceRequest) -> tuple[InferenceRequest, Eligibility]:
         """Return the request for the current default version, if it names none, and whether this site may answer it."""
-        local = self._local(request.routing)
+        local = self._state.eligibility(request.routing)
         if local.removed.ground == "absent" and request.is_default:
             # Another version may have become the default while the body was received.
             model = resolve(self._state.view, request.model.name, None)
             if model != request.model:
                 request = replace(request, routing=replace(request.routing, model=model))
-                local = self._local(request.routing)
+                local = self._state.eligibility(request.routing)
         return request, local
 
     async def _answer(self, request: InferenceRequest) -> InferenceResponse:
@@ -223,7 +204,7 @@ class InferenceHandler:
                 return await self.forwarding.run(request)
             except (Unreachable, Busy):
                 # This site may have taken the model over while the request waited for a restarting one.
-                if (local := self._local(request.routing)).removed:
+                if (local := self._state.eligibility(request.routing)).removed:
                     raise
         # The code of a model may send a larger body to another model, but only at this site.
         may_leave = len(request.body) <= self._state.limits.request_bytes_max
@@ -247,13 +228,6 @@ class InferenceHandler:
                 if not may_wait:
                     raise error from None
         return await self._run_here(request, is_patient=True)
-
-    def _local(self, routing: RoutingRequest) -> Eligibility:
-        """Return whether this site may answer the request, and its run time."""
-        key, state = routing.model.key, self._state
-        # A gateway that has just started is not connected to a language model's process yet.
-        is_up = state.is_up(key) and (key in state.code.pools or not routing.model.kind.takes_text)
-        return evaluate_local(state.view, routing, is_worker_up=is_up)
 
     async def _run_here(self, request: InferenceRequest, *, is_patient: bool = False) -> InferenceResponse:
         """Run the request in this site's workers; ``is_patient``: also if the queue is long."""

@@ -21,6 +21,7 @@ from agent.gateway.requests.inference import InferenceHandler
 from agent.gateway.requests.metadata import ServerMetadata
 from agent.gateway.requests.model_to_model_calls import routing_of_call
 from agent.gateway.requests.named_questions import NamedQuestions
+from agent.gateway.requests.stand_in_fallback import try_versions
 from agent.routing.policy_residency_labels import RequestOrigin
 from agent.routing.site_eligibility import RoutingRequest
 from agent.serving.error_responses import INTERNAL_ERROR, OK, SERVER_ERROR, RequestLost, TooLarge, error_body, status_of
@@ -35,6 +36,9 @@ from agent.wire.messagepack_codec import pack, unpack
 CONNECTIONS_MAX = 128
 """Each takes three open files, of 1,024 outside systemd. More wait until one is closed."""
 ACCEPT_AGAIN_S = 1.0
+STAND_IN_S = 10.0
+"""Calls stay with a stand-in for so long after it has taken one over: a stream needs signature and answer from the same
+version."""
 
 _log = logging.getLogger(__name__)
 
@@ -45,6 +49,8 @@ class InternalCallServer:
     def __init__(self, state: SiteState, inference: InferenceHandler, server_metadata: ServerMetadata) -> None:
         self._state, self._inference, self._metadata = state, inference, server_metadata
         self._named = NamedQuestions(state, inference, server_metadata)
+        self._stand_in_until: dict[str, float] = {}
+        """By the name of the model."""
 
     async def serve(self, listener: socket.socket) -> None:
         """Accept connections until cancelled; takes over ``listener``."""
@@ -96,25 +102,16 @@ class InternalCallServer:
     async def _answer(self, call: InternalCall, body: bytes, bytes_max: int) -> tuple[InternalReply, bytes]:
         caller, request_id = call.caller, os.urandom(8).hex()
         if call.route == "metadata":
-            routing = self._routing(call)
-            body = (await self._metadata.tensors(routing, request_id)).metadata()
-            return InternalReply(OK, len(body), version=routing.model.version), body
+            request = self._request(call, request_id, b"")
+            body = (await self._try_versions(call, request)).body
+            return InternalReply(OK, len(body), version=request.model.version), body
         measurement = self._inference.recorder.request(request_id, caller.application, is_received=False)
         with measurement:
-            request = InferenceRequest(
-                id=request_id,
-                routing=self._routing(call),
-                header=str(call.header_bytes),
-                body=body,
-                deadline=monotonic_s() + self._state.limits.deadline_max_s,
-                application=caller.application,
-                priority=Priority[caller.priority.upper()],
-                caller=caller,
-                is_own=bool(caller.source),
-            )
-            measurement.outcome.model = request.model
-            is_plain = call.route == "ask"
-            response = await (self._ask(request, call.content_type) if is_plain else self._inference.answer(request))
+            request = self._request(call, request_id, body)
+            try:
+                response = await self._try_versions(call, request)
+            finally:
+                measurement.outcome.model = request.model
             if (size := len(response.body)) > bytes_max:
                 raise TooLarge(f"the answer of model {call.model!r} has {size} bytes", why=f"the limit is {bytes_max}")
             measurement.outcome.answered(response)
@@ -124,11 +121,46 @@ class InternalCallServer:
         )
         return reply, response.body
 
+    def _request(self, call: InternalCall, request_id: str, body: bytes) -> InferenceRequest:
+        caller = call.caller
+        return InferenceRequest(
+            id=request_id,
+            routing=self._routing(call),
+            header=str(call.header_bytes),
+            body=body,
+            deadline=monotonic_s() + self._state.limits.deadline_max_s,
+            application=caller.application,
+            priority=Priority[caller.priority.upper()],
+            is_default=":" not in caller.pinned(call.model),
+            caller=caller,
+            is_own=bool(caller.source),
+        )
+
+    async def _try_versions(self, call: InternalCall, request: InferenceRequest) -> InferenceResponse:
+        async def attempt(asked: InferenceRequest) -> InferenceResponse:
+            asked.is_default = False  # the reply names the version, so it must not change unnoticed
+            if call.route == "metadata":
+                signature = await self._metadata.tensors(asked.routing, asked.id)
+                return InferenceResponse(OK, signature.metadata(), None, "")
+            return await (self._ask(asked, call.content_type) if call.route == "ask" else self._inference.answer(asked))
+
+        model = request.model
+        try:
+            return await try_versions(self._state, request, attempt)
+        finally:
+            if request.model is not model:
+                now_s = monotonic_s()
+                lasting = {name: until for name, until in self._stand_in_until.items() if now_s < until}
+                self._stand_in_until = lasting | {model.name: now_s + STAND_IN_S}
+
     def _routing(self, call: InternalCall) -> RoutingRequest:
         view, caller = self._state.view, call.caller
+        model = caller.pinned(call.model)
+        if monotonic_s() < self._stand_in_until.get(model, 0.0) and (stand_in := view.stand_in(model)):
+            model = f"{model}:{stand_in.version}"
         routing = routing_of_call(
             self._state,
-            caller.pinned(call.model),
+            model,
             RequestOrigin(view.jurisdiction, caller.application),
             caller.residency,
             is_data=call.route != "metadata",

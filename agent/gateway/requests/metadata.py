@@ -9,9 +9,11 @@ import agent
 from agent.drivers.system.clock import monotonic_s
 from agent.foundation.errors import NotFound
 from agent.foundation.state_machine_interface import NEVER
+from agent.gateway.core.inference_dataclasses import InferenceRequest
 from agent.gateway.core.long_responses import in_turns
 from agent.gateway.core.shared_state import SiteState
 from agent.gateway.forwarding.forwarding import Forwarding
+from agent.gateway.requests.stand_in_fallback import try_versions
 from agent.routing.site_eligibility import RoutingRequest, evaluate_local
 from agent.serving.error_responses import OK, error_message, error_of
 from agent.serving.model_signature import Signature, signature_of_metadata
@@ -94,21 +96,24 @@ class ServerMetadata:
                 if version in (None, one.version)
             ]
 
-    async def signature(self, routing: RoutingRequest, request_id: str) -> Signature:
+    async def signature(self, routing: RoutingRequest, request_id: str, *, is_default: bool = False) -> Signature:
         """Return the model's inputs and outputs, and its other versions that any site can run now.
+
+        ``is_default``: the caller has named no version.
 
         Raises:
             AtollError: no site that serves the model may or can answer.
         """
-        model = routing.model
+        deadline = monotonic_s() + METADATA_TIMEOUT_S
+        request = InferenceRequest(request_id, routing, None, b"", deadline, is_default=is_default)
+        found = await try_versions(self._state, request, lambda asked: self._signature(asked.routing, request_id))
+        model = request.model
         others = tuple(
             known.version
             for known in self._state.view.versions(model.name)
             if known.key != model.key and self.is_ready(replace(routing, model=known))
         )
-        return replace(
-            await self._signature(routing, request_id), others=others, batch_max=self._state.batch_max.get(model.name)
-        )
+        return replace(found, others=others, batch_max=self._state.batch_max.get(model.name))
 
     async def tensors(self, routing: RoutingRequest, request_id: str, deadline: float = NEVER) -> Signature:
         """Return the inputs and outputs of a request's model; another site's answer is cached until models change.

@@ -101,7 +101,7 @@ class ModelCallServer:
         if call.stays_here:
             self._check_here(routing)
         if not call.body:
-            signature = await self._metadata.signature(routing, caller.request_id)
+            signature = await self._metadata.signature(routing, caller.request_id, is_default=not version)
             return InferenceResponse(200, signature.metadata(), None, self._state.view.name)
         with self._inference.recorder.call(caller.request_id, routing.model) as outcome:
             if caller.trace is not None:

@@ -49,6 +49,7 @@ from agent.gateway.requests.inference import InferenceHandler, last_answer
 from agent.gateway.requests.metadata import ServerMetadata
 from agent.gateway.requests.model_repository import PUSH, Repository, read_parameters, read_ready_only
 from agent.gateway.requests.named_questions import NamedQuestions
+from agent.gateway.requests.stand_in_fallback import try_versions
 from agent.gateway.rest.answer_streams import FRAMES, Encoding, events, send_answers
 from agent.gateway.rest.model_openapi import model_document
 from agent.routing.site_eligibility import RoutingRequest
@@ -257,7 +258,9 @@ class Endpoints:
 
     async def _signature(self, request: web.Request, form: Callable[[Signature], bytes]) -> web.Response:
         request_id = read_request_id(request.headers)
-        signature = await self._server_metadata.signature(self._routing(request), request_id)
+        signature = await self._server_metadata.signature(
+            self._routing(request), request_id, is_default="version" not in request.match_info
+        )
         return web.Response(body=form(signature), content_type=JSON)
 
     # --- inference -------------------------------------------------------------------------------
@@ -278,7 +281,10 @@ class Endpoints:
         try:
             with measurement:
                 asked = self._begin(request, request_id, caller, application, outcome)
-                response = await answer(request, asked, outcome)
+                try:
+                    response = await answer(request, asked, outcome)
+                finally:
+                    outcome.model = asked.routing.model  # a stand-in may have taken over
         except AtollError as error:
             response = _error(status_of(error), str(error), error)
             if isinstance(error, Busy | Unreachable) and self._state.has_own_queue(outcome.model):
@@ -353,14 +359,13 @@ class Endpoints:
 
     async def _ask(self, request: web.Request, asked: InferenceRequest, outcome: RequestOutcome) -> web.StreamResponse:
         async with self._bodies.body(request, asked.application, deadline=asked.deadline) as body:
-            attempt = partial(self._ask_version, request, body, outcome, asked.deadline)
-            return await self._inference.try_versions(asked, attempt)
+            attempt = partial(self._ask_version, request, body, outcome)
+            return await try_versions(self._state, asked, attempt)
 
     async def _ask_version(
-        self, request: web.Request, body: bytes, outcome: RequestOutcome, deadline: float, asked: InferenceRequest
+        self, request: web.Request, body: bytes, outcome: RequestOutcome, asked: InferenceRequest
     ) -> web.StreamResponse:
-        """``deadline``: the caller's. An answer in pieces gets all of it, because no stand-in could continue it."""
-        headers, outcome.model = request.headers, asked.model
+        headers = request.headers
         signature = await self._server_metadata.tensors(asked.routing, asked.id, asked.deadline)
         asked.priority = priority_of(headers, None, b"")
         content_type = headers.get(CONTENT_TYPE, "")
@@ -373,10 +378,9 @@ class Endpoints:
             asked.body, json_bytes = infer_request(body, content_type, signature, ignored)
             asked.header, asked.original = str(json_bytes), (body, content_type, signature)
             if kinds_of(signature).is_stream:
-                asked.deadline = deadline
                 return await self._stream(request, asked, events(signature), outcome)
             if asked.model.kind.hears_long and is_transcriber(signature):
-                asked.deadline, asked.text_until = deadline, text_until(self._state, headers)
+                asked.text_until = text_until(self._state, headers)
                 answered = await last_answer(self._inference, asked)
             else:
                 answered = await self._inference.answer(asked)

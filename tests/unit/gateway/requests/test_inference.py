@@ -531,4 +531,4 @@ async def test_the_old_version_answers_if_the_site_with_the_new_one_fails(state,
         assert (await inference.answer(request)).served_by == "home"
         assert not request.idempotency_key or (await inference.answer(request)).is_replayed
     assert [call.args[0].model.version for call in run_here.await_args_list] == ["1"] * is_answered
-    assert (forward.await_args.args[0].deadline < request.deadline) == (not changes)
+    assert forward.await_args_list[0].args[0].model.version == "2"
