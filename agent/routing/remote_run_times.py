@@ -7,6 +7,9 @@ Gossip has one run time for each site and model, and may be minutes old. A site'
 - Without any answer for a while, it counts as being as fast as it ever was, and may win a request. The wait doubles
   each time that it is still slow.
 
+A request that loses to its hedge is cancelled, so its run time is never reported. After two of those in a row the site
+counts as *stalled*, until it answers at its reported speed again.
+
 Pure: time (monotonic seconds) is passed in.
 """
 
@@ -34,6 +37,8 @@ TRIAL_PAUSE_S, SITE_TRIAL_PAUSE_S = 2.0, 10.0
 """Least time between two trial copies for a model, and between a site's answer or copy and its next copy."""
 TRIAL_RUN_US_MAX: Final = 2_000_000
 """Longer requests are too expensive to run twice."""
+STALL_S: Final = 1.0
+"""Requests that are abandoned within this time may all have met one short pause or lost packet."""
 _TIMES: Final = re.compile(rf"(?:[0-7]?\d=[1-9]\d{{0,11}},){{1,{SIZE_CLASSES}}}", re.ASCII)
 
 
@@ -52,6 +57,11 @@ class _Reported:
     """The run time in the view at about the time of the answer."""
     patience_s: float = FORGET_S
     forget_at: float = inf
+    abandoned_at: float = -inf
+    """When the first late request was abandoned since the last timely answer."""
+    stalled_us: float = 0.0
+    """Replaces ``quickest_us`` until ``stalled_until``."""
+    stalled_until: float = -inf
     long_ends: list[float] = field(default_factory=list)
     """When this sender's long requests there are expected to end."""
 
@@ -118,11 +128,32 @@ class RemoteRunTimes:
         if now_s >= known.forget_at:
             quickest_us = min(known.best_us, site.service_us or inf)
             run_us *= quickest_us / known.quickest_us
+        if now_s < known.stalled_until and known.stalled_us > quickest_us:
+            run_us, quickest_us = run_us * known.stalled_us / quickest_us, known.stalled_us
         if now_s < known.answered_at + GOSSIP_DELAY_S or site.service_us < known.gossiped_us:
             known.gossiped_us = site.service_us
         elif site.service_us > known.gossiped_us:  # it has become slower since, or requests wait there
             run_us += max(site.service_us - quickest_us, 0)
         return site.with_times(run_us, quickest_us, known.own_wait_ms(in_flight, now_s) if in_flight else 0.0)
+
+    def abandoned(self, site: Eligibility, waited_ms: float, now_s: float) -> None:
+        """Note that the sender has stopped waiting for a site that came from ``sized``."""
+        known, waited_ms = self.sites.get(site.site), waited_ms - site.own_wait_ms
+        if known is None or not site.quickest_us or waited_ms <= OUTLIER_FACTOR * expected(site, 0).idle_ms:
+            return
+        if now_s - known.abandoned_at >= FORGET_S:
+            known.abandoned_at = now_s
+        elif now_s - known.abandoned_at >= STALL_S:
+            # The run would have taken longer than the wait, by an unknown amount.
+            known.stalled_us = OUTLIER_FACTOR * waited_ms * 1000 * site.quickest_us / site.service_us
+            known.stalled_until = now_s + FORGET_S
+
+    def answered(self, site: Eligibility, run_ms: float) -> None:
+        """Note the run time of an answer, which may end a stall."""
+        if site.quickest_us and (known := self.sites.get(site.site)) is not None:
+            known.stalled_us = run_ms * 1000 * site.quickest_us / site.service_us
+            if known.stalled_us <= OUTLIER_FACTOR * known.quickest_us:
+                known.abandoned_at = known.stalled_until = -inf
 
     def sent(self, site: Eligibility, now_s: float) -> float | None:
         """Note a request. If it is long, return its expected end, which the caller must pass to ``ended``."""

@@ -59,6 +59,9 @@ KNOWN_MS_MAX: Final = 1e9
 """Limit for reported lateness and run times: a member may claim any."""
 HEDGE_MS_MIN: Final = 20.0
 """Shortest wait before a hedged request; below it, scheduling noise would cause them."""
+HEDGE_RUN_SHARE: Final = 0.25
+"""A request is hedged only if it is late by this share of its run time. Earlier hedges rarely win, and use up the
+budget."""
 HEDGE_UNKNOWN_MS: Final = 500.0
 """Hedging delay for a site without measurements: a TLS handshake over the longest link and a cold model."""
 NEAR_SHARE: Final = 0.1
@@ -311,7 +314,8 @@ class SiteLatency:
         margin_ms = max(site.service_us - site.quickest_us, 0) / 1000 if site.quickest_us else 0.0
         if found is None:
             return plain.total_ms - plain.penalty_ms + margin_ms + HEDGE_UNKNOWN_MS
-        return max(plain.idle_ms + margin_ms + site.own_wait_ms + max(found.p95(plain.service_ms), 0.0), HEDGE_MS_MIN)
+        late_ms = max(found.p95(plain.service_ms), HEDGE_RUN_SHARE * plain.service_ms)
+        return max(plain.idle_ms + margin_ms + site.own_wait_ms + late_ms, HEDGE_MS_MIN)
 
     def breaker(self, site: SiteId, now_s: float) -> Breaker:
         """Return the state of a site's breaker."""
@@ -444,7 +448,7 @@ class SiteLatency:
         last = (*former, answer)[-LATE_IN_A_ROW:]
         # a single late answer is a lost packet
         late = min((one.late(service_ms) for one in last), key=lambda one: one.late_ms)
-        p95_ms = max(beyond_ms, usual_ms)
+        p95_ms = max(beyond_ms, usual_ms / 2)
         if found is not None:
             before_ms = found.late.against(service_ms)
             is_outdated = run_ms is not None and now_s - found.at_s >= FADE_S

@@ -7,6 +7,8 @@ from aiohttp import web
 from agent.foundation.ids import SiteId
 from agent.gateway.core.peer_calls import PeerResponse
 from agent.gateway.core.shared_state import SiteState
+from agent.routing.site_eligibility import Eligibility
+from agent.serving.error_responses import OK
 from agent.wire.gateway_control_messages import model_key
 
 LOAD_HEADER = "Atoll-Load"
@@ -40,12 +42,15 @@ def note_load(state: SiteState, site: SiteId, answer: PeerResponse, in_flight: i
         state.site_latency.wait_reported(site, key, wait_ms, answer.begun_at)
 
 
-def note_run(state: SiteState, site: SiteId, key: bytes, answer: PeerResponse) -> float | None:
+def note_run(state: SiteState, candidate: Eligibility, key: bytes, answer: PeerResponse) -> float | None:
     """Record the run times that an answer reports, and return its own in milliseconds; None if it reports none."""
     if (found := _RUN.match(answer.headers.get(RUN_HEADER, ""))) is None:
         return None
-    state.router.run_times_reported(site, key, found[3], int(found[2]), answer.begun_at)
-    return int(found[1]) / 1000
+    state.router.run_times_reported(candidate.site, key, found[3], int(found[2]), answer.begun_at)
+    run_ms = int(found[1]) / 1000
+    if answer.status == OK and (run_times := state.router.run_times.get(key)) is not None:
+        run_times.answered(candidate, run_ms)
+    return run_ms
 
 
 def _amount(answer: PeerResponse, header: str) -> float | None:

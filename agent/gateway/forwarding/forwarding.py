@@ -579,6 +579,8 @@ class Forwarding:
             if isinstance(error, DeadlineExceeded):
                 checks.connect_failed(remote, now_s)
             waited_ms = 0.0 if is_text else (now_s - gate.opened_at) * 1000
+            if run_times is not None:
+                run_times.abandoned(candidate, waited_ms, now_s)
             site_latency.timed_out(site, key, expectation, waited_ms, now_s)
             raise
         finally:
@@ -589,7 +591,7 @@ class Forwarding:
                 del self._under_way[site, key]
         assert gate.opened_at is not None, "an answer to a request that was not sent"
         self._note_response(remote, key, answer)
-        run_ms = note_run(self._state, site, key, answer)
+        run_ms = note_run(self._state, candidate, key, answer)
         if answer.status == OK and method == "POST" and not (answer.is_cold or is_text):
             now_s = monotonic_s()
             site_latency.answered(site, key, expectation, (now_s - gate.opened_at) * 1000, now_s, run_ms)

@@ -47,3 +47,17 @@ def test_a_site_that_stays_slow_gets_copies_of_about_a_tenth_of_the_requests():
 @pytest.mark.parametrize("report", ["", "4=0", "4=nan", "9999=1", "4=1,,", "4=" + "9" * 400])
 def test_an_invalid_report_is_ignored(report):
     assert not told(report).sites
+
+
+def test_a_site_whose_requests_keep_being_abandoned_is_slow_until_it_answers_in_time():
+    times = told("4=10000")
+    site = times.sized(4, ONE, 0, 0.0)
+    for now_s in (1.0, 1.1):
+        times.abandoned(site, 100.0, now_s)
+    assert times.sized(4, ONE, 0, 2.0).service_us == 10_000, "one short pause"
+    times.abandoned(site, 100.0, 5.0)
+    assert times.sized(4, ONE, 0, 6.0).service_us > 100_000
+    times.answered(site, 600.0)
+    assert [times.sized(4, ONE, 0, now_s).service_us for now_s in (20, 40)] == [600_000, 10_000]
+    times.answered(site, 11.0)
+    assert times.sized(4, ONE, 0, 20.0).service_us == 10_000

@@ -206,7 +206,7 @@ def test_patience_is_no_longer_for_a_run_time_that_its_answers_have_shown(site_l
     for _ in range(400):
         site_latency.answered(ONE.site, KEY, sent(15.0), 115.0, 0)
     before_ms = site_latency.hedge_delay_ms(KEY, ONE, 0)
-    slower = replace(ONE, service_us=90_000)
+    slower = replace(ONE, service_us=80_000)
     assert site_latency.hedge_delay_ms(KEY, slower, 0) == pytest.approx(before_ms)
     site_latency.answered(ONE.site, KEY, expected(slower, 0), 115.0, 0)
     assert site_latency.hedge_delay_ms(KEY, slower, 0) == pytest.approx(before_ms, rel=0.1)
@@ -215,7 +215,7 @@ def test_patience_is_no_longer_for_a_run_time_that_its_answers_have_shown(site_l
 def test_patience_is_longer_for_a_run_time_that_no_answer_has_shown(site_latency: SiteLatency) -> None:
     for _ in range(400):
         site_latency.answered(ONE.site, KEY, sent(15.0), 15.0, 0)
-    assert site_latency.hedge_delay_ms(KEY, replace(ONE, service_us=90_000), 0) >= 95.0
+    assert site_latency.hedge_delay_ms(KEY, replace(ONE, service_us=90_000), 0) >= 95.0 + 90.0 / 4
 
 
 def test_what_was_learned_can_be_told_and_is_worth_telling_only_for_a_while(site_latency: SiteLatency) -> None:

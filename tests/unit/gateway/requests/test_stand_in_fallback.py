@@ -35,7 +35,8 @@ from tests.views import show
 
 HUB = replace(REMOTE, serving=(Served(NEXT, 1000),))
 OLD = replace(VIEW.local[0], is_stand_in=True, metadata='{"name":"m","versions":["1"],"inputs":[],"outputs":[]}')
-TEXT = {"text": "old", "finish_reason": "stop", "usage": {"prompt_tokens": 1, "completion_tokens": 1}, "data": []}
+USAGE = {"prompt_tokens": 1, "completion_tokens": 1, "total_tokens": 2, "prompt_tokens_details": {"cached_tokens": 0}}
+TEXT = {"text": "old", "finish_reason": "stop", "usage": USAGE, "data": []}
 CHAT = {"messages": [{"role": "user", "content": "hello"}], "max_tokens": 5}
 
 
