@@ -16,7 +16,7 @@ two hubs. The run is too short for the rare costs, so they are provoked afterwar
 hour, and for the checks that are due every six hours a whole restart of the site, which includes them. The sum is an
 upper bound, because a cluster that is minutes old gossips more than a settled one. A month is 30 such days. The
 site's own counter is compared with what a carrier bills: the IP packets that the shop's router passes on, counted by
-nftables. The interface also counts Ethernet headers and what stays in the shop, such as ARP.
+nftables for two minutes in a new cluster. The interface also counts Ethernet headers and local packets such as ARP.
 """
 
 import contextlib
