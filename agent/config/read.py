@@ -10,7 +10,7 @@ from agent.config.field_validators import is_loopback, is_nobodys, program_name,
 from agent.config.sandbox_paths import problems_of_sandbox
 from agent.config.sections.datasets import NO_PATH, DatasetPart
 from agent.config.sections.monitoring import AlertsPart, ReceiverPart
-from agent.config.sections.streams import problems_of_endpoints
+from agent.config.sections.streams import problems_of_brokers, problems_of_endpoints
 from agent.config.settings import SiteSettings
 from agent.foundation.errors import ConfigError
 from agent.foundation.text_file_encoding import decode_text
@@ -110,6 +110,7 @@ def problems_together(settings: SiteSettings) -> Iterator[Problem]:
     yield from _problems_of_datasets(settings)
     yield from problems_of_endpoints("sources", settings.sources)
     yield from problems_of_endpoints("sinks", settings.sinks)
+    yield from problems_of_brokers(settings.sources, settings.sinks)
     names = [share.rpartition("=")[0] for share in settings.serving.shares]
     for name in sorted({one for one in names if names.count(one) > 1}):
         yield Problem(("serving", "shares"), f"serving.shares has {name!r} twice; give it once")

@@ -31,6 +31,10 @@ class SourceSpec:
     url_file: str = ""
     silent_after_s: float = 600.0
     """How long sensors may send nothing."""
+    expected_devices: tuple[str, ...] = ()
+    client_id: str = ""
+    certificate_file: str = ""
+    key_file: str = ""
 
 
 @dataclass(frozen=True, slots=True)

@@ -50,6 +50,15 @@ def _source_url(text: str) -> str | None:
     return _address_problem(text, SOURCE_SCHEMES, "an absolute path, or ") if text else None
 
 
+def _client_id(text: str) -> str | None:
+    is_plain = text.isprintable() and not {"{", "}"} & {*text.replace("{site}", "")}
+    return None if is_plain else "must be printable text, and its only placeholder is {site}"
+
+
+def _status_topic(text: str) -> str | None:
+    return "must be a topic without + and #" if {"+", "#"} & {*text} else _client_id(text)
+
+
 def _sink_url(text: str) -> str | None:
     return _address_problem(text, SINK_SCHEMES) or sink_url(text) if text else None
 
@@ -119,11 +128,29 @@ class SourcePart:
     this site."""
 
     silent_after_s: Annotated[float, Between(1, 366 * 86_400)] = setting(600.0, DELEGATED)
-    """Seconds without a reading after which an MQTT topic is reported as silent."""
+    """Seconds without a reading after which an MQTT topic, or one of its devices, is reported as silent."""
 
-    def spec(self, name: str, **more: Any) -> SourceSpec:
+    expected_devices: Annotated[tuple[str, ...], LengthLimit(1024), Each(LengthLimit(256))] = setting(
+        (), DELEGATED, is_private=True
+    )
+    """The devices whose silence is reported, by key or topic. Empty: all that have sent since the site's start."""
+
+    client_id: Annotated[str, LengthLimit(128), _client_id] = setting("", DELEGATED)
+    """Client id at the broker, which may hold `{site}`. Empty: a random one."""
+
+    certificate_file: Annotated[Path | None, absolute_path] = setting(None, DELEGATED, example="/etc/atoll/pumps.pem")
+    """PEM file with a client certificate, if the broker asks for one."""
+
+    key_file: Annotated[Path | None, absolute_path] = setting(None, DELEGATED, example="/etc/atoll/pumps.key")
+    """PEM file with the key of `certificate_file`."""
+
+    def spec(self, name: str, site: str = "", **more: Any) -> SourceSpec:
         """Return what opens this source; ``more``: the fields that a stream decides."""
-        files = {key: str(getattr(self, key) or "") for key in ("url_file", "password_file", "ca_file")}
+        more |= {"client_id": self.client_id.replace("{site}", site), "expected_devices": self.expected_devices}
+        files = {
+            key: str(getattr(self, key) or "")
+            for key in ("url_file", "password_file", "ca_file", "certificate_file", "key_file")
+        }
         return SourceSpec(name, self.url, self.user, silent_after_s=self.silent_after_s, **(files | more))
 
     @property
@@ -169,6 +196,18 @@ class SinkPart:
     jurisdiction: Annotated[str | None, IS_JURISDICTION] = setting(None, DELEGATED, example="DE")
     """Where the sink is; a source's `residency` must allow it. A public sink needs it."""
 
+    client_id: Annotated[str, LengthLimit(128), _client_id] = setting("", DELEGATED)
+    """Client id at the broker, which may hold `{site}`. Empty: a random one."""
+
+    status_topic: Annotated[str | None, LengthLimit(256), _status_topic] = setting(
+        None, DELEGATED, example="shops/{site}/status"
+    )
+    """The MQTT topic under which retained messages say whether the site, its sources and their devices are alive.
+    Unset: `atoll-status/{site}`, if the broker allows it. Empty: none."""
+
+    status_events: bool = setting(False, DELEGATED)
+    """Also send each change of a source's status as an event, which is how a webhook learns of it."""
+
 
 _NEEDS = (("key_file", "certificate_file"), ("public", "jurisdiction"))
 
@@ -181,3 +220,20 @@ def problems_of_endpoints(section: str, parts: Mapping[str, SourcePart | SinkPar
         for key, needed in _NEEDS:
             if getattr(part, key, None) and not getattr(part, needed):
                 yield Problem((section, name, key), f"{section}.{name}.{key} needs {needed} as well")
+
+
+def problems_of_brokers(sources: Mapping[str, SourcePart], sinks: Mapping[str, SinkPart]) -> Iterator[Problem]:
+    """Yield the keys for brokers that would have no effect, and client ids that would disconnect each other."""
+    owners: dict[object, str] = {}
+    for section, parts, own_key in (("sources", sources, "certificate_file"), ("sinks", sinks, "status_topic")):
+        for name, part in parts.items():
+            table = f"{section}.{name}"
+            if part.url and not part.url.lower().startswith("mqtt"):
+                for key in ("client_id", own_key):
+                    if getattr(part, key):
+                        yield Problem((section, name, key), f"{table}.{key} is only for MQTT brokers")
+            elif part.client_id:
+                owner = owners.setdefault((part.url_file or urlsplit(part.url).netloc, part.client_id), table)
+                if owner != table:
+                    text = f"{table} needs another client_id than {owner}: a broker allows one connection for each"
+                    yield Problem((section, name, "client_id"), text)

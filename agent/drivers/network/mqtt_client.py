@@ -46,6 +46,10 @@ class Broker:
     ca_file: Path | None = None
     certificate_file: Path | None = None
     key_file: Path | None = None
+    client_id: str = ""
+    """Empty: a random one."""
+    will: tuple[str, bytes] | None = None
+    """Topic and payload that the broker publishes and retains when the connection ends, however it ends."""
 
 
 def tls_context(ca_file: Path | None, certificate_file: Path | None, key_file: Path | None) -> ssl.SSLContext:
@@ -126,7 +130,7 @@ class MqttSession:
 
     def _connect(self, version: MQTTProtocolVersion) -> None:
         broker, url = self._broker, urlsplit(self._broker.url)
-        name = f"atoll{secrets.token_hex(8)}"
+        name = broker.client_id or f"atoll{secrets.token_hex(8)}"
         client = self._client = _Client(CallbackAPIVersion.VERSION2, name, protocol=version, reconnect_on_failure=False)
         client.dial = self._dial
         client.on_connect = self._connected
@@ -134,6 +138,8 @@ class MqttSession:
         client.on_subscribe = lambda _client, _data, _id, codes, _properties: self._answers.extend(codes)
         if on_message := self._on_message:
             client.on_message = lambda _client, _data, message: on_message(message)
+        if broker.will:
+            client.will_set(*broker.will, qos=1, retain=True)
         if broker.user:
             client.username_pw_set(broker.user, broker.password or None)
         if is_tls := url.scheme == "mqtts":
@@ -150,7 +156,8 @@ class MqttSession:
         if code is not None:
             self.close()
             if code.value in _BAD_LOGIN:
-                raise Refused(f"{_NAME} refuses the user or password", mend="check user and password_file")
+                mend = "check user and password_file, and whether it needs a certain client_id"
+                raise Refused(f"{_NAME} refuses the user or password", mend=mend)
             raise _Closed(f"{_NAME} refuses the connection: {code}", mend="look at its log")
 
     def _connected(self, _client: Client, _data: Any, _flags: Any, code: ReasonCode, properties: Any) -> None:
@@ -163,12 +170,12 @@ class MqttSession:
         if (code := self._refusal(1)) is not None:
             raise Refused(f"{_NAME} refuses the subscription: {code}", mend="let this user read the topic")
 
-    def publish(self, messages: Sequence[tuple[str, bytes]]) -> None:
+    def publish(self, messages: Sequence[tuple[str, bytes]], *, retain: bool = False) -> None:
         """Send topics with their payloads in order, with QoS 1; return when the broker has accepted all."""
         for start in range(0, len(messages), self._in_flight_max):
             window = messages[start : start + self._in_flight_max]
             for topic, payload in window:
-                self._client.publish(topic, payload, qos=1)
+                self._client.publish(topic, payload, qos=1, retain=retain)
             if (code := self._refusal(len(window))) is not None:
                 raise Refused(f"{_NAME} refuses a message: {code}", mend="let this user write to the topic")
 
@@ -180,6 +187,7 @@ class MqttSession:
             raise unreachable(_NAME, error) from None
         if failure:
             mend = "check that it runs, and whether this port needs mqtts:// or a client certificate"
+            mend += "; no other client may use the same client_id" if self._broker.client_id else ""
             raise _Closed(f"the connection to {_NAME} has ended", mend=mend)
 
     def _refusal(self, count: int) -> ReasonCode | None:
@@ -201,6 +209,7 @@ class MqttSession:
 
     def close(self) -> None:
         """Disconnect."""
-        with suppress(OSError):
-            self._client.disconnect()
+        if not self._broker.will:  # a proper goodbye would cancel it
+            with suppress(OSError):
+                self._client.disconnect()
         self._client._reset_sockets()  # noqa: SLF001 - paho leaves its socket pair to the garbage collector

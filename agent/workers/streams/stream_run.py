@@ -16,7 +16,7 @@ from typing import Any, Final
 from agent.config.sections.streams import SourcePart
 from agent.config.settings import SiteSettings
 from agent.drivers.processes.gateway_client import GatewayClient
-from agent.drivers.system.clock import monotonic_s, wall_s
+from agent.drivers.system.clock import monotonic_s
 from agent.drivers.system.extras import site_advice
 from agent.foundation.errors import AtollError, NotFound, Refused
 from agent.serving.fair_queue import APPLICATION_CHARS_MAX
@@ -44,7 +44,8 @@ ERROR_CHARS_MAX: Final = 600
 def source_spec(stream: str, source: str, settings: SiteSettings) -> SourceSpec:
     """Return how a stream connects to its source. Any other change applies without a new connection."""
     part = settings.sources[source]
-    return part.spec(source, state_file=str(settings.streams_dir / finished_files_name(stream, source, part.url)))
+    state_file = settings.streams_dir / finished_files_name(stream, source, part.url)
+    return part.spec(source, settings.site.name or "", state_file=str(state_file))
 
 
 _SEE_LIST = "`atoll stream list` at that site shows the error"
@@ -102,6 +103,12 @@ class StreamRun:
         """Keep these answers out of later events."""
         if isinstance(self._machine, Changes):
             self._machine.forget(meets)
+
+    @property
+    def can_count(self) -> bool:
+        """Whether something that passes now would be counted."""
+        is_alive = self.source is not None and self.source.fault is None
+        return is_alive and self._may_run.is_set() and self._problem is None
 
     def status(self) -> RunStatus:
         """Return the state, the problems and the counters."""
@@ -185,7 +192,7 @@ class StreamRun:
         result, answer = await model.ask(caller, request_for)
         about = {
             "source": self.spec.name,
-            "at": round(wall_s() - (monotonic_s() - item.arrived_at), 3),
+            "at": round(item.happened_at, 3),
             "model": model.name.partition(":")[0],
             "version": answer.version,
         }

@@ -10,6 +10,7 @@ import os
 import signal
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
+from dataclasses import replace
 
 import orjson
 import uvloop
@@ -144,7 +145,7 @@ class StreamWorker:
 def _site_settings(message: StreamWorkerSettings) -> SiteSettings:
     settings, _ = read_table(keys_of(SiteSettings), SiteSettings, orjson.loads(message.sections))
     assert settings is not None, "the control process has checked them"
-    return settings
+    return replace(settings, site=replace(settings.site, name=message.site))
 
 
 async def _serve(descriptor: int) -> None:

@@ -1,28 +1,21 @@
 """Subscribes to an MQTT topic, and reads each message as JSON."""
 
-import asyncio
 import contextlib
-import threading
-from concurrent.futures import ThreadPoolExecutor
-from pathlib import Path
 from typing import Final
 
 import orjson
 from paho.mqtt.client import MQTTMessage
 
-from agent.drivers.network.mqtt_client import Broker, MqttSession
 from agent.drivers.system.clock import monotonic_s
-from agent.foundation.errors import AtollError, Refused
 from agent.streams.sink_addresses import topic_of
-from agent.streams.source_spec import Fault, SourceError
-from agent.workers.streams.sources.credentials import password_of
+from agent.streams.source_spec import Fault
 from agent.workers.streams.sources.source import Reading, Source
+from agent.workers.streams.sources.subscription import subscribe
 
 READING_BYTES_MAX: Final = 64 << 10
 """Room for some thousand samples of a vibration sensor."""
 NESTING_MAX: Final = 100
 """Levels of lists and objects. orjson reads more of them than it writes."""
-_POLL_S: Final = 0.5
 _NOT_JSON: Final = Fault(
     "unreadable",
     "the topic's messages are not JSON, nested too deep, or larger than 64 KiB",
@@ -32,9 +25,8 @@ _NOT_JSON: Final = Fault(
 
 async def read_sensors(source: Source, url: str) -> None:
     """Deliver the readings of one connection; raise ``SourceError`` when it ends."""
-    spec, loop = source.spec, asyncio.get_running_loop()
+    spec = source.spec
     source.is_queued, source.codec = True, "json"
-    broker = Broker(url, spec.user, password_of(spec), Path(spec.ca_file) if spec.ca_file else None)
     silent = Fault(
         "silent",
         f"no reading has arrived for {spec.silent_after_s:g} s",
@@ -46,6 +38,7 @@ async def read_sensors(source: Source, url: str) -> None:
             return
         source.counts.received += 1
         if reading := _reading(message):
+            source.heard(reading.topic)
             source.put(reading, len(message.payload) + len(reading.topic))
             source.set_fault(silent, spec.silent_after_s)
         else:
@@ -53,28 +46,7 @@ async def read_sensors(source: Source, url: str) -> None:
             if source.fault or source.counts.damaged == source.counts.received:
                 source.set_fault(_NOT_JSON)
 
-    def hand_over(message: MQTTMessage) -> None:
-        loop.call_soon_threadsafe(take, message)
-
-    def listen() -> None:
-        with contextlib.closing(MqttSession(broker, hand_over)) as session:
-            session.subscribe(topic_of(url))
-            loop.call_soon_threadsafe(source.set_fault, silent, spec.silent_after_s)
-            while not must_stop.is_set():
-                session.poll(_POLL_S)
-
-    # A thread of its own, because it runs for months and the loop has only a few.
-    thread, must_stop = ThreadPoolExecutor(1), threading.Event()
-    try:
-        await loop.run_in_executor(thread, listen)
-    except AtollError as error:
-        evidence = ": ".join(filter(None, (error.what, error.why)))
-        raise SourceError(
-            Fault("login" if isinstance(error, Refused) else "unreachable", evidence, error.mend)
-        ) from None
-    finally:
-        must_stop.set()
-        thread.shutdown(wait=False)
+    await subscribe(spec, url, [topic_of(url)], take, lambda: source.set_fault(silent, spec.silent_after_s))
 
 
 def _reading(message: MQTTMessage) -> Reading | None:

@@ -4,13 +4,14 @@ import asyncio
 import io
 import math
 from collections import deque
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Any, Final
 
 import numpy as np
 from numpy.typing import NDArray
 
-from agent.drivers.system.clock import monotonic_s
+from agent.drivers.system.clock import monotonic_s, wall_s
+from agent.streams.liveness import Devices
 from agent.streams.source_spec import Fault, SourceError, SourceSpec
 
 QUEUE_ITEMS_MAX, QUEUE_BYTES_MAX = 10_000, 8 << 20
@@ -31,6 +32,10 @@ class Frame:
     has_motion: bool = True
     file: str = ""
     """Its file in a watched folder."""
+    happened_at: float = 0.0
+    """Unix time of the recording. ``Source.put`` replaces 0 with the arrival."""
+    is_repeated: bool = False
+    """It was analysed before its file grew or the site restarted. It restores the tracks, and must not count again."""
 
     def jpeg(self) -> bytes:
         """Encode the picture."""
@@ -48,6 +53,9 @@ class Reading:
     topic: str
     at: float
     arrived_at: float
+    happened_at: float = 0.0
+    """Unix time of the measurement. ``Source.put`` replaces 0 with the arrival."""
+    device: str = ""
 
 
 @dataclass(slots=True)
@@ -68,6 +76,7 @@ class Source:
     def __init__(self, spec: SourceSpec) -> None:
         self.spec, self.fps, self.is_gated = spec, spec.fps, spec.is_gated
         self.counts, self.codec = Counts(), ""
+        self.devices = Devices(spec.silent_after_s, spec.expected_devices, monotonic_s())
         self.newest: Frame | None = None
         self.is_queued = not spec.is_live
         """Whether everything waits for the consumer; otherwise only the newest frame does."""
@@ -82,6 +91,10 @@ class Source:
     def fault(self) -> Fault | None:
         """Why nothing arrives."""
         return self._fault if monotonic_s() >= self._fault_at else None
+
+    def heard(self, device: str) -> None:
+        """Note that a device is alive."""
+        self.devices.heard(device, monotonic_s())
 
     def set_fps(self, fps: float) -> None:
         """Change the most frames a second, without connecting again."""
@@ -105,6 +118,8 @@ class Source:
 
     def put(self, item: Frame | Reading, size: int = 0) -> None:
         """Offer an item to the consumer; ``size``: bytes of a reading."""
+        if not item.happened_at:
+            item = replace(item, happened_at=wall_s() - (monotonic_s() - item.arrived_at))
         if isinstance(item, Frame):
             self.newest = item
         self._waiting.append((item, size))

@@ -1,0 +1,33 @@
+"""Notices the devices of a source that have fallen silent."""
+
+from collections.abc import Collection
+from typing import Final
+
+DEVICES_MAX: Final = 10_000
+"""As many as have a window. Beyond that, the one that has been silent longest is forgotten."""
+NAME_CHARS_MAX: Final = 256
+"""A topic may have 65,535."""
+RETIRED_AFTER_S: Final = 7 * 86_400.0
+"""A device that has been reported for so long was probably removed."""
+
+
+class Devices:
+    """Watches the ``expected`` devices from the start. If there are none, it watches each device that has sent."""
+
+    def __init__(self, silent_after_s: float, expected: Collection[str], now: float) -> None:
+        self._silent_after_s, self._is_fixed = silent_after_s, bool(expected)
+        self.heard_at = dict.fromkeys(expected, now)
+        """The longest silent comes first."""
+
+    def heard(self, device: str, now: float) -> None:
+        """Note a message."""
+        device = device[:NAME_CHARS_MAX]
+        if self.heard_at.pop(device, None) is not None or not self._is_fixed:
+            self.heard_at[device] = now
+        if len(self.heard_at) > DEVICES_MAX:
+            del self.heard_at[next(iter(self.heard_at))]
+
+    def alive(self, now: float) -> dict[str, bool]:
+        """Return whether each device is alive."""
+        ages = ((device, now - at - self._silent_after_s) for device, at in self.heard_at.items())
+        return {device: late_s <= 0 for device, late_s in ages if self._is_fixed or late_s < RETIRED_AFTER_S}
