@@ -90,7 +90,7 @@ def _log_run(mlflow: Any, uri: str, answer: Mapping[str, Any], job: Job | None) 
         if earlier.info.status != "RUNNING":
             return
         client.delete_run(earlier.info.run_id)  # a command was interrupted
-    times_ms: Sequence[int | None] = [round(unix_s * 1000) for _, unix_s, _ in steps if unix_s] or [None]
+    times_ms: Sequence[int | None] = [round(unix_s * 1000) for _, unix_s, _ in steps] or [None]
     tags = {
         JOB_TAG: answer["id"],
         "atoll.code": answer.get("code"),

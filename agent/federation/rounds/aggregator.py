@@ -1084,7 +1084,7 @@ class Aggregator:
         def settled(outcome: Outcome, at: float) -> None:
             if isinstance(outcome, Committed) and outcome.value is not None:
                 if outcome.is_ours and made is not None:
-                    self._history.record(*made)
+                    self._history.record(*made, at)
                 self._adopt(outcome.value, at)
                 if begun != self._begun:
                     return

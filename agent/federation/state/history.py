@@ -222,7 +222,7 @@ class RoundHistory:
         if tries_max is not None and self._tries >= tries_max:
             self.give_up()
 
-    def record(self, digest: Digest, content: Contributions) -> None:
+    def record(self, digest: Digest, content: Contributions, now: float) -> None:
         """Store what a round counted (also called by the aggregator that made it)."""
         known = self._rounds.get(content.round)
         if known is not None and known.contributions == digest:
@@ -257,7 +257,8 @@ class RoundHistory:
             "parameters": content.parameters,
             "contributions": digest,
             "counted": json.dumps(counted),
-            "committed_at": content.at_ms / 1000 or None,
+            # An aggregator before 0.4.0 gives no time, and programs expect one.
+            "committed_at": content.at_ms / 1000 or self._context.unix_s(now),
         }
         self._outbox.emit(Persist((Put("rounds", row),)), Label(digest, self._job.residency))
         self._settled(content)
@@ -313,7 +314,7 @@ class RoundHistory:
             # Committed by a newer version of Atoll: the round stands, its details are unreadable.
             self._unreadable.add(digest)
             return
-        self.record(digest, content)
+        self.record(digest, content, now)
         self._seek_gap()
 
     def woke(self, now: float) -> None:

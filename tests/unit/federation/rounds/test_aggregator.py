@@ -196,12 +196,12 @@ def test_a_late_update_counts_for_less_and_only_once_and_only_where_the_job_allo
     first, _, content = contributions(1, None, Contribution(BERT, digest("u-bert-1"), 7))
     second = value(aggregator=ME, round=1, parameters=digest("p1"), contributions=first)
     strict = Bench(second)
-    strict.history.record(first, content)
+    strict.history.record(first, content, 0.0)
     assert strict.offer(ANNA, "u-anna-1") == OfferReply("stale")
     bench = Bench(second, staleness_max=1)
     bench.around.held.add(digest("p1"))
     assert bench.offer(ANNA, "u-anna-1") == OfferReply("stale"), "round 1 is not known here"
-    bench.history.record(first, content)
+    bench.history.record(first, content, 0.0)
     assert bench.offer(BERT, "u-bert-1") == OfferReply("stale"), "it was counted"
     assert bench.offer(ANNA, "u-anna-1") == OfferReply("collected")
     bench.offer(ME, "u-me-2", round_=2)
@@ -215,7 +215,7 @@ def test_what_a_late_update_started_from_is_fetched_with_it() -> None:
     first, _, content = contributions(1, None)
     at = value(aggregator=ME, round=1, parameters=digest("p1"), contributions=first)
     bench = Bench(at, staleness_max=1)
-    bench.history.record(first, content)
+    bench.history.record(first, content, 0.0)
     bench.around.held.discard(digest("p0"))
     bench.outbox.take()
     bench.offer(ANNA, "u-anna-1", held=False)

@@ -125,9 +125,9 @@ def test_no_metric_has_a_name_that_a_stored_row_uses_itself() -> None:
 
 def test_a_round_is_recorded_once() -> None:
     bench = Bench()
-    bench.history.record(FIRST[0], FIRST[2])
+    bench.history.record(FIRST[0], FIRST[2], 1.0)
     assert len(of(bench.outbox.take(), Persist)) == 1
-    bench.history.record(FIRST[0], FIRST[2])
+    bench.history.record(FIRST[0], FIRST[2], 1.0)
     assert bench.outbox.take() == []
     assert bench.settled == [1]
 
@@ -150,7 +150,7 @@ def lived_through(bench: Bench, rounds: int) -> list[tuple[Digest, bytes, Contri
     for number in range(1, rounds + 1):
         made.append(contributions(number, made[-1][0] if made else None, entry))
         bench.history.follow(value(round=number, contributions=made[-1][0]))
-        bench.history.record(made[-1][0], made[-1][2])
+        bench.history.record(made[-1][0], made[-1][2], float(number))
     return made
 
 
@@ -200,7 +200,7 @@ def test_after_a_recovery_the_rounds_that_are_made_anew_are_known_whole() -> Non
     assert sorted(bench.history.rounds) == [1, 2, 3, 4, 5]
     again = contributions(6, made[4][0])
     bench.history.follow(value(round=6, contributions=again[0], recoveries=1))
-    bench.history.record(again[0], again[2])
+    bench.history.record(again[0], again[2], 50.0)
     assert bench.history.content(6) == again[2]
     assert bench.history.sought() <= {digest for digest, _, _ in (*made[:5], again)}
 
@@ -216,17 +216,17 @@ def test_a_site_that_skips_rounds_keeps_only_summaries_of_the_old_ones() -> None
     for number in range(2, 101, 2):
         name, _, content = made[number - 1]
         bench.history.follow(value(round=number, contributions=name), since=number)
-        bench.history.record(name, content)
+        bench.history.record(name, content, 1.0)
     assert min(whole()) >= 100 - ROUNDS_BACK
     bench.history.follow(value(round=100, contributions=made[-1][0]))  # an operator asks for all
     for name, _, content in reversed(made):
-        bench.history.record(name, content)
+        bench.history.record(name, content, 2.0)
     assert min(whole()) >= 100 - ROUNDS_BACK
 
 
-def test_a_round_has_its_aggregators_time_or_none() -> None:
+def test_a_round_has_its_aggregators_time_or_else_that_of_its_arrival() -> None:
     bench = Bench()
-    bench.history.record(FIRST[0], FIRST[2])
-    bench.history.record(SECOND[0], replace(SECOND[2], at_ms=1_700_000_000_500))
+    bench.history.record(FIRST[0], FIRST[2], 7.0)
+    bench.history.record(SECOND[0], replace(SECOND[2], at_ms=1_700_000_000_500), 7.0)
     rows = [write.row for stored in of(bench.outbox.take(), Persist) for write in stored.writes]
-    assert [row["committed_at"] for row in rows] == [None, 1_700_000_000.5]
+    assert [row["committed_at"] for row in rows] == [bench.history._context.unix_s(7.0), 1_700_000_000.5]
