@@ -143,6 +143,7 @@ class SiteBlobs:
             self.rollouts,
             self.index,
             StandIns(last_served, self.site_models, abilities.memory_bytes),
+            sources,
         )
         self.search = BlobSearch(swim, identities, rng, emit, ask)
         self.leads = BlobLeads(catalog, swim, identities, site_jobs, self.versions)

@@ -69,6 +69,10 @@ class StandIns:
             if last is not None and not (key in served_elsewhere and self._must_make_room(last, key, now)):
                 self.versions[model_key(last.name, last.version)] = last
 
+    def last_served(self) -> Mapping[str, ModelVersion]:
+        """Return the last version that has answered here, by model."""
+        return self._last_served
+
     def note_ready(self, lacking_code: Container[str] = ()) -> None:
         """Remember the deployed versions that have become ready."""
         for key, version in tuple(self._awaited.items()):

@@ -5,7 +5,8 @@ site serves that version, the former one stays loaded, so a broken new version n
 one away. After that it stays as a stand-in until this site has the new one ready too.
 """
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Callable, Collection, Iterable, Sequence
+from dataclasses import replace
 
 from agent.catalog.catalog import Catalog
 from agent.catalog.deployment_site_matching import Abilities, Placement, PlacementCandidate, place_of, placements
@@ -24,6 +25,7 @@ from agent.site.models.rollouts import RolloutCatalog, Rollouts
 from agent.site.models.stand_ins import StandIns
 from agent.site.models.trained_versions import Published, load_versions, newest, published, served_cycles, stamp_of
 from agent.wire.catalog_documents import Deployment, Key, ModelVersion, Stamp
+from agent.wire.documents.stream import Stream
 from agent.wire.gateway_control_messages import model_key
 from agent.wire.residency_matching import is_within
 
@@ -44,11 +46,12 @@ class ModelVersions:
         rollouts: Rollouts,
         index: MemberIndex,
         stand_ins: StandIns,
+        sources: Callable[[], Collection[str]],
     ) -> None:
-        """``claims`` are those of this site's certificate."""
+        """``claims`` are those of this site's certificate. ``sources``: the names of its cameras and sensors."""
         self._claims, self._catalog, self._site_jobs = claims, catalog, site_jobs
         self._site_models, self._swim, self._overrides = site_models, swim, overrides
-        self._identities, self._rollouts = identities, rollouts
+        self._identities, self._rollouts, self._sources = identities, rollouts, sources
         self._index, self._shortlists = index, ReplicaShortlists(swim, identities, index)
         self.abilities = abilities
         """What this machine can do now."""
@@ -143,7 +146,23 @@ class ModelVersions:
         me = PlacementCandidate(record.site, place_of(self._claims), record.capacity, is_taking, is_spared=is_spared)
         deployed = self._rollouts.deployed
         catalog = deployed if as_written else RolloutCatalog(deployed, self._rollouts)
-        return placements(catalog, me, self._shortlists.of, self.abilities, self._identities.groups, name=name)
+
+        def placed(site: PlacementCandidate, model: str | None) -> list[Placement]:
+            return placements(catalog, site, self._shortlists.of, self.abilities, self._identities.groups, name=model)
+
+        # Sparing a site must not blind its cameras. Others cannot know of them, so such a replica is an extra one.
+        needed = self._needed_by_streams() if is_spared else set()
+        unspared = replace(me, is_spared=False)
+        return [
+            placed(unspared, placement.deployment.model)[0] if placement.deployment.model in needed else placement
+            for placement in placed(me, name)
+        ]
+
+    def _needed_by_streams(self) -> set[str]:
+        """The models of this site's streams; with a Python model also all served ones, since it may call them."""
+        streams = [stream for stream in self._catalog.of_kind(Stream) if any(map(stream.reads, self._sources()))]
+        names, served = {stream.model.partition(":")[0] for stream in streams}, self.stand_ins.last_served()
+        return names | {*served} if any(served[name].is_code for name in names & {*served}) else names
 
     @property
     def has_replicas(self) -> bool:

@@ -146,6 +146,7 @@ class World:
         offset_s: float = OFFSET_S,
         code: str = "none",
         program: Program | None = None,
+        swim_settings: Settings | None = None,
         **abilities: Any,
     ) -> Node:
         """A new site, or ``again`` with its keys and what it had ``stored``.
@@ -189,7 +190,7 @@ class World:
                 program=program or Program(),
                 **abilities,
             ),
-            swim_settings=Settings.lan(),
+            swim_settings=swim_settings or Settings.lan(),
             signer=SiteSigner(private, identities),
             identities=identities,
             trust=trust,

@@ -7,8 +7,10 @@ import pytest
 
 from agent.catalog.deployment_site_matching import PlacementCandidate, chosen_among, place_of
 from agent.catalog.rollout import rollout_id
+from agent.membership.settings import Settings
 from agent.site.site_events_and_effects import CallReceived
 from agent.wire.catalog_documents import Rollout
+from agent.wire.documents.stream import Stream
 from agent.wire.gateway_control_messages import model_key
 from agent.wire.membership_records import (
     STATEMENTS,
@@ -30,9 +32,9 @@ WAVES = replace(deployment("2"), rollout=Rollout("1", 1, is_paused=True))
 class Surrounded:
     """One site, and members that exist only as their records."""
 
-    def __init__(self, members: int) -> None:
+    def __init__(self, members: int, **settings) -> None:
         self.world = World()
-        self.node = self.world.add()
+        self.node = self.world.add(**settings)
         self.site = self.node.site
         self.keys = [self.world.keys.site(f"shop-{number}") for number in range(members)]
         self._sequence = 1 << 32
@@ -92,6 +94,18 @@ def test_a_record_that_changes_nothing_for_this_site_causes_no_placement_and_no_
     assert blobs.wake_at() == float("inf")
     around.change(1, status="draining")
     assert blobs.wake_at() <= around.world.now + 1.0
+
+
+@pytest.mark.parametrize(("source", "is_kept"), [("door", True), ("elsewhere", False)])
+def test_a_metered_site_keeps_the_replica_that_its_stream_needs_when_all_others_are_upgraded(source, is_kept):
+    around = Surrounded(3, swim_settings=replace(Settings.lan(), is_metered=True), sources=("door",))
+    around.world.submit(around.node, Stream("stream", "people", source, "r"))
+    for number in range(3):
+        around.change(number, capacity=0.001)
+    assert around.site.versions.placements(name="r")[0].model
+    for number in range(3):
+        around.change(number, capacity=0.001, features=int(Feature.SPARES_METERED))
+    assert bool(around.site.versions.placements(name="r")[0].model) == is_kept
 
 
 def test_metered_sites_get_replicas_last_once_no_member_is_older():
