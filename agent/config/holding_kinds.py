@@ -165,7 +165,9 @@ BUDGETS: Final = HoldingKind(
     deploy=KEEP,
     drain=KEEP,
     move=KEEP,
-    retire=Outcome("warn", "save its `atoll audit report`, for a site that gets the data must confirm what is spent"),
+    retire=Outcome(
+        "warn", "other budgets may wait for what it has spent, unless you give --successor or --no-successor"
+    ),
     backup=KEEP,
     restore=Outcome("warn", "nothing with epsilon leaves until you confirm the ledgers (atoll audit report)"),
 )
