@@ -24,7 +24,11 @@ _log = logging.getLogger("atoll.streams")
 
 
 def shapes_of(source: SourcePart) -> dict[str, Any]:
-    """Return ``lines`` and ``zones``."""
+    """Return ``lines``, ``zones`` and ``inside``."""
+    return _geometry(source) | {"inside": source.inside}
+
+
+def _geometry(source: SourcePart) -> dict[str, Any]:
     return {"lines": source.lines, "zones": source.zones}
 
 
@@ -35,6 +39,14 @@ def _checked(shapes: Mapping[str, Any]) -> dict[str, Any]:
     return shapes_of(source)
 
 
+def _drawn_on(source: SourcePart, drawing: Mapping[str, Any]) -> SourcePart:
+    """An ``inside`` that was edited in the settings since the drawing applies, and leaves the drawn lines in place."""
+    edited = {line: side for line, side in source.inside.items() if drawing.get("over_inside", {}).get(line) != side}
+    drawn = replace(source, **drawing["drawn"])
+    inside = {line: side for line, side in (source.inside | drawn.inside).items() if line in drawn.lines}
+    return replace(drawn, inside=inside | edited)
+
+
 class DrawnShapes:
     """The drawings of one site."""
 
@@ -43,7 +55,7 @@ class DrawnShapes:
         self._drawings: dict[str, dict[str, Any]] = {}
         try:
             for name, one in json.loads((folder / FILE_NAME).read_bytes()).items():
-                self._drawings[name] = {"over": one["over"], "drawn": _checked(one["drawn"])}
+                self._drawings[name] = one | {"over": one["over"], "drawn": _checked(one["drawn"])}
         except FileNotFoundError:
             pass
         except (OSError, ValueError, LookupError, TypeError, AttributeError, UsageError) as error:
@@ -51,12 +63,14 @@ class DrawnShapes:
 
     def applied(self, sources: Mapping[str, SourcePart]) -> dict[str, SourcePart]:
         """Return the sources of the settings, with the lines and zones that are in effect."""
-        drawn = {name: replace(sources[name], **one["drawn"]) for name, one in self._valid(sources).items()}
+        drawn = {name: _drawn_on(sources[name], one) for name, one in self._valid(sources).items()}
         return {**sources, **drawn}
 
     def save(self, sources: Mapping[str, SourcePart], name: str, shapes: Mapping[str, Any]) -> None:
         """Store a drawing for one of ``sources`` durably, or raise ``UsageError`` or ``StoreFault``."""
-        drawings = self._valid(sources) | {name: {"over": shapes_of(sources[name]), "drawn": _checked(shapes)}}
+        drawn = _checked({"inside": self.applied(sources)[name].inside, **shapes})
+        drawing = {"over": _geometry(sources[name]), "over_inside": sources[name].inside, "drawn": drawn}
+        drawings = self._valid(sources) | {name: drawing}
         with as_store_fault("the lines and zones cannot be stored"):
             keep_beside_keys(self._folder, FILE_NAME, json.dumps(drawings).encode())
         self._drawings = drawings
@@ -64,4 +78,4 @@ class DrawnShapes:
 
     def _valid(self, sources: Mapping[str, SourcePart]) -> dict[str, dict[str, Any]]:
         drawings = self._drawings.items()
-        return {name: one for name, one in drawings if name in sources and one["over"] == shapes_of(sources[name])}
+        return {name: one for name, one in drawings if name in sources and one["over"] == _geometry(sources[name])}

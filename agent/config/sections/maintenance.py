@@ -32,7 +32,8 @@ class MaintenancePart:
     """Hours in which a restart may begin, such as `["Mon-Fri 22:00-05:00", "Sun 00:00-24:00"]`. Empty: at any time."""
 
     time_zone: Annotated[str, LengthLimit(64), _is_time_zone] = setting("", ANY_ADMIN, is_live=True)
-    """Time zone of the windows and of `membership.transfers`, such as `Europe/Berlin`. Empty: the machine's."""
+    """Time zone of the windows, of `membership.transfers` and of the counts of streams, such as `Europe/Berlin`.
+    Empty: the machine's."""
 
     @property
     def schedule(self) -> MaintenanceWindows:

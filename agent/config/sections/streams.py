@@ -90,6 +90,16 @@ def _is_point(value: object) -> bool:
             return False
 
 
+def _are_sides(sides: Mapping[str, Any]) -> str | None:
+    is_valid = all(not IS_NAME(line) and side in ("left", "right", "up", "down") for line, side in sides.items())
+    return None if is_valid else 'must give the name of each line one of "left", "right", "up" and "down"'
+
+
+def _are_stays(stays: Mapping[str, Any]) -> str | None:
+    is_valid = all(not IS_NAME(zone) and type(stay) in (int, float) and stay > 0 for zone, stay in stays.items())
+    return None if is_valid else "must give the name of each zone a number of seconds above 0"
+
+
 _ARE_LINES = _Shapes(2, 2, "a line has two different ends")
 _ARE_ZONES = _Shapes(3, CORNERS_MAX, f"a zone has 3 to {CORNERS_MAX} different corners")
 
@@ -122,6 +132,16 @@ class SourcePart:
 
     zones: Annotated[dict[str, Any], LengthLimit(SHAPES_MAX), _ARE_ZONES] = setting({}, DELEGATED)
     """Zones that things enter and leave, by their corners: `{ till = [[0, 0], [0.5, 0], [0.5, 1]] }`."""
+
+    inside: Annotated[dict[str, Any], LengthLimit(SHAPES_MAX), _are_sides] = setting({}, DELEGATED)
+    """Where the inside of each line is in the picture, `left`, `right`, `up` or `down`: `{ entrance = "left" }`.
+    Otherwise it is `right`, or `down` for a flat line."""
+
+    stay_s_max: Annotated[dict[str, Any], LengthLimit(SHAPES_MAX), _are_stays] = setting({}, DELEGATED)
+    """Seconds in a zone after which an object causes the event `overstayed`: `{ till = 120 }`."""
+
+    empty_at_hour: Annotated[int, Between(0, 23)] = setting(0, DELEGATED)
+    """Local hour at which nobody is inside its lines, so that their occupancy begins again at 0."""
 
     residency: Annotated[tuple[str, ...], LengthLimit(64), Each(IS_JURISDICTION)] = setting((), FILE_ONLY)
     """Jurisdictions in which other sites may analyse its frames or readings, such as `["DE"]`. Empty: they never leave
