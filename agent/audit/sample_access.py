@@ -1,4 +1,4 @@
-"""Audit entries that say who has used the samples of a data set.
+"""Audit entries that say who has used the samples of a data set, or the pictures of a source.
 
 Rule: an entry holds no cell, request id or key of a person, because the log cannot forget.
 The entries have the form of admins' commands, so that older releases do not count them as data that has left.
@@ -11,19 +11,20 @@ from agent.audit.admin_commands import command_decision, command_in
 from agent.audit.hash_chain import AuditEntry, Decision
 from agent.foundation.ids import SiteId
 
-Action: TypeAlias = Literal["viewed", "searched", "labelled", "exported", "backed up", "forgot", "released"]
+Action: TypeAlias = Literal["viewed", "searched", "labelled", "exported", "backed up", "forgot", "released", "drew"]
 
 TEXT_BYTES_MAX: Final = 180
 """Fits into a text of an entry, with its prefix."""
 ROWS_MAX: Final = 10_000
 """Years of work of ten labellers. A report has the latest rows."""
 _DAY_MS: Final = 86_400_000
-_SUBJECT: Final = re.compile(r"samples of (\S+): ([a-z ]+)(?:: (.*))?")
+_SUBJECT: Final = re.compile(r"(?:samples|pictures) of ((?:source )?\S+): ([a-z ]+)(?:: (.*))?")
 
 
 def access_decision(dataset: str, action: Action, by: str, site: SiteId, detail: str = "") -> Decision:
-    """Return the entry for one access."""
-    texts = (f"samples of {dataset}: {action}" + (detail and f": {detail}"), by)
+    """Return the entry for one access. For a camera, ``dataset`` is ``source NAME``."""
+    things = "pictures" if dataset.startswith("source ") else "samples"
+    texts = (f"{things} of {dataset}: {action}" + (detail and f": {detail}"), by)
     subject, by = (text.encode(errors="replace")[:TEXT_BYTES_MAX].decode(errors="ignore") for text in texts)
     return command_decision(subject, by, site)
 

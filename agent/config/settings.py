@@ -14,7 +14,7 @@ from agent.config.sections.datasets import DATASETS_MAX, NO_PATH, DatasetPart
 from agent.config.sections.maintenance import MaintenancePart
 from agent.config.sections.monitoring import AlertsPart, LogPart, TracingPart
 from agent.config.sections.network import DiscoveryPart, ListenPart, MembershipPart, NetworkPart, RelayPart
-from agent.config.sections.people import PagePart, ReviewPart, stricter_review
+from agent.config.sections.people import PagePart, RemoteAccessPart, ReviewPart, SnapshotsPart, stricter_review
 from agent.config.sections.serving import UPSTREAMS_MAX, ServingPart, UpstreamPart, no_longer_public
 from agent.config.sections.site import (
     RUNTIME_DIR,
@@ -62,6 +62,8 @@ class SiteSettings:
     sinks: Annotated[Mapping[str, SinkPart], LengthLimit(SINKS_MAX), Keys(IS_NAME)] = named_tables(
         example="shop", is_live=True, stricter=is_withdrawn
     )
+    snapshots: SnapshotsPart = section(SnapshotsPart)
+    remote_access: RemoteAccessPart = section(RemoteAccessPart)
     hardware: HardwarePart = section(HardwarePart)
     page: PagePart = section(PagePart)
     tracing: TracingPart = section(TracingPart)
@@ -109,6 +111,11 @@ class SiteSettings:
     def streams_dir(self) -> Path:
         """The outbox of events, and how far sources have been read."""
         return self.state_dir / "streams"
+
+    @property
+    def snapshots_dir(self) -> Path:
+        """The snapshots of events."""
+        return self.streams_dir / "snapshots"
 
     @property
     def learning_socket(self) -> Path:

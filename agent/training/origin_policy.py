@@ -11,6 +11,9 @@ another site                                    without a floor, and within the 
 anyone, as with a support bundle                without a floor or a residency              no       no
 ==============================================  ==========================================  =======  ======
 
+Samples and pictures go to another site only if that may get their figures, and ``[remote_access]`` names it
+(``agent.daemon.audit.access_log``).
+
 A site that moves may keep what the residency allows at its new place (``may_be_in``).
 """
 

@@ -749,6 +749,8 @@ class SiteAsked:
     """A JSON object."""
     proof: AdminProof | None = None
     """Needed for questions that only admins may ask."""
+    person: Annotated[str, AtMost(512)] = omitted("")
+    """Who asks in the sender's web UI. It is no argument, because admins may send any arguments."""
 
 
 @dataclass(frozen=True, slots=True)

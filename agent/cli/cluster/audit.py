@@ -251,7 +251,7 @@ def _print_commands(commands: Sequence[dict[str, Any]]) -> None:
 
 def _print_access(access: Sequence[dict[str, Any]]) -> None:
     if access:
-        print("\nWho has used collected samples:")
+        print("\nWho has used collected samples or the pictures of sources:")
         keys = ("by", "action", "dataset", "entries", "detail")
         rows = [(utc(row["at"]), utc(row["last_at"]), *(row[key] for key in keys)) for row in access]
         print_table(("first", "last", "by", "action", "data set", "entries", "detail"), rows, nothing="")

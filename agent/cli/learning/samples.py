@@ -16,11 +16,13 @@ CONDITIONS = ("all", "before", "since", "id", "request", "source", "labeller", "
 def label(args: argparse.Namespace) -> int:
     """Open the labelling view of a data set."""
     client = admin_client(args)
+    is_elsewhere = args.site and args.site != client.get("/1/status")["name"]
+    dataset = f"{args.dataset}@{args.site}" if is_elsewhere else args.dataset
     # This fails here, and not in the browser, if it does not collect. It skips all samples, so none counts as viewed.
-    client.get(f"/1/samples/{args.dataset}", skip=str(1 << 62))
+    client.get(f"/1/samples/{dataset}", skip=str(1 << 62))
     if args.labeller is None:
-        return open_page(args, f"{client.post('/1/page')['url']}/label/{args.dataset}")
-    url = client.post(f"/1/page/labeller/{args.dataset}", {"name": args.labeller})["url"] + f"/label/{args.dataset}"
+        return open_page(args, f"{client.post('/1/page')['url']}/label/{dataset}")
+    url = client.post(f"/1/page/labeller/{dataset}", {"name": args.labeller})["url"] + f"/label/{dataset}"
     if args.json:
         print_json({"url": url})
     else:

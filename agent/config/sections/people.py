@@ -1,4 +1,4 @@
-"""The web UI and who signs in to it, and who reviews code."""
+"""The web UI and who signs in to it, who sees pictures, and who reviews code."""
 
 from dataclasses import dataclass
 from typing import Annotated, Literal
@@ -6,6 +6,8 @@ from typing import Annotated, Literal
 from agent.config.field_validators import (
     IS_GROUP_ROLE,
     IS_HEADER,
+    IS_NAME,
+    IS_NAME_OR_STAR,
     host_name,
     is_loopback,
     map_place,
@@ -17,7 +19,7 @@ from agent.config.field_validators import (
 )
 from agent.config.sections.pasted_secrets import token_in_url
 from agent.config.sections.strictness import allows_fewer
-from agent.foundation.setting_declaration import ANY_ADMIN, DELEGATED, setting
+from agent.foundation.setting_declaration import ANY_ADMIN, DELEGATED, FILE_ONLY, setting
 from agent.foundation.toml_reading import Between, Each, LengthLimit
 
 PEOPLE_MAX = 64
@@ -117,3 +119,41 @@ class ReviewPart:
 def stricter_review(old: ReviewPart, new: ReviewPart) -> bool:
     """Whether more signatures are needed, or a reviewer is gone."""
     return new.needed > old.needed or not old.reviewers_by_key.keys() <= new.reviewers_by_key.keys()
+
+
+_Names = Annotated[tuple[str, ...], LengthLimit(256), Each(IS_NAME_OR_STAR)]
+
+
+def is_listed(name: str, names: tuple[str, ...]) -> bool:
+    """Whether a list of sources or data sets includes this one."""
+    return name in names or "*" in names
+
+
+@dataclass(frozen=True, slots=True)
+class RemoteAccessPart:
+    """What people may see and do here from the web UI of another site; see docs/streams/web-ui.md."""
+
+    sites: Annotated[tuple[str, ...], LengthLimit(64), Each(IS_NAME)] = setting((), FILE_ONLY, is_live=True)
+    """The sites whose web UI has this access, such as `["hub"]`. This site trusts them to say who is signed in. A
+    `residency` must allow their jurisdiction too."""
+
+    sources: _Names = setting((), FILE_ONLY, is_live=True)
+    """The sources whose pictures, events and snapshots admins see there, and on which they draw lines and zones.
+    `["*"]`: all."""
+
+    datasets: _Names = setting((), FILE_ONLY, is_live=True)
+    """The data sets whose samples admins and labellers see and label there. `["*"]`: all without a privacy floor."""
+
+
+@dataclass(frozen=True, slots=True)
+class SnapshotsPart:
+    """Small pictures of the events of streams, which admins see in the web UI."""
+
+    sources: _Names = setting((), FILE_ONLY, is_live=True)
+    """The sources whose events keep a snapshot at this site. `["*"]`: all. Removing one deletes its snapshots."""
+
+    keep_hours: Annotated[float, Between(0.01, 168)] = setting(24.0, FILE_ONLY, is_live=True)
+    """Hours after which a snapshot is deleted."""
+
+    disk_mib: Annotated[int, Between(1, 2048)] = setting(256, FILE_ONLY, is_live=True)
+    """Size of all snapshots, MiB. Beyond it, the oldest are deleted."""

@@ -2,12 +2,14 @@
 
 import asyncio
 import pwd
+from contextvars import ContextVar
 from dataclasses import dataclass
 from urllib.parse import unquote
 
 from aiohttp import web
 
 from agent.daemon.api.unix_socket import peer_uid
+from agent.foundation.ids import SiteId
 
 
 @dataclass(frozen=True, slots=True)
@@ -20,10 +22,14 @@ class Requester:
     is_admin: bool = True
     dataset: str = ""
     """The only data set that a labeller's link is for."""
+    site: SiteId | None = None
+    """The other site at which they are signed in."""
 
 
 REQUESTER: web.RequestKey[Requester] = web.RequestKey("requester", Requester)
 """Set by the web UI."""
+REMOTE_REQUESTER: ContextVar[Requester | None] = ContextVar("remote_requester", default=None)
+"""The person for whom another site asks the present question."""
 
 
 async def requester_of(request: web.Request) -> Requester:

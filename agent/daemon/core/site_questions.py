@@ -15,6 +15,7 @@ import orjson
 
 from agent.daemon.api.derived import answering, encode
 from agent.daemon.api.json_bodies import Json
+from agent.daemon.api.requester import REMOTE_REQUESTER, Requester
 from agent.daemon.core.remote_admin import REMOTE_ADMIN
 from agent.drivers.mesh.client import MeshClient
 from agent.drivers.mesh.server import Handle
@@ -103,7 +104,12 @@ class SiteQuestions:
             return {"site": self._site.me.hex(), "challenge": challenge.hex()}
         question = self._known(asked.question)
         if question.is_for_members:
-            return await question.answer(_object(asked.arguments), short(sender))
+            person = "".join(filter(str.isprintable, asked.person))
+            before = REMOTE_REQUESTER.set(Requester(person, is_admin=False, site=sender) if person else None)
+            try:
+                return await question.answer(_object(asked.arguments), short(sender))
+            finally:
+                REMOTE_REQUESTER.reset(before)
         self._challenges.check(sender, asked, self._site.trust.admins(), now)
         assert asked.proof is not None, "checked"
         admin = admin_title(asked.proof.author, self._site.trust.admin_names())
@@ -121,7 +127,9 @@ class SiteQuestions:
         return found
 
     # --- questions to others ---------------------------------------------------------------------
-    async def ask(self, name: str, question: str, arguments: bytes = b"{}", proof: AdminProof | None = None) -> Json:
+    async def ask(
+        self, name: str, question: str, arguments: bytes = b"{}", proof: AdminProof | None = None, person: str = ""
+    ) -> Json:
         """Ask the site ``name``; ``HERE`` is this one, as is its own name.
 
         Raises:
@@ -137,7 +145,7 @@ class SiteQuestions:
         if member.state in LOST:
             has_left = member.state == "left"
             raise _offline(name, "it was stopped" if has_left else "the other sites do not hear it")
-        message = SiteAsked(question, arguments, proof)
+        message = SiteAsked(question, arguments, proof, person)
         try:
             _, reply = await self._mesh.call(member.site, member.record.endpoint, message, TIMEOUT_S)
         except Unreachable as error:

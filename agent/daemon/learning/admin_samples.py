@@ -1,19 +1,35 @@
-"""Gives this site's samples to its admins and labellers, on record. No query of another site leads here."""
+"""Gives this site's samples to admins and labellers, on record.
 
+In the routes for labellers, ``NAME@SITE`` is a data set of another site, which answers the question ``samples``.
+"""
+
+from base64 import b64decode, b64encode
+from collections.abc import Mapping
 from contextlib import suppress
+from itertools import accumulate
+from typing import Any
+from urllib.parse import urlencode
 
+import orjson
 from aiohttp import web
 
 from agent.bundles.column_kinds import column_name
+from agent.config.data_origins import source_origins
+from agent.config.sections.people import is_listed
 from agent.daemon.api.json_bodies import Json, answer, read_object
 from agent.daemon.api.requester import Requester, requester_of
 from agent.daemon.api.roles import PageRoute, View
+from agent.daemon.audit.access_log import AccessLog
 from agent.daemon.core.feature_interface import Core
-from agent.daemon.learning.access_log import AccessLog
+from agent.daemon.learning.comparisons import sample_origins
 from agent.daemon.learning.supervisor import LearningSupervisor
-from agent.foundation.errors import AtollError, NotFound, Refused, StoreFault, UsageError
+from agent.foundation.errors import AtollError, Busy, NotFound, Refused, StoreFault, UsageError
+from agent.wire.origin import Origin
 
 LABEL_VIEW = View("label", "Label", "label.js", "labeller", position=45, group="Train")
+SAMPLES_QUESTION = "samples"
+SENT_BYTES_MAX = 16 << 10
+"""Of a list for another site, beyond its first sample: a minute's work, so that little leaves that nobody looks at."""
 _COUNTS_FOR_LABELLERS = ("model", "samples", "labelled", "model_labelled")
 _HIDDEN_FROM_LABELLERS = ("request", "body_id", "keys")
 
@@ -29,8 +45,8 @@ class AdminSamples:
         return [
             PageRoute("labeller", web.get("/1/samples", self._counts)),
             PageRoute("labeller", web.get("/1/samples/{name}", self._list)),
-            PageRoute("labeller", web.get("/1/samples/{name}/pictures/{id}", self._read)),
-            PageRoute("labeller", web.post("/1/samples/{name}/labels", self._label)),
+            PageRoute("labeller", web.get("/1/samples/{name}/pictures/{id}", self._picture)),
+            PageRoute("labeller", web.post("/1/samples/{name}/labels", self._label_anywhere)),
             PageRoute("admin", web.post("/1/samples/{name}/forget", self._forget)),
             web.get("/1/samples/{name}/keys", self._read),
             web.post("/1/samples/{name}/feedback", self._label),
@@ -38,16 +54,82 @@ class AdminSamples:
             web.post("/1/samples/{name}/release", self._release),
         ]
 
+    async def answer_site(self, arguments: Mapping[str, Any], _: str) -> Json:
+        """Answer another site's web UI, which gets no more than a labeller does."""
+        settings, status, access = self._core.settings, self._supervisor.status, self._access
+        if "dataset" not in arguments:
+            requester = access.admit(settings.remote_access, "datasets", None)
+            names = [name for name in status["datasets"] if is_listed(name, settings.remote_access.datasets)]
+            allowed = (name for name in names if access.may_get(requester, sample_origins(self._core, status, name)))
+            return {name: self._counts_of(name) for name in allowed}
+        requester = access.admit(settings.remote_access, "datasets", name := str(arguments["dataset"]))
+        self._require_collecting(name)
+        if name not in status["datasets"]:  # the origins of its samples are not known yet
+            raise Busy("the data set is not open", mend="try again")
+        path, origins = f"/1/samples/{name}", [*sample_origins(self._core, status, name)]
+        access.require_within(requester, origins)
+        match arguments:
+            case {"labels": labels}:
+                return await self._store_labels(requester, name, f"{path}/labels", {"labels": labels})
+            case {"picture": str(sample)} if sample.replace("-", "").isalnum():
+                size = "small" if settings.membership.link == "metered" else "large"
+                jpeg, _ = await self._supervisor.exchange("GET", f"{path}/pictures/{sample}?preview={size}", b"")
+                await access.record_read(requester, name, "viewed")
+                content: Json = {"jpeg": b64encode(jpeg).decode()}
+            case {"labeller": str(labeller), "skip": str(skip)}:
+                content = await self._listed(
+                    requester, name, f"{path}?{urlencode({'labeller': labeller, 'skip': skip})}"
+                )
+                if not (samples := content["samples"]):
+                    return content
+                sizes = accumulate(len(orjson.dumps(sample)) for sample in samples[1:])
+                del samples[1 + sum(size <= SENT_BYTES_MAX for size in sizes) :]
+                # The worker's last report may be older than these samples.
+                origins += [origin for sample in samples for origin in self._origins_of(name, sample)]
+            case _:
+                raise UsageError("expected labels, the id of a picture, or labeller and skip")
+        await access.record_sending(requester, f"samples of {name}", origins, content)
+        return content
+
+    def _origins_of(self, name: str, sample: Json) -> list[Origin]:
+        origins = [Origin(**fields | {"residency": tuple(fields["residency"])}) for fields in sample["derives_from"]]
+        origins += [origin for origin in source_origins(self._core.settings) if origin.name == sample["source"]]
+        if not (origins or self._core.settings.datasets[name].residency):
+            what = f"data set {name} has samples of an earlier release, which did not record where they may be"
+            raise Refused(what, mend="give the data set a residency")
+        return origins
+
+    async def _ask_other_site(self, request: web.Request, **arguments: object) -> Json | None:
+        """Return None if the data set is this site's."""
+        name, site = self._access.locate(request.match_info["name"])
+        if not site:
+            return None
+        requester, arguments = await self._requester(request), arguments | {"dataset": name}
+        return await self._access.ask_for(requester, self._core.questions, site, SAMPLES_QUESTION, arguments)
+
+    def _counts_of(self, name: str) -> Json:
+        return {key: self._supervisor.status["datasets"][name][key] for key in _COUNTS_FOR_LABELLERS}
+
     async def _counts(self, request: web.Request) -> web.Response:
         requester, datasets = await requester_of(request), self._supervisor.status["datasets"]
-        if not requester.is_admin:
-            names = (name for name in datasets if requester.dataset in ("", name))
-            datasets = {name: {key: datasets[name][key] for key in _COUNTS_FOR_LABELLERS} for name in names}
-        return answer({"datasets": datasets})
+        if site := self._access.locate(requester.dataset or f"@{request.query.get('site', '')}")[1]:
+            found = await self._access.ask_for(requester, self._core.questions, site, SAMPLES_QUESTION, {})
+            datasets = {f"{name}@{site}": counts for name, counts in found.items()}
+        elif not requester.is_admin:
+            datasets = {name: self._counts_of(name) for name in datasets}
+        return answer({"datasets": {name: row for name, row in datasets.items() if requester.dataset in ("", name)}})
 
     async def _list(self, request: web.Request) -> web.Response:
+        query = request.query
+        if listed := await self._ask_other_site(
+            request, labeller=query.get("labeller", ""), skip=query.get("skip", "0")
+        ):
+            return answer(listed)
         name, requester = await self._admit(request)
-        listed = await self._supervisor.call("GET", request.raw_path)
+        return answer(await self._listed(requester, name, request.raw_path))
+
+    async def _listed(self, requester: Requester, name: str, path: str) -> Json:
+        listed: Json = await self._supervisor.call("GET", path)
         if listed["samples"]:
             await self._access.record_read(requester, name, "viewed")
         person = column_name(self._core.settings.datasets[name].person)
@@ -55,7 +137,12 @@ class AdminSamples:
             sample.update(dict.fromkeys(_HIDDEN_FROM_LABELLERS))
             if sample["cells"]:
                 sample["cells"] = {key: cell for key, cell in sample["cells"].items() if column_name(key) != person}
-        return answer(listed)
+        return listed
+
+    async def _picture(self, request: web.Request) -> web.Response:
+        if found := await self._ask_other_site(request, picture=request.match_info["id"]):
+            return web.Response(body=b64decode(found["jpeg"]), content_type="image/jpeg")
+        return await self._read(request)
 
     async def _read(self, request: web.Request) -> web.Response:
         name, requester = await self._admit(request)
@@ -63,17 +150,27 @@ class AdminSamples:
         await self._access.record_read(requester, name, "viewed")
         return web.Response(body=body, content_type=kind)
 
+    async def _label_anywhere(self, request: web.Request) -> web.Response:
+        if "@" in request.match_info["name"] and (
+            done := await self._ask_other_site(request, **await read_object(request, ("labels",)))
+        ):
+            return answer(done)
+        return await self._label(request)
+
     async def _label(self, request: web.Request) -> web.Response:
         name, requester = await self._admit(request)
         body = await read_object(request, ("labels", "is_import", "is_trial") if requester.is_admin else ("labels",))
+        return answer(await self._store_labels(requester, name, request.raw_path, body))
+
+    async def _store_labels(self, requester: Requester, name: str, path: str, body: Mapping[str, Any]) -> Json:
         # A trial comes first, so that labels which are refused leave no entry.
-        done = await self._supervisor.call("POST", request.raw_path, {**body, "is_trial": True})
+        done: Json = await self._supervisor.call("POST", path, {**body, "is_trial": True})
         if not body.get("is_trial") and (labels := body.get("labels")):
             is_single = len(labels) == done["labelled"] == 1
             detail = f"sample {next(iter(labels))}" if is_single else f"{len(labels)} labels"
             await self._access.record(requester, name, "labelled", detail)
-            done = await self._supervisor.call("POST", request.raw_path, body)
-        return answer(done)
+            done = await self._supervisor.call("POST", path, body)
+        return done
 
     async def _record_copy(self, request: web.Request) -> web.Response:
         """A command calls this before it copies samples to a file."""
@@ -90,10 +187,14 @@ class AdminSamples:
         await self._access.record(requester, name, "released")
         return answer(await self._supervisor.call("POST", request.raw_path, {}))
 
-    async def _admit(self, request: web.Request) -> tuple[str, Requester]:
-        name, requester = request.match_info["name"], await requester_of(request)
-        if requester.dataset not in ("", name):
+    async def _requester(self, request: web.Request) -> Requester:
+        requester = await requester_of(request)
+        if requester.dataset not in ("", request.match_info["name"]):
             raise Refused(f"your link is only for data set {requester.dataset}", mend="ask for a link to this one")
+        return requester
+
+    async def _admit(self, request: web.Request) -> tuple[str, Requester]:
+        name, requester = request.match_info["name"], await self._requester(request)
         self._require_collecting(name)
         return name, requester
 

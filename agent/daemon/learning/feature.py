@@ -4,10 +4,10 @@ from collections.abc import Iterator
 from functools import partial
 
 from agent.daemon.api.derived import figures_of, itemized, no_data
+from agent.daemon.audit.access_log import AccessLog
 from agent.daemon.core.feature_interface import Core, Feature
 from agent.daemon.core.findings import Finding, for_each
-from agent.daemon.learning.access_log import AccessLog
-from agent.daemon.learning.admin_samples import LABEL_VIEW, AdminSamples
+from agent.daemon.learning.admin_samples import LABEL_VIEW, SAMPLES_QUESTION, AdminSamples
 from agent.daemon.learning.comparisons import is_verdict_public
 from agent.daemon.learning.holdings import learning_holdings
 from agent.daemon.learning.overview import QUESTION, VIEW, LearningOverview
@@ -20,14 +20,15 @@ def wire_learning(core: Core, audit: AuditLog) -> Feature:
     supervisor = LearningSupervisor(core)
     core.lifecycle.close_later(supervisor.close)
     overview = LearningOverview(core, supervisor)
+    samples = AdminSamples(core, supervisor, AccessLog(core.site, audit))
     core.sample_origins = overview.origins
     core.site.site_blobs.rollouts.is_verdict_public = lambda name: is_verdict_public(core, supervisor.status, name)
 
     return Feature(
-        routes=[*AdminSamples(core, supervisor, AccessLog(core.site, audit)).routes(), *overview.routes()],
+        routes=[*samples.routes(), *overview.routes()],
         holdings=learning_holdings(core, supervisor),
         views=[VIEW, LABEL_VIEW],
-        member_questions={QUESTION: itemized(overview.answer)},
+        member_questions={QUESTION: itemized(overview.answer), SAMPLES_QUESTION: itemized(samples.answer_site)},
         metrics=[itemized(overview.metrics, overview.origins)],
         checks=[
             no_data(supervisor.worker.checks),

@@ -3,7 +3,7 @@
 ======  ============================  ===========================================================================
 GET     /1/samples/NAME               ``?labeller=L&skip=N``: some samples; by default those without a label
                                       ``?labelled_after=NEXT``: all labelled samples, page by page from 0
-GET     /1/samples/NAME/pictures/ID   a sample's picture
+GET     /1/samples/NAME/pictures/ID   a sample's picture; ``?preview=small`` or ``large``: as a JPEG for another site
 POST    /1/samples/NAME/labels        ``{"labels": {ID: LABEL}}`` from a person, or with ``"is_import"`` from a tool
 GET     /1/samples/NAME/keys          ``?column=C&after=NEXT``: rows as ``[KEYS, ROWS, *ADDRESS]``; by default the
                                       keys are request ids. An address is application, request, digest and row
@@ -13,6 +13,7 @@ POST    /1/samples/NAME/release       unlocks restored samples; until then only 
 ======  ============================  ===========================================================================
 """
 
+import asyncio
 from collections.abc import Mapping
 from contextlib import suppress
 from itertools import groupby, islice
@@ -27,6 +28,7 @@ from agent.drivers.system.clock import wall_s
 from agent.foundation.errors import Busy, NotFound, UsageError
 from agent.learning.labels import Label, Labeller
 from agent.streams.answers import scaled
+from agent.streams.previews import LARGE, SMALL, preview
 from agent.workers.learning.collector import Collector
 from agent.workers.learning.feedback import checked_feedback, copies_of, store_feedback
 from agent.workers.learning.forgetting import CONDITIONS, Forgetting
@@ -82,6 +84,12 @@ class SampleRoutes:
         store = self._collector(request).store
         if not (file := store.pictures / store.sample(request.match_info["id"]).file).is_file():
             raise NotFound("the sample has no picture")
+        if size := request.query.get("preview"):
+            from PIL import Image  # noqa: PLC0415 - a site with only tables may lack it
+
+            with Image.open(file, formats=("PNG", "JPEG")) as image:
+                jpeg = await asyncio.to_thread(preview, image, SMALL if size == "small" else LARGE)
+            return web.Response(body=jpeg, content_type="image/jpeg")
         return web.Response(body=file.read_bytes(), content_type="image/png" if file.suffix == ".png" else "image/jpeg")
 
     async def _label(self, request: web.Request) -> web.Response:

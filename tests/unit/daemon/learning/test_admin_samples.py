@@ -11,8 +11,8 @@ from agent.config.sections.datasets import DatasetPart
 from agent.config.sections.site import SitePart
 from agent.config.settings import SiteSettings
 from agent.daemon.api.requester import Requester
+from agent.daemon.audit.access_log import AccessLog
 from agent.daemon.learning import admin_samples
-from agent.daemon.learning.access_log import AccessLog
 from agent.daemon.learning.admin_samples import AdminSamples
 from agent.foundation.errors import Busy, StoreFault, UsageError
 from agent.workers.learning.sample_routes import SampleRoutes
