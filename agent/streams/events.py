@@ -14,7 +14,8 @@ import orjson
 
 from agent.foundation.errors import UsageError
 from agent.streams.answers import SCORE_MIN, Box, Detection, Result, scaled
-from agent.streams.geometry import is_inside
+from agent.streams.geometry import border_beyond, is_inside
+from agent.streams.line_sides import inner_side
 from agent.streams.tracker import FRAMES_MIN, Track, Tracker, size_of
 from agent.streams.windows import SENSORS_MAX
 
@@ -35,6 +36,8 @@ class EventMachine(ABC):
 
     lines: Shapes = field(default_factory=dict)
     zones: Shapes = field(default_factory=dict)
+    inside: dict[str, str] = field(default_factory=dict)
+    stay_s_max: dict[str, float] = field(default_factory=dict)
     classes: Collection[str] = ()
     score_min: float = 0.0
     """0: ``SCORE_MIN`` for boxes, and any score for a class."""
@@ -141,13 +144,24 @@ class Changes(EventMachine):
 
 @dataclass(kw_only=True)
 class Tracks(EventMachine):
-    """Reports objects that enter or leave the picture or a zone, or cross a line."""
+    """Reports objects that enter or leave the picture or a zone, stay too long, or cross a line."""
 
     tracker: Tracker = field(init=False)
+    _has_looked: bool = field(default=False, init=False)
+    """What the first frame shows at the border may have stood there for long."""
 
     def __post_init__(self) -> None:
         """Begin without tracks."""
         self.tracker = Tracker(self.score_min or SCORE_MIN)
+
+    def redraw(self, lines: Shapes, zones: Shapes, inside: dict[str, str], stay_s_max: dict[str, float]) -> None:
+        """Keep the tracks, so that nobody enters a zone twice. A line that moves past an object is no crossing."""
+        for track in self.tracker.tracks:
+            for name in [name for name in track.lines if lines.get(name) != self.lines[name]]:
+                del track.lines[name]
+            for name in track.zones.keys() - zones.keys():
+                del track.zones[name]
+        self.lines, self.zones, self.inside, self.stay_s_max = lines, zones, inside, stay_s_max
 
     def _events(self, result: Result, now: float, sensor: str | None) -> Iterator[Event]:
         if result.detections is None or sensor is not None:
@@ -165,17 +179,38 @@ class Tracks(EventMachine):
             for name, (start, end) in lines.items():
                 # A crossing takes three frames, so its track is confirmed.
                 if start != end and (direction := track.lines[name].step(foot, margin, start, end)):
-                    yield self._event("crossed", track, line=name, direction=direction)
-            for name, corners in zones.items():
-                if track.id and (zone := track.zones[name]).step(foot, margin, corners, now):
-                    yield (
-                        self._event("entered", track, zone=name)
-                        if zone.is_in
-                        else self._left(track, zone.entered_at, zone=name)
-                    )
+                    yield self._crossed(track, name, direction)
+                if track.hits == 1 and self._has_looked and (border := self._border(track, end - start)):
+                    track.lines[name].come_from(border, start, end)
+            for name, corners in zones.items() if track.id else ():
+                yield from self._in_zone(track, name, has_changed=track.zones[name].step(foot, margin, corners, now))
+        self._has_looked = True
         for track in ended:
+            for name, state in track.lines.items():
+                start, end = lines[name]
+                if (border := self._border(track, end - start)) and (direction := state.leave_by(border, start, end)):
+                    yield self._crossed(track, name, direction)
             yield from (self._left(track, one.entered_at, zone=name) for name, one in track.zones.items() if one.is_in)
             yield self._left(track, track.began_at)
+
+    def _in_zone(self, track: Track, name: str, *, has_changed: bool) -> Iterator[Event]:
+        zone, limit_s = track.zones[name], self.stay_s_max.get(name)
+        stay_s = track.seen_at - zone.entered_at
+        if has_changed and zone.is_in:
+            yield self._event("entered", track, zone=name)
+        elif has_changed:
+            yield self._left(track, zone.entered_at, zone=name)
+        elif zone.is_in and not zone.has_overstayed and limit_s and stay_s >= limit_s:
+            zone.has_overstayed = True
+            yield self._event("overstayed", track, zone=name, seconds=round(stay_s, 1))
+
+    def _border(self, track: Track, line: complex) -> complex | None:
+        box = track.last.box
+        return border_beyond(box, self._foot(box), line, self._aspect, MARGIN * size_of(box)) if line else None
+
+    def _crossed(self, track: Track, line: str, direction: str) -> Event:
+        is_in = track.lines[line].side == inner_side(self.lines[line], self.inside.get(line))
+        return self._event("crossed", track, line=line, direction=direction, way="in" if is_in else "out")
 
     def _event(self, kind: str, track: Track, **more: object) -> Event:
         return {"event": kind, **more, "track": track.id, **self._described(track.last), "class": track.label}

@@ -9,6 +9,8 @@ from dataclasses import dataclass
 from typing import Final
 
 FRAMES_MIN: Final = 2
+_FEET_MAX: Final = 0.25
+"""A box at the upper border that reaches further down is a tall object, and need not be coming or going."""
 
 
 def _edges(corners: Sequence[complex]) -> Iterator[tuple[complex, complex]]:
@@ -24,6 +26,17 @@ def is_inside(point: complex, corners: Sequence[complex]) -> bool:
 def _distance(point: complex, start: complex, end: complex) -> float:
     along = ((point - start) / (end - start)).real
     return abs(start + min(max(along, 0), 1) * (end - start) - point)
+
+
+def border_beyond(box: Sequence[float], foot: complex, line: complex, aspect: float, margin: float) -> complex | None:
+    """Return the point next to ``foot`` on a border that the box touches and that runs along the line."""
+    left, top, right, bottom = box
+    if abs(line.imag) >= abs(line.real):
+        is_left, is_right = left <= margin, right >= aspect - margin
+        return None if is_left == is_right else complex(0 if is_left else aspect, foot.imag)
+    if bottom >= 1 - margin:
+        return complex(foot.real, 1)
+    return complex(foot.real, 0) if top <= margin and bottom <= _FEET_MAX else None
 
 
 @dataclass(slots=True)
@@ -48,11 +61,27 @@ class LineState:
         if last is None:
             self.side = side
             return None
+        self._pass(last, place)
+        self.frames = self.frames + side if self.frames * side > 0 else side
+        return None if abs(self.frames) < FRAMES_MIN else self._arrive(side, line)
+
+    def come_from(self, border: complex, start: complex, end: complex) -> None:
+        """After the first step: the track has come in at this point of the picture's border."""
+        place = (border - start) / (end - start)
+        self.side = 1 if place.imag > 0 else -1
+        self._pass(place, self.last or 0j)
+
+    def leave_by(self, border: complex, start: complex, end: complex) -> str | None:
+        """End the track at the picture's border, where it may have had no room to get clear of the line."""
+        place = (border - start) / (end - start)
+        self._pass(self.last or 0j, place)
+        return self._arrive(1 if place.imag > 0 else -1, end - start)
+
+    def _pass(self, last: complex, place: complex) -> None:
         if (last.imag > 0) != (place.imag > 0):
             self.went_through = 0 <= (last + (place - last) * last.imag / (last - place).imag).real <= 1
-        self.frames = self.frames + side if self.frames * side > 0 else side
-        if abs(self.frames) < FRAMES_MIN:
-            return None
+
+    def _arrive(self, side: int, line: complex) -> str | None:
         before, self.side = self.side, side
         if before != -side or not self.went_through:
             return None
@@ -68,6 +97,7 @@ class ZoneState:
 
     is_in: bool = False
     entered_at: float = 0.0
+    has_overstayed: bool = False
     frames: int = 0
     """For how many frames ``is_in`` has seemed wrong."""
 
@@ -81,5 +111,5 @@ class ZoneState:
             return False
         self.is_in, self.frames = seems_in, 0
         if seems_in:
-            self.entered_at = now
+            self.entered_at, self.has_overstayed = now, False
         return True
