@@ -23,7 +23,8 @@ def batch(
 ) -> Decision:
     """Return the entry for events of one stream. A sink has no key, so a hash stands for the receiver's id."""
     receiver = SiteId(hashlib.sha256(f"sink {sink} at {host}".encode()).digest())
-    subject = f"events {ids[0]} to {ids[-1]} ({len(ids)}) for {host[:128]}"
+    sent = f"events {ids[0]} to {ids[-1]} ({len(ids)})" if ids else "the status of a source"
+    subject = f"{sent} for {host[:128]}"
     name = f"sink {sink}"[:NAME_CHARS_MAX]
     return Decision("other", subject, receiver, label, size, EVENTS_OF + stream, name=name, place=place)
 

@@ -33,7 +33,8 @@ def shop():
         site.configure(settings)
         (folder / "echo.py").write_text(MODEL)
         (folder / "fleet.toml").write_text(STREAM)
-        shop = SimpleNamespace(site=site, sensors=sensors, broker=broker, got=broker.subscribe("#"), settings=settings)
+        got = broker.subscribe("atoll/#")
+        shop = SimpleNamespace(site=site, sensors=sensors, broker=broker, got=got, settings=settings)
         with running(site):
             with subscribing(shop):
                 site.start().wait_ready()

@@ -7,10 +7,12 @@ resolves to, and never through the proxy. Files are read for each connection, so
 import base64
 import hashlib
 import hmac
+import logging
+import math
 import socket
 from collections.abc import Sequence
 from contextlib import suppress
-from functools import partial
+from dataclasses import replace
 from http import HTTPStatus
 from http.client import HTTPConnection, HTTPException
 from pathlib import Path
@@ -23,9 +25,11 @@ from agent.config.sections.streams import SinkPart
 from agent.drivers.network.http_proxy import Proxy
 from agent.drivers.network.model_server_client import is_near
 from agent.drivers.network.mqtt_client import TIMEOUT_S, Broker, MqttSession, tls_context, unreachable
-from agent.foundation.errors import Busy, ConfigError, Refused
+from agent.drivers.system.clock import monotonic_s
+from agent.foundation.errors import AtollError, Busy, ConfigError, Refused
 from agent.foundation.text_file_encoding import decode_text, first_line
 from agent.streams.sink_addresses import PLACEHOLDER, sink_url, topic_of
+from agent.workers.streams.sinks.mqtt_status import DEFAULT_TOPIC, Statuses, StatusTopics
 
 SECRET_BYTES_MAX: Final = 8192
 """More than servers accept in a header."""
@@ -33,16 +37,62 @@ REPLY_BYTES_MAX: Final = 4096
 """Replies are read only to keep the connection; a longer one ends it."""
 RETRY_AFTER_S_MAX: Final = 600.0
 """A mistaken ``Retry-After`` must not hold events back for days."""
+STATUS_RETRY_S: Final = 600.0
+"""How often a broker that has refused the status is asked again, which takes a new connection."""
+
+_log = logging.getLogger("atoll.sinks")
 
 
 class MqttSink:
     """Publishes each event as one message."""
 
-    def __init__(self, url: str, part: SinkPart, proxy: Proxy | None) -> None:
+    def __init__(self, url: str, part: SinkPart, proxy: Proxy | None, site: str) -> None:
         self.host, self._topic = urlsplit(url).hostname or "", topic_of(url)
-        password = first_line(_secret(part.password_file))
-        broker = Broker(url, part.user, password, part.ca_file, part.certificate_file, part.key_file)
-        self._session = MqttSession(broker, dial=partial(_dial, part, proxy))
+        self._part, self._proxy, self._is_reached = part, proxy, False
+        self.status: StatusTopics | None = None
+        self.status_problem, self.renew_at = "", math.inf
+        password, client_id = first_line(_secret(part.password_file)), part.client_id.replace("{site}", site)
+        broker = Broker(url, part.user, password, part.ca_file, part.certificate_file, part.key_file, client_id)
+        topic = DEFAULT_TOPIC if part.status_topic is None and not part.public else part.status_topic
+        if not topic:
+            self._session = MqttSession(broker, dial=self._dial)
+            return
+        try:
+            self._connect_with_status(broker, StatusTopics(topic, site))
+        except AtollError as error:
+            if not self._is_reached:
+                raise
+            # Some brokers hang up on a will, a retained message or a forbidden topic. Events must get through anyway.
+            self._session = MqttSession(broker, dial=self._dial)
+            self._suspend_status(error)
+
+    def _dial(self, host: str, port: int) -> socket.socket:
+        connection = _dial(self._part, self._proxy, host, port)
+        self._is_reached = True
+        return connection
+
+    def _connect_with_status(self, broker: Broker, status: StatusTopics) -> None:
+        self._session = MqttSession(replace(broker, will=status.will), status.take, self._dial)
+        try:
+            status.publish(self._session, {})
+            with suppress(Refused):
+                self._session.subscribe(status.topic)
+        except AtollError:
+            self.close()
+            raise
+        self.status = status
+
+    def _suspend_status(self, error: AtollError) -> None:
+        self.status, self.status_problem, self.renew_at = None, error.what, monotonic_s() + STATUS_RETRY_S
+        _log.info("a broker takes no status, so allow or change its sink's status_topic: %s", error.what)
+
+    def send_status(self, changes: Statuses) -> None:
+        """Return when the broker has these statuses, or has refused them."""
+        try:
+            if self.status:
+                self.status.publish(self._session, changes)
+        except Refused as error:
+            self._suspend_status(error)
 
     def send(self, bodies: Sequence[bytes]) -> None:
         """Return when the broker has all events; without any, keep the connection alive."""
@@ -115,12 +165,13 @@ class WebhookSink:
         self._http.close()
 
 
-def connect(part: SinkPart, proxy: Proxy | None) -> MqttSink | WebhookSink:
+def connect(part: SinkPart, proxy: Proxy | None, site: str = "") -> MqttSink | WebhookSink:
     """Connect to a sink. This and ``send`` raise an ``AtollError`` that says what is wrong, without any secret."""
     url = part.url or _secret(part.url_file).strip()
     if problem := sink_url(url):
         raise ConfigError(f"the address {problem}", mend=f"correct {part.url_file or 'its url'}")
-    return (MqttSink if urlsplit(url).scheme.startswith("mqtt") else WebhookSink)(url, part, proxy)
+    is_mqtt = urlsplit(url).scheme.startswith("mqtt")
+    return MqttSink(url, part, proxy, site) if is_mqtt else WebhookSink(url, part, proxy)
 
 
 def allowed_addresses(addresses: Sequence[str], *, is_public: bool) -> list[str]:

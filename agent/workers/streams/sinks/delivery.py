@@ -23,9 +23,10 @@ from agent.audit import sink_batches
 from agent.audit.hash_chain import Decision
 from agent.config.sections.streams import SinkPart
 from agent.drivers.network.http_proxy import Proxy
-from agent.drivers.system.clock import monotonic_s
+from agent.drivers.system.clock import monotonic_s, wall_s
 from agent.foundation.errors import AtollError, Busy, StoreFault, Unreachable
 from agent.workers.streams.sinks.connections import MqttSink, WebhookSink, connect
+from agent.workers.streams.sinks.mqtt_status import SourceStatus, Statuses
 from agent.workers.streams.sinks.outbox import BATCH_EVENTS_MAX, BYTES_MAX, Event, Outbox
 
 EVENT_BYTES_MAX: Final = 64 << 10
@@ -40,6 +41,8 @@ PUBLIC_PAUSE_S: Final = 5.0
 """Between the batches of a public sink without backlog, so that the audit log holds a month of them."""
 LOSS_SHOWN_S: Final = 3600.0
 """How long a loss of events stays a problem, so that an alert is sent and somebody sees it."""
+STATUS_EVENT_EVERY_S: Final = 300.0
+"""A webhook has no last will, so it tells a dead site by the lack of these events."""
 
 _log = logging.getLogger("atoll.sinks")
 T = TypeVar("T")
@@ -54,13 +57,15 @@ class _Sender:
         self.thread = ThreadPoolExecutor(1, "sink")
         self.added = asyncio.Event()
         self.problem: AtollError | None = None
-        self.delivered = 0
+        self.delivered, self.status_problem = 0, ""
         self.audited: dict[tuple[str, str, tuple[str, ...]], int] = {}
         """The last id of the current batch that has an audit entry, by host, stream and label."""
         self._connection: MqttSink | WebhookSink | None = None
 
-    def connected(self) -> MqttSink | WebhookSink:
-        self._connection = self._connection or connect(self.part, self.proxy)
+    def connected(self, site: str) -> MqttSink | WebhookSink:
+        if isinstance(self._connection, MqttSink) and monotonic_s() > self._connection.renew_at:
+            self.disconnect()
+        self._connection = self._connection or connect(self.part, self.proxy, site)
         return self._connection
 
     def disconnect(self) -> None:
@@ -83,6 +88,9 @@ class Delivery:
         self._losses: dict[str, tuple[float, str, str]] = {}
         """Time, evidence and remedy, by the code of the finding."""
         self._unstored = self._dropped = self._damages = 0
+        self._statuses: Statuses = {}
+        self._status_events: dict[tuple[str, str], tuple[SourceStatus, float]] = {}
+        """The last status that has become an event, and when."""
 
     def configure(self, sinks: Mapping[str, SinkPart], proxy: Proxy | None) -> None:
         """Deliver to these sinks from now on. Events wait for a name, so they follow a changed address."""
@@ -135,6 +143,21 @@ class Delivery:
         self._added.set()
         self._added = asyncio.Event()
 
+    async def announce(self, statuses: Statuses) -> None:
+        """Take the present status of all runs; receivers get what has changed."""
+        before, self._statuses, now = self._statuses, statuses, monotonic_s()
+        self._status_events = {key: told for key, told in self._status_events.items() if key in statuses}
+        for (stream, source), status in statuses.items():
+            if (sender := self._senders.get(status.sink)) is None:
+                continue
+            if status != before.get((stream, source)):
+                sender.added.set()
+            told, told_at = self._status_events.get((stream, source), (None, now))
+            if sender.part.status_events and (status != told or now - told_at >= STATUS_EVENT_EVERY_S):
+                self._status_events[stream, source] = status, now
+                event = {"source": source, "at": round(wall_s(), 3), "event": "status", **status.content}
+                await self.add(stream, status.sink, [event], status.label)
+
     async def forget(self, meets: Callable[[Mapping[str, Any]], bool | None], *, is_trial: bool) -> dict[str, int]:
         """Erase the events that meet a condition, and count those for which it gives None. Streams go on meanwhile."""
         ids: list[int] = []
@@ -173,6 +196,9 @@ class Delivery:
             if (error := sender.problem) is not None:
                 cause = ": ".join(filter(None, (error.what, error.why)))
                 yield f"sink-{name}", f"the sink {name} gets no events: {cause}", error.mend
+            elif sender.status_problem and sender.part.status_topic:
+                remedy = "let this user read, write and retain status_topic and the topics below it"
+                yield f"sink-{name}", f"the sink {name} gets no status: {sender.status_problem}", remedy
         for code, (at, evidence, remedy) in self._losses.items():
             if monotonic_s() - at < LOSS_SHOWN_S:
                 yield code, evidence, remedy
@@ -188,8 +214,12 @@ class Delivery:
         with suppress(ConnectionError, StoreFault):  # the reader resumes
             await response.prepare(request)
             await response.write(b"id: %d\n\n" % last_id)  # so that it can, even before its first event
-            written_at = monotonic_s()
+            written_at, told = monotonic_s(), set[bytes]()
             while True:
+                if "status" in request.query:
+                    before, told = told, set(self._status_messages(request.match_info["name"]))
+                    for message in sorted(told - before):
+                        await response.write(message)
                 added = self._added
                 events = await self._stored(self._outbox.after, request.match_info["name"], last_id)
                 if events or monotonic_s() - written_at >= IDLE_S:
@@ -200,6 +230,12 @@ class Delivery:
                 else:
                     await _wait(added, written_at + IDLE_S - monotonic_s())
         return response
+
+    def _status_messages(self, name: str) -> Iterator[bytes]:
+        for (stream, source), status in self._statuses.items():
+            if stream == name:
+                about = {"site": self._site, "stream": stream, "source": source}
+                yield b"event: status\ndata: %b\n\n" % orjson.dumps(about | status.content)
 
     async def _deliver(self, name: str, sender: _Sender) -> None:
         pause_s = 0.0
@@ -230,7 +266,7 @@ class Delivery:
     async def _send_batch(self, name: str, sender: _Sender) -> bool:
         """Send the next batch, which may be empty; return whether it has left a backlog."""
         run = asyncio.get_running_loop().run_in_executor
-        connection = await run(sender.thread, sender.connected)
+        connection = await run(sender.thread, sender.connected, self._site)
         events = await self._stored(self._outbox.next_batch, name)
         has_more = 0 < len(events) < self._outbox.waiting[name]
         if events and sender.part.public:
@@ -241,7 +277,18 @@ class Delivery:
                 await self._stored(self._outbox.acknowledge, name, events[-1].id)
             sender.delivered += len(events)
             sender.audited.clear()
+        if isinstance(connection, MqttSink):
+            await self._send_status(name, sender, connection)
         return has_more
+
+    async def _send_status(self, name: str, sender: _Sender, connection: MqttSink) -> None:
+        if topics := connection.status:
+            changes = topics.changes({key: status for key, status in self._statuses.items() if status.sink == name})
+            for (stream, _), status in changes.items() if sender.part.public else ():
+                place, size = sender.part.jurisdiction or "", len(orjson.dumps(status.content))
+                await self._audit(sink_batches.batch(name, connection.host, place, stream, status.label, (), size))
+            await asyncio.get_running_loop().run_in_executor(sender.thread, connection.send_status, changes)
+        sender.status_problem = connection.status_problem
 
     async def _write_audit(self, name: str, sender: _Sender, host: str, events: list[Event]) -> None:
         """Write one entry for each stream and label, except for events that have one from a failed attempt."""

@@ -44,7 +44,7 @@ def problems(delivery):
 async def test_a_wrong_password_and_an_outage_are_reported_and_lose_nothing(tmp_path):
     (file := tmp_path / "password").write_text("wrong\n")
     with Mosquitto(tmp_path, users={"shop": "p@ss#w0rd^!"}) as broker:
-        got = broker.subscribe("#")
+        got = broker.subscribe("atoll/#")
         part = SinkPart(broker.url("atoll/{site}/{stream}/{event}"), user="shop", password_file=file)
         async with running(tmp_path, {"shop": part}) as delivery:
             await delivery.add("visitors", "shop", [{"event": "left", "n": one} for one in range(150)])

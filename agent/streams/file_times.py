@@ -1,0 +1,38 @@
+"""Decides when the file of a watched folder was recorded, and where it lies on the clock of the tracks."""
+
+import re
+from contextlib import suppress
+from datetime import datetime
+from typing import Final
+
+from agent.streams.tracker import GAP_S
+
+EARLIEST: Final = 1_262_304_000
+"""2010. Cameras whose clock was never set begin in 1970 or 2000."""
+AHEAD_S_MAX: Final = 300.0
+SEAM_S: Final = 3.0
+"""Videos with less time between them are parts of one recording: the times of files are not more exact."""
+_STAMP: Final = re.compile(
+    r"(?<!\d)(20\d\d)[-_:/.]?(\d\d)[-_:/.]?(\d\d)[-_T /.]?(\d\d)[-_:/.h]?(\d\d)[-_:.m]?(\d\d)(\.\d+)?(Z|[+-]\d\d:\d\d)?"
+)
+
+
+def recorded_at(file_time: str, name: str, metadata: str, now: float) -> float | None:
+    """Return the Unix time that a file's name or metadata gives as its start, as the setting ``file_time`` allows."""
+    names = [name.rpartition("/")[2], name] if file_time in ("auto", "name-utc") else []
+    for text in [] if file_time == "changed" else [*names, metadata]:
+        if found := _STAMP.search(text):
+            zone = found[8] or ("Z" if file_time == "name-utc" else "")
+            with suppress(ValueError):
+                at = datetime.fromisoformat("{}-{}-{}T{}:{}:{}{}".format(*found.groups("")) + zone).timestamp()
+                if EARLIEST < at < now + AHEAD_S_MAX:
+                    return at
+    return None
+
+
+def pause_s(previous_end: float, start: float, duration_s: float) -> float:
+    """Return the time that passes for tracks between two files. Their clock never goes back."""
+    gap_s = start - previous_end
+    if gap_s < -duration_s - SEAM_S:  # a latecomer, whose objects are not those of the previous file
+        return 2 * GAP_S
+    return gap_s if gap_s > (SEAM_S if duration_s else 0.0) else 0.0

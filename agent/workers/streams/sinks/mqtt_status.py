@@ -1,0 +1,59 @@
+"""Retained MQTT messages that say whether a site and its sources are alive.
+
+They have topics of their own, so subscribers of events get nothing new. They do not pass the outbox, because only the
+latest one matters.
+"""
+
+from collections.abc import Mapping
+from typing import Any, Final, NamedTuple
+
+import orjson
+from paho.mqtt.client import MQTTMessage
+
+from agent.drivers.network.mqtt_client import MqttSession
+from agent.drivers.system.clock import wall_s
+
+DEFAULT_TOPIC: Final = "atoll-status/{site}"
+
+
+class SourceStatus(NamedTuple):
+    """What receivers learn about one stream on one source."""
+
+    sink: str
+    label: tuple[str, ...]
+    content: dict[str, Any]
+
+
+Statuses = Mapping[tuple[str, str], SourceStatus]
+"""By stream and source."""
+STOPPED: Final = SourceStatus("", (), {"alive": False, "counting": False, "state": "stopped", "problems": []})
+
+
+class StatusTopics:
+    """What one connection has published."""
+
+    def __init__(self, topic: str, site: str) -> None:
+        self.topic, self._site = topic.replace("{site}", site), site
+        self.will = self.topic, orjson.dumps({"site": site, "alive": False})
+        self._alive = orjson.dumps({"site": site, "alive": True, "at": round(wall_s(), 3)})
+        self._is_announced = False
+        self._sent: dict[tuple[str, str], SourceStatus] = {}
+
+    def take(self, message: MQTTMessage) -> None:
+        """Notice the will of an earlier connection, which the broker publishes only when that has timed out."""
+        self._is_announced &= message.payload != self.will[1]
+
+    def changes(self, statuses: Statuses) -> Statuses:
+        """Return what the broker has yet to get."""
+        wanted = dict.fromkeys(self._sent, STOPPED) | dict(statuses)
+        return {key: status for key, status in wanted.items() if self._sent.get(key) != status}
+
+    def publish(self, session: MqttSession, changes: Statuses) -> None:
+        """Publish these, and that the site is alive unless the broker knows it."""
+        messages = [] if self._is_announced else [(self.topic, self._alive)]
+        self._is_announced = True
+        for (stream, source), status in changes.items():
+            about = {"site": self._site, "stream": stream, "source": source, "at": round(wall_s(), 3)}
+            messages.append((f"{self.topic}/{stream}/{source}", orjson.dumps(about | status.content)))
+        session.publish(messages, retain=True)
+        self._sent = {key: status for key, status in (self._sent | dict(changes)).items() if status is not STOPPED}
