@@ -84,6 +84,8 @@ class Result:
     problem: str = ""
     """Why no label can be compared with the answer, and what to do."""
     form: Form | None = None
+    zones: Mapping[str, "Result"] = dataclasses.field(default_factory=dict, hash=False)
+    """What a model without boxes has said about each zone of the picture."""
 
     def only(self, classes: Collection[str] = (), score_min: float = SCORE_MIN) -> "Result":
         """Return the result without weaker boxes, and without other classes if some are named."""

@@ -127,7 +127,13 @@ class StreamStatus:
                 )
         problems |= {StreamProblem(**row): self.origins() for row in self._delivery["problems"]}
         for problem, origins in problems.items():
-            yield from for_each(problem.code, "problem", [problem.evidence], problem.remedy, origins=origins)
+            yield from for_each(
+                problem.code,
+                "advice" if problem.is_advice else "problem",
+                [problem.evidence],
+                problem.remedy,
+                origins=origins,
+            )
         if runs and not problems:
             running = sum(run.state == "running" for run in runs)
             yield Finding("streams", "ok", f"{running} of {len(runs)} are running", origins=self.origins())

@@ -37,7 +37,7 @@ def stream_routes(gateway: Gateway) -> list[Route]:
         {EVENTS: {}},
         (400, 404),
         headers={"Last-Event-ID": event_id},
-        query={"after": event_id},
+        query={"after": event_id, "status": TEXT | {"enum": ["true", "false"]}},
         success="Server-sent events without end; each has an id, and a JSON object as its data",
     )
     scope, refusal = Scope(*events("{stream}")), "only the applications of a site may read its events"
@@ -64,13 +64,16 @@ class StreamEvents:
         if self._places.locked():
             raise Busy(f"the streams of this site have {READERS_MAX} readers", mend="use an MQTT sink for more")
         headers = {} if after is None else {LAST_EVENT_ID: after}
+        if (status := request.query.get("status", "false")) not in ("true", "false"):
+            raise UsageError("status must be true or false")
+        query = "?status" if status == "true" else ""
         try:
             async with (
                 self._places,
                 ClientSession(
                     connector=UnixConnector(self._socket), timeout=ClientTimeout(sock_read=STALLED_S)
                 ) as http,
-                http.get(f"http://worker/streams/{name}/events", headers=headers) as source,
+                http.get(f"http://worker/streams/{name}/events{query}", headers=headers) as source,
             ):
                 if source.status == HTTPStatus.NOT_FOUND:
                     raise unknown

@@ -39,6 +39,8 @@ class StreamProblem:
     remedy: str = ""
     private: str = ""
     """An error that may repeat data. Only the site's own operator sees it, in place of the remedy."""
+    is_advice: bool = False
+    """The stream may be right all the same, so it counts as running."""
 
 
 @dataclass(frozen=True, slots=True)
