@@ -11,16 +11,14 @@ from typing import Final
 from agent.streams.answers import Box
 from agent.streams.tracker import REACH, Track, size_of
 
-FRAMES_ENOUGH: Final = 5
-"""An object that is seen so often can be clear of a line on both sides."""
-STEP_FAST: Final = 0.4
+STEP_FAST: Final = 0.3
 JUMP_MAX: Final = 3.0
 """Ways between two frames, in sizes of the box. A box that appears further away is another object."""
 SLOW_S: Final = 0.45
 """With less time between frames, a box that shows once is taken for an error of the model."""
 BLIND_S: Final = 2.0
 """With more, people pass a door unseen."""
-OBJECTS_JUDGED, LOST_MIN, LOST_SHARE = 16, 3, 0.3
+OBJECTS_JUDGED, LOST_MIN, LOST_SHARE = 20, 3, 0.2
 """The rate is too low if so many of the latest objects were lost. A few are lost at any rate."""
 REMEMBERED_S: Final = 600.0
 RECOVERY: Final = 1.5
@@ -32,7 +30,7 @@ class CountingRate:
 
     def __init__(self) -> None:
         self._young: dict[Track, Box] = {}
-        """The tracks that are yet to be judged, with their first boxes."""
+        """The tracks that are not confirmed yet, with their first boxes."""
         self._missed: dict[Track, float] = {}
         """Those of them that seem lost to the rate, with the time between the frames then."""
         self._outcomes: deque[tuple[float, float]] = deque(maxlen=OBJECTS_JUDGED)
@@ -63,7 +61,7 @@ class CountingRate:
                 self._missed.pop(track, None)
             elif track.misses == 1 and self._had_motion and _is_too_fast(track, first, born, interval_s):
                 self._missed[track] = interval_s
-            if track.hits >= FRAMES_ENOUGH or track not in present:
+            if track.id or track not in present:
                 del self._young[track]
                 if track.id or track in self._missed:
                     self._outcomes.append((now, self._missed.pop(track, 0.0)))
@@ -74,7 +72,7 @@ class CountingRate:
 def _is_too_fast(track: Track, first: Box, born: Sequence[Track], interval_s: float) -> bool:
     """Whether speed explains why a young track is missing in this frame."""
     if track.hits > 1:
-        return _way(first, track.last.box) / (track.hits - 1) > STEP_FAST
+        return _way(first, track.last.box) > STEP_FAST
     has_jumped = any(new.label == track.label and REACH < _way(first, new.last.box) < JUMP_MAX for new in born)
     return has_jumped or interval_s > SLOW_S
 

@@ -14,6 +14,7 @@ import orjson
 
 from agent.foundation.errors import UsageError
 from agent.streams.answers import SCORE_MIN, Box, Detection, Result, scaled
+from agent.streams.decisions import decision_of
 from agent.streams.geometry import border_beyond, is_inside
 from agent.streams.line_sides import inner_side
 from agent.streams.tracker import FRAMES_MIN, Track, Tracker, size_of
@@ -93,16 +94,18 @@ class EventMachine(ABC):
 class AllAnswers(EventMachine):
     """Reports every answer."""
 
-    def _events(self, result: Result, now: float, sensor: str | None) -> Iterator[Event]:  # noqa: ARG002 - stateless
+    def _events(self, result: Result, now: float, sensor: str | None) -> Iterator[Event]:
         if result.detections is not None:
             yield {"event": "answer", "answer": self._objects(result)}
         elif not self._is_unsure(result) and not self._is_other_class(result):
             yield {"event": "answer", "answer": result.value} | _class_of(result)
+        for zone, part in result.zones.items():
+            yield from (event | {"zone": zone} for event in self._events(part, now, sensor))
 
 
 @dataclass(kw_only=True)
 class Changes(EventMachine):
-    """Reports the first answer and each different one: a class, a value, or the number of objects of each class."""
+    """Reports the first answer and each new decision: a class, a value, or the number of objects of each class."""
 
     _states: dict[tuple[str | None, str], tuple[Any, list[Event]]] = field(default_factory=dict, init=False)
     """By sensor and zone: the answer last reported, and the unbroken run of other answers since."""
@@ -112,9 +115,9 @@ class Changes(EventMachine):
         for seen in self._answers(result):
             key = sensor, seen.get("zone", "")
             previous, run = self._states.pop(key, (_NO_ANSWER, []))
-            run = [] if seen["answer"] == previous else [seen, *run]
+            run = [] if self._decision(seen["answer"], result) == self._decision(previous, result) else [seen, *run]
             if len(run) >= (self.frames_min if sensor is None else 1):
-                answers = [one["answer"] for one in run]
+                answers = [self._decision(event["answer"], result) for event in run]
                 usual = run[answers.index(max(answers, key=answers.count))]
                 yield {"event": "changed", **usual, "previous": None if previous is _NO_ANSWER else previous}
                 previous, run = usual["answer"], []
@@ -129,6 +132,9 @@ class Changes(EventMachine):
             key: state for key, state in self._states.items() if not meets({"topic": key[0], "answer": [*state]})
         }
 
+    def _decision(self, answer: Any, result: Result) -> Any:
+        return decision_of(answer, self.score_min) if result.detections is None else answer
+
     def _answers(self, result: Result) -> Iterator[Event]:
         if result.detections is not None:
             objects = self._objects(result)
@@ -140,6 +146,8 @@ class Changes(EventMachine):
             yield {"answer": orjson.loads(orjson.dumps(_without_probabilities(result.value)))}
         elif not self._is_unsure(result):
             yield {"answer": None} if self._is_other_class(result) else {"answer": result.label} | _class_of(result)
+        for zone, part in result.zones.items():
+            yield from ({"zone": zone} | seen for seen in self._answers(part))
 
 
 @dataclass(kw_only=True)

@@ -46,7 +46,8 @@ def check_fit(stream: Stream, signature: Signature) -> str:
 def listed_classes(stream: Stream, signature: Signature) -> Collection[str]:
     """Return the classes that the stream can get from the model; none if the metadata does not tell."""
     if (names := names_of(signature)) is None:
-        return () if stream.answer_field else class_names(signature.notes).values()
+        notes = tuple(("labels" if key == "box_labels" else key, text) for key, text in signature.notes)
+        return () if stream.answer_field else class_names(notes).values()
     if names.template:
         return ()
     if names.entries:

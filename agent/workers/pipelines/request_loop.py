@@ -106,4 +106,6 @@ def _classes_note(pipeline: Pipeline) -> tuple[tuple[str, str], ...]:
     classes = pipeline.settings.get("labels", ())
     is_classifier = pipeline.settings["task"] in ("text-classification", "image-classification") and len(classes) > 1
     text = json.dumps(classes, ensure_ascii=False)
+    if pipeline.settings["task"] == "object-detection" and len(text) <= NOTES_CHARS_MAX:
+        return (("box_labels", text),)  # for streams; people may label boxes with other classes
     return (("labels", text),) if is_classifier and len(text) <= NOTES_CHARS_MAX else ()
