@@ -1,133 +1,203 @@
-"""The routes of the web UI's view of streams.
+"""The routes of the web UI's views of streams and counts.
 
-=========  ========================  ==============================================================================
-GET        /1/streams/fleet          {streams, missing [names], site_count, asked}; ``?site=S``: one, with history
-POST       /1/sources/{name}/frame   {jpeg: base64 or null}; a GET would be cached, and repeated every second
-GET, POST  /1/sources/{name}/shapes  {lines, zones}; the answer also has those of the settings, as ``configured``
-=========  ========================  ==============================================================================
+=========  ==========================  ============================================================================
+GET        /1/streams/fleet            {streams}; ``?site=S``: of one site, with history
+GET        /1/streams/totals           {totals}: the answer of each site to ``counts``, whose arguments it takes
+GET        /1/streams/latest           ``?site=S&stream=N&source=N``: {latest}, events without what the model said
+POST       /1/sources/{name}/frame     {stream}: {jpeg: base64 or null, boxes, events, shapes}
+POST       /1/sources/{name}/events    {stream, event}: the {events} before that id
+POST       /1/sources/{name}/snapshot  {stream, event}: {jpeg}
+GET, POST  /1/sources/{name}/shapes    {lines, zones, inside}; the answer has those of the settings as ``configured``
+=========  ==========================  ============================================================================
 
-Pictures and shapes are for admins at this site. No question between sites carries them.
+The first three also have ``missing`` and ``metered`` (names of sites), ``site_count`` and ``asked``. The others are for
+admins, and a POST takes ``NAME@SITE`` too. A GET would be shared among browsers, and repeated every second.
 """
 
 import asyncio
-import base64
 import math
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable, Mapping
+from contextlib import suppress
 from dataclasses import dataclass, field
-from typing import Final
+from functools import cached_property, partial
+from typing import TYPE_CHECKING, Any, Final, TypeAlias
 
-from aiohttp import ClientError, ClientSession, ClientTimeout, UnixConnector, web
+import orjson
+from aiohttp import web
 
-from agent.config.drawn_shapes import DrawnShapes, shapes_of
-from agent.daemon.api.derived import itemized
+from agent.config.drawn_shapes import DrawnShapes
+from agent.daemon.api.derived import Question, itemized
 from agent.daemon.api.json_bodies import Json, answer, read_object
 from agent.daemon.api.many_sites import ask_sites
+from agent.daemon.api.requester import requester_of
 from agent.daemon.api.roles import PageRoute, View
 from agent.daemon.api.site_listing import LISTED_MAX
+from agent.daemon.audit.access_log import AccessLog
 from agent.daemon.core.feature_interface import Core
 from agent.daemon.core.site_names import name_of
 from agent.drivers.system.clock import monotonic_s
-from agent.foundation.errors import AtollError, NotFound, Unreachable
+from agent.foundation.errors import AtollError, Unreachable
 
-VIEW: Final = View("streams", "Streams", "streams.js", "viewer", position=25, group="Serve")
+if TYPE_CHECKING:
+    from agent.daemon.streams.source_access import SourceAccess
+
+VIEWS: Final = (
+    View("streams", "Streams", "streams.js", "viewer", position=25, group="Serve"),
+    View("counts", "Counts", "counts.js", "viewer", position=26, group="Serve"),
+)
 ASKED_AT_ONCE: Final = 8
 ANSWER_S: Final = 8.0
 """A site that takes longer is named as missing, so that it does not hold up the others."""
-FRESH_S, FRESH_S_PER_SITE = 3.0, 0.2
+FRESH_S, FRESH_S_PER_SITE, FRESH_S_PER_ROW = 3.0, 0.2, 0.02
 """Answers are reused this long, so that however many people look, at most five sites a second are asked."""
-KEPT_MAX: Final = 16
-"""Selections of sites whose answers are kept."""
+METERED_FRESH_S: Final = 300.0
+"""The same over a metered link, because a page may stay open all day."""
+KEPT_MAX: Final = 64
+"""Selections whose answers are kept: as many as the web UI follows."""
+ROWS_MAX: Final = 20_000
+"""Totals in one answer, about 5 MB: a month of three lines at each listed site. Twice as many are kept."""
 RECENT_POINTS: Final = 20
 """Of a stream's history, for the small curve in the table of all sites."""
+_SOURCE, _LATEST = "source", "latest-events"
 
 
 @dataclass(slots=True)
 class _Listing:
+    query: dict[str, str]
     content: Json = field(default_factory=dict)
     """Empty until the sites have answered."""
     fresh_until: float = 0.0
+    row_count: int = 0
+    metered: dict[str, tuple[float, list[Json]]] = field(default_factory=dict)
+    """By site: until when its answer is reused, and that answer."""
+
+
+_Reader: TypeAlias = Callable[[str, _Listing], Awaitable[list[Json]]]
 
 
 class PageStreams:
     """Asks the sites only while somebody looks."""
 
-    def __init__(self, core: Core, shapes: DrawnShapes, on_drawn: Callable[[], None]) -> None:
-        self._core, self._shapes, self._on_drawn = core, shapes, on_drawn
-        self._listings: dict[str, _Listing] = {}
-        self._saving = asyncio.Lock()
+    def __init__(self, core: Core, shapes: DrawnShapes, access: AccessLog, on_drawn: Callable[[], None]) -> None:
+        self._core, self._shapes, self._access, self._on_drawn = core, shapes, access, on_drawn
+        self._listings: dict[tuple[object, ...], _Listing] = {}
+
+    @cached_property
+    def _sources(self) -> "SourceAccess":
+        from agent.daemon.streams.source_access import SourceAccess  # noqa: PLC0415 - loaded on first use
+
+        return SourceAccess(self._core, self._shapes, self._access, self._on_drawn)
 
     def routes(self) -> list[web.RouteDef]:
         """Routes of this module."""
         return [
-            PageRoute("viewer", web.get("/1/streams/fleet", itemized(self._fleet))),
-            PageRoute("admin", web.post("/1/sources/{name}/frame", self._frame)),
+            PageRoute("viewer", web.get("/1/streams/fleet", itemized(partial(self._list, "streams", self._streams)))),
+            PageRoute("viewer", web.get("/1/streams/totals", itemized(partial(self._list, "totals", self._totals)))),
+            PageRoute("viewer", web.get("/1/streams/latest", itemized(partial(self._list, "latest", self._latest)))),
             PageRoute("admin", web.get("/1/sources/{name}/shapes", self._show_shapes)),
-            PageRoute("admin", web.post("/1/sources/{name}/shapes", self._save_shapes)),
+            *(
+                PageRoute("admin", web.post(f"/1/sources/{{name}}/{action}", partial(self._act, action)))
+                for action in ("shapes", "frame", "events", "snapshot")
+            ),
         ]
 
-    async def _fleet(self, request: web.Request) -> web.Response:
-        site = request.query.get("site", "")
-        listing = self._listings[site] = self._listings.pop(site, _Listing())
-        if len(self._listings) > KEPT_MAX:
-            del self._listings[next(iter(self._listings))]
+    def questions(self) -> dict[str, Question]:
+        """What the web UI of other sites asks this one."""
+        return {
+            _SOURCE: itemized(lambda arguments, _: self._sources.answer_site(arguments)),
+            _LATEST: itemized(lambda arguments, _: self._sources.event_figures(arguments)),
+        }
+
+    async def _list(self, kind: str, read: _Reader, request: web.Request) -> web.Response:
+        known = ("site", "stream", "source", "by", "since", "until")
+        query = {key: request.query[key][:80] for key in known if request.query.get(key)}
+        key, listings = (kind, *query.items()), self._listings
+        listing = listings.pop(key, _Listing(query))
+        while len(listings) >= KEPT_MAX or sum(other.row_count for other in listings.values()) > 2 * ROWS_MAX:
+            del listings[next(iter(listings))]
+        listings[key] = listing
         if monotonic_s() >= listing.fresh_until:
             listing.fresh_until = math.inf
-            self._core.driver.spawn(self._collect(listing, site))
+            self._core.driver.spawn(self._collect(listing, kind, read))
         return answer(listing.content)
 
-    async def _collect(self, listing: _Listing, only: str) -> None:
+    async def _collect(self, listing: _Listing, kind: str, read: _Reader) -> None:
         site = self._core.site
         own = name_of(site, site.me)
         known = {name_of(site, one) for one in site.swim.members()} | {one.claims.name for one, _ in self._core.away()}
-        names = [only] if only else [own, *sorted(known - {own})]
+        names = [listing.query["site"]] if "site" in listing.query else [own, *sorted(known - {own})]
         asked = names[:LISTED_MAX]
-        content: Json = {"streams": [], "missing": [], "site_count": len(names), "asked": len(asked)}
+        content: Json = {kind: [], "missing": [], "site_count": len(names), "asked": len(asked)}
+        listing.metered = {name: kept for name, kept in listing.metered.items() if monotonic_s() < kept[0]}
+        listing.row_count = sum(len(part.get("rows", ())) for _, parts in listing.metered.values() for part in parts)
 
         async def ask(name: str) -> list[Json]:
-            try:
-                async with asyncio.timeout(ANSWER_S):
-                    reply = await self._core.questions.ask(name, "streams", b'{"takes_null": true}')
-            except TimeoutError:
-                raise Unreachable(name) from None
-            sinks, first = {one["sink"]: one for one in reply["sinks"]}, 0 if only else -RECENT_POINTS
-            common = {"site": name, "dropped": reply["dropped"]}
-            return [
-                row | common | {"history": row["history"][first:], "delivery": sinks.get(row["sink"])}
-                for row in reply["streams"]
-            ]
+            if name in listing.metered:
+                return listing.metered[name][1]
+            rows = await read(name, listing)
+            if name != own and self._is_metered(name):
+                listing.metered[name] = monotonic_s() + METERED_FRESH_S, rows
+            return rows
 
         async def heard(name: str, rows: list[Json] | AtollError) -> None:
             if isinstance(rows, AtollError):
                 content["missing"].append(name)
             else:
-                content["streams"].extend(rows)
+                content[kind].extend(rows)
 
         await ask_sites(asked, ask, heard, ASKED_AT_ONCE)
-        listing.content, listing.fresh_until = content, monotonic_s() + FRESH_S + FRESH_S_PER_SITE * len(asked)
+        listing.content = content | {"metered": sorted(listing.metered)}
+        fresh_s = FRESH_S + FRESH_S_PER_SITE * len(asked) + FRESH_S_PER_ROW * listing.row_count
+        listing.fresh_until = monotonic_s() + fresh_s
 
-    def _source(self, request: web.Request) -> str:
-        if (name := request.match_info["name"]) not in self._core.settings.sources:
-            raise NotFound(f"this site has no source {name[:80]!r}")
-        return name
+    def _is_metered(self, other: str) -> bool:
+        with suppress(AtollError):
+            if self._core.questions.member(other).record.is_metered:
+                return True
+        return self._core.settings.membership.link == "metered"
 
-    async def _frame(self, request: web.Request) -> web.Response:
-        name, socket = self._source(request), str(self._core.settings.streams_socket)
+    async def _ask(self, site: str, question: str, arguments: Mapping[str, Any]) -> Json:
         try:
-            async with (
-                ClientSession(connector=UnixConnector(socket), timeout=ClientTimeout(ANSWER_S)) as http,
-                http.get(f"http://worker/frame/{name}", raise_for_status=True) as frame,
-            ):
-                return answer({"jpeg": base64.b64encode(await frame.read()).decode()})
-        except (ClientError, TimeoutError):
-            return answer({"jpeg": None})
+            async with asyncio.timeout(ANSWER_S):
+                return await self._core.questions.ask(site, question, orjson.dumps(arguments))
+        except TimeoutError:
+            raise Unreachable(site) from None
+
+    async def _streams(self, site: str, listing: _Listing) -> list[Json]:
+        reply = await self._ask(site, "streams", {"takes_null": True})
+        sinks, first = {row["sink"]: row for row in reply["sinks"]}, 0 if "site" in listing.query else -RECENT_POINTS
+        common = {"site": site, "dropped": reply["dropped"]}
+        return [
+            row | common | {"history": row["history"][first:], "delivery": sinks.get(row["sink"])}
+            for row in reply["streams"]
+        ]
+
+    async def _totals(self, site: str, listing: _Listing) -> list[Json]:
+        arguments = {key: value for key, value in listing.query.items() if key in ("stream", "by", "since", "until")}
+        rows: list[Json] = []
+        while listing.row_count < ROWS_MAX:
+            reply = await self._ask(site, "counts", arguments)
+            rows += reply["rows"]
+            listing.row_count += len(reply["rows"]) or 1
+            if not reply["next"]:
+                return [reply | {"site": site, "rows": rows}]
+            arguments["since"] = reply["next"]
+        return [{"site": site, "rows": [], "withheld": [], "notes": [], "is_left_out": True}]
+
+    async def _latest(self, site: str, listing: _Listing) -> list[Json]:
+        return [await self._ask(site, _LATEST, listing.query)]
 
     async def _show_shapes(self, request: web.Request) -> web.Response:
-        name, sources = self._source(request), self._core.settings.sources
-        return answer(shapes_of(self._shapes.applied(sources)[name]) | {"configured": shapes_of(sources[name])})
+        return answer(self._sources.shapes(request.match_info["name"]))
 
-    async def _save_shapes(self, request: web.Request) -> web.Response:
-        shapes = await read_object(request, ("lines", "zones"))
-        async with self._saving:
-            await asyncio.to_thread(self._shapes.save, self._core.settings.sources, self._source(request), shapes)
-        self._on_drawn()
-        return await self._show_shapes(request)
+    async def _act(self, action: str, request: web.Request) -> web.Response:
+        (name, site), requester = self._access.locate(request.match_info["name"]), await requester_of(request)
+        arguments: Json = {"action": action, "source": name}
+        if action == "shapes":
+            arguments["shapes"] = await read_object(request, ("lines", "zones", "inside"))
+        elif request.body_exists:
+            arguments.update(await read_object(request, ("stream", "event")))
+        if not site:
+            return answer(await self._sources.act(requester, name, arguments))
+        arguments["is_metered"] = self._is_metered(site)
+        return answer(await self._access.ask_for(requester, self._core.questions, site, _SOURCE, arguments))
