@@ -88,6 +88,9 @@ export function withQuery(path, query) {
 
 export const plural = (count, word) => `${count.toLocaleString("en")} ${word}${count === 1 ? "" : "s"}`;
 
+const NAMED_MAX = 8;
+export const someNames = (names) => names.slice(0, NAMED_MAX).join(", ") + (names.length > NAMED_MAX ? ` and ${names.length - NAMED_MAX} more` : "");
+
 /** A state with its symbol: colour alone would not tell it to everyone. `kind`: good, warning, bad or off. */
 export function badge(kind, text) {
   return element("span", { class: `badge ${kind}` }, text);
@@ -284,4 +287,16 @@ function compare(a, b) {
   return typeof a === "number" && typeof b === "number"
     ? a - b
     : byName(String(a), String(b));
+}
+
+/** Has the browser save a table. */
+export function saveCsv(file, titles, lines) {
+  const quote = (value) => {
+    const text = String(value).replace(/(^|[;\t\r\n])(?=[\s"]*[=+\-@\uff1d\uff0b\uff0d\uff20])/g, "$1'"); // a spreadsheet would run it as a formula
+    return /[",\r\n]/.test(text) ? `"${text.replaceAll('"', '""')}"` : text;
+  };
+  const text = [titles, ...lines].map((line) => line.map(quote).join(",")).join("\r\n");
+  const url = URL.createObjectURL(new Blob([text], { type: "text/csv" }));
+  element("a", { href: url, download: file }).click();
+  setTimeout(() => URL.revokeObjectURL(url), 10_000);
 }

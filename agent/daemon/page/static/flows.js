@@ -1,6 +1,6 @@
 // Data flows: what left one site or all, to whom and under which label, and what was refused, from the sites' audit logs.
 
-import { badge, byName, bytes, choice, element, explanation, instant, number, offer, setText, svg, table } from "./elements.js";
+import { badge, byName, bytes, choice, element, explanation, instant, number, offer, saveCsv, setText, svg, table } from "./elements.js";
 import { together } from "./flow_logs.js";
 import { sankey } from "./sankey.js";
 
@@ -277,15 +277,4 @@ function saveFlows(answer, name) {
     row.kind === "forward" ? row.answered : "–", row.bytes_back, allowed(row)[1], row.from,
   ]);
   saveCsv(`data-flows-${name}.csv`, titles, lines);
-}
-
-function saveCsv(file, titles, lines) {
-  const quote = (value) => {
-    const text = String(value).replace(/(^|[;\t\r\n])(?=[\s"]*[=+\-@\uff1d\uff0b\uff0d\uff20])/g, "$1'"); // a spreadsheet would run it as a formula
-    return /[",\r\n]/.test(text) ? `"${text.replaceAll('"', '""')}"` : text;
-  };
-  const text = [titles, ...lines].map((line) => line.map(quote).join(",")).join("\r\n");
-  const url = URL.createObjectURL(new Blob([text], { type: "text/csv" }));
-  element("a", { href: url, download: file }).click();
-  setTimeout(() => URL.revokeObjectURL(url), 10_000);
 }

@@ -1,4 +1,4 @@
-// Labels the samples of this site, one at a time and by keyboard. The model's answer is the suggestion.
+// Labels the samples of this site or of another (NAME@SITE), one at a time and by keyboard. The model's answer is the suggestion.
 
 import { badge, choice, element, explanation, instant, mountItems, plural, setChildren, setText, table, withQuery } from "./elements.js";
 import { boxEditor } from "./label_boxes.js";
@@ -13,20 +13,21 @@ const REASONS = {
 const LABELLERS = { "": "No label", model: "Model-labelled", application: "From feedback", person: "By a person", import: "Imported" };
 const DIGITS = 9;
 const LOOK_MS = 3_000;
+const LOOK_ELSEWHERE_MS = 60_000; // the link may be metered
 
-export const mount = (root, site) => mountItems(root, site, showAll, showOne);
+export const mount = (root, site) => mountItems(root, site, showAll, (place, _, item) => (item.startsWith("@") ? showAll(place, site, item.slice(1)) : showOne(place, site, item)));
 
 /** Calls `look` now and every few seconds; returns what ends that. */
-function repeat(look) {
-  const timer = setInterval(() => document.hidden || look(), LOOK_MS);
+function repeat(other, look) {
+  const timer = setInterval(() => document.hidden || look(), other ? LOOK_ELSEWHERE_MS : LOOK_MS);
   look();
   return () => clearInterval(timer);
 }
 
-function showAll(place, site) {
+function showAll(place, site, other = "") {
   const count = (title, value) => ({ title, value, numeric: true });
   const list = table({
-    caption: `Data sets that collect at ${site.name}`,
+    caption: `Data sets that collect at ${other || site.name}`,
     columns: [
       { title: "Data set", value: (row) => row.name },
       { title: "Model", value: (row) => row.model },
@@ -36,13 +37,16 @@ function showAll(place, site) {
     ],
     key: (row) => row.name,
     open: (row) => site.show(row.name),
-    empty: "No data set collects at this site.",
+    empty: other ? `${other} lets this site label no data set. Its [remote_access] must name one whose residency allows that.` : "No data set collects at this site.",
   });
   const problem = element("p", { class: "problem", role: "alert" });
-  const hint = element("p", { class: "hint" }, "Samples never leave their site. For those of another site, run ", element("code", {}, "atoll label"), " there.");
-  place.append(problem, element("section", { class: "panel" }, list.element), hint);
-  return repeat(() =>
-    site.get("1/samples").then(
+  const name = element("input", { type: "text", id: "label-site", value: other || site.name, required: true, autocapitalize: "none" });
+  const onsubmit = (event) => (event.preventDefault(), site.show(`@${name.value.trim()}`));
+  const form = element("form", { class: "bar", onsubmit }, element("label", {}, "Samples of site ", name), element("button", { type: "submit" }, "Show"));
+  const hint = element("p", { class: "hint" }, "Another site shows its samples only if its own settings consent, and records who sees them.");
+  place.append(form, problem, element("section", { class: "panel" }, list.element), hint);
+  return repeat(other, () =>
+    site.get(withQuery("1/samples", { site: other })).then(
       ({ datasets }) => (setText(problem, ""), list.update(Object.entries(datasets).map(([name, row]) => ({ name, ...row })))),
       (error) => setText(problem, explanation(error)),
     ),
@@ -51,6 +55,7 @@ function showAll(place, site) {
 
 function showOne(place, site, name) {
   const path = `1/samples/${encodeURIComponent(name)}`;
+  const [dataset, other] = name.split("@");
   const classes = new Set(); // only grows, so that a digit keeps its meaning
   let labeller = "";
   let task = "class";
@@ -112,13 +117,14 @@ function showOne(place, site, name) {
       Object.assign(sample, { label, labeller: "person" });
       for (const one of task === "value" ? [] : [label].flat()) classes.add(String(one.label ?? one));
       await go(at + 1);
+      if (other) showCounts();
     });
   const accept = () => save(editor ? editor.boxes() : suggestion());
   const pick = (label) => (editor ? editor.name(label) : save(label));
   const step = (by) => act(() => go(at + by));
   const forget = () =>
     act(async () => {
-      if (!samples[at] || !site.isAdmin() || !(await site.confirm("Delete this sample for good?", "Forget"))) return;
+      if (!samples[at] || other || !site.isAdmin() || !(await site.confirm("Delete this sample for good?", "Forget"))) return;
       await site.post(`${path}/forget`, { id: samples[at].id });
       samples.splice(at, 1);
       await go(at);
@@ -187,18 +193,18 @@ function showOne(place, site, name) {
     button("Enter", "Save as shown", accept, { class: "primary" }),
     buttons,
     element("label", {}, element("kbd", {}, "/"), fieldTitle, field, known),
-    element("div", { class: "label-classes" }, button("S", "Skip", () => step(1)), button("B", "Back", () => step(-1)), button("L", "Brighten", brighten), button("F", "Forget", forget, { class: "for-admins" })),
+    element("div", { class: "label-classes" }, button("S", "Skip", () => step(1)), button("B", "Back", () => step(-1)), button("L", "Brighten", brighten), button("F", "Forget", forget, { class: "for-admins", hidden: Boolean(other) })),
     help,
   );
   place.append(
-    element("div", { class: "bar" }, element("h2", { class: "item" }, `${name} at ${site.name}`), choice("Samples", Object.entries(LABELLERS), "", show), counts),
+    element("div", { class: "bar" }, element("h2", { class: "item" }, `${dataset} at ${other ?? site.name}`), choice("Samples", Object.entries(LABELLERS), "", show), counts),
     element("div", { class: "labelling" }, element("section", { class: "panel stack" }, about, stage, problem), controls),
   );
   document.addEventListener("keydown", onKey);
-  const end = repeat(async () => {
-    if (!samples[at]) step(0);
-    const row = (await site.get("1/samples").catch(() => null))?.datasets[name];
+  async function showCounts() {
+    const row = (await site.get(withQuery("1/samples", { site: other })).catch(() => null))?.datasets[name];
     if (row) setText(counts, `${plural(row.samples, "sample")}, ${row.labelled} labelled, of which ${row.model_labelled} model-labelled`);
-  });
+  }
+  const end = repeat(other, () => (samples[at] || step(0), showCounts()));
   return () => (end(), document.removeEventListener("keydown", onKey));
 }

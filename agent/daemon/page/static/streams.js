@@ -1,12 +1,12 @@
-// Streams: each one at each site, and for one of them its curves. An admin at its own site also gets its picture.
+// Streams: each one at each site, and for one of them today's counts, its picture, its events and its curves.
 
-import { badge, element, explanation, mountItems, number, plural, setFacts, setText, table, withQuery } from "./elements.js";
+import { HOURS, METERED, countChart, gapsText, grouped, tiles, timeSpan, total } from "./count_charts.js";
+import { badge, choice, element, explanation, mountItems, number, plural, setChildren, setFacts, setText, someNames, table, withQuery } from "./elements.js";
 import { lineChart, sparkline } from "./plots.js";
-import { shapeEditor } from "./stream_shapes.js";
+import { livePanels } from "./stream_live.js";
 
 const FLEET = "/1/streams/fleet"; // the site names its events by this path
 const KINDS = { running: "good", failing: "bad", paused: "warning" };
-const NAMED_MAX = 8;
 const CURVES = [
   { title: "Rate", y: "inputs per second", value: (point) => point[1] },
   { title: "Lag", y: "ms", value: (point) => 1000 * point[2] || null },
@@ -22,13 +22,14 @@ const isWithheld = (row) => row.state === "withheld";
 const WITHHELD = "A source with a residency shows its state and figures only at sites within it.";
 const recent = (row) => row.history.reduce((sum, point) => sum + point[3], 0);
 
-function summary({ streams, missing, asked, site_count: count }) {
+function summary({ streams, missing, metered, asked, site_count: count }) {
   const distinct = (part) => new Set(streams.map((row) => row[part])).size;
-  const named = missing.slice(0, NAMED_MAX).join(", ") + (missing.length > NAMED_MAX ? ` and ${missing.length - NAMED_MAX} more` : "");
+  const named = someNames(missing);
   return [
     `${plural(distinct("stream"), "stream")} at ${plural(distinct("site"), "site")}.`,
     asked < count && `Only ${asked} of ${count} sites are shown; atoll stream list --fleet asks all.`,
     streams.some(isWithheld) && WITHHELD,
+    metered.length && `${METERED}: ${someNames(metered)}.`,
     named && `Offline, or too old for streams: ${named}.`,
   ].filter(Boolean).join(" ");
 }
@@ -62,29 +63,58 @@ function showAll(place, site) {
   });
 }
 
+/** Hidden unless the stream counts: {element, stop()}. */
+function todayPanel(site, stream, at, source) {
+  let [series, shown] = [new Map(), ""];
+  const [shapes, body, note] = [element("div"), element("div", { class: "stack" }), element("p", { class: "hint" })];
+  const heading = element("div", { class: "bar" }, element("h2", {}, "Today"), shapes, element("a", { href: `#/counts/${at}` }, "Other days"));
+  const panel = element("section", { class: "panel stack today", hidden: true }, heading, body, note);
+
+  function draw(name) {
+    const rows = series.get((shown = name));
+    const sum = total(rows);
+    const figures = tiles([["In", number(sum.in)], ["Out", number(sum.out)], ["Inside now", number(rows.at(-1).occupancy)], ["Mean stay", timeSpan(sum.stay_s)]]);
+    const gaps = element("p", { class: "count-warnings" }, sum.blind_s > 0 && `Not counted for ${timeSpan(sum.blind_s)}: ${gapsText(rows)}`);
+    setChildren(body, [figures, countChart(rows, HOURS, "hour"), gaps]);
+  }
+
+  const stop = site.follow(withQuery("/1/streams/totals", { site: at, stream, by: "hour" }), (answer) => {
+    if (!answer?.totals) return;
+    const [found] = answer.totals;
+    series = grouped((found?.rows ?? []).filter((row) => row.source === source), (row) => `${row.kind} ${row.name}`);
+    if ((panel.hidden = !series.size)) return;
+    const names = [...series.keys()];
+    draw(series.has(shown) ? shown : names[0]);
+    setChildren(shapes, [choice("Line or zone", names.map((name) => [name, name]), shown, draw)]);
+    setText(note, `Hours are those at ${at} (${found.time_zone}).${answer.metered.length ? ` ${METERED}.` : ""}`);
+  });
+  return { element: panel, stop };
+}
+
 function showOne(place, site, item) {
   const [stream, at, source] = item.split(":");
   const problem = element("p", { class: "problem", role: "alert" });
   const facts = element("dl", { class: "facts" });
   const plots = CURVES.map(({ title, y }) => lineChart({ title: `${title}, ${y}`, x: "Time", y, low: 0, height: 150, isTime: true }));
   for (const plot of plots) plot.element.classList.add("panel");
+  const panels = [todayPanel, livePanels].map((make) => make(site, stream, at, source));
+  const condition = element("span");
   place.append(
     element("p", {}, element("a", { href: "#/streams" }, "All streams")),
-    element("section", { class: "panel stack" }, element("h2", { class: "item" }, `${stream} on ${source} at ${at}`), problem, facts),
+    element("div", { class: "bar" }, element("h2", { class: "item" }, `${stream} on ${source} at ${at}`), condition, problem),
+    ...panels.map((panel) => panel.element),
+    element("section", { class: "panel" }, element("h2", {}, "Operation"), facts),
     element("div", { class: "curves" }, plots.map((plot) => plot.element)),
-    site.isAdmin() && at === site.name
-      ? shapeEditor(site, source)
-      : element("p", { class: "hint" }, `Pictures stay at their site: admins see them in the web UI of ${at}.`),
   );
-  return site.follow(withQuery(FLEET, { site: at }), (answer, error) => {
+  const stop = site.follow(withQuery(FLEET, { site: at }), (answer, error) => {
     if (!answer?.streams) return setText(problem, explanation(error));
     const row = answer.streams.find((one) => key(one) === item);
     setText(problem, row ? problemOf(row) : `${at} ${answer.missing.length ? "does not answer" : "does not run this stream"}.`);
+    setChildren(condition, row ? [state(row)] : []);
     if (!row) return setFacts(facts, []);
     for (const plot of plots) plot.element.hidden = isWithheld(row);
-    if (isWithheld(row)) return setFacts(facts, [["State", state(row)], ["Model", row.model], ["Figures", WITHHELD]]);
+    if (isWithheld(row)) return setFacts(facts, [["Model", row.model], ["Figures", WITHHELD]]);
     setFacts(facts, [
-      ["State", state(row)],
       ["Model", row.version ? `${row.model.split(":")[0]}:${row.version}` : row.model],
       ["Analysed", `${number(row.analysed)}, and ${number(row.skipped)} skipped`],
       ["Events", number(row.events)],
@@ -93,4 +123,5 @@ function showOne(place, site, item) {
     ]);
     CURVES.forEach(({ value }, index) => plots[index].update([{ name: source, points: row.history.map((point) => [point[0], value(point)]) }]));
   });
+  return () => (stop(), panels.forEach((panel) => panel.stop()));
 }

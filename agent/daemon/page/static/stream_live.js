@@ -1,0 +1,94 @@
+// What a stream sees now: its latest events, and for admins its picture and the snapshots of the events.
+
+import { badge, clock, element, explanation, instant, plural, setChildren, setText, svg, withQuery } from "./elements.js";
+import { timeSpan } from "./count_charts.js";
+import { boxFigure, button, jpegImage, shapeEditor } from "./stream_shapes.js";
+
+const LOOK_MS = 4_000;
+const LOOKS_MAX = 30; // then it pauses: a forgotten tab would fill the link and the audit log
+const STALE_S = 30;
+
+function words({ event, way, line, zone, seconds, answer, device, topic, class: kind }) {
+  const after = seconds === undefined ? "" : ` after ${timeSpan(seconds)}`;
+  const [tone, title, place] = {
+    crossed: [way === "in" ? "good" : "off", { in: "In", out: "Out" }[way] ?? "Crossed", line],
+    entered: ["good", "Entered", zone ?? "the picture"],
+    left: ["off", "Left", (zone ?? "the picture") + after],
+    overstayed: ["warning", "Stayed too long", zone + after],
+  }[event] ?? ["off", event, zone];
+  return [badge(tone, title), " ", [place, device || topic, answer ?? kind].filter(Boolean).join(" · ")];
+}
+
+/** Returns {element, stop()}. */
+export function livePanels(site, stream, at, source) {
+  const ask = (action, body) => site.post(`1/sources/${encodeURIComponent(`${source}@${at}`)}/${action}`, body);
+  let [timer, looksLeft, isEnded, stopFigures, oldest] = [0, LOOKS_MAX, false, null, null];
+  let isBrowsing = false; // earlier events are shown, and stay
+
+  const list = element("ul", { class: "stream-events" });
+  const [state, kept] = [element("span", { class: "hint" }), element("p", { class: "hint" })];
+  const refusal = element("p", { class: "empty" }, "Asking for the picture …");
+  const editor = shapeEditor(site, source, (shapes) => ask("shapes", shapes));
+  const renew = () => ((looksLeft = LOOKS_MAX), (isBrowsing = false), look());
+  const again = button("Refresh", renew, { id: "picture-refresh" });
+  const earlier = button("Earlier", () => site.attempt(showEarlier), { id: "events-earlier", hidden: true });
+  const label = element("a", { href: at === site.name ? "#/label" : `#/label/@${at}` }, "Label frames");
+  const camera = element("section", { class: "panel stack shapes for-admins" }, element("div", { class: "bar" }, element("h2", {}, "Camera"), state, again, label), refusal, editor.element);
+  const newest = button("Newest", renew, { hidden: true });
+  const events = element("section", { class: "panel stack" }, element("div", { class: "bar" }, element("h2", {}, "Latest events"), earlier, newest), list, kept);
+
+  function showEvents(found, nothing = "No events yet.") {
+    const time = (event) => instant(event.at).slice(new Date(1000 * event.at).toDateString() === new Date().toDateString() ? -8 : 0);
+    const open = (event) => button("Snapshot", () => site.attempt(() => showSnapshot(event)), { class: "link", value: event.id });
+    const items = found.map((event) => element("li", {}, element("time", {}, time(event)), element("span", {}, words(event)), event.has_snapshot && open(event)));
+    setChildren(list, items.length ? items : [element("li", { class: "empty" }, nothing)]);
+    oldest = found.at(-1)?.id;
+    [earlier.hidden, newest.hidden] = [!oldest || Boolean(stopFigures), !isBrowsing];
+  }
+
+  async function showEarlier() {
+    isBrowsing = true;
+    showEvents((await ask("events", { stream, event: oldest })).events, "No earlier events.");
+  }
+
+  async function showSnapshot(event) {
+    const { jpeg } = await ask("snapshot", { stream, event: event.id });
+    if (!jpeg) throw new Error("This snapshot has expired or was deleted");
+    const picture = element("span", { class: "source-picture" }, jpegImage(jpeg, "The snapshot"), svg("svg", { "aria-hidden": "true" }, event.box && boxFigure(event)));
+    site.explain(instant(event.at), words(event), picture).classList.add("snapshot");
+  }
+
+  /** Without the right to pictures, events show only their time and kind. */
+  const followFigures = () =>
+    (stopFigures ??= site.follow(withQuery("/1/streams/latest", { site: at, stream, source }), (answer) => {
+      if (!answer?.latest) return;
+      const found = answer.latest[0]?.events;
+      showEvents(found ?? [], found ? undefined : found === null ? "Withheld by the source's residency." : `${at} does not answer, or is too old.`);
+    }));
+
+  async function look() {
+    clearTimeout(timer);
+    if (document.hidden) return void (timer = setTimeout(look, LOOK_MS));
+    const [saves, found] = [editor.saves(), await ask("frame", { stream }).catch((error) => ({ error }))];
+    if (isEnded) return;
+    [refusal.hidden, editor.element.hidden] = [Boolean(found.jpeg), !found.jpeg];
+    setText(refusal, explanation(found.error) || "No picture: this source is a sensor, or sends no frames now.");
+    if (found.error) return void (setText(state, ""), followFigures());
+    stopFigures?.();
+    stopFigures = null;
+    const isPaused = found.is_metered || (looksLeft -= 1) <= 0;
+    if (found.jpeg && saves === editor.saves()) editor.show(found);
+    if (!isBrowsing && (isPaused || !list.matches(":hover, :has(:focus-visible)"))) showEvents(found.events);
+    const age = found.now - found.at;
+    const pause = found.is_metered ? "metered link: renewed only on request" : "paused";
+    setText(state, [found.jpeg && (age > STALE_S ? `${timeSpan(age)} old` : instant(found.at).slice(-8)), isPaused && pause].filter(Boolean).join(" · "));
+    const snapshots = found.snapshot_hours ? `${at} keeps snapshots for ${plural(found.snapshot_hours, "hour")}.` : `${at} keeps no snapshots.`;
+    setText(kept, `${isPaused ? `As of ${clock(found.now)}. ` : ""}${found.jpeg ? snapshots : ""}`);
+    clearTimeout(timer); // two looks may have overlapped
+    if (!isPaused) timer = setTimeout(look, LOOK_MS);
+  }
+
+  if (site.isAdmin()) look();
+  else followFigures();
+  return { element: element("div", { class: "stream-live" }, camera, events), stop: () => ((isEnded = true), clearTimeout(timer), stopFigures?.()) };
+}
