@@ -32,7 +32,8 @@ def _geometry(source: SourcePart) -> dict[str, Any]:
     return {"lines": source.lines, "zones": source.zones}
 
 
-def _checked(shapes: Mapping[str, Any]) -> dict[str, Any]:
+def checked_shapes(shapes: Mapping[str, Any]) -> dict[str, Any]:
+    """Return them as ``shapes_of`` does, or raise ``UsageError``."""
     source, problems = read_table(keys_of(SourcePart), SourcePart, shapes)
     if source is None:
         raise UsageError("these lines and zones cannot be used", why=listed(problems))
@@ -55,7 +56,7 @@ class DrawnShapes:
         self._drawings: dict[str, dict[str, Any]] = {}
         try:
             for name, one in json.loads((folder / FILE_NAME).read_bytes()).items():
-                self._drawings[name] = one | {"over": one["over"], "drawn": _checked(one["drawn"])}
+                self._drawings[name] = one | {"over": one["over"], "drawn": checked_shapes(one["drawn"])}
         except FileNotFoundError:
             pass
         except (OSError, ValueError, LookupError, TypeError, AttributeError, UsageError) as error:
@@ -68,7 +69,7 @@ class DrawnShapes:
 
     def save(self, sources: Mapping[str, SourcePart], name: str, shapes: Mapping[str, Any]) -> None:
         """Store a drawing for one of ``sources`` durably, or raise ``UsageError`` or ``StoreFault``."""
-        drawn = _checked({"inside": self.applied(sources)[name].inside, **shapes})
+        drawn = checked_shapes({"inside": self.applied(sources)[name].inside, **shapes})
         drawing = {"over": _geometry(sources[name]), "over_inside": sources[name].inside, "drawn": drawn}
         drawings = self._valid(sources) | {name: drawing}
         with as_store_fault("the lines and zones cannot be stored"):

@@ -205,6 +205,18 @@ DRAWINGS: Final = HoldingKind(
     restore=KEEP,
     paths=lambda settings: settings.identity_dir.glob(drawn_shapes.FILE_NAME),
 )
+SNAPSHOTS: Final = HoldingKind(
+    name="snapshots",
+    depends_on_data=False,
+    title="snapshots of events",
+    deploy=KEEP,
+    drain=KEEP,
+    move=PLAN,
+    retire=Outcome("warn", "they expire only while the agent runs, so erase its disk"),
+    backup=Outcome("warn", "a copy would outlast their time"),
+    restore=Outcome("warn", "the earlier ones are gone"),
+    paths=lambda settings: settings.streams_dir.glob(settings.snapshots_dir.name),
+)
 TEACHERS: Final = HoldingKind(
     name="teachers",
     depends_on_data=False,

@@ -144,6 +144,11 @@ class Erasure:
         if settings.streams_dir.exists():
             yield "the files of sources, and their names in the list that keeps a stream from reading them twice"
             yield "events in sinks, and for up to 7 days events here that no person's key finds"
+        if settings.snapshots.sources:
+            yield (
+                f"for up to {settings.snapshots.keep_hours:g} hours, snapshots of events that no person's key finds:"
+                " remove their source from [snapshots], and run atoll reload"
+            )
         yield "trained models, which keep what they have learned, and what a Python model's own code keeps"
         yield "backups and exports"
         yield "other sites that have collected or answered such requests"

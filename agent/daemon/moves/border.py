@@ -139,6 +139,8 @@ def _forbidden_records(core: Core, place: str) -> Iterator[tuple[str, list[Path]
         yield f"logs of models and jobs that may not be in {place}: {len(logs)}", logs
     if any(core.settings.streams_dir.glob(f"{OUTBOX}*")):  # only the stream worker can open it now
         yield f"any events of streams whose residency excludes {place}, also those that wait for a sink", []
+    if core.settings.snapshots.sources or core.settings.snapshots_dir.exists():
+        yield "any snapshots of events", [core.settings.snapshots_dir]
     if lists := former_file_lists(core.settings, (stream.name for stream in core.site.catalog.of_kind(Stream))):
         yield "the names of the files that former sources and streams have read", lists
     for folder, why in _forbidden_samples(core, place):

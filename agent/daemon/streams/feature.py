@@ -9,9 +9,10 @@ from agent.config.drawn_shapes import DrawnShapes
 from agent.daemon.api.derived import figures_of, itemized, no_data
 from agent.daemon.api.json_bodies import Json, answer
 from agent.daemon.api.roles import PageRoute
+from agent.daemon.audit.access_log import AccessLog
 from agent.daemon.core.feature_interface import Core, Feature
-from agent.daemon.streams.holdings import stream_holdings
-from agent.daemon.streams.page import VIEW, PageStreams
+from agent.daemon.streams.holdings import SnapshotExpiry, stream_holdings
+from agent.daemon.streams.page import VIEWS, PageStreams
 from agent.daemon.streams.status import StreamStatus
 from agent.daemon.streams.supervisor import StreamSupervisor
 from agent.drivers.database.audit_log import AuditLog
@@ -19,12 +20,13 @@ from agent.wire.documents.stream import Stream
 
 
 def wire_streams(core: Core, audit: AuditLog) -> Feature:
-    """``audit`` records the events that go to public sinks."""
+    """``audit`` records the events that go to public sinks, and who sees pictures."""
     status = StreamStatus()
     shapes = DrawnShapes(core.settings.identity_dir)
     supervisor = StreamSupervisor(core, audit, status, shapes)
     worker, core.forget_events = supervisor.worker, supervisor.forget_events
-    page = PageStreams(core, shapes, worker.follow)
+    page = PageStreams(core, shapes, AccessLog(core.site, audit), worker.follow)
+    expiry = SnapshotExpiry(core)
     core.lifecycle.close_later(worker.close)
 
     async def listing(arguments: Mapping[str, Any], _: str = "") -> Json:
@@ -40,17 +42,17 @@ def wire_streams(core: Core, audit: AuditLog) -> Feature:
 
     return Feature(
         holdings=stream_holdings(core, status, worker, shapes),
-        views=[VIEW],
+        views=VIEWS,
         routes=[
             *page.routes(),
             PageRoute("viewer", web.get("/1/streams", itemized(show))),
             web.get("/1/own-streams", show),
         ],
-        member_questions={"streams": itemized(listing)},
-        checks=[no_data(worker.checks), itemized(status.findings, status.origins)],
+        member_questions={**page.questions(), "streams": itemized(listing)},
+        checks=[no_data(expiry.checks), no_data(worker.checks), itemized(status.findings, status.origins)],
         processes=worker.processes,
         documents={Stream: worker.follow},
-        tasks=[worker.run],
+        tasks=[expiry.run, worker.run],
         metrics=[figures_of(status.origins, status.metrics)],
-        reconfigure=[worker.follow],
+        reconfigure=[expiry.follow, worker.follow],
     )

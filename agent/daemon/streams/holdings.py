@@ -1,21 +1,27 @@
-"""Finds this site's streams, its undelivered events and its drawings."""
+"""Finds this site's streams, its undelivered events and its drawings; deletes its snapshots when their time is up."""
 
 import asyncio
 import sqlite3
-from contextlib import closing
+from collections.abc import Iterator
+from contextlib import closing, suppress
 from pathlib import Path
 
 from agent.config.drawn_shapes import DrawnShapes
-from agent.config.holding_kinds import DRAWINGS, EVENTS, STREAMS, HoldingKind
+from agent.config.holding_kinds import DRAWINGS, EVENTS, SNAPSHOTS, STREAMS, HoldingKind
+from agent.config.sections.people import is_listed
 from agent.daemon.api.derived import figures_of
 from agent.daemon.core.called_models import affected_model
 from agent.daemon.core.feature_interface import Core
+from agent.daemon.core.findings import Finding, for_each
 from agent.daemon.core.holdings import Change, Finder, Found, Uncertain
 from agent.daemon.core.on_demand_worker import OnDemandWorker
 from agent.daemon.streams.plan import plan_runs
 from agent.daemon.streams.status import StreamStatus
+from agent.drivers.system.clock import wall_s
 from agent.foundation.ids import SiteId
 from agent.wire.documents.stream import Stream
+
+SWEEP_EVERY_S = 60.0
 
 
 def stream_holdings(
@@ -41,11 +47,14 @@ def stream_holdings(
             return [Uncertain("", "its outbox cannot be read now")]
         return [f"{count} for sink {sink}" for sink, count in backlog.items()]
 
+    def snapshots(*_: object) -> Found:
+        return [name for name in core.settings.sources if is_listed(name, core.settings.snapshots.sources)]
+
     def drawings(*_: object) -> Found:
         sources = core.settings.sources
         return [name for name, source in shapes.applied(sources).items() if source != sources[name]]
 
-    return {STREAMS: streams, EVENTS: figures_of(status.origins, events), DRAWINGS: drawings}
+    return {STREAMS: streams, EVENTS: figures_of(status.origins, events), DRAWINGS: drawings, SNAPSHOTS: snapshots}
 
 
 def _read_backlog(outbox: Path) -> dict[str, int] | None:
@@ -55,3 +64,36 @@ def _read_backlog(outbox: Path) -> dict[str, int] | None:
             return dict(database.execute("SELECT sink, count(*) FROM events WHERE sink > '' GROUP BY sink"))
     except sqlite3.Error:
         return None
+
+
+class SnapshotExpiry:
+    """Sweeps at the start, after each change of the settings, and regularly at a site that has had snapshots."""
+
+    def __init__(self, core: Core) -> None:
+        self._core, self._changed = core, asyncio.Event()
+        self._failures: list[str] = []
+
+    def follow(self, _: object) -> None:
+        """Apply changed settings now."""
+        self._changed.set()
+
+    def checks(self) -> Iterator[Finding]:
+        """Yield a problem while snapshots outlast their time."""
+        yield from for_each("old-snapshots", "problem", self._failures, "check the disk of state_dir")
+
+    async def run(self) -> None:
+        """Run until cancelled."""
+        while True:
+            self._changed.clear()
+            settings = self._core.settings
+            if is_needed := settings.snapshots.sources or SNAPSHOTS.files(settings):
+                from agent.drivers.database.snapshot_files import sweep_snapshots  # noqa: PLC0415 - few sites keep any
+
+                try:
+                    await asyncio.to_thread(sweep_snapshots, settings, wall_s())
+                    self._failures = []
+                except OSError as error:
+                    self._failures = [f"expired snapshots cannot be deleted: {error.strerror}"]
+            with suppress(TimeoutError):
+                async with asyncio.timeout(SWEEP_EVERY_S if is_needed else None):
+                    await self._changed.wait()

@@ -71,7 +71,8 @@ class SourceAccess:
         sources = self._core.settings.sources
         source = self._shapes.applied(sources)[self._origin(name).name]
         applied, configured = (
-            shapes_of(part) | {"inside": {key: inside_of(line, part.inside.get(key)) for key, line in part.lines.items()}}
+            shapes_of(part)
+            | {"inside": {key: inside_of(line, part.inside.get(key)) for key, line in part.lines.items()}}
             for part in (source, sources[name])
         )
         warnings = [*shape_warnings(source.lines, source.zones, source.inside, source.stay_s_max)]
@@ -87,7 +88,10 @@ class SourceAccess:
             before, after = self.shapes(name), checked_shapes(shapes)
             kinds = after.keys() & shapes.keys() | {"lines", "zones"}
             changed = {
-                key for kind in kinds for key in before[kind] | after[kind] if before[kind].get(key) != after[kind].get(key)
+                key
+                for kind in kinds
+                for key in before[kind] | after[kind]
+                if before[kind].get(key) != after[kind].get(key)
             }
             await self._access.record(requester, f"source {name}", "drew", ", ".join(sorted(changed)))
             await asyncio.to_thread(self._shapes.save, self._core.settings.sources, name, shapes)

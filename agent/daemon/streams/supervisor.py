@@ -112,6 +112,7 @@ def _sections(settings: SiteSettings, shapes: DrawnShapes) -> bytes:
         "network": table(settings.network),
         "storage": table(settings.storage),
         "sources": {name: table(part) for name, part in shapes.applied(settings.sources).items()},
+        "snapshots": table(settings.snapshots),
         "sinks": {name: table(part) for name, part in settings.sinks.items()},
     }
     return json.dumps(sections, default=str).encode()

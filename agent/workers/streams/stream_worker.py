@@ -8,9 +8,11 @@ import itertools
 import logging
 import os
 import signal
+from collections.abc import Mapping
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from dataclasses import replace
+from typing import Any
 
 import orjson
 import uvloop
@@ -28,6 +30,7 @@ from agent.drivers.telemetry.recent_log import keep_recent
 from agent.foundation.errors import StoreFault
 from agent.foundation.toml_reading import keys_of, read_table
 from agent.serving.error_responses import OK, error_of, status_of
+from agent.streams.previews import LARGE, SMALL
 from agent.wire.internal.stream_messages import (
     FROM_STREAM_WORKER,
     MESSAGE_BYTES_MAX,
@@ -38,6 +41,7 @@ from agent.wire.internal.stream_messages import (
     StreamWorkerSettings,
 )
 from agent.wire.messagepack_codec import pack
+from agent.workers.streams.pictures import Pictures, current_picture
 from agent.workers.streams.sinks.delivery import Delivery
 from agent.workers.streams.stream_run import StreamRun, source_spec
 
@@ -54,6 +58,7 @@ class StreamWorker:
         self._channel = channel
         self._client, self._proxy = GatewayClient(settings.calls_socket), proxy_of(settings.network)
         self._delivery = Delivery(settings.streams_dir, site, self._audit, settings.storage.outbox_mib << 20)
+        self._pictures = Pictures(settings, self._delivery)
         self._tasks = asyncio.TaskGroup()
         self._runs: dict[tuple[str, str], tuple[StreamRun, asyncio.Task[None]]] = {}
         self._numbers = itertools.count()
@@ -63,7 +68,9 @@ class StreamWorker:
         """Return the routes of the worker's socket."""
         return [
             web.get("/streams/{name}/events", self._events),
-            web.get("/frame/{source}", self._frame),
+            web.post("/frame", self._frame),
+            web.post("/latest", self._latest),
+            web.post("/snapshot", self._snapshot),
             web.post("/forget", self._forget),
         ]
 
@@ -87,7 +94,7 @@ class StreamWorker:
             delivering.cancel()
 
     def _configure(self, wanted: StreamWorkerSettings) -> None:
-        settings = _site_settings(wanted)
+        settings = self._pictures.settings = _site_settings(wanted)
         self._delivery.configure(settings.sinks, self._proxy)
         self._delivery.limit(settings.storage.outbox_mib << 20)
         specs = {(stream.name, source): source_spec(stream.name, source, settings) for stream, source in wanted.runs}
@@ -99,6 +106,7 @@ class StreamWorker:
             key, part = (stream.name, source), settings.sources[source]
             if key not in self._runs:
                 run = StreamRun(stream, part, specs[key], self._client, self._delivery)
+                run.pictures = self._pictures
                 self._runs[key] = run, self._tasks.create_task(run.run())
             self._runs[key][0].configure(stream, part, wanted.rate_share)
 
@@ -129,16 +137,35 @@ class StreamWorker:
         search = PersonSearch(order["keys"], order["field"], order["conditions"])
         for run, _ in () if order["is_trial"] else self._runs.values():
             run.forget(search.names_person)
+
+        def meets(event: Mapping[str, Any]) -> bool | None:
+            if (verdict := search.meets(event)) and not order["is_trial"]:
+                self._pictures.forget(event)
+            return verdict
+
         try:
-            return web.json_response(await self._delivery.forget(search.meets, is_trial=order["is_trial"]))
+            return web.json_response(await self._delivery.forget(meets, is_trial=order["is_trial"]))
         except StoreFault as error:
             told = {"what": error.what, "why": error.why, "mend": error.mend}
             return web.json_response({"error": told}, status=status_of(error))
 
+    async def _latest(self, request: web.Request) -> web.Response:
+        order = await request.json()
+        events = await self._pictures.latest_events(order["stream"], order["source"], order["event"])
+        return web.json_response({"events": events})
+
+    async def _snapshot(self, request: web.Request) -> web.Response:
+        order = await request.json()
+        return web.json_response(
+            {"jpeg": await self._pictures.snapshot(order["stream"], order["source"], order["event"])}
+        )
+
     async def _frame(self, request: web.Request) -> web.Response:
-        for (_, source), (run, _) in self._runs.items():
-            if source == request.match_info["source"] and run.source and (frame := run.source.newest):
-                return web.Response(body=await asyncio.to_thread(frame.jpeg), content_type="image/jpeg")
+        order = await request.json()
+        for (stream, source), (run, _) in self._runs.items():
+            if source == order["source"] and order["stream"] in ("", stream) and run.source and run.source.newest:
+                picture = await current_picture(run.source.newest, run.analysed, SMALL if order["is_small"] else LARGE)
+                return web.Response(body=orjson.dumps(picture), content_type="application/json")
         raise web.HTTPNotFound(text="no stream has a frame of this source; see atoll stream list")
 
 

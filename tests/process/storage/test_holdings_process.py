@@ -33,6 +33,8 @@ SHOP = """
 workers = 1
 [sources.door]
 url = "{folder}/frames"
+[snapshots]
+sources = ["door"]
 [sinks.office]
 url = "http://127.0.0.1:9/closed"
 [datasets.sales]
@@ -64,7 +66,7 @@ rounds = 1
 sites_min = 2
 repeat = { labels_new = 20, hours_min = 0 }
 """
-OMITTED = {"only_copies", "events", "awaited_feedback", "history"}
+OMITTED = {"only_copies", "events", "snapshots", "awaited_feedback", "history"}
 """What every backup leaves out."""
 LINES = {"entrance": [[0.0, 0.5], [1.0, 0.5]]}
 
@@ -266,6 +268,9 @@ class Fleet:
 
     def has_drawings(self):
         return self.shop.get("/1/sources/door/shapes")["lines"] == LINES
+
+    def has_snapshots(self):
+        return self.wait(lambda: len([*self.shop.state_dir.glob("streams/snapshots/*/*")]) >= self.frames, "snapshots")
 
     def has_teachers(self):
         before = self.wait(self.counts, "the data set reports")["model_labelled"]

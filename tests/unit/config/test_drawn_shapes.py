@@ -33,4 +33,5 @@ def test_a_damaged_file_leaves_the_settings_in_effect(tmp_path, content):
 
 
 def test_only_admins_get_pictures_and_shapes():
-    assert [one.path for one in PageStreams(None, None, None).routes() if one.role != "admin"] == ["/1/streams/fleet"]
+    routes = PageStreams(None, None, None, None).routes()
+    assert {route.role for route in routes if route.path.startswith("/1/sources")} == {"admin"}

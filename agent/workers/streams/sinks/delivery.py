@@ -158,6 +158,12 @@ class Delivery:
                 event = {"source": source, "at": round(wall_s(), 3), "event": "status", **status.content}
                 await self.add(stream, status.sink, [event], status.label)
 
+    async def latest(
+        self, stream: str, label: Sequence[str], before: int | None, is_wanted: Callable[[bytes], bool], count: int
+    ) -> list[bytes]:
+        """See ``Outbox.latest``."""
+        return await self._stored(self._outbox.latest, stream, label, before, is_wanted, count)
+
     async def forget(self, meets: Callable[[Mapping[str, Any]], bool | None], *, is_trial: bool) -> dict[str, int]:
         """Erase the events that meet a condition, and count those for which it gives None. Streams go on meanwhile."""
         ids: list[int] = []

@@ -34,6 +34,8 @@ AGE_S_MAX: Final = 7 * 86400.0
 BATCH_EVENTS_MAX: Final = 100
 BATCH_BYTES_MAX: Final = 64 << 10
 """Web frameworks refuse bodies from 100 kB on."""
+SEARCHED_BYTES_MAX: Final = 4 << 20
+"""How far ``latest`` looks back, while new events wait: about 15,000 events of a tracker."""
 _PAGE_BYTES: Final = 4096
 _SPARE_BYTES: Final = 8 * _PAGE_BYTES
 """For the pages that an insertion splits."""
@@ -144,6 +146,25 @@ class Outbox:
                     os.fdatasync(log)
                 self._synced_id = self._last_id
             return events
+
+    def latest(
+        self, stream: str, label: Sequence[str], before: int | None, is_wanted: Callable[[bytes], bool], count: int
+    ) -> list[bytes]:
+        """Return the newest wanted events of a stream with this label, and with an id below ``before``."""
+        query = "SELECT label, checksum, body FROM events WHERE stream = ? AND id < ? ORDER BY id DESC"
+        found, size = [], 0
+        with (
+            self._opened() as database,
+            closing(database.execute(query, (stream, before or self._last_id + 1))) as rows,
+        ):
+            for stored_label, checksum, body in rows:
+                if not isinstance(body, bytes) or crc32(body) != checksum:
+                    raise _Altered(f"an event of stream {stream} is damaged")
+                if stored_label == ",".join(label) and is_wanted(body):
+                    found.append(body)
+                if len(found) == count or (size := size + len(body)) > SEARCHED_BYTES_MAX:
+                    break
+        return found
 
     def page(self, last_id: int) -> list[Event]:
         """Return the next batch of the events of all streams."""
