@@ -24,8 +24,9 @@ _NOISE: Final = 4.0
 class MotionGate:
     """Compares a frame with the last one that had motion, so that slow motion adds up at any frame rate."""
 
-    def __init__(self) -> None:
-        self.has_motion = False
+    def __init__(self, watched: NDArray[np.bool_] | None = None) -> None:
+        """``watched``: the patches in which motion counts; None for all."""
+        self.has_motion, self._watched = False, watched
         self._reference: NDArray[np.float32] | None = None
         self._moved_at = self._passed_at = -math.inf
 
@@ -34,6 +35,8 @@ class MotionGate:
         if now - self._moved_at < RECHECK_S:
             return True
         grey = patches().astype(np.float32) + 1
+        if self._watched is not None:
+            grey = grey[self._watched]
         if has_changed := self._reference is None or _differs(grey, self._reference):
             self._moved_at = now
         self.has_motion = now - self._moved_at <= LINGER_S
@@ -47,6 +50,8 @@ class MotionGate:
 
 def _differs(grey: NDArray[np.float32], reference: NDArray[np.float32]) -> bool:
     """A change of exposure, which scales the whole picture, does not count."""
+    if not grey.size:
+        return False
     total = float(grey.sum())
     change = np.abs(grey - reference * (total / float(reference.sum())))
     return bool(np.count_nonzero(change > max(_CHANGE_MIN * total / grey.size, _NOISE)) >= _PATCHES_MIN)

@@ -16,12 +16,12 @@ NO_STREAM: Final = Fault("not-found", "the camera has no stream at this path", "
 CERTIFICATE: Final = Fault(
     "certificate",
     "the camera's certificate is not trusted, or names another host",
-    "set ca_file to the certificate that signed it, and use the certified name in url",
+    "save the camera's own certificate as ca_file; or the one that signed it, with the certified name in url",
 )
 NO_VIDEO: Final = Fault(
     "unreadable",
     "the camera does not answer with video in a known format",
-    "check url, and set the camera to H.264 or H.265 for RTSP, or to MJPEG for HTTP",
+    "check url, and set the camera to H.264 or H.265 for RTSP, or to MJPEG, FLV or JPEG snapshots for HTTP",
 )
 UNDECODABLE: Final = Fault(
     "unreadable",

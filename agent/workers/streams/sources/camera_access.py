@@ -1,0 +1,71 @@
+"""Connects to a camera and checks its certificate, in the connector.
+
+A factory certificate names the camera's model instead of its address, and has often expired. So a certificate that is
+itself in ``ca_file`` is trusted as it is (pinned). Any other needs a trusted signature and the right name.
+"""
+
+import base64
+import os
+import re
+import socket
+import ssl
+from functools import cached_property
+from pathlib import Path
+from typing import Final
+from urllib.parse import SplitResult, unquote_to_bytes, urlsplit
+
+from agent.streams.camera_login import CameraLogin
+from agent.workers.streams.sources.messages import Connect
+
+TIMEOUT_S: Final = 10.0
+"""A camera that wakes from sleep, or a server that starts its source on demand, needs several seconds."""
+_PORTS: Final = {"http": 80, "https": 443, "rtsp": 554, "rtsps": 322}
+_PEM: Final = re.compile(rb"-BEGIN CERTIFICATE-+([^-]+)")
+
+
+def authorities_file(request: Connect) -> str:
+    """Return the file of the certificates that may sign the camera's."""
+    return request.ca_file or ssl.get_default_verify_paths().cafile or "/etc/ssl/certs/ca-certificates.crt"
+
+
+class CameraAccess:
+    """A camera's address, its login, and the certificates that are trusted for it."""
+
+    def __init__(self, request: Connect) -> None:
+        parts = urlsplit(request.url)
+        self.address = parts._replace(netloc=parts.netloc.rpartition("@")[2])
+        user, password = (unquote_to_bytes(part or "") for part in (parts.username, parts.password))
+        self.login = CameraLogin(user, password, os.urandom(8).hex())
+        self._request, self._may_be_pinned = request, bool(request.ca_file)
+
+    def connect(self, address: SplitResult) -> socket.socket:
+        """Return a connection on which nothing has been sent; raises ``OSError``."""
+        connection = socket.create_connection((address.hostname, address.port or _PORTS[address.scheme]), TIMEOUT_S)
+        if not address.scheme.endswith("s"):
+            return connection
+        with connection:
+            if not self._may_be_pinned:
+                return self._verifying.wrap_socket(connection, server_hostname=address.hostname)
+            pinned = [base64.b64decode(text) for text in _PEM.findall(Path(self._request.ca_file).read_bytes())]
+            secure = self._pinning.wrap_socket(connection, server_hostname=address.hostname)
+        if secure.getpeercert(binary_form=True) in pinned:
+            return secure
+        secure.close()
+        self._may_be_pinned = False
+        return self.connect(address)
+
+    @cached_property
+    def _pinning(self) -> ssl.SSLContext:
+        context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+        context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
+        context.minimum_version = ssl.TLSVersion.MINIMUM_SUPPORTED
+        context.set_ciphers("HIGH:!aNULL:@SECLEVEL=0")  # old cameras have TLS 1.0, which FFmpeg accepts too
+        return context
+
+    @cached_property
+    def _verifying(self) -> ssl.SSLContext:
+        context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+        context.load_verify_locations(authorities_file(self._request))
+        context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN
+        context.set_ciphers("HIGH:!aNULL:@SECLEVEL=1")  # many cameras know none of Python's ciphers
+        return context
