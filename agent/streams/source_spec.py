@@ -7,9 +7,21 @@ from urllib.parse import urlsplit
 
 from agent.foundation.errors import ConfigError, UsageError
 
-Kind = Literal["rtsp", "mjpeg", "device", "path", "mqtt"]
+Kind = Literal["rtsp", "http", "device", "path", "mqtt"]
 Cause = Literal["silent", "unreachable", "login", "not-found", "certificate", "unreadable", "crashed", "not-installed"]
-_KINDS: Final[dict[str, Kind]] = {"rtsp": "rtsp", "http": "mjpeg", "mqtt": "mqtt"}
+_KINDS: Final[dict[str, Kind]] = {"rtsp": "rtsp", "http": "http", "mqtt": "mqtt"}
+
+
+@dataclass(frozen=True, slots=True)
+class Framing:
+    """The settings of a source that shape its picture."""
+
+    aspect_ratio: float = 0.0
+    """Width divided by height; 0: as the video says."""
+    rotate: int = 0
+    crop: tuple[float, ...] = ()
+    width_max: int = 0
+    motion_masks: tuple[tuple[tuple[float, ...], ...], ...] = ()
 
 
 @dataclass(frozen=True, slots=True)
@@ -35,6 +47,7 @@ class SourceSpec:
     client_id: str = ""
     certificate_file: str = ""
     key_file: str = ""
+    framing: Framing = field(default_factory=Framing)
 
 
 @dataclass(frozen=True, slots=True)

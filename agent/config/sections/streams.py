@@ -16,15 +16,17 @@ from agent.config.sections.strictness import is_turned_off
 from agent.foundation.setting_declaration import DELEGATED, FILE_ONLY, setting
 from agent.foundation.toml_reading import Between, Each, LengthLimit, Problem
 from agent.streams.sink_addresses import sink_url, topic_of
-from agent.streams.source_spec import SourceSpec
+from agent.streams.source_spec import Framing, SourceSpec
 
-SOURCES_MAX = 32
+SOURCES_MAX = 128
 """Each camera has processes of its own."""
 SINKS_MAX = 32
 """Each has a connection of its own."""
 SHAPES_MAX = 32
 CORNERS_MAX = 64
 """Every track is compared with every edge of every line and zone, in each frame."""
+ASPECT_RATIO_MAX = 10
+"""Wider than any panoramic camera."""
 SOURCE_SCHEMES = ("rtsp", "rtsps", "http", "https", "mqtt", "mqtts")
 SINK_SCHEMES = ("mqtt", "mqtts", "http", "https")
 _TOPIC_FILTER = re.compile(r"(?=.)((\+|[^+#/]*)/)*([+#]|[^+#/]*)")
@@ -100,6 +102,25 @@ def _are_stays(stays: Mapping[str, Any]) -> str | None:
     return None if is_valid else "must give the name of each zone a number of seconds above 0"
 
 
+def _aspect_ratio(text: str) -> str | None:
+    sides = re.fullmatch(r"([1-9]\d{0,3}):([1-9]\d{0,3})", text)
+    is_valid = sides and 1 / ASPECT_RATIO_MAX <= int(sides[1]) / int(sides[2]) <= ASPECT_RATIO_MAX
+    return None if is_valid or not text else 'must be the shape of a picture in whole numbers, such as "16:9"'
+
+
+def _rotation(degrees: int) -> str | None:
+    return None if degrees in (0, 90, 180, 270) else "must be 0, 90, 180 or 270"
+
+
+def _crop(edges: tuple[float, ...]) -> str | None:
+    match edges:
+        case (left, top, right, bottom) if 0 <= left < right <= 1 and 0 <= top < bottom <= 1:
+            return None
+        case _:
+            return "must be [left, top, right, bottom] in shares of the picture, from 0 to 1" if edges else None
+
+
+_ARE_MASKS = _Shapes(3, CORNERS_MAX, f"a mask has 3 to {CORNERS_MAX} different corners")
 _ARE_LINES = _Shapes(2, 2, "a line has two different ends")
 _ARE_ZONES = _Shapes(3, CORNERS_MAX, f"a zone has 3 to {CORNERS_MAX} different corners")
 
@@ -111,8 +132,8 @@ class SourcePart:
     url: Annotated[str, LengthLimit(2048), _source_url] = setting(
         "", DELEGATED, holds_secret=token_in_camera_url, is_private=True, is_source=True
     )
-    """`rtsp://HOST/PATH`, `http://HOST/PATH` (MJPEG) or `mqtt://HOST/TOPIC`, each also with TLS; or the path of a video
-    file, a folder of pictures or a device such as `/dev/video0`."""
+    """`rtsp://HOST/PATH`, `http://HOST/PATH` (MJPEG, FLV or snapshots) or `mqtt://HOST/TOPIC`, each also with TLS; or
+    the path of a video file, a folder of pictures or a device such as `/dev/video0`."""
 
     url_file: Annotated[Path | None, absolute_path] = setting(None, DELEGATED, example="/etc/atoll/door.url")
     """File with the whole address, instead of `url`, if the address holds a token."""
@@ -124,7 +145,25 @@ class SourcePart:
     """File with the password of `user`."""
 
     ca_file: Annotated[Path | None, absolute_path] = setting(None, DELEGATED, example="/etc/atoll/cameras.pem")
-    """PEM file of the authority that signed the server's certificate, if the system does not know it."""
+    """PEM file of the authority that signed the server's certificate, if the system does not know it; or of a
+    camera's own certificate, which is then trusted whatever its name and dates."""
+
+    aspect_ratio: Annotated[str, _aspect_ratio] = setting("", DELEGATED)
+    """True shape of a camera's squeezed picture before `rotate`, such as `"16:9"`. Empty: as the video says."""
+
+    rotate: Annotated[int, _rotation] = setting(0, DELEGATED)
+    """Degrees by which the picture is turned clockwise: 0, 90, 180 or 270."""
+
+    crop: Annotated[tuple[float, ...], LengthLimit(4), _crop] = setting((), DELEGATED)
+    """The part of the turned picture that is used, as left, top, right and bottom in shares: `[0.5, 0, 1, 1]`. Lines,
+    zones, masks and boxes are in shares of this part."""
+
+    width_max: Annotated[int | None, Between(32, 4096)] = setting(None, DELEGATED, example=960)
+    """Pixels to which a wider picture is scaled down after `crop`, for models that do not state their size."""
+
+    motion_masks: Annotated[dict[str, Any], LengthLimit(SHAPES_MAX), _ARE_MASKS] = setting({}, DELEGATED)
+    """Areas in which a change is no motion, by their corners: `{ clock = [[0, 0], [0.3, 0], [0.3, 0.1], [0, 0.1]] }`.
+    The model still sees them."""
 
     lines: Annotated[dict[str, Any], LengthLimit(SHAPES_MAX), _ARE_LINES] = setting({}, DELEGATED)
     """Lines whose crossings are events, in shares of the picture from its top left corner:
@@ -167,11 +206,19 @@ class SourcePart:
     def spec(self, name: str, site: str = "", **more: Any) -> SourceSpec:
         """Return what opens this source; ``more``: the fields that a stream decides."""
         more |= {"client_id": self.client_id.replace("{site}", site), "expected_devices": self.expected_devices}
+        more["framing"] = self.framing
         files = {
             key: str(getattr(self, key) or "")
             for key in ("url_file", "password_file", "ca_file", "certificate_file", "key_file")
         }
         return SourceSpec(name, self.url, self.user, silent_after_s=self.silent_after_s, **(files | more))
+
+    @property
+    def framing(self) -> Framing:
+        """How the decoder shapes the picture."""
+        width, height = map(int, (self.aspect_ratio or "0:1").split(":"))
+        masks = tuple(tuple((float(x), float(y)) for x, y in corners) for corners in self.motion_masks.values())
+        return Framing(width / height, self.rotate, tuple(map(float, self.crop)), self.width_max or 0, masks)
 
     @property
     def path(self) -> Path | None:

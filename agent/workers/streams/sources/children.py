@@ -3,6 +3,7 @@
 import asyncio
 import contextlib
 import fcntl
+import functools
 import importlib.util
 import os
 import subprocess
@@ -11,6 +12,7 @@ from pathlib import Path
 from typing import Any, Final
 
 import numpy as np
+from numpy.typing import NDArray
 
 from agent.drivers.processes.blocking_channel import pair
 from agent.drivers.processes.process_channel import Channel
@@ -18,9 +20,10 @@ from agent.drivers.system.clock import monotonic_s
 from agent.drivers.system.linux_calls import F_ADD_SEALS, F_SEAL_GROW, F_SEAL_SEAL, F_SEAL_SHRINK, memfd_create
 from agent.drivers.system.python_command import code_path, module_command
 from agent.foundation.errors import Busy, RemoteFault
+from agent.streams.picture_size import PIXELS_MAX
 from agent.streams.source_spec import Fault, SourceError
 from agent.workers.streams.sources import faults
-from agent.workers.streams.sources.messages import MESSAGES, PIXELS_MAX, DecodeFile, Ended, Proceed, Report
+from agent.workers.streams.sources.messages import MESSAGES, DecodeFile, Ended, Proceed, Report, Want
 from agent.workers.streams.sources.source import Frame, Source
 
 HANG_S: Final = 60.0
@@ -88,24 +91,39 @@ class Decoder:
 
     def __init__(self, source: Source, child: Child, memory: int) -> None:
         self.child, self._source, self._memory = child, source, memory
-        child.send(Proceed(source.fps, source.is_gated), memory)
+        self._wants: tuple[Want, ...] | None = None
+        self._proceed()
 
     async def take(self, report: Report, file: str = "") -> None:
         """Count a report, deliver its frame, and let the decoder proceed."""
-        source, counts = self._source, self._source.counts
-        source.codec = report.codec
-        counts.received += report.received
-        counts.still += report.still
-        counts.skipped += report.skipped
-        counts.damaged += report.damaged
-        if 0 < (size := report.width * report.height) <= PIXELS_MAX:
-            # A copy, which the decoder cannot change while a model reads it.
-            pixels = np.ndarray((report.height, report.width, 3), np.uint8, os.pread(self._memory, 3 * size, 0))
-            at = max(report.at, source.newest.at) if source.newest else report.at
-            source.put(Frame(pixels, at, report.arrived_at, report.has_motion, file))
-            if source.is_queued:
-                await source.drained()
-        self.child.send(Proceed(source.fps, source.is_gated))
+        pixels = self._read(report, report.width, report.height, 0)
+        fitted = None if pixels is None else self._read(report, report.fitted_width, report.fitted_height, pixels.size)
+        for number, source in [*self._source.readers.items()]:
+            source.codec, counts = report.codec, source.counts
+            counts.received += report.received
+            counts.still += number in report.still
+            counts.skipped += report.skipped
+            counts.damaged += report.damaged
+            if pixels is not None and number in report.readers:
+                at = max(report.at, source.newest.at) if source.newest else report.at
+                source.put(Frame(pixels, at, report.arrived_at, number in report.moved, file, fitted=fitted))
+                if source.is_queued:
+                    await source.drained()
+        self._proceed()
+
+    def _read(self, report: Report, width: int, height: int, offset: int) -> NDArray[np.uint8] | None:
+        """Return a copy of a picture, which the decoder cannot change while a model reads it."""
+        if not 0 < width * height <= PIXELS_MAX:
+            return None
+        data = os.pread(self._memory, 3 * width * height, offset)
+        strides = (width, 1, width * height) if report.is_planar else None
+        return np.ndarray((height, width, 3), np.uint8, data, strides=strides)
+
+    def _proceed(self) -> None:
+        readers = self._source.readers.items()
+        wants = tuple(Want(number, source.fps, source.is_gated, source.fit) for number, source in readers)
+        self.child.send(Proceed(None if wants == self._wants else wants))
+        self._wants = wants
 
     async def play(self, descriptor: int, name: str, *, is_in_folder: bool = False) -> Fault | None:
         """Deliver the frames of an open file; return why it cannot be read."""
@@ -125,14 +143,28 @@ class Decoder:
             await self.take(message, name if is_in_folder else "")
 
 
+@functools.lru_cache(1)
+def _starts(_loop: asyncio.AbstractEventLoop) -> asyncio.Semaphore:
+    """Return the limit on decoders that start at once. A hundred would all take so long that they seem to hang."""
+    return asyncio.Semaphore(2 * len(os.sched_getaffinity(0)))
+
+
 @contextlib.asynccontextmanager
 async def started_decoder(source: Source) -> AsyncIterator[Decoder]:
     """Run a decoder until the block ends."""
     memory = memfd_create("atoll-frame", may_seal=True)
     try:
-        os.ftruncate(memory, 3 * PIXELS_MAX)  # only pages that are written take memory
+        os.ftruncate(memory, 2 * 3 * PIXELS_MAX)  # a frame and its stretched copy; only written pages take memory
         fcntl.fcntl(memory, F_ADD_SEALS, F_SEAL_SHRINK | F_SEAL_GROW | F_SEAL_SEAL)
-        async with started("decoder") as child:
+        async with contextlib.AsyncExitStack() as stack:
+            async with _starts(asyncio.get_running_loop()):
+                child = await stack.enter_async_context(started("decoder"))
+                child.send(source.spec.framing, memory)
+                try:
+                    async with asyncio.timeout(HANG_S):
+                        await child.receive(Report)
+                except TimeoutError:
+                    raise SourceError(faults.crashed("decoder", "hangs")) from None
             yield Decoder(source, child, memory)
     finally:
         os.close(memory)

@@ -29,8 +29,8 @@ from agent.workers.sandbox.sandbox import confine
 from agent.workers.streams.sources import faults
 from agent.workers.streams.sources.camera_access import TIMEOUT_S, authorities_file
 from agent.workers.streams.sources.http_camera import Body, HttpCamera, flv_pictures
-from agent.workers.streams.sources.rtsp_relay import relayed
 from agent.workers.streams.sources.messages import HOLD_UNTIL, MESSAGES, Batch, Coded, Connect, Format, receive
+from agent.workers.streams.sources.rtsp_relay import relayed
 
 DECODER_WAIT_S: Final = 0.2
 """Then pictures are dropped. Waiting longer would let them age unseen in the camera's socket."""
@@ -107,7 +107,7 @@ def _read_http(request: Connect, decoder: "_DecoderLink", log: Log) -> None:
     with contextlib.closing(HttpCamera(request)) as server, server.get() as body:
         if body.start.startswith(b"\xff\xd8"):
             decoder.forward(server.snapshots(body, decoder.wait_until_due), may_hold=False)
-        elif body.start == b"FLV":
+        elif body.start.startswith(b"FLV"):
             decoder.forward(flv_pictures(io.BufferedReader(body).read))
         else:
             with open_camera(request, body) as camera:
@@ -235,7 +235,10 @@ def _fault(error: Exception, log: Log, url: str) -> Fault:
         (isinstance(error, av.HTTPUnauthorizedError | av.HTTPForbiddenError), faults.LOGIN),
         (isinstance(error, av.HTTPNotFoundError | av.HTTPBadRequestError), faults.NO_STREAM),
         (isinstance(error, av.ExitError | TimeoutError), faults.SILENT),
-        ("certificate" in said or (isinstance(error, ssl.SSLError) and "CERTIFICATE" in str(error)), faults.CERTIFICATE),
+        (
+            "certificate" in said or (isinstance(error, ssl.SSLError) and "CERTIFICATE" in str(error)),
+            faults.CERTIFICATE,
+        ),
         ("failed to resolve" in said or isinstance(error, socket.gaierror | UnicodeError), faults.NO_HOST),
         (isinstance(error, EOFError) and source_kind(url) == "http", faults.NO_VIDEO),  # a web page
         (isinstance(error, EOFError | ConnectionResetError | BrokenPipeError | IncompleteRead), faults.CLOSED),

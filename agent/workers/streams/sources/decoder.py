@@ -8,28 +8,30 @@ import os
 import time
 import warnings
 from collections import Counter
+from dataclasses import dataclass
+from fractions import Fraction
 from typing import Any, BinaryIO, Final, cast
 
 import av
 import numpy as np
-from av.video.reformatter import VideoReformatter
-from numpy.typing import NDArray
 
 from agent.drivers.processes.blocking_channel import BlockingChannel, exit_with_parent, inherited_descriptor
 from agent.drivers.system.clock import monotonic_s
 from agent.foundation.errors import RemoteFault
-from agent.streams.motion_gate import COLUMNS, ROWS, MotionGate
+from agent.streams.motion_gate import MotionGate
+from agent.streams.picture_size import PIXELS_MAX, Fit
 from agent.workers.sandbox.sandbox import confine
 from agent.workers.streams.sources import faults
 from agent.workers.streams.sources.decoding import IntactFrames
+from agent.workers.streams.sources.framing import Picture, watched_patches
 from agent.workers.streams.sources.messages import (
     HOLD_UNTIL,
     MESSAGES,
-    PIXELS_MAX,
     DecodeFile,
     Ended,
     Format,
     Report,
+    Want,
     receive,
 )
 
@@ -37,7 +39,7 @@ MEMORY_BYTES: Final = 1 << 30
 """H.265 may keep 16 frames of the largest size, with two bytes a sample."""
 LATE_S: Final = 0.6
 """A decoder that is further behind its camera skips to the next key frame."""
-HELD_PIXELS_MAX, HOLD_S_MAX = 800 * 600, 0.5
+HELD_PIXELS_MAX: Final = 800 * 600
 """Waking up costs a third as much as decoding a small picture. For large ones, batches would only add delay."""
 REPORT_EVERY_S: Final = 1.0
 """Tells the stream worker that video arrives, also while no frame is due."""
@@ -50,51 +52,79 @@ _FILE_OPTIONS: Final = {
 """No playlists, which name other files."""
 
 
-class Output:
-    """Chooses frames by rate and motion, and hands them to the stream worker."""
+@dataclass(slots=True)
+class _Reader:
+    """A stream's own rate and motion gate."""
 
-    def __init__(self, worker: BlockingChannel) -> None:
-        self.codec, self.counts = "", Counter[str]()
-        self._worker = worker
-        self._wanted, (memory,) = receive(worker)
-        self._memory = mmap.mmap(memory, 0)
-        self._gate, self._to_patches, self._to_rgb = MotionGate(), VideoReformatter(), VideoReformatter()
-        self._slot_at = self._reported_at = -math.inf
-        self._awaits_answer = False
+    want: Want
+    gate: MotionGate
+    slot_at: float = -math.inf
 
     @property
     def due_at(self) -> float:
         """When the rate allows the next frame; one that jitter makes a little early counts."""
-        return float(self._slot_at + 0.8 / self._wanted.fps)
+        return self.slot_at + 0.8 / self.want.fps
+
+
+class Output:
+    """Chooses frames by rate and motion for each reader, and hands them to the stream worker."""
+
+    def __init__(self, worker: BlockingChannel) -> None:
+        self.codec, self.counts = "", Counter[str]()
+        self.due_at = -math.inf
+        """When any reader wants the next frame."""
+        self._worker = worker
+        self._framing, (memory,) = receive(worker)
+        self._memory = memoryview(mmap.mmap(memory, 0))
+        self._watched = watched_patches(self._framing.motion_masks)
+        self._readers: dict[int, _Reader] = {}
+        self._reported_at, self._awaits_answer = -math.inf, False
+        self.report()  # says that the decoder has started
+        self.wait_for_worker()
 
     def restart(self) -> None:
         """Begin another file, whose first frame always passes."""
-        self._gate, self._slot_at = MotionGate(), -math.inf
+        self.due_at = -math.inf
+        for reader in self._readers.values():
+            reader.gate, reader.slot_at = MotionGate(self._watched), -math.inf
 
-    def offer(self, frame: av.VideoFrame, at: float, arrived_at: float) -> None:
-        """Deliver a frame if it is due and passes the motion gate."""
+    def offer(self, frame: av.VideoFrame, at: float, arrived_at: float, pixel_aspect: Fraction | None = None) -> None:
+        """Deliver a frame to the readers for which it is due and passes the motion gate."""
         if at < self.due_at:
             return
         self.wait_for_worker()
-        period_s = 1 / self._wanted.fps
-        self._slot_at = self._slot_at + period_s if at < self._slot_at + 2 * period_s else at
-        if self._gate.passes(lambda: self._patches(frame), at) or not self._wanted.is_gated:
-            pixels = self._to_rgb.reformat(frame, format="rgb24", threads=1).to_ndarray()
-            if turns := round(frame.rotation / 90):  # phones store upright video on its side
-                pixels = np.rot90(pixels, turns)
-            self.deliver(pixels, at, arrived_at, has_motion=self._gate.has_motion)
-        else:
-            self.counts["still"] += 1
-            self.report()
+        picture, still = Picture(frame, self._framing, float(pixel_aspect or 1)), []
+        takers: dict[Fit | None, list[_Reader]] = {}
+        for number, reader in self._readers.items():
+            if at >= reader.due_at:
+                period_s = 1 / reader.want.fps
+                reader.slot_at = reader.slot_at + period_s if at < reader.slot_at + 2 * period_s else at
+                if reader.gate.passes(picture.patches, at) or not reader.want.is_gated:
+                    takers.setdefault(reader.want.fit, []).append(reader)
+                else:
+                    still.append(number)
+        self._update_due_at()
+        for fit, readers in takers.items():
+            self.report(
+                readers=tuple(reader.want.reader for reader in readers),
+                moved=tuple(reader.want.reader for reader in readers if reader.gate.has_motion),
+                at=at,
+                arrived_at=arrived_at,
+                **self._write(picture, fit),
+            )
+        if still:
+            self.report(still=tuple(still))
 
-    def _patches(self, frame: av.VideoFrame) -> NDArray[Any]:
-        return self._to_patches.reformat(frame, COLUMNS, ROWS, "gray", interpolation="AREA", threads=1).to_ndarray()
-
-    def deliver(self, pixels: NDArray[Any], at: float, arrived_at: float, *, has_motion: bool) -> None:
-        """Write a frame to shared memory."""
+    def _write(self, picture: Picture, fit: Fit | None) -> dict[str, Any]:
+        """Write a frame to shared memory; return its fields of the report."""
         self.wait_for_worker()
-        np.ndarray(pixels.shape, np.uint8, self._memory)[:] = pixels
-        self.report(width=pixels.shape[1], height=pixels.shape[0], at=at, arrived_at=arrived_at, has_motion=has_motion)
+        (width, height), is_planar = picture.size(fit), fit is not None and fit.is_planar
+        picture.write(self._memory, (width, height), is_planar=is_planar)
+        written = {"width": width, "height": height, "is_planar": is_planar}
+        if fit and fit.mode == "stretch" and (fit.width, fit.height) != (width, height):
+            picture.write(self._memory[3 * width * height :], (fit.width, fit.height), is_planar=is_planar)
+            written |= {"fitted_width": fit.width, "fitted_height": fit.height}
+        return written
 
     def report(self, **frame: Any) -> None:
         """Send the counts."""
@@ -111,8 +141,20 @@ class Output:
     def wait_for_worker(self) -> None:
         """Read the answer to the last report, which has usually been there for long."""
         if self._awaits_answer:
-            self._wanted, _ = receive(self._worker)
-            self._awaits_answer = False
+            wants, self._awaits_answer = receive(self._worker)[0].wants, False
+            if wants is not None:
+                self._readers = {want.reader: self._reader_for(want) for want in wants}
+                self._update_due_at()
+
+    def _reader_for(self, want: Want) -> _Reader:
+        if known := self._readers.get(want.reader):
+            return _Reader(want, known.gate, known.slot_at)
+        # Readers with one rate take the same frames, which are then scaled once. Slow ones do not wait for that.
+        slots = (reader.slot_at for reader in self._readers.values() if reader.want.fps == want.fps >= 1)
+        return _Reader(want, MotionGate(self._watched), max(slots, default=-math.inf))
+
+    def _update_due_at(self) -> None:
+        self.due_at = min((reader.due_at for reader in self._readers.values()), default=math.inf)
 
 
 def main() -> None:
@@ -167,9 +209,9 @@ def _decode_connection(connector: BlockingChannel, described: Format, output: Ou
                 frames = intact.decode(packet)
                 output.counts[unusable] += frames is None
                 for frame in frames or ():
-                    output.offer(frame, coded.arrived_at, coded.arrived_at)
-        if codec.width * codec.height <= HELD_PIXELS_MAX:
-            os.write(connector.fileno(), HOLD_UNTIL.pack(min(output.due_at, monotonic_s() + HOLD_S_MAX)))
+                    output.offer(frame, coded.arrived_at, coded.arrived_at, codec.sample_aspect_ratio)
+        if has_only_keys or codec.width * codec.height <= HELD_PIXELS_MAX:
+            os.write(connector.fileno(), HOLD_UNTIL.pack(output.due_at))
         output.keep_alive()
     return batch
 
@@ -196,7 +238,7 @@ def _decode_video(file: BinaryIO, request: DecodeFile, output: Output) -> bool:
                     while (left_s := at - monotonic_s()) > 0:
                         time.sleep(min(left_s, REPORT_EVERY_S))
                         output.keep_alive()
-                output.offer(frame, at, monotonic_s())
+                output.offer(frame, at, monotonic_s(), stream.sample_aspect_ratio)
             output.keep_alive()
     if request.is_paced:
         time.sleep(min(max(0.0, at - monotonic_s()), STEP_S_MAX))
@@ -215,7 +257,8 @@ def _decode_picture(file: BinaryIO, request: DecodeFile, output: Output) -> bool
     if (scale := math.sqrt(PIXELS_MAX / (image.width * image.height))) < 1:
         image = image.resize((int(image.width * scale), int(image.height * scale)))
     output.counts["received"] += 1
-    output.deliver(np.asarray(image), request.start_at, monotonic_s(), has_motion=True)
+    output.restart()
+    output.offer(av.VideoFrame.from_ndarray(np.asarray(image)), request.start_at, monotonic_s())
     if request.is_paced:
         time.sleep(REPORT_EVERY_S)
     return True

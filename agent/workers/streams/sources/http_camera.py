@@ -16,6 +16,8 @@ from agent.workers.streams.sources.messages import Connect, Format
 
 REQUESTS_MAX: Final = 10
 """Redirections and logins for one answer."""
+START_BYTES: Final = 512
+"""FFmpeg must get the first boundary of MJPEG in its first read, because it then seeks back."""
 _FAULTS: Final = {400: faults.NO_STREAM, 401: faults.LOGIN, 403: faults.LOGIN, 404: faults.NO_STREAM}
 _FLV_VIDEO, _FLV_TAG_BYTES = 9, 11
 _FLV_CODECS: Final[dict[int | bytes, str]] = {7: "h264", 12: "hevc", b"avc1": "h264", b"hvc1": "hevc"}
@@ -26,7 +28,7 @@ class Body(io.RawIOBase):
 
     def __init__(self, response: HTTPResponse) -> None:
         self._response = response
-        self.start = self._unread = response.read(3)
+        self.start = self._unread = response.read(START_BYTES)
 
     def readable(self) -> bool:
         """Return True."""

@@ -6,11 +6,10 @@ from typing import Annotated, Any, Final
 
 from agent.drivers.processes.blocking_channel import FRAME_BYTES_MAX, BlockingChannel
 from agent.streams.access_units import PICTURE_BYTES_MAX
-from agent.streams.source_spec import Fault
+from agent.streams.picture_size import Fit
+from agent.streams.source_spec import Fault, Framing
 from agent.wire.messagepack_codec import AtMost, Range, Tagged
 
-PIXELS_MAX: Final = 4096 * 2304
-"""The largest frame, which sets the size of a decoder's shared memory."""
 HOLD_UNTIL: Final = struct.Struct("d")
 """No frame is due before this time, so the connector may collect pictures, and wake the decoder once for all."""
 Count = Annotated[int, Range(0, 1 << 32)]
@@ -30,10 +29,10 @@ class Format:
     """Tells a decoder of a new connection. Size and pixel format are those of a device's raw frames."""
 
     codec: str
-    extradata: bytes
-    width: Count
-    height: Count
-    pixel_format: str
+    extradata: bytes = b""
+    width: Count = 0
+    height: Count = 0
+    pixel_format: str = ""
 
 
 @dataclass(frozen=True, slots=True)
@@ -81,28 +80,46 @@ class Report:
 
     codec: Annotated[str, AtMost(32)]
     received: Count = 0
-    still: Count = 0
+    still: tuple[Count, ...] = ()
+    """The readers whose motion gate has held a frame back."""
     skipped: Count = 0
     damaged: Count = 0
     width: Count = 0
     height: Count = 0
     at: float = 0.0
     arrived_at: float = 0.0
-    has_motion: bool = False
+    readers: tuple[Count, ...] = ()
+    """Those who get the frame."""
+    moved: tuple[Count, ...] = ()
+    """Those of them whose gate has seen motion."""
+    is_planar: bool = False
+    fitted_width: Count = 0
+    fitted_height: Count = 0
+    """The size of a stretched copy, which follows the frame in shared memory."""
     early: Count = 0
     """Pictures before a connection's first key frame."""
 
 
 @dataclass(frozen=True, slots=True)
-class Proceed:
-    """Answers a report: the shared memory is free again, and these frames are wanted."""
+class Want:
+    """The frames that one reader of a source wants."""
 
+    reader: Count
     fps: float
     is_gated: bool
+    fit: Fit | None
+
+
+@dataclass(frozen=True, slots=True)
+class Proceed:
+    """Answers a report: the shared memory is free again."""
+
+    wants: tuple[Want, ...] | None = None
+    """None if they have not changed."""
 
 
 MESSAGES: Final = Tagged(
-    dict(enumerate((Connect, Format, Batch, DecodeCamera, DecodeFile, Ended, Report, Proceed, Fault)))
+    dict(enumerate((Connect, Format, Batch, DecodeCamera, DecodeFile, Ended, Report, Proceed, Fault, Framing)))
 )
 
 

@@ -3,6 +3,7 @@
 import asyncio
 import contextlib
 import os
+import stat
 from collections.abc import AsyncIterator
 from pathlib import Path
 from typing import Final
@@ -16,6 +17,7 @@ from agent.workers.streams.sources.children import started_decoder
 from agent.workers.streams.sources.credentials import address_of
 from agent.workers.streams.sources.folder import read_folder
 from agent.workers.streams.sources.sensors import read_sensors
+from agent.workers.streams.sources.sharing import SharedCamera, share, stop
 from agent.workers.streams.sources.source import Source
 
 RETRY_S_MIN: Final = 0.5
@@ -31,8 +33,7 @@ async def open_source(spec: SourceSpec) -> AsyncIterator[Source]:
     try:
         yield source
     finally:
-        while task.cancel():  # again if a fault at the same moment has taken the cancellation's place
-            await asyncio.wait([task], timeout=RETRY_S_MIN)
+        await stop(task)
 
 
 async def _keep_reading(source: Source) -> None:
@@ -62,18 +63,24 @@ async def _keep_reading(source: Source) -> None:
 
 async def _read(source: Source) -> None:
     url = address_of(source.spec)
-    if (kind := source_kind(url)) == "mqtt":
+    kind, is_shared = source_kind(url), isinstance(source, SharedCamera)
+    is_folder = kind == "path" and stat.S_ISDIR((await asyncio.to_thread(Path(url).stat)).st_mode)
+    if is_shared and (is_folder or kind == "mqtt"):
+        return
+    if kind == "mqtt":
         await read_sensors(source, url)
-    elif kind != "path":
-        await read_camera(source, url)
-    elif await asyncio.to_thread(Path(url).is_dir):
+    elif is_folder:  # each stream has its own list of finished files
         await read_folder(source, Path(url))
-    else:
+    elif source.spec.is_live and not is_shared:
+        await share(source, _keep_reading)
+        raise SourceError(Fault("unreadable", "the source is no camera any more", "it is opened again by itself"))
+    elif kind == "path":
         await _read_file(source, Path(url))
+    else:
+        await read_camera(source, url)
 
 
 async def _read_file(source: Source, path: Path) -> None:
-    await asyncio.to_thread(path.stat)  # a missing file needs no decoder
     async with started_decoder(source) as decoder:
         while True:
             descriptor = await asyncio.to_thread(os.open, path, os.O_RDONLY | os.O_NONBLOCK)

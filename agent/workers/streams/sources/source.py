@@ -4,6 +4,7 @@ import asyncio
 import io
 import math
 from collections import deque
+from collections.abc import Mapping
 from dataclasses import dataclass, replace
 from typing import Any, Final
 
@@ -12,6 +13,7 @@ from numpy.typing import NDArray
 
 from agent.drivers.system.clock import monotonic_s, wall_s
 from agent.streams.liveness import Devices
+from agent.streams.picture_size import Fit
 from agent.streams.source_spec import Fault, SourceError, SourceSpec
 
 QUEUE_ITEMS_MAX, QUEUE_BYTES_MAX = 10_000, 8 << 20
@@ -24,7 +26,7 @@ class Frame:
     """A picture of a camera or file."""
 
     pixels: NDArray[np.uint8]
-    """RGB, of shape (height, width, 3); read-only."""
+    """RGB, of shape (height, width, 3); read-only. With ``Source.fit``, it may be smaller than the camera's."""
     at: float
     """The time for tracks, in seconds. It never goes back."""
     arrived_at: float
@@ -36,6 +38,8 @@ class Frame:
     """Unix time of the recording. ``Source.put`` replaces 0 with the arrival."""
     is_repeated: bool = False
     """It was analysed before its file grew or the site restarted. It restores the tracks, and must not count again."""
+    fitted: NDArray[np.uint8] | None = None
+    """A copy that is stretched as ``Source.fit`` says, if ``pixels`` has another size."""
 
     def jpeg(self) -> bytes:
         """Encode the picture."""
@@ -77,6 +81,8 @@ class Source:
         self.spec, self.fps, self.is_gated = spec, spec.fps, spec.is_gated
         self.counts, self.codec = Counts(), ""
         self.devices = Devices(spec.silent_after_s, spec.expected_devices, monotonic_s())
+        self.fit: Fit | None = None
+        """What the model needs of a frame; None for the full picture."""
         self.newest: Frame | None = None
         self.is_queued = not spec.is_live
         """Whether everything waits for the consumer; otherwise only the newest frame does."""
@@ -91,6 +97,11 @@ class Source:
     def fault(self) -> Fault | None:
         """Why nothing arrives."""
         return self._fault if monotonic_s() >= self._fault_at else None
+
+    @property
+    def readers(self) -> Mapping[int, "Source"]:
+        """The sources that get the decoder's frames, by numbers that are never used again."""
+        return {0: self}
 
     def heard(self, device: str) -> None:
         """Note that a device is alive."""
@@ -137,6 +148,10 @@ class Source:
     def set_fault(self, fault: Fault | None, after_s: float = 0.0) -> None:
         """Replace the fault. With ``after_s``, it shows only if nothing has replaced it by then."""
         self._fault, self._fault_at = fault, monotonic_s() + after_s
+
+    def copy_fault(self, other: "Source") -> None:
+        """Take over the fault of the source that is read for this one."""
+        self._fault, self._fault_at = other._fault, other._fault_at  # noqa: SLF001 - the same class
 
     def end(self) -> None:
         """Tell the consumer that nothing more will come."""

@@ -5,6 +5,7 @@ import base64
 import contextlib
 import json
 import sys
+from collections.abc import Sequence
 from dataclasses import asdict, replace
 from typing import Any, Final
 
@@ -13,7 +14,7 @@ import psutil
 
 from agent.drivers.processes.blocking_channel import exit_with_parent
 from agent.drivers.system.clock import monotonic_s
-from agent.streams.source_spec import Fault, SourceSpec
+from agent.streams.source_spec import Fault, Framing, SourceSpec
 from agent.workers.streams.sources.opening import open_source
 from agent.workers.streams.sources.source import Frame, Reading, Source
 
@@ -43,7 +44,7 @@ async def _try(spec: SourceSpec, seconds: float, lines: Shapes, zones: Shapes) -
         }
     if isinstance(item, Reading):
         return found | {"topic": item.topic, "reading": item.values}
-    jpeg = base64.b64encode(with_shapes(item, lines, zones).jpeg()).decode()
+    jpeg = base64.b64encode(with_shapes(item, lines, zones, spec.framing.motion_masks).jpeg()).decode()
     return found | {"width": item.pixels.shape[1], "height": item.pixels.shape[0], "jpeg": jpeg}
 
 
@@ -63,12 +64,14 @@ def _cpu_s() -> float:
     return sum(sum(one.cpu_times()[:4]) for one in (own, *own.children()))
 
 
-def with_shapes(frame: Frame, lines: Shapes, zones: Shapes) -> Frame:
-    """Return the frame with its lines and zones drawn in."""
+def with_shapes(frame: Frame, lines: Shapes, zones: Shapes, masks: Sequence[Any] = ()) -> Frame:
+    """Return the frame with its lines, zones and motion masks drawn in."""
     from PIL import Image, ImageDraw  # noqa: PLC0415 - a site with only sensors may lack it
 
     image = Image.fromarray(frame.pixels)
     pen, size = ImageDraw.Draw(image), max(12, image.width // 40)
+    for corners in masks:
+        pen.polygon([(x * image.width, y * image.height) for x, y in corners], outline="red", width=size // 5)
     for shapes, colour in ((zones, "cyan"), (lines, "yellow")):
         for name, shares in shapes.items():
             points = [(x * (image.width - 1), y * (image.height - 1)) for x, y in shares]
@@ -81,4 +84,5 @@ def with_shapes(frame: Frame, lines: Shapes, zones: Shapes) -> Frame:
 if __name__ == "__main__":
     exit_with_parent()
     asked = json.load(sys.stdin)
+    asked["spec"]["framing"] = Framing(**asked["spec"]["framing"])
     json.dump(asyncio.run(_try(SourceSpec(**asked.pop("spec")), **asked)), sys.stdout)
