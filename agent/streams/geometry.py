@@ -97,15 +97,16 @@ class ZoneState:
 
     is_in: bool = False
     entered_at: float = 0.0
+    is_on: bool = False
+    """It was within the corners in its last frame. The margin of ``is_in`` would lengthen the time spent."""
     has_overstayed: bool = False
     frames: int = 0
     """For how many frames ``is_in`` has seemed wrong."""
 
     def step(self, point: complex, margin: float, corners: Sequence[complex], now: float) -> bool:
         """Return whether ``is_in`` has changed."""
-        seems_in = is_inside(point, corners) or (
-            self.is_in and any(_distance(point, *edge) <= margin for edge in _edges(corners))
-        )
+        self.is_on = is_inside(point, corners)
+        seems_in = self.is_on or (self.is_in and any(_distance(point, *edge) <= margin for edge in _edges(corners)))
         self.frames = 0 if seems_in == self.is_in else self.frames + 1
         if self.frames < FRAMES_MIN:
             return False

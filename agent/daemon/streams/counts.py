@@ -1,0 +1,167 @@
+"""Answers the question ``counts`` from the stored totals, also while no stream runs, and makes today's metrics."""
+
+import asyncio
+from collections import defaultdict
+from collections.abc import Iterator, Mapping
+from dataclasses import dataclass
+from datetime import date, datetime, timedelta, tzinfo
+from fnmatch import fnmatchcase
+from itertools import islice, pairwise
+from typing import Annotated, Any, Final, Literal
+from zoneinfo import ZoneInfo
+
+from agent.config.sections.streams import SourcePart
+from agent.config.settings import SiteSettings
+from agent.daemon.api.derived import RECIPIENT, Derived
+from agent.daemon.api.json_bodies import Json
+from agent.daemon.core.findings import Finding, for_each
+from agent.drivers.database.totals_store import existing_totals
+from agent.drivers.telemetry.prometheus_format import metric_family
+from agent.foundation.errors import StoreFault, UsageError
+from agent.foundation.toml_reading import LengthLimit, keys_of, listed, read_table
+from agent.streams.line_sides import inside_of, shape_warnings
+from agent.streams.total_periods import DAY_S_MAX, day_start, figures, local, periods, summed
+from agent.streams.totals import KEPT_DAYS, Series, quarter_of
+from agent.wire.origin import Origin
+
+ROWS_MAX: Final = 1200
+"""So many fit into one answer to another site. Its ``next`` is the ``since`` of the rest."""
+_METRICS: Final = (
+    ("atoll_stream_in_today", "Entries since local midnight", "in"),
+    ("atoll_stream_out_today", "Exits since local midnight", "out"),
+    ("atoll_stream_occupancy", "Objects inside a line or zone", "occupancy"),
+    ("atoll_stream_spent_today_seconds", "Time that all objects have spent inside since local midnight", "spent_s"),
+    ("atoll_stream_blind_today_seconds", "Time since local midnight in which nothing could be counted", "blind_s"),
+)
+
+
+@dataclass(frozen=True, slots=True)
+class _Query:
+    stream: str = ""
+    by: Literal["day", "hour"] = "day"
+    since: str = ""
+    until: str = ""
+    sum: Annotated[str, LengthLimit(64)] = ""
+
+
+@dataclass(frozen=True, slots=True)
+class Counts:
+    """A site's totals as of ``now``."""
+
+    settings: SiteSettings
+    counting: Mapping[tuple[str, str], SourcePart]
+    """By stream and source: the shapes that should be counted now."""
+    now: float
+
+    async def answer(self, arguments: Mapping[str, Any]) -> Json:
+        """Return the rows that the present recipient may get; docs/streams/counts.md explains their keys."""
+        known = {key: value for key, value in arguments.items() if key in _Query.__annotations__ and value}
+        query, problems = read_table(keys_of(_Query), _Query, known)
+        if query is None:
+            raise UsageError("these counts cannot be given", why=listed(problems))
+        return await asyncio.to_thread(self._answer, query)
+
+    async def metrics(self) -> str:
+        """Return Prometheus text. A figure that is not known has no sample."""
+        try:
+            rows = [row.told() for row in (await self.answer({}))["rows"]]
+        except StoreFault:  # the stream worker reports it
+            return ""
+        labelled = {",".join(f'{key}="{row[key]}"' for key in Series._fields): row for row in rows}
+        return "".join(
+            metric_family(name, "gauge", text, samples)
+            for name, text, key in _METRICS
+            if (samples := {labels: row[key] for labels, row in labelled.items() if row[key] is not None})
+        )
+
+    def findings(self) -> Iterator[Finding]:
+        """Yield the warnings about lines and zones, which follow from the settings alone."""
+        for source, part in {source: part for (_, source), part in self.counting.items()}.items():
+            for warning in shape_warnings(part.lines, part.zones, part.inside, part.stay_s_max):
+                evidence, _, remedy = warning.partition("; ")
+                yield from for_each("stream-shapes", "advice", [f"source {source}: {evidence}"], remedy)
+
+    @property
+    def _zone(self) -> tzinfo | None:
+        return ZoneInfo(name) if (name := self.settings.maintenance.time_zone) else None
+
+    def _answer(self, query: _Query) -> Json:
+        current = {
+            Series(*run, kind, name)
+            for run, part in self.counting.items()
+            for kind, names in (("line", part.lines), ("zone", part.zones))
+            for name in names
+        }
+        with existing_totals(self.settings.totals_path) as store:
+            stored = store.residencies()
+            origins = {
+                series: [Origin("source", series.source, label) for label in (self._source(series).residency, *labels)]
+                for series, labels in sorted(({series: [] for series in current} | stored).items())
+                if query.stream in ("", series.stream)
+            }
+            groups, withheld = _told_groups(origins, query.sum)
+            wanted = periods(*self._range(query), query.by, self._zone)
+            spans, rows = [*islice(wanted, max(1, ROWS_MAX // max(1, len(groups))))], []
+            for group, members in groups.items() if spans else ():
+                start, end = spans[0][0] - DAY_S_MAX, spans[-1][1] + DAY_S_MAX
+                parts = {series: store.read(series, start, end) for series in members}
+                for series in parts.keys() - current if len(parts) > 1 else ():
+                    # A door that was removed does not blind the sum from then on.
+                    seen = parts[series].seen
+                    seen.append((seen.pop()[0] if seen else start, end))
+                totals = summed([*parts.values()], start, end) if len(parts) > 1 else parts[members[0]]
+                days = self._days(start, end, self._source(members[0]).empty_at_hour)
+                of_group = [origin for series in members for origin in origins[series]]
+                for (at, _), row in zip(spans, figures(group.kind, totals, spans, days, self.now), strict=True):
+                    if row["in"] is not None or not current.isdisjoint(members):
+                        rows.append(Derived({**group._asdict(), "start": self._text(at), **row}, of_group))
+        return {
+            "time_zone": self.settings.maintenance.time_zone or local(self.now, None).tzname(),
+            "rows": rows,
+            "withheld": withheld,
+            "notes": [*dict.fromkeys(self._notes())],
+            "next": next((self._text(at) for at, _ in wanted), None) if groups else None,
+        }
+
+    def _source(self, series: Series) -> SourcePart:
+        return self.settings.sources.get(series.source) or SourcePart()
+
+    def _text(self, unix_s: float) -> str:
+        return local(unix_s, self._zone).isoformat()
+
+    def _days(self, start: int, end: int, hour: int) -> list[tuple[int, int]]:
+        first, last = (local(at, self._zone).toordinal() for at in (start, end))
+        return [*pairwise(day_start(date.fromordinal(day), self._zone, hour) for day in range(first, last + 1))]
+
+    def _range(self, query: _Query) -> tuple[int, float]:
+        zone, today = self._zone, local(self.now, self._zone).date()
+        named = {"": str(today), "today": str(today), "yesterday": str(today - timedelta(1))}
+        try:
+            since, until = (
+                datetime.fromisoformat(named.get(day, day)) for day in (query.since or query.until, query.until)
+            )
+            start = quarter_of(since.timestamp()) if since.tzinfo else day_start(since.date(), zone)
+            end = day_start(until.date() + timedelta(1), zone)
+        except (ValueError, OverflowError):
+            raise UsageError("since and until must be days", mend="write 2026-03-29, today or yesterday") from None
+        if query.until and start >= end:
+            raise UsageError("since is later than until", mend="swap them")
+        return max(start, day_start(today - timedelta(KEPT_DAYS), zone)), min(end, self.now)
+
+    def _notes(self) -> Iterator[str]:
+        yield from (f"{finding.evidence}; {finding.remedy}" for finding in self.findings())
+        for (_, source), part in self.counting.items():
+            for name in sorted(part.lines.keys() - part.inside.keys()):
+                side = inside_of(part.lines[name], None)
+                yield f"{source}: going {side} over line {name} counts as in, because inside.{name} is not set"
+
+
+def _told_groups(origins: Mapping[Series, list[Origin]], pattern: str) -> tuple[dict[Series, list[Series]], list[str]]:
+    """Return the series of each row, and the withheld sources. Even the number of their rows would tell something."""
+    groups = defaultdict(list)
+    for series in origins:
+        is_summed = series.kind == "line" and fnmatchcase(series.name, pattern)
+        groups[series._replace(source="*", name=pattern) if is_summed else series].append(series)
+    closed = {series for series in origins if not RECIPIENT.get().may_get(origins[series])}
+    told = {group: members for group, members in groups.items() if closed.isdisjoint(members)}
+    return told, sorted({series.source for series in closed})

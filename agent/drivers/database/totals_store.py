@@ -1,0 +1,159 @@
+"""The totals of a site's streams, in an SQLite file. The stream worker writes it, and others read it meanwhile."""
+
+import sqlite3
+from collections import defaultdict
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from contextlib import closing, contextmanager
+from dataclasses import astuple
+from pathlib import Path
+from typing import Final, NamedTuple
+
+from agent.foundation.errors import StoreFault
+from agent.streams.totals import PAUSE_S_MAX, Quarter, Series, Totals
+
+_SCHEMA: Final = """
+PRAGMA journal_mode = WAL; PRAGMA synchronous = NORMAL; PRAGMA wal_autocheckpoint = 64; PRAGMA foreign_keys = ON;
+CREATE TABLE IF NOT EXISTS series (
+    id INTEGER PRIMARY KEY, stream, source, kind, name, UNIQUE (stream, source, kind, name));
+CREATE TABLE IF NOT EXISTS labels (
+    series INTEGER REFERENCES series ON DELETE CASCADE, label, PRIMARY KEY (series, label)) WITHOUT ROWID;
+CREATE TABLE IF NOT EXISTS quarters (
+    series INTEGER REFERENCES series ON DELETE CASCADE, start, entered, exited, entered_s, exited_s, present,
+    present_at, PRIMARY KEY (series, start)) WITHOUT ROWID;
+CREATE TABLE IF NOT EXISTS seen (
+    series INTEGER REFERENCES series ON DELETE CASCADE, since, until, PRIMARY KEY (series, until)) WITHOUT ROWID;
+CREATE TABLE IF NOT EXISTS positions (stream, source, file, at, PRIMARY KEY (stream, source)) WITHOUT ROWID;
+"""
+_ADD: Final = """
+INSERT INTO quarters VALUES (?, ?, ?, ?, ?, ?, ?, ?) ON CONFLICT DO UPDATE SET
+    entered = entered + excluded.entered, exited = exited + excluded.exited,
+    entered_s = entered_s + excluded.entered_s, exited_s = exited_s + excluded.exited_s,
+    present = iif(excluded.present_at > present_at, excluded.present, present),
+    present_at = max(present_at, excluded.present_at)
+"""
+
+
+class Batch(NamedTuple):
+    """What one stream has counted on one source since its last batch."""
+
+    totals: dict[Series, Totals]
+    residency: Sequence[str] = ()
+    position: tuple[str, str, int, float] | None = None
+    """The stream and source, a checksum of the file's name, and the time of its last frame that is included."""
+
+
+class DamagedTotals(StoreFault):
+    """The file is no intact database."""
+
+
+class TotalsStore:
+    """Opens its file when needed. The methods block, are for one thread, and raise ``StoreFault``."""
+
+    def __init__(self, path: Path) -> None:
+        self._path = path
+        self._database: sqlite3.Connection | None = None
+
+    def add(self, batches: Iterable[Batch]) -> None:
+        """Store all of them or none, so that time never counts as seen without its crossings."""
+        with self._transaction() as database:
+            for batch in batches:
+                for series, totals in batch.totals.items():
+                    database.execute("INSERT OR IGNORE INTO series VALUES (NULL, ?, ?, ?, ?)", series)
+                    number = _number_of(database, series)
+                    database.execute("INSERT OR IGNORE INTO labels VALUES (?, ?)", (number, ",".join(batch.residency)))
+                    database.executemany(_ADD, [(number, at, *astuple(part)) for at, part in totals.quarters.items()])
+                    for since, until in totals.seen:
+                        touching = "DELETE FROM seen WHERE series = ? AND until >= ? AND since <= ? RETURNING *"
+                        spans = database.execute(touching, (number, since - PAUSE_S_MAX, until + PAUSE_S_MAX))
+                        times = [since, until, *(at for _, *span in spans for at in span)]
+                        database.execute("INSERT INTO seen VALUES (?, ?, ?)", (number, min(times), max(times)))
+                if batch.position:
+                    database.execute("INSERT OR REPLACE INTO positions VALUES (?, ?, ?, ?)", batch.position)
+
+    def position(self, stream: str, source: str) -> tuple[int, float]:
+        """Return the file and time of the last ``Batch.position``."""
+        with self._transaction() as database:
+            found = database.execute("SELECT file, at FROM positions WHERE (stream, source) = (?, ?)", (stream, source))
+            return found.fetchone() or (0, 0.0)
+
+    def residencies(self) -> dict[Series, list[tuple[str, ...]]]:
+        """Return each series, with every residency that its source has had while it counted."""
+        found = defaultdict(list)
+        with self._transaction() as database:
+            for _, *series, _, label in database.execute("SELECT * FROM series JOIN labels ON labels.series = id"):
+                found[Series(*series)].append(tuple(filter(None, label.split(","))))
+        return dict(found)
+
+    def read(self, series: Series, start: float, end: float) -> Totals:
+        """Return the totals between two Unix times."""
+        with self._transaction() as database:
+            terms = _number_of(database, series), start, end
+            seen = "SELECT since, until FROM seen WHERE series = ? AND until > ? AND since < ? ORDER BY until"
+            totals = Totals(seen=database.execute(seen, terms).fetchall())
+            rows = database.execute("SELECT * FROM quarters WHERE series = ? AND start >= ? AND start < ?", terms)
+            totals.quarters.update((at, Quarter(*figures)) for _, at, *figures in rows)
+            return totals
+
+    def expire(self, days: int) -> None:
+        """Keep the latest ``days`` on which anything was counted, so that a clock that is years ahead costs one day."""
+        oldest = "SELECT DISTINCT start / 86400 * 86400 FROM quarters ORDER BY 1 DESC LIMIT 1 OFFSET ?"
+        with self._transaction() as database:
+            if start := database.execute(oldest, (days - 1,)).fetchone():
+                database.execute("DELETE FROM quarters WHERE start < ?", start)
+                database.execute("DELETE FROM seen WHERE until <= ?", start)
+                database.execute("UPDATE seen SET since = ? WHERE since < ?", start * 2)
+                database.execute("DELETE FROM series WHERE id NOT IN (SELECT series FROM quarters)")
+
+    def keep_only(self, is_allowed: Callable[[Sequence[str]], bool]) -> None:
+        """Erase the series that have any other residency."""
+        forbidden = [series for series, labels in self.residencies().items() if not all(map(is_allowed, labels))]
+        with self._transaction() as database:
+            database.executemany("DELETE FROM series WHERE (stream, source, kind, name) = (?, ?, ?, ?)", forbidden)
+            database.execute("DELETE FROM positions WHERE source NOT IN (SELECT source FROM series)")
+            database.commit()
+            database.execute("VACUUM")  # or they would stay readable in the file
+
+    def copy(self) -> bytes:
+        """Return the file as of one moment."""
+        with self._transaction() as database:
+            return database.serialize()
+
+    def set_aside(self) -> None:
+        """Rename a damaged file, so that a new one begins."""
+        self.close()
+        self._path.replace(f"{self._path}.damaged")
+        for suffix in ("-wal", "-shm"):
+            Path(f"{self._path}{suffix}").unlink(missing_ok=True)
+
+    def close(self) -> None:
+        """Close the file until it is needed again."""
+        if self._database:
+            self._database.close()
+        self._database = None
+
+    @contextmanager
+    def _transaction(self) -> Iterator[sqlite3.Connection]:
+        try:
+            if self._database is None:
+                self._database = sqlite3.connect(self._path)
+                self._database.executescript(_SCHEMA)
+            with self._database:
+                yield self._database
+        except sqlite3.Error as error:
+            self.close()
+            is_damaged = getattr(error, "sqlite_errorcode", 0) & 0xFF in (sqlite3.SQLITE_CORRUPT, sqlite3.SQLITE_NOTADB)
+            raise (DamagedTotals if is_damaged else StoreFault)(
+                "the totals of streams cannot be read or stored",
+                why=str(error),
+                mend=f"move {self._path.name} out of the state folder" if is_damaged else "check the site's disk",
+            ) from error
+
+
+def existing_totals(path: Path) -> closing[TotalsStore]:
+    """Open the file without creating it."""
+    return closing(TotalsStore(path if path.exists() else Path(":memory:")))
+
+
+def _number_of(database: sqlite3.Connection, series: Series) -> int | None:
+    rows = database.execute("SELECT id FROM series WHERE (stream, source, kind, name) = (?, ?, ?, ?)", series)
+    return next((number for (number,) in rows.fetchall()), None)

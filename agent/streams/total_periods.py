@@ -1,0 +1,132 @@
+"""Turns stored totals into figures by local hour or day.
+
+The occupancy behind a line is entries minus exits, so each missed crossing would stay in it for ever. It therefore
+begins at 0 every day and never falls below 0, and the exits of a finished day are scaled to match its entries.
+"""
+
+from bisect import bisect_right
+from collections.abc import Iterator, Sequence
+from datetime import UTC, date, datetime, time, timedelta, tzinfo
+from itertools import islice, takewhile
+from typing import Any, Final, NamedTuple
+
+from agent.streams.totals import QUARTER_S, Quarter, Totals, quarter_of
+
+FIGURES: Final = ("in", "out", "occupancy", "occupancy_mean", "spent_s", "stay_s")
+DAY_S_MAX: Final = 26 * 3600
+UNSAVED_S: Final = 20.0
+"""The latest frame of a still scene may be this old before it is stored. That is no gap."""
+GAPS_MAX: Final = 10
+"""The longest gaps that a row lists, so that a flickering camera's rows fit into an answer."""
+DRIFT_MAX: Final = 0.2
+"""If a day's entries and exits differ by a larger share, there is another way out, and the time spent is unknown."""
+
+
+class _Level(NamedTuple):
+    occupancy: float
+    spent_s: float | None
+
+
+def local(unix_s: float, zone: tzinfo | None) -> datetime:
+    """Return the local time; without ``zone``, that of the machine."""
+    return datetime.fromtimestamp(unix_s, UTC).astimezone(zone)
+
+
+def day_start(day: date, zone: tzinfo | None, hour: int = 0) -> int:
+    """Return the Unix time at which this local hour first begins."""
+    return quarter_of(datetime.combine(day, time(hour), zone).timestamp())
+
+
+def periods(start: int, end: float, by: str, zone: tzinfo | None) -> Iterator[tuple[int, int]]:
+    """Yield the start and end of each local ``hour`` or ``day`` that begins before ``end``."""
+    while start < end:
+        begun = local(start, zone)
+        if by == "day":
+            following = max(day_start(begun.date() + timedelta(1), zone), start + QUARTER_S)
+        else:
+            following = start + 3600 - 60 * begun.minute
+        yield start, following
+        start = following
+
+
+def summed(lines: Sequence[Totals], start: float, end: float) -> Totals:
+    """Return the totals of several doors to one place, which is seen only while all of them are."""
+    whole = Totals(seen=_gaps_between(sorted(gap for line in lines for gap in _gaps(line, start, end)), start, end))
+    for line in lines:
+        for at, part in line.quarters.items():
+            quarter = whole.quarters[at]
+            quarter.entered += part.entered
+            quarter.exited += part.exited
+            quarter.entered_s += part.entered_s
+            quarter.exited_s += part.exited_s
+    return whole
+
+
+def figures(
+    kind: str, totals: Totals, spans: Sequence[tuple[int, int]], days: Sequence[tuple[int, int]], now: float
+) -> Iterator[dict[str, Any]]:
+    """Yield the figures of each span. ``days`` cover the spans, and each begins with nobody inside."""
+    if kind == "line":
+        levels = dict(level for day in days for level in _line_levels(totals, *day, now))
+    else:
+        levels = {at: _Level(quarter.present, quarter.entered_s) for at, quarter in totals.quarters.items()}
+    for start, planned_end in spans:
+        end = min(planned_end, now)
+        gaps = _gaps(totals, start, end)
+        if gaps and gaps[-1][1] == now and now - UNSAVED_S < gaps[-1][0] != start:
+            gaps.pop()
+        starts = range(start, planned_end, QUARTER_S)
+        quarters = [totals.quarters[at] for at in starts if at in totals.quarters]
+        blind_s = sum(until - since for since, until in gaps)
+        seen_s = end - start - blind_s
+        row: dict[str, Any] = dict.fromkeys(FIGURES)
+        if seen_s > 0 or any(quarter.entered or quarter.exited for quarter in quarters):
+            known_s = end - start if kind == "line" else seen_s
+            row |= _counted(kind, quarters, [levels[at] for at in starts if at in levels], known_s)
+        if gaps and gaps[-1][1] == end and kind == "zone":
+            row["occupancy"] = None
+        longest = sorted(sorted(gaps, key=lambda gap: gap[0] - gap[1])[:GAPS_MAX])
+        listed = [[round(since), round(until)] for since, until in longest if until - since >= 1]
+        yield row | {"seen_s": round(seen_s), "blind_s": round(blind_s), "gaps": listed}
+
+
+def _counted(kind: str, quarters: Sequence[Quarter], levels: Sequence[_Level], known_s: float) -> dict[str, Any]:
+    entered, exited = sum(quarter.entered for quarter in quarters), sum(quarter.exited for quarter in quarters)
+    row: dict[str, Any] = {"in": entered, "out": exited, "occupancy": round(levels[-1].occupancy) if levels else None}
+    if all(level.spent_s is not None for level in levels):
+        spent_s = sum(level.spent_s or 0.0 for level in levels)
+        row |= {"spent_s": round(spent_s, 1), "occupancy_mean": round(spent_s / known_s, 2) if known_s > 0 else None}
+        if kind == "line" and entered:  # Little's law
+            row["stay_s"] = round(spent_s / entered, 1)
+        elif kind == "zone" and exited:
+            row["stay_s"] = round(sum(quarter.exited_s for quarter in quarters) / exited, 1)
+    return row
+
+
+def _line_levels(totals: Totals, start: int, end: int, now: float) -> Iterator[tuple[int, _Level]]:
+    empty = Quarter()
+    quarters = {at: totals.quarters.get(at, empty) for at in range(start, end, QUARTER_S) if at <= now}
+    entered = sum(quarter.entered for quarter in quarters.values())
+    exited = sum(quarter.exited for quarter in quarters.values())
+    is_over, is_balanced = end <= now, abs(entered - exited) <= DRIFT_MAX * entered
+    weight, occupancy = entered / exited if is_over and is_balanced and exited else 1.0, 0.0
+    for at, quarter in quarters.items():
+        spent_s = occupancy * QUARTER_S + quarter.entered_s - weight * quarter.exited_s
+        occupancy += quarter.entered - weight * quarter.exited
+        spent_s -= occupancy * max(0.0, at + QUARTER_S - now)
+        occupancy = max(0.0, occupancy)
+        yield at, _Level(occupancy, max(0.0, spent_s) if is_balanced or not is_over else None)
+
+
+def _gaps(totals: Totals, start: float, end: float) -> list[tuple[float, float]]:
+    later = islice(totals.seen, bisect_right(totals.seen, start, key=lambda span: span[1]), None)
+    return _gaps_between([*takewhile(lambda span: span[0] < end, later)], start, end)
+
+
+def _gaps_between(spans: Sequence[tuple[float, float]], start: float, end: float) -> list[tuple[float, float]]:
+    gaps = []
+    for since, until in (*spans, (end, end)):
+        if since > start:
+            gaps.append((start, since))
+        start = max(start, until)
+    return gaps

@@ -1,0 +1,185 @@
+"""From boxes to the rows of `atoll stream counts`, through the real tracker and the real file."""
+
+import asyncio
+from contextlib import asynccontextmanager, suppress
+from datetime import datetime
+from types import SimpleNamespace
+
+import orjson
+import pytest
+
+from agent.config.sections.maintenance import MaintenancePart
+from agent.config.sections.streams import SourcePart
+from agent.daemon.api.derived import answering, encode
+from agent.daemon.streams import counts
+from agent.drivers.database.totals_store import Batch, TotalsStore
+from agent.foundation.errors import UsageError
+from agent.streams.answers import Detection, Result
+from agent.streams.events import Tracks
+from agent.streams.totals import Quarter, Series, Totals
+from agent.training.origin_policy import ANYONE, OPERATOR
+from agent.workers.streams.sources.source import Frame
+from agent.workers.streams.totals_writer import TotalsWriter
+
+LINE = [[0.5, 0], [0.5, 1]]
+PART = SourcePart(lines={"front": LINE}, zones={"till": [[0.6, 0], [0.8, 0], [0.8, 1], [0.6, 1]]})
+RUN, HOUR, DAY = ("visitors", "door"), 3600, "2026-06-01"
+MIDNIGHT = int(datetime.fromisoformat(f"{DAY}T00:00Z").timestamp())
+WALK = [*range(310, 900, 25), *[None] * 12]
+
+
+class Shop:
+    def __init__(self, folder):
+        self.path = folder / "totals.db"
+        self.store = TotalsStore(self.path)
+
+    def add(self, by_hour, name="front", seen=(0, 48), residency=()):
+        """Store entries and exits that happen on the hour."""
+        quarters = {MIDNIGHT + at * HOUR: Quarter(*ways, *(900 * way for way in ways)) for at, ways in by_hour.items()}
+        totals = Totals(quarters, [tuple(MIDNIGHT + hour * HOUR for hour in seen)])
+        self.store.add([Batch({Series(*RUN, "line", name): totals}, residency)])
+
+    def counts(self, zone="UTC", part=PART, now=MIDNIGHT + 200 * 24 * HOUR):
+        hours = MaintenancePart(time_zone=zone)
+        settings = SimpleNamespace(totals_path=self.path, sources={"door": part}, maintenance=hours)
+        return counts.Counts(settings, {RUN: part}, now)
+
+    async def ask(self, query=(), recipient=OPERATOR, **site):
+        with answering(recipient):
+            return orjson.loads(encode(await self.counts(**site).answer({"until": DAY, **dict(query)})))
+
+    async def column(self, key, query=(), name="front", **site):
+        return [row[key] for row in (await self.ask(query, **site))["rows"] if row["name"] == name]
+
+    @asynccontextmanager
+    async def worker(self):
+        self.writer, machine = TotalsWriter(self.path), Tracks(lines=PART.lines, zones=PART.zones)
+
+        async def play(places, start_s=0, file="", step_s=0.2, *, can_count=True):
+            for number, x in enumerate(places):
+                at = start_s + number * step_s
+                found = (Detection("person", 0.9, (x - 20, 200, x + 20, 300)),) if x else ()
+                events = machine.step(Result(found), at, (1000, 500))
+                frame = Frame(None, at, at, file=file, happened_at=MIDNIGHT + at)
+                await self.writer.add(RUN, machine, frame, events, residency=(), step_s=step_s, can_count=can_count)
+
+        saving = asyncio.create_task(self.writer.run())
+        await asyncio.sleep(0)
+        yield play
+        saving.cancel()
+        with suppress(asyncio.CancelledError):
+            await saving
+
+
+@pytest.fixture
+def shop(tmp_path):
+    yield (shop := Shop(tmp_path))
+    shop.store.close()
+
+
+@pytest.mark.parametrize(
+    ("zone", "day", "hours"),
+    [
+        ("Europe/Berlin", "2026-03-29", 23),
+        ("Europe/Berlin", "2026-10-25", 25),
+        ("America/Santiago", "2026-09-06", 23),  # has no midnight
+        ("America/Havana", "2026-11-01", 25),  # has two
+        ("Australia/Lord_Howe", "2026-04-05", 24.5),
+        ("Asia/Kathmandu", DAY, 24),
+    ],
+)
+async def test_hours_fill_their_local_day(shop, zone, day, hours):
+    for by in ("day", "hour"):
+        assert sum(await shop.column("blind_s", {"until": day, "by": by}, zone=zone)) == hours * HOUR
+        assert {start[:10] for start in await shop.column("start", {"until": day, "by": by}, zone=zone)} == {day}
+
+
+async def test_a_quiet_hour_is_zero_and_a_blind_one_is_null(shop):
+    shop.add({}, seen=(2, 2.5))
+    shop.add({0: (3, 3)}, seen=(0, 1))
+    assert (await shop.column("in", {"by": "hour"}))[:4] == [3, None, 0, None]
+
+
+async def test_missed_exits_neither_lengthen_the_stay_nor_reach_the_next_day(shop):
+    shop.add({9: (100, 0), 10: (0, 95), 25: (0, 2), 33: (7, 0)})
+    query, now = {"since": DAY, "until": ""}, MIDNIGHT + 33 * HOUR + 60
+    assert await shop.column("occupancy", query, now=now) == [0, 7]
+    assert await shop.column("stay_s", query, now=now) == [HOUR, 60]
+    assert 'name="front"} 7\n' in await shop.counts(now=now).metrics()
+
+
+async def test_a_night_shift_stays_inside_over_midnight(shop):
+    shop.add({22: (8, 0), 30: (0, 8)})
+    part = SourcePart(lines=PART.lines, empty_at_hour=12)
+    assert await shop.column("spent_s", {"until": "2026-06-02"}, part=part) == [8 * 6 * HOUR]
+
+
+async def test_the_stay_in_a_shop_with_two_doors_is_known_only_from_their_sum(shop):
+    shop.add({9: (10, 0)})
+    shop.add({11: (0, 10)}, "back", seen=(1, 48))
+    assert await shop.column("stay_s") == [None]
+    assert [await shop.column(key, {"sum": "*"}, "*") for key in ("stay_s", "blind_s")] == [[2 * HOUR], [HOUR]]
+
+
+async def test_totals_keep_the_residency_that_their_source_had(shop):
+    shop.add({9: (10, 0)}, residency=["DE"])
+    assert await shop.column("in", recipient=ANYONE) == []
+    shop.store.keep_only(lambda residency: "DE" not in residency)
+    shop.store.close()
+    assert b"front" not in shop.path.read_bytes()
+
+
+async def test_pages_leave_out_no_hour_and_repeat_none(shop, monkeypatch):
+    monkeypatch.setattr(counts, "ROWS_MAX", 6)
+    starts, since = [], "2026-10-25"
+    while since:
+        page = await shop.ask({"since": since, "until": "2026-10-25", "by": "hour"}, zone="Europe/Berlin")
+        starts, since = starts + [row["start"] for row in page["rows"] if row["kind"] == "line"], page["next"]
+    assert len(starts) == len({*starts}) == 25
+
+
+@pytest.mark.parametrize("query", [{"since": "May"}, {"until": "9999-12-31"}, {"since": "2026-07-01"}, {"by": [1]}])
+async def test_a_wrong_query_is_refused(shop, query):
+    with pytest.raises(UsageError):
+        await shop.ask(query)
+
+
+async def test_expired_days_are_blind(shop):
+    shop.add({9: (1, 1), 33: (2, 2)})
+    shop.store.expire(1)
+    assert await shop.column("in", {"since": DAY, "until": "2026-06-02"}) == [None, 2]
+
+
+async def test_a_file_that_is_read_again_counts_once(shop):
+    for frames in (16, 50, None):
+        async with shop.worker() as play:
+            await play((WALK * 2)[:frames], file="clip.mp4")
+    assert await shop.column("in") == await shop.column("in", name="till") == [2]
+    assert await shop.column("spent_s", name="till") == [3.2]
+
+
+async def test_a_restart_is_a_gap_and_does_not_count_those_in_a_zone_again(shop):
+    for start_s, places in ((0, WALK[:16]), (60, WALK[14:])):
+        async with shop.worker() as play:
+            await play(places, start_s)
+    assert [await shop.column(key, name="till") for key in ("in", "out")] == [[1], [1]]
+    assert (await shop.column("gaps"))[0][0] == [MIDNIGHT + 3, MIDNIGHT + 60]
+
+
+async def test_a_still_scene_is_seen_and_a_rate_that_is_too_low_is_blind(shop):
+    async with shop.worker() as play:
+        await play([None] * 7, step_s=10)
+        await play([None] * 7, 61, step_s=1, can_count=False)
+    assert await shop.column("seen_s") == [60]
+
+
+async def test_counts_wait_for_a_file_that_cannot_be_written_and_replace_a_damaged_one(shop):
+    shop.path.mkdir()
+    async with shop.worker() as play:
+        await play(WALK)
+        assert shop.writer.problems(RUN)
+        shop.path.rmdir()
+        shop.path.write_bytes(b"no database" * 100)
+        await play(WALK, 10)
+        assert not shop.writer.problems(RUN)
+    assert await shop.column("in") == [2]
