@@ -193,6 +193,18 @@ EVENTS: Final = HoldingKind(
     restore=Outcome("warn", "those that the old machine has not delivered since are lost"),
     paths=lambda settings: settings.streams_dir.glob("outbox.db"),
 )
+TOTALS: Final = HoldingKind(
+    name="totals",
+    depends_on_data=False,
+    title="totals of lines and zones",
+    deploy=KEEP,
+    drain=KEEP,
+    move=PLAN,
+    retire=Outcome("warn", "no other site has them; save them there with atoll stream counts --since DAY --csv"),
+    backup=KEEP,
+    restore=KEEP,
+    paths=lambda settings: settings.state_dir.glob(settings.totals_path.name),
+)
 DRAWINGS: Final = HoldingKind(
     name="drawings",
     depends_on_data=False,

@@ -108,6 +108,11 @@ class SiteSettings:
         return self.runtime_dir / "event.sock"
 
     @property
+    def totals_path(self) -> Path:
+        """The totals of the lines and zones of streams."""
+        return self.state_dir / "totals.db"
+
+    @property
     def streams_dir(self) -> Path:
         """The outbox of events, and how far sources have been read."""
         return self.state_dir / "streams"

@@ -24,6 +24,7 @@ from agent.config.holding_kinds import KINDS, LABELS
 from agent.config.read import FILE_BYTES_MAX
 from agent.config.settings import SiteSettings
 from agent.drivers.database.deferred_audit_entries import defer_entry
+from agent.drivers.database.totals_store import existing_totals
 from agent.drivers.system import keystore
 from agent.drivers.system.clock import wall_s
 from agent.drivers.system.directory_fsync_and_listing import synced
@@ -61,6 +62,7 @@ def back_up(args: argparse.Namespace) -> int:
         parts = [
             (SETTINGS, BytesIO(read_text(config_path(args), FILE_BYTES_MAX).encode())),
             *((STATE + path.name, part) for path, part in database),
+            *_totals(found),
             *(
                 (STATE + str(path.relative_to(found.state_dir)), stack.enter_context(path.open("rb")))
                 for path in others
@@ -86,6 +88,12 @@ def back_up(args: argparse.Namespace) -> int:
     print("omits      the files of data sets, and other files that the settings refer to")
     print("next       store the file and its passphrase separately; atoll restore FILE brings the site back")
     return 0
+
+
+def _totals(found: SiteSettings) -> Iterator[tuple[str, BinaryIO]]:
+    if found.totals_path.exists():
+        with existing_totals(found.totals_path) as store:
+            yield STATE + found.totals_path.name, BytesIO(store.copy())
 
 
 def _holdings(args: argparse.Namespace, found: SiteSettings) -> list[Json]:

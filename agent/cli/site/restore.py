@@ -168,7 +168,8 @@ def _move(staged: Path, found: SiteSettings) -> Path | None:
         former.mkdir(mode=0o700)
         for place in there:
             place.rename(former / place.name)
-    for place in reversed(places):
+    totals = () if found.totals_path.exists() else (found.totals_path,)  # those on this machine are newer
+    for place in (*totals, *reversed(places)):
         if (staged / place.name).exists():
             (staged / place.name).rename(place)
             synced(state)

@@ -46,6 +46,7 @@ def try_stream(args: argparse.Namespace) -> int:
     files = {"events_file": str(events), "video_file": str(video)}
     order = {"stream": asdict(stream), "clip": str(args.video.resolve()), "socket": str(settings.calls_socket), **files}
     order |= {"lines": part.lines, "zones": part.zones, "residency": part.residency}
+    order["counting"] = {"inside": part.inside, "stay_s_max": part.stay_s_max}
     command = module_command("agent.workers.streams.stream_trial")
     outcome = run_process(command, TRIAL_S_MAX, stdin=json.dumps(order).encode(), watch=_show_progress)
     _show_progress(b"\r\x1b[K")

@@ -149,6 +149,8 @@ class Erasure:
                 f"for up to {settings.snapshots.keep_hours:g} hours, snapshots of events that no person's key finds:"
                 " remove their source from [snapshots], and run atoll reload"
             )
+        if settings.totals_path.exists():
+            yield "the totals of lines and zones, which name nobody"
         yield "trained models, which keep what they have learned, and what a Python model's own code keeps"
         yield "backups and exports"
         yield "other sites that have collected or answered such requests"

@@ -141,6 +141,8 @@ def _forbidden_records(core: Core, place: str) -> Iterator[tuple[str, list[Path]
         yield f"any events of streams whose residency excludes {place}, also those that wait for a sink", []
     if core.settings.snapshots.sources or core.settings.snapshots_dir.exists():
         yield "any snapshots of events", [core.settings.snapshots_dir]
+    if core.settings.totals_path.exists():
+        yield f"any totals of lines and zones whose source's residency excludes {place}", []
     if lists := former_file_lists(core.settings, (stream.name for stream in core.site.catalog.of_kind(Stream))):
         yield "the names of the files that former sources and streams have read", lists
     for folder, why in _forbidden_samples(core, place):

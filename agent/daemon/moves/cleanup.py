@@ -64,6 +64,7 @@ async def clean_up_after_move(settings: SiteSettings, place: str, groups: Sequen
                 await blobs.remove(digest)
             await asyncio.to_thread(_delete_all, [settings.state_dir / path for path in cleanup.paths])
             await asyncio.to_thread(_delete_events, settings.streams_dir / OUTBOX, place, groups)
+            await asyncio.to_thread(_delete_totals, settings.totals_path, place, groups)
             if any(Path(path).parent.name == settings.samples_dir.name for path in cleanup.paths):
                 await asyncio.to_thread(empty_logs, settings)
             await asyncio.to_thread(delete_samples, settings, place, groups)
@@ -104,6 +105,17 @@ def _delete(path: Path) -> None:
         path.rmdir()
     else:
         path.unlink(missing_ok=True)
+
+
+def _delete_totals(path: Path, place: str, groups: Sequence[Group]) -> None:
+    from agent.drivers.database.totals_store import DamagedTotals, existing_totals  # noqa: PLC0415 - few sites move
+
+    with existing_totals(path) as store:
+        try:
+            store.keep_only(lambda residency: is_within(place, residency, groups))
+        except DamagedTotals:
+            store.set_aside()
+    _delete_all([Path(f"{path}.damaged")])
 
 
 def _delete_events(outbox: Path, place: str, groups: Sequence[Group]) -> None:

@@ -13,6 +13,7 @@ from agent.daemon.audit.access_log import AccessLog
 from agent.daemon.core.feature_interface import Core, Feature
 from agent.daemon.streams.holdings import SnapshotExpiry, stream_holdings
 from agent.daemon.streams.page import VIEWS, PageStreams
+from agent.daemon.streams.site_counts import SiteCounts
 from agent.daemon.streams.status import StreamStatus
 from agent.daemon.streams.supervisor import StreamSupervisor
 from agent.drivers.database.audit_log import AuditLog
@@ -27,6 +28,7 @@ def wire_streams(core: Core, audit: AuditLog) -> Feature:
     worker, core.forget_events = supervisor.worker, supervisor.forget_events
     page = PageStreams(core, shapes, AccessLog(core.site, audit), worker.follow)
     expiry = SnapshotExpiry(core)
+    counts = SiteCounts(core, shapes)
     core.lifecycle.close_later(worker.close)
 
     async def listing(arguments: Mapping[str, Any], _: str = "") -> Json:
@@ -47,12 +49,18 @@ def wire_streams(core: Core, audit: AuditLog) -> Feature:
             *page.routes(),
             PageRoute("viewer", web.get("/1/streams", itemized(show))),
             web.get("/1/own-streams", show),
+            web.get("/1/counting-sites", counts.sites),
         ],
-        member_questions={**page.questions(), "streams": itemized(listing)},
-        checks=[no_data(expiry.checks), no_data(worker.checks), itemized(status.findings, status.origins)],
+        member_questions={**page.questions(), "streams": itemized(listing), "counts": itemized(counts.question)},
+        checks=[
+            no_data(expiry.checks),
+            no_data(worker.checks),
+            no_data(counts.findings),
+            itemized(status.findings, status.origins),
+        ],
         processes=worker.processes,
         documents={Stream: worker.follow},
-        tasks=[expiry.run, worker.run],
-        metrics=[figures_of(status.origins, status.metrics)],
+        tasks=[expiry.run, worker.run, counts.run],
+        metrics=[figures_of(status.origins, status.metrics), figures_of(status.origins, counts.metrics)],
         reconfigure=[expiry.follow, worker.follow],
     )

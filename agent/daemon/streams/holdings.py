@@ -7,7 +7,7 @@ from contextlib import closing, suppress
 from pathlib import Path
 
 from agent.config.drawn_shapes import DrawnShapes
-from agent.config.holding_kinds import DRAWINGS, EVENTS, SNAPSHOTS, STREAMS, HoldingKind
+from agent.config.holding_kinds import DRAWINGS, EVENTS, SNAPSHOTS, STREAMS, TOTALS, HoldingKind
 from agent.config.sections.people import is_listed
 from agent.daemon.api.derived import figures_of
 from agent.daemon.core.called_models import affected_model
@@ -50,11 +50,20 @@ def stream_holdings(
     def snapshots(*_: object) -> Found:
         return [name for name in core.settings.sources if is_listed(name, core.settings.snapshots.sources)]
 
+    def totals(*_: object) -> Found:
+        return ["" for _ in TOTALS.files(core.settings)]
+
     def drawings(*_: object) -> Found:
         sources = core.settings.sources
         return [name for name, source in shapes.applied(sources).items() if source != sources[name]]
 
-    return {STREAMS: streams, EVENTS: figures_of(status.origins, events), DRAWINGS: drawings, SNAPSHOTS: snapshots}
+    return {
+        STREAMS: streams,
+        EVENTS: figures_of(status.origins, events),
+        DRAWINGS: drawings,
+        TOTALS: totals,
+        SNAPSHOTS: snapshots,
+    }
 
 
 def _read_backlog(outbox: Path) -> dict[str, int] | None:

@@ -21,8 +21,9 @@ from agent.drivers.system.extras import site_advice
 from agent.foundation.errors import AtollError, NotFound, Refused
 from agent.serving.fair_queue import APPLICATION_CHARS_MAX
 from agent.serving.model_signature import Signature
-from agent.streams.events import Changes, Event, EventMachine, event_machine
+from agent.streams.events import Changes, Event, EventMachine, Tracks, event_machine
 from agent.streams.model_requests import ModelRequest, frame_request, only_fields, window_request
+from agent.streams.motion_gate import LOOK_EVERY_S
 from agent.streams.source_spec import SourceSpec, finished_files_name
 from agent.streams.windows import Windows
 from agent.wire.documents.stream import Stream
@@ -32,6 +33,7 @@ from agent.workers.streams.sinks.delivery import LOSS_SHOWN_S, Delivery
 from agent.workers.streams.sources.opening import open_source
 from agent.workers.streams.sources.source import Frame, Reading, Source
 from agent.workers.streams.stream_model import UNAVAILABLE, InputRejected, StreamModel
+from agent.workers.streams.totals_writer import TotalsWriter
 
 RETRY_S: Final = 0.5
 RECENT_S: Final = 20.0
@@ -59,6 +61,8 @@ class StreamRun:
     ) -> None:
         self._stream, self._part, self.spec, self._client, self._delivery = stream, part, spec, client, delivery
         self.source: Source | None = None
+        self.totals: TotalsWriter | None = None
+        self._still_before = 0
         self._model = StreamModel(client, stream.model, stream.answer_field)
         self._machine, self._windows = _machine(stream, part), Windows(stream.window, stream.every)
         self._fps, self._may_run = stream.fps, asyncio.Event()
@@ -71,7 +75,9 @@ class StreamRun:
 
     def configure(self, stream: Stream, part: SourcePart, rate_share: float) -> None:
         """Apply changes. Tracks and windows go on unless their own terms have changed."""
-        if _event_terms(stream, part) != _event_terms(self._stream, self._part):
+        if isinstance(self._machine, Tracks) and _event_terms(stream, part) == _event_terms(self._stream, part):
+            self._machine.redraw(part.lines, part.zones, part.inside, part.stay_s_max)
+        elif _event_terms(stream, part) != _event_terms(self._stream, self._part):
             self._machine = _machine(stream, part)
         if any(getattr(stream, key) != getattr(self._stream, key) for key in ("window", "every", "fields")):
             self._windows, self._window_lost_at = Windows(stream.window, stream.every), -math.inf
@@ -121,6 +127,7 @@ class StreamRun:
         if now - self._window_lost_at < LOSS_SHOWN_S:
             evidence = f"stream {self._stream.name} drops readings of {self.spec.name}: its windows exceed their limit"
             problems.append(StreamProblem("stream-limit", evidence, "lower window, set fields, or narrow the topic"))
+        problems += self.totals.problems((self._stream.name, self.spec.name)) if self.totals else []
         has_begun = counts["received"] or (source is not None and source.is_queued)  # a folder may stay empty for days
         state: RunState = "failing" if problems else "running" if has_begun else "starting"
         since = max(now - RECENT_S, self._recent[0][0] if len(self._recent) == RECENT_MAX else self._began_at)
@@ -203,12 +210,22 @@ class StreamRun:
             if item.file:
                 about["file"], self._machine.frames_min = item.file, 1
             events = self._machine.step(result, item.at, (item.pixels.shape[1], item.pixels.shape[0]))
+            await self._add_to_totals(item, events)
         self._tune_source()
         stream = self._stream
         await self._delivery.add(stream.name, stream.sink, [about | one for one in events], self._part.residency)
         self._version, self._served_by, now = answer.version, answer.served_by, monotonic_s()
         self._counts.update(analysed=1, events=len(events))
         self._recent.append((now, now - item.arrived_at))
+
+    async def _add_to_totals(self, frame: Frame, events: list[Event]) -> None:
+        if not (self.totals and self.source and isinstance(self._machine, Tracks)):
+            return
+        was_still, self._still_before = self.source.counts.still > self._still_before, self.source.counts.still
+        run, step_s = (self._stream.name, self.spec.name), 1 / self._fps + LOOK_EVERY_S * was_still
+        await self.totals.add(
+            run, self._machine, frame, events, residency=self._part.residency, step_s=step_s, can_count=self.can_count
+        )
 
     def _tune_source(self) -> None:
         if self.source is not None:
@@ -246,7 +263,7 @@ class StreamRun:
 
 
 def _event_terms(stream: Stream, part: SourcePart) -> dict[str, Any]:
-    shapes = {"lines": part.lines, "zones": part.zones}
+    shapes = {"lines": part.lines, "zones": part.zones, "inside": part.inside, "stay_s_max": part.stay_s_max}
     return {"events": stream.events, "classes": stream.classes, "score_min": stream.score_min, **shapes}
 
 

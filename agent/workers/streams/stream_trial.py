@@ -33,7 +33,12 @@ async def _try(order: dict[str, Any], stack: ExitStack) -> dict[str, Any]:
     model = StreamModel(client, stream.model, stream.answer_field)
     signature = await model.signature(caller)
     machine = event_machine(
-        stream.events, lines=order["lines"], zones=order["zones"], classes=stream.classes, score_min=stream.score_min
+        stream.events,
+        lines=order["lines"],
+        zones=order["zones"],
+        classes=stream.classes,
+        score_min=stream.score_min,
+        **order["counting"],
     )
     events = stack.enter_context(await asyncio.to_thread(Path(order["events_file"]).open, "wb"))
     video = stack.enter_context(closing(AnnotatedVideo(Path(order["video_file"]), machine)))

@@ -44,6 +44,7 @@ from agent.wire.messagepack_codec import pack
 from agent.workers.streams.pictures import Pictures, current_picture
 from agent.workers.streams.sinks.delivery import Delivery
 from agent.workers.streams.stream_run import StreamRun, source_spec
+from agent.workers.streams.totals_writer import TotalsWriter
 
 THREADS_MAX = 256
 """Several for each source, so that folders on a hanging mount hold up no other. They start on demand."""
@@ -59,6 +60,7 @@ class StreamWorker:
         self._client, self._proxy = GatewayClient(settings.calls_socket), proxy_of(settings.network)
         self._delivery = Delivery(settings.streams_dir, site, self._audit, settings.storage.outbox_mib << 20)
         self._pictures = Pictures(settings, self._delivery)
+        self._totals = TotalsWriter(settings.totals_path)
         self._tasks = asyncio.TaskGroup()
         self._runs: dict[tuple[str, str], tuple[StreamRun, asyncio.Task[None]]] = {}
         self._numbers = itertools.count()
@@ -79,6 +81,7 @@ class StreamWorker:
         async with self._tasks:
             await self._delivery.maintain()  # the first report must count the events that wait from before
             delivering = self._tasks.create_task(self._delivery.run())
+            saving = self._tasks.create_task(self._totals.run())
             self._configure(first)
             self._report()
             while (frame := await self._channel.receive()) is not None:
@@ -92,6 +95,7 @@ class StreamWorker:
             for _, task in self._runs.values():
                 task.cancel()
             delivering.cancel()
+            saving.cancel()
 
     def _configure(self, wanted: StreamWorkerSettings) -> None:
         settings = self._pictures.settings = _site_settings(wanted)
@@ -107,6 +111,7 @@ class StreamWorker:
             if key not in self._runs:
                 run = StreamRun(stream, part, specs[key], self._client, self._delivery)
                 run.pictures = self._pictures
+                run.totals = self._totals
                 self._runs[key] = run, self._tasks.create_task(run.run())
             self._runs[key][0].configure(stream, part, wanted.rate_share)
 
