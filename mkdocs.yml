@@ -87,6 +87,7 @@ nav:
       - streams/index.md
       - streams/sources.md
       - streams/models.md
+      - streams/counts.md
       - streams/sinks.md
       - streams/fleet.md
 

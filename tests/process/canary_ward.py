@@ -15,7 +15,7 @@ from pathlib import Path
 from canary_cluster import Site, Watched, canaries, watched
 from daemon_cluster import wait_for
 from PIL import Image
-from streams.stream_sites import apply_stream, push_code, row_of, table
+from streams.stream_sites import apply_stream, push_code, row_of, store_visitors, table
 
 from agent.wire.history_points import Curve
 from agent.wire.messagepack_codec import unpack
@@ -126,6 +126,7 @@ def treat_patients(cluster: Watched, server: SmallModelServer) -> None:
     # This alert tells nothing of a patient. Once it has come, so have all earlier ones.
     apply_stream(hub, "last", source="bed", model="shade", sink="missing")
     until("an alert", lambda: "sinks.missing" in str(server.asked))
+    store_visitors(site, "bed", 7, ["DE"])
     cluster.got += [("alerts", json.dumps(body).encode(), "") for path, _, body in server.asked if "hook" in path]
 
 

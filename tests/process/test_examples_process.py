@@ -95,6 +95,7 @@ OWN_CODE = "examples/breast_cancer/job.toml"
 """The job whose code the pages approve."""
 MAY_REFUSE = {
     "job recover": "a committee that has its majority is not replaced by force",
+    "stream counts": "an earlier page may have stopped a site",
     "restore": "a site that runs is not replaced",
 }
 """Commands of blocks that are right to end with 1 at a healthy cluster."""

@@ -21,6 +21,7 @@ from agent.workers.streams.sources.source import Frame
 
 SAVE_EVERY_S: Final = 5
 EXPIRE_EVERY_S: Final = 86_400
+_ROUNDING_S: Final = 1e-3
 UNSAVED_MAX: Final = 10_000
 """Batches that wait for a full disk, about 20 MB. Older ones are dropped, and their time becomes a gap."""
 
@@ -70,7 +71,7 @@ class TotalsWriter:
                 counting.file, counting.counted_until = await self._in_thread(self._store.position, *run)
             self._runs[run] = counting
         file, at = crc32(frame.file.encode(errors="replace")), frame.happened_at
-        is_repeated = at <= counting.counted_until if file == counting.file != 0 else frame.is_repeated
+        is_repeated = at <= counting.counted_until + _ROUNDING_S if file == counting.file != 0 else frame.is_repeated
         # A video is read much faster than it plays, and a kill must not cost it more seen time than a camera.
         is_due = file and at // SAVE_EVERY_S != counting.counted_until // SAVE_EVERY_S
         if not is_repeated:

@@ -221,6 +221,7 @@ def search_ward(commit: str = "") -> tuple[dict, set[str], dict]:
         at_home = cluster.answers(site, subjects, neighbour) + cluster.pages(neighbour, subjects)
         at_home += cluster.pages(site, subjects, is_viewer=True)
         told = {f"the question {name}" for name in ("streams", "learning", "history", "model-requests", "report")}
+        told |= set() if commit else {"the question counts"}
         assert told <= places_with_figures(at_home, warnings)
         cluster.got += cluster.answers(site, subjects) + cluster.answers(neighbour, subjects)
         for _ in range(2):  # some views only begin to ask the sites when they are read
@@ -233,6 +234,7 @@ def search_ward(commit: str = "") -> tuple[dict, set[str], dict]:
         cluster.decrypt()  # a site that has moved starts anew, and no longer writes down its TLS secrets
         start_together(*cluster.sites)
         left = forget_and_move(cluster)
+        assert commit or not site.admin.post("/1/sites/-/counts")["rows"], "the move has deleted the totals"
     return cluster.leaks(), figures, left
 
 

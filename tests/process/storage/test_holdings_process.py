@@ -21,6 +21,7 @@ import pytest
 from daemon_cluster import check_not_failed, wait_for
 from nat_networks import NEEDS_ROUTERS, internet
 from onnx import TensorProto, helper
+from streams.stream_sites import store_visitors
 
 from agent.config.holding_kinds import KINDS, Operation
 from agent.wire.history_points import Curve
@@ -161,6 +162,7 @@ class Fleet:
         self.hub.cli("apply", "-", text=STREAM.format("light"))
         self.job = self.hub.json("job", "submit", str(self.folder / "daily.toml"))["id"]
         self.shop.admin.post("/1/sources/door/shapes", {"lines": LINES, "zones": {}})
+        store_visitors(self.shop, "door", 7)
         self.shop.cli("dataset", "confirm", "customers", "--spent", "1.5")
         self.wait(lambda: ask(self.shop) and self.counts()["samples"], "the shop collects")
         self.visits = [f"visit-{number}" for number in range(20)]
@@ -265,6 +267,9 @@ class Fleet:
 
     def has_events(self):
         return self.wait(lambda: self.shop.get("/1/streams")["sinks"][0]["waiting"] >= self.frames, "all events wait")
+
+    def has_totals(self):
+        return [row["in"] for row in self.shop.admin.post("/1/sites/-/counts", {"since": "yesterday"})["rows"]] == [7]
 
     def has_drawings(self):
         return self.shop.get("/1/sources/door/shapes")["lines"] == LINES

@@ -1,9 +1,14 @@
 """Sites with streams, driven by the commands that an operator types."""
 
 import json
+from contextlib import closing
 from pathlib import Path
 
 from daemon_cluster import ROOT, Daemon, wait_for
+
+from agent.drivers.database.totals_store import Batch, TotalsStore
+from agent.drivers.system.clock import wall_s
+from agent.streams.totals import Quarter, Series, Totals, quarter_of
 
 PEOPLE = ROOT / "examples/people/people.onnx"
 
@@ -44,6 +49,13 @@ def wait_for_row(site: Daemon, stream: str, source: str, is_wanted) -> dict:
 def wait_for_progress(site: Daemon, stream: str, source: str, inputs: int = 3) -> dict:
     before = wait_for_row(site, stream, source, lambda row: row["state"] == "running")["analysed"]
     return wait_for_row(site, stream, source, lambda row: row["analysed"] >= before + inputs)
+
+
+def store_visitors(site: Daemon, source: str, count: int, residency=()) -> None:
+    """Give a site without a detector the totals of a former stream."""
+    totals = Totals({quarter_of(wall_s()): Quarter(entered=count)})
+    with closing(TotalsStore(site.state_dir / "totals.db")) as store:
+        store.add([Batch({Series("former", source, "line", "entrance"): totals}, residency)])
 
 
 def reasons(site: Daemon) -> str:
