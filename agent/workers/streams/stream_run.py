@@ -21,6 +21,7 @@ from agent.drivers.system.extras import site_advice
 from agent.foundation.errors import AtollError, NotFound, Refused
 from agent.serving.fair_queue import APPLICATION_CHARS_MAX
 from agent.serving.model_signature import Signature
+from agent.streams.answers import Result
 from agent.streams.events import Changes, Event, EventMachine, Tracks, event_machine
 from agent.streams.model_requests import ModelRequest, frame_request, only_fields, window_request
 from agent.streams.motion_gate import LOOK_EVERY_S
@@ -29,6 +30,7 @@ from agent.streams.windows import Windows
 from agent.wire.documents.stream import Stream
 from agent.wire.internal.calls import Caller
 from agent.wire.internal.stream_messages import RunState, RunStatus, StreamProblem
+from agent.workers.streams.pictures import Pictures
 from agent.workers.streams.sinks.delivery import LOSS_SHOWN_S, Delivery
 from agent.workers.streams.sources.opening import open_source
 from agent.workers.streams.sources.source import Frame, Reading, Source
@@ -61,6 +63,9 @@ class StreamRun:
     ) -> None:
         self._stream, self._part, self.spec, self._client, self._delivery = stream, part, spec, client, delivery
         self.source: Source | None = None
+        self.analysed: tuple[Frame, Result, Stream] | None = None
+        """The last frame that the model has answered, for the web UI."""
+        self.pictures: Pictures | None = None
         self.totals: TotalsWriter | None = None
         self._still_before = 0
         self._model = StreamModel(client, stream.model, stream.answer_field)
@@ -214,6 +219,9 @@ class StreamRun:
         self._tune_source()
         stream = self._stream
         await self._delivery.add(stream.name, stream.sink, [about | one for one in events], self._part.residency)
+        if isinstance(item, Frame) and self.pictures:
+            self.analysed = item, result, self._stream
+            await self.pictures.keep_snapshots(self._stream.name, item, [about | event for event in events])
         self._version, self._served_by, now = answer.version, answer.served_by, monotonic_s()
         self._counts.update(analysed=1, events=len(events))
         self._recent.append((now, now - item.arrived_at))
