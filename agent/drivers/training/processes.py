@@ -586,7 +586,7 @@ class Trainers:
             # An interrupted round holds the lock while it fetches checkpoints and output from the hosts.
             async with asyncio.timeout(ERASE_S_MAX), slot.lock:
                 await asyncio.to_thread(erase_work, self._path(job_id))
-                while launcher and await asyncio.to_thread(lambda: any(launcher.folder.glob(attempts))):  # noqa: ASYNC110 - the guard deletes them
+                while launcher is not None and await asyncio.to_thread(any, launcher.folder.glob(attempts)):  # noqa: ASYNC110 - the guard deletes them
                     await asyncio.sleep(LOOK_S)
         except TimeoutError:
             mend = (f"delete {launcher.folder / attempts}, and " if launcher else "") + "run the command again"
