@@ -123,6 +123,13 @@ def treat_patients(cluster: Watched, server: SmallModelServer) -> None:
     neighbour = cluster.sites[2]
     until("a forwarded answer", lambda: post(neighbour, "/v2/models/risk/ask", {"patient": "", "age": 1})[0] == 200)
 
+    def stage_seen_at(viewer):
+        return viewer.get("/1/rollouts")["rollouts"][0]["waves"][0][0]["stage"]
+
+    until("the neighbour sees the comparison", lambda: stage_seen_at(neighbour) in ("comparing", "declined"))
+    if stage_seen_at(hub) in ("comparing", "declined"):
+        cluster.got.append(("the rollout", json.dumps({"verdict": stage_seen_at(hub)}).encode(), ""))
+
     # This alert tells nothing of a patient. Once it has come, so have all earlier ones.
     apply_stream(hub, "last", source="bed", model="shade", sink="missing")
     until("an alert", lambda: "sinks.missing" in str(server.asked))

@@ -118,7 +118,7 @@ def _print_rollout(row: Mapping[str, Any]) -> None:
         ),
     )
     if any(site["stage"] == "withheld" for wave in row["waves"] for site in wave):
-        print("  withheld: the samples have a residency; run atoll learning status --fleet at a site within it")
+        print("  withheld: that site does not answer, or this one is outside the residency of its samples")
 
 
 def _conditions(terms: Mapping[str, Any]) -> str:

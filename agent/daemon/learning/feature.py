@@ -12,6 +12,7 @@ from agent.daemon.learning.comparisons import is_verdict_public
 from agent.daemon.learning.holdings import learning_holdings
 from agent.daemon.learning.overview import QUESTION, VIEW, LearningOverview
 from agent.daemon.learning.supervisor import LearningSupervisor
+from agent.daemon.models.rollout_status import VERDICTS_QUESTION
 from agent.drivers.database.audit_log import AuditLog
 
 
@@ -28,7 +29,11 @@ def wire_learning(core: Core, audit: AuditLog) -> Feature:
         routes=[*samples.routes(), *overview.routes()],
         holdings=learning_holdings(core, supervisor),
         views=[VIEW, LABEL_VIEW],
-        member_questions={QUESTION: itemized(overview.answer), SAMPLES_QUESTION: itemized(samples.answer_site)},
+        member_questions={
+            QUESTION: itemized(overview.answer),
+            VERDICTS_QUESTION: itemized(overview.verdicts),
+            SAMPLES_QUESTION: itemized(samples.answer_site),
+        },
         metrics=[itemized(overview.metrics, overview.origins)],
         checks=[
             no_data(supervisor.worker.checks),

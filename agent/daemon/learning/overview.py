@@ -20,8 +20,9 @@ from agent.daemon.api.site_listing import LISTED_MAX
 from agent.daemon.core.feature_interface import Core
 from agent.daemon.core.findings import Finding, for_each
 from agent.daemon.core.site_names import living_names
-from agent.daemon.learning.comparisons import sample_origins, serving
+from agent.daemon.learning.comparisons import compared_here, sample_origins, serving
 from agent.daemon.learning.supervisor import LearningSupervisor
+from agent.daemon.models.rollout_status import OUTSIDE_WAVES
 from agent.drivers.telemetry.prometheus_format import metric_family
 from agent.foundation.errors import AtollError
 from agent.wire.internal.learning_messages import QUARTERS
@@ -64,6 +65,16 @@ class LearningOverview:
     async def answer(self, arguments: Mapping[str, Any], by: str) -> Json:  # noqa: ARG002 - all members may know
         """Answer another site."""
         return await self._report(arguments.get("history"))
+
+    async def verdicts(self, _arguments: Mapping[str, Any], _by: str) -> Json:
+        """Tell another site how the comparison of each ``MODEL:VERSION`` stands, if the samples' origins allow it."""
+        return {
+            f"{own.candidate.name}:{own.candidate.version}": Derived(
+                OUTSIDE_WAVES.get(own.comparison), self._origins_of(terms.better_on), None, "verdict"
+            )
+            for terms, own in compared_here(self._core)
+            if terms.better_on in self._worker.status["datasets"]  # otherwise the origins are unknown
+        }
 
     def origins(self) -> list[Origin]:
         """Return the origins of the samples of all data sets."""

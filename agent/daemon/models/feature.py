@@ -86,7 +86,7 @@ async def wire_models(core: Core, audit: AuditLog, connections: GatewayConnectio
             tokens.listen = settings.listen
             core.driver.spawn(inference.tell_applications())  # the gateway then checks anew
 
-    admin, rollouts = AdminModels(core.driver, core.effect_runner, inference), AdminRollouts(site)
+    admin, rollouts = AdminModels(core.driver, core.effect_runner, inference), AdminRollouts(site, core.questions)
     publishing = AdminPublishing(site, core.blobs, core.mesh, inference.workers, core.holdings)
     requests = ClusterModelRequests(site, core.questions, inference.model_requests)
     http = host_port(core.settings.listen.http_host, core.settings.listen.http_port)

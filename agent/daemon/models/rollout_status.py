@@ -1,5 +1,7 @@
 """Shows rollouts to the operator and as metrics."""
 
+import asyncio
+from contextlib import suppress
 from dataclasses import fields
 
 from aiohttp import web
@@ -8,9 +10,12 @@ from agent.catalog.rollout import GONE_BACK, has_ended_elsewhere
 from agent.catalog.rollout_gates import NO_COUNTS, RequestCounts
 from agent.daemon.api.derived import open_to_members
 from agent.daemon.api.json_bodies import Json, answer
+from agent.daemon.api.many_sites import ask_sites
 from agent.daemon.api.roles import PageRoute
+from agent.daemon.core.site_questions import SiteQuestions
 from agent.daemon.core.wave_report import own_progress, wave_report
 from agent.drivers.telemetry.prometheus_format import metric_family
+from agent.foundation.errors import AtollError
 from agent.site.site import Site
 from agent.wire.catalog_documents import Deployment
 from agent.wire.documents.file_tables import RolloutTable
@@ -18,14 +23,18 @@ from agent.wire.membership_records import Comparison, RolloutProgress, Stage
 
 METRICS_MAX = 32
 """Rollouts with a metric of their own, because the message to the gateway is bounded."""
-_OUTSIDE_WAVES = {Comparison.RUNNING: "comparing", Comparison.NOT_BETTER: "declined", Comparison.BETTER: "accepted"}
+VERDICTS_QUESTION = "verdicts"
+ASKED_AT_ONCE, ASKING_S_MAX = 32, 5.0
+"""An operator is waiting; the stage of a site that answers later stays ``withheld``."""
+OUTSIDE_WAVES = {Comparison.RUNNING: "comparing", Comparison.NOT_BETTER: "declined", Comparison.BETTER: "accepted"}
 
 
 class AdminRollouts:
     """Reads one site's rollouts."""
 
-    def __init__(self, site: Site) -> None:
-        self._site = site
+    def __init__(self, site: Site, questions: SiteQuestions | None = None) -> None:
+        """With ``questions``, the route asks sites for the verdicts that they do not announce to all members."""
+        self._site, self._questions = site, questions
 
     def rollouts(self, model: str) -> list[Json]:
         """Rollouts in progress or ended; an empty ``model`` matches all.
@@ -76,14 +85,34 @@ class AdminRollouts:
         """Routes of the admin API, for ``AdminServer.start``."""
 
         async def show(request: web.Request) -> web.Response:
-            return answer({"rollouts": self.rollouts(request.query.get("model", ""))})
+            rows = self.rollouts(request.query.get("model", ""))
+            if self._questions is not None:
+                await add_verdicts(rows, self._questions)
+            return answer({"rollouts": rows})
 
         return [PageRoute("viewer", web.get("/1/rollouts", open_to_members(show)))]
 
 
+async def add_verdicts(rollouts: list[Json], questions: SiteQuestions) -> None:
+    """Replace each stage ``withheld`` by what that site tells this one, which depends on the samples' residency."""
+    withheld: dict[str, dict[str, Json]] = {}
+    for rollout in rollouts:
+        for site in (site for wave in rollout["waves"] for site in wave if site["stage"] == "withheld"):
+            withheld.setdefault(site["name"], {})[f"{rollout['model']}:{rollout['version']}"] = site
+
+    async def heard(name: str, stages: Json | AtollError) -> None:
+        for version, site in withheld[name].items():
+            if isinstance(stages, dict) and stages.get(version) in OUTSIDE_WAVES.values():
+                site["stage"] = stages[version]
+
+    with suppress(TimeoutError):
+        async with asyncio.timeout(ASKING_S_MAX):
+            await ask_sites(withheld, lambda name: questions.ask(name, VERDICTS_QUESTION, b"{}"), heard, ASKED_AT_ONCE)
+
+
 def _compared(of: RolloutProgress) -> Json:
     """Name the stage of a site that is outside the waves because of ``better_on``."""
-    stage = "withheld" if of.is_withheld else _OUTSIDE_WAVES.get(of.comparison)
+    stage = "withheld" if of.is_withheld else OUTSIDE_WAVES.get(of.comparison)
     return _counts(of) | ({"stage": stage} if stage and of.stage is Stage.UNABLE else {})
 
 
