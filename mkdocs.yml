@@ -88,6 +88,7 @@ nav:
       - streams/sources.md
       - streams/models.md
       - streams/counts.md
+      - streams/web-ui.md
       - streams/sinks.md
       - streams/fleet.md
 

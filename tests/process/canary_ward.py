@@ -37,6 +37,8 @@ def answer(image: Image) -> str:
 RISK = "def answer(patient: str, age: float) -> str:\n    print(patient)\n    return {}"
 TEACHER = "def answer(patient: str, age: float) -> str:\n    raise ValueError(patient)"
 CODE = table("serving.code", allowed="signers", processes=1)
+CONSENT = table("snapshots", sources=["*"]) + table("remote_access", sites=["north"], sources=["*"], datasets=["*"])
+"""The hub is abroad, so the residency must overrule this."""
 FRAMES = table("datasets.frames", collect="shade", samples_per_day=1_000_000)
 
 
@@ -57,6 +59,7 @@ def ward(folder: Path, commit: str = "") -> Iterator[tuple[Watched, SmallModelSe
             CODE
             + FRAMES
             + table("alerts", after_s=0)
+            + CONSENT * (not commit)
             + table("upstreams.big", url=server.url)
             + table("sources.bed", url=site.folder / "bed", residency=["DE"])
             + table("datasets.visits", residency=["DE"], random_feedback=True, **visits)
@@ -200,5 +203,5 @@ def forget_and_move(cluster: Watched) -> dict[str, list[str]]:
     site.cli("site", "consent", "US")
     cluster.ask(hub, "site", "move", "south", "--jurisdiction", "US", "--yes")
     wait_for(lambda: site.get("/1/status")["jurisdiction"] == "US", 60, f"the move: {cluster.got[-1]}", [site])
-    pictures = [path.name for path in site.state_dir.glob("samples/**/*") if path.suffix in (".png", ".jpg")]
+    pictures = [path.name for path in site.state_dir.rglob("*") if path.suffix in (".png", ".jpg")]
     return left | {"move": files_with(MARK) + pictures}

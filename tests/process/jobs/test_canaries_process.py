@@ -208,9 +208,10 @@ def test_the_metrics_of_a_job_stay_within_its_residency() -> None:
 def search_ward(commit: str = "") -> tuple[dict, set[str], dict]:
     """Return the canaries that have left the ward, where its figures were seen abroad, and what it has not erased."""
     subjects = [
-        {"site": "south", "name": "south", "history": "visits"},
+        {"site": "south", "name": "south", "history": "visits", "stream": "falls", "source": "bed"},
         {"name": "shade", "model": "shade", "history": "frames"},
         {"name": "risk", "model": "risk", "jurisdiction": "US"},
+        {"name": "visits@south"},
     ]
     with scratch() as folder, ward(folder, commit) as (cluster, server):
         hub, site, neighbour = cluster.sites
@@ -221,7 +222,7 @@ def search_ward(commit: str = "") -> tuple[dict, set[str], dict]:
         at_home = cluster.answers(site, subjects, neighbour) + cluster.pages(neighbour, subjects)
         at_home += cluster.pages(site, subjects, is_viewer=True)
         told = {f"the question {name}" for name in ("streams", "learning", "history", "model-requests", "report")}
-        told |= set() if commit else {"the question counts"}
+        told |= set() if commit else {"the question counts", "the question latest-events"}
         assert told <= places_with_figures(at_home, warnings)
         cluster.got += cluster.answers(site, subjects) + cluster.answers(neighbour, subjects)
         for _ in range(2):  # some views only begin to ask the sites when they are read
