@@ -11,7 +11,7 @@ module imports neither numpy nor Pillow.
 import inspect
 import types
 import typing
-from collections.abc import Callable, Generator, Iterable, Iterator, Mapping
+from collections.abc import Callable, Generator, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
 from typing import Any, Literal, get_args, get_origin
 
@@ -31,6 +31,8 @@ OUTPUT = "output"
 """Name of the output, unless the function returns a ``TypedDict``."""
 LISTS = "lists"
 """The note with ``Kinds.lists``."""
+VALUE_TYPES = "value_types"
+"""The note that ``value_types_of`` reads."""
 LIST_LENGTH_MAX = 1000
 """The gateway converts a list in one go, and a form can hardly have more fields."""
 METADATA_BYTES_MAX = 65_536
@@ -106,6 +108,12 @@ def kinds_of(signature: Signature) -> Kinds:
         notes.get("streams") == "true",
         frozenset(map(str, lists if isinstance(lists, list) else ())),
     )
+
+
+def value_types_of(signature: Signature) -> dict[str, str]:
+    """Return the types of the JSON inputs that take plain values; ``float?[]`` stands for ``list[float | None]``."""
+    found = _parsed(dict(signature.notes).get(VALUE_TYPES))
+    return {name: str(written) for name, written in found.items()} if isinstance(found, dict) else {}
 
 
 def with_lists(signature: Signature) -> Signature:
@@ -188,6 +196,7 @@ def read_signature(answer: Callable[..., Any], name: str, version: str) -> CodeS
         notes["streams"] = "true"
     if optional:
         notes["optional"] = _json(optional)
+    notes |= _value_types_note(found.parameters[name] for name in kinds if kinds[name] == "json")
     signature = Signature(
         name, version, tuple(inputs), tuple(spec for spec, _ in outputs), notes=tuple(notes.items()), platform=PYTHON
     )
@@ -263,6 +272,20 @@ def _json_type(annotation: Any) -> type | None:
     plain = _plain(annotation)
     plain = dict if typing.is_typeddict(plain) else get_origin(plain) or plain
     return next((one for one in (bool, int, float, list, dict) if one is plain), None)
+
+
+def _value_types_note(parameters: Iterable[inspect.Parameter]) -> dict[str, str]:
+    found = {parameter.name: written for parameter in parameters if (written := _value_type(parameter.annotation))}
+    return {VALUE_TYPES: _json(found)} if found else {}
+
+
+def _value_type(annotation: Any) -> str:
+    """Return the annotation as ``value_types_of`` does; empty unless it is a plain value, or lists of them."""
+    plain = _plain(annotation)
+    if get_origin(plain) in (list, Sequence) and get_args(plain):
+        return (item := _value_type(get_args(plain)[0])) and f"{item}[]"
+    name = next((kind.__name__ for kind in (bool, int, float, str) if kind is plain), "")
+    return name and name + "?" * (types.NoneType in get_args(annotation))
 
 
 def _shape(dimensions: Any) -> tuple[int, ...] | None:

@@ -1,9 +1,9 @@
-"""Makes the request for a frame or a window of readings from a model's metadata alone.
+"""Makes the request for a frame from a model's metadata alone.
 
 A model that takes an image file gets a PPM, which is a short header before the frame's own bytes.
 """
 
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass, replace
 from typing import Any, Final
 
@@ -17,8 +17,6 @@ from agent.serving.model_signature import FREE, PYTHON, Signature, TensorSpec
 from agent.serving.named.model_names import IMAGE, names_of
 from agent.serving.named.rows import RowReader
 from agent.serving.onnx.ultralytics_signature import picture_signature
-from agent.serving.plain_input_conversion import infer_request
-from agent.serving.plain_output_conversion import JSON
 from agent.serving.python_function_signature import kinds_of
 from agent.streams.answers import SCORE_FLOOR, Result, answer_in, class_names, read_answer, read_outputs, scaled
 
@@ -91,40 +89,6 @@ def frame_request(signature: Signature, pixels: NDArray[np.uint8]) -> ModelReque
     return ModelRequest(signature, [size.to_bytes(4, "little"), *file], _header(signature, inputs))
 
 
-def window_request(signature: Signature, rows: Sequence[Mapping[str, Any]], fields: Sequence[str] = ()) -> ModelRequest:
-    """Return the request for readings, the oldest first; ``fields`` choose and order their keys.
-
-    Raises:
-        UsageError: the readings do not fit the model.
-    """
-    rows = [only_fields(row, fields) for row in rows]
-    if (names := names_of(signature)) is not None and names.columns:
-        knows = RowReader(names).knows
-        rows = [{name: value for name, value in row.items() if knows(name)} for row in rows]
-        return ModelRequest(
-            signature, [orjson.dumps(rows if len(rows) > 1 else rows[0])], content_type=JSON, scale=None
-        )
-    required, kinds, given = _required(signature), kinds_of(signature).inputs, {}
-    optional = kinds_of(signature).optional
-    named = [one for one in signature.inputs if one.name not in optional or all(one.name in row for row in rows)]
-    is_field = len(required) > 1 or (bool(named) and all(one.name in rows[0] for one in named))
-    for spec in named if is_field else required:
-        if kinds[spec.name] == "tensor":
-            given[spec.name] = _window_tensor(signature, spec, rows, [spec.name] if is_field else fields)
-        elif is_field:
-            values = [_field(row, spec.name) for row in rows]
-            given[spec.name] = values if len(rows) > 1 else values[0]
-        else:
-            given[spec.name] = rows
-    body, json_bytes = infer_request(orjson.dumps(given), JSON, signature)
-    return ModelRequest(signature, [body[json_bytes:]], body[:json_bytes], scale=None)
-
-
-def only_fields(row: Mapping[str, Any], fields: Sequence[str]) -> dict[str, Any]:
-    """Return these fields of a reading, or all if none is named; raises ``UsageError`` if one is missing."""
-    return {name: _field(row, name) for name in fields} if fields else dict(row)
-
-
 def _required(signature: Signature) -> list[TensorSpec]:
     optional = kinds_of(signature).optional
     return [one for one in signature.inputs if one.name not in optional] or [*signature.inputs[:1]]
@@ -176,39 +140,3 @@ def _pixel_tensor(
         pixels = np.atleast_3d(np.asarray(image.convert("L") if channels == 1 else image))
     tensor = np.ascontiguousarray(pixels.transpose(order))
     return tensor[None] if batch else tensor, (own_width / width, own_height / height)
-
-
-def _field(row: Mapping[str, Any], name: str) -> Any:
-    """Return a reading's value; a name with dots leads into nested objects."""
-    value: Any = row
-    for key in [name] if name in row else name.split("."):
-        if not isinstance(value, Mapping) or key not in value:
-            raise UsageError(
-                f"a reading has no field {name!r}", mend="check the stream's `fields` and the source's topic"
-            )
-        value = value[key]
-    return value
-
-
-def _window_tensor(
-    signature: Signature, spec: TensorSpec, rows: Sequence[Mapping[str, Any]], fields: Sequence[str]
-) -> Any:
-    """Return the readings as nested lists in the first layout that fits the input."""
-    if not fields and len(rows[0]) != 1:
-        raise UsageError(
-            f"model {signature.name!r} does not name the fields that it takes, and a reading has {len(rows[0])}",
-            mend="list them in the stream's `fields`, in the model's order",
-        )
-    table = np.array([[_field(row, name) for name in fields or rows[0]] for row in rows], object).reshape(len(rows), -1)
-    if signature.platform == PYTHON and spec.shape == (FREE,):
-        return (table if table.shape[1] > 1 else table.ravel()).tolist()
-    for one in (table, table[None], table.reshape(1, -1), table.T[None], table.ravel()):
-        if one.ndim == len(spec.shape) and all(
-            want in (FREE, got) for want, got in zip(spec.shape, one.shape, strict=True)
-        ):
-            return one.tolist()
-    raise UsageError(
-        f"a window of {len(rows)} readings with {table.shape[1]} values each does not fit model {signature.name!r}",
-        why=f"it takes {list(spec.shape)}",
-        mend="change the stream's `window` or `fields`",
-    )

@@ -2,7 +2,7 @@
 
 import hashlib
 from dataclasses import dataclass, field
-from typing import Final, Literal
+from typing import Any, Final, Literal
 from urllib.parse import urlsplit
 
 from agent.foundation.errors import ConfigError, UsageError
@@ -43,6 +43,8 @@ class SourceSpec:
     url_file: str = ""
     silent_after_s: float = 600.0
     """How long sensors may send nothing."""
+    mapping: dict[str, Any] = field(default_factory=dict, hash=False)
+    """The settings that turn sensors' messages into rows."""
     expected_devices: tuple[str, ...] = ()
     client_id: str = ""
     certificate_file: str = ""

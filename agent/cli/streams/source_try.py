@@ -4,17 +4,21 @@ import argparse
 import base64
 import json
 from dataclasses import asdict
+from datetime import datetime
 from pathlib import Path
-from typing import Final
+from typing import Any, Final
 
-from agent.cli.shared.config_lookup import effective_settings
+from agent.cli.shared.catalog_document_submission import find_bodies
+from agent.cli.shared.config_lookup import admin_client, effective_settings
 from agent.cli.shared.output import clean, print_json
 from agent.cli.shared.text_files import unwritable
 from agent.config.drawn_shapes import DrawnShapes
 from agent.drivers.system.python_command import module_command
 from agent.drivers.system.short_process import run_process
-from agent.foundation.errors import NotFound, UsageError
+from agent.foundation.errors import AtollError, NotFound, UsageError
+from agent.wire.documents.stream import Stream
 
+MESSAGE_CHARS_SHOWN: Final = 1000
 START_S_MAX: Final = 120.0
 """For starting the processes and waiting for the first frame."""
 
@@ -33,14 +37,21 @@ def try_source(args: argparse.Namespace) -> int:
     if path.suffix.lower() not in (".jpg", ".jpeg") or (part.path and part.path.resolve() == path.resolve()):
         raise UsageError(f"the frame cannot be saved as {path}", mend="give --out another name that ends in .jpg")
     spec = part.spec(args.name, is_gated=False)
-    asked = json.dumps({"spec": asdict(spec), "seconds": seconds, "lines": part.lines, "zones": part.zones})
+    access = {"socket": str(settings.calls_socket), "residency": part.residency}
+    streams = [asdict(stream) | access for stream in _applied_streams(args) if stream.reads(args.name)]
+    asked = json.dumps(
+        {"spec": asdict(spec), "seconds": seconds, "lines": part.lines, "zones": part.zones, "streams": streams}
+    )
     command = module_command("agent.workers.streams.sources.trial")
     outcome = run_process(command, START_S_MAX + 2 * seconds, stdin=asked.encode())
     if outcome.failure:
         raise UsageError(f"source {args.name} could not be tried", why=outcome.reason)
     found = {"source": args.name, **json.loads(outcome.output)}
     if fault := found.get("fault"):
-        raise UsageError(f"source {args.name} does not work", why=clean(fault["evidence"]), mend=clean(fault["remedy"]))
+        last = f"; the last message is {found['message']:.{MESSAGE_CHARS_SHOWN}}" if found.get("message") else ""
+        raise UsageError(
+            f"source {args.name} does not work", why=clean(fault["evidence"] + last), mend=clean(fault["remedy"])
+        )
     if jpeg := found.pop("jpeg", None):
         try:
             path.write_bytes(base64.b64decode(jpeg))
@@ -57,5 +68,28 @@ def try_source(args: argparse.Namespace) -> int:
     else:
         print(f"rate     {found['rate_per_s']:g} readings a second; {found['damaged']} not JSON")
         print(f"topic    {clean(found['topic'])}")
-        print(f"reading  {clean(json.dumps(found['reading'], ensure_ascii=False))}")
+        _print_readings(found)
     return 0
+
+
+def _applied_streams(args: argparse.Namespace) -> list[Stream]:
+    try:
+        return find_bodies(admin_client(args), Stream, "stream")
+    except AtollError:  # the agent need not run
+        return []
+
+
+def _print_readings(found: dict[str, Any]) -> None:
+    for device, problem in found["clock_problems"].items():
+        print(clean(f"time     {device}: {problem}"))
+    _print_rows("rows", found["rows"])
+    for stream in found["streams"]:
+        outcome = stream["problem"] or f"model {stream['model']} gets"
+        _print_rows(f"stream {stream['stream']}: {outcome}", stream["rows"])
+
+
+def _print_rows(title: str, rows: list[dict[str, Any]]) -> None:
+    print(clean(title))
+    for row in rows:
+        values = json.dumps(row["values"], ensure_ascii=False) if "values" in row else f"left out: {row['left_out']}"
+        print(" ", f"{datetime.fromtimestamp(row['at']).astimezone():%F %T}", clean(row["device"]), clean(values))

@@ -13,7 +13,8 @@ WINDOWS_MAX = 14
 _IS_WINDOW = Matches(WINDOW, 'it must be like "02:00-05:00", "Mon-Fri 22:00-05:00" or "Sat,Sun 00:00-24:00"')
 
 
-def _is_time_zone(name: str) -> str | None:
+def is_time_zone(name: str) -> str | None:
+    """Say what is wrong with the name of a time zone; None if nothing is."""
     try:
         if name:
             ZoneInfo(name)
@@ -31,7 +32,7 @@ class MaintenancePart:
     )
     """Hours in which a restart may begin, such as `["Mon-Fri 22:00-05:00", "Sun 00:00-24:00"]`. Empty: at any time."""
 
-    time_zone: Annotated[str, LengthLimit(64), _is_time_zone] = setting("", ANY_ADMIN, is_live=True)
+    time_zone: Annotated[str, LengthLimit(64), is_time_zone] = setting("", ANY_ADMIN, is_live=True)
     """Time zone of the windows, of `membership.transfers` and of the counts of streams, such as `Europe/Berlin`.
     Empty: the machine's."""
 

@@ -11,7 +11,9 @@ from typing import Annotated, Any
 from urllib.parse import urlsplit
 
 from agent.config.field_validators import IS_JURISDICTION, IS_NAME, absolute_path, is_host
+from agent.config.sections.maintenance import is_time_zone
 from agent.config.sections.pasted_secrets import token_in_camera_url, token_in_url
+from agent.config.sections.sensor_fields import FIELDS_MAX, MAPPING_KEYS, TOPIC_FILTER, message_path, sensor_fields
 from agent.config.sections.strictness import is_turned_off
 from agent.foundation.setting_declaration import DELEGATED, FILE_ONLY, setting
 from agent.foundation.toml_reading import Between, Each, LengthLimit, Problem
@@ -29,7 +31,6 @@ ASPECT_RATIO_MAX = 10
 """Wider than any panoramic camera."""
 SOURCE_SCHEMES = ("rtsp", "rtsps", "http", "https", "mqtt", "mqtts")
 SINK_SCHEMES = ("mqtt", "mqtts", "http", "https")
-_TOPIC_FILTER = re.compile(r"(?=.)((\+|[^+#/]*)/)*([+#]|[^+#/]*)")
 
 
 def _address_problem(text: str, schemes: tuple[str, ...], otherwise: str = "") -> str | None:
@@ -47,7 +48,7 @@ def _address_problem(text: str, schemes: tuple[str, ...], otherwise: str = "") -
 def _source_url(text: str) -> str | None:
     if text.startswith("/") and "\0" not in text:
         return absolute_path(Path(text))
-    if text.startswith(("mqtt://", "mqtts://")) and not _TOPIC_FILTER.fullmatch(topic_of(text)):
+    if text.startswith(("mqtt://", "mqtts://")) and not TOPIC_FILTER.fullmatch(topic_of(text)):
         return "must end with a topic, in which + stands for one whole level and a final # for all further ones"
     return _address_problem(text, SOURCE_SCHEMES, "an absolute path, or ") if text else None
 
@@ -186,6 +187,25 @@ class SourcePart:
     """Jurisdictions in which other sites may analyse its frames or readings, such as `["DE"]`. Empty: they never leave
     this site."""
 
+    fields: Annotated[dict[str, Any], LengthLimit(FIELDS_MAX), sensor_fields] = setting({}, DELEGATED, is_private=True)
+    """The values of a sensor's row, by their paths in a message (JMESPath): `{ watts = "ENERGY.Power" }`. A table in
+    place of a path has `path`, `topic`, `scale` and `on_change`. Empty: each message is a row."""
+
+    device: Annotated[str, message_path] = setting("", DELEGATED)
+    """Path of the device's key in a message, or a level of the topic such as `topic[1]`. Empty: the topic."""
+
+    time: Annotated[str, message_path] = setting("", DELEGATED)
+    """Path of the device's own time in a message. Empty: a reading's time is its arrival."""
+
+    time_zone: Annotated[str, LengthLimit(64), is_time_zone] = setting("", DELEGATED)
+    """Time zone of devices whose `time` has none, such as `Europe/Berlin`."""
+
+    rows: Annotated[str, message_path] = setting("", DELEGATED)
+    """Path of the list in a message that holds several readings, such as `metrics`."""
+
+    stale_after_s: Annotated[float | None, Between(0, 366 * 86_400)] = setting(None, DELEGATED, example=60.0)
+    """Seconds for which a field's last value may fill a gap or a joined row. Unset: `silent_after_s`."""
+
     silent_after_s: Annotated[float, Between(1, 366 * 86_400)] = setting(600.0, DELEGATED)
     """Seconds without a reading after which an MQTT topic, or one of its devices, is reported as silent."""
 
@@ -207,6 +227,8 @@ class SourcePart:
         """Return what opens this source; ``more``: the fields that a stream decides."""
         more |= {"client_id": self.client_id.replace("{site}", site), "expected_devices": self.expected_devices}
         more["framing"] = self.framing
+        mapping = {key: value for key in MAPPING_KEYS if (value := getattr(self, key)) is not None}
+        more["mapping"] = {"stale_after_s": self.silent_after_s} | mapping
         files = {
             key: str(getattr(self, key) or "")
             for key in ("url_file", "password_file", "ca_file", "certificate_file", "key_file")
@@ -296,8 +318,8 @@ def problems_of_brokers(sources: Mapping[str, SourcePart], sinks: Mapping[str, S
         for name, part in parts.items():
             table = f"{section}.{name}"
             if part.url and not part.url.lower().startswith("mqtt"):
-                for key in ("client_id", own_key):
-                    if getattr(part, key):
+                for key in ("client_id", own_key, *MAPPING_KEYS):
+                    if getattr(part, key, None):
                         yield Problem((section, name, key), f"{table}.{key} is only for MQTT brokers")
             elif part.client_id:
                 owner = owners.setdefault((part.url_file or urlsplit(part.url).netloc, part.client_id), table)

@@ -108,6 +108,15 @@ def _listed(names: list[str]) -> str:
     return ", ".join(map(repr, names[:NAMES_SHOWN])) + more
 
 
+def fits_column(column: Column, value: Any) -> bool:
+    """Whether a request may have this value in the column."""
+    try:
+        _cell(column, value)
+    except UsageError:
+        return False
+    return True
+
+
 def _cell(column: Column, given: Any) -> Cell | bytes:
     if column.type == IMAGE:
         return _image(column, given)

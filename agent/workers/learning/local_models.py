@@ -19,8 +19,9 @@ from agent.serving.plain_input_conversion import infer_request
 from agent.serving.plain_output_conversion import JSON
 from agent.serving.python_function_signature import kinds_of
 from agent.streams.answers import Result
-from agent.streams.model_requests import ModelRequest, frame_request, window_request
+from agent.streams.model_requests import ModelRequest, frame_request
 from agent.streams.predictions import read_prediction
+from agent.streams.window_requests import window_request
 from agent.wire.internal.calls import Caller
 from agent.wire.internal.learning_messages import TappedRequest
 from agent.workers.learning.observations import Input, read_observations
@@ -125,9 +126,10 @@ def _request(signature: Signature, given: Input) -> ModelRequest:
     if names is not None and names.columns:
         if len(texts) == 1 and [one.type for one in names.columns] == [TEXT]:
             given = {names.columns[0].name: texts[0]}
-    elif tensors := _tensors(signature, given):
+        return window_request(signature, [given])  # by name, even if there is only one column
+    if tensors := _tensors(signature, given):
         return _plain_request(signature, tensors)
-    elif is_text or "tensor" not in kinds.values():
+    if is_text or "tensor" not in kinds.values():
         named = {name: value for name, value in given.items() if name in kinds}
         return _plain_request(signature, named or (texts[0] if is_text else given))
     return window_request(signature, [given], [*given])

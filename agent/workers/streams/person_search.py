@@ -9,7 +9,7 @@ from agent.bundles.cell_values import plain
 from agent.bundles.column_kinds import column_name
 from agent.learning.persons import compared_key, written_key
 
-_SEARCHED: Final = ("topic", "file", "answer", "previous", "class")
+_SEARCHED: Final = ("topic", "device", "file", "answer", "previous", "class")
 """The parts of an event that come from its input."""
 
 

@@ -31,6 +31,10 @@ class StreamModel:
             self._signature = signature_of_metadata((await self._client.metadata(self.name, caller)).body)
         return self._signature
 
+    def forget_signature(self) -> None:
+        """Have the next call ask for it again."""
+        self._signature = None
+
     async def ask(self, caller: Caller, request_for: Callable[[Signature], ModelRequest]) -> tuple[Result, Answer]:
         """Return the model's result. A failed request is made once more, as a new version may take other inputs.
 

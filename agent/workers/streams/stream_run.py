@@ -5,7 +5,6 @@ files and readings wait for it, and a camera's frames are dropped.
 """
 
 import asyncio
-import math
 from collections import Counter, deque
 from collections.abc import Callable
 from dataclasses import asdict, replace
@@ -23,15 +22,16 @@ from agent.serving.fair_queue import APPLICATION_CHARS_MAX
 from agent.serving.model_signature import Signature
 from agent.streams.answers import Result
 from agent.streams.events import Changes, Event, EventMachine, Tracks, event_machine
-from agent.streams.model_requests import ModelRequest, frame_request, only_fields, window_request
+from agent.streams.model_requests import ModelRequest, frame_request
 from agent.streams.motion_gate import LOOK_EVERY_S
 from agent.streams.source_spec import SourceSpec, finished_files_name
-from agent.streams.windows import Windows
+from agent.streams.window_requests import window_request
 from agent.wire.documents.stream import Stream
 from agent.wire.internal.calls import Caller
 from agent.wire.internal.stream_messages import RunState, RunStatus, StreamProblem
 from agent.workers.streams.pictures import Pictures
-from agent.workers.streams.sinks.delivery import LOSS_SHOWN_S, Delivery
+from agent.workers.streams.sensor_windows import ERROR_CHARS_MAX, SEE_LIST, SensorWindows
+from agent.workers.streams.sinks.delivery import Delivery
 from agent.workers.streams.sources.opening import open_source
 from agent.workers.streams.sources.source import Frame, Reading, Source
 from agent.workers.streams.stream_model import UNAVAILABLE, InputRejected, StreamModel
@@ -42,7 +42,6 @@ RECENT_S: Final = 20.0
 """The time over which rate and lag are measured: two looks at a still scene."""
 RECENT_MAX: Final = 50
 """The most inputs over which they are measured."""
-ERROR_CHARS_MAX: Final = 600
 
 
 def source_spec(stream: str, source: str, settings: SiteSettings) -> SourceSpec:
@@ -50,9 +49,6 @@ def source_spec(stream: str, source: str, settings: SiteSettings) -> SourceSpec:
     part = settings.sources[source]
     state_file = settings.streams_dir / finished_files_name(stream, source, part.url)
     return part.spec(source, settings.site.name or "", state_file=str(state_file))
-
-
-_SEE_LIST = "`atoll stream list` at that site shows the error"
 
 
 class StreamRun:
@@ -69,12 +65,12 @@ class StreamRun:
         self.totals: TotalsWriter | None = None
         self._still_before = 0
         self._model = StreamModel(client, stream.model, stream.answer_field)
-        self._machine, self._windows = _machine(stream, part), Windows(stream.window, stream.every)
+        self._machine, self._sensors = _machine(stream, part), SensorWindows(stream, spec)
         self._fps, self._may_run = stream.fps, asyncio.Event()
         self._counts: Counter[str] = Counter()
         self._recent: deque[tuple[float, float]] = deque(maxlen=RECENT_MAX)
         """When inputs were done, and their lag."""
-        self._began_at, self._window_lost_at = monotonic_s(), -math.inf
+        self._began_at = monotonic_s()
         self._version = self._served_by = ""
         self._problem: StreamProblem | None = None
 
@@ -85,7 +81,7 @@ class StreamRun:
         elif _event_terms(stream, part) != _event_terms(self._stream, self._part):
             self._machine = _machine(stream, part)
         if any(getattr(stream, key) != getattr(self._stream, key) for key in ("window", "every", "fields")):
-            self._windows, self._window_lost_at = Windows(stream.window, stream.every), -math.inf
+            self._sensors = SensorWindows(stream, self.spec)
         if (stream.model, stream.answer_field) != (self._model.name, self._model.field):
             self._model = StreamModel(self._client, stream.model, stream.answer_field)
             self._version, self._problem = "", None
@@ -129,10 +125,8 @@ class StreamRun:
         if source is not None and (fault := source.fault) is not None:
             evidence = f"source {self.spec.name} fails: {fault.evidence}"
             problems.insert(0, StreamProblem("stream-source", evidence, fault.remedy))
-        if now - self._window_lost_at < LOSS_SHOWN_S:
-            evidence = f"stream {self._stream.name} drops readings of {self.spec.name}: its windows exceed their limit"
-            problems.append(StreamProblem("stream-limit", evidence, "lower window, set fields, or narrow the topic"))
         problems += self.totals.problems((self._stream.name, self.spec.name)) if self.totals else []
+        problems += self._sensors.problems(now)
         has_begun = counts["received"] or (source is not None and source.is_queued)  # a folder may stay empty for days
         state: RunState = "failing" if problems else "running" if has_begun else "starting"
         since = max(now - RECENT_S, self._recent[0][0] if len(self._recent) == RECENT_MAX else self._began_at)
@@ -164,8 +158,8 @@ class StreamRun:
     async def _take(self, item: Frame | Reading, *, must_wait: bool) -> None:
         if isinstance(item, Frame):
             request_for = partial(frame_request, pixels=item.pixels)
-        elif (rows := self._window_with(item)) is not None:
-            request_for = partial(window_request, rows=rows, fields=self._stream.fields)
+        elif (rows := await self._window_with(item)) is not None:
+            request_for = partial(window_request, rows=rows, fields=self._sensors.gaps.fields)
         else:
             return
         while await self._may_run.wait():
@@ -176,6 +170,8 @@ class StreamRun:
                 lasting = UNAVAILABLE if isinstance(item, Reading) else (AtollError, ImportError)
                 if isinstance(error, InputRejected) or not isinstance(error, lasting):
                     self._problem = self._input_problem(error)
+                    if isinstance(item, Reading):
+                        self._sensors.windows.drop_gaps(item.device or item.topic)
                     break
                 self._problem = self._model_problem(error, may_quote=isinstance(error, UNAVAILABLE))
                 await asyncio.sleep(RETRY_S)
@@ -186,18 +182,21 @@ class StreamRun:
                 return
         self._counts["failed"] += 1
 
-    def _window_with(self, reading: Reading) -> list[dict[str, Any]] | None:
+    async def _window_with(self, reading: Reading) -> list[dict[str, Any]] | None:
         """Return the window that is now due. A wrong reading stays out, because it would spoil many windows."""
-        lost = self._windows.lost
-        try:
-            rows = self._windows.add(only_fields(reading.values, self._stream.fields), reading.topic)
-        except AtollError as error:
-            self._problem = self._input_problem(error)
-            self._counts["failed"] += 1
-            return None
-        if self._windows.lost > lost:
-            self._window_lost_at = monotonic_s()
-        return rows
+        while await self._may_run.wait():
+            try:
+                signature = await self._model.signature(self._caller())
+            except AtollError:
+                await self._await_model()
+                continue
+            try:
+                return self._sensors.add(signature, reading, monotonic_s())
+            except AtollError:
+                self._model.forget_signature()  # a new version may take such readings
+                break
+        self._counts["failed"] += 1
+        return None
 
     async def _analyse(self, item: Frame | Reading, request_for: Callable[[Signature], ModelRequest]) -> None:
         model, caller = self._model, self._caller(moved=isinstance(item, Frame) and item.has_motion)
@@ -210,7 +209,9 @@ class StreamRun:
         }
         if isinstance(item, Reading):
             about["topic"] = item.topic
-            events = self._machine.step(result, item.at, key=item.topic)
+            if item.device not in ("", item.topic):
+                about["device"] = item.device
+            events = self._machine.step(result, item.at, key=item.device or item.topic)
         else:
             if item.file:
                 about["file"], self._machine.frames_min = item.file, 1
@@ -258,14 +259,14 @@ class StreamRun:
             remedy += "" if self._part.residency else "; other sites get only inputs whose source has a residency label"
         evidence, why = f"stream {self._stream.name} cannot use its model", why[:ERROR_CHARS_MAX]
         if may_quote:  # a model's server may have written it
-            return StreamProblem("stream-model", evidence, remedy or _SEE_LIST, "; ".join(filter(None, (why, remedy))))
+            return StreamProblem("stream-model", evidence, remedy or SEE_LIST, "; ".join(filter(None, (why, remedy))))
         return StreamProblem("stream-model", f"{evidence}: {why}", remedy)
 
     def _input_problem(self, error: Exception) -> StreamProblem:
         return StreamProblem(
             "stream-input",
             f"stream {self._stream.name} fails on the input from {self.spec.name}",
-            _SEE_LIST,
+            SEE_LIST,
             private=(str(error) if isinstance(error, AtollError) else repr(error))[:ERROR_CHARS_MAX],
         )
 

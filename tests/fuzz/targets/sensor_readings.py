@@ -1,13 +1,12 @@
 """MQTT messages, one a line, up to the request for a model. The first byte chooses the model and the fields."""
 
-from paho.mqtt.client import MQTTMessage
-
 from agent.foundation.errors import UsageError
 from agent.serving.datatypes import DATATYPES
 from agent.serving.model_signature import FREE, PYTHON, Signature, TensorSpec
-from agent.streams.model_requests import only_fields, window_request
+from agent.streams.sensor_gaps import GapFiller
+from agent.streams.sensor_rows import RowMapper
+from agent.streams.window_requests import window_request
 from agent.streams.windows import Windows
-from agent.workers.streams.sources.sensors import _reading
 from tests.fuzz.mutations import mutate_text
 
 REFUSALS = (UsageError,)
@@ -24,7 +23,9 @@ STREAMS = (
     (model("ab", "INT32", (FREE, FREE)), (), b'{"a": [1, 2], "b": 3}'),
     (model("x", "FP64", (FREE,), platform=PYTHON), (), b"[[21.5, 1], [2, 3]]"),
     (model("x", "BYTES", (1,), platform=PYTHON, notes=(("inputs", '{"x": "json"}'),)), (), b'{"a": "on"}'),
+    (model("x", "FP32", (FREE, 2)), ("a", "b"), b'{"r": [{"a": [1], "b": "ON", "c": nan, "t": "2026-01-01T10:00"}]}'),
 )
+MAPPING = {"fields": {"a": "avg(a)", "b": {"path": "b", "scale": 2}}, "time": "t", "rows": "r", "time_zone": "CET"}
 
 
 def seeds():
@@ -33,7 +34,13 @@ def seeds():
 
 def run(data, _folder):
     signature, fields, _ = STREAMS[sum(data[:1]) % len(STREAMS)]
-    windows, message = Windows(2, 1), MQTTMessage(topic=b"sensor")
-    for message.payload in data[1:].split(b"\n", 4):
-        if (reading := _reading(message)) and (rows := windows.add(only_fields(reading.values, fields))):
-            window_request(signature, rows, fields)
+    mapping = MAPPING if fields == ("a", "b") else {}
+    mapper, gaps, windows = RowMapper("s", "sensor", mapping), GapFiller(fields, mapping), Windows(2, 1)
+    for second, payload in enumerate(data[1:].split(b"\n", 4)):
+        try:
+            outcome = mapper.take("sensor", payload, second, 2e9)
+        except ValueError:
+            continue
+        for row in outcome.rows:
+            if rows := windows.add(gaps.row(signature, row.values, row.device, second)):
+                window_request(signature, rows, fields)

@@ -173,6 +173,28 @@ def test_an_error_that_repeats_a_reading_is_shown_only_at_its_site(sites, sensor
     send_until(plant, sensors, "checked", lambda row: row["events"] and row["state"] == "running")
 
 
+@pytest.mark.usefixtures("configure")
+def test_joined_topics_reach_the_model_with_their_device_and_time_as_source_try_shows(plant, sensors, broker):
+    fields = 'fields = { watts = "ENERGY.Power", on = { topic = "stat/+/POWER", on_change = true } }\n'
+    source = table("sources.ovens", url=sensors.url("tele/+/SENSOR"), time="Time") + fields
+    plant.config.write_text(plant.config.read_text() + source)
+    plant.cli("reload")
+    received, times = broker.subscribe("baking"), itertools.count(1_700_000_000)
+    apply_stream(plant, "baking", source="ovens", model="double", sink="out", fields=["watts", "on"])
+
+    def is_done():
+        sensors.publish("stat/left/POWER", "ON")
+        sensors.publish("tele/left/SENSOR", json.dumps({"Time": next(times), "ENERGY": {"Power": "40"}}))
+        return trial.done() and received.events()
+
+    with ThreadPoolExecutor(1) as pool:
+        trial = pool.submit(plant.json, "source", "try", "ovens", "--for", "2s")
+        event = wait_for(is_done, 90, "an event and the trial", [plant])[0]
+    assert (event["device"], event["answer"]) == ("left", [[80, 2]])
+    assert event["at"] < next(times)
+    assert trial.result()["streams"][0]["rows"][-1]["values"] == {"x": [40, 1]}
+
+
 def test_a_public_sink_gets_audited_events_only_where_the_label_allows(plant, sensors, broker, configure):
     received = broker.subscribe("public")
     configure(["DE"], public=True, jurisdiction="US")

@@ -415,7 +415,7 @@ async def test_a_sensor_subscribes_again_after_every_connection(tmp_path):
             password.write_text(MediaMtx.PASSWORD)
             for turn in range(3):
                 await fails(source, "silent")
-                broker.publish("pumps/1", json.dumps({"flow": turn}), "on", "[" * 9999, "21.5")
+                broker.publish("pumps/1", json.dumps({"flow": turn}), "Online", "[" * 9999, "21.5")
                 readings = [(one.topic, one.values) for one in await take(source, 2)]
                 assert readings == [("pumps/1", {"flow": turn}), ("pumps/1", {"value": 21.5})]
                 broker.stop()

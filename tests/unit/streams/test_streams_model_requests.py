@@ -11,7 +11,8 @@ from agent.serving.model_signature import Signature, TensorSpec, signature_of_me
 from agent.serving.python_function_signature import read_signature
 from agent.serving.request import parse_request
 from agent.streams.answers import Detection
-from agent.streams.model_requests import frame_request, window_request
+from agent.streams.model_requests import frame_request
+from agent.streams.window_requests import window_request
 from agent.workers.python_models.function_model import FunctionModel
 from agent.workers.runtime.tensors import array_of, write_answer
 

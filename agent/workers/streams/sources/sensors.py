@@ -1,65 +1,82 @@
-"""Subscribes to an MQTT topic, and reads each message as JSON."""
+"""Subscribes to a source's MQTT topics, and delivers the rows that their messages make."""
 
-import contextlib
+import asyncio
+import math
 from typing import Final
 
 import orjson
 from paho.mqtt.client import MQTTMessage
 
-from agent.drivers.system.clock import monotonic_s
+from agent.drivers.system.clock import monotonic_s, wall_s
+from agent.streams.sensor_rows import Row, RowMapper
 from agent.streams.sink_addresses import topic_of
 from agent.streams.source_spec import Fault
 from agent.workers.streams.sources.source import Reading, Source
 from agent.workers.streams.sources.subscription import subscribe
 
-READING_BYTES_MAX: Final = 64 << 10
-"""Room for some thousand samples of a vibration sensor."""
-NESTING_MAX: Final = 100
-"""Levels of lists and objects. orjson reads more of them than it writes."""
 _NOT_JSON: Final = Fault(
     "unreadable",
     "the topic's messages are not JSON, nested too deep, or larger than 64 KiB",
     'publish readings like {"celsius": 21.5}',
 )
+_NO_FIELDS: Final = Fault(
+    "silent",
+    "messages arrive, but none has a new value of the source's fields and a device",
+    "compare `fields`, `device` and `rows` with the message that `atoll source try` shows",
+)
 
 
 async def read_sensors(source: Source, url: str) -> None:
     """Deliver the readings of one connection; raise ``SourceError`` when it ends."""
-    spec = source.spec
     source.is_queued, source.codec = True, "json"
-    silent = Fault(
-        "silent",
-        f"no reading has arrived for {spec.silent_after_s:g} s",
-        "check the sensor and the topic in url, or raise silent_after_s",
-    )
+    mapper = RowMapper(source.spec.name, topic_of(url), source.spec.mapping)
+    reader = _Reader(source, mapper)
+    try:
+        await subscribe(source.spec, url, mapper.topics, reader.take, reader.expect_reading)
+    finally:
+        reader.deliver(mapper.due(math.inf))
 
-    def take(message: MQTTMessage) -> None:
-        if message.retain:  # an old reading, which the broker repeats at each subscription
+
+class _Reader:
+    def __init__(self, source: Source, mapper: RowMapper) -> None:
+        self._source, self._mapper = source, mapper
+        self._timer: asyncio.TimerHandle | None = None
+
+    def expect_reading(self) -> None:
+        after_s = self._source.spec.silent_after_s
+        remedy = "check the sensor and the topic in url, or raise silent_after_s"
+        self._source.set_fault(Fault("silent", f"no reading has arrived for {after_s:g} s", remedy), after_s)
+
+    def take(self, message: MQTTMessage) -> None:
+        source, is_retained = self._source, message.retain
+        try:
+            outcome = self._mapper.take(
+                message.topic, message.payload, monotonic_s(), wall_s(), is_retained=is_retained
+            )
+        except ValueError:
+            outcome = None
+        else:
+            self.deliver(outcome.rows)
+        if is_retained or not message.payload:  # an empty message only deletes a retained one
             return
         source.counts.received += 1
-        if reading := _reading(message):
-            source.heard(reading.topic)
-            source.put(reading, len(message.payload) + len(reading.topic))
-            source.set_fault(silent, spec.silent_after_s)
-        else:
-            source.counts.damaged += 1
-            if source.fault or source.counts.damaged == source.counts.received:
-                source.set_fault(_NOT_JSON)
+        source.counts.damaged += outcome is None
+        source.counts.skipped += outcome.skipped if outcome else 0
+        source.last_message = message.payload
+        if outcome and outcome.heard:
+            self.expect_reading()
+            for device in outcome.heard:
+                source.heard(device)
+        elif source.fault or source.counts.damaged == source.counts.received:
+            source.set_fault(_NO_FIELDS if outcome else _NOT_JSON)
 
-    await subscribe(spec, url, [topic_of(url)], take, lambda: source.set_fault(silent, spec.silent_after_s))
-
-
-def _reading(message: MQTTMessage) -> Reading | None:
-    if len(message.payload) <= READING_BYTES_MAX:
-        with contextlib.suppress(ValueError):
-            value, now = orjson.loads(message.payload), monotonic_s()
-            if not _is_too_deep(value):
-                return Reading(value if isinstance(value, dict) else {"value": value}, message.topic, now, now)
-    return None
-
-
-def _is_too_deep(value: object, levels: int = NESTING_MAX) -> bool:
-    if not isinstance(value, dict | list):
-        return False
-    inner = value.values() if isinstance(value, dict) else value
-    return not levels or any(_is_too_deep(one, levels - 1) for one in inner if isinstance(one, dict | list))
+    def deliver(self, rows: list[Row]) -> None:
+        for row in rows:
+            at = row.arrived_at
+            reading = Reading(row.values, row.topic, at, at, row.own_time, row.device, row.clock_problem)
+            self._source.put(reading, len(orjson.dumps(row.values)) + len(row.topic))
+        if self._timer:
+            self._timer.cancel()
+        if (wait_s := self._mapper.wake_at() - monotonic_s()) < math.inf:
+            loop = asyncio.get_running_loop()
+            self._timer = loop.call_later(wait_s, lambda: self.deliver(self._mapper.due(monotonic_s())))

@@ -51,7 +51,7 @@ class Frame:
 
 @dataclass(frozen=True, slots=True)
 class Reading:
-    """A message of a sensor."""
+    """A row of a sensor's values."""
 
     values: dict[str, Any]
     topic: str
@@ -60,6 +60,8 @@ class Reading:
     happened_at: float = 0.0
     """Unix time of the measurement. ``Source.put`` replaces 0 with the arrival."""
     device: str = ""
+    clock_problem: str = ""
+    """Why the device's own time is not used."""
 
 
 @dataclass(slots=True)
@@ -84,6 +86,8 @@ class Source:
         self.fit: Fit | None = None
         """What the model needs of a frame; None for the full picture."""
         self.newest: Frame | None = None
+        self.last_message = b""
+        """Of a sensor, as it has arrived."""
         self.is_queued = not spec.is_live
         """Whether everything waits for the consumer; otherwise only the newest frame does."""
         self._waiting: deque[tuple[Frame | Reading, int]] = deque()

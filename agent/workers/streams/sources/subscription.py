@@ -2,6 +2,7 @@
 
 import asyncio
 import contextlib
+import copy
 import threading
 from collections.abc import Callable, Sequence
 from concurrent.futures import ThreadPoolExecutor
@@ -14,6 +15,7 @@ from paho.mqtt.client import MQTTMessage
 from agent.drivers.network.mqtt_client import Broker, MqttSession
 from agent.foundation.errors import AtollError, Refused
 from agent.streams.source_spec import Fault, SourceError, SourceSpec
+from agent.streams.windows import DeviceTable
 from agent.workers.streams.sources.credentials import password_of
 
 _POLL_S: Final = 0.5
@@ -23,6 +25,8 @@ class _Connection:
     def __init__(self, broker: Broker, topics: Sequence[str]) -> None:
         self.listeners: list[tuple[Callable[[MQTTMessage], None], Callable[[], None]]] = []
         self.is_subscribed, self.must_stop = False, threading.Event()
+        self.latest: DeviceTable[MQTTMessage] = DeviceTable()
+        """Of each topic. A stream that starts later gets them as retained messages, which the broker sends once."""
         self._loop = asyncio.get_running_loop()
         thread = ThreadPoolExecutor(1)  # of its own, because it runs for months and the loop has only a few
         self.ended = self._loop.run_in_executor(thread, self._listen, broker, topics)
@@ -40,6 +44,8 @@ class _Connection:
                 session.poll(_POLL_S)
 
     def _received(self, message: MQTTMessage) -> None:
+        with contextlib.suppress(UnicodeError):
+            self.latest.put(message.topic, message, len(message.payload))
         for on_message, _ in self.listeners:
             on_message(message)
 
@@ -68,6 +74,9 @@ async def subscribe(
         connection = _connections[key] = _Connection(broker, topics)
     connection.listeners.append(listener)
     try:
+        for message in map(copy.copy, connection.latest.values()):
+            message.retain = True
+            on_message(message)
         if connection.is_subscribed:
             on_subscribed()
         await asyncio.shield(connection.ended)

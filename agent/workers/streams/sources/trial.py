@@ -5,6 +5,7 @@ import base64
 import contextlib
 import json
 import sys
+from collections import deque
 from collections.abc import Sequence
 from dataclasses import asdict, replace
 from typing import Any, Final
@@ -16,6 +17,7 @@ from agent.drivers.processes.blocking_channel import exit_with_parent
 from agent.drivers.system.clock import monotonic_s
 from agent.streams.source_spec import Fault, Framing, SourceSpec
 from agent.workers.streams.sources.opening import open_source
+from agent.workers.streams.sources.sensor_trial import ROWS_SHOWN, tried_rows
 from agent.workers.streams.sources.source import Frame, Reading, Source
 
 FIRST_S: Final = 35.0
@@ -23,16 +25,20 @@ FIRST_S: Final = 35.0
 Shapes = dict[str, list[list[float]]]
 
 
-async def _try(spec: SourceSpec, seconds: float, lines: Shapes, zones: Shapes) -> dict[str, Any]:
+async def _try(
+    spec: SourceSpec, seconds: float, lines: Shapes, zones: Shapes, streams: list[dict[str, Any]]
+) -> dict[str, Any]:
     async with open_source(spec) as source:
         item = await _first(source, max(FIRST_S, seconds))
         if isinstance(item, Fault):
-            return {"fault": asdict(item)}
+            return {"fault": asdict(item), "message": source.last_message.decode(errors="replace")}
+        readings = deque([item] if isinstance(item, Reading) else [], ROWS_SHOWN)
         began_at, cpu_s, received = monotonic_s(), _cpu_s(), source.counts.received
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(seconds):
                 while later := await source.next():
                     item = later
+                    readings += [item] if isinstance(item, Reading) else []
         if source.fault:
             return {"fault": asdict(source.fault)}
         taken_s = monotonic_s() - began_at
@@ -43,7 +49,7 @@ async def _try(spec: SourceSpec, seconds: float, lines: Shapes, zones: Shapes) -
             "damaged": source.counts.damaged,
         }
     if isinstance(item, Reading):
-        return found | {"topic": item.topic, "reading": item.values}
+        return found | {"topic": item.topic, "reading": item.values} | await tried_rows(spec, readings, streams)
     jpeg = base64.b64encode(with_shapes(item, lines, zones, spec.framing.motion_masks).jpeg()).decode()
     return found | {"width": item.pixels.shape[1], "height": item.pixels.shape[0], "jpeg": jpeg}
 

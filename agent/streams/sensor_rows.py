@@ -1,0 +1,242 @@
+"""Turns a source's messages into rows: named fields, a device and a time.
+
+A row is complete when each field has a new value. Otherwise it ends when a field arrives again, or after ``JOIN_S``,
+and the other fields keep their last values unless those are stale. So topics that are sent together make one row.
+"""
+
+import math
+import re
+from collections.abc import Mapping
+from dataclasses import dataclass, field
+from typing import Any, Final
+
+import orjson
+
+from agent.streams.sensor_values import ABSENT, MESSAGE_BYTES_MAX, is_gap, number_of, read_message, unix_time, value_at
+from agent.streams.windows import DeviceTable
+
+JOIN_S: Final = 1.0
+BATCH_BYTES_MAX: Final = 1 << 20
+"""Room for Telegraf's default of 1,000 metrics in a message."""
+DEVICE_CHARS_MAX: Final = 256
+CLOCK_RESET_S: Final = 30.0
+"""A device that sends only earlier times for so long has had its clock set back."""
+_UNKNOWN: Final = "\0"
+_SHARED: Final = ""
+"""Stands for the device of fields that belong to all devices."""
+
+
+@dataclass(frozen=True, slots=True)
+class SensorField:
+    """An entry of a source's ``fields``."""
+
+    path: str = "value"
+    topic: str = ""
+    scale: float | None = None
+    on_change: bool = False
+
+    def read(self, message: dict[str, Any]) -> Any:
+        """Return the value, None for a gap, or ``ABSENT``."""
+        return self._scaled(value_at(message, self.path))
+
+    def _scaled(self, value: Any) -> Any:
+        if self.scale is not None and isinstance(value, list):
+            return [*map(self._scaled, value)]
+        if self.scale is None or (number := number_of(value)) is None:
+            return None if is_gap(value) else value
+        return float(f"{number * self.scale:.15g}")  # 41 tenths are 4.1, and not 4.1000000000000005
+
+
+@dataclass(slots=True)
+class Row:
+    """What a device has measured. A gap is None, and a stale field is left out."""
+
+    values: dict[str, Any]
+    topic: str
+    device: str
+    arrived_at: float
+    """On the monotonic clock."""
+    own_time: float = 0.0
+    """Unix time by the device's clock; 0: unknown."""
+    clock_problem: str = ""
+
+    def seconds_after(self, other: "Row") -> float:
+        """Compare by the devices' times if both rows have one."""
+        has_times = self.own_time and other.own_time
+        return self.own_time - other.own_time if has_times else self.arrived_at - other.arrived_at
+
+
+@dataclass(slots=True)
+class _Latest:
+    """The newest message with a field."""
+
+    row: Row
+    checksum: int
+    size: int
+    late_since: float = math.inf
+
+
+@dataclass(slots=True)
+class Outcome:
+    """What one message has caused."""
+
+    rows: list[Row] = field(default_factory=list)
+    heard: list[str] = field(default_factory=list)
+    """The devices that have sent something new."""
+    skipped: int = 0
+    """Readings that were repeated or overtaken, or name no device."""
+
+
+def wildcard_levels(pattern: str, topic: str) -> list[str] | None:
+    """Return the levels that the wildcards stand for; None unless it covers the topic, or other pattern."""
+    wanted, levels = re.sub(r"^\$(share/[^/]+|queue)/", "", pattern).split("/"), topic.split("/")
+    rest: list[str] = []
+    if wanted[-1] == "#":
+        wanted.pop()
+        levels, rest = levels[: len(wanted)], levels[len(wanted) :]
+    pairs = [*zip(wanted, levels, strict=False)]
+    if len(wanted) != len(levels) or "#" in levels or any(want not in ("+", level) for want, level in pairs):
+        return None
+    return [level for want, level in pairs if want == "+"] + rest
+
+
+class RowMapper:
+    """The mapping of one source. ``settings`` are ``SourceSpec.mapping``, and ``topic`` is that of its address."""
+
+    def __init__(self, source: str, topic: str, settings: Mapping[str, Any]) -> None:
+        self._source, self._topic = source, topic
+        self._device, self._time, self._zone, self._batch = (
+            settings.get(key, "") for key in ("device", "time", "time_zone", "rows")
+        )
+        self._stale_after_s = settings.get("stale_after_s", math.inf)
+        self._fields = {
+            name: SensorField(**{"topic": topic} | (given if isinstance(given, dict) else {"path": given}))
+            for name, given in settings.get("fields", {}).items()
+        }
+        patterns = sorted({entry.topic for entry in self._fields.values()}) or [topic]
+        self._is_joined = len(patterns) > 1
+        self.topics = [
+            pattern
+            for pattern in patterns
+            if all(other == pattern or wildcard_levels(other, pattern) is None for other in patterns)
+        ]
+        """What to subscribe to. A broker may send a message once for each subscription that covers it."""
+        fixed = {name for name, entry in self._fields.items() if not {"+", "#"} & {*entry.topic}}
+        self._shared = fixed if len(fixed) < len(self._fields) else set()
+        level = re.fullmatch(r"topic\[(-?\d+)\]", self._device)
+        self._level = int(level[1]) if level else None
+        self._latest: DeviceTable[dict[str, _Latest]] = DeviceTable()
+        self._open: dict[str, Row] = {}
+        """The rows that wait for further fields, oldest first."""
+
+    def take(self, topic: str, payload: bytes, now: float, wall_s: float, *, is_retained: bool = False) -> Outcome:
+        """Read a message; raises ``ValueError`` if it is unreadable."""
+        bytes_max = BATCH_BYTES_MAX if self._batch else MESSAGE_BYTES_MAX
+        messages = [_as_object(read_message(payload, takes_text=bool(self._fields), bytes_max=bytes_max))]
+        if self._batch and isinstance(batch := value_at(messages[0], self._batch), list):
+            messages = [*map(_as_object, batch)]
+        parts = [(part, message) for message in messages for part in self._parts(topic, message, now, wall_s)]
+        outcome = Outcome(self.due(now))
+        for part, message in sorted(parts, key=lambda pair: pair[0].own_time):
+            checksum = hash(orjson.dumps(message)) if part.own_time else 0
+            if part.device == _UNKNOWN or self._is_outdated(part, checksum):
+                outcome.skipped += not is_retained
+            elif is_retained:  # the broker repeats it at each subscription, however old it is
+                part.arrived_at -= wall_s - part.own_time
+                self._remember(part, checksum)
+            elif part.device == _SHARED:
+                self._remember(part, checksum)
+            else:
+                outcome.heard.append(part.device)
+                outcome.rows += self._join(part, checksum)
+        return outcome
+
+    def wake_at(self) -> float:
+        """Return when ``due`` has the next row."""
+        return next((row.arrived_at + JOIN_S for row in self._open.values()), math.inf)
+
+    def due(self, now: float) -> list[Row]:
+        """Return the rows that have waited long enough."""
+        rows = []
+        while self._open and self.wake_at() <= now:
+            rows.append(self._close(next(iter(self._open))))
+        return rows
+
+    def _parts(self, topic: str, message: dict[str, Any], now: float, wall_s: float) -> list[Row]:
+        by_device = {} if self._fields else {self._device_of(topic, [], message): message}
+        needs_time = not self._is_joined
+        for name, entry in self._fields.items():
+            levels = wildcard_levels(entry.topic, topic)
+            if levels is not None and (value := entry.read(message)) is not ABSENT:
+                device = self._device_of(topic, levels, message)
+                is_in_payload = device != _UNKNOWN and self._device and self._level is None
+                by_device.setdefault(_SHARED if name in self._shared and not is_in_payload else device, {})[name] = (
+                    value
+                )
+                needs_time |= entry.topic == self._topic
+        own_time, problem = 0.0, ""
+        if self._time and ((written := value_at(message, self._time)) is not ABSENT or needs_time):
+            try:
+                own_time = unix_time(written, self._zone, wall_s)
+            except ValueError as error:
+                problem = str(error)
+        return [Row(values, topic, key, now, own_time, problem) for key, values in by_device.items()]
+
+    def _device_of(self, topic: str, levels: list[str], message: dict[str, Any]) -> str:
+        if not self._device:
+            return ("/".join(levels) or self._source) if self._is_joined else topic
+        if self._level is not None:
+            key = value_at({"topic": topic.split("/")}, self._device)
+        else:
+            key = value_at(message, self._device)
+        name = " ".join(str(key).split())
+        return name if isinstance(key, str | int) and 0 < len(name) <= DEVICE_CHARS_MAX else _UNKNOWN
+
+    def _names(self, part: Row) -> list[str]:
+        return [*part.values] if self._fields else [part.topic] * bool(self._time)
+
+    def _is_outdated(self, part: Row, checksum: int) -> bool:
+        known = self._latest.get(part.device) or {}
+        for name in self._names(part) if part.own_time else ():
+            if latest := known.get(name):
+                if checksum == latest.checksum:
+                    return True
+                if part.own_time < latest.row.own_time:
+                    latest.late_since = min(latest.late_since, part.arrived_at)
+                    return part.arrived_at - latest.late_since < CLOCK_RESET_S
+        return False
+
+    def _remember(self, part: Row, checksum: int) -> None:
+        if names := self._names(part):
+            latest = _Latest(part, checksum, len(orjson.dumps(part)))
+            known = (self._latest.get(part.device) or {}) | dict.fromkeys(names, latest)
+            self._latest.put(part.device, known, sum({id(kept): kept.size for kept in known.values()}.values()))
+
+    def _join(self, part: Row, checksum: int) -> list[Row]:
+        rows, device = [], part.device
+        if (row := self._open.get(device)) and (row.values.keys() & part.values or part.seconds_after(row) > JOIN_S):
+            rows.append(self._close(device))
+        self._remember(part, checksum)
+        if not self._fields:
+            return [part]
+        row = self._open.setdefault(device, Row({}, part.topic, device, part.arrived_at))
+        row.values |= part.values
+        row.own_time, row.clock_problem = max(row.own_time, part.own_time), row.clock_problem or part.clock_problem
+        if row.values.keys() | (self._latest.get(_SHARED) or {}) >= self._fields.keys():
+            rows.append(self._close(device))
+        return rows
+
+    def _close(self, device: str) -> Row:
+        row = self._open.pop(device)
+        known = (self._latest.get(_SHARED) or {}) | (self._latest.get(device) or {})
+        values = {
+            name: latest.row.values[name]
+            for name, latest in known.items()
+            if self._fields[name].on_change or abs(row.seconds_after(latest.row)) <= self._stale_after_s
+        } | row.values
+        row.values = {name: values[name] for name in self._fields if name in values}
+        return row
+
+
+def _as_object(value: Any) -> dict[str, Any]:
+    return value if isinstance(value, dict) else {"value": value}

@@ -1,0 +1,149 @@
+"""Messages in the shapes that Tasmota, Zigbee2MQTT, Shelly and Telegraf document."""
+
+import json
+import math
+from datetime import datetime
+
+import pytest
+
+from agent.config.sections.sensor_fields import sensor_fields
+from agent.config.sections.streams import SourcePart
+from agent.streams.sensor_rows import RowMapper
+from agent.streams.sensor_values import NESTING_MAX, read_message, unix_time
+from agent.streams.windows import Windows
+
+NOON = datetime.fromisoformat("2026-07-01T12:00Z").timestamp()
+
+
+def rows_of(url_topic, messages, retained=(), **settings):
+    """Each message is the second of its arrival, its topic and its payload."""
+    assert sensor_fields(settings.get("fields", {})) is None
+    mapper, rows = RowMapper("plant", url_topic, SourcePart(**settings).spec("plant").mapping), []
+    for number, (at, topic, body) in enumerate([*retained, *messages]):
+        payload = body if isinstance(body, bytes) else json.dumps(body).encode()
+        rows += mapper.take(topic, payload, at, NOON + at, is_retained=number < len(retained)).rows
+    return rows + mapper.due(math.inf)
+
+
+def values_of(*arguments, **settings):
+    return [(row.device, row.values) for row in rows_of(*arguments, **settings)]
+
+
+def test_tasmota_telemetry_is_joined_with_a_retained_switch():
+    sensor = b'{"Time":"2026-07-01T13:59:58","DS18B20-1":{"Temperature":nan},"ENERGY":{"Power":[41,7]},"TempUnit":"C"}'
+    switch = {"topic": "stat/+/POWER", "on_change": True}
+    rows = rows_of(
+        "tele/+/SENSOR",
+        [(0, "tele/oven/SENSOR", sensor), (900, "stat/oven/POWER", b"OFF")],
+        [(0, "stat/oven/POWER", b"ON")],
+        fields={"celsius": "DS18B20-1.Temperature", "watts": "sum(ENERGY.Power)", "on": switch},
+        time="Time",
+        time_zone="Europe/Berlin",
+    )
+    assert [(row.device, row.values, row.own_time, row.clock_problem) for row in rows] == [
+        ("oven", {"celsius": None, "watts": 48, "on": "ON"}, NOON - 2, ""),
+        ("oven", {"on": "OFF"}, 0, ""),
+    ]
+
+
+def test_zigbee2mqtt_makes_no_rows_of_other_devices_or_of_a_repeated_state():
+    state = {"temperature": 4.5, "linkquality": 87, "last_seen": "2026-07-01T11:59:59.120Z"}
+    messages = [(0, "z/fridge", state), (1, "z/lamp", {"state": "ON"}), (99, "z/fridge", state)]
+    found = values_of("z/+", messages, fields={"celsius": "temperature"}, device="topic[1]", time="last_seen")
+    assert found == [("fridge", {"celsius": 4.5})]
+
+
+def test_shelly_notifications_have_only_what_has_changed():
+    changes = [{"output": True, "apower": 8.5}, {"aenergy": {"total": 3.2}}, {"apower": 0}]
+    messages = [
+        (
+            at,
+            "hall/events/rpc",
+            {"src": "plug-1", "method": "NotifyStatus", "params": {"ts": NOON + at, "switch:0": new}},
+        )
+        for at, new in enumerate(changes)
+    ]
+    fields = {"watts": "params.switch:0.apower", "on": 'params."switch:0".output'}
+    found = values_of("+/events/rpc", messages, fields=fields, device="src", time="params.ts")
+    assert found == [("plug-1", {"watts": 8.5, "on": True}), ("plug-1", {"watts": 0, "on": True})]
+
+
+def test_topics_that_a_first_generation_shelly_sends_together_make_one_row():
+    sent = [("a/relay/0", b"on"), ("b/relay/0", b"overpower"), ("a/relay/0/power", b"9.50"), ("b/relay/0/power", b"0")]
+    fields = {"state": {"topic": "+/relay/0"}, "watts": "value"}
+    found = values_of("+/relay/0/power", [(at, *message) for at in (0, 30) for message in sent], fields=fields)
+    assert found == [("a", {"state": "on", "watts": 9.5}), ("b", {"state": "overpower", "watts": 0})] * 2
+
+
+@pytest.mark.parametrize("is_batch", [False, True])
+def test_telegraf_metrics_of_one_moment_make_one_row(is_batch):
+    metrics = [
+        {"fields": fields, "name": "press", "tags": {"slave_id": "3"}, "timestamp": NOON - ago}
+        for ago, fields in [(20, {"bar": 41}), (20, {"rpm": 900}), (10, {"bar": 7}), (0, {"rpm": 0})]
+    ]
+    messages = [(0, "t", body) for body in ([{"metrics": metrics[::-1]}] if is_batch else metrics)]
+    fields = {"bar": {"path": "fields.bar", "scale": 0.1}, "rpm": "fields.rpm"}
+    found = values_of("t", messages, fields=fields, device="tags.slave_id", time="timestamp", rows="metrics")
+    assert found == [("3", {"bar": bar, "rpm": rpm}) for bar, rpm in [(4.1, 900), (0.7, 900), (0.7, 0)]]
+
+
+def test_a_topic_without_wildcard_serves_all_devices_until_it_is_stale():
+    messages = [(0, "p/1", 4), (5, "air", 21), (6, "p/2", 5), (70, "p/2", 6)]
+    found = values_of("p/+", messages, [(0, "air", -9)], fields={"bar": {}, "air": {"topic": "air"}}, stale_after_s=60)
+    assert found == [("1", {"bar": 4}), ("2", {"bar": 5, "air": 21}), ("2", {"bar": 6})]
+
+
+def test_overtaken_readings_are_skipped_unless_the_clock_was_set_back():
+    times = {0: 0, 1: -5, 2: 0, 100: 100, 110: -3490, 150: -3450, 151: -3449}
+    rows = rows_of("p", [(at, "p", {"n": at, "t": NOON + own}) for at, own in times.items()], time="t")
+    assert [row.values["n"] for row in rows] == [0, 2, 100, 150, 151]
+
+
+def test_a_topic_that_another_covers_is_not_subscribed_to_again():
+    fields = {"a": "a", "b": {"topic": "p/+/b"}, "c": {"topic": "q"}}
+    assert RowMapper("s", "p/#", {"fields": fields}).topics == ["p/#", "q"]
+
+
+@pytest.mark.parametrize(
+    "written", [NOON, NOON * 1e3, str(int(NOON * 1e9)), "2026-07-01 08:00:00-04:00", "2026.07.01 21:00"]
+)
+def test_times_are_read_in_any_unit_and_zone(written):
+    assert unix_time(written, "Asia/Tokyo", NOON) == NOON
+
+
+@pytest.mark.parametrize("utc", ["00:30", "01:30"])
+def test_the_hour_that_occurs_twice_is_told_by_the_arrival(utc):
+    now = datetime.fromisoformat(f"2026-10-25T{utc}Z").timestamp()
+    assert unix_time("2026-10-25T02:30:00", "Europe/Berlin", now + 1) == now
+
+
+@pytest.mark.parametrize(
+    ("written", "why"), [("2026-07-01T12:00", "no zone"), (17, "not set"), (NOON + 3600, "ahead"), ("1/7/26", "ISO")]
+)
+def test_a_reading_with_an_unusable_time_is_kept_and_says_why(written, why):
+    (row,) = rows_of("p", [(0, "p", {"t": written})], time="t")
+    assert (row.own_time, why in row.clock_problem) == (0, True)
+
+
+@pytest.mark.parametrize(
+    ("payload", "value"),
+    [(b"ON\r\n", "ON"), (b"-nan", None), (b'["nan \xb0C", -Infinity]', ["nan °C", None]), (b"\xef\xbb\xbf4\0", 4)],
+)
+def test_messages_are_read_as_devices_write_them(payload, value):
+    assert read_message(payload) == value
+
+
+@pytest.mark.parametrize("payload", [b"", b"Offline", b"21,5", b'{"a": 1', b"cpu idle=9 17", b"[" * 300 + b"]" * 300])
+def test_other_messages_are_unreadable(payload):
+    with pytest.raises(ValueError, match=r"\w"):
+        read_message(payload)
+
+
+def test_the_deepest_message_fits_into_a_window():
+    (row,) = rows_of("p", [(0, "p", b"[" * NESTING_MAX + b"]" * NESTING_MAX)])
+    assert Windows(1, 1).add(row.values)
+
+
+@pytest.mark.parametrize("given", ["$.a", "mean(a)", "", 1, {"topik": "a"}, {"topic": "a+"}, {"scale": math.nan}])
+def test_wrong_fields_are_refused_in_the_settings(given):
+    assert "'bar'" in sensor_fields({"bar": given})
