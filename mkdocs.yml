@@ -86,6 +86,7 @@ nav:
   - Streams:
       - streams/index.md
       - streams/sources.md
+      - streams/sensors.md
       - streams/models.md
       - streams/counts.md
       - streams/web-ui.md

@@ -74,6 +74,8 @@ def bindings(signature: Signature, keys: Collection[str], fields: Sequence[str])
     keys, inputs = fields or keys, _inputs(signature)
     required = [binding for binding in inputs if not binding.is_optional]
     matched = {binding.name: key for binding in inputs if (key := _key_for(binding.name, keys))}
+    if (names := names_of(signature)) and names.argument and (key := _key_for(names.argument, keys)):
+        matched.setdefault(inputs[0].name, key)  # its name in the version that the model has replaced
     is_named = all(binding.name in matched for binding in required) and (matched or not inputs)
     if not is_named and len(required) <= 1:
         only = replace((required or inputs)[0], is_optional=False)
@@ -118,7 +120,8 @@ def _key_for(name: str, keys: Collection[str]) -> str | None:
     """Return the key of this name, or the only one that ends in it, as ``ENERGY.Power`` does in ``power``."""
     if name in keys:
         return name
-    similar = [key for key in keys if f".{column_name(key)}".endswith(f".{column_name(name)}")]
+    ending = f".{column_name(name)}".replace(" ", "_")
+    similar = [key for key in keys if f".{column_name(key)}".replace(" ", "_").endswith(ending)]
     return similar[0] if len(similar) == 1 else None
 
 
