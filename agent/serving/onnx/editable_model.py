@@ -4,7 +4,7 @@
 MB). Fields that a newer ONNX has added are kept.
 """
 
-from collections.abc import Mapping, MutableSequence, Sequence
+from collections.abc import Iterator, Mapping, MutableSequence, Sequence
 from functools import cache
 from importlib.resources import files
 from typing import TYPE_CHECKING, Any, Final, TypeVar
@@ -51,6 +51,15 @@ class EditableModel:
                 rest, weights = take_out(graph, self._weights_field)
                 self.proto.graph.MergeFromString(rest)
                 self._weights += weights
+        except Unparsed as error:
+            raise DecodeError(str(error)) from None
+
+    def initializers(self) -> Iterator[Any]:
+        """Yield a copy of each initializer of the main graph; raises ``DecodeError`` for a damaged one."""
+        from google.protobuf.message import DecodeError as Unparsed  # noqa: PLC0415 - see ``_schema``
+
+        try:
+            yield from map(_schema()["onnx.TensorProto"].FromString, self._weights)
         except Unparsed as error:
             raise DecodeError(str(error)) from None
 

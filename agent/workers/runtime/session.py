@@ -35,6 +35,7 @@ from agent.workers.runtime.plugin_providers import is_plugin, plugin_gpu
 from agent.workers.runtime.provider_options import check_tensorrt_shapes, options_of, tensorrt_inputs
 from agent.workers.runtime.tensors import Array, numpy_type
 from agent.workers.runtime.triton_classification import best_classes
+from agent.workers.runtime.unsigned_weights import with_unsigned_weights
 from agent.workers.sandbox import cuda_libraries
 
 CPU_PROVIDER = "CPUExecutionProvider"
@@ -114,7 +115,7 @@ class ModelSession:
             if extensions:
                 options.register_custom_ops_library(extensions)
             self._session = ort.InferenceSession(
-                model,
+                with_unsigned_weights(model, is_for_cpu=is_for_cpu),
                 sess_options=options,
                 providers=_choose(options, providers, gpu_memory_bytes, engine_cache, name),
                 enable_fallback=0,  # it would silently change the provider, even while serving

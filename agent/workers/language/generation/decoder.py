@@ -36,6 +36,7 @@ from agent.workers.language.gpu_memory import GpuMemory
 from agent.workers.language.idle_cores import IdleCores
 from agent.workers.runtime.exceptions import LoadRefused, RunFailed
 from agent.workers.runtime.session import CPU_PROVIDER, GPU_THREADS_MAX, add_weights, session_providers
+from agent.workers.runtime.unsigned_weights import with_unsigned_weights
 
 CONTEXT_MIN = 512
 """Fewer tokens for prompt and answer together are of no use."""
@@ -280,6 +281,7 @@ def _session(model: bytes, weights: mmap.mmap | None, threads: int, gpu: GpuMemo
         options.add_session_config_entry("ep.cuda.fpa_intb_gemm", "1")
         providers = session_providers([gpu.provider], gpu.bytes_max, {})
     try:
+        model = with_unsigned_weights(model, is_for_cpu=gpu is None)
         session = ort.InferenceSession(model, options, providers=providers, enable_fallback=0)
     except Exception as error:  # noqa: BLE001 - ONNX Runtime's exceptions share no base
         raise LoadRefused(f"ONNX Runtime refuses the model: {str(error)[:600]}") from None
