@@ -1,8 +1,5 @@
 """The process: ``python -m agent.workers.job_load.load_worker --channel-fd N``."""
 
-import os
-import tempfile
-from pathlib import Path
 from typing import TYPE_CHECKING
 
 from agent.workers.python_models.python_model_worker import main
@@ -13,9 +10,6 @@ if TYPE_CHECKING:
 
 def _model_type() -> "type[CodeModel]":
     """Import PyTorch, which starts threads, and so has to wait for the sandbox."""
-    # PyTorch's compiler, which many libraries import, would look for a folder that it can write to.
-    tempfile.tempdir = os.environ["TORCHINDUCTOR_CACHE_DIR"] = str(Path.cwd())
-    os.environ |= {"HF_HUB_OFFLINE": "1", "TOKENIZERS_PARALLELISM": "false"}
     from agent.workers.job_load.load_model import LoadModel  # noqa: PLC0415
 
     return LoadModel

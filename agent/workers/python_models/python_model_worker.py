@@ -165,6 +165,9 @@ def main(model_type: ModelType = _code_model) -> None:
     folder = make_folder(Path(given.folder or tempfile.gettempdir()))
     os.environ |= dict.fromkeys(POOL_VARIABLES, str(given.threads)) | dict.fromkeys(BLAS_VARIABLES, "1")
     os.environ |= {"HOME": str(folder), "TMPDIR": str(folder), "CUDA_VISIBLE_DEVICES": "-1"}
+    # Libraries such as PyTorch look for a temporary folder when they are imported, and the search tries to write.
+    tempfile.tempdir = os.environ["TORCHINDUCTOR_CACHE_DIR"] = str(folder)
+    os.environ |= {"HF_HUB_OFFLINE": "1", "TOKENIZERS_PARALLELISM": "false"}
     os.chdir(folder)
     sys.path.insert(0, str(folder))
     sandbox = confine(
