@@ -2,6 +2,7 @@
 
 import re
 import struct
+from codecs import BOM_UTF8
 from collections.abc import Iterator
 from contextlib import suppress
 from typing import Any, Final
@@ -12,7 +13,7 @@ from agent.foundation.errors import AtollError
 from agent.serving.form_data import MULTIPART, read_multipart, read_urlencoded
 from agent.serving.json_with_nan import read_json
 from agent.serving.named.questions import ARRAY_CODES
-from agent.serving.plain_input_conversion import JSON_BYTES_MAX
+from agent.serving.plain_input_conversion import is_too_much_json
 
 KEY_CHARS_MAX: Final = 256
 """As long as an e-mail address can be."""
@@ -49,7 +50,7 @@ def keys_in(body: bytes, content_type: str | None, header_bytes: int | None, fie
             return [*map(written_key, _of_tensors(body, header_bytes, field))]
         if content_type.lower().startswith(MULTIPART):
             form = read_multipart(body, content_type)
-        elif body.lstrip()[:1] in (b"{", b"["):
+        elif body.removeprefix(BOM_UTF8).lstrip()[:1] in (b"{", b"["):
             return [*map(written_key, _of_json(_parsed(body), field))]
         else:
             form = read_urlencoded(body)
@@ -65,7 +66,7 @@ def id_in(body: bytes, header_bytes: int | None) -> str:
 
 
 def _parsed(text: bytes) -> Any:
-    return read_json(text) if len(text) <= JSON_BYTES_MAX else None
+    return None if is_too_much_json(text) else read_json(text)
 
 
 def _of_json(value: Any, field: str, *, is_named: bool = False) -> Iterator[Any]:

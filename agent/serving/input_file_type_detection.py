@@ -5,6 +5,7 @@ from typing import Final
 from agent.foundation.magic_numbers import ZIP
 
 IMAGE: Final = "image"
+HEIC: Final = "HEIC image"
 WAV: Final = "WAV file"
 
 _STARTS: tuple[tuple[bytes, int, bytes, str], ...] = (
@@ -14,6 +15,7 @@ _STARTS: tuple[tuple[bytes, int, bytes, str], ...] = (
     (b"II*\0", 0, b"", "TIFF image"),
     (b"MM\0*", 0, b"", "TIFF image"),
     (b"RIFF", 8, b"WEBP", "WebP image"),
+    *((b"", 4, b"ftyp" + brand, HEIC) for brand in (b"heic", b"heix", b"hevc", b"mif1", b"msf1")),
     (b"RIFF", 8, b"WAVE", WAV),
     (b"ID3", 0, b"", "MP3 file"),
     (b"\xff\xfb", 0, b"", "MP3 file"),

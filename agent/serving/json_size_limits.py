@@ -3,6 +3,7 @@
 An empty object is three bytes of a body and 80 bytes of a process that others share. So the values are counted first.
 """
 
+from collections.abc import Iterator
 from typing import Final, NamedTuple
 
 import orjson
@@ -76,18 +77,34 @@ def check_tensor_json_size(text: bytes | memoryview) -> None:
         raise _too_many("objects, lists and strings", most, mend)
 
 
-def _count(text: bytes | memoryview, wanted: bytes = _MARKS) -> _Counts:
-    """Count what stands outside of strings, in the chunks that have one of the bytes ``wanted``.
+def bytes_outside_strings(text: bytes) -> int:
+    """Return the length without what the strings contain, which is parsed far faster than numbers."""
+    quotes = length = 0
+    for chunk in _chunks(text):
+        parts = chunk.split(b'"')
+        length += sum(map(len, parts[quotes % 2 :: 2]))
+        quotes += len(parts) - 1
+    return length + quotes
 
-    Invalid JSON may be miscounted, but orjson makes no objects of it.
-    """
-    quotes = items = commas = 0
+
+def _chunks(text: bytes | memoryview) -> Iterator[bytes]:
+    """Yield the text in parts, without escaped quotes."""
     backslash = b""
     for at in range(0, len(text), CHUNK_BYTES):
         chunk = backslash + text[at : at + CHUNK_BYTES]
         if b"\\" in chunk:
             chunk = chunk.replace(b"\\\\", b"").replace(b'\\"', b"")
         backslash = b"\\" if chunk.endswith(b"\\") else b""
+        yield chunk
+
+
+def _count(text: bytes | memoryview, wanted: bytes = _MARKS) -> _Counts:
+    """Count what stands outside of strings, in the chunks that have one of the bytes ``wanted``.
+
+    Invalid JSON may be miscounted, but orjson makes no objects of it.
+    """
+    quotes = items = commas = 0
+    for chunk in _chunks(text):
         if not any(mark in chunk for mark in wanted):  # most of a flat tensor
             continue
         parts = chunk.translate(None, _OTHERS).split(b'"')

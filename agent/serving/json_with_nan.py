@@ -7,6 +7,7 @@ Source: RapidJSON, ``kParseNanAndInfFlag`` and ``kWriteNanAndInfFlag``, which Tr
 (triton-inference-server/common ``triton_json.h``).
 """
 
+import codecs
 import json
 import re
 from decimal import Decimal
@@ -16,10 +17,16 @@ import orjson
 
 _STRING = re.compile(rb'("(?:[^"\\]|\\.)*+"?)', re.DOTALL)
 """An unterminated string matches to the end of the text, so the search stays linear."""
+_SURROGATE = re.compile(rb"\\u[dD][89a-fA-F]")
+_LONE_SURROGATE = re.compile(
+    rb"\\ud(?:[89ab][0-9a-f]{2}(?!\\ud[c-f])|(?<!\\ud[89ab][0-9a-f]{2}\\ud)[c-f][0-9a-f]{2})", re.IGNORECASE
+)
+LONE_SURROGATES_MAX = 100_000
+"""Cutting a text leaves at most two, and replacing each takes memory."""
 
 
 def read_json(text: bytes | memoryview) -> Any:
-    """Parse a text.
+    """Parse a text. Half a surrogate pair, which JavaScript writes for an emoji that was cut, becomes U+FFFD.
 
     Raises:
         ValueError: the text is not JSON.
@@ -27,9 +34,11 @@ def read_json(text: bytes | memoryview) -> Any:
     try:
         return orjson.loads(text)
     except orjson.JSONDecodeError:
-        content = bytes(text)
+        content = _well_formed(bytes(text))
         if b"NaN" not in content and b"Inf" not in content:
-            raise
+            if content == text:
+                raise
+            return orjson.loads(content)
     # All else is parsed strictly: invalid Unicode and numbers beyond a float are errors.
     content = _spelled(content)
     orjson.loads(content.replace(b"NaN", b"0").replace(b"Infinity", b"0"))
@@ -46,7 +55,7 @@ def read_exactly(text: bytes | memoryview) -> Any:
         ValueError: the text is not JSON, or a number has thousands of digits.
     """
     try:
-        return json.loads(_spelled(bytes(text)), parse_float=Decimal)
+        return json.loads(_spelled(_well_formed(bytes(text))), parse_float=Decimal)
     except RecursionError:
         raise ValueError("it is nested too deep") from None
 
@@ -57,6 +66,15 @@ def write_json(content: Any, *, like: bytes | memoryview) -> bytes:
     if b"NaN" in text or b"Inf" in text:
         return json.dumps(content, separators=(",", ":")).encode()
     return orjson.dumps(content)
+
+
+def _well_formed(text: bytes) -> bytes:
+    """Return the text without a byte order mark, and with its strings as JavaScript's ``toWellFormed`` makes them."""
+    text = text.removeprefix(codecs.BOM_UTF8)
+    if not _SURROGATE.search(text):
+        return text
+    text = text.replace(rb"\\", rb"\u005c")  # so that every backslash begins an escape
+    return _LONE_SURROGATE.sub(rb"\\ufffd", text, LONE_SURROGATES_MAX)
 
 
 def _spelled(text: bytes) -> bytes:

@@ -1,19 +1,20 @@
 """Converts a file, a text, a form or a JSON object into a request of the Open Inference Protocol.
 
 A body without names is the value of the model's only input, or of the only one that a request must have. ``curl -d``
-says that every body is a form, and many people forget to name the type, so a body that is no form and no JSON object
-with names of inputs is such a value, whatever its Content-Type says.
+says that every body is a form, and JavaScript's ``fetch`` that it is a text, so the body itself decides whether it is a
+form, JSON or such a value.
 
 The values are converted by the kinds of the model's inputs (``agent.serving.python_function_signature``). The worker
 checks the request against the model; this module refuses only what cannot be converted, or is certainly not what the
 input takes.
 """
 
+import re
 import struct
 from array import array
 from base64 import b64decode
-from binascii import Error as NotBase64
 from collections.abc import Mapping, Sequence
+from contextlib import suppress
 from dataclasses import dataclass
 from typing import Any
 
@@ -24,14 +25,21 @@ from agent.foundation.errors import UsageError
 from agent.serving.error_responses import TooLarge
 from agent.serving.form_data import MULTIPART, URLENCODED, FormField, read_multipart, read_urlencoded
 from agent.serving.input_file_type_detection import WAV, describe, may_be_image, recognize, text_of
-from agent.serving.json_size_limits import check_tensor_json_size
+from agent.serving.json_size_limits import bytes_outside_strings, check_tensor_json_size
 from agent.serving.json_tensor_validation import flat_values
 from agent.serving.json_with_nan import read_json, write_json
 from agent.serving.model_signature import FREE, Signature, TensorSpec
 from agent.serving.python_function_signature import Kind, at_index, kinds_of, list_length
 
 JSON_BYTES_MAX = 4 << 20
-"""Longest JSON that is converted, in a request or an answer. The gateway answers nobody else meanwhile, some 50 ms."""
+"""The most JSON outside of strings that is converted. The gateway answers nobody else meanwhile, some 50 ms."""
+_DEFAULT_TYPES = ("", URLENCODED, "text/plain;charset=UTF-8")
+"""What curl and JavaScript's ``fetch`` send if nobody names a type."""
+_OBJECT = re.compile(rb'(?:\xef\xbb\xbf)?\s*+\{\s*+(?:"([^"]{1,200})"\s*+:)?')
+_LIST = re.compile(rb'(?:\xef\xbb\xbf)?\s*+\[[\s\[]*+["{\]]')
+"""The beginnings of an object with its first key, and of a list of texts or objects."""
+_AS_TEXT = 'if the body is meant as one text, send it as {"%s": "..."} or with curl -F'
+_FROM_URL_SAFE = bytes.maketrans(b"-_", b"+/")
 _LENGTH = struct.Struct("<I")
 _EXPECTED: Mapping[Kind, str] = {
     "image": "an image file",
@@ -164,12 +172,15 @@ def _read(
         return _grouped(read_multipart(body, content_type))
     if not body:
         return {}
+    only = _only(inputs)
     if plain_type == URLENCODED:
         fields = read_urlencoded(body)
         if fields and all(field.name in inputs or column_name(field.name) in ignored for field in fields):
             return _grouped(fields)
+        if only and only.takes_list and any(field.name == only.name for field in fields):
+            return _grouped(fields)  # a misspelt option is refused, and does not become part of the text
     is_json = plain_type == "application/json" or plain_type.endswith("+json")
-    only = _only(inputs)
+    is_json = is_json or (only is not None and _is_meant_as_json(body, content_type, only))
     found = _read_json(body, inputs, only, is_json=is_json)
     if found is not None:
         return found
@@ -181,12 +192,38 @@ def _read(
     return {only.name: [body]}
 
 
+def _is_meant_as_json(body: bytes, content_type: str, only: _Input) -> bool:
+    """Whether a body of another type is JSON, which the model would otherwise take for a single text or file.
+
+    Raises:
+        UsageError: it is JSON with a mistake, or a list for a model that takes one text.
+    """
+    is_untyped = content_type in _DEFAULT_TYPES
+    if _LIST.match(body):
+        is_likely = only.takes_list or (is_untyped and only.kind == "text")
+    else:  # the code of a Python model may want to parse a document itself
+        start = _OBJECT.match(body)
+        is_likely = bool(start and start[1]) and is_untyped and (only.takes_list or only.kind in ("image", "audio"))
+    if not is_likely or not body.rstrip().endswith((b"]", b"}")):
+        return False
+    try:
+        value = parsed_json(body)
+    except ValueError as error:
+        if is_untyped and only.takes_list:
+            raise UsageError("the body is not JSON", why=str(error), mend=_AS_TEXT % only.name) from None
+        return False
+    if only.takes_list or isinstance(value, dict):
+        return True
+    if value and all(isinstance(item, str) for item in value):
+        raise only.wrong("a list", _AS_TEXT % only.name)
+    return False
+
+
 def _read_json(
     body: bytes, inputs: Mapping[str, _Input], only: _Input | None, *, is_json: bool
 ) -> dict[str, list[_Given]] | None:
     """Return the values of a JSON object or, if the body ``is_json``, its only value; None for something else."""
-    is_long_value = only is not None and len(body) > JSON_BYTES_MAX
-    if not is_json and (is_long_value or body.lstrip()[:1] != b"{"):
+    if not is_json and (not _OBJECT.match(body) or (only is not None and is_too_much_json(body))):
         return None
     try:
         value = parsed_json(body)
@@ -195,8 +232,9 @@ def _read_json(
             raise UsageError("the body is not JSON", why=str(error)) from None
         return None
     if isinstance(value, dict) and _has_names(value, inputs, only, is_json=is_json):
-        return {name: [_Json(item)] for name, item in value.items()}
-    return {only.name: [_Json(value)]} if is_json and only else None
+        unset = {name for name, spec in inputs.items() if spec.is_optional and spec.kind != "json"}
+        return {name: [_Json(item)] for name, item in value.items() if item is not None or name not in unset}
+    return {only.name: [_Json(value)]} if only and (is_json or only.kind == "tensor") else None
 
 
 def _grouped(fields: Sequence[FormField]) -> dict[str, list[_Given]]:
@@ -217,7 +255,20 @@ def _has_names(value: dict[str, Any], inputs: Mapping[str, _Input], only: _Input
     """Whether the object has inputs by name, and is not itself the value of the only one."""
     if only is None or not inputs.keys().isdisjoint(value):
         return True
+    if _as_list(value) is not value:
+        return False
     return only.kind == "tensor" or (is_json and only.kind != "json")
+
+
+def only_input(signature: Signature) -> str:
+    """Return the name of the input that a value without a name is for; empty if there are several."""
+    only = _only(_inputs(signature, allows_lists=False))
+    return only.name if only else ""
+
+
+def is_too_much_json(text: bytes) -> bool:
+    """Whether converting it would keep other requests waiting."""
+    return len(text) > JSON_BYTES_MAX and bytes_outside_strings(text) > JSON_BYTES_MAX
 
 
 def parsed_json(text: bytes) -> Any:
@@ -227,11 +278,11 @@ def parsed_json(text: bytes) -> Any:
         TooLarge, UsageError: it is not.
         ValueError: it is no JSON.
     """
-    if len(text) > JSON_BYTES_MAX:
+    if is_too_much_json(text):
         raise TooLarge(
             f"{len(text)} bytes of JSON are too much to be converted",
-            why=f"the limit is {JSON_BYTES_MAX}",
-            mend="send files as form fields, and large tensors in binary to infer",
+            why=f"the limit is {JSON_BYTES_MAX} outside of strings",
+            mend="send files as form fields or in base64, and large tensors in binary to infer",
         )
     check_tensor_json_size(text)
     return read_json(text)
@@ -282,7 +333,7 @@ def _json_text(one: _Input, given: _Given) -> bytes:
     """Return a value as JSON; a field that is not JSON is a text. The model finds out whether a long field is JSON."""
     if isinstance(given, _Json):
         return _json_of(given.value)
-    if len(given) > JSON_BYTES_MAX:
+    if is_too_much_json(given):
         return given
     if (text := text_of(given)) is None:
         raise one.wrong(describe(given))
@@ -295,17 +346,41 @@ def _json_text(one: _Input, given: _Given) -> bytes:
 
 def _file(one: _Input, given: _Given) -> bytes:
     """Return the content of a text or file, which JSON has in base64."""
-    if isinstance(given, _Json):
-        if not isinstance(given.value, str):
-            raise one.wrong(_named(given.value))
-        content = given.value.encode()
-        if one.kind == "text":
-            return content
-        try:
-            return _checked(one, b64decode(content.rpartition(b";base64,")[2], validate=True))
-        except NotBase64:
-            raise one.wrong(describe(content), "send it as a form field (curl -F NAME=@FILE), or in base64") from None
-    return _checked(one, given)
+    if not isinstance(given, _Json):
+        return _checked(one, given)
+    value = given.value
+    if one.kind == "text" and isinstance(value, str):
+        return value.encode()
+    if one.kind != "text" and (content := file_in_json(value)) is not None:
+        return _checked(one, content)
+    if isinstance(value, str):
+        raise one.wrong(describe(value.encode()), "send it as a form field (curl -F NAME=@FILE), or in base64")
+    raise one.wrong(_named(value))
+
+
+def file_in_json(value: Any) -> bytes | None:
+    """Return the bytes of base64 in either alphabet, a ``data:`` URL or a JavaScript buffer; None for other values."""
+    with suppress(TypeError, ValueError):
+        if isinstance(value, str):
+            text = value.encode().rpartition(b";base64,")[2].translate(_FROM_URL_SAFE, b"\r\n")
+            content = b64decode(text + b"=" * (-len(text) % 4), validate=True)
+            # Almost every word is base64url without padding, so that form must hold a known kind of file.
+            is_standard = len(text) % 4 == 0 and not any(mark in value.rpartition(",")[2] for mark in "-_")
+            return content if is_standard or recognize(content) else None
+        if (numbers := _as_list(value)) is not value:
+            return bytes(numbers)
+    return None
+
+
+def _as_list(value: Any) -> Any:
+    """Return the numbers of a typed array or of Node's Buffer, which JavaScript writes as objects; else the value."""
+    match value:
+        case {"type": "Buffer", "data": list() as numbers}:
+            return numbers
+        case {"0": int() | float()} if all(key == str(at) for at, key in enumerate(value)):
+            return [*value.values()]
+        case _:
+            return value
 
 
 def _checked(one: _Input, content: bytes) -> bytes:
@@ -345,7 +420,9 @@ def _ones(spec: TensorSpec) -> list[int]:
 def _list_or_number(given: _Given, *, is_list: bool) -> Any:
     """Return the parsed value of a field that is JSON, else its bytes. With ``is_list``, only a list is parsed."""
     if isinstance(given, _Json):
-        return given.value
+        value = given.value
+        has_objects = isinstance(value, list) and value and isinstance(value[0], dict)
+        return [*map(_as_list, value)] if has_objects else _as_list(value)
     if is_list and given.lstrip()[:1] != b"[":
         return given
     try:

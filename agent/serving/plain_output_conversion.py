@@ -18,7 +18,6 @@ from agent.foundation.errors import Unreachable
 from agent.serving.error_responses import TooLarge
 from agent.serving.json_with_nan import read_json, write_json
 from agent.serving.model_signature import Signature
-from agent.serving.plain_input_conversion import JSON_BYTES_MAX
 from agent.serving.python_function_signature import Kind, kinds_of
 
 JSON = "application/json"
@@ -31,6 +30,8 @@ TYPES: Mapping[Kind, str] = {
     "tensor": JSON,
 }
 """Content-Type of a single output, by its kind."""
+JSON_BYTES_MAX = 16 << 20
+"""The most JSON of tensors in an answer: all that a body holds by default, since the model has done its work."""
 EMPTY_ROWS_MAX = 65_536
 """An empty tensor may claim any number of empty rows."""
 CHARS_OF_HALF_FLOATS = 8

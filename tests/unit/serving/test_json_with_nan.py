@@ -18,7 +18,7 @@ def test_numbers_without_end_are_read_beside_strings_that_look_like_them() -> No
 
 
 @pytest.mark.parametrize(
-    "text", ["", "{", "[NaN", "[Nan]", "[1Inf]", "[InfInf]", "[NaN, 1e999]", '[NaN, "\\ud800"]', '"Inf', "[-]"]
+    "text", ["", "{", "[NaN", "[Nan]", "[1Inf]", "[InfInf]", "[NaN, 1e999]", '[NaN, "\\ud80"]', '"Inf', "[-]"]
 )
 def test_everything_else_is_as_strict_as_json(text: str) -> None:
     with pytest.raises(ValueError):  # noqa: PT011 - the texts are the parser's

@@ -3,6 +3,7 @@
 import base64
 import json
 import struct
+from dataclasses import replace
 from typing import Any
 
 import numpy as np
@@ -205,3 +206,42 @@ def test_long_json_is_passed_on_as_it_is() -> None:
 def test_the_gateway_converts_no_endless_json() -> None:
     with pytest.raises(TooLarge, match="in binary to infer"):
         infer_request(b"[" + b"1," * (JSON_BYTES_MAX // 2) + b"1]", "", onnx(x=("FP32", (-1,))))
+
+
+def classifier() -> Signature:
+    signature = code(text="text", language="text", optional=("language",))
+    return replace(signature, notes=(*signature.notes, ("lists", '["text"]')))
+
+
+@pytest.mark.parametrize("content_type", ["", FORM, "text/plain;charset=UTF-8"])
+def test_json_without_its_type_is_never_classified_as_one_text(content_type):
+    assert converted(classifier(), '["a", "b"]', content_type) == {"text": ([2, 1, 1], [b"a", b"b"])}
+    for wrong in ('["a", "b",]', '{"txt": "a"}', '{"text": "a",}', '[{"text": "a"}]'):
+        with pytest.raises(UsageError):
+            converted(classifier(), wrong, content_type)
+    with pytest.raises(UsageError, match="given a list"):
+        converted(code(text="text"), '["a", "b"]', content_type)
+    for text in (b"[urgent] call [me]", b"[1]", b'["Dune"] was good', b"{name}"):
+        assert converted(classifier(), text, content_type) == {"text": ([1], [text])}
+
+
+def test_a_misspelt_option_of_a_form_does_not_become_text():
+    with pytest.raises(UsageError, match="unknown field 'langage'"):
+        converted(classifier(), "text=hi&langage=de", FORM)
+
+
+@pytest.mark.parametrize("content_type", ["application/json", FORM])
+def test_a_file_in_json_may_fill_the_body(content_type):
+    photo = JPEG + bytes(JSON_BYTES_MAX)
+    body = b'{"image": "%b"}' % base64.b64encode(photo)
+    assert converted(code(image="image"), body, content_type) == {"image": ([1], [photo])}
+
+
+def test_values_are_read_as_javascript_writes_them():
+    body = r'{"text": "\ude00 \ud83d\ude00 \\ud83d \ud83d", "language": null}'
+    assert converted(classifier(), body) == {"text": ([1], ["\ufffd \U0001f600 \\ud83d \ufffd".encode()])}
+    for body in ('{"0": 1, "1": 0.5}', '{"x": [{"0": 1, "1": 0.5}]}'):
+        assert converted(onnx(x=("FP32", (-1, 2))), body) == {"x": ([1, 2], [[1, 0.5]])}
+    url_safe = base64.urlsafe_b64encode(JPEG).decode().rstrip("=")
+    for image in ({"type": "Buffer", "data": [*JPEG]}, dict(enumerate(JPEG)), url_safe):
+        assert converted(code(image="image"), json.dumps({"image": image})) == {"image": ([1], [JPEG])}

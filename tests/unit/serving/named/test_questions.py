@@ -111,9 +111,8 @@ def test_a_text_may_be_the_body(body, kind, texts) -> None:
     assert [row["text"] for row in read_question(body, kind, model(TEXTS, "text")).rows] == texts
 
 
-def test_half_of_a_character_is_no_text() -> None:
-    with pytest.raises(UsageError):
-        read_question(b'{"text": "\\ud800 NaN"}', JSON, model(TEXTS)).for_code()
+def test_half_of_a_character_is_replaced() -> None:
+    assert read_question(b'{"text": "\\ud800 NaN"}', JSON, model(TEXTS)).rows == [{"text": "\ufffd NaN"}]
 
 
 def test_a_request_has_some_rows_but_not_too_many() -> None:

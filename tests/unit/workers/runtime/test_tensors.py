@@ -160,7 +160,7 @@ def test_no_other_place_takes_a_number_without_end() -> None:
     with pytest.raises(UsageError, match="BYTES does not take a number"):
         from_text("BYTES", "NaN")
     assert from_text("BYTES", '"NaN", "a\\"Inf"') == ["NaN", 'a"Inf']
-    for text in ("1e999", "NaN, 1e999", "nan", "1NaN", "+Infinity", 'NaN, "\\ud800"', "NaN, " + "[" * 2000):
+    for text in ("1e999", "NaN, 1e999", "nan", "1NaN", "+Infinity", 'NaN, "\\ud80"', "NaN, " + "[" * 2000):
         with pytest.raises(UsageError, match="not JSON"):
             from_text("FP32", text)
 
