@@ -1,6 +1,6 @@
 """From cameras to MQTT events, beside an OpenCV loop and Roboflow's InferencePipeline.
 
-Run: make bench-streams; or one part: python benchmarks/bench_streams.py speed (4 minutes) | memory (32 minutes)
+Run: make bench-streams; or one part: python benchmarks/bench_streams.py cost (3 minutes) | speed (4) | memory (32)
 
 MediaMTX serves OpenCV's ``vtest.avi`` as H.264 cameras with 640 x 360 pixels and 15 frames a second, of which 5 are
 analysed. Each program is confined to one core, and uses the detector of ``examples/people`` and Atoll's tracker. The
@@ -9,6 +9,9 @@ others run the model in their own process and publish from memory; Atoll has its
 CPU and memory (PSS) are those of all processes, for Atoll the whole site. The model's time is measured alone, at 5 runs
 a second. Each frame shows its number, which a few added operators return as one more box. The lag therefore runs from
 the moment at which the camera sends a frame until a subscriber has its event. The slow model sleeps for 1 s a frame.
+
+The table of costs has one camera at a time, and also the same video enlarged to 1080p at 4 Mbit/s. The others shrink
+its frames with ``cv2.resize``. A Python model that returns at once shows the cost of frames that are not scaled.
 """
 
 import contextlib
@@ -19,6 +22,7 @@ import statistics
 import subprocess
 import sys
 import time
+from collections import Counter
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from pathlib import Path
@@ -51,7 +55,7 @@ CROSSINGS = 31
 """Model-labelled, in the first ``FRAMES`` frames."""
 SLOW_S = 5 / FPS
 PEERS = {"OpenCV loop": "opencv", "Roboflow": "roboflow"}
-PEERS_FOLDER = harness.ROOT / ".cache/stream-peers"
+PEERS_FOLDER = Path(os.environ.get("STREAM_PEERS", harness.ROOT / ".cache/stream-peers"))
 LINE = "lines = { entrance = [[0.625, 0], [0.625, 1]] }\n"
 SLOW = f"""
 import time
@@ -61,6 +65,14 @@ from numpy.typing import NDArray
 def answer(image: NDArray[np.uint8], models) -> NDArray[np.float32]:
     time.sleep({SLOW_S})
     return models.numbered(image=image.transpose(2, 0, 1)[None])["boxes"][0]
+"""
+WHOLE = """
+import numpy as np
+from numpy.typing import NDArray
+
+def answer(image: NDArray[np.uint8]) -> list:
+    assert image.shape == (1080, 1920, 3)
+    return []
 """
 NUMBER_AS_BOX = """
 numbered (uint8[1,3,360,640] image, float[1,32,5] people) => (float[1,33,5] boxes) {
@@ -94,6 +106,16 @@ def write_numbered_clip(path: Path) -> None:
             pixels = frame.to_ndarray(width=640, height=480, format="rgb24")[60:420]
             pixels[:16, :160] = np.repeat(255 * (number >> np.arange(10) & 1), 16)[:, None]
             out.mux(stream.encode(av.VideoFrame.from_ndarray(pixels)))
+        out.mux(stream.encode())
+
+
+def write_large_clip(path: Path) -> None:
+    options = {"preset": "veryfast", "tune": "zerolatency", "g": "30", "sc_threshold": "0"}
+    with av.open(cached("numbered.mp4", write_numbered_clip)) as source, av.open(path, "w") as out:
+        stream = out.add_stream("h264", CAMERA_FPS, options, width=1920, height=1080, bit_rate=4_000_000)
+        stream.codec_context.thread_count = 1
+        for frame in itertools.islice(source.decode(video=0), 10 * CAMERA_FPS):
+            out.mux(stream.encode(frame))
         out.mux(stream.encode())
 
 
@@ -178,6 +200,8 @@ class Measured:
     cpu_share: float
     memory_mib: float
     lags_ms: list[float]
+    process_ms: Counter[str]
+    """CPU a frame, by the process's module."""
 
     @property
     def frame_ms(self) -> float:
@@ -187,13 +211,13 @@ class Measured:
 class Bench:
     """Cameras, a broker with a subscriber, and a site."""
 
-    def __init__(self, stack: contextlib.ExitStack) -> None:
+    def __init__(self, stack: contextlib.ExitStack, cameras: int = CAMERAS) -> None:
         self.folder = folder = stack.enter_context(scratch())
         video, self.model = cached("numbered.mp4", write_numbered_clip), folder / "numbered.onnx"
         write_numbered_model(self.model)
         os.sched_setaffinity(0, CORES[:-1] or CORES)
         self.server, self.broker = stack.enter_context(MediaMtx(folder)), stack.enter_context(Mosquitto(folder))
-        self.urls = [self.server.publish(f"camera{at}", video) for at in range(CAMERAS)]
+        self.urls = [self.server.publish(f"camera{at}", video) for at in range(cameras)]
         self.lags_ms, self.crossings, self.names = [], 0, (f"run{at}" for at in itertools.count())
         client = Client(CallbackAPIVersion.VERSION2)
         client.on_message = self.take_event
@@ -212,6 +236,12 @@ class Bench:
         site.wait_ready()
         site.cli("model", "push", str(self.model), "--name", "numbered")
 
+    def play(self, video: Path) -> None:
+        """Let the first camera send another video."""
+        (publisher := self.server.publishers["camera0"]).must_stop.set()
+        publisher.join()
+        self.server.publish("camera0", video)
+
     def take_event(self, _client, _data, message) -> None:
         now, event = time.monotonic(), json.loads(message.payload)
         self.crossings += event["event"] == "crossed" and event["source"] == "clips"
@@ -220,9 +250,9 @@ class Bench:
             self.lags_ms.append(1000 * (now - self.server.publishers[event["source"]].sent_at[round(left * 1280)]))
 
     @contextlib.contextmanager
-    def atoll(self, cameras: int, events: str, sleep_s: float) -> Iterator[Program]:
+    def atoll(self, cameras: int, events: str, sleep_s: float, model: str = "numbered") -> Iterator[Program]:
         name, source = next(self.names), "camera*" if cameras > 1 else "camera0"
-        model = "slow" if sleep_s else "numbered"
+        model = "slow" if sleep_s else model
         apply_stream(self.site, name, source=source, model=model, fps=FPS, events=events, sink="out")
         for at in range(cameras):
             wait_for_row(self.site, name, f"camera{at}", lambda one: one["analysed"])
@@ -254,10 +284,13 @@ class Bench:
         used_s = {one: cpu_s - before.get(one, 0) for one, cpu_s in program.cpu_s().items()}
         lags_ms, (last, last_at) = [*self.lags_ms], program.next_count()
         fps = (last - first) / (last_at - first_at)
-        names = {one: next((word for word in one.cmdline() if word.startswith("agent")), "all") for one in used_s}
-        parts = (f"{names[one].rpartition('.')[2]} {1000 * used_s[one] / seconds / fps:.2f}" for one in used_s)
+        process_ms = Counter[str]()
+        for process, cpu_s in used_s.items():
+            module = next((word for word in process.cmdline() if word.startswith("agent")), "all")
+            process_ms[module.removeprefix("agent.").removeprefix("workers.")] += 1000 * cpu_s / seconds / fps
+        parts = (f"{module} {frame_ms:.2f}" for module, frame_ms in process_ms.items())
         print(f"  {fps:.1f} frames a second; ms of CPU a frame:", ", ".join(parts), flush=True)
-        return Measured(fps, sum(used_s.values()) / seconds, program.memory_mib(), lags_ms)
+        return Measured(fps, sum(used_s.values()) / seconds, program.memory_mib(), lags_ms, process_ms)
 
     def count_crossings(self) -> int:
         (self.folder / "clips").mkdir()
@@ -268,6 +301,34 @@ class Bench:
         wait_for(lambda: not self.site.get("/1/streams")["sinks"][0]["waiting"])
         stop_stream(self.site, "count")
         return self.crossings
+
+
+def cost(bench: Bench, seconds: float, peers: dict[str, str]) -> list[Row]:
+    def measure(name: str, started: contextlib.AbstractContextManager[Program]) -> Measured:
+        print(name, flush=True)
+        with started as program:
+            return bench.measure(program, seconds)
+
+    def of_processes(size: str, measured: Measured, *names: str) -> Iterator[Row]:
+        for name in names:
+            (frame_ms,) = (ms for module, ms in measured.process_ms.items() if name.replace(" ", "_") in module)
+            has_goal = size != "360p" and name in ("stream worker", "gateway")
+            yield row(f"{size}: {name}", frame_ms, "ms", 2.5 if has_goal else None)
+
+    rows = []
+    for size in ("360p", "1080p"):
+        if size == "1080p":
+            bench.play(cached("numbered-1080p.mp4", write_large_clip))
+        atoll, run_ms = measure(f"Atoll, {size}", bench.atoll(1, "tracks", 0)), model_ms(bench.model)
+        others = {name: measure(name, bench.peer(way, 1, "tracks", 0)).frame_ms - run_ms for name, way in peers.items()}
+        own_ms = atoll.frame_ms - run_ms
+        rows.append(row(f"{size}: CPU a frame beyond the model", own_ms, "ms", others=others))
+        for name, other_ms in others.items():
+            rows.append(row(f"{size}: ratio to {name}", own_ms / other_ms, "", 1 if name == "Roboflow" else 1.2))
+        rows += of_processes(size, atoll, "connector", "decoder", "stream worker", "gateway")
+    push_code(bench.site, "whole", WHOLE)
+    whole = measure("Atoll, 1080p, not scaled", bench.atoll(1, "tracks", 0, "whole"))
+    return [*rows, *of_processes("1080p, not scaled", whole, "stream worker", "gateway")]
 
 
 def speed(bench: Bench, seconds: float, peers: dict[str, str]) -> list[Row]:
@@ -342,15 +403,17 @@ def memory(bench: Bench, minutes: float) -> list[Row]:
 
 def main() -> None:
     parser = harness.argument_parser(__doc__)
-    parser.add_argument("part", nargs="?", choices=("speed", "memory"), help="default: both")
+    parser.add_argument("part", nargs="?", choices=("cost", "speed", "memory"), help="default: all")
     parser.add_argument("--quick", action="store_true", help="measure briefly, and do not publish")
     parser.add_argument("--no-peers", action="store_true", help="measure only Atoll, and do not publish")
     args = parser.parse_args()
-    for part in [args.part] if args.part else ["speed", "memory"]:
-        if part == "speed" and not args.no_peers:
+    for part in [args.part] if args.part else ["cost", "speed", "memory"]:
+        if part != "memory" and not args.no_peers:
             install_peers()
         with contextlib.ExitStack() as stack:
-            if part == "speed":
+            if part == "cost":
+                rows = cost(Bench(stack, 1), 6 if args.quick else 14, {} if args.no_peers else PEERS)
+            elif part == "speed":
                 rows = speed(Bench(stack), 5 if args.quick else 10, {} if args.no_peers else PEERS)
             else:
                 rows = memory(Bench(stack), 1 if args.quick else 30)

@@ -39,6 +39,8 @@ started = set()
 
 
 def analyse(camera, bgr):
+    if bgr.shape[:2] != (360, 640):
+        bgr = cv2.resize(bgr, (640, 360))
     rows = session.run(None, {"image": np.stack(cv2.split(bgr)[::-1])[None]})[0][0].tolist()
     if float(sleep_s):
         time.sleep(float(sleep_s))
