@@ -34,3 +34,16 @@ def certificate(folder: Path) -> tuple[Path, Path]:
         key.private_bytes(serialization.Encoding.PEM, serialization.PrivateFormat.PKCS8, serialization.NoEncryption())
     )
     return chain, secret
+
+
+def sign_by_authority(chain: Path) -> Path:
+    """Replace a self-signed certificate with one that a new authority has signed; return the authority's file."""
+    own, key = x509.load_pem_x509_certificate(chain.read_bytes()), ec.generate_private_key(ec.SECP256R1())
+    issuer, authority = x509.Name.from_rfc4514_string("CN=authority"), chain.with_name("authority.pem")
+    dates = own.not_valid_before_utc, own.not_valid_after_utc
+    for file, subject, public_key in ((authority, issuer, key.public_key()), (chain, own.subject, own.public_key())):
+        made = x509.CertificateBuilder(
+            issuer, subject, public_key, x509.random_serial_number(), *dates, [*own.extensions]
+        )
+        file.write_bytes(made.sign(key, hashes.SHA256()).public_bytes(serialization.Encoding.PEM))
+    return authority

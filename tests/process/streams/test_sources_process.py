@@ -31,7 +31,7 @@ from agent.workers.streams.sources.opening import open_source
 from tests.cameras import KEY_FRAME_EVERY, MediaMtx, clip
 from tests.effort import only_first, portion
 from tests.mosquitto import Mosquitto
-from tests.process.certificates import certificate
+from tests.process.certificates import certificate, sign_by_authority
 
 pytestmark = pytest.mark.process
 EVERY_FRAME = {"fps": 1e6, "is_gated": False}
@@ -304,13 +304,14 @@ async def test_mjpeg_is_read_with_a_password_and_without_its_cut_pictures(tmp_pa
         return response
 
     chain, key = certificate(tmp_path)
+    authority = sign_by_authority(chain)
     (context := ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)).load_cert_chain(chain, key)
     await (runner := web.ServerRunner(web.Server(video))).setup()
     for host in ("127.0.0.1", "127.0.0.2"):
         await web.TCPSite(runner, host, 0, ssl_context=context if scheme == "https" else None).start()
     url, uncertified = (f"{scheme}://{host}:{port}/" for host, port in runner.addresses)
     (password := tmp_path / "password").write_text("p@s s+/%41")
-    spec = SourceSpec("yard", url + "video", "u", str(password), str(chain), **EVERY_FRAME)
+    spec = SourceSpec("yard", url + "video", "u", str(password), str(authority), **EVERY_FRAME)
     wrong = {
         "http": [({"url": url}, "unreadable")],
         "https": [({"ca_file": ""}, "certificate"), ({"url": uncertified + "video"}, "certificate")],
