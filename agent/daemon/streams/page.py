@@ -109,7 +109,7 @@ class PageStreams:
         }
 
     async def _list(self, kind: str, read: _Reader, request: web.Request) -> web.Response:
-        known = ("site", "stream", "source", "by", "since", "until")
+        known = ("site", "stream", "source", "by", "since", "until", "sum")
         query = {key: request.query[key][:80] for key in known if request.query.get(key)}
         key, listings = (kind, *query.items()), self._listings
         listing = listings.pop(key, _Listing(query))
@@ -173,7 +173,7 @@ class PageStreams:
         ]
 
     async def _totals(self, site: str, listing: _Listing) -> list[Json]:
-        arguments = {key: value for key, value in listing.query.items() if key in ("stream", "by", "since", "until")}
+        arguments = {key: value for key, value in listing.query.items() if key not in ("site", "source")}
         rows: list[Json] = []
         while listing.row_count < ROWS_MAX:
             reply = await self._ask(site, "counts", arguments)

@@ -3,6 +3,7 @@
 import asyncio
 from collections.abc import Callable, Mapping
 from typing import Any, Final
+from zoneinfo import ZoneInfo
 
 import orjson
 from aiohttp import ClientError, ClientSession, ClientTimeout, UnixConnector
@@ -17,6 +18,7 @@ from agent.daemon.core.feature_interface import Core
 from agent.drivers.system.clock import wall_s
 from agent.foundation.errors import NotFound, UsageError
 from agent.streams.line_sides import inside_of, shape_warnings
+from agent.streams.total_periods import local
 from agent.wire.origin import Origin
 
 WORKER_S: Final = 5.0
@@ -64,7 +66,13 @@ class SourceAccess:
         """Return when the latest events were, and of which kind."""
         origin = self._origin(str(arguments.get("source", "")))
         events = await self._events(origin.name, {"stream": arguments.get("stream")}, _FIGURES)
-        return {"source": origin.name, "events": Derived(events, [origin])}
+        figures = {"events": events, "utc_offset_s": self._utc_offset_s()}
+        return {"source": origin.name} | {key: Derived(value, [origin]) for key, value in figures.items()}
+
+    def _utc_offset_s(self) -> float:
+        zone = self._core.settings.maintenance.time_zone
+        offset = local(wall_s(), ZoneInfo(zone) if zone else None).utcoffset()
+        return offset.total_seconds() if offset else 0.0
 
     def shapes(self, name: str) -> Json:
         """Return the shapes in effect and those of the settings, each line with its inside."""
@@ -104,6 +112,7 @@ class SourceAccess:
             "jpeg": None,
             **await self._ask_worker("frame", name, arguments),
             "now": wall_s(),
+            "utc_offset_s": self._utc_offset_s(),
             "events": await self._events(name, arguments, _FOR_ADMINS),
             "shapes": self.shapes(name),
             "is_metered": is_metered,

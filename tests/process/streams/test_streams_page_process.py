@@ -67,7 +67,8 @@ def store_earlier_days(site):
 
 def configure(site, more=""):
     url = clip() if site.name == "shop" else site.folder / "missing.mp4"
-    source = f'[sources.door]\nurl = "{url}"\nlines = {{ corner = [[0, 0.2], [0.1, 0]] }}'
+    line = "corner" if site.name == "shop" else "entrance"
+    source = f'[sources.door]\nurl = "{url}"\nlines = {{ {line} = [[0, 0.2], [0.1, 0]] }}'
     site.configure(f'[maintenance]\ntime_zone = "{ZONES[site.name]}"\n{source}{SHOP * (site.name == "shop")}{more}')
 
 
@@ -159,8 +160,10 @@ async def test_an_admin_at_the_hub_draws_on_a_shops_picture_once_it_consents(sit
     await browser.until("document.querySelector('.source-picture .found rect') !== null")
     await browser.until("document.querySelectorAll('.plot path.series[d^=M]').length === 3")
     await draw(browser, "<b>no name</b>", line)
-    await shows(browser, "these lines and zones cannot be used")
-    await draw(browser, "entrance", [])
+    await shows(browser, "Use a name of")
+    with pytest.raises(AtollError, match="cannot be used"):
+        hub.admin.post("/1/sources/door@shop/shapes", {"lines": {"<b>": line}})
+    await draw(browser, "Entrance", [])
     await shows(browser, "Remove line entrance")
     await browser.click("[aria-label='Saved shapes'] button")
     await browser.click("dialog button:last-child")
@@ -234,6 +237,9 @@ async def test_a_viewer_gets_totals_with_gaps_and_events_but_no_picture(sites, b
     assert cells(saved) == cells(hub.cli("stream", "counts", "--fleet", "--csv", "--by", "hour", *day).stdout)
     await browser.show(390, 1000, is_dark=True)
     await check_layout(browser, tmp_path / "hours-phone.png")
+    await browser.click("#counts-sum")
+    await browser.until("document.querySelector('.count-table tbody th').textContent === 'boston'")
+    await browser.click("#counts-sum")
 
     await browser.click(".count-table [href*=':shop:']")
     await browser.until("document.querySelector('.stream-events time') !== null")

@@ -35,11 +35,13 @@ export function total(rows) {
     const weights = known(key).reduce((all, row) => all + weight(row), 0);
     return weights ? sum(key, weight) / weights : null;
   }
+  const timed = known("spent_s").reduce((all, row) => all + row.in, 0);
   return {
     in: sum("in"),
     out: sum("out"),
     occupancy_mean: mean("occupancy_mean", (row) => row.seen_s),
-    stay_s: mean("stay_s", (row) => (row.kind === "line" ? row.in : row.out)),
+    // Behind a line, people also spend time in hours in which nobody enters.
+    stay_s: rows[0]?.kind === "line" ? (timed ? sum("spent_s") / timed : null) : mean("stay_s", (row) => row.out),
     blind_s: sum("blind_s"),
     blindShare: sum("blind_s") / (sum("blind_s") + sum("seen_s")) || 0,
   };

@@ -8,7 +8,7 @@ const FIGURES = { in: "In", out: "Out", occupancy_mean: "Inside on average", sta
 const COLUMNS = "site stream source kind name day start in out occupancy occupancy_mean spent_s stay_s seen_s blind_s state".split(" ");
 
 const daysAgo = (days) => new Date(Date.now() - 86_400_000 * days - 60_000 * new Date().getTimezoneOffset()).toISOString().slice(0, 10);
-const shapeOf = (row) => `${row.stream}: ${row.kind} ${row.name}`;
+const shapeOf = (row) => row.source !== "*" && `${row.stream}: ${row.kind} ${row.name}`;
 const linesOf = (row) => row.kind === "line" && `${row.stream}: all lines`;
 const rowsOf = ({ totals }) => totals.flatMap(({ site, rows }) => rows.map((row) => ({ ...row, site })));
 const sitesWith = ({ totals }, test) => totals.filter(test).map((part) => part.site);
@@ -42,7 +42,10 @@ export function mount(root, site) {
   const fields = { day: [element("label", {}, "From ", since), element("label", {}, "to ", until)], hour: [element("label", {}, "Day ", day)] };
   const sites = element("select", { "aria-label": "Site", onchange: ask });
   const shapes = element("select", { "aria-label": "Line or zone", onchange: draw });
-  const steps = choice("Totals", [["day", "By day"], ["hour", "By hour"]], by, (chosen) => ((by = chosen), ask()));
+  const steps = element("div");
+  const showSteps = () => steps.replaceChildren(choice("Totals", [["day", "By day"], ["hour", "By hour"]], by, (chosen) => ((by = chosen), ask())));
+  const joined = element("input", { type: "checkbox", id: "counts-sum", onchange: ask });
+  const join = element("label", { title: "For a shop with several doors" }, joined, " Add up each site's lines");
   const download = () => saveCsv(`counts-${by === "day" ? `${since.value}-to-${until.value}` : day.value}.csv`, COLUMNS, csvLines(answer));
   const save = element("button", { type: "button", id: "counts-csv", onclick: download }, "Download CSV");
   const [dates, status] = [element("div", { class: "bar" }), element("p", { class: "hint", role: "status" })];
@@ -52,7 +55,7 @@ export function mount(root, site) {
   const figures = choice("Figure", Object.entries(FIGURES), figure, (chosen) => ((figure = chosen), draw()));
   const key = element("p", { class: "hint" }, "Each site has its own local time. * and hatching: some of the time could not be counted.");
   const details = element("section", { class: "panel stack" }, element("div", { class: "bar" }, element("h2", {}, "By site"), figures), grid, key);
-  root.append(element("div", { class: "stack" }, element("div", { class: "bar" }, steps, dates, sites, shapes, save), warnings, summary, details, status));
+  root.append(element("div", { class: "stack" }, element("div", { class: "bar" }, steps, dates, sites, shapes, join, save), warnings, summary, details, status));
 
   function ask() {
     stop();
@@ -64,7 +67,7 @@ export function mount(root, site) {
     // A year that is being typed begins with zeros.
     if (first < "2000" || first > last) return setText(status, "Choose the days, the earlier one first.");
     setText(status, "Asking the sites …");
-    stop = site.follow(withQuery("/1/streams/totals", { site: sites.value, by, since: first, until: last }), (found, error) => {
+    stop = site.follow(withQuery("/1/streams/totals", { site: sites.value, by, since: first, until: last, sum: joined.checked && "*" }), (found, error) => {
       if (error) setText(status, explanation(error));
       if (!found?.totals) return;
       answer = found;
@@ -107,11 +110,12 @@ export function mount(root, site) {
       if (!isSum) made.style.setProperty("--heat", `${Math.round(30 * Math.min(1, sum[figure] / top))}%`);
       return made;
     }
-    const showHours = (period) => ((day.value = period), steps.lastChild.click(), day.focus());
+    const showHours = (period) => ((day.value = period), (by = "hour"), showSteps(), ask(), day.focus());
     const head = (period) => (by === "day" ? element("button", { type: "button", class: "link", value: period, onclick: () => showHours(period) }, periodTitle(period)) : period);
     const lines = series.map(([, group]) => {
       const [{ stream, site: at, source, name }, cells] = [group[0], grouped(group, (row) => periodOf(row, by))];
-      const title = element("th", { scope: "row" }, element("a", { href: `#/streams/${stream}:${at}:${source}` }, at), element("small", {}, `${source}, ${name}`));
+      const names = source === "*" ? at : [element("a", { href: `#/streams/${stream}:${at}:${source}` }, at), element("small", {}, `${source}, ${name}`)];
+      const title = element("th", { scope: "row" }, names);
       return element("tr", {}, title, cell(group, true), periods.map((period) => cell(cells.get(period))));
     });
     const heads = ["Site", "Overall", ...periods.map(head)].map((title) => element("th", { scope: "col" }, title));
@@ -123,6 +127,7 @@ export function mount(root, site) {
     sites.value = name;
     ask();
   }
+  showSteps();
   site.onItem(showSite);
   showSite(site.item);
   return () => stop();

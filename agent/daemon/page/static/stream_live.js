@@ -1,6 +1,6 @@
 // What a stream sees now: its latest events, and for admins its picture and the snapshots of the events.
 
-import { badge, clock, element, explanation, instant, plural, setChildren, setText, svg, withQuery } from "./elements.js";
+import { badge, element, explanation, plural, setChildren, setText, svg, withQuery } from "./elements.js";
 import { timeSpan } from "./count_charts.js";
 import { boxFigure, button, jpegImage, shapeEditor } from "./stream_shapes.js";
 
@@ -24,6 +24,9 @@ export function livePanels(site, stream, at, source) {
   const ask = (action, body) => site.post(`1/sources/${encodeURIComponent(`${source}@${at}`)}/${action}`, body);
   let [timer, looksLeft, isEnded, stopFigures, oldest] = [0, LOOKS_MAX, false, null, null];
   let isBrowsing = false; // earlier events are shown, and stay
+  let offsetS = 0; // of the site's local time
+  const instant = (seconds) => new Date(1000 * (seconds + offsetS)).toISOString().slice(0, 19).replace("T", " ");
+  const time = (seconds) => instant(seconds).replace(instant(Date.now() / 1000).slice(0, 11), "");
 
   const list = element("ul", { class: "stream-events" });
   const [state, kept] = [element("span", { class: "hint" }), element("p", { class: "hint" })];
@@ -38,9 +41,8 @@ export function livePanels(site, stream, at, source) {
   const events = element("section", { class: "panel stack" }, element("div", { class: "bar" }, element("h2", {}, "Latest events"), earlier, newest), list, kept);
 
   function showEvents(found, nothing = "No events yet.") {
-    const time = (event) => instant(event.at).slice(new Date(1000 * event.at).toDateString() === new Date().toDateString() ? -8 : 0);
     const open = (event) => button("Snapshot", () => site.attempt(() => showSnapshot(event)), { class: "link", value: event.id });
-    const items = found.map((event) => element("li", {}, element("time", {}, time(event)), element("span", {}, words(event)), event.has_snapshot && open(event)));
+    const items = found.map((event) => element("li", {}, element("time", {}, time(event.at)), element("span", {}, words(event)), event.has_snapshot && open(event)));
     setChildren(list, items.length ? items : [element("li", { class: "empty" }, nothing)]);
     oldest = found.at(-1)?.id;
     [earlier.hidden, newest.hidden] = [!oldest || Boolean(stopFigures), !isBrowsing];
@@ -63,6 +65,7 @@ export function livePanels(site, stream, at, source) {
     (stopFigures ??= site.follow(withQuery("/1/streams/latest", { site: at, stream, source }), (answer) => {
       if (!answer?.latest) return;
       const found = answer.latest[0]?.events;
+      offsetS = answer.latest[0]?.utc_offset_s ?? 0;
       showEvents(found ?? [], found ? undefined : found === null ? "Withheld by the source's residency." : `${at} does not answer, or is too old.`);
     }));
 
@@ -75,15 +78,15 @@ export function livePanels(site, stream, at, source) {
     setText(refusal, explanation(found.error) || "No picture: this source is a sensor, or sends no frames now.");
     if (found.error) return void (setText(state, ""), followFigures());
     stopFigures?.();
-    stopFigures = null;
+    [stopFigures, offsetS] = [null, found.utc_offset_s];
     const isPaused = found.is_metered || (looksLeft -= 1) <= 0;
     if (found.jpeg && saves === editor.saves()) editor.show(found);
     if (!isBrowsing && (isPaused || !list.matches(":hover, :has(:focus-visible)"))) showEvents(found.events);
     const age = found.now - found.at;
     const pause = found.is_metered ? "metered link: renewed only on request" : "paused";
-    setText(state, [found.jpeg && (age > STALE_S ? `${timeSpan(age)} old` : instant(found.at).slice(-8)), isPaused && pause].filter(Boolean).join(" · "));
+    setText(state, [found.jpeg && (age > STALE_S ? `${timeSpan(age)} old` : time(found.at)), isPaused && pause].filter(Boolean).join(" · "));
     const snapshots = found.snapshot_hours ? `${at} keeps snapshots for ${plural(found.snapshot_hours, "hour")}.` : `${at} keeps no snapshots.`;
-    setText(kept, `${isPaused ? `As of ${clock(found.now)}. ` : ""}${found.jpeg ? snapshots : ""}`);
+    setText(kept, `${isPaused ? `As of ${time(found.now)}. ` : ""}${found.jpeg ? snapshots : ""}`);
     clearTimeout(timer); // two looks may have overlapped
     if (!isPaused) timer = setTimeout(look, LOOK_MS);
   }

@@ -95,7 +95,8 @@ export function shapeEditor(site, source, store) {
 
   function submitted(event) {
     event.preventDefault();
-    const title = name.value.trim();
+    const title = name.value.trim().toLowerCase().replaceAll(" ", "-");
+    if (!/^[a-z0-9][a-z0-9._-]{0,63}$/.test(title)) return site.tell("Use a name of the letters a to z and digits, such as front-door.", "bad");
     save({ [kind]: { ...shapes[kind], [title]: draft }, inside: { ...shapes.inside, ...(kind === "lines" && { [title]: draftInside() }) } });
   }
 

@@ -65,13 +65,13 @@ function showAll(place, site) {
 
 /** Hidden unless the stream counts: {element, stop()}. */
 function todayPanel(site, stream, at, source) {
-  let [series, shown] = [new Map(), ""];
+  let [series, shown] = [new Map(), ""]; // until somebody chooses one, the busiest line is shown
   const [shapes, body, note] = [element("div"), element("div", { class: "stack" }), element("p", { class: "hint" })];
   const heading = element("div", { class: "bar" }, element("h2", {}, "Today"), shapes, element("a", { href: `#/counts/${at}` }, "Other days"));
   const panel = element("section", { class: "panel stack today", hidden: true }, heading, body, note);
 
   function draw(name) {
-    const rows = series.get((shown = name));
+    const rows = series.get(name);
     const sum = total(rows);
     const figures = tiles([["In", number(sum.in)], ["Out", number(sum.out)], ["Inside now", number(rows.at(-1).occupancy)], ["Mean stay", timeSpan(sum.stay_s)]]);
     const gaps = element("p", { class: "count-warnings" }, sum.blind_s > 0 && `Not counted for ${timeSpan(sum.blind_s)}: ${gapsText(rows)}`);
@@ -84,9 +84,11 @@ function todayPanel(site, stream, at, source) {
     series = grouped((found?.rows ?? []).filter((row) => row.source === source), (row) => `${row.kind} ${row.name}`);
     if ((panel.hidden = !series.size)) return;
     const names = [...series.keys()];
-    draw(series.has(shown) ? shown : names[0]);
-    setChildren(shapes, [choice("Line or zone", names.map((name) => [name, name]), shown, draw)]);
-    setText(note, `Hours are those at ${at} (${found.time_zone}).${answer.metered.length ? ` ${METERED}.` : ""}`);
+    const entries = (name) => (name.startsWith("line") ? (total(series.get(name)).in ?? 0) : -1);
+    const first = series.has(shown) ? shown : names.reduce((best, name) => (entries(name) > entries(best) ? name : best));
+    draw(first);
+    setChildren(shapes, [choice("Line or zone", names.map((name) => [name, name]), first, (name) => draw((shown = name)))]);
+    setText(note, `Counts and events have the local time of ${at} (${found.time_zone}).${answer.metered.length ? ` ${METERED}.` : ""}`);
   });
   return { element: panel, stop };
 }
