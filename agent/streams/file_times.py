@@ -4,6 +4,7 @@ import re
 from contextlib import suppress
 from datetime import datetime
 from typing import Final
+from zoneinfo import ZoneInfo
 
 from agent.streams.tracker import GAP_S
 
@@ -17,14 +18,14 @@ _STAMP: Final = re.compile(
 )
 
 
-def recorded_at(file_time: str, name: str, metadata: str, now: float) -> float | None:
+def recorded_at(file_time: str, name: str, metadata: str, time_zone: str, now: float) -> float | None:
     """Return the Unix time that a file's name or metadata gives as its start, as the setting ``file_time`` allows."""
-    names = [name.rpartition("/")[2], name] if file_time in ("auto", "name-utc") else []
+    names = [name.rpartition("/")[2], name] if file_time == "auto" else []
     for text in [] if file_time == "changed" else [*names, metadata]:
         if found := _STAMP.search(text):
-            zone = found[8] or ("Z" if file_time == "name-utc" else "")
             with suppress(ValueError):
-                at = datetime.fromisoformat("{}-{}-{}T{}:{}:{}{}".format(*found.groups("")) + zone).timestamp()
+                stated = datetime.fromisoformat("{}-{}-{}T{}:{}:{}{}{}".format(*found.groups("")))
+                at = stated.replace(tzinfo=stated.tzinfo or (ZoneInfo(time_zone) if time_zone else None)).timestamp()
                 if EARLIEST < at < now + AHEAD_S_MAX:
                     return at
     return None

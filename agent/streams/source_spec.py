@@ -46,6 +46,7 @@ class SourceSpec:
     mapping: dict[str, Any] = field(default_factory=dict, hash=False)
     """The settings that turn sensors' messages into rows."""
     expected_devices: tuple[str, ...] = ()
+    file_time: str = "auto"
     client_id: str = ""
     certificate_file: str = ""
     key_file: str = ""

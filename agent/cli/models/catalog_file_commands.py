@@ -20,6 +20,7 @@ from agent.cli.models.push_documents import blobs_in
 from agent.cli.models.removal_confirmation import confirm_losses
 from agent.cli.models.retire import find_version
 from agent.cli.models.rollout import continue_rollouts
+from agent.cli.models.stream_checks import check_streams
 from agent.cli.shared.catalog_document_submission import load_signer, submit_bodies, submit_packed, unpack_body
 from agent.cli.shared.client import AdminClient
 from agent.cli.shared.config_lookup import admin_client
@@ -64,6 +65,7 @@ def apply(args: argparse.Namespace) -> int:
     wanted = trained | wanted
     differing = {key: body for key, body in wanted.items() if present.get(key) != body}
     bodies = sorted((differing | pruning.pruned).values(), key=_submit_order)
+    check_streams(client, bodies)
     if bodies or pruning.records:
         signer = load_signer(args)
         confirm_pruning(args, pruning.pruned, confirm_losses(client, args, bodies))

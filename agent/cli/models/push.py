@@ -25,6 +25,7 @@ from agent.cli.models.language_conversion import converted, is_language_model
 from agent.cli.models.model_files import ModelFile, opened
 from agent.cli.models.push_documents import PushPlan, blobs_in, draft_documents, read_golden
 from agent.cli.models.removal_confirmation import NAMES_SHOWN_MAX, confirm_losses
+from agent.cli.models.stream_checks import warn_of_unfit_streams
 from agent.cli.shared.catalog_document_submission import check_can_publish, load_signer, submit_bodies
 from agent.cli.shared.client import AdminClient
 from agent.cli.shared.config_lookup import admin_client
@@ -277,6 +278,8 @@ def _checked(client: AdminClient, plan: PushPlan) -> ModelVersion:
             "more_files": [one.hex() for one in version.more_files],
         }
         found = client.post("/1/publishing/check", given, timeout_s=CHECK_TIMEOUT_S)
+        if metadata := found.get("metadata"):
+            warn_of_unfit_streams(client, version.name, metadata)
         # A version that is published already keeps its answers.
         may_fuse = version.may_fuse if plan.is_known else found.get("may_fuse") is True
         return replace(version, golden=golden, may_fuse=may_fuse)

@@ -3,7 +3,8 @@
 import argparse
 import base64
 import json
-from dataclasses import asdict
+import sys
+from dataclasses import asdict, replace
 from datetime import datetime
 from pathlib import Path
 from typing import Any, Final
@@ -36,9 +37,15 @@ def try_source(args: argparse.Namespace) -> int:
     path, seconds = args.out or Path(f"{args.name}.jpg"), vars(args)["for"]
     if path.suffix.lower() not in (".jpg", ".jpeg") or (part.path and part.path.resolve() == path.resolve()):
         raise UsageError(f"the frame cannot be saved as {path}", mend="give --out another name that ends in .jpg")
-    spec = part.spec(args.name, is_gated=False)
+    site = settings.site.name or (
+        admin_client(args).get("/1/own-streams")["site"] if "{site}" in part.client_id else ""
+    )
+    spec = part.spec(args.name, site, is_gated=False)
     access = {"socket": str(settings.calls_socket), "residency": part.residency}
     streams = [asdict(stream) | access for stream in _applied_streams(args) if stream.reads(args.name)]
+    if streams and spec.client_id:  # the broker would disconnect them
+        spec = replace(spec, client_id=f"{spec.client_id}-try")
+        print(f"note: a stream uses the source's client id, so this connects as {spec.client_id}", file=sys.stderr)
     asked = json.dumps(
         {"spec": asdict(spec), "seconds": seconds, "lines": part.lines, "zones": part.zones, "streams": streams}
     )

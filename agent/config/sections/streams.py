@@ -7,7 +7,7 @@ import re
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Annotated, Any
+from typing import Annotated, Any, Literal
 from urllib.parse import urlsplit
 
 from agent.config.field_validators import IS_JURISDICTION, IS_NAME, absolute_path, is_host
@@ -198,7 +198,8 @@ class SourcePart:
     """Path of the device's own time in a message. Empty: a reading's time is its arrival."""
 
     time_zone: Annotated[str, LengthLimit(64), is_time_zone] = setting("", DELEGATED)
-    """Time zone of devices whose `time` has none, such as `Europe/Berlin`."""
+    """Time zone of devices and files whose time has none, such as `Europe/Berlin`.
+    For files, the default is the machine's."""
 
     rows: Annotated[str, message_path] = setting("", DELEGATED)
     """Path of the list in a message that holds several readings, such as `metrics`."""
@@ -214,6 +215,10 @@ class SourcePart:
     )
     """The devices whose silence is reported, by key or topic. Empty: all that have sent since the site's start."""
 
+    file_time: Literal["auto", "metadata", "changed"] = setting("auto", DELEGATED)
+    """What tells when a file in a watched folder was recorded. `auto` tries its name, its `metadata`, and then the
+    time when it was last `changed`; the others begin further down that list."""
+
     client_id: Annotated[str, LengthLimit(128), _client_id] = setting("", DELEGATED)
     """Client id at the broker, which may hold `{site}`. Empty: a random one."""
 
@@ -225,6 +230,7 @@ class SourcePart:
 
     def spec(self, name: str, site: str = "", **more: Any) -> SourceSpec:
         """Return what opens this source; ``more``: the fields that a stream decides."""
+        more["file_time"] = self.file_time
         more |= {"client_id": self.client_id.replace("{site}", site), "expected_devices": self.expected_devices}
         more["framing"] = self.framing
         mapping = {key: value for key in MAPPING_KEYS if (value := getattr(self, key)) is not None}
@@ -319,7 +325,7 @@ def problems_of_brokers(sources: Mapping[str, SourcePart], sinks: Mapping[str, S
             table = f"{section}.{name}"
             if part.url and not part.url.lower().startswith("mqtt"):
                 for key in ("client_id", own_key, *MAPPING_KEYS):
-                    if getattr(part, key, None):
+                    if key != "time_zone" and getattr(part, key, None):
                         yield Problem((section, name, key), f"{table}.{key} is only for MQTT brokers")
             elif part.client_id:
                 owner = owners.setdefault((part.url_file or urlsplit(part.url).netloc, part.client_id), table)

@@ -182,7 +182,7 @@ class AdminPublishing:
     async def check(self, version: ModelVersion) -> Json:
         """Load a model whose files are here and try it, beside what is served.
 
-        Keys: providers and service_us as it ran, and may_fuse (see ``ModelVersion``).
+        Keys: providers and service_us as it ran, its metadata, and may_fuse (see ``ModelVersion``).
 
         Raises:
             UsageError: no site of this release will serve it; says what is wrong with it.
@@ -199,7 +199,12 @@ class AdminPublishing:
                 loaded = await self._workers.try_model(version)
         finally:
             self._waiting -= 1
-        return {"providers": list(loaded.providers), "service_us": loaded.service_us, "may_fuse": loaded.may_fuse}
+        return {
+            "providers": list(loaded.providers),
+            "service_us": loaded.service_us,
+            "may_fuse": loaded.may_fuse,
+            "metadata": loaded.metadata,
+        }
 
     async def _check_code(self, version: ModelVersion) -> None:
         """Raise ``Busy`` if this site runs no code, or lacks what this code needs."""

@@ -42,6 +42,11 @@ def wire_streams(core: Core, audit: AuditLog) -> Feature:
     async def show(_: web.Request) -> web.Response:
         return answer(await listing({"takes_null": True}))
 
+    async def describe_model(request: web.Request) -> web.Response:
+        from agent.daemon.streams.model_metadata import model_metadata  # noqa: PLC0415 - loaded on first use
+
+        return answer(await model_metadata(core, request.query.get("model", ""), request.query.get("source", "")))
+
     return Feature(
         holdings=stream_holdings(core, status, worker, shapes),
         views=VIEWS,
@@ -49,6 +54,7 @@ def wire_streams(core: Core, audit: AuditLog) -> Feature:
             *page.routes(),
             PageRoute("viewer", web.get("/1/streams", itemized(show))),
             web.get("/1/own-streams", show),
+            web.get("/1/stream-model", describe_model),
             web.get("/1/counting-sites", counts.sites),
         ],
         member_questions={**page.questions(), "streams": itemized(listing), "counts": itemized(counts.question)},

@@ -1,13 +1,18 @@
 """Asks a stream's model about one input, whichever version serves it at the moment."""
 
-from collections.abc import Callable
+from collections.abc import Callable, Mapping, Sequence
+from dataclasses import replace
 from functools import partial
+
+import numpy as np
+from numpy.typing import NDArray
 
 from agent.drivers.processes.gateway_client import Answer, GatewayClient
 from agent.foundation.errors import AtollError, Busy, NotFound, Refused
 from agent.serving.model_signature import Signature, signature_of_metadata
 from agent.streams.answers import Result, read_answer
 from agent.streams.model_requests import ModelRequest
+from agent.streams.zone_pictures import zone_request
 from agent.wire.internal.calls import Caller
 
 UNAVAILABLE = (Busy, NotFound, Refused)
@@ -47,6 +52,15 @@ class StreamModel:
         except AtollError:
             self._signature = None
         return await self._ask(caller, request_for)
+
+    async def with_zones(
+        self, result: Result, caller: Caller, pixels: NDArray[np.uint8], zones: Mapping[str, Sequence[Sequence[float]]]
+    ) -> Result:
+        """Add an answer for each zone, unless boxes tell where things are. Raises as ``ask``."""
+        if result.detections is not None:
+            return result
+        requests = {name: partial(zone_request, pixels=pixels, corners=corners) for name, corners in zones.items()}
+        return replace(result, zones={name: (await self.ask(caller, ask))[0] for name, ask in requests.items()})
 
     async def _ask(self, caller: Caller, request_for: Callable[[Signature], ModelRequest]) -> tuple[Result, Answer]:
         signature = await self.signature(caller)

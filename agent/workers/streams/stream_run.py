@@ -22,6 +22,7 @@ from agent.serving.fair_queue import APPLICATION_CHARS_MAX
 from agent.serving.model_signature import Signature
 from agent.streams.answers import Result
 from agent.streams.events import Changes, Event, EventMachine, Tracks, event_machine
+from agent.streams.model_fit import Misfit
 from agent.streams.model_requests import ModelRequest, frame_request
 from agent.streams.motion_gate import LOOK_EVERY_S
 from agent.streams.source_spec import SourceSpec, finished_files_name
@@ -30,8 +31,10 @@ from agent.wire.documents.stream import Stream
 from agent.wire.internal.calls import Caller
 from agent.wire.internal.stream_messages import RunState, RunStatus, StreamProblem
 from agent.workers.streams.pictures import Pictures
+from agent.workers.streams.run_checks import RunChecks, status_for_receivers
 from agent.workers.streams.sensor_windows import ERROR_CHARS_MAX, SEE_LIST, SensorWindows
 from agent.workers.streams.sinks.delivery import Delivery
+from agent.workers.streams.sinks.mqtt_status import SourceStatus
 from agent.workers.streams.sources.opening import open_source
 from agent.workers.streams.sources.source import Frame, Reading, Source
 from agent.workers.streams.stream_model import UNAVAILABLE, InputRejected, StreamModel
@@ -64,6 +67,8 @@ class StreamRun:
         self.pictures: Pictures | None = None
         self.totals: TotalsWriter | None = None
         self._still_before = 0
+        self._checks = RunChecks()
+        self._tracks_seen_at: dict[int, float] = {}
         self._model = StreamModel(client, stream.model, stream.answer_field)
         self._machine, self._sensors = _machine(stream, part), SensorWindows(stream, spec)
         self._fps, self._may_run = stream.fps, asyncio.Event()
@@ -110,12 +115,27 @@ class StreamRun:
         """Keep these answers out of later events."""
         if isinstance(self._machine, Changes):
             self._machine.forget(meets)
+        heard_at = self.source.devices.heard_at if self.source else {}
+        for device in [device for device in heard_at if meets({"topic": device, "device": device})]:
+            del heard_at[device]
 
     @property
     def can_count(self) -> bool:
         """Whether something that passes now would be counted."""
-        is_alive = self.source is not None and self.source.fault is None
-        return is_alive and self._may_run.is_set() and self._problem is None
+        return self._is_alive and self._may_run.is_set() and self._problem is None and not self._checks.is_too_slow
+
+    @property
+    def _is_alive(self) -> bool:
+        source = self.source
+        return source is not None and source.fault is None and (source.is_queued or source.counts.received > 0)
+
+    def _devices(self) -> dict[str, bool]:
+        return self.source.devices.alive(monotonic_s()) if self.source else {}
+
+    def source_status(self) -> SourceStatus:
+        """Return what receivers learn about this run."""
+        told = status_for_receivers(self.status(), self._devices(), is_alive=self._is_alive, can_count=self.can_count)
+        return SourceStatus(self._stream.sink, self._part.residency, told)
 
     def status(self) -> RunStatus:
         """Return the state, the problems and the counters."""
@@ -127,8 +147,11 @@ class StreamRun:
             problems.insert(0, StreamProblem("stream-source", evidence, fault.remedy))
         problems += self.totals.problems((self._stream.name, self.spec.name)) if self.totals else []
         problems += self._sensors.problems(now)
+        if self._is_alive and self._may_run.is_set():
+            problems += self._checks.problems(self._stream, self.spec.name, self._fps, self._devices())
+        is_failing = any(not problem.is_advice for problem in problems)
         has_begun = counts["received"] or (source is not None and source.is_queued)  # a folder may stay empty for days
-        state: RunState = "failing" if problems else "running" if has_begun else "starting"
+        state: RunState = "failing" if is_failing else "running" if has_begun else "starting"
         since = max(now - RECENT_S, self._recent[0][0] if len(self._recent) == RECENT_MAX else self._began_at)
         lags = [lag_s for at, lag_s in self._recent if at > since]
         return RunStatus(
@@ -144,11 +167,12 @@ class StreamRun:
         )
 
     async def _await_model(self) -> None:
-        """Report a missing model even while the source sends nothing."""
+        """Report a missing or unfit model even while the source sends nothing."""
         while self._may_run.is_set():
             try:
-                await self._model.signature(self._caller())
+                self._checks.require_fit(self._stream, await self._model.signature(self._caller()))
             except AtollError as error:
+                self._model.forget_signature()
                 self._problem = self._model_problem(error)
                 await asyncio.sleep(RETRY_S)
             else:
@@ -167,7 +191,7 @@ class StreamRun:
                 await self._analyse(item, request_for)
             except Exception as error:  # noqa: BLE001 - no input or answer may stop the other streams
                 # Any reading may be wrong. Pictures are all alike, so only the model itself can reject one.
-                lasting = UNAVAILABLE if isinstance(item, Reading) else (AtollError, ImportError)
+                lasting = (*UNAVAILABLE, Misfit) if isinstance(item, Reading) else (AtollError, ImportError)
                 if isinstance(error, InputRejected) or not isinstance(error, lasting):
                     self._problem = self._input_problem(error)
                     if isinstance(item, Reading):
@@ -200,7 +224,14 @@ class StreamRun:
 
     async def _analyse(self, item: Frame | Reading, request_for: Callable[[Signature], ModelRequest]) -> None:
         model, caller = self._model, self._caller(moved=isinstance(item, Frame) and item.has_motion)
-        result, answer = await model.ask(caller, request_for)
+
+        def checked_request(signature: Signature) -> ModelRequest:
+            self._checks.require_fit(self._stream, signature)
+            return request_for(signature)
+
+        result, answer = await model.ask(caller, checked_request)
+        if isinstance(item, Frame) and not isinstance(self._machine, Tracks):
+            result = await model.with_zones(result, caller, item.pixels, self._machine.zones)
         about = {
             "source": self.spec.name,
             "at": round(item.happened_at, 3),
@@ -216,16 +247,30 @@ class StreamRun:
             if item.file:
                 about["file"], self._machine.frames_min = item.file, 1
             events = self._machine.step(result, item.at, (item.pixels.shape[1], item.pixels.shape[0]))
+            self._date_ended_tracks(item, events)
             await self._add_to_totals(item, events)
+            events = [] if item.is_repeated else events
+        self._checks.add(item, result, self._machine)
         self._tune_source()
         stream = self._stream
         await self._delivery.add(stream.name, stream.sink, [about | one for one in events], self._part.residency)
+        if isinstance(item, Frame) and self.source and self.source.playback:
+            await self.source.playback.analysed(item, has_events=bool(events))
         if isinstance(item, Frame) and self.pictures:
             self.analysed = item, result, self._stream
             await self.pictures.keep_snapshots(self._stream.name, item, [about | event for event in events])
         self._version, self._served_by, now = answer.version, answer.served_by, monotonic_s()
         self._counts.update(analysed=1, events=len(events))
         self._recent.append((now, now - item.arrived_at))
+
+    def _date_ended_tracks(self, frame: Frame, events: list[Event]) -> None:
+        """Give the last events of a track the time when it was last seen: the next file may be of another day."""
+        if frame.file and isinstance(self._machine, Tracks):
+            before, now, tracks = self._tracks_seen_at, frame.happened_at, self._machine.tracker.tracks
+            self._tracks_seen_at = {track.id: before.get(track.id, now) if track.misses else now for track in tracks}
+            for event in events:
+                if event["track"] not in self._tracks_seen_at:
+                    event["at"] = round(before.get(event["track"], now), 3)
 
     async def _add_to_totals(self, frame: Frame, events: list[Event]) -> None:
         if not (self.totals and self.source and isinstance(self._machine, Tracks)):

@@ -16,6 +16,7 @@ from agent.drivers.processes.gateway_client import GatewayClient
 from agent.drivers.system.clock import monotonic_s
 from agent.foundation.errors import AtollError, UsageError
 from agent.streams.events import event_machine
+from agent.streams.model_fit import check_fit
 from agent.streams.model_requests import frame_request
 from agent.streams.source_spec import SourceSpec
 from agent.wire.documents.stream import Stream
@@ -32,6 +33,7 @@ async def _try(order: dict[str, Any], stack: ExitStack) -> dict[str, Any]:
     client = stack.enter_context(closing(GatewayClient(Path(order["socket"]))))
     model = StreamModel(client, stream.model, stream.answer_field)
     signature = await model.signature(caller)
+    check_fit(stream, signature)
     machine = event_machine(
         stream.events,
         lines=order["lines"],
@@ -49,6 +51,7 @@ async def _try(order: dict[str, Any], stack: ExitStack) -> dict[str, Any]:
         while isinstance(frame := await source.next(), Frame):
             began_at = monotonic_s()
             result, _ = await model.ask(caller, partial(frame_request, pixels=frame.pixels))
+            result = await model.with_zones(result, caller, frame.pixels, machine.zones)
             analysed, model_s = analysed + 1, model_s + monotonic_s() - began_at
             classes.update([result.label, *(one.label for one in result.only().detections or ())])
             for event in machine.step(result, frame.at, (frame.pixels.shape[1], frame.pixels.shape[0])):

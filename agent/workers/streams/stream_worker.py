@@ -48,6 +48,8 @@ from agent.workers.streams.totals_writer import TotalsWriter
 
 THREADS_MAX = 256
 """Several for each source, so that folders on a hanging mount hold up no other. They start on demand."""
+ANNOUNCE_EVERY_S = 2.0
+"""Also limits the messages about a source that comes and goes."""
 KEPT_FREE_BYTES = 32 << 20
 """Freed memory that the heap keeps, enough for the largest frame. Otherwise each frame's pages are fetched anew."""
 
@@ -82,6 +84,7 @@ class StreamWorker:
             await self._delivery.maintain()  # the first report must count the events that wait from before
             delivering = self._tasks.create_task(self._delivery.run())
             saving = self._tasks.create_task(self._totals.run())
+            announcing = self._tasks.create_task(self._announce())
             self._configure(first)
             self._report()
             while (frame := await self._channel.receive()) is not None:
@@ -94,8 +97,14 @@ class StreamWorker:
                     waiting.set_result(message)
             for _, task in self._runs.values():
                 task.cancel()
+            announcing.cancel()
             delivering.cancel()
             saving.cancel()
+
+    async def _announce(self) -> None:
+        while True:
+            await self._delivery.announce({key: run.source_status() for key, (run, _) in self._runs.items()})
+            await asyncio.sleep(ANNOUNCE_EVERY_S)
 
     def _configure(self, wanted: StreamWorkerSettings) -> None:
         settings = self._pictures.settings = _site_settings(wanted)

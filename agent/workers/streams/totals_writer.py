@@ -70,7 +70,8 @@ class TotalsWriter:
             with suppress(StoreFault):  # the next save reports it
                 counting.file, counting.counted_until = await self._in_thread(self._store.position, *run)
             self._runs[run] = counting
-        file, at = crc32(frame.file.encode(errors="replace")), frame.happened_at
+        recording = frame.file and f"{frame.file} {frame.file_began_at}"
+        file, at = crc32(recording.encode(errors="replace")), frame.happened_at
         is_repeated = at <= counting.counted_until + _ROUNDING_S if file == counting.file != 0 else frame.is_repeated
         # A video is read much faster than it plays, and a kill must not cost it more seen time than a camera.
         is_due = file and at // SAVE_EVERY_S != counting.counted_until // SAVE_EVERY_S

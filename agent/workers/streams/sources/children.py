@@ -129,6 +129,7 @@ class Decoder:
         """Deliver the frames of an open file; return why it cannot be read."""
         source = self._source
         start_at = max(monotonic_s(), source.newest.at if source.newest else 0.0) if source.spec.is_live else 0.0
+        start_at = source.playback.start_at if source.playback else start_at
         self.child.send(DecodeFile(Path(name).suffix.lower() in PICTURES, not source.is_queued, start_at), descriptor)
         while True:
             try:

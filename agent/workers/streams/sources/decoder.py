@@ -23,6 +23,7 @@ from agent.streams.picture_size import PIXELS_MAX, Fit
 from agent.workers.sandbox.sandbox import confine
 from agent.workers.streams.sources import faults
 from agent.workers.streams.sources.decoding import IntactFrames
+from agent.workers.streams.sources.file_probe import probe_picture, probe_video
 from agent.workers.streams.sources.framing import Picture, watched_patches
 from agent.workers.streams.sources.messages import (
     HOLD_UNTIL,
@@ -30,6 +31,7 @@ from agent.workers.streams.sources.messages import (
     DecodeFile,
     Ended,
     Format,
+    ProbeFile,
     Report,
     Want,
     receive,
@@ -167,6 +169,11 @@ def main() -> None:
     output = Output(worker)
     while True:
         request, (descriptor,) = receive(worker)
+        if isinstance(request, ProbeFile):
+            with os.fdopen(descriptor, "rb") as file:
+                facts = probe_picture(file) if request.is_picture else probe_video(file, _FILE_OPTIONS, STEP_S_MAX)
+            worker.send(MESSAGES.pack(facts))
+            continue
         if not isinstance(request, DecodeFile):
             connector = BlockingChannel.from_descriptor(descriptor)
             output.report()

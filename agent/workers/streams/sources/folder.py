@@ -1,7 +1,7 @@
 """Watches a folder for pictures and videos, and reads each once, oldest first.
 
-Files appear before they are complete. So a file is read only after it has stopped changing, and is read again if it
-changes later. The folder is polled, because inotify misses what other machines write to a network drive.
+Files appear before they are complete. So a file is read only after it has stopped changing, and a video that
+grows is resumed. The folder is polled, because inotify misses what other machines write to a network drive.
 """
 
 import asyncio
@@ -10,13 +10,17 @@ import logging
 import os
 import sqlite3
 import stat
+from functools import partial
 from pathlib import Path
-from typing import Final, NamedTuple
+from typing import Any, Final, NamedTuple
 
-from agent.drivers.system.clock import monotonic_s
+from agent.drivers.system.clock import monotonic_s, wall_s
+from agent.streams.file_times import recorded_at
 from agent.streams.source_spec import Fault, SourceError
 from agent.workers.streams.sources import faults
-from agent.workers.streams.sources.children import PICTURES, Decoder, started_decoder
+from agent.workers.streams.sources.children import HANG_S, PICTURES, Decoder, started_decoder
+from agent.workers.streams.sources.messages import FileFacts, ProbeFile
+from agent.workers.streams.sources.playback import Playback, Progress
 from agent.workers.streams.sources.source import Source
 
 VIDEOS: Final = frozenset({".mp4", ".m4v", ".mov", ".mkv", ".webm", ".avi", ".ts", ".mpg", ".flv", ".dav"})
@@ -27,6 +31,11 @@ FILES_MAX: Final = 200_000
 """Their names take about 100 MB, and a poll takes seconds."""
 FORGET_AFTER_S: Final = 86_400.0
 """How long a finished file is remembered after it has gone; a network drive looks empty while it is not mounted."""
+_SCHEMA: Final = """
+CREATE TABLE IF NOT EXISTS finished (changed_ns, name PRIMARY KEY, size) WITHOUT ROWID;
+CREATE TABLE IF NOT EXISTS progress (name PRIMARY KEY, inode, sample_start, sample_bytes, digest, began_at, done_s);
+CREATE INDEX IF NOT EXISTS by_inode ON progress (inode);
+"""
 
 log = logging.getLogger(__name__)
 
@@ -35,6 +44,11 @@ class _File(NamedTuple):
     changed_ns: int
     name: bytes
     size: int
+
+    @property
+    def mark(self) -> tuple[int, int, bytes]:
+        """What stays when it is moved. A time in whole seconds is too coarse to tell files apart without the name."""
+        return self.changed_ns, self.size, b"" if self.changed_ns % 10**9 else self.name.rpartition(b"/")[2]
 
 
 class _Finished:
@@ -53,24 +67,41 @@ class _Finished:
             rows = []
         self.seen_at = dict.fromkeys(map(_File._make, rows), monotonic_s())
 
-    def add(self, file: _File) -> None:
-        self._execute("INSERT OR REPLACE INTO finished VALUES (?, ?, ?)", [file])
-        self.seen_at[file] = monotonic_s()
+    def add(self, *files: _File) -> None:
+        self._execute("INSERT OR REPLACE INTO finished VALUES (?, ?, ?)", [*files])
+        self.seen_at.update(dict.fromkeys(files, monotonic_s()))
+
+    def progress(self, file: _File, inode: str, descriptor: int) -> Progress:
+        """Return how far this video has been analysed, also under an earlier name."""
+        query = "SELECT * FROM progress WHERE name = ? OR inode = ? ORDER BY done_s DESC"
+        known = (Progress(*row[2:]) for row in self._execute(query, [(file.name, inode)]))
+        same = (progress for progress in known if progress.describes(descriptor))
+        return next(same, None) or Progress.of_new(descriptor, file.size)
+
+    def save(self, file: _File, inode: str, progress: Progress) -> None:
+        with contextlib.suppress(sqlite3.Error):  # ``add`` reports the disk at the file's end
+            query = "INSERT OR REPLACE INTO progress VALUES (?, ?, ?, ?, ?, ?, ?)"
+            self._execute(query, [(file.name, inode, *progress)])
 
     def others_in(self, folder: Path) -> tuple[list[_File], Fault | None]:
         """Return the folder's unfinished files, oldest first, and why there may be more."""
         (files, fault), now = _listing(folder), monotonic_s()
         self.seen_at.update((one, now) for one in files if one in self.seen_at)
+        missing = {file.mark for file, at in self.seen_at.items() if at < now}
+        if moved := [file for file in files if file not in self.seen_at and file.mark in missing]:
+            self.add(*moved)
         keep_s = FORGET_AFTER_S if len(self.seen_at) <= FILES_MAX else 0.0
         if gone := [one for one, at in self.seen_at.items() if now - at > keep_s]:
             self._execute("DELETE FROM finished WHERE changed_ns = ? AND name = ? AND size = ?", [*gone])
+            names = {file.name for file in gone} - {file.name for file in files}
+            self._execute("DELETE FROM progress WHERE name = ?", [(name,) for name in names])
             for one in gone:
                 del self.seen_at[one]
         return sorted(one for one in files if one not in self.seen_at), fault
 
-    def _execute(self, statement: str, rows: list[tuple[object, ...]]) -> list[tuple[int, bytes, int]]:
+    def _execute(self, statement: str, rows: list[tuple[object, ...]]) -> list[Any]:
         with contextlib.closing(sqlite3.connect(self._path)) as database, database:
-            database.execute("CREATE TABLE IF NOT EXISTS finished (changed_ns, name PRIMARY KEY, size) WITHOUT ROWID")
+            database.executescript(_SCHEMA)
             return [found for row in rows for found in database.execute(statement, row)]
 
 
@@ -107,13 +138,13 @@ async def _read(source: Source, decoder: Decoder, finished: _Finished, folder: P
         if (status.st_mtime_ns, status.st_size) != (file.changed_ns, file.size):
             return None
         try:
-            fault = await decoder.play(descriptor, name, is_in_folder=True)
+            fault = await _play(source, decoder, finished, file, descriptor)
         except SourceError:
             # A decoder of its own shows whether this file is to blame; if so, it must not hold up the others.
             async with started_decoder(source) as fresh:
                 os.lseek(descriptor, 0, os.SEEK_SET)
                 try:
-                    await fresh.play(descriptor, name, is_in_folder=True)
+                    await _play(source, fresh, finished, file, descriptor)
                 except SourceError:
                     source.counts.damaged += 1
             await asyncio.to_thread(finished.add, file)
@@ -125,6 +156,30 @@ async def _read(source: Source, decoder: Decoder, finished: _Finished, folder: P
         log.warning("source %s skips %r until it changes: %s", source.spec.name, name, fault.evidence)
     await asyncio.to_thread(finished.add, file)
     return None
+
+
+async def _play(source: Source, decoder: Decoder, finished: _Finished, file: _File, descriptor: int) -> Fault | None:
+    name, inode = file.name.decode(errors="replace"), str(os.fstat(descriptor).st_ino)
+    is_picture = _suffix(file.name) in PICTURES
+    decoder.child.send(ProbeFile(is_picture), descriptor)
+    try:
+        async with asyncio.timeout(HANG_S):
+            facts = await decoder.child.receive(FileFacts)
+    except TimeoutError:
+        raise SourceError(faults.crashed("decoder", "hangs")) from None
+    os.lseek(descriptor, 0, os.SEEK_SET)
+    progress = await asyncio.to_thread(finished.progress, file, inode, descriptor)
+    if not progress.began_at:
+        zone = source.spec.mapping.get("time_zone", "")
+        stated = recorded_at(source.spec.file_time, name, facts.recorded, zone, wall_s())
+        progress = progress._replace(began_at=stated or min(file.changed_ns / 1e9, wall_s()) - facts.duration_s)
+    save = None if is_picture else partial(finished.save, file, inode)
+    source.playback = playback = Playback(progress, facts.duration_s, source.newest, save)
+    try:
+        return await decoder.play(descriptor, name, is_in_folder=True)
+    finally:
+        source.playback = None
+        await playback.save()
 
 
 def _suffix(name: bytes) -> str:

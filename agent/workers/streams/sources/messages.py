@@ -12,6 +12,8 @@ from agent.wire.messagepack_codec import AtMost, Range, Tagged
 
 HOLD_UNTIL: Final = struct.Struct("d")
 """No frame is due before this time, so the connector may collect pictures, and wake the decoder once for all."""
+RECORDED_CHARS_MAX: Final = 40
+"""A date and time with microseconds and zone."""
 Count = Annotated[int, Range(0, 1 << 32)]
 
 
@@ -70,6 +72,21 @@ class DecodeFile:
 
 
 @dataclass(frozen=True, slots=True)
+class ProbeFile:
+    """Gives a decoder an open file, and asks for its ``FileFacts``."""
+
+    is_picture: bool
+
+
+@dataclass(frozen=True, slots=True)
+class FileFacts:
+    """What a file says about its time."""
+
+    duration_s: Annotated[float, Range(0.0, 1e9)] = 0.0
+    recorded: Annotated[str, AtMost(4 * RECORDED_CHARS_MAX)] = ""
+
+
+@dataclass(frozen=True, slots=True)
 class Ended:
     """A file has been read to its end."""
 
@@ -118,8 +135,9 @@ class Proceed:
     """None if they have not changed."""
 
 
+_FOR_FILES: Final = (DecodeFile, Ended, ProbeFile, FileFacts)
 MESSAGES: Final = Tagged(
-    dict(enumerate((Connect, Format, Batch, DecodeCamera, DecodeFile, Ended, Report, Proceed, Fault, Framing)))
+    dict(enumerate((Connect, Format, Batch, DecodeCamera, Report, Proceed, Fault, Framing, *_FOR_FILES)))
 )
 
 

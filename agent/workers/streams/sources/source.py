@@ -6,7 +6,7 @@ import math
 from collections import deque
 from collections.abc import Mapping
 from dataclasses import dataclass, replace
-from typing import Any, Final
+from typing import Any, Final, Protocol
 
 import numpy as np
 from numpy.typing import NDArray
@@ -38,6 +38,8 @@ class Frame:
     """Unix time of the recording. ``Source.put`` replaces 0 with the arrival."""
     is_repeated: bool = False
     """It was analysed before its file grew or the site restarted. It restores the tracks, and must not count again."""
+    file_began_at: float = 0.0
+    """Tells apart recordings that have the same name."""
     fitted: NDArray[np.uint8] | None = None
     """A copy that is stretched as ``Source.fit`` says, if ``pixels`` has another size."""
 
@@ -76,6 +78,18 @@ class Counts:
     damaged: int = 0
 
 
+class FilePlayback(Protocol):
+    """The file of a watched folder that is being read; see ``playback.py``."""
+
+    start_at: float
+
+    def place(self, frame: Frame) -> Frame | None:
+        """Give a frame its time, or drop it."""
+
+    async def analysed(self, frame: Frame, *, has_events: bool) -> None:
+        """Note that the frame's events are stored."""
+
+
 class Source:
     """Holds what has arrived until its one consumer takes it."""
 
@@ -85,6 +99,7 @@ class Source:
         self.devices = Devices(spec.silent_after_s, spec.expected_devices, monotonic_s())
         self.fit: Fit | None = None
         """What the model needs of a frame; None for the full picture."""
+        self.playback: FilePlayback | None = None
         self.newest: Frame | None = None
         self.last_message = b""
         """Of a sensor, as it has arrived."""
@@ -133,7 +148,11 @@ class Source:
 
     def put(self, item: Frame | Reading, size: int = 0) -> None:
         """Offer an item to the consumer; ``size``: bytes of a reading."""
-        if not item.happened_at:
+        if self.playback and isinstance(item, Frame):
+            if (placed := self.playback.place(item)) is None:
+                return
+            item = placed
+        elif not item.happened_at:
             item = replace(item, happened_at=wall_s() - (monotonic_s() - item.arrived_at))
         if isinstance(item, Frame):
             self.newest = item

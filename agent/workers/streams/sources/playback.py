@@ -1,0 +1,81 @@
+"""Gives the frames of a folder's file their times, and resumes a video that has grown or was interrupted."""
+
+import asyncio
+import hashlib
+import math
+import os
+from collections.abc import Callable
+from dataclasses import replace
+from typing import Final, NamedTuple
+
+from agent.drivers.system.clock import monotonic_s
+from agent.streams.file_times import pause_s
+from agent.workers.streams.sources.source import Frame
+
+SAMPLE_BYTES: Final = 64 << 10
+"""A video is recognized by so many bytes. They lie behind its header, which recorders rewrite at the end."""
+REPEATED_S: Final = 12.0
+"""Video that is analysed again to restore the tracks: more than the time between two looks at a still scene."""
+SAVE_EVERY_S: Final = 5.0
+"""For frames without events. Each saving syncs the disk."""
+_ROUNDING_S: Final = 1e-3
+
+
+class Progress(NamedTuple):
+    """How far a video has been analysed."""
+
+    sample_start: int
+    sample_bytes: int
+    digest: bytes
+    began_at: float = 0.0
+    """Unix time of its first frame."""
+    done_s: float = -math.inf
+
+    @classmethod
+    def of_new(cls, descriptor: int, size: int) -> "Progress":
+        """Take a file's sample, without the zeros of space that is only reserved. This blocks."""
+        start = min(size // 2, SAMPLE_BYTES)
+        sample = os.pread(descriptor, SAMPLE_BYTES, start).rstrip(b"\0")
+        return cls(start, len(sample), hashlib.sha256(sample).digest())
+
+    def describes(self, descriptor: int) -> bool:
+        """Whether the file is still this recording. This blocks."""
+        sample = os.pread(descriptor, self.sample_bytes, self.sample_start)
+        return bool(sample) and hashlib.sha256(sample).digest() == self.digest
+
+
+class Playback:
+    """One reading of one file; ``previous`` is the source's last frame, and ``save`` blocks."""
+
+    def __init__(
+        self, progress: Progress, duration_s: float, previous: Frame | None, save: Callable[[Progress], None] | None
+    ) -> None:
+        self._progress = self._saved = progress
+        self._save, self._saved_at, self._counted_s = save, monotonic_s(), progress.done_s
+        has_tracks = previous and abs(previous.happened_at - progress.began_at - progress.done_s) < _ROUNDING_S
+        self._skipped_s = progress.done_s - (0.0 if has_tracks else REPEATED_S)
+        first_s = max(self._skipped_s, 0.0)
+        self.start_at = -first_s
+        """The file's start on the clock of the tracks."""
+        if previous:
+            self.start_at += previous.at + pause_s(previous.happened_at, progress.began_at + first_s, duration_s)
+
+    def place(self, frame: Frame) -> Frame | None:
+        """Return the frame with its time of recording; None if it is not needed again."""
+        if (second := frame.at - self.start_at) <= self._skipped_s + _ROUNDING_S:
+            return None
+        began_at, is_repeated = self._progress.began_at, second <= self._counted_s + _ROUNDING_S
+        return replace(frame, happened_at=began_at + second, is_repeated=is_repeated, file_began_at=began_at)
+
+    async def analysed(self, frame: Frame, *, has_events: bool) -> None:
+        """Note that the frame's events are stored."""
+        if not frame.is_repeated:
+            self._progress = self._progress._replace(done_s=frame.at - self.start_at)
+            if has_events or monotonic_s() - self._saved_at > SAVE_EVERY_S:
+                await self.save()
+
+    async def save(self) -> None:
+        """Store the progress."""
+        if self._save and self._progress != self._saved:
+            self._saved, self._saved_at = self._progress, monotonic_s()
+            await asyncio.to_thread(self._save, self._progress)

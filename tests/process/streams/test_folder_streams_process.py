@@ -1,0 +1,145 @@
+"""A stream on a watched folder, with the real decoder and tracker, and a model that finds what is bright."""
+
+import asyncio
+import contextlib
+import os
+from datetime import UTC, datetime
+
+import av
+import numpy as np
+import pytest
+from PIL import Image
+
+from agent.config.sections.streams import SourcePart
+from agent.drivers.processes.gateway_client import Answer
+from agent.serving.datatypes import DATATYPES
+from agent.serving.model_signature import FREE, Signature, TensorSpec
+from agent.streams.answers import Detection, Result
+from agent.wire.documents.stream import Stream
+from agent.workers.streams import stream_run
+from agent.workers.streams.sources import folder
+from tests.unit.virtual_time import until
+
+pytestmark = pytest.mark.process
+NOON = datetime(2024, 5, 1, 12, tzinfo=UTC).timestamp()
+WALK = range(-32, 448, 8)
+"""Twelve seconds, with the crossing in the third."""
+
+
+class Model(stream_run.StreamModel):
+    classes = "person"
+
+    async def signature(self, _caller):
+        image = TensorSpec("image", DATATYPES["UINT8"], (96, 160, 3))
+        boxes = TensorSpec("boxes", DATATYPES["FP32"], (FREE, 6))
+        return Signature("m", "1", (image,), (boxes,), notes=(("labels", self.classes),))
+
+    async def ask(self, caller, request_for):
+        pixels = np.frombuffer(request_for(await self.signature(caller)).parts[0], np.uint8).reshape(96, 160, 3)
+        bright = np.flatnonzero(pixels[48, :, 1] > 170).tolist()
+        boxes = (Detection("person", 0.9, (bright[0], 24, bright[-1] + 1, 72)),) if bright else ()
+        result = Result(boxes) if self.name == "detector" else Result(label="full" if boxes else "empty")
+        return result, Answer(b"", None, "1", "", "", 0)
+
+
+def picture(x):
+    pixels = np.full((96, 160, 3), 80, np.uint8)
+    pixels[24:72, max(x, 0) : max(x + 24, 0)] = 240
+    return pixels
+
+
+def film(path, places, **metadata):
+    with av.open(str(path), "w") as file:
+        file.metadata.update(metadata)
+        video = file.add_stream("h264", 5, {"preset": "ultrafast", "g": "5"}, width=160, height=96)
+        for x in places:
+            file.mux(video.encode(av.VideoFrame.from_ndarray(picture(x))))
+        file.mux(video.encode())
+    return path
+
+
+class Shop:
+    def __init__(self, home):
+        self.home, self.events, self.uploads = home, [], home / "uploads"
+        self.uploads.mkdir()
+
+    async def add(self, _stream, _sink, events, _label):
+        self.events += events
+
+    def seconds(self, kind):
+        return [event["at"] - NOON for event in self.events if event["event"] == kind]
+
+    async def finished(self, path):
+        file = path.stat().st_mtime_ns, path.name.encode(), path.stat().st_size
+        await until(lambda: file in folder._Finished(str(self.home / "state")).seen_at)
+
+    @contextlib.asynccontextmanager
+    async def running(self, model="detector", events="tracks", classes=(), **keys):
+        part = SourcePart(str(self.uploads), lines={"door": [[0.5, 0], [0.5, 1]]}, **keys)
+        stream = Stream("stream", "s", "door", model, events=events, classes=classes)
+        run = stream_run.StreamRun(stream, part, part.spec("door", state_file=str(self.home / "state")), None, self)
+        run.configure(stream, part, 1.0)
+        task = asyncio.create_task(run.run())
+        try:
+            yield run
+        finally:
+            task.cancel()
+            await asyncio.wait([task])
+
+
+@pytest.fixture
+def shop(tmp_path, monkeypatch):
+    monkeypatch.setattr(folder, "POLL_S", 0.05)
+    monkeypatch.setattr(folder, "VIDEO_SETTLE_S", 0.05)
+    monkeypatch.setattr(stream_run, "StreamModel", Model)
+    return Shop(tmp_path)
+
+
+async def test_a_video_that_grows_across_a_restart_and_is_moved_and_touched_counts_each_walker_once(shop):
+    whole = film(shop.home / "whole.ts", [*WALK] * 3)
+    with av.open(str(whole)) as video:
+        starts = [packet.pos for packet in video.demux()]
+    path = shop.uploads / "door-20240501T120000Z.ts"
+    for ends in ((starts[13], starts[73]), (starts[138], None)):  # twice on the line, and once just behind it
+        async with shop.running():
+            for end in ends:
+                path.write_bytes(whole.read_bytes()[:end])
+                await shop.finished(path)
+    async with shop.running():
+        await shop.finished(path := path.rename(shop.uploads / "done.ts"))
+        path.touch()
+        await shop.finished(path)
+    assert shop.seconds("crossed") == pytest.approx([3, 15, 27], abs=0.5)
+    assert len(shop.seconds("entered")) == len(shop.seconds("left")) == 3
+
+
+async def test_late_clips_of_one_name_keep_their_times_and_their_own_tracks(shop):
+    path = shop.uploads / "latest.mp4"
+    async with shop.running():
+        await shop.finished(film(path, WALK[:12], creation_time="2024-05-01T13:00:00Z"))  # ends before the line
+        os.utime(film(path, [*WALK[15:], *WALK]), (NOON + 21, NOON + 21))  # begins behind it
+        await shop.finished(path)
+    assert shop.seconds("crossed") == pytest.approx([12], abs=0.5)
+    assert max(shop.seconds("left")) == pytest.approx(3602, abs=0.5)
+
+
+async def test_files_wait_while_a_new_version_lacks_the_class(shop, monkeypatch):
+    async with shop.running(classes=("person",)) as run:
+        await until(lambda: run.can_count)
+        monkeypatch.setattr(Model, "classes", "pedestrian")
+        path = film(shop.uploads / "clip.mp4", WALK)
+        await until(lambda: "has no class 'person'" in str(run.status().problems))
+        assert not run.can_count
+        monkeypatch.setattr(Model, "classes", "person")
+        await shop.finished(path)
+    assert len(shop.seconds("crossed")) == 1
+
+
+async def test_a_classifier_judges_each_zone_of_a_photo_at_the_time_of_its_taking(shop):
+    (exif := Image.Exif())[0x8769] = {0x9003: "2024:05:01 14:00:00"}
+    Image.fromarray(picture(10)).save(path := shop.uploads / "shelf.jpg", exif=exif)
+    zones = {"left": [[0, 0], [0.5, 0], [0.5, 1], [0, 1]], "wedge": [[0, 0], [1, 0], [1, 1]]}
+    async with shop.running("classifier", "changes", zones=zones, time_zone="Europe/Berlin"):
+        await shop.finished(path)
+    answers = [(event.get("zone"), event["answer"], event["at"]) for event in shop.events]
+    assert answers == [(None, "full", NOON), ("left", "full", NOON), ("wedge", "empty", NOON)]

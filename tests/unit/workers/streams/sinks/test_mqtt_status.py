@@ -1,0 +1,85 @@
+"""Status, last will and client ids, against Debian's mosquitto."""
+
+import asyncio
+import json
+
+import pytest
+
+from agent.config.sections.streams import SinkPart, SourcePart
+from agent.workers.streams.sinks.connections import connect
+from agent.workers.streams.sinks.mqtt_status import SourceStatus
+from agent.workers.streams.sources.opening import open_source
+from tests.mosquitto import Mosquitto
+from tests.unit.virtual_time import until
+from tests.unit.workers.streams.sinks.test_sinks_delivery import problems, running
+
+pytestmark = pytest.mark.process
+SITE, DOOR = "atoll-status/berlin", "atoll-status/berlin/visitors/door"
+
+
+def door(is_alive):
+    return {("visitors", "door"): SourceStatus("shop", ("DE",), {"alive": is_alive})}
+
+
+def alive(subscription):
+    return {topic: json.loads(text)["alive"] for topic, text in subscription.messages()}
+
+
+async def test_the_status_is_retained_apart_from_events_and_ends_with_the_will(tmp_path):
+    with Mosquitto(tmp_path) as broker:
+        events, got = broker.subscribe("atoll/#"), broker.subscribe("atoll-status/#")
+        async with running(tmp_path, {"shop": SinkPart(broker.url("atoll/{site}"))}) as delivery:
+            for statuses, is_alive in ((door(False), False), (door(True), True), ({}, False)):
+                await delivery.announce(statuses)
+                await until(lambda is_alive=is_alive: alive(got) == {SITE: True, DOOR: is_alive})
+        await until(lambda: not alive(got)[SITE])
+        late = broker.subscribe("atoll-status/#")
+        await until(lambda: alive(late) == {SITE: False, DOOR: False})
+        assert events.messages() == []
+
+
+async def test_the_late_will_of_an_earlier_connection_is_corrected(tmp_path):
+    with Mosquitto(tmp_path) as broker:
+        got = broker.subscribe(SITE)
+        old, new = (connect(SinkPart(broker.url("a")), None, "berlin") for _ in range(2))
+        old.close()
+        await until(lambda: new.send([]) or new.send_status({}) or len(got.events()) == 4)
+        assert [event["alive"] for event in got.events()] == [True, True, False, True]
+        new.close()
+
+
+@pytest.mark.parametrize(("rule", "topic"), [("acl_file {}", None), ("retain_available false", "events/status")])
+async def test_a_broker_that_refuses_the_status_still_gets_events(tmp_path, rule, topic):
+    (rules := tmp_path / "rules").write_text("topic readwrite events\n")
+    with Mosquitto(tmp_path, more=[rule.format(rules)]) as broker:
+        got = broker.subscribe("events")
+        async with running(tmp_path, {"shop": SinkPart(broker.url("events"), status_topic=topic)}) as delivery:
+            await delivery.announce(door(True))
+            await delivery.add("visitors", "shop", [{"n": 1}])
+            await until(lambda: got.events() and delivery.status()["sinks"]["shop"]["delivered"])
+            assert ("gets no status" in str(problems(delivery))) == bool(topic)
+
+
+async def test_a_public_sink_gets_the_status_that_it_asks_for_after_an_audit_entry(tmp_path):
+    entries = asyncio.Queue()
+    with Mosquitto(tmp_path) as broker:
+        got = broker.subscribe("#")
+        part = SinkPart(broker.url("a"), public=True, jurisdiction="DE", status_topic="up", status_events=True)
+        async with running(tmp_path, {"shop": part}, entries.put) as delivery:
+            await delivery.announce(door(False))
+            await until(lambda: alive(got) == {"up": True, "up/visitors/door": False, "a": False})
+    assert [entries.get_nowait().label for _ in range(2)] == [("DE",)] * 2
+
+
+async def test_a_sink_and_two_streams_of_a_source_log_in_by_id_and_certificate(tmp_path):
+    with Mosquitto(tmp_path, tls=True, more=["require_certificate true", "log_type all"]) as broker:
+        log, url = broker.folder / "log", broker.url("pumps")
+        files = {"ca_file": broker.ca_file, "certificate_file": broker.ca_file, "key_file": broker.key_file}
+        spec = SourcePart(url, client_id="{site}-in", **files).spec("pumps", "berlin")
+        async with open_source(spec) as first, open_source(spec) as second:
+            await until(lambda: "SUBACK to berlin-in" in log.read_text())
+            sink = connect(SinkPart(url, client_id="{site}-out", **files), None, "berlin")
+            sink.send([b'{"bar": 4}'])
+            sink.close()
+            assert [(await source.next()).values for source in (first, second)] == [{"bar": 4}] * 2
+        assert [log.read_text().count(f" as berlin-{way} ") for way in ("in", "out")] == [1, 1]
