@@ -9,6 +9,8 @@ from dataclasses import dataclass
 from typing import Final
 
 FRAMES_MIN: Final = 2
+_STEP_MARGINS: Final = 5
+"""How far an object may move between two frames."""
 _FEET_MAX: Final = 0.25
 """A box at the upper border that reaches further down is a tall object, and need not be coming or going."""
 
@@ -29,14 +31,16 @@ def _distance(point: complex, start: complex, end: complex) -> float:
 
 
 def border_beyond(box: Sequence[float], foot: complex, line: complex, aspect: float, margin: float) -> complex | None:
-    """Return the point next to ``foot`` on a border that the box touches and that runs along the line."""
+    """Return the point next to ``foot`` on a border that the box touches and that runs along the line.
+
+    If the box is only near that border, return ``foot``: some detectors lose an object as soon as it is cut off.
+    """
     left, top, right, bottom = box
     if abs(line.imag) >= abs(line.real):
-        is_left, is_right = left <= margin, right >= aspect - margin
-        return None if is_left == is_right else complex(0 if is_left else aspect, foot.imag)
-    if bottom >= 1 - margin:
-        return complex(foot.real, 1)
-    return complex(foot.real, 0) if top <= margin and bottom <= _FEET_MAX else None
+        room, border = min(left, aspect - right), complex(0 if left < aspect - right else aspect, foot.imag)
+    else:
+        room, border = (top, complex(foot.real, 0)) if bottom <= _FEET_MAX else (1 - bottom, complex(foot.real, 1))
+    return border if room <= margin else foot if room <= _STEP_MARGINS * margin else None
 
 
 @dataclass(slots=True)

@@ -115,7 +115,7 @@ def _line_levels(totals: Totals, start: int, end: int, now: float) -> Iterator[t
         occupancy += quarter.entered - weight * quarter.exited
         spent_s -= occupancy * max(0.0, at + QUARTER_S - now)
         occupancy = max(0.0, occupancy)
-        yield at, _Level(occupancy, max(0.0, spent_s) if is_balanced or not is_over else None)
+        yield at, _Level(occupancy, max(0.0, spent_s) if is_balanced or (not is_over and entered > exited) else None)
 
 
 def _gaps(totals: Totals, start: float, end: float) -> list[tuple[float, float]]:

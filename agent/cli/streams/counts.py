@@ -72,7 +72,9 @@ def _rows(sites: Sequence[Json]) -> Iterator[Json]:
 
 def _cells(row: Json, by: str) -> list[object]:
     when = row.get("day") if by == "day" or "start" not in row else f"{row['day']} {row['start'][11:16]}"
-    stay, blind = (row.get(key) and timedelta(seconds=round(row[key])) for key in ("stay_s", "blind_s"))
+    stay, blind = (
+        None if row.get(key) is None else timedelta(seconds=round(row[key])) for key in ("stay_s", "blind_s")
+    )
     names, counts = ("site", "stream", "source", "name"), ("in", "out", "occupancy")
     blind = {"partial": blind, "complete": "", "blind": "throughout"}.get(row["state"], row["state"])
     return [*map(row.get, names), when, *map(row.get, counts), stay, blind]

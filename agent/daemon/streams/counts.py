@@ -153,7 +153,7 @@ class Counts:
         for (_, source), part in self.counting.items():
             for name in sorted(part.lines.keys() - part.inside.keys()):
                 side = inside_of(part.lines[name], None)
-                yield f"{source}: going {side} over line {name} counts as in, because inside.{name} is not set"
+                yield f"source {source}: inside.{name} is not set, so going {side} over that line counts as in"
 
 
 def _told_groups(origins: Mapping[Series, list[Origin]], pattern: str) -> tuple[dict[Series, list[Series]], list[str]]:

@@ -46,6 +46,11 @@ def test_a_line_near_any_edge_counts_both_ways_once(place, is_flat):
     assert ways(line, walk + NOBODY + walk[::-1] + NOBODY) == ["in", "out"]
 
 
+def test_a_line_near_the_edge_counts_with_a_detector_that_needs_the_whole_object():
+    walk = [(x, 400) for x in range(90, 600, 60)]
+    assert ways([[0.1, 0], [0.1, 1]], NOBODY + walk + walk[::-1] + NOBODY) == ["in", "out"]
+
+
 def test_somebody_who_only_looks_in_at_the_edge_crosses_nothing():
     rng = random.Random(0)
     feet = [(500, rng.uniform(480, 520)) for _ in range(50)]
