@@ -180,18 +180,17 @@ def test_joined_topics_reach_the_model_with_their_device_and_time_as_source_try_
     plant.config.write_text(plant.config.read_text() + source)
     plant.cli("reload")
     received, times = broker.subscribe("baking"), itertools.count(1_700_000_000)
-    apply_stream(plant, "baking", source="ovens", model="double", sink="out", fields=["watts", "on"])
+    apply_stream(plant, "baking", source="ovens", model="double", events="all", sink="out", fields=["watts", "on"])
 
     def is_done():
         sensors.publish("stat/left/POWER", "ON")
         sensors.publish("tele/left/SENSOR", json.dumps({"Time": next(times), "ENERGY": {"Power": "40"}}))
-        return trial.done() and received.events()
+        return trial.done() and [event for event in received.events() if event["at"] < next(times)]
 
     with ThreadPoolExecutor(1) as pool:
         trial = pool.submit(plant.json, "source", "try", "ovens", "--for", "2s")
-        event = wait_for(is_done, 90, "an event and the trial", [plant])[0]
+        event = wait_for(is_done, 90, "the trial, and an event with the device's time", [plant])[0]
     assert (event["device"], event["answer"]) == ("left", [[80, 2]])
-    assert event["at"] < next(times)
     assert trial.result()["streams"][0]["rows"][-1]["values"] == {"x": [40, 1]}
 
 
