@@ -67,3 +67,6 @@ TASKS: Final = {
     ),
 }
 """By transformers' name of the task. A push without ``--task`` takes the first that fits the model."""
+SIGMOID_DETECTION: Final = "object-detection with RT-DETR's scores"
+VARIANTS: Final = {SIGMOID_DETECTION: "object-detection"}
+"""What a model's file names in place of a task, so that sites refuse it if they would ignore one of its settings."""

@@ -1,7 +1,8 @@
 """Classifies images, and finds objects in them.
 
 Source: huggingface/transformers ``image_processing_backends.py`` (``PilBackend``), ``image_transforms.py``,
-``models/detr/image_processing_pil_detr.py`` and ``pipelines/object_detection.py``.
+``models/detr/image_processing_pil_detr.py``, ``models/rt_detr/image_processing_pil_rt_detr.py`` and
+``pipelines/object_detection.py``.
 """
 
 from collections.abc import Mapping
@@ -74,19 +75,34 @@ class ObjectDetection(Pipeline):
     def answer(self, image: Image.Image, *, threshold: float = 0.5) -> list[dict[str, Any]]:
         """Return ``score``, ``label`` and ``box`` of each object whose score is above the threshold."""
         check_range("threshold", threshold, 0, 1)
-        logits, boxes = self.run({"pixel_values": pixel_values(image, self.settings)})
-        scores = softmax(logits[0])[:, :-1]  # the last class is "no object"
+        logits, boxes, *_ = self.run({"pixel_values": pixel_values(image, self.settings)})
+        choose = _best_pairs if self.settings.get("scores_each_class") else _best_classes
         centers, halves = boxes[0, :, :2], boxes[0, :, 2:] / 2
         corners = np.hstack([centers - halves, centers + halves]) * np.array(image.size * 2, np.float32)
         return [
             {
-                "score": float(row.max()),
-                "label": self.settings["labels"][row.argmax()],
-                "box": dict(zip(_CORNERS, map(int, box), strict=True)),
+                "score": float(score),
+                "label": self.settings["labels"][label],
+                "box": dict(zip(_CORNERS, map(int, corners[query]), strict=True)),
             }
-            for row, box in zip(scores, corners, strict=True)
-            if row.max() > threshold
+            for query, label, score in zip(*choose(logits[0]), strict=True)
+            if score > threshold
         ]
+
+
+def _best_classes(logits: Array) -> tuple[Array, Array, Array]:
+    """Return DETR's queries, with the best class of each and its score."""
+    scores = softmax(logits)[:, :-1]  # the last class is "no object"
+    return np.arange(len(scores)), scores.argmax(1), scores.max(1)
+
+
+def _best_pairs(logits: Array) -> tuple[Array, Array, Array]:
+    """Return RT-DETR's best pairs of a query and a class, and their scores. A query may be in several pairs."""
+    flat, count = logits.ravel(), len(logits)
+    best = np.argpartition(-flat, count - 1)[:count]
+    best = best[np.argsort(-flat[best], kind="stable")]
+    queries, labels = np.divmod(best, logits.shape[1])
+    return queries, labels, np.exp(-np.logaddexp(0, -flat[best]))
 
 
 Image.MAX_IMAGE_PIXELS = PIXELS_MAX // 2  # Pillow refuses files with twice as many

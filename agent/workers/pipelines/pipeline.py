@@ -11,7 +11,7 @@ import numpy as np
 
 from agent.drivers.system.extras import package_advice
 from agent.foundation.errors import UsageError
-from agent.serving.pipeline_tasks import TASKS
+from agent.serving.pipeline_tasks import TASKS, VARIANTS
 from agent.serving.python_function_signature import at_index
 from agent.workers.runtime.exceptions import LoadRefused
 from agent.workers.runtime.session import ModelSession, run_options
@@ -46,7 +46,7 @@ class Pipeline:
 
     def __init__(self, notes: Mapping[str, str], sessions: list[ModelSession]) -> None:
         """``sessions``: of the model's graph, and of its decoder if it has one."""
-        self.settings: dict[str, Any] = json.loads(notes[SETTINGS])
+        self.settings = _settings(notes)
         self.sessions, self.request = sessions, Request()
 
     @property
@@ -80,7 +80,7 @@ def open_pipeline(model: bytes, notes: Mapping[str, str], open_graph: Callable[[
         LoadRefused: it is another file, or this site lacks the task or a package for it.
     """
     try:
-        task = json.loads(notes[SETTINGS])["task"]
+        task = _settings(notes)["task"]
         if task not in TASKS:
             raise LoadRefused(f"this site does not have the task {task!r:.80}", mend="upgrade it")
         kind: type[Pipeline] = resolve_name(f"{__package__}.{TASKS[task].pipeline}")
@@ -92,6 +92,13 @@ def open_pipeline(model: bytes, notes: Mapping[str, str], open_graph: Callable[[
     except (LookupError, TypeError, ValueError) as error:
         why = f"{type(error).__name__}: {error}"
         raise LoadRefused("the file is not that of a pipeline", why=why) from None
+
+
+def _settings(notes: Mapping[str, str]) -> dict[str, Any]:
+    settings: dict[str, Any] = json.loads(notes[SETTINGS])
+    if "task" in settings:
+        settings["task"] = VARIANTS.get(settings["task"], settings["task"])
+    return settings
 
 
 def for_each(call: Callable[..., Any], items: Iterable[dict[str, Any]]) -> Iterator[Any]:

@@ -1,6 +1,7 @@
 """Exports models that classify images or find objects in them."""
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping, Sequence
+from contextlib import nullcontext
 from pathlib import Path
 from typing import Any, Final
 
@@ -10,6 +11,7 @@ from PIL import Image
 from transformers import AutoModelForImageClassification, AutoModelForObjectDetection
 from transformers.models.auto.image_processing_auto import AutoImageProcessor
 
+from agent.serving.pipeline_tasks import SIGMOID_DETECTION
 from agent.workers.pipelines.export.original import (
     NamedOutputs,
     Original,
@@ -37,13 +39,15 @@ PROCESSORS: Final = {
         "Siglip",
         "ViT",
     ),
-    "object-detection": ("Detr", "Yolos"),
+    "object-detection": ("Detr", "RTDetr", "Yolos"),
 }
 """The image processors of transformers whose steps sites have; for detectors, also those after the model."""
 CROPPED_BELOW: Final = 384
 """ConvNeXt's processor crops images of a smaller size, and squeezes others."""
 YOLOS_MULTIPLE: Final = 16
 TRIED_SIZES: Final = ((333, 250), (97, 203))
+PROPOSALS: Final = "proposals"
+"""A further output of RT-DETR and D-FINE: the score of each place in the picture. The best places become queries."""
 
 
 def image_settings(task: str, processor: Any) -> dict[str, Any]:
@@ -81,6 +85,7 @@ def image_settings(task: str, processor: Any) -> dict[str, Any]:
         "scale": processor.rescale_factor if processor.do_rescale else 1,
         "mean": processor.image_mean if processor.do_normalize else 0,
         "deviation": processor.image_std if processor.do_normalize else 1,
+        **({"task": SIGMOID_DETECTION, "scores_each_class": True} if name == "RTDetr" else {}),
     }
 
 
@@ -93,42 +98,72 @@ class ImageModel(Original):
         Raises:
             Unsupported: its images are prepared in a way that sites do not have.
         """
-        self._processor = AutoImageProcessor.from_pretrained(
+        self.processor = AutoImageProcessor.from_pretrained(
             folder, local_files_only=True, trust_remote_code=False, backend="pil"
         )
-        self.settings = image_settings(task, self._processor)
+        self.settings = image_settings(task, self.processor)
         if task == "object-detection":
             self._outputs = ["logits", "pred_boxes"]
-            self._model = load_without_timm(folder) or load_model(AutoModelForObjectDetection, folder)
+            self.model = load_without_timm(folder) or load_model(AutoModelForObjectDetection, folder)
         else:
             self._outputs = ["logits"]
-            self._model = load_model(AutoModelForImageClassification, folder)
-        if (channels := getattr(self._model.config, "num_channels", len("RGB"))) != len("RGB"):
+            self.model = load_model(AutoModelForImageClassification, folder)
+        if (channels := getattr(self.model.config, "num_channels", len("RGB"))) != len("RGB"):
             raise Unsupported(f"its num_channels is {channels}, and images are read as RGB")
-        self.settings |= label_settings(self._model.config)
+        self.settings |= label_settings(self.model.config)
 
     def graphs(self) -> list[Any]:
         """Export it for one image."""
-        example = torch.from_numpy(pixel_values(_picture(400, 300), self.settings))
+        example = torch.from_numpy(pixel_values(made_up_picture(400, 300), self.settings))
         is_fixed = self.settings["crops"] or "width" in self.settings["size"]
         free = {} if is_fixed else {"pixel_values": {2: "height", 3: "width"}}
-        module = NamedOutputs(self._model, ["pixel_values"], self._outputs)
-        return [traced(module, {"pixel_values": example}, self._outputs, free)]
+        module, outputs = NamedOutputs(self.model, ["pixel_values"], self._outputs), self._outputs
+        if _proposal_head(self.model) is not None:
+            module = _WithProposals(self.model, ["pixel_values"], [*outputs, "enc_outputs_class"])
+            outputs = [*outputs, PROPOSALS]
+        return [traced(module, {"pixel_values": example}, outputs, free)]
 
     def pairs(self, pipeline: Pipeline) -> Iterator[Pair]:
         """Compare a wide and a tall image."""
         for size in TRIED_SIZES:
-            image = _picture(*size)
-            given = self._processor(images=[image], return_tensors="pt")
+            image = made_up_picture(*size)
+            given = self.processor(images=[image], return_tensors="pt")
             values = pixel_values(image, pipeline.settings)
             yield "pixels", values, given["pixel_values"]
-            with torch.inference_mode():
-                wanted = self._model(**given)
-            for name, found in zip(self._outputs, pipeline.run({"pixel_values": values}), strict=True):
-                yield "scores" if name == "logits" else "boxes", found, wanted[name]
+            yield from output_pairs(pipeline.run({"pixel_values": values}), self.model, given)
 
 
-def _picture(width: int, height: int) -> Image.Image:
+class _WithProposals(NamedOutputs):
+    def forward(self, *inputs: torch.Tensor) -> list[torch.Tensor]:
+        *outputs, by_class = super().forward(*inputs)
+        return [*outputs, by_class.amax(-1)]
+
+
+def output_pairs(found: Sequence[Any], model: Any, given: Mapping[str, Any]) -> list[Pair]:
+    """Run the model on ``given``, and pair its outputs with those that its exported graph has ``found``.
+
+    Rounding decides between proposals with nearly equal scores, and so changes the queries and their order. The scores
+    of the proposals are therefore compared first, and the model goes on with the graph's choice.
+    """
+    pairs: list[Pair] = []
+
+    def choose_alike(_head: Any, _inputs: Any, by_class: torch.Tensor) -> torch.Tensor:
+        pairs.append((PROPOSALS, found[-1], by_class.amax(-1)))
+        ranks = np.argsort(-found[-1], kind="stable").argsort()  # among equals, ONNX's TopK takes the first
+        return -torch.from_numpy(ranks).to(by_class)[..., None].expand_as(by_class)
+
+    head = _proposal_head(model)
+    with torch.no_grad(), nullcontext() if head is None else head.register_forward_hook(choose_alike):
+        wanted = model(**given)
+    pairs.append(("scores", found[0], wanted["logits"]))
+    return [*pairs, ("boxes", found[1], wanted["pred_boxes"])] if found[1:] else pairs
+
+
+def _proposal_head(model: Any) -> Any:
+    return getattr(getattr(model, "model", None), "enc_score_head", None)
+
+
+def made_up_picture(width: int, height: int) -> Image.Image:
     """Return patches of color, whose sharp edges tell the ways of resizing apart."""
     colors = np.random.default_rng(21).integers(0, 256, (7, 9, 3), np.uint8)
     return Image.fromarray(colors).resize((width, height), Image.Resampling.NEAREST)

@@ -6,6 +6,7 @@ from pathlib import Path
 from typing import Any
 
 import torch
+from onnxscript.function_libs.torch_lib.ops.core import aten_all
 from torch import Tensor
 
 from agent.workers.convert.encoder_export import strip_debug_information
@@ -93,6 +94,8 @@ def traced(
         output_names=[*outputs],
         dynamic_shapes=(shapes,) if any(shapes) else None,
         dynamo=True,
+        # D-FINE and RT-DETRv2 assert their shapes with this operator, which the exporter lacks.
+        custom_translation_table={torch.ops.aten._is_all_true.default: aten_all},  # noqa: SLF001
         verbose=False,
     )
     assert program is not None, "the exporter returns a program when it is given no file"

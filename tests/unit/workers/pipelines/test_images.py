@@ -1,19 +1,26 @@
 """Images are prepared, classified and searched as by transformers."""
 
+import json
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
 
 import numpy as np
 import pytest
 import sklearn.datasets
+import torch
 import transformers
 from PIL import Image
 
 from agent.foundation.errors import UsageError
-from agent.workers.pipelines.export.image_models import PROCESSORS, image_settings
+from agent.serving.pipeline_tasks import TASKS
+from agent.workers.pipelines.export.conversion import compare
+from agent.workers.pipelines.export.image_models import PROCESSORS, ImageModel, image_settings
 from agent.workers.pipelines.export.original import Unsupported
-from agent.workers.pipelines.images import pixel_values
+from agent.workers.pipelines.images import ObjectDetection, pixel_values
+from agent.workers.pipelines.pipeline import SETTINGS
 from tests.effort import only_first
+from tests.small_detectors import detector_folder, scene
 from tests.unit.workers.small_pipelines import (
     SIZES,
     asked,
@@ -80,7 +87,7 @@ def test_the_pixels_are_those_of_the_image_processor(task: str, name: str, optio
     ("task", "name", "options", "told"),
     [
         (CLASSIFY, "MobileViT", {}, "its image processor is MobileViT, and sites have those of Beit"),
-        (DETECT, "RTDetr", {}, "its image processor is RTDetr"),
+        (DETECT, "DeformableDetr", {}, "its image processor is DeformableDetr"),
         (DETECT, "Detr", {"pad_size": {"height": 9, "width": 9}}, "has a pad_size"),
         (DETECT, "Detr", {"size": {"max_height": 9, "max_width": 9}}, "has the size"),
         (CLASSIFY, "ViT", {"do_resize": False}, "has no do_resize"),
@@ -134,3 +141,36 @@ def test_objects_are_found_as_by_transformers(tmp_path: Path, name: str) -> None
     assert found == like(theirs([*map(str, PATHS)], threshold=0.0))
     kept = collected(ours, files=[("image", one.read_bytes()) for one in PATHS], data={"threshold": "0"})
     assert [type(label) for _, label in kept] == [list, list]
+
+
+@pytest.mark.prove
+@pytest.mark.timeout(600)
+@pytest.mark.parametrize("name", ["RTDetr", "RTDetrV2", "DFine"])
+def test_a_briefly_trained_real_time_detector_answers_as_in_transformers(tmp_path: Path, name: str) -> None:
+    folder = detector_folder(tmp_path, name, steps=20)
+    ours, theirs = converted(DETECT, folder), transformers.pipeline(DETECT, str(folder))
+    for image in (scene(1)[0], scene(2)[0].resize((90, 200))):
+        every = theirs(image, threshold=0.0)
+        assert ours.answer(image, threshold=0.0) == like(every)
+        threshold = float(np.mean([found["score"] for found in every]))
+        assert ours.answer(image, threshold=threshold) == like(theirs(image, threshold=threshold))
+    changed = ImageModel(DETECT, folder)
+    changed.model.model.enc_score_head.bias.data += 0.1
+    with pytest.raises(Unsupported, match="the proposals at a site would differ"):
+        compare(changed, ours)
+
+
+def test_rt_detr_scores_each_class_by_itself_under_a_task_that_older_sites_refuse(monkeypatch) -> None:
+    theirs, random = processor("RTDetr", size={"height": 8, "width": 8}), np.random.default_rng(3)
+    stored = {"task": DETECT, **image_settings(DETECT, theirs), "labels": [0, 1, 2]}
+    ours = ObjectDetection({SETTINGS: json.dumps(stored)}, [])
+    assert (stored["task"] in TASKS, ours.settings["task"]) == (False, DETECT)
+    logits, boxes = random.standard_normal((1, 9, 3), np.float32), random.random((1, 9, 4), np.float32)
+    monkeypatch.setattr(ours, "run", lambda _: [logits, boxes])
+    outputs = SimpleNamespace(logits=torch.tensor(logits), pred_boxes=torch.tensor(boxes))
+    for threshold in (0.0, 0.7):
+        (wanted,) = theirs.post_process_object_detection(outputs, threshold, [(50, 90)])
+        answer = ours.answer(Image.new("RGB", (90, 50)), threshold=threshold)
+        assert [found["score"] for found in answer] == like(wanted["scores"].tolist())
+        assert [found["label"] for found in answer] == wanted["labels"].tolist()
+        assert [[*found["box"].values()] for found in answer] == wanted["boxes"].int().tolist()
