@@ -44,6 +44,8 @@ NEEDS_BASE_FOLDER: Final = "a version of Atoll that knows a folder as base"
 """A marker like ``NEEDS_TYPES``, for a bundle with ``has_base_folder``."""
 NEEDS_PREDICT: Final = "a version of Atoll that knows the function predict"
 """A marker like ``NEEDS_TYPES``, for a bundle with ``has_predict``."""
+NEEDS_DETECTOR: Final = "a version of Atoll that knows the recipe detector"
+"""A marker like ``NEEDS_TYPES``, for a bundle with ``is_detector``."""
 HASH_SEED: Final = "1"
 """``PYTHONHASHSEED`` wherever a job's code runs, so that ``hash`` of a text and the order of a set are the same at all
 sites.
@@ -112,6 +114,8 @@ class CodeBundle:
     """Its ``predict`` gives the model's answers. Other code may have a function of that name for its own use."""
     many_processes: Annotated[int, Range(0, RANKS_MAX)] = omitted(0)
     """Only in the packed form: ``processes``, if that is more than older versions read. They get ``PROCESSES_MAX``."""
+    is_detector: bool = omitted(False)
+    """It is the recipe ``detector``, whose model is published as a push of its folder would be."""
 
     def packed(self) -> bytes:
         """The blob's bytes."""
@@ -121,6 +125,7 @@ class CodeBundle:
             NEEDS_ROUNDS: self.controls_rounds,
             NEEDS_BASE_FOLDER: self.has_base_folder,
             NEEDS_PREDICT: self.has_predict,
+            NEEDS_DETECTOR: self.is_detector,
         }
         needs, many = (*self.needs, *filter(used.get, used)), self.processes if self.processes > PROCESSES_MAX else 0
         return pack(replace(self, needs=needs, processes=min(self.processes, PROCESSES_MAX), many_processes=many))
@@ -151,7 +156,7 @@ def parse_bundle(content: bytes) -> CodeBundle:
         needs=tuple(
             one
             for one in bundle.needs
-            if one not in (NEEDS_TYPES, NEEDS_GROUPS, NEEDS_ROUNDS, NEEDS_BASE_FOLDER, NEEDS_PREDICT)
+            if one not in (NEEDS_TYPES, NEEDS_GROUPS, NEEDS_ROUNDS, NEEDS_BASE_FOLDER, NEEDS_PREDICT, NEEDS_DETECTOR)
         ),
     )
 

@@ -12,6 +12,7 @@ from typing import Annotated, Any, Literal
 
 from agent.bundles.code_bundle import RANKS_MAX, RECIPE, TYPED_COLUMNS_MAX, Classes, CodeBundle, SourceFile
 from agent.federation.job_spec_code_keys import IS_COLUMN, IS_METRIC, IS_PATTERN, package_requirement, problems_of_code
+from agent.federation.job_spec_detector_keys import DETECTOR_CODE, problems_of_detector, with_detector_code
 from agent.federation.job_spec_privacy_keys import (
     PrivacyTable,
     fewest_sites,
@@ -92,10 +93,10 @@ class JobSpec:
     """Start of the job's id."""
     dataset: Annotated[str, _IS_NAME]
     """The name to which each site's operator binds local data."""
-    recipe: Literal["mnist-2nn", "mnist-cnn", "trees"] | None = None
+    recipe: Literal["mnist-2nn", "mnist-cnn", "trees", "detector"] | None = None
     """A model with its loss and local training; see ``agent.workers.training.recipes.shipped``.
 
-    Exactly one of it and ``code``.
+    Exactly one of it and ``code``. ``parse_job_spec`` turns ``detector`` into code.
     """
     code: str = ""
     """The job's own code: a file or folder beside the job file; for the agent, the digest of its bundle."""
@@ -285,6 +286,7 @@ class JobSpec:
             types=tuple(self.types.items()),
             group_column=self.group_column,
             controls_rounds=self.controls_rounds,
+            is_detector=self.code == DETECTOR_CODE,
         )
 
     def dated(self, job: Job, now_s: float) -> Job:
@@ -350,12 +352,13 @@ def parse_job_spec(raw: Mapping[str, Any], text: str = "") -> JobSpec:
     Raises:
         UsageError: with all problems, one a line.
     """
+    of_detector, raw = [*problems_of_detector(raw)], with_detector_code(raw)
     raw = {**{key: least for key, (least, _) in fewest_sites(raw).items()}, **raw}
     raw = {**defaults_of_trees(raw), **raw, **without_regions(raw)}
     if "repeat" in raw:  # waiting for data is what it is for
         raw = {"begin_within_days": DAYS_MAX, **raw}
     spec, problems = read_table(_KEYS, JobSpec, raw)
-    problems += _problems_together(raw)
+    problems += [*of_detector, *_problems_together(raw)]
     if spec is not None and not problems and (trees := spec.trees_document):
         problems += problems_of_settings(
             trees, rounds=spec.rounds, patience=spec.patience, best=spec.best, is_new=not spec.start

@@ -8,6 +8,7 @@ from pathlib import Path
 from agent.bundles.base_folder import WEIGHTS
 from agent.bundles.code_bundle import CodeBundle
 from agent.cli.jobs.base_folder_packing import pack_weights, with_settings
+from agent.cli.jobs.detector_recipe import detector_base
 from agent.cli.models.hugging_face.download import downloaded, is_on_hub
 from agent.cli.models.hugging_face.file_sizes import SizeCheck
 from agent.cli.shared.text_files import unreadable, unwritable
@@ -27,6 +28,8 @@ def prepared_base(
         AtollError: its download has failed.
     """
     path, is_download = job_file.parent / spec.base, is_on_hub(Path(spec.base))
+    if code and code.is_detector and not (is_download or path.is_dir()):
+        raise UsageError(f"there is no folder {path}", mend="`base` is a detector's folder, or hf:OWNER/NAME")
     if spec.publish_as and not (spec.base and (is_download or path.is_dir())):
         raise UsageError("publish_as is for jobs whose base is a folder", mend="leave it out")
     if not spec.base or code is None:
@@ -46,6 +49,8 @@ def prepared_base(
         with ExitStack() as stack:
             if is_download:
                 path = stack.enter_context(downloaded(spec.base, SizeCheck(is_base=True))).path
+            if code.is_detector:
+                path = stack.enter_context(detector_base(spec, path))
             code = with_settings(code, path)
             try:
                 with packed.open("wb") as out:

@@ -11,7 +11,9 @@ from pathlib import Path
 from agent.bundles.code_bundle import CHECKPOINT, ROUND, CodeBundle, SourceFile, parse_bundle, words
 from agent.cli.bundles.predict_detection import has_predict
 from agent.cli.bundles.source_files import Advice, compile_sources, main_file, pack_sources, read_sources
+from agent.cli.jobs.detector_recipe import detector_bundle
 from agent.federation.job_spec import JobSpec
+from agent.federation.job_spec_detector_keys import DETECTOR_CODE
 from agent.foundation.errors import UsageError
 from agent.training import built_in_metrics
 from agent.training.code_report_filter import COMPUTED, OWN_LOOP
@@ -34,6 +36,8 @@ def make_bundle(spec: JobSpec, job_file: Path) -> CodeBundle:
     Raises:
         UsageError: the code is missing, too large, not Python, or has files that do not belong there.
     """
+    if spec.code == DETECTOR_CODE:
+        return detector_bundle(spec)
     path = job_file.parent / spec.code
     files = read_sources(path, ADVICE, besides=job_file)
     bundle = spec.bundle(main_file(path, files, ("main.py",), "Model, train and evaluate"), files)

@@ -55,7 +55,7 @@ class ReplacedVersion:
         found = [f"the model cannot inherit the contract of {self.name}: {self.problem}"] if self.problem else []
         differences = [*self._differences(names)] if names is not None and self.contract else []
         if kind and self.signature is not None and not {"task", "tasks"} & dict(self.signature.notes).keys():
-            differences.append("it answers as a model of transformers does; define predict")
+            differences.append("it answers as a model of transformers does; define predict in code of your own")
         found += [f"the model will differ from {self.name}, so sites may decline it: {text}" for text in differences]
         return [clean(f"{text} ({MANUAL})") for text in found]
 

@@ -12,6 +12,7 @@ from agent.cli.bundles.wheel_locking import locked_wheels, wheels_folder
 from agent.cli.jobs.base_model_checks import prepared_base
 from agent.cli.jobs.checks_without_data import check_without_data, foreseen_differences
 from agent.cli.jobs.code_bundling import make_bundle
+from agent.cli.jobs.detector_recipe import lost_classes
 from agent.cli.jobs.noise_cost import WHOLE_SITES
 from agent.cli.jobs.replaced_version import replaced_version
 from agent.cli.jobs.start_parameters import uploaded_start
@@ -24,6 +25,7 @@ from agent.cli.shared.text_files import read_text
 from agent.cli.trust.submitters import is_submitter
 from agent.federation.job_spec import parse_job_spec
 from agent.federation.job_spec_code_keys import BUNDLED
+from agent.federation.job_spec_detector_keys import with_detector_code
 from agent.foundation.errors import UsageError
 from agent.foundation.toml_reading import parse_toml
 from agent.identity.certificates import key_id
@@ -48,6 +50,7 @@ def _submit(args: argparse.Namespace, temporary: ExitStack) -> int:
     text = read_text(Path(args.file), FILE_BYTES_MAX)
     raw = parse_toml(text, args.file)
     spec = parse_job_spec(raw, text)  # reports every mistake before the agent is asked
+    raw = with_detector_code(raw)
     code = make_bundle(spec, Path(args.file)) if spec.code else None
     signer, client = load_signer(args), admin_client(args)
     check_can_publish(client, signer, "job", spec.residency)
@@ -58,6 +61,7 @@ def _submit(args: argparse.Namespace, temporary: ExitStack) -> int:
         raw = {**raw, "publish_as": kind}
     replaced = replaced_version(client, spec, raw, has_predict=code is not None and code.has_predict)
     _warn(*foreseen_differences(spec, code, base, replaced, raw.get("publish_as", "")))
+    _warn(*lost_classes(code, replaced))
     raw |= uploaded_start(spec, Path(args.file), client, code, base)
     if code is not None:
         raw = {key: value for key, value in raw.items() if key not in (*BUNDLED, "wheels")}

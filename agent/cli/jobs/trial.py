@@ -19,6 +19,7 @@ from agent.cli.bundles.wheel_locking import LockedWheels, locked_wheels, wheels_
 from agent.cli.jobs.base_model_checks import prepared_base
 from agent.cli.jobs.checks_without_data import LOGS
 from agent.cli.jobs.code_bundling import make_bundle
+from agent.cli.jobs.detector_recipe import lost_classes
 from agent.cli.jobs.fine_tuned_folder import FINE_TUNED, unpack_folder
 from agent.cli.jobs.metrics_formatting import note_on, number
 from agent.cli.jobs.model_use import about_answers, model_use, names_in
@@ -78,6 +79,7 @@ class _Results:
     """What the command has found out."""
 
     replaced: ReplacedVersion = field(default_factory=ReplacedVersion)
+    is_detector: bool = False
     samples: list[int] = field(default_factory=list)
     rounds: list[TriedRound] = field(default_factory=list)
     problems: list[str] = field(default_factory=list)
@@ -139,7 +141,7 @@ async def _try(
     start: Path | None,
     replaced: ReplacedVersion,
 ) -> int:
-    results = _Results(replaced)
+    results = _Results(replaced, bundle is not None and bundle.is_detector)
     with tempfile.TemporaryDirectory(prefix="atoll-try-") as scratch:
         trial = JobTrial(
             job, bundle, base, wheels.path, sample, args.sites, Path(scratch), start, 0 if args.gpu else -1
@@ -147,7 +149,7 @@ async def _try(
         try:
             await _train(trial, results, job, as_json=args.json)
             _show_printed(trial, 0)
-            results.warnings = await _warnings(trial)
+            results.warnings = await _warnings(trial) + lost_classes(bundle, replaced)
             if job.privacy.epsilon and not job.evaluate_only:
                 await _compare_without_noise(trial, results, job, as_json=args.json)
             if not job.evaluate_only:
@@ -250,7 +252,8 @@ async def _export(trial: JobTrial, results: _Results, *, publish: str, as_json: 
     results.warnings += (differences := results.replaced.warnings(names, trial.kind))
     results.warnings += results.replaced.route_warnings(names) + [MIXES_ROWS] * made.mixes_rows
     if trial.kind and not as_json:
-        print(f"{SERVED[trial.kind]}: {size(made.path.stat().st_size)}, and agrees with the trained one at each site")
+        served = "detector" if results.is_detector else SERVED[trial.kind]
+        print(f"{served}: {size(made.path.stat().st_size)}, and agrees with the trained one at each site")
     elif not as_json:
         model_size = size(trial.files["model.onnx"].stat().st_size)
         original = "the trees" if trial.has_trees else "PyTorch"

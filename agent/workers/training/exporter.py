@@ -99,7 +99,7 @@ class Exporter:
             return Written()
         from agent.workers.training.hugging_face.publishing import write_published  # noqa: PLC0415 - it loads ONNX
 
-        if kind != "pipeline":
+        if kind != "pipeline" or model.is_detector:
             write_published(model, kind, file)
             return Written()
         labels = model.labels()

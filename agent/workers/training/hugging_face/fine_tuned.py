@@ -58,6 +58,7 @@ class FineTuned:
         """``source``: the code's folder. ``variables``: those at the top of its main file."""
         self.model, self.inner = model, transformers_model(model)
         self._bundle, self._base, self._variables = bundle, source / FOLDER, [*variables]
+        self.is_detector = bundle.is_detector
         is_half = any(one.dtype in (torch.float16, torch.bfloat16) for one in model.parameters())
         self.classes: tuple[str, ...] = ()
         """The job's, in the order of a classifier's outputs; empty: not known."""
@@ -73,6 +74,8 @@ class FineTuned:
         Raises:
             AttemptFailed: the job cannot publish the model as this kind.
         """
+        if self.is_detector and kind == "pipeline":
+            return  # its base was checked when the job was submitted
         why, mend = "", "leave out publish; `atoll job result` gives a folder that you can push"
         if published_kind(self.model) != kind:
             why = f"publish_as is {kind!r}, and the model is a {type(self.inner or self.model).__name__}"

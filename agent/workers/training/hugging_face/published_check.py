@@ -21,12 +21,14 @@ from agent.training.code_report_filter import NOT_RUN
 from agent.training.trainer_messages import CheckReply, EvaluateReply
 from agent.workers.language.comparison import decoder_comparison as decoder
 from agent.workers.language.comparison.conversion_findings import Order, Wrong
-from agent.workers.pipelines.pipeline import open_pipeline
+from agent.workers.pipelines.pipeline import Pipeline, open_pipeline
 from agent.workers.runtime.session import ModelSession
 from agent.workers.training.hugging_face.fine_tuned import FineTuned, difference, explained
 from agent.workers.training.metrics_validation import compared
 
 Evaluate = Callable[[nn.Module], EvaluateReply]
+FRAMES_MAX = 8
+"""Held-out frames on which a detector is compared. Each gives thousands of numbers, and takes seconds."""
 
 
 def check_published(model: FineTuned, kind: str, file: int, evaluate: Evaluate) -> CheckReply:
@@ -40,7 +42,10 @@ def check_published(model: FineTuned, kind: str, file: int, evaluate: Evaluate) 
         graph = bytes(split(weights)[0])
         if kind == "language":
             return CheckReply(_generates_alike(model, graph, weights, evaluate))
-        return _check_classifier(model, graph, weights, evaluate)
+        pipeline = open_pipeline(
+            graph, read_notes(graph), lambda part: ModelSession(part, "new", "1", (), weights=weights)
+        )
+        return (_check_detector if model.is_detector else _check_classifier)(model, pipeline, evaluate)
 
 
 def _generates_alike(model: FineTuned, graph: bytes, weights: mmap.mmap, evaluate: Evaluate) -> bool:
@@ -83,9 +88,31 @@ class _Called(AtollError):
     """Ends the evaluation; the job's log does not report errors of this class."""
 
 
-def _check_classifier(model: FineTuned, graph: bytes, weights: mmap.mmap, evaluate: Evaluate) -> CheckReply:
+def _check_detector(model: FineTuned, pipeline: Pipeline, evaluate: Evaluate) -> CheckReply:
+    """Compare the classes, and the scores and boxes for the first held-out frames."""
+    from agent.workers.pipelines.export.image_models import made_up_picture, output_pairs  # noqa: PLC0415 - Pillow
+    from agent.workers.pipelines.images import pixel_values  # noqa: PLC0415
+
+    frames: list[Any] = []
+
+    def keep(_model: nn.Module, _args: Any, given: dict[str, Any]) -> None:
+        frames.append(given["pixel_values"].cpu().contiguous().numpy())
+        if len(frames) == FRAMES_MAX:
+            raise _Called("the frames are known")
+
+    with model.model.register_forward_pre_hook(keep, with_kwargs=True), suppress(_Called):
+        evaluate(model.model)
+    errors: list[float] = []
+    for frame in frames or [pixel_values(made_up_picture(400, 300), pipeline.settings)]:
+        found = pipeline.run({"pixel_values": frame})
+        pairs = output_pairs(found, model.model.eval().cpu(), {"pixel_values": torch.from_numpy(frame)})
+        errors += (difference(torch.tensor(ours), theirs) for _, ours, theirs in pairs)
+    has_classes = dict(enumerate(pipeline.settings["labels"])) == model.inner.config.id2label
+    return CheckReply(has_classes and all(error <= model.error_max for error in errors))
+
+
+def _check_classifier(model: FineTuned, session: Pipeline, evaluate: Evaluate) -> CheckReply:
     """Let the file answer each call of the model, one text at a time and without padding, as a site serves it."""
-    session = open_pipeline(graph, read_notes(graph), lambda one: ModelSession(one, "new", "1", (), weights=weights))
     names = [one.name for one in session.sessions[0].signature.inputs]
     tokenizer, errors = model.tokenizer(), list[float]()
     positional = [*inspect.signature(model.model.forward).parameters]

@@ -33,7 +33,8 @@ def write_published(model: FineTuned, kind: str, file: Path, notes: Mapping[str,
         merged, converted = Path(scratch, "merged"), Path(scratch, "converted")
         model.save(merged)
         with explained(NOT_EXPORTED):
-            graph = (_generator if kind == "language" else _classifier)(merged, converted)
+            task = "object-detection" if model.is_detector else "text-classification"
+            graph = _generator(merged, converted) if kind == "language" else _pipeline(task, merged, converted)
         append_graph(converted / DATA, graph + encoded_notes(notes))
         (converted / DATA).replace(file)
 
@@ -68,14 +69,14 @@ def _generator(merged: Path, converted: Path) -> bytes:
     return graph + encoded_notes(notes)
 
 
-def _classifier(merged: Path, converted: Path) -> bytes:
+def _pipeline(task: str, merged: Path, converted: Path) -> bytes:
     from agent.workers.pipelines.export import conversion  # noqa: PLC0415 - it needs transformers
 
     converted.mkdir()
     logging.getLogger("torch.onnx").setLevel(logging.ERROR)
     with warnings.catch_warnings():
         warnings.simplefilter("ignore")  # the exporter warns about its own code
-        original = conversion.convert("text-classification", merged, converted)
+        original = conversion.convert(task, merged, converted)
     conversion.compare(original, conversion.load_converted(converted))
     return (converted / conversion.GRAPH).read_bytes()
 
