@@ -22,6 +22,8 @@ from agent.foundation.ids import SiteId
 from agent.wire.documents.stream import Stream
 
 SWEEP_EVERY_S = 60.0
+WORKER_FOLLOWS_S = 2.0
+"""After a change, a second sweep deletes what the worker has written before it got the new settings."""
 
 
 def stream_holdings(
@@ -93,6 +95,7 @@ class SnapshotExpiry:
     async def run(self) -> None:
         """Run until cancelled."""
         while True:
+            pause_s = WORKER_FOLLOWS_S if self._changed.is_set() else SWEEP_EVERY_S
             self._changed.clear()
             settings = self._core.settings
             if is_needed := settings.snapshots.sources or SNAPSHOTS.files(settings):
@@ -104,5 +107,5 @@ class SnapshotExpiry:
                 except OSError as error:
                     self._failures = [f"expired snapshots cannot be deleted: {error.strerror}"]
             with suppress(TimeoutError):
-                async with asyncio.timeout(SWEEP_EVERY_S if is_needed else None):
+                async with asyncio.timeout(pause_s if is_needed else None):
                     await self._changed.wait()

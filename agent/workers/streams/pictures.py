@@ -53,6 +53,7 @@ class Pictures:
             for event in events
             if (path := snapshot_path(settings, event | {"stream": stream}))
             and is_notable(event, settings.sources[event["source"]])
+            and event["at"] == round(frame.happened_at, 3)  # the end of a track is dated back to an earlier frame
         }
         if not paths:
             return

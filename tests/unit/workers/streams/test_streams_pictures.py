@@ -36,7 +36,9 @@ class Shop:
     async def see(self, shade, source="door", **event):
         events = [{"source": source, "at": shade, "track": 1, **(event or {"line": "entrance"})}]
         await self.delivery.add("visitors", "", events, DOOR.residency)
-        await self.pictures.keep_snapshots("visitors", Frame(np.full((8, 8, 3), shade, np.uint8), 0, 0), events)
+        await self.pictures.keep_snapshots(
+            "visitors", Frame(np.full((8, 8, 3), shade, np.uint8), 0, 0, happened_at=shade), events
+        )
 
     async def events(self, source="door", before=None):
         return await self.pictures.latest_events("visitors", source, before)
@@ -59,11 +61,13 @@ async def test_only_listed_events_of_sources_with_consent_keep_their_frame(shop)
     await shop.see(200)
     await shop.see(50, "yard")
     await shop.see(60, event="entered")
+    await shop.see(70, at=10, zone="till")
     assert len(shop.files()) == 2
-    for event, shade in zip(await shop.events(), (200, 10), strict=True):
+    for event, shade in zip(await shop.events(), (10, 200, 10), strict=True):
         jpeg = b64decode(await shop.pictures.snapshot("visitors", "door", event["id"]))
         assert Image.open(io.BytesIO(jpeg)).getpixel((0, 0))[0] == pytest.approx(shade, abs=2)
         assert await shop.pictures.snapshot("visitors", "yard", event["id"]) is None
+    for event in await shop.events():
         shop.pictures.forget(event)
     assert shop.files() == []
 
