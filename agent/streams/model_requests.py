@@ -3,7 +3,9 @@
 A model that takes an image file gets a PPM, which is a short header before the frame's own bytes.
 """
 
+import re
 from collections.abc import Callable, Sequence
+from contextlib import suppress
 from dataclasses import dataclass, replace
 from typing import Any, Final
 
@@ -19,10 +21,11 @@ from agent.serving.named.rows import RowReader
 from agent.serving.onnx.ultralytics_signature import picture_signature
 from agent.serving.python_function_signature import kinds_of
 from agent.streams.answers import SCORE_FLOOR, Result, answer_in, class_names, read_answer, read_outputs, scaled
+from agent.streams.picture_size import FRAME_BYTES_MAX, PIXELS_MAX, Fit
 
 PPM: Final = "image/x-portable-pixmap"
-FRAME_BYTES_MAX: Final = 15 << 20
-"""Larger frames, of more than 5 megapixels, are halved: by default a site takes requests of up to 16 MiB."""
+_SIZE: Final = re.compile(r"[\[(]([1-9]\d{0,3}), ?([1-9]\d{0,3})[\])]")
+"""Height and width in a model's notes."""
 _WRAP: Final = "call it from a Python model that takes `image: Image` (docs/streams/models.md)"
 
 
@@ -57,8 +60,27 @@ class ModelRequest:
         )
 
 
-def frame_request(signature: Signature, pixels: NDArray[np.uint8]) -> ModelRequest:
+def frame_fit(signature: Signature) -> Fit:
+    """Return what a model needs of a frame, as far as its metadata says."""
+    notes = dict(signature.notes)
+    if picture_signature(signature) and (size := _SIZE.fullmatch(notes["imgsz"])):
+        return Fit("cover" if notes["task"] == "classify" else "within", int(size[2]), int(size[1]))
+    if signature.platform == PYTHON and (size := _SIZE.fullmatch(notes.get("image_size", ""))):
+        return Fit("cover", int(size[2]), int(size[1]))
+    with suppress(UsageError):  # ``frame_request`` reports it
+        if len(required := _required(signature)) == 1:
+            (height, width, _), is_planar, _ = _pixel_layout(signature, required[0])
+            is_fixed = FREE not in (width, height) and 0 < width * height <= PIXELS_MAX
+            return Fit("stretch", width, height, is_planar) if is_fixed else Fit(is_planar=is_planar)
+    return Fit()
+
+
+def frame_request(
+    signature: Signature, pixels: NDArray[np.uint8], fitted: NDArray[np.uint8] | None = None
+) -> ModelRequest:
     """Return the request for a frame in RGB with the shape (height, width, 3).
+
+    ``fitted`` is a stretched copy of it, which is used if it has the size of the model's input.
 
     Raises:
         UsageError: the model takes no pictures, or its metadata does not say how.
@@ -76,7 +98,7 @@ def frame_request(signature: Signature, pixels: NDArray[np.uint8]) -> ModelReque
         return ModelRequest(signature, _ppm(pixels), content_type=PPM)
     kind = kinds_of(signature).inputs[required[0].name] if len(required) == 1 else None
     if kind == "tensor":
-        tensor, scale = _pixel_tensor(signature, required[0], pixels)
+        tensor, scale = _pixel_tensor(signature, required[0], pixels, fitted)
         header = _header(signature, [_binary_input(required[0], tensor.shape, tensor.nbytes)])
         return ModelRequest(signature, [tensor.reshape(-1).data], header, scale=scale)
     if kind not in ("image", "file"):
@@ -116,27 +138,35 @@ def _header(signature: Signature, inputs: list[dict[str, Any]]) -> bytes:
     return orjson.dumps({"inputs": inputs, "outputs": wanted, "parameters": {"binary_data_output": True}})
 
 
-def _pixel_tensor(
-    signature: Signature, spec: TensorSpec, pixels: NDArray[np.uint8]
-) -> tuple[NDArray[np.uint8], tuple[float, float]]:
-    """Return the frame in the input's size and layout, and ``ModelRequest.scale``."""
+def _pixel_layout(signature: Signature, spec: TensorSpec) -> tuple[tuple[int, int, int], bool, bool]:
+    """Return the input's height, width and channels, whether the channels come first, and whether it is a batch."""
     takes = f"it takes {spec.datatype.name} {list(spec.shape)}"
     is_any_shape = signature.platform == PYTHON and spec.shape in ((FREE,), (FREE,) * 3)
     match (FREE, FREE, 3) if is_any_shape else spec.shape:
         case [*batch, height, width, 1 | 3 as channels] if batch in ([], [1], [FREE]):
-            order = (0, 1, 2)
+            is_planar = False
         case [*batch, 1 | 3 as channels, height, width] if batch in ([], [1], [FREE]):
-            order = (2, 0, 1)
+            is_planar = True
         case _:
             raise _no_frames(signature, f"{takes}, which is not a picture of bytes", _WRAP)
     if spec.datatype.name != "UINT8":
         raise _no_frames(signature, f"{takes}, and does not say how pixels are scaled", _WRAP)
+    return (height, width, channels), is_planar, bool(batch)
+
+
+def _pixel_tensor(
+    signature: Signature, spec: TensorSpec, pixels: NDArray[np.uint8], fitted: NDArray[np.uint8] | None
+) -> tuple[NDArray[np.uint8], tuple[float, float]]:
+    """Return the frame in the input's size and layout, and ``ModelRequest.scale``."""
+    (height, width, channels), is_planar, is_batch = _pixel_layout(signature, spec)
     own_height, own_width, _ = pixels.shape
     width, height = own_width if width == FREE else width, own_height if height == FREE else height
+    if fitted is not None and fitted.shape[:2] == (height, width):
+        pixels = fitted
     if pixels.shape != (height, width, channels):
         from PIL import Image  # noqa: PLC0415 - sites with only sensors need no Pillow
 
         image = Image.fromarray(pixels).resize((width, height), Image.Resampling.BILINEAR, reducing_gap=1.0)
         pixels = np.atleast_3d(np.asarray(image.convert("L") if channels == 1 else image))
-    tensor = np.ascontiguousarray(pixels.transpose(order))
-    return tensor[None] if batch else tensor, (own_width / width, own_height / height)
+    tensor = np.ascontiguousarray(pixels.transpose(2, 0, 1) if is_planar else pixels)
+    return tensor[None] if is_batch else tensor, (own_width / width, own_height / height)

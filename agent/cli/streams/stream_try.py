@@ -45,6 +45,7 @@ def try_stream(args: argparse.Namespace) -> int:
         raise unwritable(args.out, error) from None
     files = {"events_file": str(events), "video_file": str(video)}
     order = {"stream": asdict(stream), "clip": str(args.video.resolve()), "socket": str(settings.calls_socket), **files}
+    order["framing"] = asdict(part.framing)
     order |= {"lines": part.lines, "zones": part.zones, "residency": part.residency}
     order["counting"] = {"inside": part.inside, "stay_s_max": part.stay_s_max}
     command = module_command("agent.workers.streams.stream_trial")

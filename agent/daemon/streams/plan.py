@@ -11,8 +11,8 @@ from agent.wire.internal.stream_messages import StreamProblem
 from agent.wire.origin import Origin
 from agent.wire.residency_matching import Group, is_within
 
-RUNS_MAX: Final = 64
-"""Two streams on each of the most sources that a site may have. Each run has its own connector and decoder."""
+RUNS_MAX: Final = 256
+"""Two streams on each of the most sources that a site may have."""
 RATE_SHARES: Final = (1.0, 1.0, 0.5, 0.0)
 """The share of their frame rates that streams keep at each step of ``agent.hardware.load_shedding``."""
 

@@ -72,7 +72,8 @@ class StreamSupervisor:
         if not (runs or self._erasures or (core.settings.sinks and self._may_have_events)):
             return Demand(None, FOLLOW_EVERY_S if plan else None)
         name, share = core.site.identity.claims.name, RATE_SHARES[core.site.throttled.step]
-        settings = StreamWorkerSettings(name, _sections(core.settings, self._shapes), runs, share)
+        collected = tuple(part.collect for part in core.settings.datasets.values() if part.collect)
+        settings = StreamWorkerSettings(name, _sections(core.settings, self._shapes), runs, share, collected)
         return Demand(TO_STREAM_WORKER.pack(settings), FOLLOW_EVERY_S)
 
     def _clean_up(self) -> None:

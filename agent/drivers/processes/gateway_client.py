@@ -1,5 +1,6 @@
 """Lets a process of this site ask models through the gateway, whatever TLS and tokens applications need."""
 
+import asyncio
 import socket
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
@@ -13,6 +14,8 @@ from agent.serving.error_responses import OK, RequestLost, TooLarge, error_messa
 from agent.wire.internal.calls import Caller, InternalCall, InternalReply
 from agent.wire.messagepack_codec import pack, unpack
 
+CALLS_MAX = 112
+"""Further calls wait. The gateway takes 128 connections in all, and each needs three of 1,024 open files here."""
 IDLE_MAX = 8
 """Unused connections that stay open. Each keeps the memory of its largest body."""
 
@@ -40,6 +43,7 @@ class GatewayClient:
     def __init__(self, path: Path) -> None:
         self._path = path
         self._idle: list[_Connection] = []
+        self._places = asyncio.Semaphore(CALLS_MAX)
 
     async def metadata(self, model: str, caller: Caller) -> Answer:
         """As ``GET /v2/models/M``."""
@@ -59,14 +63,15 @@ class GatewayClient:
             self._idle.pop().close()
 
     async def _call(self, call: InternalCall, parts: Sequence[Any]) -> Answer:
-        while self._idle and self._idle[-1].channel.is_over:
-            self._idle.pop().close()
-        connection = self._idle.pop() if self._idle else _Connection(self._path)
-        try:
-            reply, body = await connection.exchange(call, parts)
-        except BaseException:
-            connection.close()
-            raise
+        async with self._places:
+            while self._idle and self._idle[-1].channel.is_over:
+                self._idle.pop().close()
+            connection = self._idle.pop() if self._idle else _Connection(self._path)
+            try:
+                reply, body = await connection.exchange(call, parts)
+            except BaseException:
+                connection.close()
+                raise
         self._idle.append(connection)
         if len(self._idle) > IDLE_MAX:
             self._idle.pop(0).close()

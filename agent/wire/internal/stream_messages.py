@@ -6,7 +6,7 @@ from typing import Annotated, Final, Literal
 from agent.wire.documents.stream import Stream
 from agent.wire.messagepack_codec import AtMost, Tagged
 
-MESSAGE_BYTES_MAX: Final = 8 << 20
+MESSAGE_BYTES_MAX: Final = 15 << 20
 """Room for the longest settings and streams."""
 _Json = Annotated[bytes, AtMost(MESSAGE_BYTES_MAX)]
 RunState = Literal["starting", "running", "paused", "failing"]
@@ -23,6 +23,8 @@ class StreamWorkerSettings:
     """Each stream with the name of one source that it reads."""
     rate_share: float = 1.0
     """The share of their frame rates that heat and power allow; 0 pauses all streams."""
+    collected: tuple[str, ...] = ()
+    """The models whose inputs a data set keeps."""
 
 
 @dataclass(frozen=True, slots=True)

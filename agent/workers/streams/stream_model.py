@@ -11,7 +11,8 @@ from agent.drivers.processes.gateway_client import Answer, GatewayClient
 from agent.foundation.errors import AtollError, Busy, NotFound, Refused
 from agent.serving.model_signature import Signature, signature_of_metadata
 from agent.streams.answers import Result, read_answer
-from agent.streams.model_requests import ModelRequest
+from agent.streams.model_requests import ModelRequest, frame_fit
+from agent.streams.picture_size import Fit
 from agent.streams.zone_pictures import zone_request
 from agent.wire.internal.calls import Caller
 
@@ -29,11 +30,14 @@ class StreamModel:
     def __init__(self, client: GatewayClient, name: str, field: str = "") -> None:
         self._client, self.name, self.field = client, name, field
         self._signature: Signature | None = None
+        self.fit = Fit()
+        """What the latest version needs of a frame."""
 
     async def signature(self, caller: Caller) -> Signature:
         """Return the inputs and outputs of the model."""
         if self._signature is None:
             self._signature = signature_of_metadata((await self._client.metadata(self.name, caller)).body)
+            self.fit = frame_fit(self._signature)
         return self._signature
 
     def forget_signature(self) -> None:

@@ -25,6 +25,7 @@ from agent.streams.events import Changes, Event, EventMachine, Tracks, event_mac
 from agent.streams.model_fit import Misfit
 from agent.streams.model_requests import ModelRequest, frame_request
 from agent.streams.motion_gate import LOOK_EVERY_S
+from agent.streams.picture_size import Fit
 from agent.streams.source_spec import SourceSpec, finished_files_name
 from agent.streams.window_requests import window_request
 from agent.wire.documents.stream import Stream
@@ -77,6 +78,9 @@ class StreamRun:
         """When inputs were done, and their lag."""
         self._began_at = monotonic_s()
         self._version = self._served_by = ""
+        self.is_collected = False
+        """Whether a data set keeps the model's inputs."""
+        self._has_boxes = False
         self._problem: StreamProblem | None = None
 
     def configure(self, stream: Stream, part: SourcePart, rate_share: float) -> None:
@@ -181,7 +185,7 @@ class StreamRun:
 
     async def _take(self, item: Frame | Reading, *, must_wait: bool) -> None:
         if isinstance(item, Frame):
-            request_for = partial(frame_request, pixels=item.pixels)
+            request_for = partial(frame_request, pixels=item.pixels, fitted=item.fitted)
         elif (rows := await self._window_with(item)) is not None:
             request_for = partial(window_request, rows=rows, fields=self._sensors.gaps.fields)
         else:
@@ -232,6 +236,7 @@ class StreamRun:
         result, answer = await model.ask(caller, checked_request)
         if isinstance(item, Frame) and not isinstance(self._machine, Tracks):
             result = await model.with_zones(result, caller, item.pixels, self._machine.zones)
+        self._has_boxes = result.detections is not None
         about = {
             "source": self.spec.name,
             "at": round(item.happened_at, 3),
@@ -285,6 +290,13 @@ class StreamRun:
         if self.source is not None:
             self.source.set_fps(self._fps)
             self.source.is_gated = self._stream.motion and self._machine.is_settled
+            self.source.fit = None if self.source.is_queued else self._fit()
+
+    def _fit(self) -> Fit:
+        """Return the size of the next frames. Samples, answers in pixels and a classifier's zones need all of them."""
+        fit = self._model.fit
+        shows_size = fit.mode != "stretch" and (self.is_collected or self._stream.answer_field)
+        return Fit() if shows_size or (self._part.zones and not self._has_boxes) else fit
 
     def _caller(self, *, moved: bool = False) -> Caller:
         return Caller(

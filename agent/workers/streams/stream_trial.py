@@ -18,7 +18,7 @@ from agent.foundation.errors import AtollError, UsageError
 from agent.streams.events import event_machine
 from agent.streams.model_fit import check_fit
 from agent.streams.model_requests import frame_request
-from agent.streams.source_spec import SourceSpec
+from agent.streams.source_spec import Framing, SourceSpec
 from agent.wire.documents.stream import Stream
 from agent.wire.internal.calls import Caller
 from agent.workers.streams.sources.opening import open_source
@@ -45,8 +45,9 @@ async def _try(order: dict[str, Any], stack: ExitStack) -> dict[str, Any]:
     events = stack.enter_context(await asyncio.to_thread(Path(order["events_file"]).open, "wb"))
     video = stack.enter_context(closing(AnnotatedVideo(Path(order["video_file"]), machine)))
     counts, classes, analysed, model_s = Counter[str](), Counter[str | None](), 0, 0.0
+    framing = Framing(**order["framing"])
     async with open_source(
-        SourceSpec("video", order["clip"], fps=stream.fps, is_gated=stream.motion, is_live=False)
+        SourceSpec("video", order["clip"], fps=stream.fps, is_gated=stream.motion, is_live=False, framing=framing)
     ) as source:
         while isinstance(frame := await source.next(), Frame):
             began_at = monotonic_s()

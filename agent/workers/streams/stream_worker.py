@@ -46,7 +46,7 @@ from agent.workers.streams.sinks.delivery import Delivery
 from agent.workers.streams.stream_run import StreamRun, source_spec
 from agent.workers.streams.totals_writer import TotalsWriter
 
-THREADS_MAX = 256
+THREADS_MAX = 1024
 """Several for each source, so that folders on a hanging mount hold up no other. They start on demand."""
 ANNOUNCE_EVERY_S = 2.0
 """Also limits the messages about a source that comes and goes."""
@@ -122,6 +122,7 @@ class StreamWorker:
                 run.pictures = self._pictures
                 run.totals = self._totals
                 self._runs[key] = run, self._tasks.create_task(run.run())
+            self._runs[key][0].is_collected = stream.model.partition(":")[0] in wanted.collected
             self._runs[key][0].configure(stream, part, wanted.rate_share)
 
     def _report(self) -> None:

@@ -1,5 +1,7 @@
 """Requests for frames and windows, read by the parsers of the workers."""
 
+from dataclasses import replace
+
 import numpy as np
 import pytest
 from numpy.typing import NDArray
@@ -7,11 +9,12 @@ from PIL.Image import Image
 
 from agent.foundation.errors import UsageError
 from agent.serving.datatypes import DATATYPES
-from agent.serving.model_signature import Signature, TensorSpec, signature_of_metadata
+from agent.serving.model_signature import PYTHON, Signature, TensorSpec, signature_of_metadata
 from agent.serving.python_function_signature import read_signature
 from agent.serving.request import parse_request
 from agent.streams.answers import Detection
-from agent.streams.model_requests import frame_request
+from agent.streams.model_requests import frame_fit, frame_request
+from agent.streams.picture_size import Fit
 from agent.streams.window_requests import window_request
 from agent.workers.python_models.function_model import FunctionModel
 from agent.workers.runtime.tensors import array_of, write_answer
@@ -152,3 +155,20 @@ def test_an_array_of_pixels_is_left_out_of_the_answer(frame):
         return image
 
     assert call(answer, frame_request, frame).value == {}
+
+
+def test_frames_are_scaled_only_to_a_size_that_the_model_states():
+    floats = onnx("FP32", 1, 3, 384, 640)
+    notes = (("task", "detect"), ("imgsz", "[384, 640]"), ("stride", "32"))
+    yolo = replace(floats, inputs=(replace(floats.inputs[0], name="images"),), notes=notes)
+    assert frame_fit(yolo) == Fit("within", 640, 384)
+    assert frame_fit(replace(floats, platform=PYTHON, notes=(("image_size", "[48, 64]"),))) == Fit("cover", 64, 48)
+    assert frame_fit(onnx("UINT8", 1, 3, 18, 16)) == Fit("stretch", 16, 18, is_planar=True)
+    assert frame_fit(onnx("UINT8", -1, -1, 3)) == frame_fit(floats) == Fit()
+
+
+def test_a_stretched_copy_is_sent_only_if_it_has_the_size_of_the_input():
+    model, fitted = onnx("UINT8", 18, 16, 3), np.zeros((18, 16, 3), np.uint8)
+    request = frame_request(model, FRAME, fitted)
+    assert (tensor_of(request).any(), request.scale) == (False, (4, 2))
+    assert tensor_of(frame_request(model, FRAME, fitted[:9])).any()

@@ -56,11 +56,15 @@ class Picture:
         frame, (width, height) = self._frame, size
         if size != (frame.width, frame.height) and frame.format.name in ("yuv420p", "yuvj420p"):
             frame = _converted(frame, size, frame.format.name)  # two steps take half the time of one
-        planes = _converted(frame, size, "gbrp" if is_planar else "rgb24").planes
-        shape = height, width if is_planar else 3 * width
-        for number, plane in enumerate((planes[2], planes[0], planes[1]) if is_planar else planes):
-            rows = np.frombuffer(plane, np.uint8).reshape(height, -1)
-            np.ndarray(shape, np.uint8, memory, number * width * height)[:] = rows[:, : shape[1]]
+        if not is_planar:
+            np.ndarray((height, width, 3), np.uint8, memory)[:] = _converted(frame, size, "rgb24").to_ndarray()
+            return
+        target = np.ndarray((3, height, width), np.uint8, memory)
+        if width % 16:  # FFmpeg 8.1 garbles planar RGB of such widths
+            target[:] = _converted(frame, size, "rgb24").to_ndarray().transpose(2, 0, 1)
+            return
+        for colour, plane in zip((1, 2, 0), _converted(frame, size, "gbrp").planes, strict=True):
+            target[colour] = np.frombuffer(plane, np.uint8).reshape(height, -1)[:, :width]
 
 
 def watched_patches(masks: Sequence[Sequence[Sequence[float]]]) -> NDArray[np.bool_] | None:
