@@ -255,9 +255,11 @@ def test_files_wait_until_a_model_fits_and_one_that_it_rejects_holds_up_no_other
     (folder / "uploads").mkdir()
     for width in (32, 48, 64):
         Image.new("RGB", (width, 32)).save(folder / f"uploads/{width}.png")
-    push_code(site, "width", "def answer(a: int, b: int) -> int:\n    return a\n")
     visitors(site, "uploads", model="width", events="all")
+    push_code(site, "width", "def answer(a: int, b: int) -> int:\n    return a\n")
     wait_for_reason(site, "cannot take frames")
+    other = '[stream.other]\nsource = "uploads"\nmodel = "width"'
+    assert "does not fit its model" in site.cli("apply", "-", "--yes", text=other, ok=False).stderr
     push_code(site, "width", WIDTH)
     wait_for_row(site, "visitors", "uploads", lambda row: (row["analysed"], row["failed"]) == (2, 1))
     wanted = {"32.png": 32, "64.png": 64}

@@ -113,6 +113,16 @@ async def test_a_video_that_grows_across_a_restart_and_is_moved_and_touched_coun
     assert len(shop.seconds("entered")) == len(shop.seconds("left")) == 3
 
 
+async def test_the_rest_of_a_stalled_upload_is_not_dated_into_the_future(shop):
+    whole, path = film(shop.home / "whole.mkv", [*WALK] * 2).read_bytes(), shop.uploads / "clip.mkv"
+    async with shop.running():
+        for end in (len(whole) // 2, None):
+            (part := shop.home / "part").write_bytes(whole[:end])
+            os.utime(part, (NOON, NOON))
+            await shop.finished(part.replace(path))
+    assert shop.seconds("crossed")[1:] == pytest.approx([-9], abs=0.5)
+
+
 async def test_late_clips_of_one_name_keep_their_times_and_their_own_tracks(shop):
     path = shop.uploads / "latest.mp4"
     async with shop.running():

@@ -158,6 +158,16 @@ def test_readers_resume_by_id_and_need_the_streams_scope(shop):
         response.read()  # returns only if the site ends the response
 
 
+def test_readers_and_the_broker_learn_which_devices_are_alive(shop):
+    with closing(http.client.HTTPConnection(shop.site.http, timeout=120)) as connection:
+        connection.request("GET", "/v2/streams/flow/events?status=true")
+        with connection.getresponse() as response:
+            told = json.loads(next(line for line in response if b'"devices"' in line)[6:])
+    assert (told["alive"], told["devices"]) == (True, [{"device": "pump", "alive": True}])
+    retained = shop.broker.subscribe("atoll-status/berlin/flow/pump")
+    wait_for(lambda: any(status.get("devices") == told["devices"] for status in retained.events()), 60, "the status")
+
+
 def test_the_audit_log_has_what_went_to_a_public_sink(shop):
     site = shop.site
     arrived(shop, 1000, 1000)

@@ -15,7 +15,7 @@ from pathlib import Path
 from typing import Any, Final, NamedTuple
 
 from agent.drivers.system.clock import monotonic_s, wall_s
-from agent.streams.file_times import recorded_at
+from agent.streams.file_times import SEAM_S, recorded_at
 from agent.streams.source_spec import Fault, SourceError
 from agent.workers.streams.sources import faults
 from agent.workers.streams.sources.children import HANG_S, PICTURES, Decoder, started_decoder
@@ -169,10 +169,12 @@ async def _play(source: Source, decoder: Decoder, finished: _Finished, file: _Fi
         raise SourceError(faults.crashed("decoder", "hangs")) from None
     os.lseek(descriptor, 0, os.SEEK_SET)
     progress = await asyncio.to_thread(finished.progress, file, inode, descriptor)
-    if not progress.began_at:
-        zone = source.spec.mapping.get("time_zone", "")
-        stated = recorded_at(source.spec.file_time, name, facts.recorded, zone, wall_s())
-        progress = progress._replace(began_at=stated or min(file.changed_ns / 1e9, wall_s()) - facts.duration_s)
+    spec, now = source.spec, wall_s()
+    stated = recorded_at(spec.file_time, name, facts.recorded, spec.mapping.get("time_zone", ""), now)
+    began_at = stated or min(file.changed_ns / 1e9, now) - facts.duration_s
+    # A video that is uploaded faster than it plays began earlier than its first part suggested.
+    if not progress.began_at or began_at < progress.began_at - SEAM_S:
+        progress = progress._replace(began_at=began_at)
     save = None if is_picture else partial(finished.save, file, inode)
     source.playback = playback = Playback(progress, facts.duration_s, source.newest, save)
     try:

@@ -1,0 +1,35 @@
+"""What a run says about its rate and its devices."""
+
+import numpy as np
+import pytest
+
+from agent.streams.answers import Result
+from agent.streams.events import event_machine
+from agent.wire.documents.stream import Stream
+from agent.workers.streams.run_checks import RunChecks
+from agent.workers.streams.sources.source import Frame
+
+
+def remedies(fps, allowed_fps, *, has_motion=True):
+    checks, machine = RunChecks(), event_machine("tracks", lines={"door": [[0.5, 0], [0.5, 1]]})
+    for at in range(0, 20, 4):
+        checks.add(Frame(np.zeros((1, 1, 3), np.uint8), at, at, has_motion), Result(()), machine)
+    stream = Stream("stream", "s", "door", "m", fps)
+    return [problem.remedy for problem in checks.problems(stream, "door", allowed_fps, {})]
+
+
+@pytest.mark.parametrize(
+    ("fps", "allowed", "text"), [(5, 5, "faster model"), (0.5, 0.25, "heat"), (0.25, 0.25, "raise")]
+)
+def test_a_low_rate_is_reported_with_its_cause_even_if_nobody_is_seen(fps, allowed, text):
+    assert text in remedies(fps, allowed)[0]
+
+
+def test_the_rare_frames_of_a_still_scene_are_no_problem():
+    assert remedies(5, 5, has_motion=False) == []
+
+
+def test_only_the_operator_reads_the_name_of_a_silent_device():
+    (problem,) = RunChecks().problems(Stream("stream", "s", "pumps", "m"), "pumps", 5, {"south": False, "north": True})
+    assert "1 of 2: south;" in problem.private
+    assert "south" not in problem.evidence + problem.remedy
