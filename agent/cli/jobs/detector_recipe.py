@@ -62,7 +62,8 @@ def lost_classes(code: CodeBundle | None, replaced: ReplacedVersion) -> list[str
         return []
     config = next(json.loads(file.content) for file in code.files if file.path == f"{FOLDER}/config.json")
     kept = {*config.get("id2label", {}).values()}
-    if not (lost := [name for name in labels_in(dict(replaced.signature.notes)).values() if name not in kept]):
+    served = labels_in({key.removeprefix("box_"): text for key, text in replaced.signature.notes})
+    if not (lost := [name for name in served.values() if name not in kept]):
         return []
     names = clean(abridged(lost, LABELS_SHOWN_MAX))
     return [f"the model will lack classes of {replaced.name}: {names}; use that model as base, or label and list them"]

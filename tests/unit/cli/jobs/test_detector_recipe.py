@@ -61,7 +61,7 @@ def test_the_author_is_told_of_served_classes_that_the_base_lacks():
     metadata = {"name": "door", "versions": ["1"], "platform": "python", "inputs": [], "outputs": []}
 
     def warnings(*classes):
-        signature = replace(signature_of_metadata(json.dumps(metadata)), notes=(("labels", json.dumps(classes)),))
+        signature = replace(signature_of_metadata(json.dumps(metadata)), notes=(("box_labels", json.dumps(classes)),))
         return lost_classes(code, ReplacedVersion("door:1", signature))
 
     assert warnings("person") == []
