@@ -100,7 +100,7 @@ class Pictures:
 
         def is_wanted(body: bytes) -> bool:
             event = orjson.loads(body)
-            return event.get("source") == source and is_notable(event, part)
+            return event.get("source") == source and event.get("event") != "status" and is_notable(event, part)
 
         # Events from the time of another residency are left out, because the present one decides who gets the list.
         return [*map(orjson.loads, await self._delivery.latest(stream, part.residency, before, is_wanted, count))]

@@ -101,6 +101,7 @@ async def test_the_oldest_snapshots_make_room(shop):
 async def test_events_come_in_pages_and_keep_their_residency(shop):
     for shade in range(EVENTS_SHOWN + 2):
         await shop.see(shade)
+    await shop.delivery.add("visitors", "", [{"source": "door", "at": 99, "event": "status"}], DOOR.residency)
     assert [event["at"] for event in await shop.events(before=(await shop.events())[-1]["id"])] == [1, 0]
     shop.pictures.settings = replace(shop.settings, sources=WIDENED)
     assert await shop.events() == []
