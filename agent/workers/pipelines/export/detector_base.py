@@ -7,24 +7,24 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import Any
 
+import torch
+
 from agent.workers.pipelines.export.image_models import ImageModel
 from agent.workers.pipelines.export.original import Unsupported
 
 
-def with_classes(model: Any, added: Sequence[str]) -> Any:
-    """Return the detector with further classes at the end. Its own keep their numbers and what they have learned."""
-    config, count = copy.deepcopy(model.config), model.config.num_labels
+def add_classes(model: Any, added: Sequence[str]) -> None:
+    """Append classes to a detector that is about to be saved. Its own keep their numbers and their weights."""
+    config, count = model.config, model.config.num_labels
     config.id2label = {**config.id2label, **dict(enumerate(added, count))}
     config.label2id = {name: number for number, name in config.id2label.items()}
-    grown, learned = type(model)(config), model.state_dict()
-    for name, new in grown.state_dict().items():
-        if (old := learned[name]).shape == new.shape:
-            new.copy_(old)
-        else:
-            new[:count] = old[:count]
-            new[count : config.num_labels] = old[:count].mean(0)  # unlike random rows, it outscores no known class
-            new[config.num_labels :] = old[count:]  # the row for "no object" or for padding stays the last
-    return grown.eval()
+    # A new model gives only the shapes, because it may tie heads that differ in this one.
+    wanted = type(model)(copy.deepcopy(config)).state_dict()
+    for name, weights in model.named_parameters():
+        if weights.shape != wanted[name].shape:
+            known, last = weights.data[:count], weights.data[count:]  # the last is "no object", padding or absent
+            new = known.mean(0, keepdim=True)  # unlike random rows, it never outscores the best known class
+            weights.data = torch.cat([known, *[new] * len(added), last])
 
 
 def run(source: str, classes: str) -> str:
@@ -35,6 +35,8 @@ def run(source: str, classes: str) -> str:
         sys.exit(str(error))
     known = {name.casefold() for name in original.settings["labels"]}
     added = [name for name in json.loads(classes) if name.casefold() not in known]
-    (with_classes(original.model, added) if added else original.model).save_pretrained(Path.cwd())
+    if added:
+        add_classes(original.model, added)
+    original.model.save_pretrained(Path.cwd())
     original.processor.save_pretrained(Path.cwd())
     return json.dumps(added)
