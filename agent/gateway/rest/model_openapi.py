@@ -54,6 +54,8 @@ def _add_names(names: ModelNames, request: Schema, response: Schema) -> None:
     types = [one.type for one in names.columns]
     if types in ([IMAGE], [TEXT]):
         request[_FILES["image"] if types == [IMAGE] else "text/plain"] = {}
+    elif not names.argument:
+        request["text/csv"] = {}
     if (answer := answer_schema(names)) is not None:
         answers = one_or_several(answer)
         response[JSON]["schema"] = {"anyOf": [*answers, response[JSON]["schema"]]}

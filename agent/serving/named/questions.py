@@ -21,6 +21,7 @@ from agent.serving.form_data import MULTIPART, URLENCODED, FormField, read_multi
 from agent.serving.json_with_nan import read_json
 from agent.serving.model_signature import Signature
 from agent.serving.named.answers import UNFIT, flat, inherited_answer, named_answer, predicted_answer
+from agent.serving.named.csv_rows import is_csv, read_csv
 from agent.serving.named.model_names import IMAGE, TEXT, ModelNames, names_of
 from agent.serving.named.rows import Row, RowReader
 from agent.serving.plain_input_conversion import JSON_BYTES_MAX, parsed_json
@@ -259,6 +260,8 @@ class _Body:
         value = self._parsed(body, is_json=is_json)
         if value is not _NO_JSON:
             return self._of_json(value)
+        if self._names.columns and not self._only and is_csv(body, content_type):
+            return read_csv(body)
         fields = read_urlencoded(body) if plain_type == URLENCODED else []
         knows = RowReader(self._names).knows
         known = [one.name in self._inputs or knows(one.name) for one in fields]

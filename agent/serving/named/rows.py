@@ -55,8 +55,14 @@ class RowReader:
 
     def knows(self, name: str) -> bool:
         """Whether a row may have this column."""
-        name = column_name(name)
+        name = self._own_name(name)
         return any(name in known for known in (self._columns, self._unused, self._renamed)) or self._is_unread(name)
+
+    def _own_name(self, written: str) -> str:
+        """A blank may stand for an underscore, because LightGBM saves the names of columns in that way."""
+        name = column_name(written)
+        spellings, known = (name, name.replace(" ", "_")), (self._columns, self._unused, self._unread, self._renamed)
+        return next((spelling for spelling in spellings for names in known if spelling in names), name)
 
     def _is_unread(self, name: str) -> bool:
         is_other = name not in self._columns and name not in self._unused and name not in self._renamed
@@ -64,7 +70,11 @@ class RowReader:
 
     def unread(self, given: Mapping[str, Any]) -> dict[str, Any]:
         """Return the cells that only the replaced version has read. A data set goes on collecting them."""
-        cells = {name: value for name, value in given.items() if self._is_unread(column_name(name))}
+        cells = {
+            written if name == column_name(written) else name: value
+            for written, value in given.items()
+            if self._is_unread(name := self._own_name(written))
+        }
         return {name: text_of(value) if isinstance(value, bytes) else value for name, value in cells.items()}
 
     def read(self, given: Mapping[str, Any]) -> Row:
@@ -75,7 +85,7 @@ class RowReader:
         """
         row: Row = {}
         for written, value in given.items():
-            name = written if written in self._columns else column_name(written)
+            name = written if written in self._columns else self._own_name(written)
             name = self._renamed.get(name, name)
             if name in row:
                 raise UsageError(f"column {name!r} is given twice", why="letter case does not matter")
