@@ -13,6 +13,9 @@ TESTS = {
         f"{PUBLISHING}::test_what_pytorch_exports_is_served_with_its_weights_in_a_second_file"
     ),
     "a folder or ZIP archive": "unit/cli/models/test_model_files.py::test_a_graph_and_its_weights_are_found_together",
+    "a model of XGBoost": (
+        "process/learning/test_pushed_tables_process.py::test_a_pushed_file_answers_as_its_library_at_a_second_site"
+    ),
     "a language model from Hugging Face": (
         f"{PUBLISHING}::test_a_language_model_is_pushed_as_a_folder_and_answers_piece_by_piece_at_both_sites"
     ),

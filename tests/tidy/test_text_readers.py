@@ -129,6 +129,8 @@ MACHINES = {
     "cli/models/language_conversion.py": {"_notes", "_opened"},
     "workers/convert/decoder_weights.py": {"folder_tensors", "read_folder"},
     "workers/convert/model_builder.py": {"_round_rest"},
+    "cli/models/table_conversion.py": {"table_library"},
+    "workers/tables/saved_models.py": {"load"},
     "cli/models/code_bundling.py": {"is_code"},
     "cli/bundles/source_files.py": {"_read"},  # Python decodes its source itself
     "cli/models/gguf_files.py": {"_open", "is_gguf"},

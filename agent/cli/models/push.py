@@ -26,6 +26,7 @@ from agent.cli.models.model_files import ModelFile, opened
 from agent.cli.models.push_documents import PushPlan, blobs_in, draft_documents, read_golden
 from agent.cli.models.removal_confirmation import NAMES_SHOWN_MAX, confirm_losses
 from agent.cli.models.stream_checks import warn_of_unfit_streams
+from agent.cli.models.table_conversion import check_no_table_options, converted_table, table_library
 from agent.cli.shared.catalog_document_submission import check_can_publish, load_signer, submit_bodies
 from agent.cli.shared.client import AdminClient
 from agent.cli.shared.config_lookup import admin_client
@@ -129,6 +130,8 @@ def _preflight(args: argparse.Namespace) -> Publish:
 
 
 def _push_local(args: argparse.Namespace, publish: Publish) -> int:
+    if not (library := table_library(args.file) if args.upstream is None else ""):
+        check_no_table_options(args)
     if args.upstream is None and is_gguf(args.file):
         return _push_gguf(args, publish)
     check_no_gguf_options(args)
@@ -138,6 +141,10 @@ def _push_local(args: argparse.Namespace, publish: Publish) -> int:
         content = upstream.encode()
         file = ModelFile(upstream, BytesIO(content), len(content))
         return _push(args, publish, UPSTREAM, (file,), upstream=upstream)
+    if library:
+        _check_no_wheels(args)
+        with converted_table(args, library) as files:
+            return _push(args, publish, ONNX, files)
     return _push_path(args, publish)
 
 

@@ -16,7 +16,9 @@ from agent import __version__
 from agent.drivers.system.python_command import SOURCE_ROOT
 from agent.foundation.errors import UsageError
 
-Extra = Literal["audio", "demo", "extensions", "gpu", "images", "language", "mlflow", "tracing", "train", "video"]
+Extra = Literal[
+    "audio", "demo", "extensions", "gpu", "images", "language", "mlflow", "tables", "tracing", "train", "video"
+]
 
 MODULES: Final[dict[Extra, tuple[str, ...]]] = {
     "images": ("PIL",),
@@ -27,6 +29,7 @@ MODULES: Final[dict[Extra, tuple[str, ...]]] = {
     "mlflow": ("mlflow", "alembic", "sqlalchemy"),
     "train": ("torch", "safetensors", "onnx", "onnxscript", "PIL", "arro3", "python_calamine", "yaml"),
     "language": ("torch", "transformers", "sentence_transformers", "gguf", "onnx_ir", "onnxruntime_genai"),
+    "tables": ("skl2onnx", "skops"),
     "demo": ("torch", "safetensors", "onnx", "onnxscript", "PIL", "av", "tritonclient"),
 }
 """Modules that each extra brings. Small extras come first, because the first that has a module is advised."""

@@ -26,7 +26,7 @@ _TORCH_EXPORT: Final = (
     "load it in Python and export it: torch.onnx.export(model.eval(), (example,), 'model.onnx', external_data=False)"
 )
 _TF_EXPORT: Final = "python -m tf2onnx.convert {} --output model.onnx"
-_SKLEARN_EXPORT: Final = "load it in Python and convert it: skl2onnx.to_onnx(model, X[:1])"
+_SKOPS_EXPORT: Final = "`import skops.io` and `skops.io.dump(model, 'model.skops')`, then push model.skops"
 _TORCH_LEGACY: Final = bytes.fromhex("8a0a6cfc9c46f9206aa85019")
 """Magic number of ``torch.save`` before it wrote ZIP files."""
 
@@ -65,7 +65,7 @@ _BY_BEGINNING: Final = (
     (b"ftrt", "a TensorRT engine, which runs on one kind of GPU only", "push the ONNX model it was built from"),
     (b"ptrt", "a TensorRT engine, which runs on one kind of GPU only", "push the ONNX model it was built from"),
     (b"CBM1", "a CatBoost model", "save_model('model.onnx', format='onnx')"),
-    (b"tree\nversion=", "a LightGBM model", "convert it with onnxmltools.convert_lightgbm"),
+    (b"tree\nversion=", "a LightGBM model", "atoll model push converts this file"),
 )
 _BY_NAME_INSIDE: Final = (
     (
@@ -222,10 +222,13 @@ def _of_pickle(head: bytes) -> WrongFileType | None:
         return None
     if _TORCH_LEGACY in head[:32] or b"torch" in head:
         return WrongFileType("a PyTorch file (torch.save)", _TORCH_EXPORT)
-    if b"sklearn" in head:
-        return WrongFileType("a scikit-learn model (pickle or joblib)", _SKLEARN_EXPORT)
+    if re.search(rb"sklearn|xgboost|lightgbm", head):
+        return WrongFileType(
+            "a scikit-learn model or a booster in a pickle, which can run any code when it is loaded",
+            f"save it safely where it was made, with {_SKOPS_EXPORT}",
+        )
     return WrongFileType(
-        "a Python pickle", "load it in Python where it was made, and export the model to ONNX from there"
+        "a Python pickle", f"where it was made, export the model to ONNX; or save one of tables with {_SKOPS_EXPORT}"
     )
 
 

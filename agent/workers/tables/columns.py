@@ -1,0 +1,94 @@
+"""The columns of a model, with what the conversion finds out about them."""
+
+from collections.abc import Sequence
+from dataclasses import dataclass, field
+from numbers import Real
+from typing import Any, Final
+
+import numpy as np
+import pandas as pd
+
+from agent.bundles.cell_values import OTHERS, composed
+from agent.bundles.column_kinds import column_name
+from agent.foundation.errors import UsageError
+from agent.serving.named.model_names import CLASS, NUMBER, Column, Term
+
+MISSING_CODE, UNSEEN_CODE = -(2.0**53), 1 - 2.0**53
+"""Stand for these two classes in the input tensor, since a model's note cannot hold NaN."""
+UNSEEN_TEXT: Final = "a category that is not in the training data"
+
+
+@dataclass
+class TableColumn:
+    """One column of the original's input."""
+
+    name: str
+    stated: Sequence[str] = ()
+    """The categories that the user has named, in the order of their codes."""
+    categories: dict[str, Any] = field(default_factory=dict)
+    """What the original gets for each class of a request; empty for numbers."""
+    dtype: Any = float
+    """Its type in the original's data frame."""
+    is_read: bool = False
+    is_read_as_number: bool = False
+    may_be_missing: bool = False
+    landmarks: list[float] = field(default_factory=list)
+    """Thresholds and typical values, at which the conversion is compared."""
+
+    def keep_as_number(self) -> None:
+        """Take plain numbers if one step computes with what another encodes; a class would lose an unseen value."""
+        if self.is_read_as_number and are_numbers(self.categories) and self.categories.keys() & {"", OTHERS}:
+            self.landmarks += (float(value) for name, value in self.categories.items() if name not in ("", OTHERS))
+            self.categories, self.dtype = {}, float
+
+    def described(self) -> Column:
+        """Return it for the model's note."""
+        kind = CLASS if self.categories else NUMBER
+        return Column(column_name(self.name), kind, classes=(*self.categories,), may_be_missing=self.may_be_missing)
+
+    def term(self) -> Term:
+        """Return its element of the input tensor."""
+        return Term(column_name(self.name), by_class=codes_of(self.categories)) if self.is_read else Term()
+
+    def usual_cell(self) -> Any:
+        """Return a cell that the original accepts."""
+        return next(iter(self.categories.values()), 1.0)
+
+
+def class_name(value: Any) -> str:
+    """Return a category or class as requests and answers spell it."""
+    if pd.isna(value):
+        return ""
+    is_whole = isinstance(value, float | np.floating) and float(value).is_integer()
+    return composed(str(int(value) if is_whole else value)).strip()
+
+
+def named_categories(values: Sequence[Any], column: str, missing: Any = np.nan) -> dict[str, Any]:
+    """Return the categories by name, followed by a missing and an unseen one."""
+    named = {class_name(value): value for value in values}
+    if len(named) < len(values) or OTHERS in named:
+        raise UsageError(
+            f"requests could not tell the categories of {column!r} apart",
+            why=f"one is {OTHERS!r}, two are empty, or two differ only in blanks",
+            mend="rename them, and fit the model again",
+        )
+    return {**named, "": named.get("", missing), OTHERS: UNSEEN_CODE if are_numbers(named) else UNSEEN_TEXT}
+
+
+def are_numbers(categories: dict[str, Any]) -> bool:
+    """Whether the categories are numbers, such as months."""
+    return all(isinstance(value, Real | np.bool_) for name, value in categories.items() if name)
+
+
+def codes_of(categories: dict[str, Any]) -> tuple[float, ...]:
+    """Return what a tensor has for each category: a number itself, so that lists of numbers keep their meaning."""
+    if are_numbers(categories):
+        return tuple(float(value) if name else MISSING_CODE for name, value in categories.items())
+    return tuple(range(len(categories)))
+
+
+def frame_of(columns: Sequence[TableColumn], rows: Sequence[Sequence[Any]], labels: Sequence[str] | None) -> Any:
+    """Return rows for the original; ``labels``: its own names of the columns, if it has any."""
+    pairs = zip(columns, zip(*rows, strict=True), strict=True)
+    frame = pd.DataFrame({at: pd.Series(cells, dtype=column.dtype) for at, (column, cells) in enumerate(pairs)})
+    return frame if labels is None else frame.set_axis(labels, axis=1)

@@ -1,0 +1,128 @@
+"""Compares a converted model with its original on made-up rows, which it reads as a site reads a request."""
+
+from collections.abc import Sequence
+from dataclasses import dataclass
+from typing import Any, Final
+
+import numpy as np
+import pandas as pd
+
+from agent.foundation.errors import UsageError
+from agent.serving.named.model_names import ModelNames
+from agent.serving.named.rows import RowReader
+from agent.workers.tables.columns import TableColumn, frame_of
+from agent.workers.tables.graph import INPUT, Scores, session_of
+
+ROWS, ROWS_MIN = 1000, 100
+"""Rows that are made up, and how many of them the original must answer; it may refuse negative numbers, say."""
+MISSING_SHARE: Final = 0.1
+DIFFERENCE_MAX: Final = 1e-4
+"""Of a probability, or relative to a value's size. XGBoost itself adds thousands of leaves in float32."""
+CERTAIN, HALVINGS = 0.99, 20
+"""The search for rows whose probabilities are all lower ends at a millionth of the distance between two rows."""
+LANDMARK_MAX: Final = 1e30
+"""Larger thresholds only separate missing values from all others."""
+
+
+@dataclass(frozen=True, slots=True)
+class Original:
+    """The library's own model."""
+
+    model: Any
+    columns: Sequence[TableColumn]
+    labels: Sequence[str] | None
+    scores: Scores
+
+    def answers(self, rows: Sequence[Sequence[Any]]) -> Any:
+        """Return the values or probabilities of each row; a classifier without probabilities has 1 for its class."""
+        if not self.scores.tensor:
+            return np.eye(len(self.model.classes_))[self.classes(rows)]
+        predict = self.scores.original or getattr(self.model, "predict_proba", self.model.predict)
+        found = np.asarray(predict(frame_of(self.columns, rows, self.labels)), float).reshape(len(rows), -1)
+        return np.hstack([1 - found, found]) if self.scores.is_classifier and found.shape[1] == 1 else found
+
+    def classes(self, rows: Sequence[Sequence[Any]]) -> Any:
+        """Return the number of each row's class."""
+        if self.scores.original:
+            return self.answers(rows).argmax(axis=1)
+        if (found := self.model.predict(frame_of(self.columns, rows, self.labels))).size > len(rows):
+            raise UsageError("classifiers with several labels for a row are not supported")
+        return pd.Index(self.model.classes_).get_indexer(found.ravel())
+
+    def accepts(self, rows: Sequence[Sequence[Any]]) -> list[bool]:
+        """Say for each row whether it gets an answer that float32 can hold."""
+        try:
+            return [*map(bool, np.isfinite(self.answers(rows).astype(np.float32)).all(axis=1))] if rows else []
+        except ValueError:
+            half = len(rows) // 2
+            return self.accepts(rows[:half]) + self.accepts(rows[half:]) if half else [False]
+
+
+def compare(original: Original, content: bytes, names: ModelNames, random: np.random.Generator) -> str:
+    """Return a line on how well the two agree; raise ``UsageError`` if any row gets another answer."""
+    columns, reader = original.columns, RowReader(names)
+    count = max(ROWS, *(len(column.categories) for column in columns))
+    rows = [*zip(*(_cells(column, count, random) for column in columns), strict=True)]
+    rows = [row for row, is_accepted in zip(rows, original.accepts(rows), strict=True) if is_accepted]
+    if len(rows) < ROWS_MIN:
+        raise UsageError("it cannot be compared", why=f"the original answers only {len(rows)} of {count} made-up rows")
+    rows += _close_calls(original, rows) if original.scores.is_classifier else []
+    records = [
+        {column.name: None if pd.isna(cell) else cell for column, cell in zip(columns, row, strict=True)}
+        for row in rows
+    ]
+    tensor = np.array([[term.value(row) for term in names.terms[INPUT]] for row in map(reader.read, records)], float)
+    theirs, (ours, *more) = original.answers(rows), session_of(content).run(None, {INPUT: tensor})
+    chosen = ours if original.scores.chosen else ours.argmax(axis=1)
+    if original.scores.chosen:
+        ours = np.stack(more, axis=1) if more else np.eye(theirs.shape[1])[chosen]
+    size = 1 if original.scores.is_classifier else abs(theirs) + np.median(abs(theirs), axis=0) + np.finfo(float).eps
+    differences = (abs(ours - theirs) / size).max(axis=1)
+    is_right = differences <= DIFFERENCE_MAX
+    if original.scores.is_classifier:  # rounding may decide between classes that are equally probable
+        every = np.arange(len(rows))
+        is_right &= abs(theirs[every, chosen] - theirs[every, original.classes(rows)]) <= DIFFERENCE_MAX
+    if not is_right.all():
+        at = is_right.argmin()
+        raise UsageError(
+            f"it would answer {(~is_right).sum()} of {len(rows)} made-up rows differently from the original",
+            why=f"it gives {ours[at][:5]} instead of {theirs[at][:5]} for {records[at]!s:.200}",
+        )
+    return f"it answers {len(rows)} made-up rows as the original does, within {differences.max():.0e}"
+
+
+def _close_calls(original: Original, rows: Sequence[Any]) -> list[Any]:
+    """Find rows between those of different classes, since a wrong formula also gives 0 and 1 for clear cases."""
+    answers, found = original.answers(rows), list[Any]()
+    classes, cells = answers.argmax(axis=1), np.array(rows, object)
+    if (answers.max(axis=1) < CERTAIN).sum() >= ROWS_MIN or (classes == classes[0]).all():
+        return []
+    numbers = [not column.categories for column in original.columns]
+    near, far = (np.resize(cells[(classes == classes[0]) == side], (ROWS_MIN, len(numbers))) for side in (True, False))
+    for _ in range(HALVINGS):
+        middle = near.copy()
+        middle[:, numbers] = (near[:, numbers] + far[:, numbers]) / 2
+        answers = original.answers(middle.tolist())
+        found += middle[answers.max(axis=1) < CERTAIN].tolist()
+        if len(found) >= ROWS_MIN:
+            break
+        is_near = answers.argmax(axis=1) == classes[0]
+        near[is_near], far[~is_near] = middle[is_near], middle[~is_near]
+    return found
+
+
+def _cells(column: TableColumn, count: int, random: np.random.Generator) -> list[Any]:
+    """Return every category, or numbers at, just beside and between the landmarks."""
+    if values := [*column.categories.values()]:
+        return [values[at % len(values)] for at in random.permutation(count)]
+    landmarks = np.array(column.landmarks)
+    if not len(landmarks := landmarks[abs(landmarks) < LANDMARK_MAX]):
+        landmarks = 10 ** random.uniform(-2, 3, count)
+    at, other = random.choice(landmarks, (2, count))
+    beside = [np.nextafter(near, end) for near in (at, at.astype(np.float32)) for end in (-np.inf, np.inf)]
+    between = at + (other - at) * random.random(count)
+    choices = np.array([at, at.astype(np.float32), *beside, at.round(), between, at * random.uniform(0, 2, count)])
+    cells = choices[random.integers(len(choices), size=count), np.arange(count)]
+    cells[random.integers(count, size=2)] *= (0, -1)
+    cells[random.random(count) < MISSING_SHARE * column.may_be_missing] = np.nan
+    return [*cells.tolist()]

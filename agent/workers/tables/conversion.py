@@ -1,0 +1,156 @@
+"""Converts a fitted model of tables. It needs no file, site or command line."""
+
+import re
+import warnings
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass, replace
+from typing import Any
+
+import numpy as np
+import orjson
+from onnx import TensorProto, helper
+
+from agent.bundles.column_kinds import column_name, listed_columns
+from agent.foundation.errors import UsageError
+from agent.serving.named.model_names import NOTE, NUMBER, Column, Entry, ModelNames, Prediction, Term, fits
+from agent.workers.tables.columns import TableColumn, class_name, frame_of
+from agent.workers.tables.comparison import Original, compare
+from agent.workers.tables.estimators import scores_of
+from agent.workers.tables.graph import INPUT, Feature, Graph, Scores, Table
+
+TOO_WIDE = "the names of its columns and categories are too long for a model's metadata"
+
+
+@dataclass(frozen=True, slots=True)
+class ConvertedModel:
+    """The result of a conversion."""
+
+    content: bytes
+    """An ONNX file, which is pushed like any other."""
+    report: Sequence[str]
+    """Lines for the user."""
+
+
+def convert(
+    model: Any,
+    *,
+    columns: Sequence[str] = (),
+    classes: Sequence[str] = (),
+    categories: Mapping[str, Sequence[str]] | None = None,
+    target: str = "",
+    seed: int = 0,
+) -> ConvertedModel:
+    """Convert a model, and compare the result with it.
+
+    Args:
+        model: a fitted estimator or pipeline, or a booster of XGBoost or LightGBM.
+        columns: the names of its columns, instead of its own.
+        classes: the names of its classes, instead of its own.
+        categories: by column, the categories of a booster that has only their codes.
+        target: the column that it predicts, which is the key of a regressor's answer.
+        seed: for the rows of the comparison.
+
+    Raises:
+        UsageError: sites would not answer as the model does, or the names do not fit it.
+    """
+    with warnings.catch_warnings(action="ignore"):  # the libraries warn of the unseen categories that we try
+        labels, found = _columns(model, columns, categories or {})
+        graph, table = Graph(), Table(INPUT, [Feature(column, is_raw=True) for column in found])
+        scores = scores_of(graph, table, model, lambda: frame_of(found, [_usual_row(found)], labels))
+        for column in found:
+            column.keep_as_number()
+            if [*column.categories][: len(column.stated)] != [*map(class_name, column.stated)]:
+                own = ",".join(column.categories)[:200] or "none"
+                raise UsageError(
+                    f"--categories does not fit {column.name!r}", mend=f"leave it out; the model has {own}"
+                )
+        original = Original(model, found, labels, scores)
+        width = original.answers([_usual_row(found)]).shape[1]
+        numbers = [column for column in found if column.is_read and not column.categories]
+        for column, is_so in zip(numbers, original.accepts([_usual_row(found, gap) for gap in numbers]), strict=True):
+            column.may_be_missing = is_so
+        own_classes = [*map(class_name, getattr(model, "classes_", range(width)))] if scores.is_classifier else []
+        classes = _renamed("classes", own_classes, classes)
+        names = _names(found, scores, (*classes,), column_name(target), width)
+        content = _file(graph, scores, names, classes, width)
+        agreement = compare(original, content, names, np.random.default_rng(seed))
+    taken = listed_columns([column.name for column in found if column.is_read])
+    taken = taken if fits(names.written()) else f"only lists of {len(found)} numbers, because {TOO_WIDE}"
+    return ConvertedModel(content, [f"the model takes {taken}", *graph.remarks, agreement])
+
+
+def _usual_row(columns: Sequence[TableColumn], gap: TableColumn | None = None) -> list[Any]:
+    return [np.nan if column is gap else column.usual_cell() for column in columns]
+
+
+def _columns(
+    model: Any, given: Sequence[str], categories: Mapping[str, Sequence[str]]
+) -> tuple[Sequence[str] | None, list[TableColumn]]:
+    """Return the model's own names, if it has any, and its columns."""
+    if hasattr(model, "num_features"):  # XGBoost
+        labels, count = model.feature_names, model.num_features()
+    elif hasattr(model, "num_feature"):  # LightGBM
+        labels, count = model.feature_name(), model.num_feature()
+    elif hasattr(model, "n_features_in_"):
+        labels, count = getattr(model, "feature_names_in_", None), model.n_features_in_
+    else:
+        raise UsageError(f"this {type(model).__name__} is not a model that was fitted to a table")
+    names = _renamed("columns", [f"x{at}" for at in range(count)] if labels is None else [*map(str, labels)], given)
+    if len({*map(column_name, names)} - {""}) < count:
+        raise UsageError("columns have no name, or differ only in case or blanks", mend="rename them with --columns")
+    columns = [TableColumn(name) for name in names]
+    for name, stated in categories.items():
+        if not (same := [column for column in columns if _spelling(column.name) == _spelling(name)]):
+            raise UsageError(f"there is no column {name!r}", mend=f"give --categories one of {listed_columns(names)}")
+        same[0].stated = stated
+    return labels, columns
+
+
+def _spelling(name: str) -> str:
+    return column_name(name).replace(" ", "_")
+
+
+def _renamed(what: str, own: Sequence[str], given: Sequence[str]) -> Sequence[str]:
+    names, places = given or own, {name: at for at, name in enumerate(own)}
+    mend = f"give --{what} a name for each, in this order: {','.join(own):.200}" if own else f"leave out --{what}"
+    if not len(own) == len(names) == len({*names}):
+        raise UsageError(f"the model has {len(own)} {what}, but there are {len({*names})} different names", mend=mend)
+    # Numbers may move, as when the classes 0, 1, 2 stand for 1, 2, 3.
+    if any(places.get(name, at) != at and not re.fullmatch(r"x?\d+", name) for at, name in enumerate(given)):
+        raise UsageError(f"--{what} has the model's own names in another order", mend=mend)
+    return names
+
+
+def _names(
+    columns: Sequence[TableColumn], scores: Scores, classes: tuple[str, ...], target: str, width: int
+) -> ModelNames:
+    read = tuple(column.described() for column in columns if column.is_read)
+    if target in (column.name for column in read):
+        raise UsageError(f"the model reads {target!r}", mend="give --target the column that it predicts")
+    names = ModelNames(
+        read,
+        terms={INPUT: tuple(column.term() for column in columns)},
+        unused=((Column(target, NUMBER), 0),) if target else (),
+        unread=tuple(column_name(column.name) for column in columns if not column.is_read),
+    )
+    if scores.chosen:
+        probabilities = (Entry(("probabilities", name)) for name in classes if scores.tensor)
+        return replace(names, entries=(Entry(("class",), classes), *probabilities))
+    values = tuple(Term((target or "value") + f"_{at}" * (width > 1)) for at in range(width))
+    return replace(names, prediction=Prediction(0, classes) if classes else Prediction(0, values=values))
+
+
+def _file(graph: Graph, scores: Scores, names: ModelNames, classes: Sequence[str], width: int) -> bytes:
+    outputs = [("probabilities" if classes else "value", scores.tensor, int(TensorProto.FLOAT), [width])]
+    if scores.chosen:
+        outputs = [("class", scores.chosen, TensorProto.INT64, [])]
+        for at in range(width if scores.tensor else 0):
+            outputs.append((f"probability_{at}", graph.add("Gather", scores.tensor, at, axis=1), TensorProto.FLOAT, []))
+    model = graph.model(len(names.terms[INPUT]), outputs)
+    if not fits(names.written()):
+        if any(column.classes for column in names.columns):
+            raise UsageError(TOO_WIDE)
+        names = ModelNames(prediction=names.prediction, tensors_only=TOO_WIDE)
+    labels = {"labels": orjson.dumps(classes).decode()} if classes else {}
+    helper.set_model_props(model, {NOTE: names.written(), **labels})
+    return bytes(model.SerializeToString(deterministic=True))

@@ -1,0 +1,108 @@
+"""Files of XGBoost, LightGBM and skops at real sites: one push each, and then a learning loop."""
+
+import json
+import urllib.request
+
+import lightgbm
+import numpy as np
+import pandas as pd
+import pytest
+import skops.io
+import xgboost
+from daemon_cluster import that_met
+from learning.test_table_loop_process import ROLLOUT, post, wait_for_candidate, wait_until_served
+from sklearn.ensemble import HistGradientBoostingClassifier
+from streams.stream_sites import table
+
+pytestmark = [pytest.mark.process, pytest.mark.timeout(900), pytest.mark.filterwarnings("ignore")]
+
+JOB = """
+name = "risk"
+recipe = "trees"
+dataset = "visits"
+publish = "risk"
+sites_min = 1
+rounds = 20
+classes = { smoking = ["daily", "never", "", "*"], label = ["well", "ill"] }
+repeat = { labels_new = 300, hours_min = 0 }
+[trees]
+target = "label"
+features = ["age_in_years", "smoking"]
+"""
+
+
+def patients(count, seed):
+    random = np.random.default_rng(seed)
+    rows = pd.DataFrame(
+        {"Age in years": random.uniform(0, 100, count), "smoking": random.choice(["never", "daily"], count)}
+    )
+    rows.loc[::20, "Age in years"] = rows.loc[::7, "smoking"] = np.nan
+    return rows.astype({"smoking": "category"})
+
+
+def save(path):
+    """Fit a model that calls only the oldest patients ill."""
+    rows = patients(400, 0)
+    is_ill = rows["Age in years"] + 10 * (rows.smoking == "daily") > 85
+    if path.suffix == ".skops":
+        skops.io.dump(model := HistGradientBoostingClassifier(max_iter=20).fit(rows, is_ill), path)
+    elif path.suffix == ".txt":
+        (model := lightgbm.LGBMClassifier(verbose=-1, n_jobs=1).fit(rows, is_ill)).booster_.save_model(path)
+    else:
+        (model := xgboost.XGBClassifier(enable_categorical=True, n_jobs=1).fit(rows, is_ill)).save_model(path)
+    return model
+
+
+def ask_with_csv(site, model, rows):
+    body = rows.to_csv(index=False).encode()
+    with urllib.request.urlopen(f"http://{site.http}/v2/models/{model}/ask", body) as response:
+        return json.load(response), response.headers["Atoll-Request-Id"]
+
+
+@pytest.fixture(scope="module")
+def sites():
+    def settings(site):
+        if site.name == "berlin":
+            site.configure(table("datasets.visits", collect="risk", trees=["*"]))
+
+    with that_met({"berlin": "DE", "paris": "FR"}, settings) as both:
+        yield both
+
+
+@pytest.mark.parametrize(
+    "ending", ["ubj", *(pytest.param(ending, marks=pytest.mark.prove) for ending in ("json", "txt", "skops"))]
+)
+def test_a_pushed_file_answers_as_its_library_at_a_second_site(sites, ending):
+    berlin, paris = sites
+    model, rows = save(path := berlin.folder / f"model.{ending}"), patients(50, 1)
+    pushed = berlin.cli("model", "push", str(path), "--name", ending, "--classes", "well,ill", "--sites", "paris")
+    assert "as the original does" in pushed.stdout
+    found = [answer["probabilities"]["ill"] for answer in ask_with_csv(paris, ending, rows)[0]]
+    np.testing.assert_allclose(found, model.predict_proba(rows)[:, 1], atol=1e-5)
+
+
+@pytest.mark.prove
+def test_a_pushed_file_is_the_first_version_of_a_learning_loop(sites):
+    berlin, patient = sites[0], {"Age in years": 60, "smoking": "pipe"}
+
+    def visits(count, seed):
+        for part in range(count // 10):
+            rows = patients(10, (seed, part))
+            labels = ["ill" if age > 40 else "well" for age in rows["Age in years"]]
+            post(berlin, "feedback", {"id": ask_with_csv(berlin, "risk", rows)[1], "labels": labels})
+
+    save(path := berlin.folder / "risk.txt")
+    berlin.cli("model", "push", str(path), "--name", "risk", "--classes", "well,ill")
+    (path := berlin.folder / "fleet.toml").write_text(ROLLOUT)
+    berlin.cli("apply", str(path))
+    wait_until_served([berlin], "1")
+    before, _ = post(berlin, "ask", patient)
+    (path := berlin.folder / "job.toml").write_text(JOB)
+    job = berlin.json("job", "submit", str(path))["id"]
+    visits(320, 2)
+    wait_for_candidate([berlin], f"{job}.1")
+    visits(250, 3)
+    wait_until_served([berlin], f"{job}.1")
+    after, _ = post(berlin, "ask", patient)
+    assert (before["class"], after["class"]) == ("well", "ill")
+    assert before["probabilities"].keys() == after["probabilities"].keys()
