@@ -269,7 +269,9 @@ class Fleet:
         return self.wait(lambda: self.shop.get("/1/streams")["sinks"][0]["waiting"] >= self.frames, "all events wait")
 
     def has_totals(self):
-        return [row["in"] for row in self.shop.admin.post("/1/sites/-/counts", {"since": "yesterday"})["rows"]] == [7]
+        return [
+            row["in"] for row in self.shop.json("stream", "counts", "--since", "yesterday")["sites"][0]["rows"]
+        ] == [7]
 
     def has_drawings(self):
         return self.shop.get("/1/sources/door/shapes")["lines"] == LINES
