@@ -13,7 +13,6 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from agent.config.settings import SiteSettings
-from agent.daemon.core.printed_data import empty_logs
 from agent.drivers.blobs.blob_store import BlobStore
 from agent.drivers.system import keystore
 from agent.drivers.system.directory_fsync_and_listing import synced
@@ -66,6 +65,8 @@ async def clean_up_after_move(settings: SiteSettings, place: str, groups: Sequen
             await asyncio.to_thread(_delete_events, settings.streams_dir / OUTBOX, place, groups)
             await asyncio.to_thread(_delete_totals, settings.totals_path, place, groups)
             if any(Path(path).parent.name == settings.samples_dir.name for path in cleanup.paths):
+                from agent.daemon.core.printed_data import empty_logs  # noqa: PLC0415 - only after a move
+
                 await asyncio.to_thread(empty_logs, settings)
             await asyncio.to_thread(delete_samples, settings, place, groups)
             await asyncio.to_thread(forget_quotes, settings.recent_log)

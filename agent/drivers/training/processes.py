@@ -42,7 +42,6 @@ from agent.drivers.training.worker_process import WorkerProcess
 from agent.foundation.errors import Busy, Malformed
 from agent.foundation.valid_name_patterns import JOB_ID
 from agent.training import built_in_metrics
-from agent.training.budget.noise_shares import range_problem
 from agent.training.budget.plan import Plan, plan_for
 from agent.training.code_report_filter import ACROSS_ROWS, BAD_ROW, COLUMN_UNCLEAR, NO_EXAMPLE_HERE, START_DIFFERS
 from agent.training.egress_policy import EgressPolicy, withhold
@@ -319,6 +318,8 @@ class Trainers:
         base: Path,
         advanced: Callable[[TrainProgress], object],
     ) -> TrainingResult:
+        from agent.training.budget.noise_shares import range_problem  # noqa: PLC0415 - only for isolated shards
+
         if problem := range_problem(job):
             raise AttemptFailed(problem, summary=problem, cause="code")
         code = None if reader.code is None else reader.code.files
