@@ -184,8 +184,8 @@ class SourcePart:
     """Local hour at which nobody is inside its lines, so that their occupancy begins again at 0."""
 
     residency: Annotated[tuple[str, ...], LengthLimit(64), Each(IS_JURISDICTION)] = setting((), FILE_ONLY)
-    """Jurisdictions in which other sites may analyse its frames or readings, such as `["DE"]`. Empty: they never leave
-    this site."""
+    """Jurisdictions in which other sites may analyse its frames or readings, such as `["DE"]`. Empty: they stay at
+    this site, except for what `[remote_access]` shows."""
 
     fields: Annotated[dict[str, Any], LengthLimit(FIELDS_MAX), sensor_fields] = setting({}, DELEGATED, is_private=True)
     """The values of a sensor's row, by their paths in a message (JMESPath): `{ watts = "ENERGY.Power" }`. A table in
