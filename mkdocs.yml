@@ -89,6 +89,7 @@ nav:
       - streams/sources.md
       - streams/sensors.md
       - streams/models.md
+      - streams/detectors.md
       - streams/counts.md
       - streams/web-ui.md
       - streams/sinks.md

@@ -140,7 +140,9 @@ MACHINES = {
     "cli/jobs/base_folder_packing.py": {"_parts", "_pieces", "with_settings"},
     "cli/jobs/fine_tuned_folder.py": {"unpack_folder"},
     "workers/training/hugging_face/fine_tuned.py": {"FineTuned.labels", "FineTuned.write_archive"},
-    "workers/training/hugging_face/publishing.py": {"_classifier", "_generator", "_json"},
+    "workers/training/hugging_face/publishing.py": {"_generator", "_json", "_pipeline"},
+    "workers/training/recipes/detector.py": {"Frames.__init__"},
+    "cli/jobs/detector_recipe.py": {"detector_bundle"},
     "cli/jobs/submit.py": {"_submit"},
     "cli/models/push.py": {"_push_code"},  # wheels
     # wheels, and what pip writes
