@@ -1,17 +1,24 @@
 """Checks streams against their models before either is published. Sites repeat this for each version that they use."""
 
+import json
+import subprocess
 import sys
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from contextlib import suppress
+from dataclasses import asdict
 from functools import cache
 
 from agent.cli.shared.catalog_document_submission import unpack_body
 from agent.cli.shared.client import AdminClient, Json
 from agent.cli.shared.output import clean
+from agent.drivers.system.python_command import module_command, without_python_settings
 from agent.foundation.errors import NotFound, UsageError
-from agent.serving.model_signature import signature_of_metadata
 from agent.wire.catalog_documents import Body, Deployment
 from agent.wire.documents.stream import Stream
+
+CHECKER = "agent.workers.streams.fit_check"
+CHECK_S_MAX = 60.0
+"""It takes under a second, and many times that on a busy small board."""
 
 
 def check_streams(client: AdminClient, bodies: Sequence[Body]) -> None:
@@ -24,43 +31,42 @@ def check_streams(client: AdminClient, bodies: Sequence[Body]) -> None:
         return {}
 
     deployed = {body.model: f"{body.model}:{body.version}" for body in bodies if isinstance(body, Deployment)}
+    cases = []
     for stream in (body for body in bodies if isinstance(body, Stream) and body.is_active):
         found = described(model := deployed.get(stream.model, stream.model), stream.source)
         if found.get("metadata"):
-            _check(stream, found["metadata"], has_frames=found["has_frames"])
+            cases.append((stream, found["metadata"], found["has_frames"]))
         else:
             _note(f"stream {stream.name} is checked once a site serves {model}; see `atoll stream list --fleet`")
+    if error := next(_misfits(cases), None):
+        raise error
 
 
 def warn_of_unfit_streams(client: AdminClient, model: str, metadata: str) -> None:
     """Name the streams that a new version would stop. A refusal would leave no order in which to change both."""
-    for row in client.get("/1/documents", kind="stream")["documents"]:
-        if isinstance(stream := unpack_body(row["body"]), Stream) and stream.is_active and stream.model == model:
-            try:
-                _check(stream, metadata)
-            except UsageError as error:
-                _note(str(error))
+    bodies = (unpack_body(row["body"]) for row in client.get("/1/documents", kind="stream")["documents"])
+    streams = (body for body in bodies if isinstance(body, Stream) and body.is_active and body.model == model)
+    for error in _misfits([(stream, metadata, False) for stream in streams]):
+        _note(str(error))
 
 
-def _check(stream: Stream, metadata: str, *, has_frames: bool = False) -> None:
-    import numpy as np  # noqa: PLC0415 - these are slow to load, and most catalogs have no stream
-
-    from agent.streams.model_fit import check_fit  # noqa: PLC0415
-    from agent.streams.model_requests import frame_request  # noqa: PLC0415
-    from agent.streams.window_requests import bindings  # noqa: PLC0415
-
-    signature = signature_of_metadata(metadata)
+def _misfits(cases: Sequence[tuple[Stream, str, bool]]) -> Iterator[UsageError]:
+    """Print warnings and yield errors. A case is a stream, its model's metadata, and whether it gets frames."""
+    if not cases:
+        return
+    order = json.dumps([(asdict(stream), *rest) for stream, *rest in cases]).encode()
     try:
-        if warning := check_fit(stream, signature):
-            _note(f"stream {stream.name}: {warning}")
-        if has_frames or stream.events == "tracks":
-            with suppress(ImportError):  # only the sites with cameras need Pillow
-                frame_request(signature, np.zeros((8, 8, 3), np.uint8))
-        elif stream.fields:
-            bindings(signature, (), stream.fields)
-    except UsageError as error:
-        why = clean(": ".join(filter(None, (error.what, error.why))))
-        raise UsageError(f"stream {stream.name} does not fit its model", why=why, mend=error.mend) from None
+        output = subprocess.check_output(
+            module_command(CHECKER), input=order, env=without_python_settings(), timeout=CHECK_S_MAX
+        )
+    except (OSError, subprocess.SubprocessError):
+        _note("this machine could not check the streams; the sites do, see `atoll stream list --fleet`")
+        return
+    for (stream, *_), verdict in zip(cases, json.loads(output), strict=True):
+        if why := verdict.get("why"):
+            yield UsageError(f"stream {stream.name} does not fit its model", why=clean(why), mend=verdict["mend"])
+        elif verdict["warning"]:
+            _note(f"stream {stream.name}: {verdict['warning']}")
 
 
 def _note(text: str) -> None:
