@@ -130,6 +130,8 @@ class Tally:
             case "out" | "left":
                 quarter.exited += 1
                 quarter.exited_s += event.get("seconds", rest_s)
+            case _:
+                pass
 
     def _of(self, kind: str, name: str) -> Totals:
         return self._unsaved[Series(*self._names, kind, name)]

@@ -76,5 +76,5 @@ def _cells(row: Json, by: str) -> list[object]:
         None if row.get(key) is None else timedelta(seconds=round(row[key])) for key in ("stay_s", "blind_s")
     )
     names, counts = ("site", "stream", "source", "name"), ("in", "out", "occupancy")
-    blind = {"partial": blind, "complete": "", "blind": "throughout"}.get(row["state"], row["state"])
-    return [*map(row.get, names), when, *map(row.get, counts), stay, blind]
+    gap = {"partial": blind, "complete": "", "blind": "throughout"}.get(row["state"], row["state"])
+    return [*map(row.get, names), when, *map(row.get, counts), stay, gap]

@@ -95,8 +95,11 @@ class Counts:
         with existing_totals(self.settings.totals_path) as store:
             stored = store.residencies()
             origins = {
-                series: [Origin("source", series.source, label) for label in (self._source(series).residency, *labels)]
-                for series, labels in sorted(({series: [] for series in current} | stored).items())
+                series: [
+                    Origin("source", series.source, label)
+                    for label in (self._source(series).residency, *stored.get(series, ()))
+                ]
+                for series in sorted({*current, *stored})
                 if query.stream in ("", series.stream)
             }
             groups, withheld = _told_groups(origins, query.sum)

@@ -99,7 +99,7 @@ class SnapshotExpiry:
             self._changed.clear()
             settings = self._core.settings
             if is_needed := settings.snapshots.sources or SNAPSHOTS.files(settings):
-                from agent.drivers.database.snapshot_files import sweep_snapshots  # noqa: PLC0415 - few sites keep any
+                from agent.daemon.streams.snapshot_files import sweep_snapshots  # noqa: PLC0415 - few sites keep any
 
                 try:
                     await asyncio.to_thread(sweep_snapshots, settings, wall_s())

@@ -12,7 +12,7 @@ import orjson
 
 from agent.config.sections.streams import SourcePart
 from agent.config.settings import SiteSettings
-from agent.drivers.database.snapshot_files import is_kept, snapshot_path, write_snapshot
+from agent.daemon.streams.snapshot_files import is_kept, snapshot_path, write_snapshot
 from agent.drivers.system.clock import wall_s
 from agent.drivers.system.disk_errors import as_store_fault
 from agent.streams.answers import SCORE_MIN, Result, scaled

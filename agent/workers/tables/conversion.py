@@ -101,7 +101,9 @@ def _columns(
     columns = [TableColumn(name) for name in names]
     for name, stated in categories.items():
         if not (same := [column for column in columns if _spelling(column.name) == _spelling(name)]):
-            raise UsageError(f"there is no column {name!r}", mend=f"give --categories one of {listed_columns(names)}")
+            raise UsageError(
+                f"there is no column {name!r}", mend=f"give --categories one of {listed_columns([*names])}"
+            )
         same[0].stated = stated
     return labels, columns
 

@@ -32,7 +32,7 @@ def probe_video(file: BinaryIO, options: dict[str, str], step_s_max: float) -> F
         av.open(file, "r", container_options=options, metadata_errors="ignore") as video,
     ):
         stream, recorded = video.streams.video[0], video.metadata.get("creation_time", "")[:RECORDED_CHARS_MAX]
-        if video.size > PROBED_BYTES_MAX and video.duration:
+        if (video.size or 0) > PROBED_BYTES_MAX and video.duration:
             return FileFacts(video.duration / av.time_base, recorded)
         usual_s, unit_s = min(1 / float(stream.guessed_rate or 25), step_s_max), float(stream.time_base or 0)
         stamps = sorted((packet.pts or 0) * unit_s for packet in video.demux(stream) if packet.size)

@@ -64,7 +64,7 @@ class Picture:
             target[:] = _converted(frame, size, "rgb24").to_ndarray().transpose(2, 0, 1)
             return
         for colour, plane in zip((1, 2, 0), _converted(frame, size, "gbrp").planes, strict=True):
-            target[colour] = np.frombuffer(plane, np.uint8).reshape(height, -1)[:, :width]
+            target[colour] = np.frombuffer(plane, np.uint8).reshape(height, -1)[:, :width]  # type: ignore[call-overload]
 
 
 def watched_patches(masks: Sequence[Sequence[Sequence[float]]]) -> NDArray[np.bool_] | None:
@@ -76,7 +76,7 @@ def watched_patches(masks: Sequence[Sequence[Sequence[float]]]) -> NDArray[np.bo
     image = Image.new("L", (COLUMNS * _MASK_DETAIL, ROWS * _MASK_DETAIL))
     for corners in masks:
         ImageDraw.Draw(image).polygon([(x * image.width, y * image.height) for x, y in corners], 255)
-    return np.logical_not(np.asarray(image.reduce(_MASK_DETAIL)))
+    return ~np.asarray(image.reduce(_MASK_DETAIL)).astype(np.bool_)
 
 
 def _converted(frame: av.VideoFrame, size: Size, pixel_format: str) -> av.VideoFrame:

@@ -57,10 +57,10 @@ class HttpCamera:
 
     def get(self) -> Body:
         """Request the camera's address; raises ``SourceError``, ``OSError`` or ``HTTPException``."""
-        address, has_logged_in = self._access.address, False
+        address, has_logged_in, status = self._access.address, False, 0
         for _ in range(REQUESTS_MAX):
             response = self._request(address)
-            if response.status < HTTPStatus.MULTIPLE_CHOICES:
+            if (status := response.status) < HTTPStatus.MULTIPLE_CHOICES:
                 return Body(response)
             response.close()
             self.close()
@@ -72,8 +72,8 @@ class HttpCamera:
                 has_logged_in = True
             else:
                 break
-        other = Fault("unreachable", f"the camera answers with HTTP status {response.status}", "check url and its log")
-        raise SourceError(_FAULTS.get(response.status, other))
+        other = Fault("unreachable", f"the camera answers with HTTP status {status}", "check url and its log")
+        raise SourceError(_FAULTS.get(status, other))
 
     def snapshots(self, body: Body, wait_until_due: Callable[[], None]) -> Iterator[Format | AccessUnit]:
         """Yield the picture in ``body``, and request another whenever one is due."""

@@ -51,18 +51,18 @@ class _Reader:
         source, is_retained = self._source, message.retain
         try:
             outcome = self._mapper.take(
-                message.topic, message.payload, monotonic_s(), wall_s(), is_retained=is_retained
+                message.topic, bytes(message.payload), monotonic_s(), wall_s(), is_retained=is_retained
             )
         except ValueError:
             outcome = None
-        else:
+        if outcome is not None:
             self.deliver(outcome.rows)
         if is_retained or not message.payload:  # an empty message only deletes a retained one
             return
         source.counts.received += 1
         source.counts.damaged += outcome is None
         source.counts.skipped += outcome.skipped if outcome else 0
-        source.last_message = message.payload
+        source.last_message = bytes(message.payload)
         if outcome and outcome.heard:
             self.expect_reading()
             for device in outcome.heard:

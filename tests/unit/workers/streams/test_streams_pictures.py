@@ -15,7 +15,7 @@ from agent.config.sections.people import SnapshotsPart
 from agent.config.sections.site import SitePart
 from agent.config.sections.streams import SourcePart
 from agent.config.settings import SiteSettings
-from agent.drivers.database.snapshot_files import sweep_snapshots
+from agent.daemon.streams.snapshot_files import sweep_snapshots
 from agent.drivers.system.clock import wall_s
 from agent.streams.previews import SMALL, preview
 from agent.workers.streams.pictures import EVENTS_SHOWN, Pictures
