@@ -91,7 +91,7 @@ def train(detector: Any, frames: Frames, epochs: int, batch: int, learning_rate:
     groups: list[dict[str, Any]] = [{"params": rest}, {"params": backbone, "lr": learning_rate * BACKBONE_RATE}]
     optimizer = torch.optim.AdamW(groups, learning_rate, weight_decay=WEIGHT_DECAY)
     for _ in range(epochs):
-        for indices in torch.randperm(len(frames)).split(batch):
+        for indices in torch.split(torch.randperm(len(frames)), batch):
             for index in indices.tolist():
                 (_loss(detector, frames, index) / len(indices)).backward()
             nn.utils.clip_grad_norm_(detector.parameters(), GRADIENT_NORM_MAX)
@@ -118,7 +118,7 @@ def _loss(detector: Any, frames: Frames, index: int) -> Any:
     for key, values in frames.of_base.get(index, {}).items():
         target[key] = torch.cat([target[key], values])
     height, width = image.shape[1:]
-    starts, ends = (target["boxes"].float() / torch.tensor([width, height] * 2)).clamp(0, 1).split(2, 1)
+    starts, ends = (target["boxes"].float() / torch.tensor([width, height] * 2)).clamp(0, 1).tensor_split(2, 1)
     boxes, has_area = torch.hstack([(starts + ends) / 2, ends - starts]), (ends > starts).all(1)
     device = detector.device
     labels = {"boxes": boxes[has_area].to(device), "class_labels": target["labels"][has_area].to(device)}
