@@ -52,6 +52,7 @@ def metadata(site):
 def wait_for_cycle(site, job, cycle):
     def is_served():
         check_not_failed(shown := site.get(f"/1/jobs/{job}"))
+        ask(site, scene(0)[0])  # the rollout judges a version by its requests
         models = site.get("/1/models", model="shop")["models"]
         ready = [model["version"] for model in models if model["deployed"] and model["state"] == "ready"]
         assert ready == [f"{job}.{cycle}"], json.dumps(shown)
@@ -75,6 +76,8 @@ def test_a_standing_job_teaches_a_served_detector_a_new_class(tmp_path):
         before = metadata(site)
         assert precision(site, ["trolley"]) == 0
 
+        rollout = table("deployment.shop", version="1") + table("deployment.shop.rollout", observe_s=1)
+        site.cli("apply", "-", "--yes", text=rollout)
         collect(site, range(60))
         submitted = site.cli("job", "submit", str(tmp_path / "job.toml"), "--json", timeout_s=400)
         assert "begin untrained: trolley" in submitted.stderr
@@ -82,14 +85,14 @@ def test_a_standing_job_teaches_a_served_detector_a_new_class(tmp_path):
         wait_for(lambda: site.cli("code", "show", job["code"], ok=False).stdout, 120, "the code")
         site.cli("code", "approve", job["code"])
         wait_for_cycle(site, job["id"], 1)
-        collect(site, range(60, 64))
-        wait_for_cycle(site, job["id"], 2)
-
         assert precision(site, KNOWN) > 0.5
         assert precision(site, ["trolley"]) > 0.5
         assert all(metadata(site)[key] == before[key] for key in ("inputs", "outputs", "platform"))
         scene(801)[0].save(camera / "second.png")
-        wanted = 2, 0, f"{job['id']}.2"
+        wanted = 2, 0, f"{job['id']}.1"
         wait_for_row(site, "visitors", "door", lambda row: (row["analysed"], row["failed"], row["version"]) == wanted)
         assert "map_50" in site.cli("job", "show", job["id"]).stdout
         assert "the model will" not in submitted.stderr
+
+        collect(site, range(60, 64))
+        wait_for_cycle(site, job["id"], 2)
