@@ -7,7 +7,7 @@ survive a new version, a new resolution and a clock that jumps.
 from abc import ABC, abstractmethod
 from collections import Counter
 from collections.abc import Callable, Collection, Iterator
-from dataclasses import dataclass, field, replace
+from dataclasses import dataclass, field
 from typing import Any, Final, TypeAlias
 
 import orjson
@@ -57,8 +57,8 @@ class EventMachine(ABC):
         """
         if size is not None and result.detections is not None:
             self._aspect, unit = size[0] / size[1], 1 / size[1]
-            found = result.only(self.classes, 0).detections or ()
-            result = Result(tuple(replace(one, box=scaled(one.box, unit, unit)) for one in found))
+            found = [seen for seen in result.detections if not self.classes or seen.label in self.classes]
+            result = Result(tuple(Detection(seen.label, seen.score, scaled(seen.box, unit, unit)) for seen in found))
         return list(self._events(result, now, None if size else key))
 
     @abstractmethod

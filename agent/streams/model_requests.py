@@ -53,7 +53,7 @@ class ModelRequest:
         else:
             answer = answer_in(read_outputs(body, json_bytes, signature), signature, may_have_boxes=is_frame)
             found = read(answer, class_names(signature.notes), may_have_boxes=is_frame)
-        if not found.detections or self.scale is None:
+        if not found.detections or self.scale is None or self.scale == (1, 1):
             return found
         return replace(
             found, detections=tuple(replace(one, box=scaled(one.box, *self.scale)) for one in found.detections)

@@ -10,6 +10,7 @@ import os
 import socket
 from contextlib import ExitStack, closing, suppress
 from dataclasses import replace
+from typing import cast
 
 from agent.drivers.processes.process_channel import Channel
 from agent.drivers.processes.shared_memory import SharedSlots
@@ -35,6 +36,8 @@ from agent.wire.messagepack_codec import pack, unpack
 
 CONNECTIONS_MAX = 128
 """Each takes three open files, of 1,024 outside systemd. More wait until one is closed."""
+COPIED_BYTES_MAX = 64 << 10
+"""A stream's larger request is read in place, like a model's call: copying a 1080p frame takes milliseconds."""
 ACCEPT_AGAIN_S = 1.0
 STAND_IN_S = 10.0
 """Calls stay with a stand-in for so long after it has taken one over: a stream needs signature and answer from the same
@@ -86,8 +89,11 @@ class InternalCallServer:
 
     async def _reply(self, channel: Channel, slots: SharedSlots, call: InternalCall) -> None:
         try:
-            # A copy, because a hedged request may read it after the answer has taken its place.
-            reply, body = await self._answer(call, bytes(slots.slot(0)[: call.body_bytes]), slots.slot_bytes)
+            given = slots.slot(0)[: call.body_bytes]
+            # A request that may go to another site is copied: a hedge may read it after the answer has taken its place.
+            stays_in_slot = call.route == "infer" and not call.caller.residency and len(given) > COPIED_BYTES_MAX
+            body = cast("bytes", given) if stays_in_slot and call.caller.source else bytes(given)
+            reply, body = await self._answer(call, body, slots.slot_bytes)
         except AtollError as error:
             body = error_body(str(error))
             reply = InternalReply(status_of(error), len(body), is_lost=isinstance(error, RequestLost))
