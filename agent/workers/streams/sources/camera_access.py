@@ -9,18 +9,23 @@ import os
 import re
 import socket
 import ssl
+from contextlib import suppress
 from functools import cached_property
 from pathlib import Path
 from typing import Final
 from urllib.parse import SplitResult, unquote_to_bytes, urlsplit
 
+from agent.foundation.errors import UsageError
+from agent.foundation.text_file_encoding import decode_text
 from agent.streams.camera_login import CameraLogin
+from agent.streams.source_spec import SourceError
+from agent.workers.streams.sources import faults
 from agent.workers.streams.sources.messages import Connect
 
 TIMEOUT_S: Final = 10.0
 """A camera that wakes from sleep, or a server that starts its source on demand, needs several seconds."""
 _PORTS: Final = {"http": 80, "https": 443, "rtsp": 554, "rtsps": 322}
-_PEM: Final = re.compile(rb"-BEGIN CERTIFICATE-+([^-]+)")
+_PEM: Final = re.compile(r"-BEGIN CERTIFICATE-+([^-]+)")
 
 
 def authorities_file(request: Connect) -> str:
@@ -39,20 +44,27 @@ class CameraAccess:
         self._request, self._may_be_pinned = request, bool(request.ca_file)
 
     def connect(self, address: SplitResult) -> socket.socket:
-        """Return a connection on which nothing has been sent; raises ``OSError``."""
+        """Return a connection on which nothing has been sent; raises ``OSError`` or ``SourceError``."""
         connection = socket.create_connection((address.hostname, address.port or _PORTS[address.scheme]), TIMEOUT_S)
         if not address.scheme.endswith("s"):
             return connection
         with connection:
             if not self._may_be_pinned:
                 return self._verifying.wrap_socket(connection, server_hostname=address.hostname)
-            pinned = [base64.b64decode(text) for text in _PEM.findall(Path(self._request.ca_file).read_bytes())]
             secure = self._pinning.wrap_socket(connection, server_hostname=address.hostname)
-        if secure.getpeercert(binary_form=True) in pinned:
+        if secure.getpeercert(binary_form=True) in self._trusted:
             return secure
         secure.close()
         self._may_be_pinned = False
         return self.connect(address)
+
+    @cached_property
+    def _trusted(self) -> list[bytes]:
+        with suppress(OSError, UsageError, ValueError):
+            text = decode_text(Path(authorities_file(self._request)).read_bytes(), "ca_file")
+            if certificates := [base64.b64decode(block) for block in _PEM.findall(text)]:
+                return certificates
+        raise SourceError(faults.CERTIFICATE)
 
     @cached_property
     def _pinning(self) -> ssl.SSLContext:
@@ -65,7 +77,7 @@ class CameraAccess:
     @cached_property
     def _verifying(self) -> ssl.SSLContext:
         context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
-        context.load_verify_locations(authorities_file(self._request))
+        context.load_verify_locations(cadata=b"".join(self._trusted))
         context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN
         context.set_ciphers("HIGH:!aNULL:@SECLEVEL=1")  # many cameras know none of Python's ciphers
         return context

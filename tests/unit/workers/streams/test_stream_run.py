@@ -9,6 +9,7 @@ from agent.config.sections.streams import SourcePart
 from agent.drivers.processes.gateway_client import Answer
 from agent.serving.python_function_signature import read_signature
 from agent.streams.answers import Result
+from agent.streams.picture_size import Fit
 from agent.wire.documents.stream import Stream
 from agent.workers.streams import stream_run
 from agent.workers.streams.sinks.delivery import Delivery
@@ -48,6 +49,17 @@ def status_after(tmp_path, monkeypatch):
             return run.status()
 
     return status
+
+
+@pytest.mark.parametrize(
+    ("is_collected", "zones", "is_scaled"), [(False, {}, True), (True, {}, False), (False, {"a": [[0, 0]]}, False)]
+)
+def test_frames_keep_their_size_for_samples_and_for_the_zones_of_a_classifier(is_collected, zones, is_scaled):
+    stream, part = Stream("stream", "s", "door", "m"), SourcePart(zones=zones)
+    run = stream_run.StreamRun(stream, part, part.spec("door"), None, None)
+    run.source, run.is_collected, run._model.fit = Source(run.spec), is_collected, Fit("cover", 224, 224)
+    run.configure(stream, part, 1.0)
+    assert run.source.fit.mode == ("cover" if is_scaled else "whole")
 
 
 async def test_a_stream_that_waits_for_its_first_file_or_reading_is_running(status_after):
