@@ -25,7 +25,11 @@ class PipelineRequests(FunctionModel):
     def __init__(self, pipeline: Pipeline, name: str, version: str, site: str) -> None:
         """``site``: this site's name, for answers."""
         declared = read_signature(pipeline.declaration, name, version)
+        notes: tuple[tuple[str, str], ...]
         notes = (*declared.signature.notes, ("task", pipeline.settings["task"]), (LISTS, json.dumps(pipeline.lists)))
+        if size := pipeline.settings.get("size"):  # streams scale their frames down to it
+            sides = [size.get(side) or size["shortest_edge"] for side in ("height", "width")]
+            notes += (("image_size", json.dumps(sides)),)
         super().__init__(
             replace(declared, signature=replace(declared.signature, notes=notes + _classes_note(pipeline)))
         )
