@@ -134,6 +134,7 @@ def install_peers() -> None:
             f"onnxruntime=={onnxruntime.__version__}",
             "paho-mqtt",
             "orjson",
+            "jmespath",
             "msgpack",
             "python-multipart",
         )
