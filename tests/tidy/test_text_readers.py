@@ -14,6 +14,7 @@ READERS = {
     "daemon/alerts/causes.py": {"Causes._of_machine"},
     "workers/alert_delivery.py": {"_secret"},
     "workers/streams/sinks/connections.py": {"_secret"},
+    "workers/streams/sources/camera_access.py": {"CameraAccess._trusted", "CameraAccess._verifying"},
     "installer/installer.py": {"Installer._root_certificate"},
     "cli/shared/text_files.py": {"first_line_bytes", "open_text", "_read_bytes"},
     "cli/doctor/site_offline.py": {"_applications"},
