@@ -5,13 +5,17 @@ them: palettes and CMYK become RGB, and transparency is dropped. Unlike there, 1
 not clipped.
 """
 
+import io
 from collections.abc import Callable
+from functools import cache
 from operator import attrgetter
 from typing import Any, Final
 
 from PIL import Image, ImageOps
 
+from agent.drivers.system.extras import site_advice
 from agent.foundation.errors import UsageError
+from agent.serving.input_file_type_detection import HEIC, recognize
 
 PIXELS_MAX: Final = 64_000_000
 """Most pixels of a picture in a request. A small file can unpack to any size, and a pixel takes 4 bytes."""
@@ -51,6 +55,37 @@ def _as_deep(image: Image.Image) -> Image.Image:
     found = Image.Image.copy(image)
     found.__class__, found.format = _DeepImage, image.format
     return found
+
+
+def opened(file: bytes) -> Image.Image:
+    """Read the header of a request's picture. Pillow raises many kinds of errors for a damaged file.
+
+    Raises:
+        UsageError: it has too many pixels, or this site lacks its decoder.
+    """
+    add_decoder_for(file)
+    try:
+        return Image.open(io.BytesIO(file))
+    except Image.DecompressionBombError:
+        why = f"the limit is {2 * (Image.MAX_IMAGE_PIXELS or 0):,} pixels"
+        raise UsageError("the image is too large", why=why, mend="scale it down") from None
+
+
+def add_decoder_for(file: bytes) -> None:
+    """Let Pillow open the file if it is HEIC; raises ``UsageError`` if this site lacks that decoder."""
+    if recognize(file) == HEIC:
+        _add_heic_decoder()
+
+
+@cache
+def _add_heic_decoder() -> None:
+    try:
+        from pi_heif import register_heif_opener  # noqa: PLC0415 - not every site has it
+    except ImportError:
+        why, mend = "this site lacks the package pi-heif", f"send JPEG, or {site_advice('images')}"
+        raise UsageError("the HEIC image cannot be decoded", why=why, mend=mend) from None
+    Image.init()  # Pillow's decoder of AVIF comes first, because some of those files begin like HEIC
+    register_heif_opener(thumbnails=False, depth_images=False, aux_images=False, decode_threads=1)
 
 
 def decoded(image: Image.Image, *, is_turned: bool = True) -> Image.Image:

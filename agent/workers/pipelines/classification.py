@@ -14,18 +14,20 @@ from agent.workers.pipelines.texts import Prepared, TextPipeline
 from agent.workers.runtime.tensors import Array
 
 
+def check_options(top_k: int | None, function: str) -> None:
+    """Raise ``UsageError`` unless ``best_labels`` takes these."""
+    if function:
+        check_choice("function_to_apply", function.lower(), ("softmax", "sigmoid", "none"))
+    if top_k is not None:
+        check_range("top_k", top_k, 1, math.inf)
+
+
 def best_labels(logits: Array, settings: Mapping[str, Any], top_k: int | None, function: str) -> list[dict[str, Any]]:
     """Return the ``top_k`` best labels, or all labels for None.
 
     ``function`` computes the scores, by default in the way that the model was trained.
-
-    Raises:
-        UsageError: a parameter is wrong.
     """
     function = function.lower() or settings["function"]
-    check_choice("function_to_apply", function, ("softmax", "sigmoid", "none"))
-    if top_k is not None:
-        check_range("top_k", top_k, 1, math.inf)
     scores = logits
     if function == "softmax":
         scores = softmax(logits)
@@ -50,6 +52,7 @@ class TextClassification(TextPipeline):
         truncation: bool = False,
     ) -> Prepared:
         """Answer with ``label`` and ``score`` of the best classes."""
+        check_options(top_k, function_to_apply)
         tokens = self.tokens(text, text_pair or None)
         if truncation:
             tokens = self.truncated(tokens, self.context)

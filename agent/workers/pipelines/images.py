@@ -13,7 +13,7 @@ from PIL import Image
 
 from agent.foundation.errors import UsageError
 from agent.workers.pictures import PIXELS_MAX, plain
-from agent.workers.pipelines.classification import best_labels
+from agent.workers.pipelines.classification import best_labels, check_options
 from agent.workers.pipelines.pipeline import Pipeline, check_range, softmax
 from agent.workers.runtime.tensors import Array
 
@@ -63,6 +63,7 @@ class ImageClassification(Pipeline):
 
     def answer(self, image: Image.Image, *, top_k: int | None = 5, function_to_apply: str = "") -> list[dict[str, Any]]:
         """Return ``label`` and ``score`` of the best classes."""
+        check_options(top_k, function_to_apply)
         (logits,) = self.run({"pixel_values": pixel_values(image, self.settings)})
         return best_labels(logits[0], self.settings, top_k, function_to_apply)
 

@@ -1,18 +1,20 @@
 """Answers the gateway's requests for a pipeline. Each connection has a thread, and all share the model."""
 
+import inspect
 import json
 import time
 import traceback
 from collections.abc import Generator, Mapping
 from dataclasses import replace
 from functools import partial
-from typing import Any
+from typing import Any, get_args
 
 from agent.foundation.errors import AtollError, UsageError
 from agent.serving.python_function_signature import LISTS, list_length, read_signature, with_lists
 from agent.serving.request import InferRequest, RequestParser
-from agent.workers.pipelines.pipeline import Pipeline
+from agent.workers.pipelines.pipeline import Pipeline, for_each
 from agent.workers.python_models.function_model import FunctionModel
+from agent.workers.runtime.code_values import check_image
 from agent.workers.runtime.exceptions import RunFailed, Terminated
 from agent.workers.runtime.request_state import GatewayConnection, Work
 from agent.workers.runtime.session import NOTES_CHARS_MAX
@@ -34,6 +36,12 @@ class PipelineRequests(FunctionModel):
             replace(declared, signature=replace(declared.signature, notes=notes + _classes_note(pipeline)))
         )
         self._pipeline, self._site = pipeline, site
+        self._never_null = {
+            parameter.name
+            for parameter in inspect.signature(pipeline.declaration).parameters.values()
+            if parameter.default is not parameter.empty and type(None) not in get_args(parameter.annotation)
+        }
+        """The options for which null means the default."""
 
     def answers(self, arguments: Mapping[str, Any]) -> Generator[Any]:
         """Yield the only answer."""
@@ -51,6 +59,7 @@ class PipelineRequests(FunctionModel):
             if one.spec.name in self._pipeline.lists and list_length(one.spec.name, one.shape) is not None
         }
         shared = {one.spec.name: self._argument(one, body) for one in request.inputs if one.spec.name not in lists}
+        shared = {name: value for name, value in shared.items() if value is not None or name not in self._never_null}
         if not lists:
             return self._pipeline.answer(**shared)
         if len({*map(len, lists.values())}) > 1:
@@ -59,6 +68,9 @@ class PipelineRequests(FunctionModel):
                 why=", ".join(f"{name} has {len(one)}" for name, one in lists.items()),
                 mend="send equally many, or a single value that holds for all",
             )
+        for name, files in lists.items():
+            if self._declared.kinds.inputs[name] == "image":
+                list(for_each(check_image, ({"content": file, "name": name} for file in files)))
         return self._pipeline.answer_list(  # decodes one image at a time
             shared | {name: self._value(name, one) for name, one in zip(lists, row, strict=True)}
             for row in zip(*lists.values(), strict=True)

@@ -6,7 +6,7 @@ lose the parts after the first.
 
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from functools import partial
-from itertools import islice
+from itertools import chain, islice
 from typing import Any, Final, NamedTuple
 
 import numpy as np
@@ -20,6 +20,8 @@ from agent.workers.runtime.session import ModelSession
 TEXT_CHARS_MAX: Final = 200_000
 """The most characters in a request. Tokenizing cannot be interrupted, and takes a fraction of a second for this many.
 """
+KEPT_TOKENS_MAX: Final = 100_000
+"""The tokens of a list that wait for the model, up to 25 MB. Further texts are tokenized again at their turn."""
 
 
 class Token(NamedTuple):
@@ -72,10 +74,19 @@ class TextPipeline(Pipeline):
     def answer_list(self, items: Iterable[dict[str, Any]]) -> list[Any]:
         """Return the answer for each set of arguments."""
         found = []
-        for batch in in_batches(for_each(self.prepare, items), lambda one: token_count(*one.texts)):
+        for batch in in_batches(self._all_prepared(items), lambda one: token_count(*one.texts)):
             outputs = self.run_texts(text for one in batch for text in one.texts)
             found += [one.finish(islice(outputs, len(one.texts))) for one in batch]
         return found
+
+    def _all_prepared(self, items: Iterable[dict[str, Any]]) -> Iterator[Prepared]:
+        """Check all items before the model runs on the first."""
+        items, kept, tokens = [*for_each(dict, items)], [], 0
+        for prepared in for_each(self.prepare, items):
+            tokens += token_count(*prepared.texts)
+            if tokens <= KEPT_TOKENS_MAX:
+                kept.append(prepared)
+        return chain(kept, for_each(self.prepare, items[len(kept) :]))
 
     def run_texts(self, texts: Iterable[Feeds]) -> Iterator[Outputs]:
         """Yield the outputs of each text; raises as ``run``."""

@@ -10,7 +10,7 @@ Source: Radford et al. 2022, "Robust speech recognition via large-scale weak sup
 
 import re
 import zlib
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from dataclasses import dataclass
 from functools import partial
 from itertools import pairwise
@@ -21,7 +21,7 @@ from tokenizers import Tokenizer
 
 from agent.foundation.errors import UsageError
 from agent.workers.pipelines.beam_search import best_tokens, drawn_tokens
-from agent.workers.pipelines.pipeline import TOKENIZER, Pipeline, check_choice, check_range
+from agent.workers.pipelines.pipeline import TOKENIZER, Pipeline, check_choice, check_range, for_each
 from agent.workers.pipelines.recordings import HOP, LOUDNESS_FRAMES, RATE, loudness, read_recording, spectrogram
 from agent.workers.runtime.session import ModelSession
 from agent.workers.runtime.tensors import Array
@@ -184,6 +184,12 @@ class Whisper(Pipeline):
         chunks = [{"timestamp": [one.start, one.end], "text": self._text(one)} for one in segments]
         text = "".join(map(self._text, segments))
         return {"text": text, "chunks": chunks} if return_timestamps else {"text": text}
+
+    def answer_list(self, items: Iterable[dict[str, Any]]) -> list[Any]:
+        """Check all recordings first, which takes little time beside transcribing one."""
+        items = [*for_each(dict, items)]
+        list(for_each(lambda audio, **_: len(read_recording(audio, self.request.check)), items))
+        return super().answer_list(items)
 
     def features(self, samples: Array) -> Array:
         """Return the spectrogram of at least one window."""

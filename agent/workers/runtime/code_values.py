@@ -14,6 +14,7 @@ import numpy as np
 import orjson
 
 from agent.foundation.errors import UsageError
+from agent.serving.input_file_type_detection import IMAGE, recognize
 from agent.serving.json_with_nan import read_json
 from agent.serving.model_signature import FREE, TensorSpec
 from agent.serving.python_function_signature import Kind
@@ -50,9 +51,9 @@ def read_value(kind: Kind, content: Content | str, name: str, json_type: type | 
         content = read_base64(content, name) if kind in FILES else content.encode()
     match kind:
         case "image":
-            return _opened(_image, content, name, "an image such as JPEG or PNG")
+            return _image(content, name)
         case "audio":
-            return _opened(wave.open, content, name, "a WAV file with PCM samples")
+            return _opened(lambda: wave.open(io.BytesIO(content)), content, name, "a WAV file with PCM samples")
         case "text":
             return _text(content, name)
         case "json":
@@ -160,21 +161,36 @@ def _refused(name: str, expected: str, content: Content, why: object) -> UsageEr
     )
 
 
-def _opened(read: Callable[[io.BytesIO], Any], content: Content, name: str, expected: str) -> Any:
+def _opened(read: Callable[[], Any], content: Content, name: str, expected: str) -> Any:
     try:
-        return read(io.BytesIO(content))
-    except MemoryError:
+        return read()
+    except (MemoryError, UsageError):
         raise
     except Exception as error:  # noqa: BLE001 - decoders raise many kinds for damaged files
         raise _refused(name, expected, content, type(error).__name__) from None
 
 
-def _image(file: io.BytesIO) -> Any:
-    from PIL import Image  # noqa: PLC0415 - not every site has it
+def check_image(content: Content | str, name: str) -> None:
+    """Raise the ``UsageError`` of ``read_value`` if an image's header shows it, without decoding the pixels."""
+    _image_header(read_base64(content, name) if isinstance(content, str) else content, name)
 
-    from agent.workers.pictures import decoded  # noqa: PLC0415 - the same
 
-    return decoded(Image.open(file))
+def _image_header(content: Content, name: str) -> Any:
+    from agent.workers.pictures import opened  # noqa: PLC0415 - not every site has Pillow
+
+    return _read_image(lambda: opened(bytes(content)), content, name)
+
+
+def _image(content: Content, name: str) -> Any:
+    from agent.workers.pictures import decoded  # noqa: PLC0415 - as above
+
+    return _read_image(lambda: decoded(_image_header(content, name)), content, name)
+
+
+def _read_image(read: Callable[[], Any], content: Content, name: str) -> Any:
+    kind = recognize(bytes(content[:16]))
+    expected = f"a complete, undamaged {kind}" if kind.endswith(IMAGE) else "an image such as JPEG or PNG"
+    return _opened(read, content, name, expected)
 
 
 def _text(content: Content, name: str) -> str:

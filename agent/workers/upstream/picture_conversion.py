@@ -55,10 +55,10 @@ def converted(urls: Sequence[str]) -> Sequence[str]:
 def _url(file: bytes) -> str:
     from PIL import Image  # noqa: PLC0415 - not every site has it
 
-    from agent.workers.pictures import PIXELS_MAX, decoded, plain  # noqa: PLC0415 - the same
+    from agent.workers.pictures import PIXELS_MAX, decoded, opened, plain  # noqa: PLC0415 - the same
 
     Image.MAX_IMAGE_PIXELS = PIXELS_MAX // 2  # Pillow refuses files with twice as many
-    image, out = plain(decoded(Image.open(io.BytesIO(file)))), io.BytesIO()
+    image, out = plain(decoded(opened(file))), io.BytesIO()
     image.info = {}
     kind = "png" if image.width * image.height <= LOSSLESS_PIXELS_MAX else "jpeg"
     image.save(out, kind, compress_level=1, quality=95, subsampling=0)

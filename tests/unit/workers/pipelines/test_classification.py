@@ -41,6 +41,11 @@ def test_a_list_is_classified_as_by_transformers(both: Any, texts: list[str], op
     assert asked(ours, json={"text": texts, **options}) == like(theirs(texts, **options))
 
 
+def test_texts_that_are_tokenized_again_get_the_same_answers(both, monkeypatch):
+    monkeypatch.setattr("agent.workers.pipelines.texts.KEPT_TOKENS_MAX", 10)
+    assert asked(both[0], json=["to", TEXT, "who"]) == like(both[1](["to", TEXT, "who"]))
+
+
 def test_repeated_fields_are_a_list_and_a_single_value_holds_for_each_item(both: Any) -> None:
     ours, theirs = both
     wanted = like(theirs([{"text": "Who?", "text_pair": one} for one in (TEXT, "to")]))
@@ -56,11 +61,14 @@ def test_repeated_fields_are_a_list_and_a_single_value_holds_for_each_item(both:
         ({"text": ["a", "b", TEXT * 9]}, "^at index 2 of the list: the text has .* send truncation=true"),
         ({"text": ["a", ["b"]]}, "^at index 1 of the list: text: expected a text in UTF-8, given a list"),
         ({"text": ["a"], "text_pair": ["b", "c"]}, "text has 1, text_pair has 2"),
+        ({"text": [TEXT] * 200 + [TEXT * 9]}, "^at index 200 of the list"),
+        ({"text": "a", "top_k": 0}, "top_k is not from 1"),
         ({"text": ["a"] * 1001}, "the limit is 1000"),
         ({"text": "a", "function_to_apply": ["none"]}, "expected a text in UTF-8, given a list"),
     ],
 )
-def test_a_wrong_list_is_refused(both: Any, given: dict, told: str) -> None:
+def test_a_wrong_list_is_refused_before_the_model_runs(both: Any, given: dict, told: str, monkeypatch) -> None:
+    monkeypatch.setattr(both[0], "run_texts", None)
     with pytest.raises(UsageError, match=told):
         asked(both[0], json=given)
 

@@ -122,7 +122,7 @@ def test_an_image_is_classified_as_by_transformers(tmp_path: Path) -> None:
     assert asked(ours, files=files) == like(theirs([*map(str, PATHS)]))
     ((picture, label),) = collected(ours, files=files[:1])
     assert (picture.content, label) == (files[0][1], theirs(str(PATHS[0]))[0]["label"])
-    with pytest.raises(UsageError, match="at index 2 of the list: input 'image' is not an image"):
+    with pytest.raises(UsageError, match="at index 2 of the list: input 'image' is not a complete, undamaged JPEG"):
         asked(ours, files=[*files, ("image", files[0][1][:50])])
 
 

@@ -12,6 +12,7 @@ from agent.foundation.errors import UsageError
 from agent.serving.datatypes import DATATYPES
 from agent.serving.model_signature import TensorSpec
 from agent.workers.runtime.code_values import NotAsDeclared, in_json, read_base64, read_value, write_tensor, write_value
+from tests.unit.workers.phone_photo import HEIC
 
 
 def sound(samples: bytes) -> bytes:
@@ -61,7 +62,7 @@ def test_other_values_are_written_as_they_are(kind: Any, value: Any, element: An
     ("kind", "content", "json_type", "text"),
     [
         ("image", b"%PDF-1.4", None, "'x' is not an image such as JPEG or PNG; given 8 bytes that begin with b'%PDF"),
-        ("image", write_value("image", Image.new("RGB", (99, 99)))[:90], None, "not an image"),
+        ("image", write_value("image", Image.new("RGB", (99, 99)))[:90], None, "not a complete, undamaged PNG image"),
         ("audio", b"ID3", None, "'x' is not a WAV file"),
         ("text", b"\xff", None, "'x' is not text in UTF-8"),
         ("json", b"{", None, "'x' is not JSON"),
@@ -130,3 +131,15 @@ def test_a_photo_is_turned_upright_as_in_training(kind: str, orientation: int) -
     assert (found.format, found.size) == (kind, (3, 5) if orientation >= 5 else (5, 3))
     assert np.array_equal(found, ImageOps.exif_transpose(Image.open(file)))
     assert np.array_equal(found, ImageOps.exif_transpose(found)), "code may still turn it itself"
+
+
+def test_a_heic_photo_is_decoded_upright():
+    image = read_value("image", HEIC, "x")
+    assert image.size == (64, 128)
+    assert image.getpixel((32, 20)) == pytest.approx((255, 0, 0), abs=8)
+    assert image.getpixel((32, 100)) == pytest.approx((0, 0, 255), abs=8)
+
+
+def test_an_image_with_too_many_pixels_is_refused_by_its_header():
+    with pytest.raises(UsageError, match=r"the image is too large; the limit is [\d,]+ pixels"):
+        read_value("image", b"P4 20000 20000 ", "x")
