@@ -15,7 +15,7 @@ from pathlib import Path
 from typing import Any, Final
 
 from agent.cli.models.conversion_check import compare, not_compared
-from agent.cli.models.encoder_settings import encoder_settings, read_modules
+from agent.cli.models.encoder_settings import encoder_settings, named_prompts, read_modules
 from agent.cli.models.folder_files import architecture_of, checked_weights, config_if_any, read_json
 from agent.cli.models.model_files import ModelFile, opened
 from agent.cli.models.tokenizer_files import read_tokenizer
@@ -23,6 +23,7 @@ from agent.cli.shared.output import clean
 from agent.drivers.processes.converter_process import run_converter
 from agent.drivers.system.extras import install_advice
 from agent.foundation.errors import UsageError
+from agent.serving.language.encoder_request import PROMPTS_NOTE
 from agent.serving.language.tasks import EMBED, RERANK
 from agent.serving.onnx.editable_model import EditableModel
 from agent.serving.onnx.metadata_props import encoded_notes
@@ -108,6 +109,8 @@ def converted_encoder(
             ),
         )
     notes = {"atoll.language.encoder": json.dumps(settings), "atoll.language.tokenizer": read_tokenizer(root).text}
+    if task == EMBED:
+        notes[PROMPTS_NOTE] = json.dumps(named_prompts(path, modules))
     mend = f"if {OWN_GRAPH} was made from other weights, remove it, so that the model is converted anew"
     with tempfile.TemporaryDirectory(prefix="atoll-") as made:
         if unsuitable:

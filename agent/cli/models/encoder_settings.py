@@ -133,6 +133,13 @@ def encoder_settings(path: Path, task: str, modules: Sequence[Module]) -> dict[s
     }
 
 
+def named_prompts(path: Path, modules: Sequence[Module]) -> dict[str, Any]:
+    """Return the prefixes that a request for embeddings may choose, and whether pooling counts their tokens."""
+    given = read_json(path / "config_sentence_transformers.json").get("prompts") or {}
+    prompts = {"query": "", "document": ""} | {name: text or "" for name, text in given.items()}
+    return {"prompts": prompts, "is_pooled": _pooling(path, modules[1:])[1] if modules else True}
+
+
 def _check_plain(path: Path, given: Mapping[str, Any]) -> None:
     """Check a folder without ``modules.json``, whose vectors sentence-transformers pools by their mean.
 

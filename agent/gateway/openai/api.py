@@ -38,6 +38,7 @@ from agent.gateway.rest.openapi import Schema, documented
 from agent.gateway.rest.routes import Route, Undocumented
 from agent.routing.site_eligibility import RoutingRequest, resolve
 from agent.serving.error_responses import OK, ScopeLacking, error_body
+from agent.serving.hugging_face.language_tasks import schema_format
 from agent.serving.json_size_limits import check_json_nesting, check_json_size
 from agent.serving.json_with_nan import read_json
 from agent.serving.language.openai_response_bodies import TextResponse, list_response, openai_error
@@ -79,7 +80,7 @@ _JsonResponder = Callable[
 
 
 def openai_routes(gateway: Gateway) -> list[Route]:
-    """Return the routes below ``/v1``."""
+    """Return the routes below ``/v1``, and the other paths at which clients expect some of them."""
     api = OpenAiApi(gateway)
     get, post = partial(api.route, "GET"), partial(api.route, "POST")
 
@@ -98,6 +99,11 @@ def openai_routes(gateway: Gateway) -> list[Route]:
         translated("/messages/count_tokens", document.COUNT_TOKENS),
         post("/v1/embeddings", api.embed, RUN_MODEL, document.EMBEDDINGS),
         post("/v1/rerank", api.rerank, RUN_MODEL, document.RERANK),
+        post("/v2/rerank", api.rerank, RUN_MODEL, document.RERANK),  # Cohere's clients
+        *(
+            post(f"{base}/ask/v1/chat/completions", api.complete, RUN_MODEL, document.CHAT)  # Hugging Face's client
+            for base in ("/v2/models/{model}", "/v2/models/{model}/versions/{version}")
+        ),
         post("/v1/audio/transcriptions", api.transcribe, RUN_MODEL, document.TRANSCRIPTIONS),
         post("/v1/audio/translations", api.transcribe, RUN_MODEL, document.TRANSLATIONS),
         api.route("*", "/v1/{path:.*}", api.unknown, _ANY_TOKEN, Undocumented("it only explains a wrong path")),
@@ -146,7 +152,7 @@ class OpenAiApi:
                 response.body = form(response.status, body)
             return response
 
-        return Route(method, path, answered, scope, entry, checks_own_scope=True)
+        return Route(method, path, answered, scope, entry, checks_own_scope=True, is_openai=True)
 
     async def openapi(self, _: web.Request, client: Client) -> web.Response:
         """``GET /v1/openapi.json``: the description of these routes."""
@@ -267,6 +273,7 @@ class OpenAiApi:
                     f"{request.path} takes {'messages' if is_chat else 'prompt'}",
                     mend="send messages to /v1/chat/completions, and a prompt to /v1/completions",
                 )
+            content["model"] = request.match_info.get("model", content["model"])
             self._choose_language(request, client, content["model"])
             return await self._respond_to_json(request, body, content, partial(self._answer, is_chat=is_chat))
 
@@ -296,6 +303,9 @@ class OpenAiApi:
     ) -> web.StreamResponse:
         if asked.idempotency_key is not None:
             raise takes_no_key(asked.model.name)
+        wanted = content.get("response_format")
+        if isinstance(wanted, dict) and isinstance(wanted.get("value"), dict):  # as InferenceClient sends a schema
+            content["response_format"] = schema_format(wanted["value"])
         is_stream = content.get("stream") or False
         options = content.get("stream_options")
         form = TextResponse(

@@ -110,6 +110,8 @@ EMBEDDINGS = _operation(
         {"model": _MODEL, "input": {"anyOf": [TEXT, _TOKENS, _TEXTS]}},
         encoding_format={"enum": ["float", "base64"]},
         dimensions=_COUNT,
+        input_type=TEXT,
+        prompt_name=TEXT,
         **_TRUNCATION,
     ),
     _ANSWER,

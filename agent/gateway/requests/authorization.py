@@ -112,7 +112,10 @@ class Authorizer:
 
         async def admitted(request: web.Request) -> web.StreamResponse:
             wanted = scope.needs(request.match_info)
-            given = request.headers.getall(AUTHORIZATION, ())
+            given = request.headers.getall(AUTHORIZATION, [])
+            # Hugging Face's client sends the token of its user's login to every server.
+            if len(given) == 1 and given[0].startswith("Bearer hf_") and not self.is_token_required:
+                given = []
             request[APPLICATION] = self.admit(given, wanted, request.remote)
             return await handler(request)
 

@@ -17,7 +17,7 @@ from typing import Any
 
 import orjson
 from aiohttp import web
-from aiohttp.hdrs import ACCEPT, ACCEPT_ENCODING, CONTENT_TYPE, RETRY_AFTER, WWW_AUTHENTICATE
+from aiohttp.hdrs import ACCEPT, ACCEPT_ENCODING, CONTENT_TYPE, RETRY_AFTER, USER_AGENT, WWW_AUTHENTICATE
 from aiohttp.typedefs import Handler
 
 from agent.drivers.system.clock import monotonic_s
@@ -50,7 +50,7 @@ from agent.gateway.requests.metadata import ServerMetadata
 from agent.gateway.requests.model_repository import PUSH, Repository, read_parameters, read_ready_only
 from agent.gateway.requests.named_questions import NamedQuestions
 from agent.gateway.requests.stand_in_fallback import try_versions
-from agent.gateway.rest.answer_streams import FRAMES, Encoding, events, send_answers
+from agent.gateway.rest.answer_streams import EVENTS, FRAMES, Encoding, events, send_answers
 from agent.gateway.rest.model_openapi import model_document
 from agent.routing.site_eligibility import RoutingRequest
 from agent.serving.error_responses import (
@@ -65,6 +65,8 @@ from agent.serving.error_responses import (
     error_body,
     status_of,
 )
+from agent.serving.hugging_face.tasks import translate
+from agent.serving.hugging_face.translation import Translation
 from agent.serving.language.transcription_request import is_transcriber
 from agent.serving.model_signature import Signature
 from agent.serving.named.questions import read_question
@@ -369,6 +371,8 @@ class Endpoints:
         signature = await self._server_metadata.tensors(asked.routing, asked.id, asked.deadline)
         asked.priority = priority_of(headers, None, b"")
         content_type = headers.get(CONTENT_TYPE, "")
+        if translation := translate(body, content_type, headers.get(USER_AGENT, ""), signature):
+            body, content_type = translation.body, translation.content_type
         plain, ignored = None, self._inference.tap.person_fields
         if (question := read_question(body, content_type, signature, ignored)) is not None:
             answered, plain = await self._named.answer(question, asked, body, content_type)
@@ -377,9 +381,13 @@ class Endpoints:
             signature = signature_for_body(signature, body, content_type)
             asked.body, json_bytes = infer_request(body, content_type, signature, ignored)
             asked.header, asked.original = str(json_bytes), (body, content_type, signature)
-            if kinds_of(signature).is_stream:
+            if translation and translation.is_stream:
+                return await self._stream(request, asked, _translated_events(signature, translation), outcome)
+            if translation and asked.model.kind.takes_text:
+                answered = await last_answer(self._inference, asked)
+            elif kinds_of(signature).is_stream:
                 return await self._stream(request, asked, events(signature), outcome)
-            if asked.model.kind.hears_long and is_transcriber(signature):
+            elif asked.model.kind.hears_long and is_transcriber(signature):
                 asked.text_until = text_until(self._state, headers)
                 answered = await last_answer(self._inference, asked)
             else:
@@ -388,9 +396,19 @@ class Endpoints:
         response = _response(answered)
         if answered.status == OK:
             plain = plain or plain_response(answered.body, answered.json_bytes, signature, headers.get(ACCEPT, ""))
+            plain = translation.response(plain) if translation else plain
             response.body, response.headers[CONTENT_TYPE] = plain.body, plain.content_type
             response.headers.popall(HEADER_NAME, None)
         return response
+
+
+def _translated_events(signature: Signature, translation: Translation) -> Encoding:
+    def event(answer: InferenceResponse) -> bytes:
+        if answer.status != OK:
+            return b"data: %b\n\n" % answer.body
+        return translation.events(plain_response(answer.body, answer.json_bytes, signature).body)
+
+    return Encoding(EVENTS, event)
 
 
 def _response(answered: InferenceResponse) -> web.Response:

@@ -16,8 +16,6 @@ from agent.serving.plain_output_conversion import JSON
 
 Schema = dict[str, Any]
 
-OPENAI_PREFIX: Final = "/v1/"
-"""The routes below it have a document of their own."""
 BODY_ERRORS: Final = (400, 408, 413, 415)
 """Statuses of a route that reads a body."""
 _ALWAYS = (403, 503)
@@ -125,7 +123,7 @@ def _failures(*statuses: int) -> Schema:
 def documented(routes: Iterable[Route], *, is_openai: bool) -> Iterator[tuple[Route, Schema]]:
     """Yield the routes of one of the two documents, with their entries."""
     for route in routes:
-        belongs = Ports.APPLICATIONS in route.ports and route.path.startswith(OPENAI_PREFIX) == is_openai
+        belongs = Ports.APPLICATIONS in route.ports and route.is_openai == is_openai
         if belongs and not isinstance(route.openapi, Undocumented):
             yield route, route.openapi
 

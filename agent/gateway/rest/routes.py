@@ -54,6 +54,8 @@ class Route:
     """If the route is not for other sites, they get this text with status 403 instead of 404."""
     checks_own_scope: bool = False
     """The handler authenticates and checks ``scope`` itself, as it must if the body names the model."""
+    is_openai: bool = False
+    """Its errors have OpenAI's form, and ``/v1/openapi.json`` describes it."""
 
     def __post_init__(self) -> None:
         """Refuse a scope that no token could have, so that the mistake shows even where tokens are optional."""

@@ -15,6 +15,10 @@ from agent.foundation.errors import UsageError
 TEXTS_MAX: Final = 2048
 """Most texts in a request, as in OpenAI's API."""
 TOKEN_MAX: Final = (1 << 31) - 1
+PROMPT_KEYS: Final = ("input_type", "prompt_name")
+"""Cohere's and sentence-transformers' names of the parameter that chooses a prefix."""
+PROMPTS_NOTE: Final = "atoll.language.prompts"
+"""Key of the prefixes in the model's file. Earlier releases ignore a note, but would refuse another setting."""
 
 _WITHOUT_EFFECT: Final = frozenset({"model", "task", "user", "request_id", "priority", "keep_alive"})
 _TRUNCATION: Final = ("truncate", "truncation_direction", "truncate_prompt_tokens", "truncation_side")
@@ -47,6 +51,8 @@ class EmbeddingRequest:
     """Length of the vectors; None: that of the model."""
     truncation: Truncation | None = None
     """None: a text that is too long is refused."""
+    prompt_name: str | None = None
+    """Which of the model's prefixes stands before each text; None: its default."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -69,7 +75,7 @@ def read_embedding_request(content: Any) -> EmbeddingRequest:
     Raises:
         UsageError: the text names the parameter.
     """
-    given = _given(content, {"input", "encoding_format", "dimensions", *_TRUNCATION}, "input")
+    given = _given(content, {"input", "encoding_format", "dimensions", *PROMPT_KEYS, *_TRUNCATION}, "input")
     encoding = given.get("encoding_format", "float")
     if encoding not in ("float", "base64"):
         raise UsageError("encoding_format is neither float nor base64", why=f"given {encoding!r:.40}")
@@ -82,7 +88,15 @@ def read_embedding_request(content: Any) -> EmbeddingRequest:
         encoding == "base64",
         _count(given, "dimensions"),
         _truncation(given),
+        _prompt_name(given),
     )
+
+
+def _prompt_name(given: Mapping[str, Any]) -> str | None:
+    names = [given[key] for key in PROMPT_KEYS if key in given]
+    if len(names) > 1 or not all(isinstance(name, str) for name in names):
+        raise UsageError("the request does not name one prefix", mend='send only "input_type": "query" or "document"')
+    return names[0] if names else None
 
 
 def read_rerank_request(content: Any) -> RerankRequest:

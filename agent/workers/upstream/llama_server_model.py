@@ -10,6 +10,7 @@ from dataclasses import dataclass
 from typing import Any, Final
 
 from agent.foundation.errors import Malformed, UsageError
+from agent.serving.language.encoder_request import PROMPT_KEYS
 from agent.serving.language.gguf_header import GgufHeader, read_header, task_of
 from agent.serving.language.tasks import EMBED, GENERATE, RERANK, check_task
 from agent.wire.worker_settings import LlamaServerSettings
@@ -73,7 +74,7 @@ class LlamaServerModel:
         """
         task = request.get("task")
         check_task({"task": task if task in (EMBED, RERANK) else GENERATE}, self.task)
-        for name in filter(request.get, _IGNORED):
+        for name in filter(request.get, (*_IGNORED, *PROMPT_KEYS)):
             raise UsageError(
                 f"{name} is not supported for this model",
                 why="llama-server would ignore it",

@@ -17,6 +17,7 @@ from typing import Literal
 
 import pytest
 from daemon_cluster import scratch, that_met, wait_for
+from huggingface_hub import InferenceClient
 from released_sites import released_program
 from scripted_model import ANSWER, THOUGHTS, scripted_folder, scripted_gguf
 
@@ -116,6 +117,18 @@ def post(site, path, content, headers=None):
         answer = error
     with answer:
         return answer.status, answer.read(), answer.headers
+
+
+@every_kind
+def test_hugging_faces_client_continues_texts_and_chats(url, model):
+    with InferenceClient(f"{url}/v2/models/{model}/ask", token="hf_of_a_login") as client:
+        assert client.text_generation("a=", return_full_text=True) == f"a={ANSWER}"
+        assert "".join(client.text_generation("a=", stream=True)) == ANSWER
+        details = client.text_generation("a=", max_new_tokens=1, details=True).details
+        assert (details.finish_reason, details.generated_tokens) == ("length", 1)
+        assert client.chat_completion(HI).choices[0].message.content == ANSWER
+        form = {"type": "json_schema", "json_schema": {"name": "room", "schema": {"enum": ["cellar"]}}}
+        assert '"cellar"' in client.chat_completion(HI, response_format=form).choices[0].message.content
 
 
 @every_kind

@@ -17,6 +17,7 @@ import pytest
 import sklearn.datasets
 import transformers
 from daemon_cluster import Daemon, admit, found, running, scratch, wait_for
+from huggingface_hub import InferenceClient
 from openai import OpenAI
 from released_sites import released_program
 from tritonclient import grpc
@@ -102,6 +103,10 @@ def test_speech_is_transcribed_as_by_transformers(site: Daemon, hears: Any) -> N
     assert ask(site, "whisper", audio=speech) == wanted
     url, parts = f"http://{site.http}/v2/models/whisper/ask", [("audio", recording(np.zeros(RATE))), ("audio", speech)]
     assert httpx.post(url, files=parts, timeout=600, trust_env=False).json() == [{"text": ""}, wanted]
+    client = InferenceClient(url, token="hf_of_a_login")
+    assert client.automatic_speech_recognition(speech).text == wanted["text"]
+    timed = {"return_timestamps": True, "generation_parameters": {"num_beams": 1}}
+    assert client.automatic_speech_recognition(speech, extra_body=timed).chunks[0].timestamp[0] == 0
     if PROVES:
         prompt = transformers.AutoTokenizer.from_pretrained(WHISPER).get_prompt_ids("FRONT LEFT!", "pt")
         assert ask(site, "whisper", audio=speech, prompt="FRONT LEFT!") == hears(speech, prompt_ids=prompt)

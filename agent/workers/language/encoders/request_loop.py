@@ -13,7 +13,7 @@ from dataclasses import dataclass, field, replace
 from typing import Any, NoReturn
 
 from agent.foundation.errors import AtollError, UsageError
-from agent.serving.error_responses import DeadlineExceeded
+from agent.serving.error_responses import DeadlineExceeded, TooLarge
 from agent.serving.language.encoder_request import (
     EmbeddingRequest,
     RerankRequest,
@@ -41,6 +41,10 @@ TRIALS = {
     EMBED: f'{{"task": "{EMBED}", "input": "{LONG}"}}',
     RERANK: f'{{"task": "{RERANK}", "query": "{SHORT}", "documents": ["{LONG}"]}}',
 }
+BASE64_NUMBER_BYTES, ITEM_BYTES = 16 / 3, 64
+"""The length of a float in base64, and of the JSON around a vector."""
+DIGITS_MARGIN = 1.02
+"""The numbers of some vectors have more digits than those of others."""
 
 
 @dataclass(slots=True, eq=False)
@@ -69,6 +73,9 @@ class EncoderRequests:
         """See ``LanguageRequests``."""
         self._inbox = RequestInbox(signature, self._read)
         self._questions: list[_Question] = []
+        sample = encoder.finished(encoder.run(tokenizer.texts([SHORT]))[0], None)
+        self._number_bytes = DIGITS_MARGIN * len(element(sample).item()) / len(sample)
+        """The length of a number of this model's vectors in JSON."""
         is_sensitive = encoder.differs_together(*tokenizer.texts([SHORT, LONG]))
         self._schedule = TextSchedule[_Question](0 if is_sensitive else RUN_TOKENS_MAX)
 
@@ -87,14 +94,27 @@ class EncoderRequests:
         parsed, texts = self._tokenize(content)
         if not texts:  # the golden question has none either
             raise UsageError("the request has an empty list of texts")
+        if isinstance(parsed, EmbeddingRequest):
+            self._check_answer_size(parsed, len(work.slot))
         return _Question(work, request, parsed, texts)
+
+    def _check_answer_size(self, parsed: EmbeddingRequest, bytes_max: int) -> None:
+        """Refuse texts whose vectors would not fit into a response, before they are computed."""
+        number_bytes = BASE64_NUMBER_BYTES if parsed.is_base64 else self._number_bytes
+        most = int(bytes_max / ((parsed.dimensions or self._encoder.width) * number_bytes + ITEM_BYTES))
+        if len(parsed.texts) > most:
+            raise TooLarge(
+                f"the answer for {len(parsed.texts)} texts would be too large",
+                why=f"the limit is {bytes_max} bytes",
+                mend=f"send at most {most} at once" + ("" if parsed.is_base64 else ', or "encoding_format": "base64"'),
+            )
 
     def _tokenize(self, content: Any) -> tuple[EmbeddingRequest | RerankRequest, list[Tokens]]:
         check_task(content, self._settings.task)
         if self._settings.task == EMBED:
             parsed = read_embedding_request(content)
             self._encoder.check_dimensions(parsed.dimensions)
-            return parsed, self._tokenizer.texts(parsed.texts, parsed.truncation)
+            return parsed, self._tokenizer.texts(parsed.texts, parsed.truncation, parsed.prompt_name)
         ranked = read_rerank_request(content)
         return ranked, self._tokenizer.pairs(ranked.query, ranked.documents, ranked.truncation)
 

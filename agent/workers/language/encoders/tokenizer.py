@@ -1,5 +1,6 @@
 """Turns texts into the tokens of an encoder, with Hugging Face's tokenizers."""
 
+import json
 from collections.abc import Mapping, Sequence
 from functools import cached_property, partial
 from typing import TypeVar
@@ -8,7 +9,7 @@ from tokenizers import Tokenizer, normalizers
 
 from agent.foundation.errors import UsageError
 from agent.serving.error_responses import PromptTooLong
-from agent.serving.language.encoder_request import Text, Truncation
+from agent.serving.language.encoder_request import PROMPTS_NOTE, Text, Truncation
 from agent.serving.language.token_ids import TokenIdCheck, foreign_tokens
 from agent.workers.language.encoders.encoder import EncoderSettings, Tokens
 from agent.workers.runtime.exceptions import LoadRefused
@@ -21,6 +22,8 @@ QUERY_CHARS_MAX = 1 << 24
 """The limit for the query's length times the number of documents, because the query is tokenized with each document. It
 is as much as a body can have.
 """
+_SYNONYMS = (("query", "search_query"), ("document", "passage", "corpus", "search_document"))
+"""What models and APIs call the prefixes of the two sides of a search."""
 _Cut = TypeVar("_Cut", str, list[int], tuple[int, ...])
 
 
@@ -36,6 +39,8 @@ class EncoderTokenizer:
         self._settings = settings
         try:
             self._tokenizer = Tokenizer.from_str(notes.get(NOTE, ""))
+            named = json.loads(notes.get(PROMPTS_NOTE, "{}"))
+            self._prompts: dict[str, str] = named.get("prompts", {})
         except Exception as error:  # noqa: BLE001 - the library raises no other
             raise LoadRefused("the model's tokenizer cannot be read", why=str(error)[:300]) from None
         self._tokenizer.no_truncation()
@@ -44,24 +49,42 @@ class EncoderTokenizer:
             given = [self._tokenizer.normalizer] if self._tokenizer.normalizer else []
             self._tokenizer.normalizer = normalizers.Sequence([normalizers.Lowercase(), *given])
         self._size = self._tokenizer.get_vocab_size()
-        self._skipped = 0
-        if settings.skips_prompt:
-            ids = self._tokenizer.encode(settings.prompt).ids
-            last = self._tokenizer.get_added_tokens_decoder().get(ids[-1]) if ids else None
-            self._skipped = len(ids) - bool(last and last.special)
+        skips = settings.skips_prompt or not named.get("is_pooled", True)
+        prompts = filter(None, (settings.prompt, *self._prompts.values()))
+        self._skipped = {prompt: self._length(prompt) for prompt in prompts if skips}
+        """For each prefix, the number of first tokens that pooling leaves out."""
 
-    def texts(self, texts: Sequence[Text], cut: Truncation | None = None) -> list[Tokens]:
+    def _length(self, prompt: str) -> int:
+        ids = self._tokenizer.encode(prompt).ids
+        last = self._tokenizer.get_added_tokens_decoder().get(ids[-1]) if ids else None
+        return len(ids) - bool(last and last.special)
+
+    def _prompt(self, name: str) -> str:
+        if not self._prompts:
+            raise UsageError(
+                "this version of the model was stored without its prefixes",
+                mend="push it again, or leave out input_type and prompt_name",
+            )
+        synonyms = next((names for names in _SYNONYMS if name in names), ())
+        if not synonyms and name not in self._prompts:
+            raise UsageError(f"the model has no prefix {name!r:.80}", why=f"it has {', '.join(self._prompts)}")
+        return next(filter(None, map(self._prompts.get, (name, *synonyms))), "")
+
+    def texts(
+        self, texts: Sequence[Text], cut: Truncation | None = None, prompt_name: str | None = None
+    ) -> list[Tokens]:
         """Return the tokens of texts to be embedded; those that are given as tokens stay as they are.
 
         Raises:
             PromptTooLong: one has more tokens than the model takes.
-            UsageError: a text has no tokens, or those of another model.
+            UsageError: a text has no tokens, or those of another model; or the model has no such prefix.
         """
+        prompt = self._settings.prompt if prompt_name is None else self._prompt(prompt_name)
+        if prompt_name and prompt and not all(isinstance(text, str) for text in texts):
+            raise UsageError("a list of tokens cannot get a prefix", mend="send texts")
         names = (f"input[{index}]" if len(texts) > 1 else "input" for index in range(len(texts)))
         return [
-            self._encoded(where, cut, self._settings.prompt, one)
-            if isinstance(one, str)
-            else self._given(where, cut, one)
+            self._encoded(where, cut, prompt, one) if isinstance(one, str) else self._given(where, cut, one)
             for where, one in zip(names, texts, strict=True)
         ]
 
@@ -110,7 +133,7 @@ class EncoderTokenizer:
         if cut is not None:  # not by the library, whose setting would apply to all threads
             places = self._places(found.sequence_ids, len(texts), prompt, cut)
             ids, types = [ids[at] for at in places], [types[at] for at in places]
-        return self._checked(where, Tokens(ids, types, self._skipped))
+        return self._checked(where, Tokens(ids, types, self._skipped.get(prompt, 0)))
 
     def _places(self, owners: Sequence[int | None], texts: int, prompt: str, cut: Truncation) -> list[int]:
         """Return the places of the tokens that are kept.

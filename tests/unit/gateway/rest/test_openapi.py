@@ -17,8 +17,10 @@ def references(content: object) -> set[str]:
 
 def test_routes_and_document_agree() -> None:
     gateway = gateway_without_site()
-    routes = served_at(Ports.APPLICATIONS, gateway.routes, gateway.authorizer)
-    served = [(route.method, route.path) for route in routes if not route.path.startswith("/v1/")]
+    routes = served_at(
+        Ports.APPLICATIONS, [route for route in gateway.routes if not route.is_openai], gateway.authorizer
+    )
+    served = [(route.method, route.path) for route in routes]
     described = {
         (method.upper(), path)
         for path, item in document(ROUTES, is_token_required=True)["paths"].items()

@@ -21,9 +21,10 @@ from transformers import (
 )
 
 from agent.cli.models.encoder_conversion import converted_encoder, encoder_task
-from agent.cli.models.encoder_settings import encoder_settings, read_modules
+from agent.cli.models.encoder_settings import encoder_settings, named_prompts, read_modules
 from agent.cli.models.tokenizer_files import read_tokenizer
 from agent.foundation.errors import UsageError
+from agent.serving.language.encoder_request import PROMPTS_NOTE
 from agent.workers.convert.encoder_export import export
 from agent.workers.language.comparison import encoder_comparison
 from agent.workers.language.comparison.conversion_findings import NotCompared, Order, Wrong
@@ -141,6 +142,17 @@ def test_all_ways_of_pooling_agree_with_and_without_the_prompt(
     check(saved(model, bert, tmp_path))
     change(tmp_path / "sentence_bert_config.json", do_lower_case=True)
     check(tmp_path)
+
+
+@pytest.mark.parametrize("include_prompt", [True, False])
+def test_queries_and_documents_get_their_prefixes(bert, tmp_path, include_prompt):
+    modules = [Transformer(str(bert)), Pooling(16, "mean", include_prompt=include_prompt)]
+    model = SentenceTransformer(modules=modules, prompts={"query": "find: ", "document": "a: "})
+    encoder = check(saved(model, bert, tmp_path))
+    notes = {**order_of(tmp_path).notes, PROMPTS_NOTE: json.dumps(named_prompts(tmp_path, read_modules(tmp_path)))}
+    tokenizer = EncoderTokenizer(notes, read_settings(notes))
+    for name, encode in (("query", model.encode_query), ("passage", model.encode_document), (None, model.encode)):
+        np.testing.assert_allclose(encoder.run(tokenizer.texts(TEXTS, None, name)), encode(TEXTS), atol=1e-4)
 
 
 def test_dense_layers_and_truncation_agree(bert: Path, tmp_path: Path) -> None:

@@ -7,11 +7,14 @@ from types import SimpleNamespace
 
 import pytest
 
+from agent.foundation.errors import UsageError
+from agent.serving.error_responses import TooLarge
 from agent.serving.language.model_interface import language_signature
 from agent.workers.language.encoders.encoder import Encoder, EncoderSettings, Tokens
 from agent.workers.language.encoders.request_loop import EncoderRequests, _Question
 from agent.workers.language.encoders.schedule import TextSchedule
 from agent.workers.language.encoders.tokenizer import NOTE, EncoderTokenizer
+from agent.workers.language.request_json import element
 from agent.workers.runtime import request_state
 from agent.workers.runtime.exceptions import Terminated
 from agent.workers.runtime.request_state import Work
@@ -73,3 +76,18 @@ def test_many_texts_get_more_time_while_the_model_reads_them(monkeypatch: pytest
         _, answer, is_last = gateway.text_answer()
     assert is_last
     assert len(answer["data"]) == 2
+
+
+@pytest.mark.parametrize("encoding", ["float", "base64"])
+def test_what_cannot_be_answered_is_refused_before_the_model_runs(encoding):
+    settings = EncoderSettings("embedding", 64, 0)
+    encoder = Encoder(ModelSession(small_encoder(), "small", "1", ()), settings)
+    tokenizer = EncoderTokenizer({NOTE: small_tokenizer().to_str()}, settings)
+    requests = EncoderRequests(encoder, tokenizer, settings, language_signature("m", "1", (), "embedding"), "here")
+    content = {"task": "embedding", "input": ["the truck"] * 20, "encoding_format": encoding}
+    length = len(requests.run_plain({"request": element(content)})[0].item())
+    assert requests._read(SimpleNamespace(slot=bytes(length * 5 // 4)), None, content)
+    with pytest.raises(TooLarge, match="send at most 1"):
+        requests._read(SimpleNamespace(slot=bytes(length - 1)), None, content)
+    with pytest.raises(UsageError, match="stored without its prefixes"):
+        requests._read(None, None, content | {"input_type": "query"})
