@@ -2,7 +2,6 @@
 
 import math
 import re
-from base64 import b64decode
 from collections.abc import Mapping
 from contextlib import suppress
 from datetime import UTC, datetime, timedelta
@@ -25,6 +24,7 @@ from agent.serving.named.model_names import (
     Column,
     ModelNames,
 )
+from agent.serving.plain_input_conversion import file_in_json
 
 Row: TypeAlias = dict[str, Cell | bytes]
 """By the names of the columns; an image is its file."""
@@ -188,10 +188,7 @@ def _class(column: Column, value: Any) -> int | None:
 
 
 def _image(column: Column, given: Any) -> bytes:
-    content = given
-    if isinstance(given, str):
-        with suppress(ValueError):
-            content = b64decode(given.rpartition(";base64,")[2], validate=True)
+    content = file_in_json(given) or given
     if not isinstance(content, bytes) or not may_be_image(content):
         raise _wrong(column, content)
     return content
