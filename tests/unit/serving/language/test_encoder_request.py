@@ -30,7 +30,7 @@ def test_texts_and_tokens_come_alone_or_in_lists() -> None:
         ({"input": ["a"] * 2049}, "2049 texts; the limit is 2048"),
         ({"input": "a", "encoding_format": "int8"}, "encoding_format is neither float nor base64"),
         ({"input": "a", "dimensions": 0}, "dimensions is not a whole number from 1"),
-        ({"input": "a", "input_type": "query"}, "'input_type' is not supported"),
+        ({"input": "a", "instruction": "query"}, "'instruction' is not supported"),
         ([], "not a JSON object"),
     ],
 )
