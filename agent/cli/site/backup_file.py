@@ -35,7 +35,7 @@ SETTINGS = "atoll.toml"
 STATE = "state/"
 ABOUT_BYTES_MAX = 1 << 16
 
-_STATE_FILE = re.compile(r"state/(atoll\.db(-wal)?|audit\.journal|(identity|samples)(/[^/.][^/]*)+)")
+_STATE_FILE = re.compile(r"state/(atoll\.db(-wal)?|totals\.db|audit\.journal|(identity|samples)(/[^/.][^/]*)+)")
 """Files that may be unpacked. None is outside the state folder, whoever made the archive."""
 _MADE_AT_MAX = 1e11
 """Unix time of a year that still has four digits."""
