@@ -123,6 +123,11 @@ class SiteSettings:
         return self.streams_dir / "snapshots"
 
     @property
+    def devices_path(self) -> Path:
+        """The list of the devices that have sent readings."""
+        return self.streams_dir / "devices.json"
+
+    @property
     def learning_socket(self) -> Path:
         """The socket at which the learning worker answers the control process and the gateway."""
         return self.runtime_dir / "learn.sock"

@@ -15,9 +15,15 @@ class Devices:
     """Watches the ``expected`` devices from the start. If there are none, it watches each device that has sent."""
 
     def __init__(self, silent_after_s: float, expected: Collection[str], now: float) -> None:
-        self._silent_after_s, self._is_fixed = silent_after_s, bool(expected)
-        self.heard_at = dict.fromkeys(expected, now)
+        self.heard_at: dict[str, float] = {}
         """The longest silent comes first."""
+        self.configure(silent_after_s, expected, now)
+
+    def configure(self, silent_after_s: float, expected: Collection[str], now: float) -> None:
+        """Apply changed settings. A silent device stays silent."""
+        self._silent_after_s, self._is_fixed = silent_after_s, bool(expected)
+        if expected:
+            self.heard_at = {device: self.heard_at.get(device, now) for device in expected}
 
     def heard(self, device: str, now: float) -> None:
         """Note a message."""

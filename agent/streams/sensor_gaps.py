@@ -34,6 +34,8 @@ class _Device:
     last: dict[str, tuple[Any, float]] = field(default_factory=dict)
     """The last usable value of each field, and its time."""
     left_out: int = 0
+    gaps: dict[str, int] = field(default_factory=dict)
+    """In how many successive readings each field has had no value."""
 
 
 class GapFiller:
@@ -48,8 +50,10 @@ class GapFiller:
         self._seen: set[str] = set()
         """The model's fields that any device has sent. Another one is probably misspelt, and so is no gap."""
 
-    def row(self, signature: Signature, reading: dict[str, Any], key: str, at: float) -> dict[str, Any]:
-        """Return the row for the window of device ``key``.
+    def row(
+        self, signature: Signature, reading: dict[str, Any], key: str, at: float, *, is_early: bool = False
+    ) -> dict[str, Any]:
+        """Return the row for the window of device ``key``. What an early reading lacks is yet to come, and no gap.
 
         Raises:
             LeftOut: it has no value, or a gap that cannot be filled.
@@ -62,12 +66,19 @@ class GapFiller:
         self._seen = needed.keys() & {*self._seen, *given}
         device.last = {name: last for name, last in device.last.items() if name in needed}
         device.last |= {name: (given[name], at) for name in fresh}
+        gaps = [name for name in needed if name not in fresh]
+        # A message may leave out an optional parameter to ask for its default.
+        omitted = {name for name in gaps if needed[name].is_optional and name not in given}
+        unwatched = omitted.difference(self._source_fields, self.fields)
+        device.gaps = {name: device.gaps.get(name, 0) + 1 for name in gaps if name not in unwatched}
         self._devices.put(key, device, len(orjson.dumps(device)))
         recent = {name: value for name, (value, then) in device.last.items() if abs(at - then) <= self._stale_after_s}
-        row, gaps = dict(given), [name for name in needed if name not in fresh]
-        lacking = [name for name in gaps if not self._fill(row, name, needed[name], recent.get(name))]
-        if not fresh:  # a row of only old values would be made up
-            lacking = [name for name in gaps if name in lacking or name not in given or not needed[name].takes_gaps]
+        row, to_fill = dict(given), [name for name in gaps if name not in omitted]
+        lacking = [name for name in to_fill if not self._fill(row, name, needed[name], recent.get(name))]
+        if is_early:
+            lacking += [name for name in to_fill if name not in given]
+        if not fresh:  # a row of only old values would be made up, and so would a table model's answer to none
+            lacking += [name for name in gaps if name not in given or not _judges_gaps(needed[name])]
         if not lacking:
             device.left_out = 0
             return row
@@ -84,15 +95,27 @@ class GapFiller:
         """Whether a device's readings are left out one after the other."""
         return (self._devices.get(key) or _Device()).left_out > LEFT_OUT_MAX
 
-    def stale_fields(self, reading: dict[str, Any], key: str) -> list[str]:
-        """Return the source's fields that the model has got from this device before, and that have stopped coming."""
-        known = (self._devices.get(key) or _Device()).last
-        return [name for name in self._source_fields if name in known and name not in reading]
+    def stale_fields(self, reading: dict[str, Any], key: str, at: float) -> list[str]:
+        """Return the fields that the model has got from this device before, and that have stopped having values."""
+        device = self._devices.get(key) or _Device()
+        return [
+            name
+            for name, (_, then) in device.last.items()
+            if (name in self._source_fields and name not in reading)
+            or (device.gaps.get(name, 0) > LEFT_OUT_MAX and at - then > self._stale_after_s)
+        ]
+
+    def empty_fields(self, key: str) -> list[str]:
+        """Return the fields that have had no value in any of a device's readings."""
+        device = self._devices.get(key) or _Device()
+        return [name for name, count in device.gaps.items() if count > LEFT_OUT_MAX and name not in device.last]
 
     def _fill(self, row: dict[str, Any], name: str, binding: Binding, last: Any) -> bool:
         """Close a gap in the row; False if that is not possible."""
         is_stale = name in self._source_fields and name not in row
         is_number = binding.type in ("float", "int", "bool") or number_of(last) is not None
+        if binding.type == READINGS and name in row:  # such code may look for a null to tell a broken sensor
+            return True
         if binding.takes_gaps and name in self._seen and _is_blank(row.get(name)):
             row[name] = None
         elif number_of(str(row.get(name)).replace(",", "")) is not None:  # no gap, but a number that does not fit
@@ -101,11 +124,16 @@ class GapFiller:
             row[name] = last
         elif binding.is_optional:
             row.pop(name, None)
-        elif binding.type in ("", READINGS) and binding.column is None and name in row:
+        elif not binding.type and binding.column is None and name in row:
             row[name] = None
         else:
             return False
         return True
+
+
+def _judges_gaps(binding: Binding) -> bool:
+    """Whether the input belongs to code that decides for itself what a missing value means."""
+    return binding.column is None and (binding.takes_gaps or binding.type == READINGS)
 
 
 def _is_blank(value: Any) -> bool:

@@ -6,8 +6,9 @@ and the other fields keep their last values unless those are stale. So topics th
 
 import math
 import re
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field
+from itertools import zip_longest
 from typing import Any, Final
 
 import orjson
@@ -16,6 +17,12 @@ from agent.streams.sensor_values import ABSENT, MESSAGE_BYTES_MAX, is_gap, numbe
 from agent.streams.windows import DeviceTable
 
 JOIN_S: Final = 1.0
+EARLY_S: Final = 60.0
+"""How long a field that has not come since the subscription is waited for, before it counts as missing."""
+LATE_SHARE: Final = 0.75
+"""A field that joins rows only after this share of its own interval is sent together with the next row."""
+LATE_S_MIN: Final = 0.02
+"""Shorter waits occur within a burst, and say nothing."""
 BATCH_BYTES_MAX: Final = 1 << 20
 """Room for Telegraf's default of 1,000 metrics in a message."""
 DEVICE_CHARS_MAX: Final = 256
@@ -59,6 +66,9 @@ class Row:
     own_time: float = 0.0
     """Unix time by the device's clock; 0: unknown."""
     clock_problem: str = ""
+    is_early: bool = False
+    """It lacks fields that may not have been sent since the subscription."""
+    has_joined_late: bool = False
 
     def seconds_after(self, other: "Row") -> float:
         """Compare by the devices' times if both rows have one."""
@@ -100,6 +110,37 @@ def wildcard_levels(pattern: str, topic: str) -> list[str] | None:
     return [level for want, level in pairs if want == "+"] + rest
 
 
+def _without_overlaps(patterns: Iterable[str]) -> list[str]:
+    """Return patterns that cover these, and of which no two match the same topic."""
+    apart: list[str] = []
+    waiting = [*patterns]
+    while waiting:
+        pattern = waiting.pop()
+        for other in apart:
+            if merged := _merged(pattern, other):
+                apart.remove(other)
+                waiting.append(merged)
+                break
+        else:
+            apart.append(pattern)
+    return sorted(apart)
+
+
+def _merged(first: str, second: str) -> str | None:
+    """Return the narrowest pattern that covers both; None if no topic matches both."""
+    for wide, narrow in ((first, second), (second, first)):
+        if wildcard_levels(wide, narrow) is not None:
+            return wide
+    levels: list[str] = []
+    for left, right in zip_longest(first.split("/"), second.split("/")):
+        if "#" in (left, right):
+            return "/".join([*levels, "#"])
+        if None in (left, right) or (left != right and "+" not in (left, right)):
+            return None
+        levels.append(left if left == right else "+")
+    return "/".join(levels)
+
+
 class RowMapper:
     """The mapping of one source. ``settings`` are ``SourceSpec.mapping``, and ``topic`` is that of its address."""
 
@@ -115,11 +156,7 @@ class RowMapper:
         }
         patterns = sorted({entry.topic for entry in self._fields.values()}) or [topic]
         self._is_joined = len(patterns) > 1
-        self.topics = [
-            pattern
-            for pattern in patterns
-            if all(other == pattern or wildcard_levels(other, pattern) is None for other in patterns)
-        ]
+        self.topics = _without_overlaps(patterns)
         """What to subscribe to. A broker may send a message once for each subscription that covers it."""
         fixed = {name for name, entry in self._fields.items() if not {"+", "#"} & {*entry.topic}}
         self._shared = fixed if len(fixed) < len(self._fields) else set()
@@ -128,6 +165,7 @@ class RowMapper:
         self._latest: DeviceTable[dict[str, _Latest]] = DeviceTable()
         self._open: dict[str, Row] = {}
         """The rows that wait for further fields, oldest first."""
+        self._first_at = math.inf
 
     def take(self, topic: str, payload: bytes, now: float, wall_s: float, *, is_retained: bool = False) -> Outcome:
         """Read a message; raises ``ValueError`` if it is unreadable."""
@@ -214,7 +252,8 @@ class RowMapper:
 
     def _join(self, part: Row, checksum: int) -> list[Row]:
         rows, device = [], part.device
-        if (row := self._open.get(device)) and (row.values.keys() & part.values or part.seconds_after(row) > JOIN_S):
+        self._first_at = min(self._first_at, part.arrived_at)
+        if (row := self._open.get(device)) and self._begins_next_row(part, row):
             rows.append(self._close(device))
         self._remember(part, checksum)
         if not self._fields:
@@ -226,6 +265,16 @@ class RowMapper:
             rows.append(self._close(device))
         return rows
 
+    def _begins_next_row(self, part: Row, row: Row) -> bool:
+        wait_s = part.seconds_after(row)
+        if row.values.keys() & part.values or wait_s > JOIN_S:
+            return True
+        # After one lost message, a device that sends each second would have two moments in each row for ever.
+        if (before := (self._latest.get(part.device) or {}).get(next(iter(part.values)))) is None:
+            return False
+        part.has_joined_late = wait_s > max(LATE_S_MIN, LATE_SHARE * part.seconds_after(before.row))
+        return part.has_joined_late and before.row.has_joined_late  # once may be a delay in the network
+
     def _close(self, device: str) -> Row:
         row = self._open.pop(device)
         known = (self._latest.get(_SHARED) or {}) | (self._latest.get(device) or {})
@@ -235,6 +284,8 @@ class RowMapper:
             if self._fields[name].on_change or abs(row.seconds_after(latest.row)) <= self._stale_after_s
         } | row.values
         row.values = {name: values[name] for name in self._fields if name in values}
+        is_new = row.arrived_at - self._first_at < min(EARLY_S, self._stale_after_s)
+        row.is_early = is_new and len(row.values) < len(self._fields)
         return row
 
 

@@ -57,6 +57,7 @@ MACHINES = {
     "cli/doctor/site_offline.py": {"_database"},  # the agent's own files
     "cli/doctor/gpu/check.py": {"_report"},
     "cli/jobs/model_use.py": {"names_in"},
+    "workers/streams/known_devices.py": {"KnownDevices.__init__"},
     "config/drawn_shapes.py": {"DrawnShapes.__init__"},
     "workers/learning/collector.py": {"Collector.input_of"},
     "workers/learning/labelled_data.py": {"_write_lines", "_write_pictures"},

@@ -1,6 +1,6 @@
 """Finds what makes a run's results wrong although inputs arrive and the model answers."""
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Collection, Iterator, Mapping
 from itertools import accumulate
 from typing import Any, Final
 
@@ -79,13 +79,16 @@ class RunChecks:
 
 
 def status_for_receivers(
-    status: RunStatus, devices: Mapping[str, bool], *, is_alive: bool, can_count: bool
+    status: RunStatus, devices: Mapping[str, bool], failing: Collection[str], *, is_alive: bool, can_count: bool
 ) -> dict[str, Any]:
     """Return a status without counters, so that it changes rarely."""
     codes = sorted({problem.code for problem in status.problems})
     content: dict[str, Any] = {"alive": is_alive, "counting": can_count, "state": status.state, "problems": codes}
     if devices:
-        rows = [{"device": name, "alive": devices[name]} for name in sorted(sorted(devices), key=devices.__getitem__)]
+        rows = [
+            {"device": name, "alive": devices[name], **({"failing": True} if name in failing else {})}
+            for name in sorted(devices, key=lambda name: (devices[name], name not in failing, name))
+        ]
         fitting = sum(size <= DEVICES_BYTES_MAX for size in accumulate(len(orjson.dumps(row)) for row in rows))
         content |= {"silent_devices": len(devices) - sum(devices.values()), "devices": rows[:fitting]}
     return content

@@ -2,11 +2,11 @@
 
 import math
 from collections.abc import Iterator
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 from agent.foundation.errors import UsageError
 from agent.serving.model_signature import Signature
-from agent.streams.sensor_gaps import GapFiller, LeftOut
+from agent.streams.sensor_gaps import LEFT_OUT_MAX, GapFiller, LeftOut
 from agent.streams.source_spec import SourceSpec
 from agent.streams.windows import DeviceTable, Windows
 from agent.wire.documents.stream import Stream
@@ -18,6 +18,20 @@ ERROR_CHARS_MAX: Final = 600
 SEE_LIST: Final = "`atoll stream list` at that site shows the error"
 _ANY_DEVICE: Final = ""
 """The key of a fault that the next usable reading of any device ends."""
+BEHIND_S: Final = 60.0
+"""A longer wait for the model is more than a burst. It is also how long that stays reported."""
+_FAILS: Final = "fails on the input"
+_HAS_LOST: Final = "goes on without some values"
+_NEVER_HAD: Final = "has never got some values"
+"""Only advice, because a device may lack a sensor on purpose."""
+
+
+class _Fault(NamedTuple):
+    device: str
+    at: float
+    what: str
+    why: str
+    times: int = 1
 
 
 class SensorWindows:
@@ -26,39 +40,71 @@ class SensorWindows:
     def __init__(self, stream: Stream, spec: SourceSpec) -> None:
         self._stream, self._spec = stream, spec
         self.gaps, self.windows = GapFiller(stream.fields, spec.mapping), Windows(stream.window, stream.every)
-        self._faults: DeviceTable[tuple[float, str, str]] = DeviceTable()
-        self._lost_at = -math.inf
+        self._faults: DeviceTable[_Fault] = DeviceTable()
+        self._rejections: DeviceTable[_Fault] = DeviceTable()
+        self._lost_at = self._behind_at = -math.inf
 
     def add(self, signature: Signature, reading: Reading, now: float) -> list[dict[str, Any]] | None:
         """Return the window that is now due; raises ``UsageError`` if the reading is left out."""
         key = reading.device or reading.topic
+        if reading.follows_loss or now - reading.arrived_at > BEHIND_S:
+            self._behind_at = now
         try:
-            row = self.gaps.row(signature, reading.values, key, reading.happened_at)
+            row = self.gaps.row(signature, reading.values, key, reading.happened_at, is_early=reading.is_early)
         except UsageError as error:
             is_gap = isinstance(error, LeftOut) and self.gaps.has_seen_fields
             if not is_gap or self.gaps.keeps_failing(key):
-                self._note(key if is_gap else _ANY_DEVICE, now, "fails on the input", f"{key}: {error}")
+                self._note(key if is_gap else _ANY_DEVICE, now, _FAILS, f"{key}: {error}")
             raise
         self._faults.pop(key)
         self._faults.pop(_ANY_DEVICE)
-        if stale := self.gaps.stale_fields(reading.values, key):
-            self._note(key, now, "goes on without some values", f"{key} no longer sends {', '.join(stale)}")
+        if stale := self.gaps.stale_fields(reading.values, key, reading.happened_at):
+            self._note(key, now, _HAS_LOST, f"{key} no longer sends {', '.join(stale)}")
         elif reading.clock_problem:
             self._note(key, now, "uses the time of arrival for readings", f"{key}: {reading.clock_problem}")
+        elif empty := self.gaps.empty_fields(key):
+            self._note(key, now, _NEVER_HAD, f"{key} sends no {', '.join(empty)}; check the sensor and `fields`")
         lost, rows = self.windows.lost, self.windows.add(row, key)
         if self.windows.lost > lost:
             self._lost_at = now
         return rows
 
+    def rejected(self, reading: Reading, why: str, now: float) -> None:
+        """Note that the model has failed on the window that ends with this reading."""
+        key = reading.device or reading.topic
+        self.windows.drop_gaps(key)
+        times = before.times + 1 if (before := self._rejections.get(key)) else 1
+        self._rejections.put(key, _Fault(key, now, _FAILS, f"{key}: {why}"[:ERROR_CHARS_MAX], times), ERROR_CHARS_MAX)
+
+    def answered(self, reading: Reading) -> None:
+        """Note that the model has answered for this reading's device."""
+        self._rejections.pop(reading.device or reading.topic)
+
+    def failing_devices(self, now: float) -> set[str]:
+        """Return the devices that send, but get no answers or have lost a sensor."""
+        return {fault.device for fault in self._recent_faults(now) if fault.what in (_FAILS, _HAS_LOST)}
+
+    def is_behind(self, now: float) -> bool:
+        """Whether readings have lately been skipped or have waited long for the model."""
+        return now - self._behind_at < BEHIND_S
+
+    def _recent_faults(self, now: float) -> list[_Fault]:
+        lasting = (fault for fault in self._rejections.values() if fault.times > LEFT_OUT_MAX)
+        return [fault for fault in (*self._faults.values(), *lasting) if now - fault.at < self._spec.silent_after_s]
+
     def problems(self, now: float) -> Iterator[StreamProblem]:
         """Yield the latest fault of each kind. Healthy devices do not hide a faulty one."""
         stream, source = self._stream.name, self._spec.name
-        recent = {what: why for at, what, why in self._faults.values() if now - at < self._spec.silent_after_s}
+        recent = {fault.what: fault.why for fault in self._recent_faults(now)}
         for what, why in recent.items():
-            yield StreamProblem("stream-input", f"stream {stream} {what} from {source}", SEE_LIST, private=why)
+            evidence = f"stream {stream} {what} from {source}"
+            yield StreamProblem("stream-input", evidence, SEE_LIST, private=why, is_advice=what == _NEVER_HAD)
+        if self.is_behind(now):
+            evidence = f"stream {stream} has fallen behind the readings of {source}, so events are late or missing"
+            yield StreamProblem("stream-rate", evidence, "if this lasts, raise its `every` or use a faster model")
         if now - self._lost_at < LOSS_SHOWN_S:
             evidence = f"stream {stream} drops readings of {source}: its windows exceed their limit"
             yield StreamProblem("stream-limit", evidence, "lower window, set fields, or narrow the topic")
 
     def _note(self, key: str, now: float, what: str, why: str) -> None:
-        self._faults.put(key, (now, what, why[:ERROR_CHARS_MAX]), ERROR_CHARS_MAX)
+        self._faults.put(key, _Fault(key, now, what, why[:ERROR_CHARS_MAX]), ERROR_CHARS_MAX)

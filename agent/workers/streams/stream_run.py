@@ -22,6 +22,7 @@ from agent.serving.fair_queue import APPLICATION_CHARS_MAX
 from agent.serving.model_signature import Signature
 from agent.streams.answers import Result
 from agent.streams.events import Changes, Event, EventMachine, Tracks, event_machine
+from agent.streams.liveness import Devices
 from agent.streams.model_fit import Misfit
 from agent.streams.model_requests import ModelRequest, frame_request
 from agent.streams.motion_gate import LOOK_EVERY_S
@@ -67,6 +68,7 @@ class StreamRun:
         """The last frame that the model has answered, for the web UI."""
         self.pictures: Pictures | None = None
         self.totals: TotalsWriter | None = None
+        self.devices = Devices(spec.silent_after_s, spec.expected_devices, monotonic_s())
         self._still_before = 0
         self._checks = RunChecks()
         self._tracks_seen_at: dict[int, float] = {}
@@ -106,7 +108,7 @@ class StreamRun:
         """Run until cancelled. A pause closes a camera, because decoding heats the machine too."""
         while True:
             async with open_source(replace(self.spec, fps=self._fps, is_gated=self._stream.motion)) as source:
-                self.source = source
+                self.source, source.devices = source, self.devices
                 await self._await_model()
                 while (item := await source.next()) is not None and (source.is_queued or self._may_run.is_set()):
                     await self._take(item, must_wait=source.is_queued)
@@ -119,7 +121,7 @@ class StreamRun:
         """Keep these answers out of later events."""
         if isinstance(self._machine, Changes):
             self._machine.forget(meets)
-        heard_at = self.source.devices.heard_at if self.source else {}
+        heard_at = self.devices.heard_at
         for device in [device for device in heard_at if meets({"topic": device, "device": device})]:
             del heard_at[device]
 
@@ -134,11 +136,13 @@ class StreamRun:
         return source is not None and source.fault is None and (source.is_queued or source.counts.received > 0)
 
     def _devices(self) -> dict[str, bool]:
-        return self.source.devices.alive(monotonic_s()) if self.source else {}
+        return self.devices.alive(monotonic_s())
 
     def source_status(self) -> SourceStatus:
         """Return what receivers learn about this run."""
-        told = status_for_receivers(self.status(), self._devices(), is_alive=self._is_alive, can_count=self.can_count)
+        status, failing = self.status(), self._sensors.failing_devices(monotonic_s())
+        can_count = self.can_count and not failing and not self._sensors.is_behind(monotonic_s())
+        told = status_for_receivers(status, self._devices(), failing, is_alive=self._is_alive, can_count=can_count)
         return SourceStatus(self._stream.sink, self._part.residency, told)
 
     def status(self) -> RunStatus:
@@ -150,7 +154,8 @@ class StreamRun:
             evidence = f"source {self.spec.name} fails: {fault.evidence}"
             problems.insert(0, StreamProblem("stream-source", evidence, fault.remedy))
         problems += self.totals.problems((self._stream.name, self.spec.name)) if self.totals else []
-        problems += self._sensors.problems(now)
+        told = {problem.evidence for problem in problems}
+        problems += [problem for problem in self._sensors.problems(now) if problem.evidence not in told]
         if self._is_alive and self._may_run.is_set():
             problems += self._checks.problems(self._stream, self.spec.name, self._fps, self._devices())
         is_failing = any(not problem.is_advice for problem in problems)
@@ -199,7 +204,7 @@ class StreamRun:
                 if isinstance(error, InputRejected) or not isinstance(error, lasting):
                     self._problem = self._input_problem(error)
                     if isinstance(item, Reading):
-                        self._sensors.windows.drop_gaps(item.device or item.topic)
+                        self._sensors.rejected(item, self._problem.private, monotonic_s())
                     break
                 self._problem = self._model_problem(error, may_quote=isinstance(error, UNAVAILABLE))
                 await asyncio.sleep(RETRY_S)
@@ -244,6 +249,7 @@ class StreamRun:
             "version": answer.version,
         }
         if isinstance(item, Reading):
+            self._sensors.answered(item)
             about["topic"] = item.topic
             if item.device not in ("", item.topic):
                 about["device"] = item.device

@@ -41,6 +41,7 @@ from agent.wire.internal.stream_messages import (
     StreamWorkerSettings,
 )
 from agent.wire.messagepack_codec import pack
+from agent.workers.streams.known_devices import KnownDevices
 from agent.workers.streams.pictures import Pictures, current_picture
 from agent.workers.streams.sinks.delivery import Delivery
 from agent.workers.streams.stream_run import StreamRun, source_spec
@@ -63,6 +64,7 @@ class StreamWorker:
         self._delivery = Delivery(settings.streams_dir, site, self._audit, settings.storage.outbox_mib << 20)
         self._pictures = Pictures(settings, self._delivery)
         self._totals = TotalsWriter(settings.totals_path)
+        self._devices = KnownDevices(settings.devices_path)
         self._tasks = asyncio.TaskGroup()
         self._runs: dict[tuple[str, str], tuple[StreamRun, asyncio.Task[None]]] = {}
         self._numbers = itertools.count()
@@ -86,6 +88,7 @@ class StreamWorker:
             saving = self._tasks.create_task(self._totals.run())
             announcing = self._tasks.create_task(self._announce())
             self._configure(first)
+            remembering = self._tasks.create_task(self._devices.run())
             self._report()
             while (frame := await self._channel.receive()) is not None:
                 message = TO_STREAM_WORKER.unpack(frame[0], MESSAGE_BYTES_MAX)
@@ -98,6 +101,7 @@ class StreamWorker:
             for _, task in self._runs.values():
                 task.cancel()
             announcing.cancel()
+            remembering.cancel()
             delivering.cancel()
             saving.cancel()
 
@@ -111,6 +115,7 @@ class StreamWorker:
         self._delivery.configure(settings.sinks, self._proxy)
         self._delivery.limit(settings.storage.outbox_mib << 20)
         specs = {(stream.name, source): source_spec(stream.name, source, settings) for stream, source in wanted.runs}
+        devices = self._devices.follow(specs.values())
         for key, (run, task) in list(self._runs.items()):
             if run.spec != specs.get(key):
                 task.cancel()
@@ -121,6 +126,7 @@ class StreamWorker:
                 run = StreamRun(stream, part, specs[key], self._client, self._delivery)
                 run.pictures = self._pictures
                 run.totals = self._totals
+                run.devices = devices[source]
                 self._runs[key] = run, self._tasks.create_task(run.run())
             self._runs[key][0].is_collected = stream.model.partition(":")[0] in wanted.collected
             self._runs[key][0].configure(stream, part, wanted.rate_share)
@@ -159,7 +165,9 @@ class StreamWorker:
             return verdict
 
         try:
-            return web.json_response(await self._delivery.forget(meets, is_trial=order["is_trial"]))
+            counts = await self._delivery.forget(meets, is_trial=order["is_trial"])
+            await self._devices.save()
+            return web.json_response(counts)
         except StoreFault as error:
             told = {"what": error.what, "why": error.why, "mend": error.mend}
             return web.json_response({"error": told}, status=status_of(error))

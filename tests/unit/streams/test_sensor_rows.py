@@ -147,3 +147,26 @@ def test_the_deepest_message_fits_into_a_window():
 @pytest.mark.parametrize("given", ["$.a", "mean(a)", "", 1, {"topik": "a"}, {"topic": "a+"}, {"scale": math.nan}])
 def test_wrong_fields_are_refused_in_the_settings(given):
     assert "'bar'" in sensor_fields({"bar": given})
+
+
+@pytest.mark.parametrize(
+    ("topics", "subscribed"),
+    [("p/+ +/x", "+/+"), ("p/+ +/x q/y", "+/+"), ("s/p/# s/+/x", "s/+/#"), ("+/x +/x/y +/y", "+/x +/x/y +/y")],
+)
+def test_no_message_matches_two_subscriptions(topics, subscribed):
+    fields = {topic: {"topic": topic} for topic in topics.split()}
+    assert RowMapper("s", "p/+", {"fields": fields}).topics == subscribed.split()
+
+
+@pytest.mark.parametrize("interval_s", [0.1, 1])
+@pytest.mark.parametrize("lost", range(6))
+def test_joined_topics_get_back_in_step_after_a_lost_message(interval_s, lost):
+    messages = [(turn * interval_s + place / 200, "abc"[place], turn) for turn in range(9) for place in range(3)]
+    del messages[lost]
+    rows = rows_of("a", messages, fields={name: {"topic": name} for name in "abc"})
+    assert [row.values for row in rows[-4:]] == [dict.fromkeys("abc", turn) for turn in range(5, 9)]
+
+
+def test_a_row_is_early_while_its_other_topics_may_still_come():
+    rows = rows_of("a", [(0, "a", 1), (70, "a", 2)], fields={"a": {}, "b": {"topic": "b"}})
+    assert [row.is_early for row in rows] == [True, False]

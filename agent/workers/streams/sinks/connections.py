@@ -77,6 +77,7 @@ class MqttSink:
             status.publish(self._session, {})
             with suppress(Refused):
                 self._session.subscribe(status.topic)
+                self._session.subscribe(f"{status.topic}/+/+")
         except AtollError:
             self.close()
             raise

@@ -289,7 +289,7 @@ class Delivery:
 
     async def _send_status(self, name: str, sender: _Sender, connection: MqttSink) -> None:
         if topics := connection.status:
-            changes = topics.changes({key: status for key, status in self._statuses.items() if status.sink == name})
+            changes = topics.changes(self._statuses, name)
             for (stream, _), status in changes.items() if sender.part.public else ():
                 place, size = sender.part.jurisdiction or "", len(orjson.dumps(status.content))
                 await self._audit(sink_batches.batch(name, connection.host, place, stream, status.label, (), size))

@@ -5,6 +5,7 @@ latest one matters.
 """
 
 from collections.abc import Mapping
+from contextlib import suppress
 from typing import Any, Final, NamedTuple
 
 import orjson
@@ -14,6 +15,8 @@ from agent.drivers.network.mqtt_client import MqttSession
 from agent.drivers.system.clock import wall_s
 
 DEFAULT_TOPIC: Final = "atoll-status/{site}"
+LEFT_OVER_MAX: Final = 1024
+"""Four times the runs that a site can have."""
 
 
 class SourceStatus(NamedTuple):
@@ -38,14 +41,23 @@ class StatusTopics:
         self._alive = orjson.dumps({"site": site, "alive": True, "at": round(wall_s(), 3)})
         self._is_announced = False
         self._sent: dict[tuple[str, str], SourceStatus] = {}
+        self._left_over: set[tuple[str, str]] = set()
+        """The runs whose status the broker has retained from earlier connections."""
 
     def take(self, message: MQTTMessage) -> None:
-        """Notice the will of an earlier connection, which the broker publishes only when that has timed out."""
+        """Notice what earlier connections have left: statuses, and a will, which comes only after their timeout."""
         self._is_announced &= message.payload != self.will[1]
+        if message.retain and len(self._left_over) < LEFT_OVER_MAX:
+            with suppress(ValueError, LookupError, TypeError):
+                told, (stream, source) = orjson.loads(message.payload), message.topic.split("/")[-2:]
+                if (told["site"], told["stream"]) == (self._site, stream) and told.get("state") != "stopped":
+                    self._left_over.add((stream, source))
 
-    def changes(self, statuses: Statuses) -> Statuses:
-        """Return what the broker has yet to get."""
-        wanted = dict.fromkeys(self._sent, STOPPED) | dict(statuses)
+    def changes(self, statuses: Statuses, sink: str) -> Statuses:
+        """Return what the broker has yet to get. Runs of other sinks are left alone, as those may share the broker."""
+        ended, self._left_over = self._left_over - statuses.keys(), set()
+        wanted = dict.fromkeys([*self._sent, *ended], STOPPED)
+        wanted |= {key: status for key, status in statuses.items() if status.sink == sink}
         return {key: status for key, status in wanted.items() if self._sent.get(key) != status}
 
     def publish(self, session: MqttSession, changes: Statuses) -> None:

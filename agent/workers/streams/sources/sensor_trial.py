@@ -46,7 +46,7 @@ async def _stream_rows(spec: SourceSpec, readings: Sequence[Reading], stream: di
 
 def _model_values(signature: Signature, gaps: GapFiller, reading: Reading) -> dict[str, Any]:
     try:
-        row = gaps.row(signature, reading.values, reading.device, reading.happened_at)
+        row = gaps.row(signature, reading.values, reading.device, reading.happened_at, is_early=reading.is_early)
         return {"values": model_row(signature, row, gaps.fields)}
     except UsageError as error:
         return {"left_out": str(error)}

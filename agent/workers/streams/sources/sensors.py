@@ -73,7 +73,7 @@ class _Reader:
     def deliver(self, rows: list[Row]) -> None:
         for row in rows:
             at = row.arrived_at
-            reading = Reading(row.values, row.topic, at, at, row.own_time, row.device, row.clock_problem)
+            reading = Reading(row.values, row.topic, at, at, row.own_time, row.device, row.clock_problem, row.is_early)
             self._source.put(reading, len(orjson.dumps(row.values)) + len(row.topic))
         if self._timer:
             self._timer.cancel()

@@ -64,6 +64,10 @@ class Reading:
     device: str = ""
     clock_problem: str = ""
     """Why the device's own time is not used."""
+    is_early: bool = False
+    """It lacks fields that may not have been sent since the subscription."""
+    follows_loss: bool = False
+    """Readings before it were skipped, because too many waited."""
 
 
 @dataclass(slots=True)
@@ -108,7 +112,7 @@ class Source:
         self._waiting: deque[tuple[Frame | Reading, int]] = deque()
         self._waiting_bytes = 0
         self._has_news, self._is_idle = asyncio.Event(), asyncio.Event()
-        self._has_ended = False
+        self._has_ended = self._has_skipped = False
         self._fault: Fault | None = None
         self._fault_at = math.inf
 
@@ -144,7 +148,8 @@ class Source:
             self._is_idle.set()
             self._has_news.clear()
             await self._has_news.wait()
-        return self._take()
+        item, has_skipped, self._has_skipped = self._take(), self._has_skipped, False
+        return replace(item, follows_loss=True) if has_skipped and isinstance(item, Reading) else item
 
     def put(self, item: Frame | Reading, size: int = 0) -> None:
         """Offer an item to the consumer; ``size``: bytes of a reading."""
@@ -161,6 +166,7 @@ class Source:
         while len(self._waiting) > (QUEUE_ITEMS_MAX if self.is_queued else 1) or self._waiting_bytes > QUEUE_BYTES_MAX:
             self._take()
             self.counts.skipped += 1
+            self._has_skipped = True
         self._is_idle.clear()
         self._has_news.set()
 

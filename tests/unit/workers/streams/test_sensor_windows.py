@@ -114,3 +114,44 @@ def test_code_that_fails_on_a_whole_reading_with_a_gap_does_not_get_it_again():
     run.sent({"bar": 1}, {"bar": 2}, {"bar": None})
     run.sensors.windows.drop_gaps("a")
     assert run.sent({"bar": 3}) == [[{"bar": 1}, {"bar": 2}, {"bar": 3}]]
+
+
+TREES = trained(*(Column(name, "number", may_be_missing=True) for name in ("bar", "rpm")))
+
+
+def test_a_sensor_that_sends_only_null_is_reported_although_the_model_takes_gaps():
+    run, broken = Run(TREES), {"bar": None, "rpm": 2}
+    assert (len(run.sent({"bar": 1, "rpm": 2}, broken, broken)), run.problems()) == (3, "")
+    assert (run.sent(broken), run.problems()) == ([broken], "a no longer sends bar")
+    run.sent(*[broken] * 3, device="b")
+    assert ("b sends no bar" in run.problems(), run.sensors.failing_devices(run.now)) == (True, {"a"})
+
+
+def test_trees_get_no_row_without_values_and_none_that_the_subscription_has_cut():
+    run = Run(TREES, ["bar", "rpm"])
+    assert len(run.sent({"bar": 1, "rpm": 2}, {"bar": None, "rpm": None})) == 1
+    with pytest.raises(UsageError, match="'bar'"):
+        run.sensors.add(TREES, Reading({"rpm": 2}, "b", 0, 0, is_early=True), 0)
+
+
+def test_an_omitted_parameter_gets_its_default_and_is_reported_only_if_the_source_maps_it():
+    def answer(bar: float, error_code: int = 0) -> str: ...
+
+    model = read_signature(answer, "m", "1").signature
+    plain, misspelt = Run(model), Run(model, ["bar", "error_code"])
+    for at, values in enumerate([{"bar": 1, "error_code": 7}, *[{"bar": 4}] * 5]):
+        assert plain.sensors.add(model, Reading(values, "a", 0, 0, at), 0) == [values]
+        misspelt.sensors.add(model, Reading({"bar": 4}, "a", 0, 0, at), 0)
+    assert (plain.problems(), "a sends no error_code" in misspelt.problems()) == ("", True)
+
+
+@pytest.mark.parametrize("others", [{}, {"rpm": 2}])
+def test_code_that_takes_whole_readings_gets_the_null_of_a_chosen_field(others):
+    readings = [{"bar": 4, **others}, {"bar": None, **others}]
+    assert Run(python(list), fields=("bar", *others), window=2).sent(*readings) == [readings]
+
+
+def test_a_reading_that_has_waited_minutes_for_the_model_is_reported_for_a_while():
+    sensors = Run(TREES).sensors
+    sensors.add(TREES, Reading({"bar": 1, "rpm": 2}, "a", 0, 0), 120)
+    assert [[problem.code for problem in sensors.problems(now)] for now in (121, 200)] == [["stream-rate"], []]

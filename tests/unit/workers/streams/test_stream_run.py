@@ -7,6 +7,7 @@ import pytest
 
 from agent.config.sections.streams import SourcePart
 from agent.drivers.processes.gateway_client import Answer
+from agent.drivers.system.clock import monotonic_s
 from agent.serving.python_function_signature import read_signature
 from agent.streams.answers import Result
 from agent.streams.picture_size import Fit
@@ -25,13 +26,14 @@ class Model(stream_run.StreamModel):
         return read_signature(answer, "m", "1").signature
 
     async def ask(self, caller, request_for):
-        request_for(await self.signature(caller))
+        if b"poison" in b"".join(request_for(await self.signature(caller)).parts):
+            raise ValueError("division by zero")
         return Result(value=1), Answer(b"", None, "1", "", "", 0)
 
 
 @pytest.fixture
 def status_after(tmp_path, monkeypatch):
-    async def status(readings, **keys):
+    async def status(readings, size=0, tell=stream_run.StreamRun.status, **keys):
         stream, part = Stream("stream", "s", "pumps", "m", **keys), SourcePart()
         source, delivery = Source(part.spec("pumps")), Delivery(tmp_path, "site", None)
         source.is_queued = True
@@ -40,13 +42,15 @@ def status_after(tmp_path, monkeypatch):
         run = stream_run.StreamRun(stream, part, source.spec, None, delivery)
         run.configure(stream, part, 1.0)
         for topic, values in readings:
-            source.put(Reading(values, topic, 0, 0))
+            source.put(Reading(values, topic, 0, monotonic_s()), size)
         async with asyncio.TaskGroup() as group:
             tasks = group.create_task(run.run()), group.create_task(delivery.run())
             await source.drained()
+            for topic, _ in readings:
+                source.heard(topic)
             for task in tasks:
                 task.cancel()
-            return run.status()
+            return tell(run)
 
     return status
 
@@ -76,3 +80,16 @@ async def test_a_message_without_the_fields_spoils_no_window(status_after):
 async def test_sensors_that_push_each_other_out_before_a_window_is_full_are_reported(status_after, window, codes):
     status = await status_after([(str(n), {"samples": "0" * 60_000}) for n in range(300)], window=window)
     assert [one.code for one in status.problems] == codes
+
+
+async def test_healthy_devices_do_not_hide_one_on_which_the_model_keeps_failing(status_after):
+    readings = [("b", {"poison": 1}), ("a", {"bar": 4})] * 3
+    told = (await status_after(readings, tell=stream_run.StreamRun.source_status)).content
+    assert (told["state"], told["counting"]) == ("failing", False)
+    assert told["devices"] == [{"device": "b", "alive": True, "failing": True}, {"device": "a", "alive": True}]
+    assert (await status_after([*readings, ("b", {"bar": 4})])).state == "running"
+
+
+async def test_readings_that_a_slow_model_loses_are_reported(status_after):
+    status = await status_after([("a", {"bar": 4})] * 3, size=4 << 20)
+    assert (status.skipped, [problem.code for problem in status.problems]) == (1, ["stream-rate"])

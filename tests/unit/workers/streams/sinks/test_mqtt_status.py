@@ -83,3 +83,12 @@ async def test_a_sink_and_two_streams_of_a_source_log_in_by_id_and_certificate(t
             sink.close()
             assert [(await source.next()).values for source in (first, second)] == [{"bar": 4}] * 2
         assert [log.read_text().count(f" as berlin-{way} ") for way in ("in", "out")] == [1, 1]
+
+
+async def test_a_stream_that_has_ended_while_the_site_was_away_does_not_stay_alive(tmp_path):
+    with Mosquitto(tmp_path) as broker:
+        got = broker.subscribe(DOOR)
+        for statuses in (door(True), {}):
+            async with running(tmp_path, {"shop": SinkPart(broker.url("a"))}) as delivery:
+                await delivery.announce(statuses)
+                await until(lambda statuses=statuses: alive(got) == {DOOR: bool(statuses)})

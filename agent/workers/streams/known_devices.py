@@ -1,0 +1,87 @@
+"""Keeps each source's devices across restarts and reloads, because a dead device never makes itself known again."""
+
+import asyncio
+import hashlib
+import math
+import os
+from collections.abc import Iterable
+from contextlib import suppress
+from pathlib import Path
+from typing import Final
+
+import orjson
+
+from agent.drivers.system.clock import monotonic_s, wall_s
+from agent.foundation.errors import StoreFault
+from agent.streams.liveness import Devices
+from agent.streams.source_spec import SourceSpec
+
+SAVE_EVERY_S: Final = 10.0
+"""Devices that come and go must not wear out an SD card."""
+
+
+class KnownDevices:
+    """The devices of all sources. The file has, by source and device, the Unix time of a silent one's last reading."""
+
+    def __init__(self, path: Path) -> None:
+        self._path, self._saving = path, asyncio.Lock()
+        self._devices: dict[str, Devices] = {}
+        self._saved: dict[str, dict[str, bool]] | None = None
+        with suppress(OSError, ValueError, TypeError, AttributeError):  # living devices fill a damaged list again
+            for key, times in orjson.loads(path.read_bytes()).items():
+                devices = self._devices[key] = Devices(math.inf, (), monotonic_s())
+                for name, at in times.items():
+                    devices.heard(name, monotonic_s() - (max(0.0, wall_s() - at) if at else 0.0))
+
+    def follow(self, specs: Iterable[SourceSpec]) -> dict[str, Devices]:
+        """Return the devices of these sources by the source's name, and forget all others."""
+        now, by_key = monotonic_s(), {_key_of(spec): spec for spec in specs}
+        self._devices = {key: self._devices.get(key) or Devices(math.inf, (), now) for key in by_key}
+        for key, spec in by_key.items():
+            self._devices[key].configure(spec.silent_after_s, spec.expected_devices, now)
+        return {spec.name: self._devices[key] for key, spec in by_key.items()}
+
+    async def run(self) -> None:
+        """Save changes until cancelled."""
+        while True:
+            with suppress(StoreFault):  # tried again; the outbox reports a failing disk
+                await self.save()
+            await asyncio.sleep(SAVE_EVERY_S)
+
+    async def save(self) -> None:
+        """Write the file if a device has come, gone or changed its state; raises ``StoreFault``."""
+        async with self._saving:
+            now, offset_s = monotonic_s(), wall_s() - monotonic_s()
+            states = {key: alive for key, devices in self._devices.items() if (alive := devices.alive(now))}
+            if states == self._saved:
+                return
+            times = {
+                key: {name: None if alive[name] else self._devices[key].heard_at[name] + offset_s for name in alive}
+                for key, alive in states.items()
+            }
+            try:
+                await asyncio.to_thread(self._write, times)
+            except OSError as error:
+                what, mend = "the list of devices cannot be written", "check the disk of state_dir"
+                raise StoreFault(what, why=str(error), mend=mend) from error
+            self._saved = states
+
+    def _write(self, times: dict[str, dict[str, float | None]]) -> None:
+        staged = self._path.with_name(f"{self._path.name}.new")
+        if not times:
+            staged.unlink(missing_ok=True)
+            self._path.unlink(missing_ok=True)
+            return
+        with staged.open("wb") as file:
+            file.write(orjson.dumps(times))
+            file.flush()
+            os.fsync(file.fileno())
+        staged.replace(self._path)
+
+
+def _key_of(spec: SourceSpec) -> str:
+    """Return a key that changes with the settings that name devices. Their former names would all look silent."""
+    fields = spec.mapping.get("fields", {}).values()
+    topics = sorted({entry["topic"] for entry in fields if isinstance(entry, dict) and "topic" in entry})
+    terms = spec.name, spec.url, spec.url_file, spec.mapping.get("device") or topics
+    return hashlib.sha256(orjson.dumps(terms)).hexdigest()[:16]
