@@ -2,7 +2,7 @@
 
 import math
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from typing import Any, Final
 
 import orjson
@@ -41,7 +41,8 @@ class _Device:
 class GapFiller:
     """Prepares the readings of one stream and source."""
 
-    def __init__(self, stream_fields: Sequence[str], mapping: Mapping[str, Any]) -> None:
+    def __init__(self, stream_fields: Sequence[str], mapping: Mapping[str, Any], window: int = 1) -> None:
+        self._window = window
         source_fields, stale_after_s = [*mapping.get("fields", ())], mapping.get("stale_after_s", math.inf)
         # A table has no order, so only the stream can choose several fields for one input.
         self.fields = stream_fields or (source_fields if len(source_fields) == 1 else ())
@@ -71,6 +72,10 @@ class GapFiller:
         omitted = {name for name in gaps if needed[name].is_optional and name not in given}
         unwatched = omitted.difference(self._source_fields, self.fields)
         device.gaps = {name: device.gaps.get(name, 0) + 1 for name in gaps if name not in unwatched}
+        for name, count in device.gaps.items():
+            # Such code may look for a null to tell a broken sensor. A short gap is filled if it would spoil windows.
+            if needed[name].type == READINGS and name in given and (self._window == 1 or count > LEFT_OUT_MAX):
+                needed[name] = replace(needed[name], takes_gaps=True)
         self._devices.put(key, device, len(orjson.dumps(device)))
         recent = {name: value for name, (value, then) in device.last.items() if abs(at - then) <= self._stale_after_s}
         row, to_fill = dict(given), [name for name in gaps if name not in omitted]
@@ -78,7 +83,9 @@ class GapFiller:
         if is_early:
             lacking += [name for name in to_fill if name not in given]
         if not fresh:  # a row of only old values would be made up, and so would a table model's answer to none
-            lacking += [name for name in gaps if name not in given or not _judges_gaps(needed[name])]
+            lacking += [
+                name for name in gaps if name not in given or needed[name].column or not needed[name].takes_gaps
+            ]
         if not lacking:
             device.left_out = 0
             return row
@@ -114,8 +121,6 @@ class GapFiller:
         """Close a gap in the row; False if that is not possible."""
         is_stale = name in self._source_fields and name not in row
         is_number = binding.type in ("float", "int", "bool") or number_of(last) is not None
-        if binding.type == READINGS and name in row:  # such code may look for a null to tell a broken sensor
-            return True
         if binding.takes_gaps and name in self._seen and _is_blank(row.get(name)):
             row[name] = None
         elif number_of(str(row.get(name)).replace(",", "")) is not None:  # no gap, but a number that does not fit
@@ -124,16 +129,11 @@ class GapFiller:
             row[name] = last
         elif binding.is_optional:
             row.pop(name, None)
-        elif not binding.type and binding.column is None and name in row:
+        elif binding.type in ("", READINGS) and binding.column is None and name in row:
             row[name] = None
         else:
             return False
         return True
-
-
-def _judges_gaps(binding: Binding) -> bool:
-    """Whether the input belongs to code that decides for itself what a missing value means."""
-    return binding.column is None and (binding.takes_gaps or binding.type == READINGS)
 
 
 def _is_blank(value: Any) -> bool:

@@ -213,7 +213,7 @@ class SourcePart:
     expected_devices: Annotated[tuple[str, ...], LengthLimit(1024), Each(LengthLimit(256))] = setting(
         (), DELEGATED, is_private=True
     )
-    """The devices whose silence is reported, by key or topic. Empty: all that have sent since the site's start."""
+    """The devices whose silence is reported, by key or topic. Empty: all that have sent."""
 
     file_time: Literal["auto", "metadata", "changed"] = setting("auto", DELEGATED)
     """What tells when a file in a watched folder was recorded. `auto` tries its name, its `metadata`, and then the

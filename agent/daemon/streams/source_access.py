@@ -41,7 +41,7 @@ class SourceAccess:
         requester = self._access.admit(self._core.settings.remote_access, "sources", name)
         self._access.require_within(requester, origins := [self._origin(name)])
         content = await self.act(requester, name, arguments)
-        if content.get("jpeg") or content.get("events"):
+        if content.get("jpeg") or content.get("events") or content.get("devices"):
             await self._access.record_sending(requester, f"pictures and events of {name}", origins, content)
         return content
 

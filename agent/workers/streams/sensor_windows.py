@@ -39,7 +39,8 @@ class SensorWindows:
 
     def __init__(self, stream: Stream, spec: SourceSpec) -> None:
         self._stream, self._spec = stream, spec
-        self.gaps, self.windows = GapFiller(stream.fields, spec.mapping), Windows(stream.window, stream.every)
+        self.gaps = GapFiller(stream.fields, spec.mapping, stream.window)
+        self.windows = Windows(stream.window, stream.every)
         self._faults: DeviceTable[_Fault] = DeviceTable()
         self._rejections: DeviceTable[_Fault] = DeviceTable()
         self._lost_at = self._behind_at = -math.inf

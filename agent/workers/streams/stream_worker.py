@@ -51,6 +51,8 @@ THREADS_MAX = 1024
 """Several for each source, so that folders on a hanging mount hold up no other. They start on demand."""
 ANNOUNCE_EVERY_S = 2.0
 """Also limits the messages about a source that comes and goes."""
+DEVICES_SHOWN = 50
+"""On a stream's page, which asks every few seconds. The faulty ones come first."""
 KEPT_FREE_BYTES = 32 << 20
 """Freed memory that the heap keeps, enough for the largest frame. Otherwise each frame's pages are fetched anew."""
 
@@ -186,7 +188,11 @@ class StreamWorker:
     async def _frame(self, request: web.Request) -> web.Response:
         order = await request.json()
         for (stream, source), (run, _) in self._runs.items():
-            if source == order["source"] and order["stream"] in ("", stream) and run.source and run.source.newest:
+            if source != order["source"] or order["stream"] not in ("", stream):
+                continue
+            if devices := run.source_status().content.get("devices"):
+                return web.json_response({"devices": devices[:DEVICES_SHOWN]})
+            if run.source and run.source.newest:
                 picture = await current_picture(run.source.newest, run.analysed, SMALL if order["is_small"] else LARGE)
                 return web.Response(body=orjson.dumps(picture), content_type="application/json")
         raise web.HTTPNotFound(text="no stream has a frame of this source; see atoll stream list")

@@ -19,6 +19,11 @@ function words({ event, way, line, zone, seconds, answer, device, topic, class: 
   return [badge(tone, title), " ", [place, device || topic, answer ?? kind].filter(Boolean).join(" · ")];
 }
 
+function deviceItem({ device, alive, failing }) {
+  const state = !alive ? badge("warning", "Silent") : failing ? badge("warning", "Failing") : badge("good", "Alive");
+  return element("li", {}, element("span", {}, device), element("span", {}, state));
+}
+
 /** Returns {element, stop()}. */
 export function livePanels(site, stream, at, source) {
   const ask = (action, body) => site.post(`1/sources/${encodeURIComponent(`${source}@${at}`)}/${action}`, body);
@@ -36,7 +41,8 @@ export function livePanels(site, stream, at, source) {
   const again = button("Refresh", renew, { id: "picture-refresh" });
   const earlier = button("Earlier", () => site.attempt(showEarlier), { id: "events-earlier", hidden: true });
   const label = element("a", { href: at === site.name ? "#/label" : `#/label/@${at}` }, "Label frames");
-  const camera = element("section", { class: "panel stack shapes for-admins" }, element("div", { class: "bar" }, element("h2", {}, "Camera"), state, again, label), refusal, editor.element);
+  const [heading, devices] = [element("h2", {}, "Camera"), element("ul", { class: "stream-events", hidden: true })];
+  const camera = element("section", { class: "panel stack shapes for-admins" }, element("div", { class: "bar" }, heading, state, again, label), refusal, devices, editor.element);
   const newest = button("Newest", renew, { hidden: true });
   const events = element("section", { class: "panel stack" }, element("div", { class: "bar" }, element("h2", {}, "Latest events"), earlier, newest), list, kept);
 
@@ -74,7 +80,10 @@ export function livePanels(site, stream, at, source) {
     if (document.hidden) return void (timer = setTimeout(look, LOOK_MS));
     const [saves, found] = [editor.saves(), await ask("frame", { stream }).catch((error) => ({ error }))];
     if (isEnded) return;
-    [refusal.hidden, editor.element.hidden] = [Boolean(found.jpeg), !found.jpeg];
+    [refusal.hidden, editor.element.hidden] = [Boolean(found.jpeg || found.devices), !found.jpeg];
+    [label.hidden, devices.hidden] = [Boolean(found.devices), !found.devices];
+    setText(heading, found.devices ? "Devices" : "Camera");
+    setChildren(devices, (found.devices ?? []).map(deviceItem));
     setText(refusal, explanation(found.error) || "No picture: this source is a sensor, or sends no frames now.");
     if (found.error) return void (setText(state, ""), followFigures());
     stopFigures?.();

@@ -148,7 +148,9 @@ def test_an_omitted_parameter_gets_its_default_and_is_reported_only_if_the_sourc
 @pytest.mark.parametrize("others", [{}, {"rpm": 2}])
 def test_code_that_takes_whole_readings_gets_the_null_of_a_chosen_field(others):
     readings = [{"bar": 4, **others}, {"bar": None, **others}]
-    assert Run(python(list), fields=("bar", *others), window=2).sent(*readings) == [readings]
+    assert Run(python(list), fields=("bar", *others)).sent(*readings) == [[reading] for reading in readings]
+    *short, lasting = Run(python(list), fields=("bar", *others), window=2).sent(readings[0], *readings[1:] * 3)
+    assert ("None" in str(short), lasting) == (False, readings)
 
 
 def test_a_reading_that_has_waited_minutes_for_the_model_is_reported_for_a_while():
