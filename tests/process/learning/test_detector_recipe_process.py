@@ -2,6 +2,7 @@
 
 import io
 import json
+import ssl
 
 import httpx
 import pytest
@@ -12,6 +13,7 @@ from tests.small_detectors import COLOURS, KNOWN, coco_metrics, detector_folder,
 
 pytestmark = [pytest.mark.process, pytest.mark.prove, pytest.mark.timeout(1800)]
 
+CLIENT = {"timeout": 60, "verify": ssl.create_default_context()}  # httpx would load all certificates for each request
 JOB = """
 name = "shop"
 recipe = "detector"
@@ -31,13 +33,13 @@ repeat = { labels_new = 4, hours_min = 0 }
 def ask(site, image):
     image.save(file := io.BytesIO(), "png")
     files, data = {"image": file.getvalue()}, {"threshold": "0.3"}
-    return httpx.post(f"http://{site.http}/v2/models/shop/ask", files=files, data=data, timeout=60).raise_for_status()
+    return httpx.post(f"http://{site.http}/v2/models/shop/ask", files=files, data=data, **CLIENT).raise_for_status()
 
 
 def collect(site, seeds):
     for image, label in (scene(seed, COLOURS) for seed in seeds):
         feedback = {"id": ask(site, image).headers["Atoll-Request-Id"], "label": label}
-        httpx.post(f"http://{site.http}/v2/models/shop/feedback", json=feedback, timeout=60).raise_for_status()
+        httpx.post(f"http://{site.http}/v2/models/shop/feedback", json=feedback, **CLIENT).raise_for_status()
 
 
 def precision(site, classes):
@@ -46,17 +48,16 @@ def precision(site, classes):
 
 
 def metadata(site):
-    return httpx.get(f"http://{site.http}/v2/models/shop", timeout=60).json()
+    return httpx.get(f"http://{site.http}/v2/models/shop", **CLIENT).json()
 
 
 def wait_for_cycle(site, job, cycle):
     def is_served():
         check_not_failed(shown := site.get(f"/1/jobs/{job}"))
-        ask(site, scene(0)[0])  # the rollout judges a version by its requests
         models = site.get("/1/models", model="shop")["models"]
-        ready = [model["version"] for model in models if model["deployed"] and model["state"] == "ready"]
-        assert ready == [f"{job}.{cycle}"], json.dumps(shown)
-        return True
+        deployed = [model["version"] for model in models if model["deployed"]]
+        assert deployed == [f"{job}.{cycle}"], json.dumps(shown)
+        return site.model("shop", deployed[0])["state"] == "ready"
 
     wait_for(is_served, 400, f"the version of cycle {cycle}", [site])
 
