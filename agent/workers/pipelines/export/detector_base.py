@@ -37,6 +37,6 @@ def run(source: str, classes: str) -> str:
     added = [name for name in json.loads(classes) if name.casefold() not in known]
     if added:
         add_classes(original.model, added)
-    original.model.save_pretrained(Path.cwd())
+    original.model.save_pretrained(Path.cwd(), save_original_format=False)  # the trainer finds tensors by name
     original.processor.save_pretrained(Path.cwd())
     return json.dumps(added)

@@ -2,6 +2,7 @@
 
 import pytest
 import torch
+from safetensors.torch import load_file
 from transformers import AutoModelForObjectDetection
 
 from agent.workers.pipelines.export import detector_base
@@ -24,6 +25,7 @@ def test_known_classes_keep_their_numbers_scores_and_boxes(tmp_path, monkeypatch
     assert detector_base.run(str(folder), '["pram", "PERSON", "dog"]') == '["pram", "dog"]'
     old, new = (AutoModelForObjectDetection.from_pretrained(path) for path in (folder, tmp_path))
     assert new.config.id2label == dict(enumerate(["crate", "person", "pram", "dog"]))
+    assert load_file("model.safetensors").keys() <= new.state_dict().keys()
     pixels = torch.rand(1, 3, 32, 32)
     before, after = old(pixel_values=pixels), new(pixel_values=pixels)
     torch.testing.assert_close(torch.cat([after.logits[..., :2], after.logits[..., 4:]], -1), before.logits)
