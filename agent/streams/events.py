@@ -17,6 +17,7 @@ from agent.streams.answers import SCORE_MIN, Box, Detection, Result, scaled
 from agent.streams.decisions import decision_of
 from agent.streams.geometry import border_beyond, is_inside
 from agent.streams.line_sides import inner_side
+from agent.streams.motion_gate import LOOK_EVERY_S
 from agent.streams.tracker import FRAMES_MIN, Track, Tracker, size_of
 from agent.streams.windows import SENSORS_MAX
 
@@ -211,6 +212,8 @@ class Tracks(EventMachine):
         elif zone.is_in and not zone.has_overstayed and limit_s and stay_s >= limit_s:
             zone.has_overstayed = True
             yield self._event("overstayed", track, zone=name, seconds=round(stay_s, 1))
+        if zone.is_in and limit_s and 0 < limit_s - stay_s <= LOOK_EVERY_S:
+            self.is_settled = False  # the next look at a still scene would be too late
 
     def _border(self, track: Track, line: complex) -> complex | None:
         box = track.last.box

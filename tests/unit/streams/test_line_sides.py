@@ -78,6 +78,12 @@ def test_staying_too_long_is_reported_once_for_each_stay():
     ] * 2
 
 
+@pytest.mark.parametrize(("limit_s", "may_wait"), [(60, True), (8, False), (1, True)])
+def test_a_still_scene_is_watched_when_a_stay_is_about_to_become_too_long(limit_s, may_wait):
+    events_of(machine := Tracks(zones=ZONES, stay_s_max={"till": limit_s}), [(570, 300)] * 40)
+    assert machine.is_settled == may_wait
+
+
 def test_moving_a_line_past_somebody_in_a_zone_makes_no_event():
     machine = Tracks(lines={"door": UPRIGHT}, zones=ZONES)
     events_of(machine, [(450, 300)] * 10)
