@@ -45,6 +45,13 @@ def _drawn_on(source: SourcePart, drawing: Mapping[str, Any]) -> SourcePart:
     edited = {line: side for line, side in source.inside.items() if drawing.get("over_inside", {}).get(line) != side}
     drawn = replace(source, **drawing["drawn"])
     inside = {line: side for line, side in (source.inside | drawn.inside).items() if line in drawn.lines}
+    rotate, crop = drawing.get("rotate", source.rotate), tuple(drawing.get("crop", source.crop))
+    if (rotate, crop) != (source.rotate, source.crop):
+        from agent.config.reframed_shapes import reframed  # noqa: PLC0415 - few sites need it
+
+        drawn = replace(drawn, **reframed(_geometry(drawn) | {"inside": inside}, rotate, crop, source))
+        # The inside of a line that is now out of the picture stays, so that a finding names that line.
+        inside = dict.fromkeys(drawing["drawn"]["lines"], "right") | inside | drawn.inside
     return replace(drawn, inside=inside | edited)
 
 
@@ -70,7 +77,12 @@ class DrawnShapes:
     def save(self, sources: Mapping[str, SourcePart], name: str, shapes: Mapping[str, Any]) -> None:
         """Store a drawing for one of ``sources`` durably, or raise ``UsageError`` or ``StoreFault``."""
         drawn = checked_shapes({"inside": self.applied(sources)[name].inside, **shapes})
-        drawing = {"over": _geometry(sources[name]), "over_inside": sources[name].inside, "drawn": drawn}
+        drawing: dict[str, Any] = {
+            "over": _geometry(sources[name]),
+            "over_inside": sources[name].inside,
+            "drawn": drawn,
+        }
+        drawing |= {"rotate": sources[name].rotate, "crop": sources[name].crop}
         drawings = self._valid(sources) | {name: drawing}
         with as_store_fault("the lines and zones cannot be stored"):
             keep_beside_keys(self._folder, FILE_NAME, json.dumps(drawings).encode())
