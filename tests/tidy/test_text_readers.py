@@ -58,6 +58,8 @@ MACHINES = {
     "cli/doctor/gpu/check.py": {"_report"},
     "cli/jobs/model_use.py": {"names_in"},
     "workers/streams/known_devices.py": {"KnownDevices.__init__"},
+    "workers/streams/sources/file_probe.py": {"probe_video"},
+    "config/admitted_sites.py": {"admits"},
     "config/drawn_shapes.py": {"DrawnShapes.__init__"},
     "workers/learning/collector.py": {"Collector.input_of"},
     "workers/learning/labelled_data.py": {"_write_lines", "_write_pictures"},

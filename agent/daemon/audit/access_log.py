@@ -12,7 +12,8 @@ import orjson
 
 from agent.audit.hash_chain import Decision
 from agent.audit.sample_access import Action, access_decision
-from agent.config.sections.people import RemoteAccessPart, is_listed
+from agent.config.sections.people import is_listed
+from agent.config.settings import SiteSettings
 from agent.daemon.api.json_bodies import Json
 from agent.daemon.api.requester import REMOTE_REQUESTER, Requester
 from agent.daemon.core.site_names import name_of
@@ -70,13 +71,17 @@ class AccessLog:
             raise UsageError(f"this is too large to send to {site:.80}", why=why, mend="use fewer boxes or corners")
         return await questions.ask(site, question, encoded, person=self._title(requester)[:PERSON_CHARS_MAX])
 
-    def admit(self, consent: RemoteAccessPart, key: Literal["sources", "datasets"], name: str | None) -> Requester:
+    def admit(self, settings: SiteSettings, key: Literal["sources", "datasets"], name: str | None) -> Requester:
         """Return for whom another site asks, or raise ``Refused`` without consent. ``name`` None: only for a list."""
-        requester = REMOTE_REQUESTER.get()
+        from agent.config.admitted_sites import admits  # noqa: PLC0415 - few sites are asked
+
+        consent, requester = settings.remote_access, REMOTE_REQUESTER.get()
         if requester is None or requester.site is None:
             raise Refused("this question must name a person", mend="use the views of the web UI")
         site = name_of(self._site, requester.site)
-        if site not in consent.sites or not (name is None or is_listed(name, getattr(consent, key))):
+        taken = {name_of(self._site, member) for member in self._site.swim.members()}
+        is_admitted = admits(settings.identity_dir, consent.sites, requester.site.hex(), site, taken)
+        if not is_admitted or not (name is None or is_listed(name, getattr(consent, key))):
             wanted = f'sites = ["{site}"] and {key} = ["{name or "NAME":.64}"]'
             mend = f"its operator can add {wanted} to [remote_access] in its own settings, and run atoll reload"
             raise Refused("it has not consented to this", mend=mend)

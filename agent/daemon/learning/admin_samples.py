@@ -58,11 +58,11 @@ class AdminSamples:
         """Answer another site's web UI, which gets no more than a labeller does."""
         settings, status, access = self._core.settings, self._supervisor.status, self._access
         if "dataset" not in arguments:
-            requester = access.admit(settings.remote_access, "datasets", None)
+            requester = access.admit(settings, "datasets", None)
             names = [name for name in status["datasets"] if is_listed(name, settings.remote_access.datasets)]
             allowed = (name for name in names if access.may_get(requester, sample_origins(self._core, status, name)))
             return {name: self._counts_of(name) for name in allowed}
-        requester = access.admit(settings.remote_access, "datasets", name := str(arguments["dataset"]))
+        requester = access.admit(settings, "datasets", name := str(arguments["dataset"]))
         self._require_collecting(name)
         if name not in status["datasets"]:  # the origins of its samples are not known yet
             raise Busy("the data set is not open", mend="try again")

@@ -38,7 +38,7 @@ class SourceAccess:
     async def answer_site(self, arguments: Mapping[str, Any]) -> Json:
         """Act for an admin at another site."""
         name = str(arguments.get("source", ""))
-        requester = self._access.admit(self._core.settings.remote_access, "sources", name)
+        requester = self._access.admit(self._core.settings, "sources", name)
         self._access.require_within(requester, origins := [self._origin(name)])
         content = await self.act(requester, name, arguments)
         if content.get("jpeg") or content.get("events") or content.get("devices"):
