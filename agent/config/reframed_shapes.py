@@ -8,6 +8,7 @@ from agent.config.sections.streams import SourcePart
 from agent.streams.line_sides import SIDES, Points, inner_side
 
 _MIDDLE = 0.5 + 0.5j
+_ENDS, _CORNERS_MIN = 2, 3
 
 
 def reframed(shapes: Mapping[str, Any], rotate: int, crop: Sequence[float], source: SourcePart) -> dict[str, Any]:
@@ -24,10 +25,10 @@ def reframed(shapes: Mapping[str, Any], rotate: int, crop: Sequence[float], sour
         cut = {name: _within_picture([moved(*point) for point in points]) for name, points in shapes[kind].items()}
         return {name: points for name, points in cut.items() if len(points) >= points_min}
 
-    lines, sides = visible("lines", 2), {}
+    lines, sides = visible("lines", _ENDS), {}
     for name, line in lines.items():
         sides[name] = _side_name(line, inner_side(shapes["lines"][name], shapes["inside"].get(name)))
-    return {"lines": lines, "zones": visible("zones", 3), "inside": sides}
+    return {"lines": lines, "zones": visible("zones", _CORNERS_MIN), "inside": sides}
 
 
 def _side_name(line: Points, side: int) -> str:
@@ -37,7 +38,7 @@ def _side_name(line: Points, side: int) -> str:
 
 def _within_picture(points: list[complex]) -> list[list[float]]:
     """Clip a line or polygon at each edge in turn (Sutherland-Hodgman)."""
-    is_line = len(points) == 2
+    is_line = len(points) == _ENDS
     for outwards in SIDES.values():
         depth = {point: 0.5 - ((point - _MIDDLE) / outwards).real for point in points}
         kept = []

@@ -33,6 +33,17 @@ class Series(NamedTuple):
     name: str
 
 
+class Recording(NamedTuple):
+    """The content of a file in a watched folder."""
+
+    key: bytes
+    """The same for each copy."""
+    began_at: float
+    duration_s: float = 0.0
+    is_dated: bool = False
+    """Whether it is a video whose name gives its start. Other times are too unsure to show that files overlap."""
+
+
 @dataclass(slots=True)
 class Quarter:
     """The totals of one series in a quarter of an hour. Parts can be added in any order."""
@@ -84,10 +95,10 @@ class Tally:
         taken, self._unsaved = self._unsaved, defaultdict(Totals)
         return taken
 
-    def see(self, machine: "Tracks", at: float, step_s: float, *, can_count: bool) -> None:
+    def see(self, machine: "Tracks", at: float, step_s: float, *, can_count: bool, is_repeated: bool) -> None:
         """Note a frame of this Unix time, which was due at most ``step_s`` after the one before."""
         before, self._counted_at = self._counted_at, at if can_count else -math.inf
-        if not (can_count and 0 < at - before <= step_s + PAUSE_S_MAX):
+        if is_repeated or not (can_count and 0 < at - before <= step_s + PAUSE_S_MAX):
             return
         for kind, names in (("line", machine.lines), ("zone", machine.zones)):
             for name in names:

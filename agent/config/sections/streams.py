@@ -199,7 +199,7 @@ class SourcePart:
 
     time_zone: Annotated[str, LengthLimit(64), is_time_zone] = setting("", DELEGATED)
     """Time zone of devices and files whose time has none, such as `Europe/Berlin`.
-    For files, the default is the machine's."""
+    For files, the default is `maintenance.time_zone`, or else the machine's."""
 
     rows: Annotated[str, message_path] = setting("", DELEGATED)
     """Path of the list in a message that holds several readings, such as `metrics`."""

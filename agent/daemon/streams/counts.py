@@ -122,7 +122,7 @@ class Counts:
             "time_zone": self.settings.maintenance.time_zone or local(self.now, None).tzname(),
             "rows": rows,
             "withheld": withheld,
-            "notes": [*dict.fromkeys(self._notes())],
+            "notes": [*dict.fromkeys(self._notes(query))],
             "next": next((self._text(at) for at, _ in wanted), None) if groups else None,
         }
 
@@ -151,7 +151,17 @@ class Counts:
             raise UsageError("since is later than until", mend="swap them")
         return max(start, day_start(today - timedelta(KEPT_DAYS), zone)), min(end, self.now)
 
-    def _notes(self) -> Iterator[str]:
+    def _notes(self, query: _Query) -> Iterator[str]:
+        asked = {source: part for (stream, source), part in self.counting.items() if query.stream in ("", stream)}
+        if self.counting and not asked:
+            streams = ", ".join(sorted({stream for stream, _ in self.counting}))
+            yield f"no stream {query.stream:.64} counts here now, only {streams}"
+        lines = sorted({line for part in asked.values() for line in part.lines})
+        if query.sum and lines and not any(fnmatchcase(line, query.sum) for line in lines):
+            yield f"no present line matches {query.sum}; the lines are {', '.join(lines):.200}"
+        for source, part in asked.items():
+            if not (part.lines or part.zones):
+                yield f"source {source} has no line or zone, so nothing is counted there"
         yield from (f"{finding.evidence}; {finding.remedy}" for finding in self.findings())
         for (_, source), part in self.counting.items():
             for name in sorted(part.lines.keys() - part.inside.keys()):

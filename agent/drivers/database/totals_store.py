@@ -1,5 +1,6 @@
 """The totals of a site's streams, in an SQLite file. The stream worker writes it, and others read it meanwhile."""
 
+import math
 import sqlite3
 from collections import defaultdict
 from collections.abc import Callable, Iterable, Iterator, Sequence
@@ -9,8 +10,10 @@ from pathlib import Path
 from typing import Final, NamedTuple
 
 from agent.foundation.errors import StoreFault
-from agent.streams.totals import PAUSE_S_MAX, Quarter, Series, Totals
+from agent.streams.totals import PAUSE_S_MAX, Quarter, Recording, Series, Totals
 
+RECORDINGS_MAX: Final = 200_000
+"""Of one stream and source: as many as a watched folder may hold."""
 _SCHEMA: Final = """
 PRAGMA journal_mode = WAL; PRAGMA synchronous = NORMAL; PRAGMA wal_autocheckpoint = 64; PRAGMA foreign_keys = ON;
 CREATE TABLE IF NOT EXISTS series (
@@ -22,7 +25,13 @@ CREATE TABLE IF NOT EXISTS quarters (
     present_at, PRIMARY KEY (series, start)) WITHOUT ROWID;
 CREATE TABLE IF NOT EXISTS seen (
     series INTEGER REFERENCES series ON DELETE CASCADE, since, until, PRIMARY KEY (series, until)) WITHOUT ROWID;
-CREATE TABLE IF NOT EXISTS positions (stream, source, file, at, PRIMARY KEY (stream, source)) WITHOUT ROWID;
+CREATE TABLE IF NOT EXISTS recordings (stream, source, key, done_s, dated_until, UNIQUE (stream, source, key));
+CREATE INDEX IF NOT EXISTS by_date ON recordings (stream, source, dated_until);
+"""
+_FORGET_RECORDINGS: Final = """
+DELETE FROM recordings WHERE rowid IN (SELECT id FROM (
+    SELECT rowid AS id, row_number() OVER (PARTITION BY stream, source ORDER BY rowid DESC) AS age FROM recordings
+) WHERE age > ?)
 """
 _ADD: Final = """
 INSERT INTO quarters VALUES (?, ?, ?, ?, ?, ?, ?, ?) ON CONFLICT DO UPDATE SET
@@ -38,8 +47,8 @@ class Batch(NamedTuple):
 
     totals: dict[Series, Totals]
     residency: Sequence[str] = ()
-    position: tuple[str, str, int, float] | None = None
-    """The stream and source, a checksum of the file's name, and the time of its last frame that is included."""
+    position: tuple[str, str, Recording, float] | None = None
+    """The stream and source, their file, and the second of its last frame that is included."""
 
 
 class DamagedTotals(StoreFault):
@@ -68,13 +77,21 @@ class TotalsStore:
                         times = [since, until, *(at for _, *span in spans for at in span)]
                         database.execute("INSERT INTO seen VALUES (?, ?, ?)", (number, min(times), max(times)))
                 if batch.position:
-                    database.execute("INSERT OR REPLACE INTO positions VALUES (?, ?, ?, ?)", batch.position)
+                    *run, recording, done_s = batch.position
+                    row = *run, recording.key, done_s, recording.began_at + done_s if recording.is_dated else None
+                    database.execute("INSERT OR REPLACE INTO recordings VALUES (?, ?, ?, ?, ?)", row)
 
-    def position(self, stream: str, source: str) -> tuple[int, float]:
-        """Return the file and time of the last ``Batch.position``."""
+    def counted(self, stream: str, source: str, recording: Recording) -> tuple[float, list[tuple[float, float]]]:
+        """Return up to which second a recording is counted, and the spans of its seconds that others have covered."""
+        terms = {"stream": stream, "source": source, **recording._asdict()}
+        of_run = "FROM recordings WHERE stream = :stream AND source = :source"
+        others = (
+            f"SELECT dated_until - done_s - :began_at AS since, dated_until - :began_at {of_run}"
+            " AND :is_dated AND key != :key AND dated_until > :began_at AND since < :duration_s"
+        )
         with self._transaction() as database:
-            found = database.execute("SELECT file, at FROM positions WHERE (stream, source) = (?, ?)", (stream, source))
-            return found.fetchone() or (0, 0.0)
+            own = database.execute(f"SELECT done_s {of_run} AND key = :key", terms).fetchone()
+            return own[0] if own else -math.inf, database.execute(others, terms).fetchall()
 
     def residencies(self) -> dict[Series, list[tuple[str, ...]]]:
         """Return each series, with every residency that its source has had while it counted."""
@@ -98,6 +115,7 @@ class TotalsStore:
         """Keep the latest ``days`` on which anything was counted, so that a clock that is years ahead costs one day."""
         oldest = "SELECT DISTINCT start / 86400 * 86400 FROM quarters ORDER BY 1 DESC LIMIT 1 OFFSET ?"
         with self._transaction() as database:
+            database.execute(_FORGET_RECORDINGS, (RECORDINGS_MAX,))
             if start := database.execute(oldest, (days - 1,)).fetchone():
                 database.execute("DELETE FROM quarters WHERE start < ?", start)
                 database.execute("DELETE FROM seen WHERE until <= ?", start)
@@ -109,7 +127,7 @@ class TotalsStore:
         forbidden = [series for series, labels in self.residencies().items() if not all(map(is_allowed, labels))]
         with self._transaction() as database:
             database.executemany("DELETE FROM series WHERE (stream, source, kind, name) = (?, ?, ?, ?)", forbidden)
-            database.execute("DELETE FROM positions WHERE source NOT IN (SELECT source FROM series)")
+            database.execute("DELETE FROM recordings WHERE source NOT IN (SELECT source FROM series)")
             database.commit()
             database.execute("VACUUM")  # or they would stay readable in the file
 

@@ -21,6 +21,10 @@ DEVICES_BYTES_MAX: Final = 48 << 10
 """A status must fit into an event."""
 RATE_REACHED: Final = 0.8
 """With this share of its ``fps``, a stream is limited by that setting."""
+BLACK_LEVEL, BLACK_SHARE = 20, 0.97
+"""A picture is black if this share of it is no brighter. The rest may show a clock, or the words "no video"."""
+BLACK_S: Final = 15.0
+"""A camera that switches to its night mode is black for a shorter time."""
 
 
 class RunChecks:
@@ -30,6 +34,9 @@ class RunChecks:
         self._rate, self._has_lines = CountingRate(), False
         self._checked: tuple[Stream, Signature] | None = None
         self._warning, self._classes = "", SeenClasses((), 0.0)
+        self._black_since: float | None = None
+        self.is_black = False
+        """Whether a camera that should count has long shown nothing."""
 
     def require_fit(self, stream: Stream, signature: Signature) -> None:
         """Check each new version of the stream or the model; raises ``Misfit``."""
@@ -46,6 +53,12 @@ class RunChecks:
             self._has_lines = bool(machine.lines)
         elif self._rate.interval_s:
             self._rate = CountingRate()
+        should_count = isinstance(machine, Tracks) and (machine.lines or machine.zones)
+        if not (should_count and isinstance(item, Frame) and not result.detections and _is_black(item)):
+            self._black_since = None
+        elif self._black_since is None:
+            self._black_since = item.at
+        self.is_black = self._black_since is not None and item.at - self._black_since >= BLACK_S
 
     @property
     def is_too_slow(self) -> bool:
@@ -61,6 +74,9 @@ class RunChecks:
                 remedy = "heat or power has lowered its fps: see atoll status" if fps < stream.fps else "raise its fps"
             evidence = f"stream {stream.name} analyses too few frames of {source} to count what passes"
             yield StreamProblem("stream-rate", evidence, remedy)
+        if self.is_black:
+            evidence = f"the picture of {source} is black, so stream {stream.name} cannot count"
+            yield StreamProblem("stream-picture", evidence, "check the lens, the light and the cable", is_advice=True)
         if silent := [device for device, is_alive in devices.items() if not is_alive]:
             names = ", ".join(silent[:DEVICES_SHOWN])
             yield StreamProblem(
@@ -76,6 +92,10 @@ class RunChecks:
             seen = ", ".join(sorted(self._classes.names)[:CLASSES_SHOWN]) or "answers without a class"
             evidence = f"the model has given none of the classes of stream {stream.name} for {source}"
             yield StreamProblem("stream-classes", evidence, remedy, f"it has given {seen}; {remedy}", is_advice=True)
+
+
+def _is_black(frame: Frame) -> bool:
+    return bool((frame.pixels[::16, ::16] <= BLACK_LEVEL).mean() >= BLACK_SHARE)
 
 
 def status_for_receivers(

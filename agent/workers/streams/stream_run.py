@@ -52,6 +52,8 @@ RECENT_MAX: Final = 50
 def source_spec(stream: str, source: str, settings: SiteSettings) -> SourceSpec:
     """Return how a stream connects to its source. Any other change applies without a new connection."""
     part = settings.sources[source]
+    if part.url.startswith("/") and not part.time_zone:  # a shop's recorder shows the shop's time
+        part = replace(part, time_zone=settings.maintenance.time_zone or "")
     state_file = settings.streams_dir / finished_files_name(stream, source, part.url)
     return part.spec(source, settings.site.name or "", state_file=str(state_file))
 
@@ -128,7 +130,8 @@ class StreamRun:
     @property
     def can_count(self) -> bool:
         """Whether something that passes now would be counted."""
-        return self._is_alive and self._may_run.is_set() and self._problem is None and not self._checks.is_too_slow
+        is_blind = self._checks.is_too_slow or self._checks.is_black
+        return self._is_alive and self._may_run.is_set() and self._problem is None and not is_blind
 
     @property
     def _is_alive(self) -> bool:
@@ -259,7 +262,8 @@ class StreamRun:
                 about["file"], self._machine.frames_min = item.file, 1
             events = self._machine.step(result, item.at, (item.pixels.shape[1], item.pixels.shape[0]))
             self._date_ended_tracks(item, events)
-            await self._add_to_totals(item, events)
+            if await self._add_to_totals(item, events):
+                about["repeated"] = True
             events = [] if item.is_repeated else events
         self._checks.add(item, result, self._machine)
         self._tune_source()
@@ -283,12 +287,13 @@ class StreamRun:
                 if event["track"] not in self._tracks_seen_at:
                     event["at"] = round(before.get(event["track"], now), 3)
 
-    async def _add_to_totals(self, frame: Frame, events: list[Event]) -> None:
+    async def _add_to_totals(self, frame: Frame, events: list[Event]) -> bool:
+        """Return whether the frame was counted already."""
         if not (self.totals and self.source and isinstance(self._machine, Tracks)):
-            return
+            return False
         was_still, self._still_before = self.source.counts.still > self._still_before, self.source.counts.still
         run, step_s = (self._stream.name, self.spec.name), 1 / self._fps + LOOK_EVERY_S * was_still
-        await self.totals.add(
+        return await self.totals.add(
             run, self._machine, frame, events, residency=self._part.residency, step_s=step_s, can_count=self.can_count
         )
 

@@ -3,6 +3,7 @@
 import asyncio
 import itertools
 import logging
+import math
 from collections import deque
 from collections.abc import Callable, Sequence
 from concurrent.futures import ThreadPoolExecutor
@@ -10,12 +11,12 @@ from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Final, TypeVar
-from zlib import crc32
 
 from agent.drivers.database.totals_store import Batch, DamagedTotals, TotalsStore
 from agent.foundation.errors import StoreFault
 from agent.streams.events import Event, Tracks
-from agent.streams.totals import KEPT_DAYS, Tally
+from agent.streams.file_times import SEAM_S
+from agent.streams.totals import KEPT_DAYS, Recording, Tally
 from agent.wire.internal.stream_messages import StreamProblem
 from agent.workers.streams.sources.source import Frame
 
@@ -32,9 +33,11 @@ _log = logging.getLogger("atoll.streams")
 @dataclass(slots=True)
 class _Counting:
     tally: Tally
-    file: int = 0
-    counted_until: float = 0.0
-    """Stored with the totals, because a kill may come before the folder has saved its own position in the file."""
+    recording: Recording | None = None
+    done_s: float = -math.inf
+    """Stored with the totals: after a kill or a restore, the folder's own list of files is behind them."""
+    covered: Sequence[tuple[float, float]] = ()
+    """The seconds of the recording that were counted in other files."""
     residency: Sequence[str] = ()
 
 
@@ -61,27 +64,42 @@ class TotalsWriter:
         residency: Sequence[str],
         step_s: float,
         can_count: bool,
-    ) -> None:
-        """Count a frame of this stream and source, which was due at most ``step_s`` after the one before."""
+    ) -> bool:
+        """Count a frame that was due at most ``step_s`` after the one before; return whether it was counted already."""
         if not (machine.lines or machine.zones):
-            return
+            return False
         if (counting := self._runs.get(run)) is None:
-            counting = _Counting(Tally(*run))
-            with suppress(StoreFault):  # the next save reports it
-                counting.file, counting.counted_until = await self._in_thread(self._store.position, *run)
-            self._runs[run] = counting
-        recording = frame.file and f"{frame.file} {frame.file_began_at}"
-        file, at = crc32(recording.encode(errors="replace")), frame.happened_at
-        is_repeated = at <= counting.counted_until + _ROUNDING_S if file == counting.file != 0 else frame.is_repeated
-        # A video is read much faster than it plays, and a kill must not cost it more seen time than a camera.
-        is_due = file and at // SAVE_EVERY_S != counting.counted_until // SAVE_EVERY_S
-        if not is_repeated:
-            counting.file, counting.counted_until = file, at
+            counting = self._runs[run] = _Counting(Tally(*run))
+        if frame.recording != counting.recording:
+            await self._begin(run, frame.recording)
+        at, is_repeated, is_due = frame.happened_at, False, False
+        if frame.recording:
+            second = at - frame.recording.began_at
+            is_repeated = second <= counting.done_s + _ROUNDING_S if counting.done_s >= 0 else frame.is_repeated
+            is_repeated |= any(since <= second <= until + _ROUNDING_S for since, until in counting.covered)
+            if not is_repeated:
+                # A video is read much faster than it plays, and a kill must not cost it more seen time than a camera.
+                is_due = second // SAVE_EVERY_S != max(counting.done_s, 0) // SAVE_EVERY_S
+                counting.done_s = second
         counting.residency = residency
-        counting.tally.see(machine, at, step_s, can_count=can_count)
+        counting.tally.see(machine, at, step_s, can_count=can_count, is_repeated=is_repeated)
         counting.tally.count(machine, () if frame.is_repeated else events, at, is_repeated=is_repeated)
         if not is_repeated and (is_due or any("line" in event or "zone" in event for event in events)):
             await self.save(run)
+        return is_repeated
+
+    async def _begin(self, run: tuple[str, str], recording: Recording | None) -> None:
+        await self.save(run)
+        counting, done_s, covered = self._runs[run], -math.inf, []
+        if recording:
+            with suppress(StoreFault):  # the next save reports it
+                done_s, spans = await self._in_thread(self._store.counted, *run, recording)
+                # Consecutive videos seem to overlap a little, because their names are not exact.
+                seam_s = min(SEAM_S, recording.duration_s / 2)
+                covered = [
+                    (since, until) for since, until in spans if min(until, recording.duration_s - since) > seam_s
+                ]
+        counting.recording, counting.done_s, counting.covered = recording, done_s, covered
 
     async def run(self) -> None:
         """Save until cancelled, and then once more."""
@@ -102,7 +120,7 @@ class TotalsWriter:
         for run in runs:
             counting = self._runs[run]
             if totals := counting.tally.take():
-                position = (*run, counting.file, counting.counted_until) if counting.file else None
+                position = (*run, counting.recording, counting.done_s) if counting.recording else None
                 batches.append(Batch(totals, counting.residency, position))
         if batches or self._unsaved:
             await self._in_thread(self._write, batches)

@@ -10,7 +10,9 @@ import numpy as np
 import pytest
 from PIL import Image
 
+from agent.config.sections.maintenance import MaintenancePart
 from agent.config.sections.streams import SourcePart
+from agent.config.settings import SiteSettings
 from agent.drivers.processes.gateway_client import Answer
 from agent.serving.datatypes import DATATYPES
 from agent.serving.model_signature import FREE, Signature, TensorSpec
@@ -18,6 +20,7 @@ from agent.streams.answers import Detection, Result
 from agent.wire.documents.stream import Stream
 from agent.workers.streams import stream_run
 from agent.workers.streams.sources import folder
+from agent.workers.streams.totals_writer import TotalsWriter
 from tests.unit.virtual_time import until
 
 pytestmark = pytest.mark.process
@@ -131,6 +134,32 @@ async def test_late_clips_of_one_name_keep_their_times_and_their_own_tracks(shop
         await shop.finished(path)
     assert shop.seconds("crossed") == pytest.approx([12], abs=0.5)
     assert max(shop.seconds("left")) == pytest.approx(3602, abs=0.5)
+
+
+async def test_clips_that_were_uploaded_out_of_order_count_once_also_without_the_list_of_finished_files(shop):
+    last = film(shop.uploads / "20240501T120003Z.mp4", WALK[13:])
+    film(shop.uploads / "20240501T120000Z.mp4", WALK[:13])  # ends on the line
+    for _ in range(2):
+        async with shop.running() as run:
+            run.totals = TotalsWriter(shop.home / "totals.db")
+            saving = asyncio.create_task(run.totals.run())
+            await shop.finished(last)
+        saving.cancel()
+        await asyncio.wait([saving])
+        (shop.home / "state").unlink()
+    assert [event.get("repeated") for event in shop.events if "line" in event] == [None, True]
+
+
+async def test_standing_still_from_one_clip_to_the_next_does_not_shorten_the_stay(shop):
+    film(shop.uploads / "20240501T120000Z.mp4", [20] * 28)
+    async with shop.running():
+        await shop.finished(film(shop.uploads / "20240501T120006Z.mp4", [20] * 3 + [-99] * 60))
+    assert [event["seconds"] for event in shop.events if event["event"] == "left"] == pytest.approx([6], abs=0.5)
+
+
+def test_the_time_in_a_name_is_that_of_the_site():
+    settings = SiteSettings(sources={"door": SourcePart("/clips")}, maintenance=MaintenancePart(time_zone="Asia/Tokyo"))
+    assert folder._File(0, b"20240501-210000.mp4", 1).stated_at(stream_run.source_spec("s", "door", settings)) == NOON
 
 
 async def test_files_wait_while_a_new_version_lacks_the_class(shop, monkeypatch):

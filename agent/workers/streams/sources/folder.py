@@ -16,7 +16,8 @@ from typing import Any, Final, NamedTuple
 
 from agent.drivers.system.clock import monotonic_s, wall_s
 from agent.streams.file_times import SEAM_S, recorded_at
-from agent.streams.source_spec import Fault, SourceError
+from agent.streams.source_spec import Fault, SourceError, SourceSpec
+from agent.streams.totals import Recording
 from agent.workers.streams.sources import faults
 from agent.workers.streams.sources.children import HANG_S, PICTURES, Decoder, started_decoder
 from agent.workers.streams.sources.messages import FileFacts, ProbeFile
@@ -49,6 +50,11 @@ class _File(NamedTuple):
     def mark(self) -> tuple[int, int, bytes]:
         """What stays when it is moved. A time in whole seconds is too coarse to tell files apart without the name."""
         return self.changed_ns, self.size, b"" if self.changed_ns % 10**9 else self.name.rpartition(b"/")[2]
+
+    def stated_at(self, spec: SourceSpec, metadata: str = "") -> float | None:
+        """Return the start that its name or this metadata gives."""
+        name, zone = self.name.decode(errors="replace"), spec.mapping.get("time_zone", "")
+        return recorded_at(spec.file_time, name, metadata, zone, wall_s())
 
 
 class _Finished:
@@ -83,7 +89,7 @@ class _Finished:
             query = "INSERT OR REPLACE INTO progress VALUES (?, ?, ?, ?, ?, ?, ?)"
             self._execute(query, [(file.name, inode, *progress)])
 
-    def others_in(self, folder: Path) -> tuple[list[_File], Fault | None]:
+    def others_in(self, folder: Path, spec: SourceSpec) -> tuple[list[_File], Fault | None]:
         """Return the folder's unfinished files, oldest first, and why there may be more."""
         (files, fault), now = _listing(folder), monotonic_s()
         self.seen_at.update((one, now) for one in files if one in self.seen_at)
@@ -97,7 +103,9 @@ class _Finished:
             self._execute("DELETE FROM progress WHERE name = ?", [(name,) for name in names])
             for one in gone:
                 del self.seen_at[one]
-        return sorted(one for one in files if one not in self.seen_at), fault
+        # Uploads end in any order, and tracks go on only from one recording to the next.
+        others = (file for file in files if file not in self.seen_at)
+        return sorted(others, key=lambda file: (file.stated_at(spec) or file.changed_ns / 1e9, file)), fault
 
     def _execute(self, statement: str, rows: list[tuple[object, ...]]) -> list[Any]:
         with contextlib.closing(sqlite3.connect(self._path)) as database, database:
@@ -114,7 +122,7 @@ async def read_folder(source: Source, folder: Path) -> None:
         async with started_decoder(source) as decoder:
             while True:
                 began_at = monotonic_s()
-                (files, fault), now = await asyncio.to_thread(finished.others_in, folder), monotonic_s()
+                (files, fault), now = await asyncio.to_thread(finished.others_in, folder, source.spec), monotonic_s()
                 found_at = {one: found_at.get(one, now) for one in files}
                 for file, at in found_at.items():
                     if now - at > (VIDEO_SETTLE_S if _suffix(file.name) in VIDEOS else 0):
@@ -169,14 +177,16 @@ async def _play(source: Source, decoder: Decoder, finished: _Finished, file: _Fi
         raise SourceError(faults.crashed("decoder", "hangs")) from None
     os.lseek(descriptor, 0, os.SEEK_SET)
     progress = await asyncio.to_thread(finished.progress, file, inode, descriptor)
-    spec, now = source.spec, wall_s()
-    stated = recorded_at(spec.file_time, name, facts.recorded, spec.mapping.get("time_zone", ""), now)
-    began_at = stated or min(file.changed_ns / 1e9, now) - facts.duration_s
+    stated = file.stated_at(source.spec, facts.recorded)
+    began_at = stated or min(file.changed_ns / 1e9, wall_s()) - facts.duration_s
     # A video that is uploaded faster than it plays began earlier than its first part suggested.
     if not progress.began_at or began_at < progress.began_at - SEAM_S:
         progress = progress._replace(began_at=began_at)
     save = None if is_picture else partial(finished.save, file, inode)
-    source.playback = playback = Playback(progress, facts.duration_s, source.newest, save)
+    key = progress.key(with_time=is_picture or stated is not None)
+    is_dated = not is_picture and file.stated_at(source.spec) == progress.began_at
+    recording = Recording(key, progress.began_at, facts.duration_s, is_dated)
+    source.playback = playback = Playback(progress, recording, source.newest, save)
     try:
         return await decoder.play(descriptor, name, is_in_folder=True)
     finally:

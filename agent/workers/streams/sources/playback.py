@@ -10,6 +10,7 @@ from typing import Final, NamedTuple
 
 from agent.drivers.system.clock import monotonic_s
 from agent.streams.file_times import pause_s
+from agent.streams.totals import Recording
 from agent.workers.streams.sources.source import Frame
 
 SAMPLE_BYTES: Final = 64 << 10
@@ -38,6 +39,11 @@ class Progress(NamedTuple):
         sample = os.pread(descriptor, SAMPLE_BYTES, start).rstrip(b"\0")
         return cls(start, len(sample), hashlib.sha256(sample).digest())
 
+    def key(self, *, with_time: bool) -> bytes:
+        """Return what identifies the recording in any file."""
+        began_at = self.began_at if with_time or not self.sample_bytes else None
+        return hashlib.sha256(repr((self.sample_start, self.digest, began_at)).encode()).digest()[:8]
+
     def describes(self, descriptor: int) -> bool:
         """Whether the file is still this recording. This blocks."""
         sample = os.pread(descriptor, self.sample_bytes, self.sample_start)
@@ -48,9 +54,10 @@ class Playback:
     """One reading of one file; ``previous`` is the source's last frame, and ``save`` blocks."""
 
     def __init__(
-        self, progress: Progress, duration_s: float, previous: Frame | None, save: Callable[[Progress], None] | None
+        self, progress: Progress, recording: Recording, previous: Frame | None, save: Callable[[Progress], None] | None
     ) -> None:
         self._progress = self._saved = progress
+        self._recording, duration_s = recording, recording.duration_s
         self._save, self._saved_at, self._counted_s = save, monotonic_s(), progress.done_s
         has_tracks = previous and abs(previous.happened_at - progress.began_at - progress.done_s) < _ROUNDING_S
         self._skipped_s = progress.done_s - (0.0 if has_tracks else REPEATED_S)
@@ -58,14 +65,18 @@ class Playback:
         self.start_at = -first_s
         """The file's start on the clock of the tracks."""
         if previous:
-            self.start_at += previous.at + pause_s(previous.happened_at, progress.began_at + first_s, duration_s)
+            ended_at = previous.happened_at
+            if previous.recording and not has_tracks:  # the motion gate may have held back its last frames
+                ended_at = max(ended_at, previous.recording.began_at + previous.recording.duration_s)
+            between_s = pause_s(ended_at, progress.began_at + first_s, duration_s)
+            self.start_at += previous.at + (ended_at - previous.happened_at) + between_s
 
     def place(self, frame: Frame) -> Frame | None:
         """Return the frame with its time of recording; None if it is not needed again."""
         if (second := frame.at - self.start_at) <= self._skipped_s + _ROUNDING_S:
             return None
         began_at, is_repeated = self._progress.began_at, second <= self._counted_s + _ROUNDING_S
-        return replace(frame, happened_at=began_at + second, is_repeated=is_repeated, file_began_at=began_at)
+        return replace(frame, happened_at=began_at + second, is_repeated=is_repeated, recording=self._recording)
 
     async def analysed(self, frame: Frame, *, has_events: bool) -> None:
         """Note that the frame's events are stored."""

@@ -15,6 +15,7 @@ from agent.drivers.system.clock import monotonic_s, wall_s
 from agent.streams.liveness import Devices
 from agent.streams.picture_size import Fit
 from agent.streams.source_spec import Fault, SourceError, SourceSpec
+from agent.streams.totals import Recording
 
 QUEUE_ITEMS_MAX, QUEUE_BYTES_MAX = 10_000, 8 << 20
 """Readings that wait for a slow model, and their size as JSON. Beyond either, the oldest are skipped."""
@@ -38,8 +39,7 @@ class Frame:
     """Unix time of the recording. ``Source.put`` replaces 0 with the arrival."""
     is_repeated: bool = False
     """It was analysed before its file grew or the site restarted. It restores the tracks, and must not count again."""
-    file_began_at: float = 0.0
-    """Tells apart recordings that have the same name."""
+    recording: Recording | None = None
     fitted: NDArray[np.uint8] | None = None
     """A copy that is stretched as ``Source.fit`` says, if ``pixels`` has another size."""
 

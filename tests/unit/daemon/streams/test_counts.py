@@ -16,7 +16,7 @@ from agent.drivers.database.totals_store import Batch, TotalsStore
 from agent.foundation.errors import UsageError
 from agent.streams.answers import Detection, Result
 from agent.streams.events import Tracks
-from agent.streams.totals import Quarter, Series, Totals
+from agent.streams.totals import Quarter, Recording, Series, Totals
 from agent.training.origin_policy import ANYONE, OPERATOR
 from agent.workers.streams.sources.source import Frame
 from agent.workers.streams.totals_writer import TotalsWriter
@@ -56,11 +56,12 @@ class Shop:
         self.writer, machine = TotalsWriter(self.path), Tracks(lines=PART.lines, zones=PART.zones)
 
         async def play(places, start_s=0, file="", step_s=0.2, *, can_count=True):
+            recording = Recording(file.encode(), MIDNIGHT + start_s, len(places) * step_s, "dated" in file)
             for number, x in enumerate(places):
                 at = start_s + number * step_s
                 found = (Detection("person", 0.9, (x - 20, 200, x + 20, 300)),) if x else ()
                 events = machine.step(Result(found), at, (1000, 500))
-                frame = Frame(None, at, at, file=file, happened_at=MIDNIGHT + at)
+                frame = Frame(None, at, at, recording=recording if file else None, happened_at=MIDNIGHT + at)
                 await self.writer.add(RUN, machine, frame, events, residency=(), step_s=step_s, can_count=can_count)
 
         saving = asyncio.create_task(self.writer.run())
@@ -156,6 +157,26 @@ async def test_a_file_that_is_read_again_counts_once(shop):
             await play((WALK * 2)[:frames], file="clip.mp4")
     assert await shop.column("in") == await shop.column("in", name="till") == [2]
     assert await shop.column("spent_s", name="till") == [3.2]
+
+
+@pytest.mark.parametrize(
+    ("file", "start_s", "visitors"),
+    [("a", 500, 4), ("dated b", 100, 4), ("dated c", 107.2, 5), ("dated c", 92.8, 5), ("dated c", 112, 6), ("c", 0, 6)],
+    ids=["a later copy", "read again", "overlaps the end", "overlaps the start", "inexact name", "uploaded together"],
+)
+async def test_what_two_files_show_counts_once(shop, file, start_s, visitors):
+    async with shop.worker() as play:
+        await play(WALK * 2, 0, "a")
+        await play(WALK * 2, 100, "dated b")
+    async with shop.worker() as play:
+        await play(WALK * 2, start_s, file)
+    assert await shop.column("in") == [visitors]
+
+
+async def test_a_misspelt_name_and_a_camera_without_lines_are_pointed_out(shop):
+    assert "only visitors" in (await shop.ask({"stream": "visitor"}))["notes"][0]
+    assert "the lines are front" in (await shop.ask({"sum": "frnt"}))["notes"][0]
+    assert "no line or zone" in (await shop.ask(part=SourcePart()))["notes"][0]
 
 
 async def test_a_restart_is_a_gap_and_does_not_count_those_in_a_zone_again(shop):

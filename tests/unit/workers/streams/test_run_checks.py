@@ -13,7 +13,7 @@ from agent.workers.streams.sources.source import Frame
 def remedies(fps, allowed_fps, *, has_motion=True):
     checks, machine = RunChecks(), event_machine("tracks", lines={"door": [[0.5, 0], [0.5, 1]]})
     for at in range(0, 20, 4):
-        checks.add(Frame(np.zeros((1, 1, 3), np.uint8), at, at, has_motion), Result(()), machine)
+        checks.add(Frame(np.full((1, 1, 3), 80, np.uint8), at, at, has_motion), Result(()), machine)
     stream = Stream("stream", "s", "door", "m", fps)
     return [problem.remedy for problem in checks.problems(stream, "door", allowed_fps, {})]
 
@@ -27,6 +27,17 @@ def test_a_low_rate_is_reported_with_its_cause_even_if_nobody_is_seen(fps, allow
 
 def test_the_rare_frames_of_a_still_scene_are_no_problem():
     assert remedies(5, 5, has_motion=False) == []
+
+
+def test_a_picture_that_stays_black_but_for_its_clock_is_reported_until_it_is_back():
+    checks, machine = RunChecks(), event_machine("tracks", lines={"door": [[0.5, 0], [0.5, 1]]})
+    codes = []
+    for at, level in ((0, 5), (10, 5), (20, 5), (30, 40)):
+        pixels = np.full((360, 640, 3), level, np.uint8)
+        pixels[10:24, :200] = 255
+        checks.add(Frame(pixels, at, at, has_motion=False), Result(()), machine)
+        codes.append([problem.code for problem in checks.problems(Stream("stream", "s", "door", "m"), "door", 5, {})])
+    assert codes == [[], [], ["stream-picture"], []]
 
 
 def test_only_the_operator_reads_the_name_of_a_silent_device():
