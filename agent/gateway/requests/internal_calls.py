@@ -146,7 +146,10 @@ class InternalCallServer:
         async def attempt(asked: InferenceRequest) -> InferenceResponse:
             asked.is_default = False  # the reply names the version, so it must not change unnoticed
             if call.route == "metadata":
-                signature = await self._metadata.tensors(asked.routing, asked.id)
+                # A cached signature would hide from an idle stream that no site may answer it.
+                is_unserved = call.caller.source and not self._metadata.is_ready(asked.routing)
+                read = self._metadata.signature if is_unserved else self._metadata.tensors
+                signature = await read(asked.routing, asked.id)
                 return InferenceResponse(OK, signature.metadata(), None, "")
             return await (self._ask(asked, call.content_type) if call.route == "ask" else self._inference.answer(asked))
 
