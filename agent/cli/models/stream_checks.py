@@ -1,7 +1,6 @@
 """Checks streams against their models before either is published. Sites repeat this for each version that they use."""
 
 import json
-import subprocess
 import sys
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
@@ -11,7 +10,8 @@ from functools import cache
 from agent.cli.shared.catalog_document_submission import unpack_body
 from agent.cli.shared.client import AdminClient, Json
 from agent.cli.shared.output import clean
-from agent.drivers.system.python_command import module_command, without_python_settings
+from agent.drivers.system.python_command import module_command
+from agent.drivers.system.short_process import run_process
 from agent.foundation.errors import NotFound, UsageError
 from agent.wire.catalog_documents import Body, Deployment
 from agent.wire.documents.stream import Stream
@@ -55,14 +55,11 @@ def _misfits(cases: Sequence[tuple[Stream, str, bool]]) -> Iterator[UsageError]:
     if not cases:
         return
     order = json.dumps([(asdict(stream), *rest) for stream, *rest in cases]).encode()
-    try:
-        output = subprocess.check_output(
-            module_command(CHECKER), input=order, env=without_python_settings(), timeout=CHECK_S_MAX
-        )
-    except (OSError, subprocess.SubprocessError):
-        _note("this machine could not check the streams; the sites do, see `atoll stream list --fleet`")
+    checked = run_process(module_command(CHECKER), CHECK_S_MAX, stdin=order)
+    if checked.failure:
+        _note(f"the streams were not checked here ({checked.failure}); see `atoll stream list --fleet`")
         return
-    for (stream, *_), verdict in zip(cases, json.loads(output), strict=True):
+    for (stream, *_), verdict in zip(cases, json.loads(checked.output), strict=True):
         if why := verdict.get("why"):
             yield UsageError(f"stream {stream.name} does not fit its model", why=clean(why), mend=verdict["mend"])
         elif verdict["warning"]:
