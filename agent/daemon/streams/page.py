@@ -95,10 +95,10 @@ class PageStreams:
             PageRoute("viewer", web.get("/1/streams/totals", itemized(partial(self._list, "totals", self._totals)))),
             PageRoute("viewer", web.get("/1/streams/latest", itemized(partial(self._list, "latest", self._latest)))),
             PageRoute("admin", web.get("/1/sources/{name}/shapes", self._show_shapes)),
-            *(
-                PageRoute("admin", web.post(f"/1/sources/{{name}}/{action}", partial(self._act, action)))
-                for action in ("shapes", "frame", "events", "snapshot")
-            ),
+            PageRoute("admin", web.post("/1/sources/{name}/shapes", partial(self._act, "shapes"))),
+            PageRoute("admin", web.post("/1/sources/{name}/frame", partial(self._act, "frame"))),
+            PageRoute("admin", web.post("/1/sources/{name}/events", partial(self._act, "events"))),
+            PageRoute("admin", web.post("/1/sources/{name}/snapshot", partial(self._act, "snapshot"))),
         ]
 
     def questions(self) -> dict[str, Question]:
