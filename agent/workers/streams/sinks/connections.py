@@ -29,7 +29,7 @@ from agent.drivers.system.clock import monotonic_s
 from agent.foundation.errors import AtollError, Busy, ConfigError, Refused
 from agent.foundation.text_file_encoding import decode_text, first_line
 from agent.streams.sink_addresses import PLACEHOLDER, sink_url, topic_of
-from agent.workers.streams.sinks.mqtt_status import DEFAULT_TOPIC, Statuses, StatusTopics
+from agent.workers.streams.sinks.mqtt_status import DEFAULT_TOPIC, LEFT_OVER_MAX, Statuses, StatusTopics
 
 SECRET_BYTES_MAX: Final = 8192
 """More than servers accept in a header."""
@@ -97,7 +97,11 @@ class MqttSink:
 
     def send(self, bodies: Sequence[bytes]) -> None:
         """Return when the broker has all events; without any, keep the connection alive."""
-        self._session.poll(0)
+        for _ in range(LEFT_OVER_MAX):  # a poll reads one message, and unread ones would hold up the answer to a ping
+            before = self.status.received if self.status else 0
+            self._session.poll(0)
+            if not self.status or self.status.received == before:
+                break
         self._session.publish([(self._topic_for(body), body) for body in bodies])
 
     def _topic_for(self, body: bytes) -> str:

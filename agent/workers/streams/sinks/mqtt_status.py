@@ -39,13 +39,14 @@ class StatusTopics:
         self.topic, self._site = topic.replace("{site}", site), site
         self.will = self.topic, orjson.dumps({"site": site, "alive": False})
         self._alive = orjson.dumps({"site": site, "alive": True, "at": round(wall_s(), 3)})
-        self._is_announced = False
+        self._is_announced, self.received = False, 0
         self._sent: dict[tuple[str, str], SourceStatus] = {}
         self._left_over: set[tuple[str, str]] = set()
         """The runs whose status the broker has retained from earlier connections."""
 
     def take(self, message: MQTTMessage) -> None:
         """Notice what earlier connections have left: statuses, and a will, which comes only after their timeout."""
+        self.received += 1
         self._is_announced &= message.payload != self.will[1]
         if message.retain and len(self._left_over) < LEFT_OVER_MAX:
             with suppress(ValueError, LookupError, TypeError):

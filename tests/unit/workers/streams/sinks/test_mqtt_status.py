@@ -92,3 +92,14 @@ async def test_a_stream_that_has_ended_while_the_site_was_away_does_not_stay_ali
             async with running(tmp_path, {"shop": SinkPart(broker.url("a"))}) as delivery:
                 await delivery.announce(statuses)
                 await until(lambda statuses=statuses: alive(got) == {DOOR: bool(statuses)})
+
+
+def test_an_idle_sink_keeps_up_with_the_statuses_of_another_on_its_broker(tmp_path):
+    with Mosquitto(tmp_path) as broker:
+        idle, busy = (connect(SinkPart(broker.url("a")), None, "berlin") for _ in range(2))
+        busy.send_status({("visitors", str(number)): SourceStatus("busy", (), {}) for number in range(10)})
+        busy.send([b"{}"])  # the broker has passed the statuses on when it confirms this
+        idle.send([])
+        idle.close()
+        busy.close()
+        assert idle.status.received >= 10
