@@ -5,6 +5,8 @@ import re
 from typing import Any, Final
 
 _SCORE: Final = re.compile(r"(?i)(score|confidence|probabilit(y|ie)|likelihood|logit|(^|_)(p|proba?|conf))s?($|_)")
+_EVIDENCE: Final = re.compile(r"(?i)(^|_)(z|sigma|deviation|distance|error|residual|loss|mse|margin|risk)s?($|_)")
+"""Beside a verdict, these are scores too."""
 _VERDICT: Final = re.compile(r"(?i)(^|_)(label|class|state|status|decision|verdict|prediction|result|alarm|anomaly)s?$")
 
 
@@ -25,9 +27,11 @@ def decision_of(answer: Any, score_min: float = 0.0) -> Any:
     )
     scores = {key for key, part in answer.items() if _SCORE.search(key) and _types(part) <= {float, int, type(None)}}
     if has_verdict:
-        scores |= {key for key, part in answer.items() if _types(part) == {float}}
+        scores |= {key for key, part in answer.items() if _types(part) == {float} and _EVIDENCE.search(key)}
     elif score_min or scores == answer.keys():
         scores = set()
+    else:  # a confidence is that of another part, but a score may be the result itself
+        scores = {key for key in scores if "score" not in key.lower()}
     return {
         key: decision_of(part, score_min if len(answer) == 1 or _SCORE.search(key) else 0.0)
         for key, part in answer.items()

@@ -33,6 +33,11 @@ class Devices:
         if len(self.heard_at) > DEVICES_MAX:
             del self.heard_at[next(iter(self.heard_at))]
 
+    def expect(self, device: str, now: float) -> None:
+        """Watch a device from now on, without taking this as a sign of life."""
+        if device[:NAME_CHARS_MAX] not in self.heard_at:
+            self.heard(device, now)
+
     def alive(self, now: float) -> dict[str, bool]:
         """Return whether each device is alive."""
         ages = ((device, now - at - self._silent_after_s) for device, at in self.heard_at.items())

@@ -83,6 +83,8 @@ class _Latest:
     row: Row
     checksum: int
     size: int
+    first_at: float
+    """When the first of several equal messages arrived."""
     late_since: float = math.inf
 
 
@@ -95,6 +97,7 @@ class Outcome:
     """The devices that have sent something new."""
     skipped: int = 0
     """Readings that were repeated or overtaken, or name no device."""
+    has_shared_values: bool = False
 
 
 def wildcard_levels(pattern: str, topic: str) -> list[str] | None:
@@ -183,11 +186,19 @@ class RowMapper:
                 part.arrived_at -= wall_s - part.own_time
                 self._remember(part, checksum)
             elif part.device == _SHARED:
+                outcome.has_shared_values = True
                 self._remember(part, checksum)
             else:
                 outcome.heard.append(part.device)
                 outcome.rows += self._join(part, checksum)
         return outcome
+
+    def sender_of_broken(self, topic: str, payload: bytes) -> str | None:
+        """Return the device whose unreadable message was meant as JSON, if its topic tells."""
+        levels = wildcard_levels(self._topic, topic)
+        if levels is None or len(payload) > MESSAGE_BYTES_MAX or not payload.lstrip().startswith(b"{"):
+            return None
+        return None if (device := self._device_of(topic, levels, {})) == _UNKNOWN else device
 
     def wake_at(self) -> float:
         """Return when ``due`` has the next row."""
@@ -237,8 +248,8 @@ class RowMapper:
         known = self._latest.get(part.device) or {}
         for name in self._names(part) if part.own_time else ():
             if latest := known.get(name):
-                if checksum == latest.checksum:
-                    return True
+                if checksum == latest.checksum:  # with a clock of whole seconds, a steady value looks like a repetition
+                    return bool(part.own_time % 1) or part.arrived_at - latest.first_at >= 1
                 if part.own_time < latest.row.own_time:
                     latest.late_since = min(latest.late_since, part.arrived_at)
                     return part.arrived_at - latest.late_since < CLOCK_RESET_S
@@ -246,7 +257,9 @@ class RowMapper:
 
     def _remember(self, part: Row, checksum: int) -> None:
         if names := self._names(part):
-            latest = _Latest(part, checksum, len(orjson.dumps(part)))
+            before = (self._latest.get(part.device) or {}).get(names[0])
+            first_at = before.first_at if before and before.checksum == checksum else part.arrived_at
+            latest = _Latest(part, checksum, len(orjson.dumps(part)), first_at)
             known = (self._latest.get(part.device) or {}) | dict.fromkeys(names, latest)
             self._latest.put(part.device, known, sum({id(kept): kept.size for kept in known.values()}.values()))
 

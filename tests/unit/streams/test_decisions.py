@@ -43,3 +43,8 @@ def test_a_classifier_answers_for_each_zone(events, zones):
     for label in ("full", "empty"):
         found = machine.step(Result(label="full", zones={"left": Result(label=label)}), 0, (4, 3))
     assert ([event.get("zone") for event in found], found[-1]["class"]) == (zones, "empty")
+
+
+@pytest.mark.parametrize(("fixed", "key"), [({"state": "run"}, "setpoint"), ({"pump": "a"}, "score")])
+def test_a_number_that_is_a_result_of_its_own_changes(fixed, key):
+    assert len(changes(fixed | {key: value} for value in (4.5, 4.5, 6.0))) == 2

@@ -170,3 +170,7 @@ def test_joined_topics_get_back_in_step_after_a_lost_message(interval_s, lost):
 def test_a_row_is_early_while_its_other_topics_may_still_come():
     rows = rows_of("a", [(0, "a", 1), (70, "a", 2)], fields={"a": {}, "b": {"topic": "b"}})
     assert [row.is_early for row in rows] == [True, False]
+
+
+def test_equal_readings_count_for_one_second_of_a_clock_without_fractions():
+    assert len(rows_of("p", [(turn / 4, "p", {"bar": 4, "t": NOON}) for turn in range(12)], time="t")) == 4

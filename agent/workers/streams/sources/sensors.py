@@ -2,6 +2,7 @@
 
 import asyncio
 import math
+from contextlib import suppress
 from typing import Final
 
 import orjson
@@ -14,6 +15,8 @@ from agent.streams.source_spec import Fault
 from agent.workers.streams.sources.source import Reading, Source
 from agent.workers.streams.sources.subscription import subscribe
 
+UNUSED_MAX: Final = 2
+"""If more of the first messages give no value, the mapping is probably wrong."""
 _NOT_JSON: Final = Fault(
     "unreadable",
     "the topic's messages are not JSON, nested too deep, or larger than 64 KiB",
@@ -41,6 +44,7 @@ class _Reader:
     def __init__(self, source: Source, mapper: RowMapper) -> None:
         self._source, self._mapper = source, mapper
         self._timer: asyncio.TimerHandle | None = None
+        self._unused = 0
 
     def expect_reading(self) -> None:
         after_s = self._source.spec.silent_after_s
@@ -63,11 +67,20 @@ class _Reader:
         source.counts.damaged += outcome is None
         source.counts.skipped += outcome.skipped if outcome else 0
         source.last_message = bytes(message.payload)
+        self._unused += not (outcome and (outcome.heard or outcome.has_shared_values))
+        if outcome is None:
+            with suppress(UnicodeError):  # of the topic
+                if sender := self._mapper.sender_of_broken(message.topic, message.payload):
+                    source.devices.expect(sender, monotonic_s())
         if outcome and outcome.heard:
             self.expect_reading()
             for device in outcome.heard:
                 source.heard(device)
-        elif source.fault or source.counts.damaged == source.counts.received:
+        elif (
+            source.fault
+            or source.counts.damaged == source.counts.received
+            or UNUSED_MAX < self._unused == source.counts.received
+        ):
             source.set_fault(_NO_FIELDS if outcome else _NOT_JSON)
 
     def deliver(self, rows: list[Row]) -> None:
