@@ -111,6 +111,7 @@ def _sections(settings: SiteSettings, shapes: DrawnShapes) -> bytes:
     sections = {
         "site": table(settings.site),
         "network": table(settings.network),
+        "maintenance": {"time_zone": zone} if (zone := settings.maintenance.time_zone) else {},
         "storage": table(settings.storage),
         "sources": {name: table(part) for name, part in shapes.applied(settings.sources).items()},
         "snapshots": table(settings.snapshots),

@@ -10,16 +10,20 @@ import numpy as np
 import pytest
 from PIL import Image
 
+from agent.config.drawn_shapes import DrawnShapes
 from agent.config.sections.maintenance import MaintenancePart
 from agent.config.sections.streams import SourcePart
 from agent.config.settings import SiteSettings
+from agent.daemon.streams.supervisor import _sections
 from agent.drivers.processes.gateway_client import Answer
 from agent.serving.datatypes import DATATYPES
 from agent.serving.model_signature import FREE, Signature, TensorSpec
 from agent.streams.answers import Detection, Result
 from agent.wire.documents.stream import Stream
+from agent.wire.internal.stream_messages import StreamWorkerSettings
 from agent.workers.streams import stream_run
 from agent.workers.streams.sources import folder
+from agent.workers.streams.stream_worker import _site_settings
 from agent.workers.streams.totals_writer import TotalsWriter
 from tests.unit.virtual_time import until
 
@@ -157,8 +161,9 @@ async def test_standing_still_from_one_clip_to_the_next_does_not_shorten_the_sta
     assert [event["seconds"] for event in shop.events if event["event"] == "left"] == pytest.approx([6], abs=0.5)
 
 
-def test_the_time_in_a_name_is_that_of_the_site():
+def test_the_time_in_a_name_is_that_of_the_site(tmp_path):
     settings = SiteSettings(sources={"door": SourcePart("/clips")}, maintenance=MaintenancePart(time_zone="Asia/Tokyo"))
+    settings = _site_settings(StreamWorkerSettings("shop", _sections(settings, DrawnShapes(tmp_path)), ()))
     assert folder._File(0, b"20240501-210000.mp4", 1).stated_at(stream_run.source_spec("s", "door", settings)) == NOON
 
 
