@@ -7,7 +7,7 @@ always takes effect.
 
 import json
 import logging
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
 from dataclasses import replace
 from pathlib import Path
 from typing import Any, Final
@@ -50,8 +50,7 @@ def _drawn_on(source: SourcePart, drawing: Mapping[str, Any]) -> SourcePart:
         from agent.config.reframed_shapes import reframed  # noqa: PLC0415 - few sites need it
 
         drawn = replace(drawn, **reframed(_geometry(drawn) | {"inside": inside}, rotate, crop, source))
-        # The inside of a line that is now out of the picture stays, so that a finding names that line.
-        inside = dict.fromkeys(drawing["drawn"]["lines"], "right") | inside | drawn.inside
+        inside = drawn.inside
     return replace(drawn, inside=inside | edited)
 
 
@@ -73,6 +72,13 @@ class DrawnShapes:
         """Return the sources of the settings, with the lines and zones that are in effect."""
         drawn = {name: _drawn_on(sources[name], one) for name, one in self._valid(sources).items()}
         return {**sources, **drawn}
+
+    def cropped_away(self, sources: Mapping[str, SourcePart]) -> Iterator[str]:
+        """Describe each drawn line and zone that is no longer in the picture."""
+        for source, drawing in self._valid(sources).items():
+            for kind, visible in _geometry(_drawn_on(sources[source], drawing)).items():
+                for name in sorted(drawing["drawn"][kind].keys() - visible.keys()):
+                    yield f"source {source}: {name} was drawn outside the present crop"
 
     def save(self, sources: Mapping[str, SourcePart], name: str, shapes: Mapping[str, Any]) -> None:
         """Store a drawing for one of ``sources`` durably, or raise ``UsageError`` or ``StoreFault``."""

@@ -31,6 +31,11 @@ def recorded_at(file_time: str, name: str, metadata: str, time_zone: str, now: f
     return None
 
 
+def has_stamp(name: str) -> bool:
+    """Whether a name has the form of a time, even an impossible one."""
+    return _STAMP.search(name) is not None
+
+
 def pause_s(previous_end: float, start: float, duration_s: float) -> float:
     """Return the time that passes for tracks between two files. Their clock never goes back."""
     gap_s = start - previous_end

@@ -7,7 +7,7 @@ begins at 0 every day and never falls below 0, and the exits of a finished day a
 from bisect import bisect_right
 from collections.abc import Iterator, Sequence
 from datetime import UTC, date, datetime, time, timedelta, tzinfo
-from itertools import islice, takewhile
+from itertools import accumulate, islice, takewhile
 from typing import Any, Final, NamedTuple
 
 from agent.streams.totals import QUARTER_S, Quarter, Totals, quarter_of
@@ -110,11 +110,17 @@ def _line_levels(totals: Totals, start: int, end: int, now: float) -> Iterator[t
     exited = sum(quarter.exited for quarter in quarters.values())
     is_over, is_balanced = end <= now, abs(entered - exited) <= DRIFT_MAX * entered
     weight, occupancy = entered / exited if is_over and is_balanced and exited else 1.0, 0.0
+    # Each exit from an empty place leaves a later entry without an exit, as if somebody stayed until the day's end.
+    unmatched = max(accumulate((weight * part.exited - part.entered for part in quarters.values()), initial=0.0))
+    is_balanced &= unmatched <= DRIFT_MAX * entered
+    exits_left = exited
     for at, quarter in quarters.items():
         spent_s = occupancy * QUARTER_S + quarter.entered_s - weight * quarter.exited_s
         occupancy += quarter.entered - weight * quarter.exited
         spent_s -= occupancy * max(0.0, at + QUARTER_S - now)
-        occupancy = max(0.0, occupancy)
+        occupancy, exits_left = max(0.0, occupancy), exits_left - quarter.exited
+        if is_over and is_balanced and entered:
+            occupancy = min(occupancy, weight * exits_left * entered / (entered - unmatched))
         yield at, _Level(occupancy, max(0.0, spent_s) if is_balanced or (not is_over and entered > exited) else None)
 
 

@@ -11,7 +11,7 @@ from agent.config.sections.streams import SourcePart
 from agent.daemon.api.derived import answering
 from agent.daemon.api.json_bodies import Json, answer
 from agent.daemon.core.feature_interface import Core
-from agent.daemon.core.findings import Finding
+from agent.daemon.core.findings import Finding, for_each
 from agent.daemon.core.site_names import name_of
 from agent.drivers.system.clock import wall_s
 from agent.training.origin_policy import VIEWER
@@ -42,7 +42,9 @@ class SiteCounts:
 
     def findings(self) -> Iterable[Finding]:
         """Return the warnings about lines and zones."""
-        return self._counts().findings() if self._counting() else ()
+        lost = [*self._shapes.cropped_away(self._core.settings.sources)]
+        cropped = for_each("stream-shapes", "advice", lost, "draw it again, or widen the crop") if lost else ()
+        return [*cropped, *(self._counts().findings() if self._counting() else ())]
 
     def metrics(self) -> str:
         """Return today's totals as last read."""

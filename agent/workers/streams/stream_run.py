@@ -156,6 +156,9 @@ class StreamRun:
         if source is not None and (fault := source.fault) is not None:
             evidence = f"source {self.spec.name} fails: {fault.evidence}"
             problems.insert(0, StreamProblem("stream-source", evidence, fault.remedy))
+        if source is not None and (warning := source.file_warning):
+            evidence = f"the latest file of source {self.spec.name} {warning[0]}"
+            problems.append(StreamProblem("stream-file", evidence, warning[1], is_advice=True))
         problems += self.totals.problems((self._stream.name, self.spec.name)) if self.totals else []
         told = {problem.evidence for problem in problems}
         problems += [problem for problem in self._sensors.problems(now) if problem.evidence not in told]

@@ -161,6 +161,17 @@ async def test_standing_still_from_one_clip_to_the_next_does_not_shorten_the_sta
     assert [event["seconds"] for event in shop.events if event["event"] == "left"] == pytest.approx([6], abs=0.5)
 
 
+async def test_a_wrong_clock_and_a_truncated_clip_are_reported_until_a_good_one_arrives(shop):
+    async with shop.running() as run:
+        await shop.finished(path := film(shop.uploads / "20000101-000100.mp4", WALK[:5]))
+        assert "impossible time" in str(run.status().problems)
+        os.truncate(path, 200)
+        await shop.finished(path)
+        assert "cannot be decoded" in str(run.status().problems)
+        await shop.finished(film(shop.uploads / "good.mp4", WALK[:5]))
+        assert not run.status().problems
+
+
 def test_the_time_in_a_name_is_that_of_the_site(tmp_path):
     settings = SiteSettings(sources={"door": SourcePart("/clips")}, maintenance=MaintenancePart(time_zone="Asia/Tokyo"))
     settings = _site_settings(StreamWorkerSettings("shop", _sections(settings, DrawnShapes(tmp_path)), ()))

@@ -2,7 +2,6 @@
 
 from agent.config.drawn_shapes import DrawnShapes
 from agent.config.sections.streams import SourcePart
-from agent.streams.line_sides import shape_warnings
 
 SHAPES = {"lines": {"door": [[0.5, 0], [0.5, 1]]}, "zones": {"till": [[0, 0], [1, 0], [0, 1]]}}
 
@@ -23,6 +22,6 @@ def test_shapes_end_at_the_edge_of_a_new_crop(tmp_path):
     assert sorted(source.zones["till"]) == [[0, 0], [0, 1], [0.25, 0]]
 
 
-def test_a_line_that_is_cropped_away_is_reported(tmp_path):
-    source = drawn_on_left_half(tmp_path, crop=(0.6, 0, 1, 1))
-    assert "draw that line" in next(shape_warnings(source.lines, source.zones, source.inside, {}))
+def test_shapes_that_are_cropped_away_are_reported(tmp_path):
+    assert not drawn_on_left_half(tmp_path, crop=(crop := (0.6, 0, 1, 1))).zones
+    assert len([*DrawnShapes(tmp_path).cropped_away({"door": SourcePart(crop=crop)})]) == 2

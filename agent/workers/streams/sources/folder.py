@@ -15,7 +15,7 @@ from pathlib import Path
 from typing import Any, Final, NamedTuple
 
 from agent.drivers.system.clock import monotonic_s, wall_s
-from agent.streams.file_times import SEAM_S, recorded_at
+from agent.streams.file_times import SEAM_S, has_stamp, recorded_at
 from agent.streams.source_spec import Fault, SourceError, SourceSpec
 from agent.streams.totals import Recording
 from agent.workers.streams.sources import faults
@@ -32,6 +32,11 @@ FILES_MAX: Final = 200_000
 """Their names take about 100 MB, and a poll takes seconds."""
 FORGET_AFTER_S: Final = 86_400.0
 """How long a finished file is remembered after it has gone; a network drive looks empty while it is not mounted."""
+_UNREADABLE: Final = "cannot be decoded", "the site's log names it; check the recorder and its uploads"
+_MISDATED: Final = (
+    "has an impossible time in its name, so its last change dates it",
+    "check the camera's clock, and the source's time_zone and file_time",
+)
 _SCHEMA: Final = """
 CREATE TABLE IF NOT EXISTS finished (changed_ns, name PRIMARY KEY, size) WITHOUT ROWID;
 CREATE TABLE IF NOT EXISTS progress (name PRIMARY KEY, inode, sample_start, sample_bytes, digest, began_at, done_s);
@@ -161,6 +166,7 @@ async def _read(source: Source, decoder: Decoder, finished: _Finished, folder: P
         os.close(descriptor)
     if fault:
         source.counts.damaged += 1
+        source.file_warning = _UNREADABLE
         log.warning("source %s skips %r until it changes: %s", source.spec.name, name, fault.evidence)
     await asyncio.to_thread(finished.add, file)
     return None
@@ -178,6 +184,8 @@ async def _play(source: Source, decoder: Decoder, finished: _Finished, file: _Fi
     os.lseek(descriptor, 0, os.SEEK_SET)
     progress = await asyncio.to_thread(finished.progress, file, inode, descriptor)
     stated = file.stated_at(source.spec, facts.recorded)
+    is_misdated = stated is None and source.spec.file_time == "auto" and has_stamp(name)
+    source.file_warning = _MISDATED if is_misdated else None
     began_at = stated or min(file.changed_ns / 1e9, wall_s()) - facts.duration_s
     # A video that is uploaded faster than it plays began earlier than its first part suggested.
     if not progress.began_at or began_at < progress.began_at - SEAM_S:

@@ -104,6 +104,8 @@ class Source:
         self.fit: Fit | None = None
         """What the model needs of a frame; None for the full picture."""
         self.playback: FilePlayback | None = None
+        self.file_warning: tuple[str, str] | None = None
+        """What is wrong with the latest file of a watched folder, and the remedy."""
         self.newest: Frame | None = None
         self.last_message = b""
         """Of a sensor, as it has arrived."""

@@ -109,6 +109,11 @@ async def test_missed_exits_neither_lengthen_the_stay_nor_reach_the_next_day(sho
     assert 'name="front"} 7\n' in await shop.counts(now=now).metrics()
 
 
+async def test_an_exit_before_the_first_entry_keeps_nobody_inside_until_midnight(shop):
+    shop.add({8: (0, 1), 9: (1, 0), 32: (0, 1), 33: (100, 0), 34: (0, 99)})
+    assert await shop.column("stay_s", {"since": DAY, "until": "2026-06-02"}) == [None, pytest.approx(HOUR, abs=10)]
+
+
 async def test_a_night_shift_stays_inside_over_midnight(shop):
     shop.add({22: (8, 0), 30: (0, 8)})
     part = SourcePart(lines=PART.lines, empty_at_hour=12)
