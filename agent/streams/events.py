@@ -17,7 +17,7 @@ from agent.streams.answers import SCORE_MIN, Box, Detection, Result, scaled
 from agent.streams.decisions import decision_of
 from agent.streams.geometry import border_beyond, is_inside
 from agent.streams.line_sides import inner_side
-from agent.streams.motion_gate import LOOK_EVERY_S
+from agent.streams.source_spec import LOOK_EVERY_S
 from agent.streams.tracker import FRAMES_MIN, Track, Tracker, size_of
 from agent.streams.windows import SENSORS_MAX
 

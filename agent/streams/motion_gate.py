@@ -7,10 +7,10 @@ from typing import Final
 import numpy as np
 from numpy.typing import NDArray
 
+from agent.streams.source_spec import LOOK_EVERY_S
+
 COLUMNS, ROWS = 80, 45
 """The grid of patches. A patch averages out the sensor's noise, and a distant person still covers several."""
-LOOK_EVERY_S: Final = 10.0
-"""A still scene is analysed this often, for changes that were too slow or too small to count as motion."""
 LINGER_S: Final = 3.0
 """Frames pass for this long after a motion, so that tracks can be confirmed or ended."""
 RECHECK_S: Final = 1.0

@@ -7,6 +7,8 @@ from urllib.parse import urlsplit
 
 from agent.foundation.errors import ConfigError, UsageError
 
+LOOK_EVERY_S: Final = 10.0
+"""A still scene is analysed this often, for changes that were too slow or too small to count as motion."""
 Kind = Literal["rtsp", "http", "device", "path", "mqtt"]
 Cause = Literal["silent", "unreachable", "login", "not-found", "certificate", "unreadable", "crashed", "not-installed"]
 _KINDS: Final[dict[str, Kind]] = {"rtsp": "rtsp", "http": "http", "mqtt": "mqtt"}

@@ -10,7 +10,7 @@ from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Final, NamedTuple
 
-if TYPE_CHECKING:  # it needs numpy, and the control process reads totals
+if TYPE_CHECKING:  # the control process reads totals, and needs no tracker
     from agent.streams.events import Event, Tracks
 
 QUARTER_S: Final = 900

@@ -25,9 +25,8 @@ from agent.streams.events import Changes, Event, EventMachine, Tracks, event_mac
 from agent.streams.liveness import Devices
 from agent.streams.model_fit import Misfit
 from agent.streams.model_requests import ModelRequest, frame_request
-from agent.streams.motion_gate import LOOK_EVERY_S
 from agent.streams.picture_size import Fit
-from agent.streams.source_spec import SourceSpec, finished_files_name
+from agent.streams.source_spec import LOOK_EVERY_S, SourceSpec, finished_files_name
 from agent.streams.window_requests import window_request
 from agent.wire.documents.stream import Stream
 from agent.wire.internal.calls import Caller

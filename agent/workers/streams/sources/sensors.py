@@ -70,7 +70,7 @@ class _Reader:
         self._unused += not (outcome and (outcome.heard or outcome.has_shared_values))
         if outcome is None:
             with suppress(UnicodeError):  # of the topic
-                if sender := self._mapper.sender_of_broken(message.topic, message.payload):
+                if sender := self._mapper.sender_of_broken(message.topic, bytes(message.payload)):
                     source.devices.expect(sender, monotonic_s())
         if outcome and outcome.heard:
             self.expect_reading()
