@@ -32,6 +32,7 @@ PACKAGES = (
     "huggingface-hub",
     "iso3166",
     "jinja2",
+    "jmespath",
     "llguidance",
     "msgpack",
     "numpy",
