@@ -86,12 +86,12 @@ async def wire_models(core: Core, audit: AuditLog, connections: GatewayConnectio
             tokens.listen = settings.listen
             core.driver.spawn(inference.tell_applications())  # the gateway then checks anew
 
-    admin, rollouts = AdminModels(core.driver, core.effect_runner, inference), AdminRollouts(site, core.questions)
+    admin, rollouts = AdminModels(core.driver, core.effect_runner, inference), AdminRollouts(site)
     publishing = AdminPublishing(site, core.blobs, core.mesh, inference.workers, core.holdings)
     requests = ClusterModelRequests(site, core.questions, inference.model_requests)
     http = host_port(core.settings.listen.http_host, core.settings.listen.http_port)
     downloads = Downloads(site, core.blobs, core.questions)
-    with_routes = (inference.workers, downloads, admin, tokens, rollouts, publishing)
+    with_routes = (inference.workers, downloads, admin, tokens, publishing)
 
     async def status() -> Json:
         return {
@@ -104,7 +104,7 @@ async def wire_models(core: Core, audit: AuditLog, connections: GatewayConnectio
     return ModelsFeature(
         holdings=ModelHoldings(site, core.mesh).finders(),
         views=VIEWS,
-        routes=[route for part in with_routes for route in part.routes()],
+        routes=[*rollouts.routes(core.questions), *(route for part in with_routes for route in part.routes())],
         member_questions={
             DOWNLOADS_QUESTION: no_data(downloads.answer),
             QUESTION: figures_of(core.input_origins, requests.answer, "load"),

@@ -32,9 +32,8 @@ OUTSIDE_WAVES = {Comparison.RUNNING: "comparing", Comparison.NOT_BETTER: "declin
 class AdminRollouts:
     """Reads one site's rollouts."""
 
-    def __init__(self, site: Site, questions: SiteQuestions | None = None) -> None:
-        """With ``questions``, the route asks sites for the verdicts that they do not announce to all members."""
-        self._site, self._questions = site, questions
+    def __init__(self, site: Site) -> None:
+        self._site = site
 
     def rollouts(self, model: str) -> list[Json]:
         """Rollouts in progress or ended; an empty ``model`` matches all.
@@ -81,13 +80,13 @@ class AdminRollouts:
             "here": here | _counts(NO_COUNTS if part is None else part.counts),
         }
 
-    def routes(self) -> list[web.RouteDef]:
-        """Routes of the admin API, for ``AdminServer.start``."""
+    def routes(self, questions: SiteQuestions | None = None) -> list[web.RouteDef]:
+        """Routes of the admin API. With ``questions``, they ask for the verdicts that sites do not announce."""
 
         async def show(request: web.Request) -> web.Response:
             rows = self.rollouts(request.query.get("model", ""))
-            if self._questions is not None:
-                await add_verdicts(rows, self._questions)
+            if questions is not None:
+                await add_verdicts(rows, questions)
             return answer({"rollouts": rows})
 
         return [PageRoute("viewer", web.get("/1/rollouts", open_to_members(show)))]
@@ -98,7 +97,8 @@ async def add_verdicts(rollouts: list[Json], questions: SiteQuestions) -> None:
     withheld: dict[str, dict[str, Json]] = {}
     for rollout in rollouts:
         for site in (site for wave in rollout["waves"] for site in wave if site["stage"] == "withheld"):
-            withheld.setdefault(site["name"], {})[f"{rollout['model']}:{rollout['version']}"] = site
+            if site["presence"] != "dead":
+                withheld.setdefault(site["name"], {})[f"{rollout['model']}:{rollout['version']}"] = site
 
     async def heard(name: str, stages: Json | AtollError) -> None:
         for version, site in withheld[name].items():
