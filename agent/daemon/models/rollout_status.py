@@ -97,7 +97,7 @@ async def add_verdicts(rollouts: list[Json], questions: SiteQuestions) -> None:
     withheld: dict[str, dict[str, Json]] = {}
     for rollout in rollouts:
         for site in (site for wave in rollout["waves"] for site in wave if site["stage"] == "withheld"):
-            if site["presence"] != "dead":
+            if site["presence"] != "away":
                 withheld.setdefault(site["name"], {})[f"{rollout['model']}:{rollout['version']}"] = site
 
     async def heard(name: str, stages: Json | AtollError) -> None:

@@ -5,7 +5,7 @@ from types import SimpleNamespace
 from typing import Any, cast
 
 from agent.catalog.rollout import RolloutPeer, RolloutState, SiteRollout, in_order, rollout_id
-from agent.daemon.models.rollout_status import AdminRollouts
+from agent.daemon.models.rollout_status import AdminRollouts, add_verdicts
 from agent.foundation.ids import SiteId
 from agent.site.site import Site
 from agent.wire.catalog_documents import Deployment, Rollout
@@ -108,3 +108,13 @@ def test_the_metric_names_the_stage() -> None:
         'atoll_rollout_stage{model="m",version="2",stage="passed"} 1'
         in admin(Stage.PASSED, None).metrics().splitlines()
     )
+
+
+async def test_withheld_verdicts_are_asked_of_the_sites_that_are_there():
+    async def ask(name, *_):
+        return {"m:2": None if name == "bound" else "declined"}
+
+    presences = {"paris": "alive", "bound": "alive", "off": "away"}
+    wave = [{"name": name, "presence": presence, "stage": "withheld"} for name, presence in presences.items()]
+    await add_verdicts([{"model": "m", "version": "2", "waves": [wave]}], SimpleNamespace(ask=ask))
+    assert [site["stage"] for site in wave] == ["declined", "withheld", "withheld"]
