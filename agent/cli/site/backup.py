@@ -54,6 +54,7 @@ def back_up(args: argparse.Namespace) -> int:
         "name": keys.identity.claims.name,
         "cluster": keys.cluster.hex(),
         "samples": samples,
+        "has_totals": found.totals_path.exists(),
     }
     # The file gets its name last: the database's files are checked when ``stack`` is left.
     with _new_file(args.file) as file, ExitStack() as stack:

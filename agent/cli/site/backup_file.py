@@ -28,8 +28,8 @@ from agent.foundation.errors import Corruption, Refused
 from agent.foundation.text_file_encoding import decode_text
 
 FORMAT = 1
-FORMAT_WITH_SAMPLES = 2
-"""Earlier releases refuse it, and still restore a backup without samples."""
+FORMAT_WITH_DATA = 2
+"""With samples, or totals of streams. Earlier releases refuse it as newer, and still restore a backup without them."""
 ABOUT = "backup.json"
 SETTINGS = "atoll.toml"
 STATE = "state/"
@@ -60,7 +60,7 @@ class Part:
 
 def write_backup(file: BinaryIO, passphrase: str, about: dict[str, Any], parts: Iterable[tuple[str, BinaryIO]]) -> int:
     """Write a backup with ``parts`` (name in the archive, open file); return the number of its files."""
-    form = FORMAT_WITH_SAMPLES if about.get("samples") else FORMAT
+    form = FORMAT_WITH_DATA if about.get("samples") or about.get("has_totals") else FORMAT
     head = io.BytesIO(json.dumps({"format": form, **about}).encode())
     with (
         closing(EncryptedWriter(file, passphrase)) as encrypted,
@@ -121,12 +121,12 @@ def read_about(part: Part, database: int) -> dict[str, Any]:
         about: dict[str, Any] = json.loads(part.read(ABOUT_BYTES_MAX))
     match about:
         case {"format": int(form), "database": int(schema), "atoll": version} if (
-            form > FORMAT_WITH_SAMPLES or schema > database
+            form > FORMAT_WITH_DATA or schema > database
         ):
             raise Refused(
                 f"the backup was made by a newer Atoll ({version})",
                 why=f"its format is {form} and its database {schema};"
-                f" this version knows {FORMAT_WITH_SAMPLES} and {database}",
+                f" this version knows {FORMAT_WITH_DATA} and {database}",
                 mend=f"install Atoll {version} or a newer one, then restore it",
             )
         case {"format": int(), "database": int(), "atoll": _, "name": str(), "site": str(), "made_at": at} if (
