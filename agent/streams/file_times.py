@@ -18,17 +18,21 @@ _STAMP: Final = re.compile(
 )
 
 
-def recorded_at(file_time: str, name: str, metadata: str, time_zone: str, now: float) -> float | None:
-    """Return the Unix time that a file's name or metadata gives as its start, as the setting ``file_time`` allows."""
+def possible_starts(file_time: str, name: str, metadata: str, time_zone: str, now: float) -> set[float]:
+    """Return the Unix time that a file's name or metadata gives as its start, as the setting ``file_time`` allows.
+
+    There are two in the hour that the end of summer time repeats.
+    """
     names = [name.rpartition("/")[2], name] if file_time == "auto" else []
     for text in [] if file_time == "changed" else [*names, metadata]:
         if found := _STAMP.search(text):
             with suppress(ValueError):
                 stated = datetime.fromisoformat("{}-{}-{}T{}:{}:{}{}{}".format(*found.groups("")))
-                at = stated.replace(tzinfo=stated.tzinfo or (ZoneInfo(time_zone) if time_zone else None)).timestamp()
-                if EARLIEST < at < now + AHEAD_S_MAX:
-                    return at
-    return None
+                zone = stated.tzinfo or (ZoneInfo(time_zone) if time_zone else None)
+                meanings = (stated.replace(tzinfo=zone, fold=fold).timestamp() for fold in (0, 1))
+                if starts := {at for at in meanings if EARLIEST < at < now + AHEAD_S_MAX}:
+                    return starts
+    return set()
 
 
 def has_stamp(name: str) -> bool:

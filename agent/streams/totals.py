@@ -20,7 +20,7 @@ PAUSE_S_MAX: Final = 2.0
 """A track survives this long without frames, so a shorter pause is no gap."""
 HIDDEN_S_MAX: Final = 70.0
 """How long an object in a zone may be hidden in a still scene, and still spend that time there."""
-_FIRST_FRAMES: Final = 4
+FIRST_FRAMES: Final = 4
 """Whoever enters a zone within these was there before the stream began, and is not counted again after a restart."""
 
 
@@ -127,20 +127,26 @@ class Tally:
                     for quarter, spent_s in _by_quarter(before[track], at):
                         quarters[quarter].entered_s += spent_s
 
-    def _add(self, event: "Event", at: float) -> None:
+    def correct(self, event: "Event", change: int, seam_at: float) -> None:
+        """Add or take back a crossing, or a stay in a zone that a seam between two videos has cut in two."""
+        self._add(event, event["at"], change)
+        if "zone" in event:
+            self._of("zone", event["zone"]).quarters[quarter_of(seam_at)].exited += change
+
+    def _add(self, event: "Event", at: float, change: int = 1) -> None:
         kind = "line" if "line" in event else "zone"
         if kind not in event:
             return
         quarter, rest_s = self._of(kind, event[kind]).quarters[quarter_of(at)], quarter_of(at) + QUARTER_S - at
         match event.get("way", event["event"]):
             case "in":
-                quarter.entered += 1
-                quarter.entered_s += rest_s
-            case "entered" if self._frames > _FIRST_FRAMES:
-                quarter.entered += 1
+                quarter.entered += change
+                quarter.entered_s += change * rest_s
+            case "entered" if self._frames > FIRST_FRAMES:
+                quarter.entered += change
             case "out" | "left":
-                quarter.exited += 1
-                quarter.exited_s += event.get("seconds", rest_s)
+                quarter.exited += change
+                quarter.exited_s += change * event.get("seconds", rest_s)
             case _:
                 pass
 

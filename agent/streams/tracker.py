@@ -112,8 +112,13 @@ class Tracker:
                 self.tracks.append(Track(found.label, found, now, now, (found.box, now)))
         confirmed = [one for one in self.tracks if not one.id and one.hits >= FRAMES_MIN]
         for track in confirmed:
-            track.id = self._last_id = self._last_id + 1
+            track.id = self.new_id()
         return confirmed, ended
+
+    def new_id(self) -> int:
+        """Return a number that no track has had."""
+        self._last_id += 1
+        return self._last_id
 
     def _pairs(self, detections: Sequence[Detection], now: float) -> list[tuple[float, int, int]]:
         """Return the cost of each possible match, and the indices of its track and its box."""

@@ -109,6 +109,8 @@ class TotalsStore:
             totals = Totals(seen=database.execute(seen, terms).fetchall())
             rows = database.execute("SELECT * FROM quarters WHERE series = ? AND start >= ? AND start < ?", terms)
             totals.quarters.update((at, Quarter(*figures)) for _, at, *figures in rows)
+            for quarter in totals.quarters.values():  # an exit at a seam is taken back before its track has ended
+                quarter.exited = max(quarter.exited, 0)
             return totals
 
     def expire(self, days: int) -> None:

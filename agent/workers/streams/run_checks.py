@@ -4,7 +4,9 @@ from collections.abc import Collection, Iterator, Mapping
 from itertools import accumulate
 from typing import Any, Final
 
+import numpy as np
 import orjson
+from numpy.typing import NDArray
 
 from agent.drivers.system.clock import monotonic_s
 from agent.serving.model_signature import Signature
@@ -12,6 +14,7 @@ from agent.streams.answers import Result
 from agent.streams.counting_rate import BLIND_S, CountingRate
 from agent.streams.events import EventMachine, Tracks
 from agent.streams.model_fit import CLASSES_SHOWN, SeenClasses, check_fit, listed_classes
+from agent.streams.source_spec import LOOK_EVERY_S
 from agent.wire.documents.stream import Stream
 from agent.wire.internal.stream_messages import RunStatus, StreamProblem
 from agent.workers.streams.sources.source import Frame, Reading
@@ -21,10 +24,12 @@ DEVICES_BYTES_MAX: Final = 48 << 10
 """A status must fit into an event."""
 RATE_REACHED: Final = 0.8
 """With this share of its ``fps``, a stream is limited by that setting."""
-BLACK_LEVEL, BLACK_SHARE = 20, 0.97
+BLACK_LEVEL, PICTURE_SHARE = 20, 0.97
 """A picture is black if this share of it is no brighter. The rest may show a clock, or the words "no video"."""
 BLACK_S: Final = 15.0
 """A camera that switches to its night mode is black for a shorter time."""
+FROZEN_S: Final = 300.0
+"""A sensor's noise changes even a still picture with each key frame, and frugal codecs send one every few minutes."""
 
 
 class RunChecks:
@@ -35,8 +40,10 @@ class RunChecks:
         self._checked: tuple[Stream, Signature] | None = None
         self._warning, self._classes = "", SeenClasses((), 0.0)
         self._black_since: float | None = None
-        self.is_black = False
-        """Whether a camera that should count has long shown nothing."""
+        self._sample: NDArray[np.uint8] = np.empty(0, np.uint8)
+        self._objects, self._sampled_at, self._unchanged_s = 0, 0.0, 0.0
+        self.picture_fault = ""
+        """``black`` or ``frozen``, if a camera that should count has long been so."""
 
     def require_fit(self, stream: Stream, signature: Signature) -> None:
         """Check each new version of the stream or the model; raises ``Misfit``."""
@@ -54,11 +61,23 @@ class RunChecks:
         elif self._rate.interval_s:
             self._rate = CountingRate()
         should_count = isinstance(machine, Tracks) and (machine.lines or machine.zones)
-        if not (should_count and isinstance(item, Frame) and not result.detections and _is_black(item)):
+        self.picture_fault = self._picture_fault(item, result) if should_count and isinstance(item, Frame) else ""
+
+    def _picture_fault(self, frame: Frame, result: Result) -> str:
+        sample = frame.pixels[::16, ::16].copy()
+        objects = len(result.detections or ())  # a distant walker changes fewer pixels than a clock
+        if (sample.shape, objects) == (self._sample.shape, self._objects) and _nearly_all(sample == self._sample):
+            self._unchanged_s += min(frame.at - self._sampled_at, LOOK_EVERY_S)
+        else:
+            self._sample, self._objects, self._unchanged_s = sample, objects, 0.0
+        self._sampled_at = frame.at
+        if result.detections or not _nearly_all(sample <= BLACK_LEVEL):
             self._black_since = None
         elif self._black_since is None:
-            self._black_since = item.at
-        self.is_black = self._black_since is not None and item.at - self._black_since >= BLACK_S
+            self._black_since = frame.at
+        elif frame.at - self._black_since >= BLACK_S:
+            return "black"
+        return "frozen" if self._unchanged_s >= FROZEN_S else ""
 
     @property
     def is_too_slow(self) -> bool:
@@ -74,9 +93,12 @@ class RunChecks:
                 remedy = "heat or power has lowered its fps: see atoll status" if fps < stream.fps else "raise its fps"
             evidence = f"stream {stream.name} analyses too few frames of {source} to count what passes"
             yield StreamProblem("stream-rate", evidence, remedy)
-        if self.is_black:
-            evidence = f"the picture of {source} is black, so stream {stream.name} cannot count"
-            yield StreamProblem("stream-picture", evidence, "check the lens, the light and the cable", is_advice=True)
+        if self.picture_fault:
+            evidence = f"the picture of {source} is {self.picture_fault}, so stream {stream.name} cannot count"
+            remedy = (
+                "check the lens, the light and the cable" if self.picture_fault == "black" else "restart the camera"
+            )
+            yield StreamProblem("stream-picture", evidence, remedy, is_advice=True)
         if silent := [device for device, is_alive in devices.items() if not is_alive]:
             names = ", ".join(silent[:DEVICES_SHOWN])
             yield StreamProblem(
@@ -94,8 +116,8 @@ class RunChecks:
             yield StreamProblem("stream-classes", evidence, remedy, f"it has given {seen}; {remedy}", is_advice=True)
 
 
-def _is_black(frame: Frame) -> bool:
-    return bool((frame.pixels[::16, ::16] <= BLACK_LEVEL).mean() >= BLACK_SHARE)
+def _nearly_all(pixels: NDArray[np.bool_]) -> bool:
+    return bool(np.count_nonzero(pixels) >= PICTURE_SHARE * pixels.size)
 
 
 def status_for_receivers(

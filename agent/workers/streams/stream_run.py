@@ -26,6 +26,7 @@ from agent.streams.liveness import Devices
 from agent.streams.model_fit import Misfit
 from agent.streams.model_requests import ModelRequest, frame_request
 from agent.streams.picture_size import Fit
+from agent.streams.seams import Look, Seams
 from agent.streams.source_spec import LOOK_EVERY_S, SourceSpec, finished_files_name
 from agent.streams.window_requests import window_request
 from agent.wire.documents.stream import Stream
@@ -71,7 +72,7 @@ class StreamRun:
         self.totals: TotalsWriter | None = None
         self.devices = Devices(spec.silent_after_s, spec.expected_devices, monotonic_s())
         self._still_before = 0
-        self._checks = RunChecks()
+        self._checks, self._seams = RunChecks(), Seams()
         self._tracks_seen_at: dict[int, float] = {}
         self._model = StreamModel(client, stream.model, stream.answer_field)
         self._machine, self._sensors = _machine(stream, part), SensorWindows(stream, spec)
@@ -92,6 +93,8 @@ class StreamRun:
             self._machine.redraw(part.lines, part.zones, part.inside, part.stay_s_max)
         elif _event_terms(stream, part) != _event_terms(self._stream, self._part):
             self._machine = _machine(stream, part)
+        if _event_terms(stream, part) != _event_terms(self._stream, self._part):
+            self._seams = Seams()
         if any(getattr(stream, key) != getattr(self._stream, key) for key in ("window", "every", "fields")):
             self._sensors = SensorWindows(stream, self.spec)
         if (stream.model, stream.answer_field) != (self._model.name, self._model.field):
@@ -109,7 +112,7 @@ class StreamRun:
         """Run until cancelled. A pause closes a camera, because decoding heats the machine too."""
         while True:
             async with open_source(replace(self.spec, fps=self._fps, is_gated=self._stream.motion)) as source:
-                self.source, source.devices = source, self.devices
+                self.source, source.devices, source.after_file = source, self.devices, self._close_seams
                 await self._await_model()
                 while (item := await source.next()) is not None and (source.is_queued or self._may_run.is_set()):
                     await self._take(item, must_wait=source.is_queued)
@@ -129,7 +132,7 @@ class StreamRun:
     @property
     def can_count(self) -> bool:
         """Whether something that passes now would be counted."""
-        is_blind = self._checks.is_too_slow or self._checks.is_black
+        is_blind = self._checks.is_too_slow or self._checks.picture_fault
         return self._is_alive and self._may_run.is_set() and self._problem is None and not is_blind
 
     @property
@@ -262,10 +265,13 @@ class StreamRun:
         else:
             if item.file:
                 about["file"], self._machine.frames_min = item.file, 1
-            events = self._machine.step(result, item.at, (item.pixels.shape[1], item.pixels.shape[0]))
+            events = self._machine.step(result, item.at, size := (item.pixels.shape[1], item.pixels.shape[0]))
             self._date_ended_tracks(item, events)
             if await self._add_to_totals(item, events):
                 about["repeated"] = True
+            if item.recording and item.recording.duration_s and isinstance(self._machine, Tracks):
+                look = Look(item.happened_at, Result(result.detections), size, events)
+                self._seams.add(item.recording, look, item.at, is_repeated=item.is_repeated or "repeated" in about)
             events = [] if item.is_repeated else events
         self._checks.add(item, result, self._machine)
         self._tune_source()
@@ -279,6 +285,19 @@ class StreamRun:
         self._version, self._served_by, now = answer.version, answer.served_by, monotonic_s()
         self._counts.update(analysed=1, events=len(events))
         self._recent.append((now, now - item.arrived_at))
+
+    async def _close_seams(self, file: str) -> None:
+        """Count and report who was on a line between this video and a neighbour that was read out of turn."""
+        machine, stream = self._machine, self._stream
+        if not (isinstance(machine, Tracks) and (corrections := self._seams.close(machine))):
+            return
+        if self.totals:
+            await self.totals.correct((stream.name, self.spec.name), corrections)
+        about = {"source": self.spec.name, "model": stream.model.partition(":")[0], "version": self._version}
+        missed = [event for event, change, _ in corrections if change > 0 and "line" in event]
+        events = [about | event | {"file": file, "track": machine.tracker.new_id()} for event in missed]
+        await self._delivery.add(stream.name, stream.sink, events, self._part.residency)
+        self._counts.update(events=len(events))
 
     def _date_ended_tracks(self, frame: Frame, events: list[Event]) -> None:
         """Give the last events of a track the time when it was last seen: the next file may be of another day."""

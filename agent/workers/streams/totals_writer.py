@@ -16,6 +16,7 @@ from agent.drivers.database.totals_store import Batch, DamagedTotals, TotalsStor
 from agent.foundation.errors import StoreFault
 from agent.streams.events import Event, Tracks
 from agent.streams.file_times import SEAM_S
+from agent.streams.seams import Correction
 from agent.streams.totals import KEPT_DAYS, Recording, Tally
 from agent.wire.internal.stream_messages import StreamProblem
 from agent.workers.streams.sources.source import Frame
@@ -87,6 +88,13 @@ class TotalsWriter:
         if not is_repeated and (is_due or any("line" in event or "zone" in event for event in events)):
             await self.save(run)
         return is_repeated
+
+    async def correct(self, run: tuple[str, str], corrections: Sequence[Correction]) -> None:
+        """Store what the seams between videos have changed."""
+        if run in self._runs:
+            for correction in corrections:
+                self._runs[run].tally.correct(*correction)
+            await self.save(run)
 
     async def _begin(self, run: tuple[str, str], recording: Recording | None) -> None:
         await self.save(run)

@@ -15,10 +15,12 @@ from agent.config.sections.maintenance import MaintenancePart
 from agent.config.sections.streams import SourcePart
 from agent.config.settings import SiteSettings
 from agent.daemon.streams.supervisor import _sections
+from agent.drivers.database.totals_store import existing_totals
 from agent.drivers.processes.gateway_client import Answer
 from agent.serving.datatypes import DATATYPES
 from agent.serving.model_signature import FREE, Signature, TensorSpec
 from agent.streams.answers import Detection, Result
+from agent.streams.totals import Series
 from agent.wire.documents.stream import Stream
 from agent.wire.internal.stream_messages import StreamWorkerSettings
 from agent.workers.streams import stream_run
@@ -152,6 +154,32 @@ async def test_clips_that_were_uploaded_out_of_order_count_once_also_without_the
         await asyncio.wait([saving])
         (shop.home / "state").unlink()
     assert [event.get("repeated") for event in shop.events if "line" in event] == [None, True]
+
+
+async def test_clips_that_are_read_after_their_successors_count_those_on_the_line_at_their_ends(shop):
+    places = [-99] * 47 + [*WALK] * 4
+    async with shop.running() as run:
+        run.totals = TotalsWriter(shop.home / "totals.db")
+        saving = asyncio.create_task(run.totals.run())
+        for clip in (4, 0, 2, 1, 3):
+            await shop.finished(film(shop.uploads / f"20240501T1200{12 * clip:02}Z.mp4", places[60 * clip :][:60]))
+    saving.cancel()
+    await asyncio.wait([saving])
+    assert sorted(shop.seconds("crossed")) == pytest.approx([12.4, 24.4, 36.4, 48.4], abs=0.5)
+    with existing_totals(shop.home / "totals.db") as store:
+        quarter = store.read(Series("s", "door", "line", "door"), NOON, NOON + 900).quarters[NOON]
+    assert quarter.entered + quarter.exited == 4
+
+
+async def test_the_hour_that_the_end_of_summer_time_repeats_is_told_by_the_last_change(shop):
+    first = datetime(2024, 10, 27, 0, 30, tzinfo=UTC).timestamp()
+    async with shop.running(time_zone="Europe/Berlin") as run:
+        for number, changed_at in enumerate((first + 15, first + 3615, first + 86_400)):
+            assert not run.status().problems
+            os.utime(path := film(shop.home / "part.mp4", WALK[number:]), (changed_at, changed_at))
+            await shop.finished(path.replace(shop.uploads / "20241027-023000.mp4"))
+        assert "summer time" in str(run.status().problems)
+    assert [NOON + at - first for at in shop.seconds("crossed")] == pytest.approx([3, 3603, 3603], abs=1)
 
 
 async def test_standing_still_from_one_clip_to_the_next_does_not_shorten_the_stay(shop):

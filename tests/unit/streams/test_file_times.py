@@ -2,7 +2,7 @@
 
 import pytest
 
-from agent.streams.file_times import recorded_at
+from agent.streams.file_times import possible_starts
 
 NOON = 1_714_564_800
 
@@ -19,4 +19,4 @@ NOON = 1_714_564_800
     ],
 )
 def test_a_file_begins_at_the_first_possible_time_that_it_states(file_time, name, metadata, wanted):
-    assert recorded_at(file_time, name, metadata, "Europe/Berlin", NOON + 86_400) == wanted
+    assert possible_starts(file_time, name, metadata, "Europe/Berlin", NOON + 86_400) == {wanted} - {None}

@@ -15,7 +15,7 @@ from pathlib import Path
 from typing import Any, Final, NamedTuple
 
 from agent.drivers.system.clock import monotonic_s, wall_s
-from agent.streams.file_times import SEAM_S, has_stamp, recorded_at
+from agent.streams.file_times import SEAM_S, has_stamp, possible_starts
 from agent.streams.source_spec import Fault, SourceError, SourceSpec
 from agent.streams.totals import Recording
 from agent.workers.streams.sources import faults
@@ -32,10 +32,16 @@ FILES_MAX: Final = 200_000
 """Their names take about 100 MB, and a poll takes seconds."""
 FORGET_AFTER_S: Final = 86_400.0
 """How long a finished file is remembered after it has gone; a network drive looks empty while it is not mounted."""
+UPLOAD_S_MAX: Final = 1800.0
+"""A file that was written later than this does not tell which of two hours with the same name it shows."""
 _UNREADABLE: Final = "cannot be decoded", "the site's log names it; check the recorder and its uploads"
 _MISDATED: Final = (
     "has an impossible time in its name, so its last change dates it",
     "check the camera's clock, and the source's time_zone and file_time",
+)
+_DOUBLED_HOUR: Final = (
+    "is of the hour that the end of summer time repeats, and counts in the second of the two",
+    "copy files with their times (rsync -t), or let the camera name them in UTC",
 )
 _SCHEMA: Final = """
 CREATE TABLE IF NOT EXISTS finished (changed_ns, name PRIMARY KEY, size) WITHOUT ROWID;
@@ -56,10 +62,15 @@ class _File(NamedTuple):
         """What stays when it is moved. A time in whole seconds is too coarse to tell files apart without the name."""
         return self.changed_ns, self.size, b"" if self.changed_ns % 10**9 else self.name.rpartition(b"/")[2]
 
-    def stated_at(self, spec: SourceSpec, metadata: str = "") -> float | None:
-        """Return the start that its name or this metadata gives."""
+    def stated_at(self, spec: SourceSpec, metadata: str = "", duration_s: float = 0.0) -> float | None:
+        """Return the start that its name or this metadata gives; of two, the one that fits its last change."""
+        began_at = self.changed_ns / 1e9 - duration_s
+        return min(self.starts(spec, metadata), key=lambda start: abs(start - began_at), default=None)
+
+    def starts(self, spec: SourceSpec, metadata: str = "") -> set[float]:
+        """Return the times that its name or this metadata can mean."""
         name, zone = self.name.decode(errors="replace"), spec.mapping.get("time_zone", "")
-        return recorded_at(spec.file_time, name, metadata, zone, wall_s())
+        return possible_starts(spec.file_time, name, metadata, zone, wall_s())
 
 
 class _Finished:
@@ -183,20 +194,25 @@ async def _play(source: Source, decoder: Decoder, finished: _Finished, file: _Fi
         raise SourceError(faults.crashed("decoder", "hangs")) from None
     os.lseek(descriptor, 0, os.SEEK_SET)
     progress = await asyncio.to_thread(finished.progress, file, inode, descriptor)
-    stated = file.stated_at(source.spec, facts.recorded)
+    stated = file.stated_at(source.spec, facts.recorded, facts.duration_s)
     is_misdated = stated is None and source.spec.file_time == "auto" and has_stamp(name)
-    source.file_warning = _MISDATED if is_misdated else None
+    starts = file.starts(source.spec, facts.recorded)
+    is_unsure = len(starts) > 1 and file.changed_ns / 1e9 - facts.duration_s > max(starts) + UPLOAD_S_MAX
+    source.file_warning = _MISDATED if is_misdated else _DOUBLED_HOUR if is_unsure else None
     began_at = stated or min(file.changed_ns / 1e9, wall_s()) - facts.duration_s
     # A video that is uploaded faster than it plays began earlier than its first part suggested.
     if not progress.began_at or began_at < progress.began_at - SEAM_S:
         progress = progress._replace(began_at=began_at)
     save = None if is_picture else partial(finished.save, file, inode)
     key = progress.key(with_time=is_picture or stated is not None)
-    is_dated = not is_picture and file.stated_at(source.spec) == progress.began_at
+    is_dated = not (is_picture or is_unsure) and progress.began_at in file.starts(source.spec)
     recording = Recording(key, progress.began_at, facts.duration_s, is_dated)
     source.playback = playback = Playback(progress, recording, source.newest, save)
     try:
-        return await decoder.play(descriptor, name, is_in_folder=True)
+        fault = await decoder.play(descriptor, name, is_in_folder=True)
+        if source.after_file:
+            await source.after_file(name)
+        return fault
     finally:
         source.playback = None
         await playback.save()

@@ -4,7 +4,7 @@ import asyncio
 import io
 import math
 from collections import deque
-from collections.abc import Mapping
+from collections.abc import Awaitable, Callable, Mapping
 from dataclasses import dataclass, replace
 from typing import Any, Final, Protocol
 
@@ -104,6 +104,8 @@ class Source:
         self.fit: Fit | None = None
         """What the model needs of a frame; None for the full picture."""
         self.playback: FilePlayback | None = None
+        self.after_file: Callable[[str], Awaitable[None]] | None = None
+        """Called with the name of a folder's file once the consumer is done with its last frame."""
         self.file_warning: tuple[str, str] | None = None
         """What is wrong with the latest file of a watched folder, and the remedy."""
         self.newest: Frame | None = None

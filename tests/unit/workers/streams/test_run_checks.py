@@ -40,6 +40,18 @@ def test_a_picture_that_stays_black_but_for_its_clock_is_reported_until_it_is_ba
     assert codes == [[], [], ["stream-picture"], []]
 
 
+@pytest.mark.parametrize(("noise", "wanted"), [(0, "frozen"), (1, "")])
+def test_a_frozen_picture_with_a_running_clock_is_told_from_a_still_scene(noise, wanted):
+    checks, machine = RunChecks(), event_machine("tracks", lines={"door": [[0.5, 0], [0.5, 1]]})
+    for at in range(0, 320, 10):
+        pixels = np.random.default_rng(at // 120).integers(90, 91 + noise, (180, 320, 3), np.uint8)
+        pixels[10:24, :80] = at % 256
+        checks.add(Frame(pixels, at, at), Result(()), machine)
+    assert checks.picture_fault == wanted
+    checks.add(Frame(pixels // 2, 320, 320), Result(()), machine)
+    assert not checks.picture_fault
+
+
 def test_only_the_operator_reads_the_name_of_a_silent_device():
     (problem,) = RunChecks().problems(Stream("stream", "s", "pumps", "m"), "pumps", 5, {"south": False, "north": True})
     assert "1 of 2: south;" in problem.private
