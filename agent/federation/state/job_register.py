@@ -14,6 +14,7 @@ from agent.election.acceptor import Acceptor, PersistThenReply
 from agent.election.committee_reconfiguration import CommitteeRoster, KnownCommittee, Voters, pinned
 from agent.election.lease import Lease
 from agent.election.proposer import (
+    PRE_EMPTED,
     Ask,
     ChangeDeclined,
     Decided,
@@ -407,6 +408,8 @@ class Register:
                 case ChangeDeclined(refusal):
                     self._close(number, self._settled(refusal.value, is_ours=False), now)
                 case NoQuorum(reason) | OutcomeUnknown(reason):
+                    if reason == PRE_EMPTED:  # the rival may be dead, and the same number would lose to it for ever
+                        self._highest += 1
                     self._close(number, NoMajority(reason), now)
 
     def _finish_rejoining(self, proposer: Proposer, decided: Decided) -> None:

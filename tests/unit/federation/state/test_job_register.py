@@ -18,7 +18,7 @@ from agent.federation.state.job_register_transitions import (
 )
 from agent.foundation.ids import SiteId
 from agent.foundation.state_machine_interface import NEVER
-from agent.wire.mesh_calls import Accept, Ballot, Declined, Prepare, Promise, Read, ReadReply
+from agent.wire.mesh_calls import Accept, Ballot, Conflict, Declined, Prepare, Promise, Read, ReadReply
 from tests.unit.federation.federated_site import (
     ANNA,
     BERT,
@@ -97,6 +97,15 @@ def test_a_refused_change_tells_the_committed_value() -> None:
     assert not outcome.is_ours
     assert outcome.value is not None
     assert outcome.value.parameters is None
+
+
+def test_a_site_outside_the_committee_outbids_the_last_ballot_of_a_dead_aggregator() -> None:
+    bench, promised = Bench(ANNA), Ballot(1, b"\xff" * 48)
+    for _ in range(2):
+        bench.register.change(claim(job(), ME, 0, OPERATION), 0.0, bench.then, yields=True)
+        (prepare,) = asked(bench.save(), Prepare)
+        bench.outbox.replied(prepare.call, Conflict(promised), 0.1)
+    assert prepare.message.ballot > promised
 
 
 def test_a_read_asks_the_others_and_takes_a_majority() -> None:
