@@ -12,9 +12,11 @@ from agent.cli.jobs.code_bundling import make_bundle
 from agent.federation.job_spec import parse_job_spec
 
 EXAMPLES = Path(__file__).parents[2] / "examples"
+JOBS = [path for path in sorted(EXAMPLES.rglob("*.toml")) if not path.with_name("fleet.toml").exists()]
+"""A folder with a fleet file is a whole deployment, whose own test uses all its files."""
 
 
-@pytest.mark.parametrize("path", sorted(EXAMPLES.rglob("*.toml")), ids=lambda path: str(path.relative_to(EXAMPLES)))
+@pytest.mark.parametrize("path", JOBS, ids=lambda path: str(path.relative_to(EXAMPLES)))
 def test_a_job_can_be_submitted(path: Path) -> None:
     text = path.read_text()
     spec = parse_job_spec(tomllib.loads(text), text)
