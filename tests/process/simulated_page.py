@@ -8,6 +8,7 @@ from importlib import import_module
 from pathlib import Path
 from typing import Self
 
+from aiohttp import web
 from chromium import Chromium
 from large_fleet import LargeFleet
 from simulated_history import history_routes
@@ -15,6 +16,7 @@ from simulated_sites import SimulatedSites
 from simulated_views import SimulatedViews
 
 from agent import daemon
+from agent.daemon.api.roles import PageRoute
 from agent.daemon.page import questions
 from agent.daemon.page.access import PageAuthentication
 from agent.daemon.page.server import PageServer
@@ -29,6 +31,10 @@ VIEWS = [
     for path in Path(daemon.__file__).parent.glob("*/feature.py")
     for view in getattr(import_module(f"agent.daemon.{path.parent.name}.feature"), "VIEWS", ())
 ]
+
+
+async def no_streams(_request):
+    return web.json_response({"streams": [], "missing": [], "metered": [], "asked": 0, "site_count": 0})
 
 
 class SimulatedPage:
@@ -81,6 +87,7 @@ class SimulatedPage:
         """Listen; ``server`` and ``url`` are those of the latest call."""
         routes = [*self.sites.routes(self._reports, self.folder / "none.key"), *self.views.routes()]
         routes += questions.routes(self.sites, self.key)
+        routes += [PageRoute("viewer", web.get("/1/streams/fleet", no_streams))]
         routes += history_routes(self.sites.rows)
         if self._fleet is not None:
             own = self._fleet.routes(self._reports)

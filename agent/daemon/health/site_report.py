@@ -9,6 +9,8 @@ from collections.abc import Awaitable, Callable, Mapping
 from pathlib import Path
 from typing import Any
 
+import psutil
+
 from agent.daemon.api.derived import RECIPIENT
 from agent.daemon.api.json_bodies import Json
 from agent.drivers.system.clock import monotonic_s
@@ -17,6 +19,8 @@ from agent.training.origin_policy import Recipient
 
 FRESH_S = 1.0
 """Callers in one jurisdiction get the same report within this time, since pages at many sites may ask."""
+CPU_SAMPLE_S = 0.2
+"""The processors are watched for this long: twenty ticks of each."""
 STATUS_KEYS = (
     "site",
     "name",
@@ -37,6 +41,14 @@ STATUS_KEYS = (
     "boot_epoch",
 )
 """Taken from ``AdminStatus.status`` as they are."""
+
+
+def _cpu_share() -> float | None:
+    """Return how busy the machine's processors are, with any work; ``load`` counts only inference. This blocks."""
+    try:
+        return round(psutil.cpu_percent(CPU_SAMPLE_S) / 100, 2)
+    except (OSError, ValueError, LookupError, TypeError):  # unusual kernels and containers truncate the file
+        return None
 
 
 class SiteReport:
@@ -66,6 +78,7 @@ class SiteReport:
             "reasons": [redacted(reason) for reason in status["reasons"] if reason not in status["fleet_problems"]],
             "fleet_problems": [*status["fleet_problems"].values()],
             "load": self._load(),
+            "cpu_share": await asyncio.to_thread(_cpu_share),
             "models": [{key: model[key] for key in ("name", "version", "state")} for model in status["models"]],
             **await asyncio.to_thread(self._disk_space),
         }

@@ -172,7 +172,7 @@ class SiteViews:
         fleet_problems [str] (each once, however many sites report it),
         places {name of a site or region: [latitude, longitude]}, sites [{site, name, region, tier, jurisdiction,
         is_here, kind (``good``, ``warning``, ``bad``, ``off``), state, causes [str], rtt_ms, load, models (their
-        number), version, power_w, temperature_c, coordinate (milliseconds; the last one is the height), firmware (None
+        number), version, cpu_share, power_w, temperature_c, coordinate (ms; the last is the height), firmware (None
         until the site has reported: machine, profile, versions by name, differences [str]), connection, via, address,
         hidden, homes (as in ``AdminMembers.members``), silent_min (whole minutes since it was last heard, or None),
         last_heard_at (None while it is alive)}].
@@ -283,7 +283,7 @@ def site_row(member: Json, report: _Report | None, coordinate: Sequence[float] |
         "rtt_ms": _rounded(member["rtt_ms"]),
         "load": round(member["load"], 2),
         "models": len(member["serving"]),
-        **{key: body.get(key) for key in ("version", "power_w", "temperature_c")},
+        **{key: body.get(key) for key in ("version", "cpu_share", "power_w", "temperature_c")},
         "coordinate": coordinate,
         "firmware": None,
     }

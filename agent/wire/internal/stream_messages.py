@@ -66,6 +66,8 @@ class RunStatus:
     damaged: int = 0
     failed: int = 0
     events: int = 0
+    devices: int = 0
+    silent_devices: int = 0
 
 
 @dataclass(frozen=True, slots=True)

@@ -171,6 +171,7 @@ class StreamRun:
         state: RunState = "failing" if is_failing else "running" if has_begun else "starting"
         since = max(now - RECENT_S, self._recent[0][0] if len(self._recent) == RECENT_MAX else self._began_at)
         lags = [lag_s for at, lag_s in self._recent if at > since]
+        devices = self._devices()
         return RunStatus(
             self._stream.name,
             self.spec.name,
@@ -180,6 +181,8 @@ class StreamRun:
             self._served_by,
             fps=round(len(lags) / (now - since), 2) if lags else 0.0,
             lag_s=round(median(lags), 4) if lags else 0.0,
+            devices=len(devices),
+            silent_devices=len(devices) - sum(devices.values()),
             **{key: counts[key] for key in ("analysed", "still", "skipped", "damaged", "failed", "events")},
         )
 

@@ -202,6 +202,18 @@ async def test_an_admin_at_the_hub_draws_on_a_shops_picture_once_it_consents(sit
         assert by.endswith(" at hub")
 
 
+async def test_the_first_screen_says_what_the_fleet_is_doing_and_a_panel_shows_the_cameras(sites, browser, tmp_path):
+    await browser.show(1340, 760)
+    await browser.go(sites[0].json("ui", "--read-only")["url"])
+    await shows(browser, "ready at 1 site")
+    await browser.until("/today \\d+ in.* failing/.test(document.querySelector('[data-activity=streams]').innerText)")
+    await check_layout(browser, tmp_path / "first.png")
+    await browser.run("location.hash = '#/sites/boston'")
+    await shows(browser, "visitors: failing")
+    await browser.until("/Processors\\s+[1-9]\\d* % busy/.test(document.body.innerText.replace(/\\s/g, ' '))")
+    await check_layout(browser, tmp_path / "panel.png")
+
+
 async def test_a_labeller_at_the_hub_labels_a_shops_frame_on_its_record(sites, browser, tmp_path):
     hub, shop, _ = sites
     await browser.go(hub.json("label", "door", "--site", "shop", "--labeller", "Ana")["url"])

@@ -1,9 +1,10 @@
 // One site: how it is, what it serves, its log and settings, and the buttons that manage it.
 
 import { actionButton } from "./actions.js";
-import { badge, bytes, day, duration, element, explanation, instant, number, percent, setChildren, setFacts, setText } from "./elements.js";
+import { badge, bytes, day, duration, element, explanation, instant, number, percent, plural, setChildren, setFacts, setText, withQuery } from "./elements.js";
 import { move, remove, rename, renew, restart } from "./site_actions.js";
 import { openLog } from "./site_log.js";
+import { FLEET, KINDS, key } from "./streams.js";
 import { upgradeSite } from "./upgrade_changes.js";
 
 const NO_SENSOR = "not measured";
@@ -30,8 +31,10 @@ export function siteDetails(aside, name, site, near) {
   const causes = element("ul", { class: "causes" });
   const facts = element("dl", { class: "facts" });
   const models = element("ul", { class: "models" });
+  const sources = element("ul", { class: "sources" });
+  const sourcesPart = element("div", { hidden: true }, element("h3", {}, "Cameras and devices"), sources);
   const history = element("p", {}, element("a", { href: `#/history/${name}/` }, "Requests and load over time"));
-  const content = element("div", { class: "site-content", hidden: true }, history, causes, facts, element("h3", {}, "Models"), models);
+  const content = element("div", { class: "site-content", hidden: true }, history, causes, sourcesPart, facts, element("h3", {}, "Models"), models);
   let isDraining = false;
   aside.replaceChildren(
     element("div", { class: "bar title" }, heading, element("button", { type: "button", class: "quiet", "aria-label": "Close", onclick: () => site.show("") }, "✕")),
@@ -66,7 +69,7 @@ export function siteDetails(aside, name, site, near) {
     return lines.join("\n");
   }
 
-  const close = site.follow(`/data/sites/${name}`, (answer, error) => {
+  const stopReports = site.follow(`/data/sites/${name}`, (answer, error) => {
     if (!answer) {
       state.replaceChildren(element("span", { class: "problem" }, explanation(error)));
       for (const one of [...asking, removal]) one.disabled = true;
@@ -87,7 +90,20 @@ export function siteDetails(aside, name, site, near) {
     setChildren(models, items.length ? items : [element("li", { class: "empty" }, "None")]);
   });
 
-  return { close };
+  const stopStreams = site.follow(withQuery(FLEET, { site: name }), (answer) => {
+    sourcesPart.hidden = !answer?.streams?.length;
+    setChildren(sources, (answer?.streams ?? []).map(sourceItem));
+  });
+
+  return { close: () => (stopReports(), stopStreams()) };
+}
+
+/** The names of devices need the site's consent and leave a record, so they are on the linked page. */
+function sourceItem(run) {
+  const silent = run.silent_devices ? `, ${run.silent_devices} silent` : "";
+  const about = [`${run.stream}: ${run.state}`, run.devices ? plural(run.devices, "device") + silent : run.fps && number(run.fps, "/s")];
+  const link = element("a", { href: `#/streams/${key(run)}` }, badge(KINDS[run.state] ?? "off", run.source));
+  return element("li", {}, link, " ", element("span", { class: "hint" }, about.filter(Boolean).join(", ")));
 }
 
 function factsOf(row, report, problem, near) {
@@ -96,7 +112,8 @@ function factsOf(row, report, problem, near) {
     ["Place", [row.region, row.tier, row.jurisdiction].filter(Boolean).join(", ")],
     ["Version", row.version],
     ["Running for", report && duration(report.uptime_s)],
-    ["Load", percent(row.load)],
+    ["Processors", Number.isFinite(row.cpu_share) && `${percent(row.cpu_share)} busy`],
+    ["Inference slots", `${percent(row.load)} busy`],
     ["Power", row.power_w === null ? report && NO_SENSOR : number(row.power_w, "W")],
     ["Temperature", row.temperature_c === null ? report && NO_SENSOR : number(row.temperature_c, "°C")],
     ["Throttled", report?.throttling?.reason],

@@ -2,6 +2,7 @@
 // Of a large fleet the site sends sums by region and one page of sites, and does the searching.
 
 import { badge, choice, element, explanation, number, percent, plural, searchField, setAttribute, setText, svg, table, withQuery } from "./elements.js";
+import { fleetActivity } from "./fleet_activity.js";
 import { drawRings, farthestOf, neighbours, placeByLatency } from "./latency.js";
 import { plane } from "./plane.js";
 import { connectionOf, heardOf, siteDetails } from "./site_details.js";
@@ -80,7 +81,7 @@ export function mount(root, site) {
   const pictures = choice("Picture", PICTURES, picture, showPicture);
   const fleetText = element("span");
   const fleet = element("div", { class: "bar fleet-problems", role: "status", hidden: true }, badge("warning", "Fleet"), fleetText, element("a", { href: "#/models" }, "See the models"));
-  root.append(fleet, element("div", { class: "bar" }, filters, search, pictures), pages, parts);
+  root.append(fleet, element("div", { class: "bar" }, filters, search, pictures), pages, parts, fleetActivity(site));
 
   function showOnly(kind) {
     only = only === kind ? null : kind;
@@ -221,7 +222,7 @@ export function mount(root, site) {
         { title: "Region", value: (row) => row.region },
         { title: "Country", value: (row) => row.jurisdiction },
         { title: "Version", value: (row) => row.version },
-        { title: "Load", value: (row) => row.load, show: (row) => percent(row.load), numeric: true },
+        { title: "Processors", value: (row) => row.cpu_share, show: (row) => percent(row.cpu_share), numeric: true },
         { title: "Power", value: (row) => row.power_w, show: (row) => number(row.power_w, "W"), numeric: true },
         { title: "Temperature", value: (row) => row.temperature_c, show: (row) => number(row.temperature_c, "°C"), numeric: true },
         { title: "Round trip", value: (row) => row.rtt_ms, show: (row) => number(row.rtt_ms, "ms"), numeric: true },

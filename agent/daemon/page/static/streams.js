@@ -5,8 +5,8 @@ import { badge, choice, element, explanation, mountItems, number, plural, setChi
 import { lineChart, sparkline } from "./plots.js";
 import { livePanels } from "./stream_live.js";
 
-const FLEET = "/1/streams/fleet"; // the site names its events by this path
-const KINDS = { running: "good", failing: "bad", paused: "warning" };
+export const FLEET = "/1/streams/fleet"; // the site names its events by this path
+export const KINDS = { running: "good", failing: "bad", paused: "warning" };
 const CURVES = [
   { title: "Rate", y: "inputs per second", value: (point) => point[1] },
   { title: "Lag", y: "ms", value: (point) => 1000 * point[2] || null },
@@ -15,7 +15,7 @@ const CURVES = [
 
 export const mount = (root, site) => mountItems(root, site, showAll, showOne);
 
-const key = (row) => [row.stream, row.site, row.source].join(":");
+export const key = (row) => [row.stream, row.site, row.source].join(":");
 const problemOf = (row) => [row.problem, row.delivery?.problem && `sink ${row.sink}: ${row.delivery.problem}`].filter(Boolean).join(". ");
 const state = (row) => (row.state === "running" && problemOf(row) ? badge("warning", "not delivering") : badge(KINDS[row.state] ?? "off", row.state));
 const isWithheld = (row) => row.state === "withheld";

@@ -4,7 +4,7 @@ import { badge, byName, duration, element, explanation, mountItems, number, offe
 import { lineChart, shareBar } from "./plots.js";
 import { accountsPanel } from "./privacy.js";
 
-const KINDS = { running: "good", finished: "good", waiting: "off", paused: "warning", cancelled: "off", failed: "bad" };
+export const KINDS = { running: "good", finished: "good", waiting: "off", paused: "warning", cancelled: "off", failed: "bad" };
 const DOING = {
   invited: ["off", "invited"],
   waiting: ["off", "waiting"],
@@ -19,7 +19,7 @@ const DOING = {
 };
 const OUTSTANDING = ["invited", "waiting", "queued", "training", "offering", "offered", "offline"];
 const NAMED_MAX = 5;
-const ENDED = ["finished", "failed", "cancelled"];
+export const ENDED = ["finished", "failed", "cancelled"];
 const ENDS = { finished: "all rounds are done", cancelled: "an admin has cancelled it" };
 const LINES = 7;
 const MEAN = "mean over sites";
@@ -55,7 +55,7 @@ function showAll(place, site) {
 }
 
 const left = (row) => (row.left_s && !ENDED.includes(row.state) ? `about ${duration(row.left_s)} left` : "");
-const measured = (metrics, means) => Object.entries(metrics ?? {}).slice(0, 2).map(([name, value]) => `${name} ${name === "accuracy" ? percent(value) : number(value)}${means?.includes(name) ? ` (${MEAN})` : ""}`).join(", ") || "–";
+export const measured = (metrics, means) => Object.entries(metrics ?? {}).slice(0, 2).map(([name, value]) => `${name} ${name === "accuracy" ? percent(value) : number(value)}${means?.includes(name) ? ` (${MEAN})` : ""}`).join(", ") || "–";
 
 function rounds(row) {
   return element(
