@@ -7,7 +7,7 @@ A real site serves SmolLM2-135M-Instruct to 100 clients. Each requests responses
 connections at a random moment: while queued, during prompt processing, or during generation. A rejected client retries
 shortly afterwards. At the end, all of the model's batch slots must still be usable, and memory is compared with its
 level after a fifth of the run. The KV cache is reported separately, because the model keeps finished conversations in
-it. Speed has no goal: on a busy machine, some responses time out after a minute without progress.
+it. On a busy machine, some responses time out after a minute without progress.
 """
 
 import asyncio

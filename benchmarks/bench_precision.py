@@ -6,7 +6,7 @@ Installs llama.cpp into .cache, and compiles its kernels for this processor, whi
 The model is SmolLM2-135M-Instruct. It reads the Python language reference in pieces of 256 tokens, and predicts the
 second half of each, as llama-perplexity does. Divergence is Kullback-Leibler's, from the probabilities of the original:
 transformers in float32 for Atoll, and a GGUF file in float32 for llama.cpp, whose formats are made without an
-importance matrix. Sizes include the tokenizer. The goal for the divergence is llama.cpp's at the same size,
+importance matrix. Sizes include the tokenizer. The divergence is judged against llama.cpp's at the same size,
 interpolated on a logarithmic scale between its formats.
 """
 

@@ -15,11 +15,11 @@ The fastest site is disturbed until second 60. It runs a *long list* of 1,000 it
 *restart*. After a *cold start*, its first run takes 3 s longer. In a *slow spell* it is 30 times slower for 30 s. With
 *mixed sizes*, every tenth request has up to 50 items, throughout the run. Generated text is not measured.
 
-Slow spells miss the goal for the whole run. At 20 requests a second, most of the loss is in the fleet of two, which the
+Slow spells lose most over the whole run. At 20 requests a second, most of the loss is in the fleet of two, which the
 spell overloads. The best choice knows when the spell will end, and queues requests at the slow site for that moment;
 without this knowledge, it loses about 60 % there itself. At the low rate, two requests are late before a site counts as
 slow, and its recovery shows only with the next trial copy. More frequent trial copies, and hedging at once after a late
-request, both added extra requests without reaching the goal.
+request, both added extra requests and helped too little.
 """
 
 import json

@@ -13,7 +13,7 @@ the moment at which the camera sends a frame until a subscriber has its event. T
 The table of costs has one camera at a time, and also the same video enlarged to 1080p at 4 Mbit/s. The others shrink
 its frames with ``cv2.resize``. A Python model that returns at once shows the cost of frames that are not scaled.
 
-Small frames miss their goals because each passes five processes, which costs nearly as much as for a large one.
+Small frames cost the most extra, because each passes five processes, which costs nearly as much as for a large one.
 Scaling in the decoder and reading frames in place help with large frames only. Planar frames and fewer copies of boxes
 save the stream worker under 1 ms, and its profile is then flat.
 """

@@ -87,8 +87,11 @@ HEADLINES = (
         "requests a second, 1 client",
         is_more_better=True,
     ),
+    Headline("CPU for a camera's 360p frame, beyond the model", "streams", "Cost", "360p: CPU a frame *"),
+    Headline("The same at 1080p", "streams", "Cost", "1080p: CPU a frame *"),
     Headline("A round of MNIST at 8 sites", "training", "Atoll", "a round, with TLS*", peer_rows="*: a round"),
     Headline("5 rounds of your own PyTorch code at 4 sites", "own_code", "Atoll", "5 rounds", peer_rows="5 rounds"),
+    Headline("CPU of an idle site among 20", "mesh", "20 sites", "idle CPU, mean, with mDNS"),
     Headline("All of 20 sites notice a killed one", "mesh", "20 sites", "SIGKILL of a process, all notice, p50"),
     Headline(
         "All of 20 sites notice a vanished host",

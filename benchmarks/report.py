@@ -3,8 +3,8 @@
 A benchmark builds its figures with ``row`` and passes them to ``publish`` when it is done.
 ``python benchmarks/report.py`` regenerates the pages and plots from the files.
 
-A benchmark's docstring describes every run. A remark about one run belongs in the results file, as the key ``note`` of
-a table's first row: the page shows it until the next run replaces that table.
+A benchmark's docstring describes every run. The pages are for users, so the project's own goals stay in the results
+file, as does a remark about one run (the key ``note`` of a table's first row). A run prints which goals it misses.
 """
 
 import ast
@@ -41,15 +41,13 @@ the bare work, without a cluster; the packaged model servers are in the plots an
 *PyTriton* is Triton in front of a Python function; Triton's own ONNX Runtime backend was not measured. Flower, NVFlare
 and p2pfl ran as separate processes, not in their simulators.
 
-## All benchmarks
-
-{benchmarks}
+Each of [the benchmarks](all.md) has a page with its method and further figures.
 
 ## How to read the tables
 
-These pages are generated from the `.json` files in their folder. Each table gives the command that produced it, the
-date, the commit and the machine. A table describes that commit, not later ones. A *goal* is a target of this project,
-not a promise. *Never* means not before the benchmark stopped waiting.
+Each table gives the command that produced it, the date, the commit and the machine. It describes that commit, not later
+ones. *Never* means not before the benchmark stopped waiting. The pages are generated from the `.json` files in their
+folder, which also hold this project's own goals, met and missed, and remarks on single runs.
 
 A figure is the median of its runs unless its name says otherwise; their range follows in parentheses. All sites run on
 one machine, over loopback or between network namespaces. Shared machines vary in speed by up to a half from day to day,
@@ -154,18 +152,18 @@ def pages() -> dict[str, str]:
     """The text of each generated file of ``results`` by name, from the results files and the benchmarks' docstrings."""
     results = {file.stem: json.loads(file.read_text()) for file in sorted(RESULTS.glob("*.json"))}
     texts = {f"{benchmark}.md": _page(benchmark, rows) for benchmark, rows in results.items()}
-    return texts | {"README.md": _summary(results), "peers.svg": _plots()}
+    return texts | {"README.md": _summary(), "all.md": _index(results), "peers.svg": _plots()}
 
 
-def _summary(results: Mapping[str, Sequence[Row]]) -> str:
+def _summary() -> str:
     headlines = ["| figure | Atoll | best of the others | method and date |", "|---|---|---|---|"]
     headlines += [f"| {headline.name} | {' | '.join(_headline_cells(headline))} |" for headline in HEADLINES]
-    benchmarks = ["| benchmark | measures | goals missed |", "|---|---|---|"]
-    for benchmark, rows in results.items():
-        met = [meets_goal(figure) for figure in rows if "goal" in figure]
-        missed = f"{met.count(False)} of {len(met)}" if met else ""
-        benchmarks.append(f"| {_link(benchmark)} | {_description(benchmark)[0]} | {missed} |")
-    return SUMMARY.format(headlines="\n".join(headlines), benchmarks="\n".join(benchmarks))
+    return SUMMARY.format(headlines="\n".join(headlines))
+
+
+def _index(benchmarks: Iterable[str]) -> str:
+    lines = (f"| {_link(benchmark)} | {_description(benchmark)[0]} |\n" for benchmark in benchmarks)
+    return "# All benchmarks\n\n| benchmark | measures |\n|---|---|\n" + "".join(lines)
 
 
 def _plots() -> str:
@@ -191,8 +189,8 @@ def _headline_cells(headline: Headline) -> tuple[str, str, str]:
     if ours is None:  # a run that renames a row must still be able to publish; a test reports it
         return "not measured", "", ""
     measured = _measured(ours)
-    if not meets_goal(ours):
-        measured += f", **misses** its goal of {_number(ours['goal'])}"
+    if others and ours["value"] is not None and headline.best_first({"": ours["value"], **others})[0][0]:
+        measured += ", **behind**"
     best = [f"{name}: {_measured(ours | {'value': value})}" for name, value in headline.best_first(others)[:1]]
     return measured, "".join(best), f"{_link(headline.benchmark)}, {ours['date']}"
 
@@ -219,10 +217,11 @@ def _page(benchmark: str, figures: Sequence[Row]) -> str:
             *([f"## {title.replace('_', ' ')}", ""] if title else []),
             *_method(benchmark, title),
             f"`make bench-{benchmark}`, {first['date']}, commit {first['commit']}, {first['machine']}",
-            *(["", first["note"]] if "note" in first else []),
         ]
-        lines += ["", "| figure | measured | goal | compared with |", "|---|---|---|---|"]
-        lines += [f"| {one['name']} | {' | '.join(_cells(one))} |" for one in rows]
+        lines += ["", "| figure | measured | compared with |", "|---|---|---|"]
+        for figure in rows:
+            measured, _, others = _cells(figure)
+            lines.append(f"| {figure['name']} | {measured} | {others} |")
         lines += ["", *_chart([one for one in rows if "series" in one])]
     return "\n".join(lines)
 

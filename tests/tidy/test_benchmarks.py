@@ -49,13 +49,12 @@ def test_results_name_only_commits_of_the_history(report: ModuleType) -> None:
     assert lost == [], "a rebase has replaced these commits, or this clone is shallow"
 
 
-def test_a_new_run_replaces_the_note_and_the_count_of_missed_goals(report: ModuleType, results: Path) -> None:
-    report.publish("blobs", {"": [report.row("time", 9.0, "s", 8) | {"note": "The disk was busy."}]})
-    assert "The disk was busy." in (results / "blobs.md").read_text()
-    report.publish("blobs", {"": [report.row("time", 7.0, "s", goal) for goal in (6, 7, 8, None)]})
-    assert "The disk was busy." not in (results / "blobs.md").read_text()
-    (listed,) = [line for line in (results / "README.md").read_text().splitlines() if line.startswith("| [blobs]")]
-    assert listed.endswith("| 1 of 3 |")
+def test_goals_and_remarks_stay_in_the_results_file(report: ModuleType, results: Path, capsys) -> None:
+    report.publish("blobs", {"": [report.row("time", 9.0, "s", 8.76) | {"note": "The disk was busy."}]})
+    assert "missed" in capsys.readouterr().out
+    for text in ("8.76", "The disk was busy."):
+        assert text in (results / "blobs.json").read_text()
+        assert text not in (results / "blobs.md").read_text()
 
 
 def test_every_headline_finds_its_figures(report: ModuleType) -> None:
@@ -73,7 +72,7 @@ def test_headlines_and_plots_follow_a_new_run(report: ModuleType, results: Path)
 
     ours, peer = report.row("5 rounds", 987.0, "s", 8), report.row("5 rounds", 0.123, "s")
     report.publish("own_code", {"Atoll": [ours], "quick==2.0": [peer]})
-    assert "| 987 s, **misses** its goal of 8 | quick 2.0: 0.123 s |" in headline()
+    assert "| 987 s, **behind** | quick 2.0: 0.123 s |" in headline()
     plots = (results / "peers.svg").read_text()
     assert plots.index(">0.123 s<") < plots.index(">987 s<")
 
