@@ -5,7 +5,7 @@ import re
 from daemon_cluster import ROOT
 
 INDEX = ROOT / "docs/operate/index.md"
-LISTED = re.compile(r"^\| \[.*?\]\((.*?)\)", re.MULTILINE)
+LISTED = re.compile(r"\]\((.*?)\)")
 INLINE = re.compile(r"`((?:apt|atoll|install|journalctl|rm|systemctl) [^`]+)`")
 
 
@@ -13,7 +13,8 @@ class Manual:
     """What the pages tell to type, in the order of their index."""
 
     def __init__(self) -> None:
-        pages = [INDEX, *(INDEX.parent / name for name in LISTED.findall(INDEX.read_text()))]
+        _, listing = INDEX.read_text().split("## Other pages")
+        pages = [INDEX, *(INDEX.parent / name for name in LISTED.findall(listing))]
         self.text = "".join(page.read_text() for page in pages)
         self._commands: list[str] = []
         self._steps: set[str] = set()

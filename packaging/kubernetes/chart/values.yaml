@@ -15,6 +15,7 @@ storage:
   className: ""
 
 # PersistentVolumeClaims with data sets. The agent and the ranks see each at /data/NAME, read-only.
+# User 10001 must be able to read the files.
 dataClaims: []
 
 # Secrets with files that the settings name, such as a TLS certificate. Only the agent sees each, at /secrets/NAME.
