@@ -6,9 +6,9 @@ can be confidently wrong.
 
 import math
 from collections import defaultdict
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from random import Random
-from typing import Final, Literal, TypeAlias
+from typing import Final, Literal, NamedTuple, TypeAlias
 
 from agent.streams.answers import SCORE_MIN, Result
 
@@ -25,9 +25,20 @@ UNSURE_BOX_MIN: Final = 0.25
 """Detectors give weaker boxes in nearly every picture."""
 
 
+class Pause(NamedTuple):
+    """The time in which a camera shows the same as in a frame that was taken. Recordings come in any order."""
+
+    taken_at: float = 0.0
+    length_s: float = 0.0
+
+    def covers(self, at: float) -> bool:
+        """Whether a frame of this time is left out."""
+        return abs(at - self.taken_at) < self.length_s
+
+
 @dataclass(slots=True)
 class _Source:
-    next_at: float = -math.inf
+    pause: Pause = field(default_factory=Pause)
     has_tracks: bool = False
     has_new_track: bool = False
     """Whether a track has begun since the source's last sample."""
@@ -47,7 +58,15 @@ class Sampler:
         """Of the last chosen input: the share of its kind in the traffic, divided by that among the samples."""
 
     def choose(
-        self, result: Result, now: float, per_day: int, source: str = "", *, moved: bool = True, new_track: bool = False
+        self,
+        result: Result,
+        now: float,
+        per_day: int,
+        source: str = "",
+        *,
+        moved: bool = True,
+        new_track: bool = False,
+        recorded_at: float = 0.0,
     ) -> Reason | None:
         """Return why the input with this answer is kept, or None. ``source`` is empty for an application's request."""
         if not per_day:
@@ -63,11 +82,12 @@ class Sampler:
         state.has_new_track |= new_track
         is_missed = result.only().detections == ()
         is_same_track = state.has_tracks and not state.has_new_track and not is_missed
-        if now < state.next_at or not moved or is_same_track:
+        if state.pause.covers(recorded_at or now) or not moved or is_same_track:
             return None
         if (reason := self._take(result, is_missed=is_missed)) is not None:
             # Neighbouring frames are nearly the same, and a busy camera must leave samples for the others.
-            state.next_at = now + self._random.uniform(0.5, 1.0) * len(self._sources) * DAY_S / per_day
+            pause_s = self._random.uniform(0.5, 1.0) * len(self._sources) * DAY_S / per_day
+            state.pause = Pause(recorded_at or now, pause_s)
             state.has_new_track = False
         return reason
 

@@ -7,6 +7,7 @@ from urllib.parse import urlsplit
 
 from agent.foundation.errors import ConfigError, UsageError
 
+SILENT_AFTER_S: Final = 600.0
 LOOK_EVERY_S: Final = 10.0
 """A still scene is analysed this often, for changes that were too slow or too small to count as motion."""
 Kind = Literal["rtsp", "http", "device", "path", "mqtt"]
@@ -43,7 +44,7 @@ class SourceSpec:
     state_file: str = ""
     """Where a watched folder remembers its finished files; empty: only in memory."""
     url_file: str = ""
-    silent_after_s: float = 600.0
+    silent_after_s: float = SILENT_AFTER_S
     """How long sensors may send nothing."""
     mapping: dict[str, Any] = field(default_factory=dict, hash=False)
     """The settings that turn sensors' messages into rows."""
@@ -53,6 +54,8 @@ class SourceSpec:
     certificate_file: str = ""
     key_file: str = ""
     framing: Framing = field(default_factory=Framing)
+    file_age_s_max: float | None = None
+    """A watched folder is silent while its newest file is older."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -22,6 +22,14 @@ DRIFT_MAX: Final = 0.2
 """If a day's entries and exits differ by a larger share, there is another way out, and the time spent is unknown."""
 
 
+class Door(NamedTuple):
+    """A line that is part of a sum between two Unix times."""
+
+    totals: Totals
+    added_at: float
+    removed_at: float
+
+
 class _Level(NamedTuple):
     occupancy: float
     spent_s: float | None
@@ -49,11 +57,14 @@ def periods(start: int, end: float, by: str, zone: tzinfo | None) -> Iterator[tu
         start = following
 
 
-def summed(lines: Sequence[Totals], start: float, end: float) -> Totals:
-    """Return the totals of several doors to one place, which is seen only while all of them are."""
-    whole = Totals(seen=_gaps_between(sorted(gap for line in lines for gap in _gaps(line, start, end)), start, end))
-    for line in lines:
-        for at, part in line.quarters.items():
+def summed(doors: Sequence[Door], start: float, end: float) -> Totals:
+    """Return the totals of several doors to one place, which is seen only while all doors of that time are."""
+    gaps = _gaps_between(sorted(span for door in doors for span in door.totals.seen), start, end)
+    for door in doors:
+        gaps += _gaps(door.totals, max(start, door.added_at), min(end, door.removed_at))
+    whole = Totals(seen=_gaps_between(sorted(gaps), start, end))
+    for door in doors:
+        for at, part in door.totals.quarters.items():
             quarter = whole.quarters[at]
             quarter.entered += part.entered
             quarter.exited += part.exited

@@ -100,6 +100,14 @@ class Tally:
         before, self._counted_at = self._counted_at, at if can_count else -math.inf
         if is_repeated or not (can_count and 0 < at - before <= step_s + PAUSE_S_MAX):
             return
+        self._add_seen(machine, before, at)
+
+    def see_still_end(self, machine: "Tracks", still_s: float, ended_at: float) -> None:
+        """Note that nothing has moved for ``still_s`` after the last frame, in a video that has ended."""
+        if (until := min(self._counted_at + still_s, ended_at)) > self._counted_at:
+            self._add_seen(machine, self._counted_at, until)
+
+    def _add_seen(self, machine: "Tracks", before: float, at: float) -> None:
         for kind, names in (("line", machine.lines), ("zone", machine.zones)):
             for name in names:
                 self._of(kind, name).quarters.setdefault(quarter_of(at), Quarter())  # seen time expires with it

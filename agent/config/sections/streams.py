@@ -18,7 +18,7 @@ from agent.config.sections.strictness import is_turned_off
 from agent.foundation.setting_declaration import DELEGATED, FILE_ONLY, setting
 from agent.foundation.toml_reading import Between, Each, LengthLimit, Problem
 from agent.streams.sink_addresses import sink_url, topic_of
-from agent.streams.source_spec import Framing, SourceSpec
+from agent.streams.source_spec import SILENT_AFTER_S, Framing, SourceSpec
 
 SOURCES_MAX = 128
 """Each camera has processes of its own."""
@@ -207,8 +207,9 @@ class SourcePart:
     stale_after_s: Annotated[float | None, Between(0, 366 * 86_400)] = setting(None, DELEGATED, example=60.0)
     """Seconds for which a field's last value may fill a gap or a joined row. Unset: `silent_after_s`."""
 
-    silent_after_s: Annotated[float, Between(1, 366 * 86_400)] = setting(600.0, DELEGATED)
-    """Seconds without a reading after which an MQTT topic, or one of its devices, is reported as silent."""
+    silent_after_s: Annotated[float | None, Between(1, 366 * 86_400)] = setting(None, DELEGATED, example=600.0)
+    """Seconds without a reading or a new file after which an MQTT topic, one of its devices, or a watched folder is
+    reported as silent. Unset: 600 for MQTT, and never for a folder."""
 
     expected_devices: Annotated[tuple[str, ...], LengthLimit(1024), Each(LengthLimit(256))] = setting(
         (), DELEGATED, is_private=True
@@ -234,12 +235,13 @@ class SourcePart:
         more |= {"client_id": self.client_id.replace("{site}", site), "expected_devices": self.expected_devices}
         more["framing"] = self.framing
         mapping = {key: value for key in MAPPING_KEYS if (value := getattr(self, key)) is not None}
-        more["mapping"] = {"stale_after_s": self.silent_after_s} | mapping
+        more |= {"silent_after_s": self.silent_after_s or SILENT_AFTER_S, "file_age_s_max": self.silent_after_s}
+        more["mapping"] = {"stale_after_s": more["silent_after_s"]} | mapping
         files = {
             key: str(getattr(self, key) or "")
             for key in ("url_file", "password_file", "ca_file", "certificate_file", "key_file")
         }
-        return SourceSpec(name, self.url, self.user, silent_after_s=self.silent_after_s, **(files | more))
+        return SourceSpec(name, self.url, self.user, **(files | more))
 
     @property
     def framing(self) -> Framing:

@@ -20,7 +20,7 @@ from agent.drivers.telemetry.prometheus_format import metric_family
 from agent.foundation.errors import StoreFault, UsageError
 from agent.foundation.toml_reading import LengthLimit, keys_of, listed, read_table
 from agent.streams.line_sides import inside_of, shape_warnings
-from agent.streams.total_periods import DAY_S_MAX, day_start, figures, local, periods, summed
+from agent.streams.total_periods import DAY_S_MAX, Door, day_start, figures, local, periods, summed
 from agent.streams.totals import KEPT_DAYS, Series, quarter_of
 from agent.wire.origin import Origin
 
@@ -107,12 +107,12 @@ class Counts:
             spans, rows = [*islice(wanted, max(1, ROWS_MAX // max(1, len(groups))))], []
             for group, members in groups.items() if spans else ():
                 start, end = spans[0][0] - DAY_S_MAX, spans[-1][1] + DAY_S_MAX
-                parts = {series: store.read(series, start, end) for series in members}
-                for series in parts.keys() - current if len(parts) > 1 else ():
-                    # A door that was removed does not blind the sum from then on.
-                    seen = parts[series].seen
-                    seen.append((seen.pop()[0] if seen else start, end))
-                totals = summed([*parts.values()], start, end) if len(parts) > 1 else parts[members[0]]
+                doors = []
+                for series in members:
+                    part = store.read(series, start, end)
+                    removed_at = end if series in current else part.seen[-1][1] if part.seen else start
+                    doors.append(Door(part, self._added_at(store.first_seen_at(series), query.by), removed_at))
+                totals = summed(doors, start, end) if len(doors) > 1 else doors[0].totals
                 days = self._days(start, end, self._source(members[0]).empty_at_hour)
                 of_group = [origin for series in members for origin in origins[series]]
                 for (at, _), row in zip(spans, figures(group.kind, totals, spans, days, self.now), strict=True):
@@ -125,6 +125,13 @@ class Counts:
             "notes": [*dict.fromkeys(self._notes(query))],
             "next": next((self._text(at) for at, _ in wanted), None) if groups else None,
         }
+
+    def _added_at(self, first_seen_at: float | None, by: str) -> float:
+        """Return the start of the period in which a line was first seen, or of today if it never was."""
+        first = local(first_seen_at or self.now, self._zone)
+        if first_seen_at and by == "hour":
+            return first.replace(minute=0, second=0, microsecond=0).timestamp()
+        return day_start(first.date(), self._zone)
 
     def _source(self, series: Series) -> SourcePart:
         return self.settings.sources.get(series.source) or SourcePart()

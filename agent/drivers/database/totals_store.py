@@ -113,6 +113,12 @@ class TotalsStore:
                 quarter.exited = max(quarter.exited, 0)
             return totals
 
+    def first_seen_at(self, series: Series) -> float | None:
+        """Return the Unix time at which the series begins."""
+        first = "SELECT since FROM seen WHERE series = ? ORDER BY until LIMIT 1"
+        with self._transaction() as database:
+            return next((since for (since,) in database.execute(first, (_number_of(database, series),))), None)
+
     def expire(self, days: int) -> None:
         """Keep the latest ``days`` on which anything was counted, so that a clock that is years ahead costs one day."""
         oldest = "SELECT DISTINCT start / 86400 * 86400 FROM quarters ORDER BY 1 DESC LIMIT 1 OFFSET ?"

@@ -112,7 +112,7 @@ class StreamRun:
         """Run until cancelled. A pause closes a camera, because decoding heats the machine too."""
         while True:
             async with open_source(replace(self.spec, fps=self._fps, is_gated=self._stream.motion)) as source:
-                self.source, source.devices, source.after_file = source, self.devices, self._close_seams
+                self.source, source.devices, source.after_file = source, self.devices, self._end_file
                 await self._await_model()
                 while (item := await source.next()) is not None and (source.is_queued or self._may_run.is_set()):
                     await self._take(item, must_wait=source.is_queued)
@@ -243,7 +243,7 @@ class StreamRun:
         return None
 
     async def _analyse(self, item: Frame | Reading, request_for: Callable[[Signature], ModelRequest]) -> None:
-        model, caller = self._model, self._caller(moved=isinstance(item, Frame) and item.has_motion)
+        model, caller = self._model, self._caller(item if isinstance(item, Frame) else None)
 
         def checked_request(signature: Signature) -> ModelRequest:
             self._checks.require_fit(self._stream, signature)
@@ -289,6 +289,14 @@ class StreamRun:
         self._counts.update(analysed=1, events=len(events))
         self._recent.append((now, now - item.arrived_at))
 
+    async def _end_file(self, file: str) -> None:
+        """Count a video's last seconds as seen, if the motion gate has held them back."""
+        source, machine = self.source, self._machine
+        if self.totals and source and isinstance(machine, Tracks):
+            still_s = (source.counts.still - self._still_before) / self._fps
+            await self.totals.end_file((self._stream.name, self.spec.name), machine, still_s)
+        await self._close_seams(file)
+
     async def _close_seams(self, file: str) -> None:
         """Count and report who was on a line between this video and a neighbour that was read out of turn."""
         machine, stream = self._machine, self._stream
@@ -333,12 +341,12 @@ class StreamRun:
         shows_size = fit.mode != "stretch" and (self.is_collected or self._stream.answer_field)
         return Fit() if shows_size or (self._part.zones and not self._has_boxes) else fit
 
-    def _caller(self, *, moved: bool = False) -> Caller:
+    def _caller(self, frame: Frame | None = None) -> Caller:
         return Caller(
             f"stream.{self._stream.name}"[:APPLICATION_CHARS_MAX],
             residency=self._part.residency,
             source=self.spec.name,
-            moved=moved,
+            moved=frame is not None and frame.has_motion,
             new_track=self._machine.has_new_track,
         )
 

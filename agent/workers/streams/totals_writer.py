@@ -89,6 +89,12 @@ class TotalsWriter:
             await self.save(run)
         return is_repeated
 
+    async def end_file(self, run: tuple[str, str], machine: Tracks, still_s: float) -> None:
+        """Store a file's totals. It has shown a still scene for ``still_s`` after its last analysed frame."""
+        if (counting := self._runs.get(run)) and (recording := counting.recording):
+            counting.tally.see_still_end(machine, still_s, recording.began_at + recording.duration_s)
+            await self.save(run)
+
     async def correct(self, run: tuple[str, str], corrections: Sequence[Correction]) -> None:
         """Store what the seams between videos have changed."""
         if run in self._runs:

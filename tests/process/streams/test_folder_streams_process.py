@@ -189,6 +189,30 @@ async def test_standing_still_from_one_clip_to_the_next_does_not_shorten_the_sta
     assert [event["seconds"] for event in shop.events if event["event"] == "left"] == pytest.approx([6], abs=0.5)
 
 
+async def test_the_still_end_of_the_last_clip_is_seen(shop):
+    async with shop.running() as run:
+        run.totals = TotalsWriter(shop.home / "totals.db")
+        saving = asyncio.create_task(run.totals.run())
+        await shop.finished(film(shop.uploads / "20240501T120000Z.mp4", [-99] * 60))
+    saving.cancel()
+    await asyncio.wait([saving])
+    with existing_totals(shop.home / "totals.db") as store:
+        ((since, ended_at),) = store.read(Series("s", "door", "line", "door"), NOON, NOON + 900).seen
+    assert ended_at - since == pytest.approx(12, abs=0.3)
+
+
+async def test_a_folder_without_new_files_is_reported_also_after_a_restart(shop):
+    os.utime(path := film(shop.uploads / "old.mp4", WALK), (NOON, NOON))
+    async with shop.running() as run:
+        await shop.finished(path)
+        assert not run.status().problems
+    path.unlink()
+    async with shop.running(silent_after_s=3600) as run:
+        await until(lambda: "no new files" in str(run.status().problems))
+        await shop.finished(film(shop.uploads / "new.mp4", WALK))
+        assert not run.status().problems
+
+
 async def test_a_wrong_clock_and_a_truncated_clip_are_reported_until_a_good_one_arrives(shop):
     async with shop.running() as run:
         await shop.finished(path := film(shop.uploads / "20000101-000100.mp4", WALK[:5]))

@@ -43,3 +43,11 @@ def test_weights_undo_the_preference_for_doubt():
         if sampler.choose(Result(None, "a", confidence), now, 200):
             weights[confidence] += sampler.weight
     assert 0.07 < weights[0.5] / weights.total() < 0.15
+
+
+def test_recordings_that_are_read_at_once_give_samples_from_their_whole_length_in_any_order():
+    sampler = Sampler(Random(1))
+    for began_at in (90_000, 50_000):
+        kept = [at for at in range(900) if sampler.choose(NOBODY, 7, 200, "door", recorded_at=began_at + at)]
+        assert 3 <= len(kept) <= 5
+        assert kept[-1] > 450

@@ -9,6 +9,9 @@ from agent.streams.source_spec import Fault
 SILENT: Final = Fault(
     "silent", "the camera sends no video", "check its power and network, and that it has a free connection"
 )
+NO_NEW_FILES: Final = Fault(
+    "silent", "the folder gets no new files", "check the camera and its uploads, or raise silent_after_s"
+)
 CLOSED: Final = Fault("unreachable", "the camera has closed the connection", "check its power and network")
 NO_HOST: Final = Fault("not-found", "the camera's host name is unknown", "check url, or give the IP address")
 LOGIN: Final = Fault("login", "the camera refuses the user or password", "check user and password_file")

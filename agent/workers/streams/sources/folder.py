@@ -15,7 +15,7 @@ from pathlib import Path
 from typing import Any, Final, NamedTuple
 
 from agent.drivers.system.clock import monotonic_s, wall_s
-from agent.streams.file_times import SEAM_S, has_stamp, possible_starts
+from agent.streams.file_times import AHEAD_S_MAX, SEAM_S, has_stamp, possible_starts
 from agent.streams.source_spec import Fault, SourceError, SourceSpec
 from agent.streams.totals import Recording
 from agent.workers.streams.sources import faults
@@ -88,6 +88,7 @@ class _Finished:
             Path(self._path).unlink()
             rows = []
         self.seen_at = dict.fromkeys(map(_File._make, rows), monotonic_s())
+        self._opened_at, self._changed_ns = wall_s(), max((file.changed_ns for file in self.seen_at), default=0)
 
     def add(self, *files: _File) -> None:
         self._execute("INSERT OR REPLACE INTO finished VALUES (?, ?, ?)", [*files])
@@ -108,6 +109,7 @@ class _Finished:
     def others_in(self, folder: Path, spec: SourceSpec) -> tuple[list[_File], Fault | None]:
         """Return the folder's unfinished files, oldest first, and why there may be more."""
         (files, fault), now = _listing(folder), monotonic_s()
+        fault = fault or self._silence(files, spec)
         self.seen_at.update((one, now) for one in files if one in self.seen_at)
         missing = {file.mark for file, at in self.seen_at.items() if at < now}
         if moved := [file for file in files if file not in self.seen_at and file.mark in missing]:
@@ -122,6 +124,16 @@ class _Finished:
         # Uploads end in any order, and tracks go on only from one recording to the next.
         others = (file for file in files if file not in self.seen_at)
         return sorted(others, key=lambda file: (file.stated_at(spec) or file.changed_ns / 1e9, file)), fault
+
+    def _silence(self, files: list[_File], spec: SourceSpec) -> Fault | None:
+        """Judge by the files' own times, so that a restart does not hide a dead camera."""
+        if spec.file_age_s_max is None:
+            return None
+        now = wall_s()
+        times = (self._changed_ns, *(file.changed_ns for file in files))
+        # One file from a wrong clock must not hide it either.
+        self._changed_ns = max((at for at in times if at / 1e9 < now + AHEAD_S_MAX), default=0)
+        return faults.NO_NEW_FILES if now - (self._changed_ns / 1e9 or self._opened_at) > spec.file_age_s_max else None
 
     def _execute(self, statement: str, rows: list[tuple[object, ...]]) -> list[Any]:
         with contextlib.closing(sqlite3.connect(self._path)) as database, database:

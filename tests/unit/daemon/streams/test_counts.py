@@ -127,6 +127,22 @@ async def test_the_stay_in_a_shop_with_two_doors_is_known_only_from_their_sum(sh
     assert [await shop.column(key, {"sum": "*"}, "*") for key in ("stay_s", "blind_s")] == [[2 * HOUR], [HOUR]]
 
 
+async def test_a_door_that_is_added_later_leaves_earlier_sums_complete(shop):
+    shop.add({9: (10, 10)})
+    site = {"part": SourcePart(lines={"front": LINE, "back": LINE}), "now": MIDNIGHT + 47 * HOUR}
+    query = {"sum": "*", "since": DAY, "until": ""}
+    assert await shop.column("blind_s", query, "*", **site) == [0, 23 * HOUR]
+    shop.add({}, "back", seen=(30.5, 46))
+    assert await shop.column("blind_s", query, "*", **site) == [0, 7.5 * HOUR]
+    assert await shop.column("blind_s", query | {"by": "hour"}, "*", **site) == [0] * 30 + [1800] + [0] * 15 + [HOUR]
+
+
+async def test_a_sum_is_blind_between_a_removed_door_and_its_successor(shop):
+    shop.add({}, "old", seen=(1, 2))
+    shop.add({}, seen=(3, 48))
+    assert (await shop.column("in", {"sum": "*", "by": "hour"}, "*"))[:4] == [None, 0, None, 0]
+
+
 async def test_totals_keep_the_residency_that_their_source_had(shop):
     shop.add({9: (10, 0)}, residency=["DE"])
     assert await shop.column("in", recipient=ANYONE) == []
