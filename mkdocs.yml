@@ -152,6 +152,7 @@ nav:
       - design/serving.md
       - design/trained-models.md
       - design/training.md
+      - design/learning.md
       - design/datasets.md
       - design/secure-sums.md
       - design/differential-privacy.md
