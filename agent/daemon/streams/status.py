@@ -79,9 +79,10 @@ class StreamStatus:
         return self._delivery.get("backlog")
 
     @property
-    def has_waiting_events(self) -> bool:
-        """Whether any sink has yet to get events."""
-        return any(one["waiting"] for one in self._delivery["sinks"].values())
+    def owes_sinks(self) -> bool:
+        """Whether any sink has yet to get events, or to have the site's status removed."""
+        has_events = any(sink["waiting"] for sink in self._delivery["sinks"].values())
+        return has_events or bool(self._delivery.get("has_status"))
 
     def listing(self, *, takes_null: bool = True) -> Json:
         """Return the streams and sinks. Older sites lack ``takes_null``, and fail unless two figures are numbers."""

@@ -89,7 +89,7 @@ class StreamSupervisor:
             self._core.driver.spawn(self._write_entry(process, message))
         else:
             self._status.take(message, wall_s())
-            self._may_have_events = bool(message.runs) or self._status.has_waiting_events
+            self._may_have_events = bool(message.runs) or self._status.owes_sinks
 
     async def _write_entry(self, worker: ChildProcess, request: AuditRequest) -> None:
         reply, pid = AuditReply(request.number, OK), worker.pid

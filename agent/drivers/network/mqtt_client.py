@@ -49,7 +49,7 @@ class Broker:
     client_id: str = ""
     """Empty: a random one."""
     will: tuple[str, bytes] | None = None
-    """Topic and payload that the broker publishes and retains when the connection ends, however it ends."""
+    """Topic and payload that the broker publishes and retains when the connection ends, unless ``close`` cancels it."""
 
 
 def tls_context(ca_file: Path | None, certificate_file: Path | None, key_file: Path | None) -> ssl.SSLContext:
@@ -207,9 +207,9 @@ class MqttSession:
         answers, self._answers = self._answers, []
         return next((one for one in answers if one.is_failure), None)
 
-    def close(self) -> None:
+    def close(self, *, cancels_will: bool = False) -> None:
         """Disconnect."""
-        if not self._broker.will:  # a proper goodbye would cancel it
+        if cancels_will or not self._broker.will:  # a proper goodbye would cancel it
             with suppress(OSError):
                 self._client.disconnect()
         self._client._reset_sockets()  # noqa: SLF001 - paho leaves its socket pair to the garbage collector

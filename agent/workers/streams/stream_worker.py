@@ -114,7 +114,7 @@ class StreamWorker:
 
     def _configure(self, wanted: StreamWorkerSettings) -> None:
         settings = self._pictures.settings = _site_settings(wanted)
-        self._delivery.configure(settings.sinks, self._proxy)
+        self._delivery.configure(settings.sinks, self._proxy, has_streams=bool(wanted.runs))
         self._delivery.limit(settings.storage.outbox_mib << 20)
         specs = {(stream.name, source): source_spec(stream.name, source, settings) for stream, source in wanted.runs}
         devices = self._devices.follow(specs.values())

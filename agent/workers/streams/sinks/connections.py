@@ -11,7 +11,7 @@ import logging
 import math
 import socket
 from collections.abc import Sequence
-from contextlib import suppress
+from contextlib import closing, suppress
 from dataclasses import replace
 from http import HTTPStatus
 from http.client import HTTPConnection, HTTPException
@@ -46,7 +46,7 @@ _log = logging.getLogger("atoll.sinks")
 class MqttSink:
     """Publishes each event as one message."""
 
-    def __init__(self, url: str, part: SinkPart, proxy: Proxy | None, site: str) -> None:
+    def __init__(self, url: str, part: SinkPart, proxy: Proxy | None, site: str, former_name: str = "") -> None:
         self.host, self._topic = urlsplit(url).hostname or "", topic_of(url)
         self._part, self._proxy, self._is_reached = part, proxy, False
         self.status: StatusTopics | None = None
@@ -58,6 +58,8 @@ class MqttSink:
             self._session = MqttSession(broker, dial=self._dial)
             return
         try:
+            if former_name:
+                self._remove_former(broker, StatusTopics(topic, former_name))
             self._connect_with_status(broker, StatusTopics(topic, site))
         except AtollError as error:
             if not self._is_reached:
@@ -75,13 +77,25 @@ class MqttSink:
         self._session = MqttSession(replace(broker, will=status.will), status.take, self._dial)
         try:
             status.publish(self._session, {})
-            with suppress(Refused):
-                self._session.subscribe(status.topic)
-                self._session.subscribe(f"{status.topic}/+/+")
+            status.subscribe(self._session)
         except AtollError:
             self.close()
             raise
         self.status = status
+
+    def _remove_former(self, broker: Broker, status: StatusTopics) -> None:
+        # The broker's rules may no longer allow that topic.
+        with closing(MqttSession(broker, status.take, self._dial)) as session, suppress(AtollError):
+            status.subscribe(session)
+            if status.has_seen_will:  # otherwise another site has taken the name
+                status.remove(session)
+
+    def withdraw(self) -> None:
+        """Remove the site's status from the broker, and disconnect without the will."""
+        if self.status:
+            with suppress(Refused):
+                self.status.remove(self._session)
+        self._session.close(cancels_will=True)
 
     def _suspend_status(self, error: AtollError) -> None:
         self.status, self.status_problem, self.renew_at = None, error.what, monotonic_s() + STATUS_RETRY_S
@@ -170,13 +184,13 @@ class WebhookSink:
         self._http.close()
 
 
-def connect(part: SinkPart, proxy: Proxy | None, site: str = "") -> MqttSink | WebhookSink:
+def connect(part: SinkPart, proxy: Proxy | None, site: str = "", former_name: str = "") -> MqttSink | WebhookSink:
     """Connect to a sink. This and ``send`` raise an ``AtollError`` that says what is wrong, without any secret."""
     url = part.url or _secret(part.url_file).strip()
     if problem := sink_url(url):
         raise ConfigError(f"the address {problem}", mend=f"correct {part.url_file or 'its url'}")
     is_mqtt = urlsplit(url).scheme.startswith("mqtt")
-    return MqttSink(url, part, proxy, site) if is_mqtt else WebhookSink(url, part, proxy)
+    return MqttSink(url, part, proxy, site, former_name) if is_mqtt else WebhookSink(url, part, proxy)
 
 
 def allowed_addresses(addresses: Sequence[str], *, is_public: bool) -> list[str]:

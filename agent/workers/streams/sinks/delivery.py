@@ -13,6 +13,7 @@ from collections import defaultdict
 from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
+from dataclasses import replace
 from pathlib import Path
 from typing import Any, Final, TypeVar, TypeVarTuple
 
@@ -52,8 +53,11 @@ Ts = TypeVarTuple("Ts")
 class _Sender:
     """One sink's connection, which only its thread uses, and how delivery goes."""
 
-    def __init__(self, part: SinkPart, proxy: Proxy | None) -> None:
-        self.part, self.proxy = part, proxy
+    def __init__(self, part: SinkPart, proxy: Proxy | None, name_file: Path) -> None:
+        """``name_file`` has the site's name under which the broker has last got a status."""
+        self.part, self.proxy, self._name_file = part, proxy, name_file
+        self.is_withdrawn = False
+        """The site has no streams, and the broker no status of it."""
         self.thread = ThreadPoolExecutor(1, "sink")
         self.added = asyncio.Event()
         self.problem: AtollError | None = None
@@ -65,8 +69,21 @@ class _Sender:
     def connected(self, site: str) -> MqttSink | WebhookSink:
         if isinstance(self._connection, MqttSink) and monotonic_s() > self._connection.renew_at:
             self.disconnect()
-        self._connection = self._connection or connect(self.part, self.proxy, site)
+        if self._connection is None:
+            part, last_name = replace(self.part, status_topic="") if self.is_withdrawn else self.part, ""
+            with suppress(OSError, ValueError):
+                last_name = orjson.loads(self._name_file.read_bytes())
+            self._connection = connect(part, self.proxy, site, "" if last_name == site else last_name)
+            if last_name != site and isinstance(self._connection, MqttSink) and self._connection.status:
+                with suppress(OSError):  # the outbox reports a full disk
+                    self._name_file.write_bytes(orjson.dumps(site))
         return self._connection
+
+    def withdraw(self) -> None:
+        if isinstance(self._connection, MqttSink):
+            self._connection.withdraw()
+            self._connection = None
+        self.is_withdrawn = True
 
     def disconnect(self) -> None:
         if self._connection is not None:
@@ -81,7 +98,7 @@ class Delivery:
         self, folder: Path, site: str, audit: Callable[[Decision], Awaitable[None]], bytes_max: int = BYTES_MAX
     ) -> None:
         """``audit`` returns when the entry is on disk, and raises an ``AtollError`` if the events must not leave."""
-        self._site, self._audit = site, audit
+        self._folder, self._site, self._audit, self._has_streams = folder, site, audit, True
         self._outbox, self._thread = Outbox(folder, bytes_max), ThreadPoolExecutor(1, "outbox")
         self._senders: dict[str, _Sender] = {}
         self._configured, self._added = asyncio.Event(), asyncio.Event()
@@ -92,10 +109,14 @@ class Delivery:
         self._status_events: dict[tuple[str, str], tuple[SourceStatus, float]] = {}
         """The last status that has become an event, and when."""
 
-    def configure(self, sinks: Mapping[str, SinkPart], proxy: Proxy | None) -> None:
+    def configure(self, sinks: Mapping[str, SinkPart], proxy: Proxy | None, *, has_streams: bool = True) -> None:
         """Deliver to these sinks from now on. Events wait for a name, so they follow a changed address."""
         same = {name: one for name, one in self._senders.items() if (one.part, one.proxy) == (sinks.get(name), proxy)}
-        self._senders = {name: same.get(name) or _Sender(part, proxy) for name, part in sinks.items()}
+        self._senders = {
+            name: same.get(name) or _Sender(part, proxy, self._folder / f"sink-{name}.site")
+            for name, part in sinks.items()
+        }
+        self._has_streams = has_streams
         self._configured.set()
 
     def limit(self, bytes_max: int) -> None:
@@ -189,6 +210,7 @@ class Delivery:
             "bytes": outbox.used_bytes,
             # Beside a busy camera, one batch is nearly always on its way.
             "backlog": {sink: count for sink, count in waiting if count > (BATCH_EVENTS_MAX if sink in working else 0)},
+            "has_status": any(not (sender.is_withdrawn or sender.problem) for sender in self._senders.values()),
             "dropped": outbox.dropped + self._unstored,
             "sinks": {
                 name: {"waiting": outbox.waiting[name], "delivered": one.delivered, "problem": str(one.problem or "")}
@@ -266,12 +288,17 @@ class Delivery:
                 if not has_more:
                     await (asyncio.sleep(PUBLIC_PAUSE_S) if sender.part.public else _wait(sender.added, IDLE_S))
         finally:
+            if all(_status_place(other.part) != _status_place(sender.part) for other in self._senders.values()):
+                sender.thread.submit(sender.withdraw)
             sender.thread.submit(sender.disconnect)
             sender.thread.shutdown(wait=False)
 
     async def _send_batch(self, name: str, sender: _Sender) -> bool:
         """Send the next batch, which may be empty; return whether it has left a backlog."""
         run = asyncio.get_running_loop().run_in_executor
+        if sender.is_withdrawn and self._has_streams:
+            await run(sender.thread, sender.disconnect)
+            sender.is_withdrawn = False
         connection = await run(sender.thread, sender.connected, self._site)
         events = await self._stored(self._outbox.next_batch, name)
         has_more = 0 < len(events) < self._outbox.waiting[name]
@@ -285,6 +312,8 @@ class Delivery:
             sender.audited.clear()
         if isinstance(connection, MqttSink):
             await self._send_status(name, sender, connection)
+        if not (self._has_streams or sender.is_withdrawn):
+            await run(sender.thread, sender.withdraw)
         return has_more
 
     async def _send_status(self, name: str, sender: _Sender, connection: MqttSink) -> None:
@@ -326,6 +355,10 @@ class Delivery:
         if monotonic_s() - self._losses.get(code, (-math.inf,))[0] >= LOSS_SHOWN_S:
             _log.warning("%s", evidence)
         self._losses[code] = monotonic_s(), evidence, remedy
+
+
+def _status_place(part: SinkPart) -> object:
+    return part.url, part.url_file, part.status_topic, part.public
 
 
 async def _wait(event: asyncio.Event, timeout_s: float) -> None:

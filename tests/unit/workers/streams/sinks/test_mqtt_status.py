@@ -2,11 +2,13 @@
 
 import asyncio
 import json
+from contextlib import closing
 
 import pytest
 
 from agent.config.sections.streams import SinkPart, SourcePart
 from agent.workers.streams.sinks.connections import connect
+from agent.workers.streams.sinks.delivery import Delivery
 from agent.workers.streams.sinks.mqtt_status import SourceStatus
 from agent.workers.streams.sources.opening import open_source
 from tests.mosquitto import Mosquitto
@@ -22,14 +24,14 @@ def door(is_alive):
 
 
 def alive(subscription):
-    return {topic: json.loads(text)["alive"] for topic, text in subscription.messages()}
+    return {topic: json.loads(text)["alive"] for topic, text in dict(subscription.messages()).items() if text}
 
 
 async def test_the_status_is_retained_apart_from_events_and_ends_with_the_will(tmp_path):
     with Mosquitto(tmp_path) as broker:
         events, got = broker.subscribe("atoll/#"), broker.subscribe("atoll-status/#")
         async with running(tmp_path, {"shop": SinkPart(broker.url("atoll/{site}"))}) as delivery:
-            for statuses, is_alive in ((door(False), False), (door(True), True), ({}, False)):
+            for statuses, is_alive in ((door(True), True), (door(False), False)):
                 await delivery.announce(statuses)
                 await until(lambda is_alive=is_alive: alive(got) == {SITE: True, DOOR: is_alive})
         await until(lambda: not alive(got)[SITE])
@@ -91,7 +93,7 @@ async def test_a_stream_that_has_ended_while_the_site_was_away_does_not_stay_ali
         for statuses in (door(True), {}):
             async with running(tmp_path, {"shop": SinkPart(broker.url("a"))}) as delivery:
                 await delivery.announce(statuses)
-                await until(lambda statuses=statuses: alive(got) == {DOOR: bool(statuses)})
+                await until(lambda statuses=statuses: alive(got) == ({DOOR: True} if statuses else {}))
 
 
 def test_an_idle_sink_keeps_up_with_the_statuses_of_another_on_its_broker(tmp_path):
@@ -103,3 +105,41 @@ def test_an_idle_sink_keeps_up_with_the_statuses_of_another_on_its_broker(tmp_pa
         idle.close()
         busy.close()
         assert idle.status.received >= 10
+
+
+@pytest.mark.parametrize("ended", ["stream", "sink"])
+async def test_nothing_stays_retained_after_the_last_stream_or_the_sink_is_removed(tmp_path, ended):
+    with Mosquitto(tmp_path) as broker:
+        got, sinks = broker.subscribe("atoll-status/#"), {"shop": SinkPart(broker.url("a"))}
+        async with running(tmp_path, sinks) as delivery:
+            for _ in range(2):
+                delivery.configure(sinks, None)
+                await delivery.announce(door(True))
+                await until(lambda: alive(got) == {SITE: True, DOOR: True})
+                delivery.configure({} if ended == "sink" else sinks, None, has_streams=ended != "stream")
+                await delivery.announce({})
+                await until(lambda: not (alive(got) or delivery.status()["has_status"]))
+        assert not any('"alive":false' in text for topic, text in got.messages() if topic == SITE)
+
+
+async def test_a_renamed_site_removes_the_status_of_its_former_name(tmp_path):
+    (tmp_path / "outbox").mkdir()
+    with Mosquitto(tmp_path) as broker:
+        got, sinks = broker.subscribe("atoll-status/#"), {"shop": SinkPart(broker.url("a"))}
+        async with running(tmp_path, sinks) as delivery:
+            await delivery.announce({("visitors", str(number)): door(True)["visitors", "door"] for number in range(60)})
+            await until(lambda: len(alive(got)) == 61)
+        await until(lambda: not alive(got)[SITE])
+        renamed = Delivery(tmp_path / "outbox", "bonn", None)
+        renamed.configure(sinks, None)
+        delivering = asyncio.create_task(renamed.run())
+        await until(lambda: alive(got) == {"atoll-status/bonn": True})
+        delivering.cancel()
+        await asyncio.wait([delivering])
+
+
+async def test_a_renamed_site_leaves_the_status_of_a_site_that_has_taken_its_name(tmp_path):
+    with Mosquitto(tmp_path) as broker:
+        got, part = broker.subscribe("atoll-status/#"), SinkPart(broker.url("a"))
+        with closing(connect(part, None, "berlin")), closing(connect(part, None, "bonn", "berlin")):
+            await until(lambda: alive(got) == {SITE: True, "atoll-status/bonn": True})
