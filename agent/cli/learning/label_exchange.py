@@ -8,6 +8,7 @@ from pathlib import Path
 from typing import Any
 from zipfile import ZIP_DEFLATED, ZIP_STORED, ZipFile, is_zipfile
 
+from agent.cli.learning.device_log import DeviceLog, LogFormat
 from agent.cli.learning.label_table import LabelTable
 from agent.cli.learning.labelled_export import write_export
 from agent.cli.shared.client import AdminClient
@@ -128,10 +129,8 @@ def _import_table(args: argparse.Namespace, text: str, dataset: Mapping[str, Any
 
     names = [args.label] if args.label else ["label", dataset["label_column"]]
     table = LabelTable(text, args.file, key, names, dataset["classes"])
-    labels, count = table.joined(rows(), dataset["task"]), 0
-    for is_trial in (True, False):
-        bodies = ({"labels": some, "is_trial": is_trial} for some in _batches(labels))
-        count = sum(client.post(f"{path}/feedback", body)["labelled"] for body in bodies)
+    labels = table.joined(rows(), dataset["task"])
+    count = _send_feedback(client, path, labels)
     unknown = table.unknown + len(labels) - count
     if args.json:
         print_json({"labelled": count, "unlabelled": table.unlabelled, "unknown": unknown})
@@ -143,6 +142,46 @@ def _import_table(args: argparse.Namespace, text: str, dataset: Mapping[str, Any
         print(f"Left out {unknown} lines whose {key or 'id'} no request has here.")
         print("It must be written as in the request, which waits only at its own site, and for feedback_days.")
     return int(not count)
+
+
+def import_log(args: argparse.Namespace) -> int:
+    """Label the readings in the periods of a log; none if any line is unclear."""
+    client, path = admin_client(args), f"/1/samples/{args.dataset}"
+    dataset, page = client.get(path), client.get(f"{path}/readings")
+    if args.complete_until and not page["silence"]:
+        mend = "set its `silence` to that label, and run atoll reload"
+        raise UsageError(f"data set {args.dataset} has no label for readings that nobody reports", mend=mend)
+    form = LogFormat(*(getattr(args, option) for option in LogFormat._fields))
+    log = DeviceLog(read_spreadsheet_text(args.file, FILE_BYTES_MAX), args.file, form, dataset["label_column"])
+    complete_until = form.end_of_log(args.complete_until) if args.complete_until else 0.0
+    readings = [*page["rows"]]
+    while page["next"] is not None:
+        page = client.get(f"{path}/readings", after=str(page["next"]))
+        readings += page["rows"]
+    if not args.skip_unknown:
+        log.require_known({device for device, *_ in readings})
+    labels = log.joined(readings, dataset["task"])
+    count, unknown = _send_feedback(client, path, labels), log.lines - len({line for *_, line, _ in labels})
+    due = [sample_id for _, at, sample_id, *_ in readings if sample_id and at < complete_until]
+    settled = sum(client.post(f"{path}/settle", {"ids": ids})["settled"] for ids in _batches(due) if ids)
+    if args.json:
+        print_json({"labelled": count, "unknown": unknown, "settled": settled})
+        return int(not (count or settled))
+    print(f"Labelled {count} readings of {args.dataset} from {log.lines - unknown} lines.")
+    if unknown:
+        print(f"Left out {unknown} lines in whose time this site has kept no reading of the device.")
+    if args.complete_until:
+        print(f"{settled} readings have become samples; those without a report are {page['silence']!r}.")
+    elif page["silence"]:
+        print("Jobs get new readings after feedback_days, or at once with --complete-until.")
+    return int(not (count or settled))
+
+
+def _send_feedback(client: AdminClient, path: str, labels: list[list[Any]]) -> int:
+    for batch in _batches(labels):
+        client.post(f"{path}/feedback", {"labels": batch, "is_trial": True})
+    bodies = ({"labels": batch, "is_trial": False} for batch in _batches(labels))
+    return sum(client.post(f"{path}/feedback", body)["labelled"] for body in bodies)
 
 
 def _text(file: Path) -> str:

@@ -108,7 +108,7 @@ class DatasetPart:
 
     feedback_days: Annotated[float, Between(0, 3650)] = setting(0.0, FILE_ONLY)
     """Days for which the requests of applications wait on disk for feedback, in up to half of `disk_mib`. 0: they wait
-    for an hour, in memory."""
+    for an hour, in memory. `samples_per_day` readings of each device wait too, for `atoll dataset import-log`."""
 
     silence: Annotated[str, LengthLimit(200)] = setting("", FILE_ONLY)
     """The label of a request that has had no feedback after `feedback_days`: a class, a number such as `"0"`, or `"[]"`

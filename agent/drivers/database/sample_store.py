@@ -84,6 +84,9 @@ class Keys:
     """As ``TappedRequest.ids``."""
     header: str = ""
     """The key in ``Atoll-Person``. It finds the sample even if a field names the person in another way."""
+    device: str = ""
+    """Of a sensor's reading. A log finds it by this and by its own time."""
+    measured_at: float = 0.0
 
 
 NO_KEYS: Final = Keys()
@@ -427,19 +430,24 @@ class SampleStore:
         found = [*self._select("labeller is null and teacher != ? order by held_for = '', at limit 1", teacher)]
         return found[0] if found else None
 
-    def least_valuable(self) -> Generator[Sample, None, None]:
+    def least_valuable(self, usual: str = "") -> Generator[Sample, None, None]:
         """Yield the samples in the order in which they give way, each kind the oldest first.
 
         Those without a label come first, except for the newest quarter of the data set: a full one must still have
         samples that wait for labels. Then come model-labelled samples, those with other labels, and the rest.
         Age is that of the request: the order in which labels arrive often depends on their class.
+        Failures are rare, so readings with another class than ``usual`` stay longer, in up to a quarter of the store.
         """
         waiting = "held_for = '' and labeller is null"
         (count,) = self._db.execute(f"select count(*) from samples where {waiting}").fetchone()  # noqa: S608 - constant
         surplus = max(0, count - self.count // 4)
         yield from self._select(f"{waiting} order by at limit ?", surplus)
         yield from self._select("held_for = '' and labeller = 'model' order by at")
-        yield from self._select("+held_for = '' and labeller != 'model' order by at, id")  # "+": use by_age
+        labelled = "+held_for = '' and labeller != 'model'"  # "+": use by_age
+        rare = "select rowid from samples where source != '' and file = '' and label != ? order by at desc limit ?"
+        spared = _dumped(usual), self.count // 4 if usual else 0
+        for test in ("not in", "in"):
+            yield from self._select(f"{labelled} and samples.rowid {test} ({rare}) order by at, id", *spared)
         yield from self._select(f"{waiting} order by at limit -1 offset ?", surplus)
         yield from self._select("held_for != '' order by at")
 

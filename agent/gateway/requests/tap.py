@@ -88,6 +88,8 @@ class Tap:
                 ids,
                 self.person_fields,
                 persons,
+                caller.device,
+                caller.measured_at,
             )
         )
         self._bytes += size

@@ -30,6 +30,10 @@ class Caller:
     """``NAME:VERSION`` for calls that name no version."""
     barred: tuple[str, ...] = ()
     """Models that must not get the request."""
+    device: str = ""
+    """The device that has sent the readings."""
+    measured_at: float = 0.0
+    """Unix time of the newest reading."""
 
     def require_allowed(self, model: str) -> None:
         """Raise ``Refused`` if the model is barred."""

@@ -47,6 +47,9 @@ class TappedRequest:
     """Fields that the model did not have to take."""
     persons: tuple[tuple[str, str], ...] = ()
     """Fields and keys from outside ``body``: of the request that has caused this call, or of the header (no field)."""
+    device: str = ""
+    """This and the next are as in ``Caller``."""
+    measured_at: float = 0.0
 
     def emptied(self) -> "TappedRequest":
         """Return it with the same digest, and without any row."""

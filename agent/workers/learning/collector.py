@@ -28,6 +28,7 @@ from agent.learning.silence import outcome_of
 from agent.serving.model_signature import Signature
 from agent.serving.named.model_names import Prediction, names_of
 from agent.serving.onnx.class_labels import labels_in
+from agent.streams.windows import DeviceTable
 from agent.wire.internal.learning_messages import LABELLED, CollectionTerms
 from agent.wire.origin import Origin
 from agent.wire.residency_matching import Group, stays_within
@@ -85,6 +86,9 @@ class Collector:
         self._unlisted_at = -math.inf
         """When the model last answered with a class that no label can have."""
         self._waiting: SampleStore | None = None
+        self._waiting_steps: DeviceTable[float] = DeviceTable()
+        self.thinned_until: float = self.store.fact("thinned_until") or 0.0
+        """Up to this time, usual readings have given way and failures have stayed, so they are no fair sample."""
         self._counts = FeedbackCounts(self.task, periods := self.store.periods())
         for sample in () if periods else self.store.oldest(math.inf, self.store.count):
             # An earlier release has not counted the traffic, so its random samples stand in for it.
@@ -190,6 +194,21 @@ class Collector:
                 chosen.append(await self.prepared(one, reason, self._sampler.weight))
         self.add(chosen)
 
+    def choose_waiting(self, seen: Sequence[Observation]) -> Sequence[Observation]:
+        """Return the rows of a request that are to wait on disk.
+
+        A sensor may send many times a second, so ``samples_per_day`` of each device's readings wait, evenly spread.
+        """
+        request, terms = seen[0].request, self.terms
+        if not (terms.feedback_days and request.source):
+            return seen if terms.feedback_days else ()
+        device, step = f"{request.source} {request.device}", request.measured_at * terms.samples_per_day // DAY_S
+        if not (request.device and terms.samples_per_day) or self._waiting_steps.get(device) == step:
+            return ()
+        self._waiting_steps.put(device, step, 0)
+        self._counts.answered([label_of(seen[-1].result, self.classes)], seen[-1].at)
+        return seen[-1:]  # the earlier rows of a window have other times
+
     async def keep(self, seen: Observation, held_for: str) -> str | None:
         """Hold an input on which two versions disagree, whatever the sampler says.
 
@@ -206,6 +225,7 @@ class Collector:
         request, field = seen.request, column_name(self.terms.person)
         in_header = [key for name, key in seen.persons if not name]
         persons = [key for name, key in seen.persons if name == field] or in_header
+        reading = request.device, request.measured_at
         return Sample(
             f"s{os.urandom(8).hex()}",
             seen.at,
@@ -220,14 +240,14 @@ class Collector:
             seen.digest,
             cells=None if isinstance(seen.input, Picture) else seen.input,
             answer=label_of(seen.result, self.classes),
-            keys=Keys(persons or (), field if persons else "", request.ids, next(iter(in_header), "")),
+            keys=Keys(persons or (), field if persons else "", request.ids, next(iter(in_header), ""), *reading),
             derives_from=request.origins,
         )
 
     async def prepared(self, seen: Observation, reason: Reason, weight: float = 1.0) -> Draft:
         """Return all that is stored for an observation."""
         sample, request = self.described(seen, reason), None if seen.request.source else seen.request
-        record_bytes = RECORD_BYTES + sum(map(len, (*sample.keys.persons, *sample.keys.ids)))
+        record_bytes = RECORD_BYTES + sum(map(len, (*sample.keys.persons, *sample.keys.ids, sample.keys.device)))
         if not isinstance(seen.input, Picture):
             size = 2 * len(orjson.dumps(seen.input)) + record_bytes  # a labelled row is on the disk twice
             return Draft(replace(sample, bytes=size, weight=weight), b"", request)
@@ -354,9 +374,12 @@ class Collector:
         self._count_outcome(changed, 1)
         return changed
 
+    def _silent_class(self) -> str:
+        silence = self.terms.silence if self.task == "class" else ""
+        return silence and (declared_class(silence, self.classes) or silence)
+
     def _count_outcome(self, sample: Sample, count: int) -> None:
-        if sample.is_settled and sample.labeller == "application" and self.task == "class" and self.terms.silence:
-            silence = declared_class(self.terms.silence, self.classes) or self.terms.silence
+        if sample.is_settled and sample.labeller == "application" and (silence := self._silent_class()):
             self._counts.settled(outcome_of(sample.answer, sample.label, silence), sample.at, count)
 
     def _count_feedback(self, sample: Sample, sign: int) -> None:
@@ -403,7 +426,11 @@ class Collector:
         """Delete samples until the rest is within the limits, and return their ids."""
         room = self.terms.disk_mib << 20
         room -= min(room // 2, self.waiting.bytes if self.waiting else 0)
-        gone = self.store.surplus(self.store.least_valuable(), self.terms.samples_max, room)
+        usual = self._silent_class() if self._sources else ""  # the search for failures reads all samples
+        gone = self.store.surplus(self.store.least_valuable(usual), self.terms.samples_max, room)
+        if times := [sample.at for sample in gone if sample.keys.device and sample.is_settled]:
+            self.thinned_until = max(self.thinned_until, *times)
+            self.store.set_fact("thinned_until", self.thinned_until)
         if gone:
             self.on_evict(gone)
             self.store.remove(gone)

@@ -109,7 +109,8 @@ class Forgetting:
         if not all(_TESTS[key](row, wanted) for key, wanted in self._conditions.items() if key in _TESTS):
             return False
         keys = {*map(compared_key, row.persons(self._field))} if self._persons else None
-        header = compared_key(row.keys.header) if self._persons and row.keys.header else None
+        outside = row.keys.header or row.keys.device  # a device may be named after the person who wears it
+        header = compared_key(outside) if self._persons and outside else None
         verdicts = [header in wanted or (not keys.isdisjoint(wanted) if keys else None) for wanted in self._persons]
         if self._where:  # compared as classes are, so that 7 finds 7.0
             cells = row.cells_of(self._where[0])

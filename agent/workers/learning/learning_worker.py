@@ -197,8 +197,8 @@ class LearningWorker:
                 await collector.observe(seen, signature)
                 if (monitor := self._monitors.get(collector.name)) is not None:
                     monitor.observe(seen)
-                if collector.terms.feedback_days and not tapped.source:
-                    drafts.setdefault(collector, []).extend([await collector.prepared(row, "feedback") for row in seen])
+                if rows := collector.choose_waiting(seen):
+                    drafts.setdefault(collector, []).extend([await collector.prepared(row, "feedback") for row in rows])
             is_usable &= "requests" not in collector.problems
         if seen and is_usable:
             self._recent.add(seen)

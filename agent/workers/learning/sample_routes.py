@@ -8,6 +8,9 @@ POST    /1/samples/NAME/labels        ``{"labels": {ID: LABEL}}`` from a person,
 GET     /1/samples/NAME/keys          ``?column=C&after=NEXT``: rows as ``[KEYS, ROWS, *ADDRESS]``; by default the
                                       keys are request ids. An address is application, request, digest and row
 POST    /1/samples/NAME/feedback      ``{"labels": [[*ADDRESS, LINE, LABEL]]}`` from a table, in order
+GET     /1/samples/NAME/readings      ``?after=NEXT``: what a log may label, as ``[DEVICE, TIME, ID, *ADDRESS]``; only
+                                      readings that wait have an id
+POST    /1/samples/NAME/settle        ``{"ids": [ID]}``: these get no more reports, and become samples now
 POST    /1/samples/NAME/forget        the conditions of ``atoll dataset forget``
 POST    /1/samples/NAME/release       unlocks restored samples; until then only ``forget`` works
 ======  ============================  ===========================================================================
@@ -32,7 +35,7 @@ from agent.streams.previews import LARGE, SMALL, preview
 from agent.workers.learning.collector import Collector
 from agent.workers.learning.feedback import checked_feedback, copies_of, store_feedback
 from agent.workers.learning.forgetting import CONDITIONS, Forgetting
-from agent.workers.learning.waiting import SETTLED_BYTES_MAX, RecentRequests
+from agent.workers.learning.waiting import SETTLED_BYTES_MAX, RecentRequests, end_wait, silent_label
 
 LISTED_MAX: Final = 100
 """More than a person labels before disputed samples, which come first, are likely to arrive."""
@@ -54,6 +57,8 @@ class SampleRoutes:
             web.post("/1/samples/{name}/labels", self._label),
             web.get("/1/samples/{name}/keys", self._keys),
             web.post("/1/samples/{name}/feedback", self._feedback),
+            web.get("/1/samples/{name}/readings", self._readings),
+            web.post("/1/samples/{name}/settle", self._settle),
             web.post("/1/samples/{name}/forget", self._forget),
             web.post("/1/samples/{name}/release", self._release),
         ]
@@ -143,6 +148,31 @@ class SampleRoutes:
                 if (size := size + sum(draft.sample.bytes for draft in feedback[-1].drafts)) > SETTLED_BYTES_MAX:
                     feedback, count, size = [], count + store_feedback(collector, feedback), 0
         return answer({"labelled": count + store_feedback(collector, feedback)})
+
+    async def _readings(self, request: web.Request) -> web.Response:
+        """The samples come last, so that a reading whose wait ends between two pages is not missed."""
+        collector = self._collector(request)
+        if (waiting := collector.waiting) is None:
+            mend = "set its `feedback_days` and `silence`, and run atoll reload"
+            raise UsageError(f"data set {collector.name} keeps no readings for later reports", mend=mend)
+        rows, last = waiting.page(int(request.query.get("after", 0)), KEYS_MAX)
+        if last is None:
+            rows = [row for row in collector.store.labelled() if row.is_settled or row.labeller == "application"]
+        listed = [
+            (row.keys.device, row.keys.measured_at, last and row.id, row.application, row.request, row.digest, row.row)
+            for row in rows
+            if row.keys.device
+        ]
+        return answer({"rows": listed, "next": last, "silence": collector.terms.silence})
+
+    async def _settle(self, request: web.Request) -> web.Response:
+        collector, due = self._collector(request), list[Sample]()
+        for sample_id in (await read_object(request, ("ids",))).get("ids", ()):
+            with suppress(NotFound):  # its time was up meanwhile
+                due += [collector.waiting.sample(sample_id)] if collector.waiting else []
+        if due:
+            end_wait(collector, due, silent_label(collector, due[0]))
+        return answer({"settled": len(due)})
 
     async def _release(self, request: web.Request) -> web.Response:
         self._collector(request, may_be_locked=True).release()

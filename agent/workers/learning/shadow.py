@@ -195,7 +195,8 @@ class Shadow:
         for sample, weight in self._collector.counted():
             # What another pair of versions disputed says little about the disputes of this pair.
             is_fair = sample.reason != "disputed" or sample.id in self._picked or sample.labeller == "application"
-            if is_fair and self._is_unread(sample):
+            is_spared = sample.keys.device and sample.at <= self._collector.thinned_until
+            if is_fair and not is_spared and self._is_unread(sample):
                 found.setdefault(_identity(sample.cells, _row(sample)), (_light(sample), weight))
         counted = [pair for identity, pair in found.items() if identity not in self._trained][-LABELS_MAX:]
         if sum(sample.labeller == "application" for sample, _ in counted) < FEEDBACK_MIN:
@@ -227,7 +228,8 @@ class Shadow:
             if sample.reason in ("random", "feedback") and sample.id not in self._picked:
                 fair.add(row)
             if (case := self._cases.get(row)) and sample.label is not None and self._is_new.get(row, not sample.file):
-                group = sample.request if sample.rows > 1 else f"{sample.source} {sample.at // 3600}"
+                hour = (sample.keys.measured_at or sample.at) // 3600
+                group = sample.request if sample.rows > 1 and not sample.source else f"{sample.source} {hour}"
                 labelled.append(case_of(case.served, case.candidate, sample.label, weight, group))
                 gains[gain(case.served, case.candidate, sample.label)] += case.is_disputed
                 by_model += sample.labeller == "model"

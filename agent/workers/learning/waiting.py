@@ -13,8 +13,9 @@ from typing import Final
 
 import orjson
 
-from agent.drivers.database.sample_store import Draft
+from agent.drivers.database.sample_store import Draft, Sample
 from agent.foundation.errors import UsageError
+from agent.learning.labels import Label
 from agent.learning.sampling import DAY_S
 from agent.workers.learning.collector import WAITING, Collector
 from agent.workers.learning.observations import Observation
@@ -97,7 +98,7 @@ def wait_on_disk(collector: Collector, drafts: Sequence[Draft]) -> None:
 
 def settle(collector: Collector, unix_s: float) -> bool:
     """End the wait of the rows whose time is up, and return whether there may be more."""
-    terms, due, drafts = collector.terms, [], []
+    terms, due = collector.terms, []
     collector.problems.pop("silence", None)
     if (waiting := collector.waiting) is None:
         with suppress(FileNotFoundError):
@@ -107,9 +108,8 @@ def settle(collector: Collector, unix_s: float) -> bool:
     silence, size, days = None, 0, terms.feedback_days
     try:
         for row in waiting.oldest(unix_s, 1) if terms.silence else ():
-            given = terms.silence if collector.task == "class" else orjson.loads(terms.silence)
-            silence = collector.checked(row, given)
-    except (UsageError, ValueError):
+            silence = silent_label(collector, row)
+    except UsageError:
         days = terms.labelled_days  # as long as they would have stayed with their labels
         collector.problems["silence"] = (
             f"the waiting requests of data set {terms.name} get no labels, because `silence` is no label of its model;"
@@ -119,9 +119,27 @@ def settle(collector: Collector, unix_s: float) -> bool:
         due.append(row)
         if (size := size + row.bytes) > SETTLED_BYTES_MAX:
             break
+    end_wait(collector, due, silence)
+    return len(due) == SETTLED_ROWS_MAX or size > SETTLED_BYTES_MAX
+
+
+def silent_label(collector: Collector, row: Sample) -> Label:
+    """Return the label of a row without a report; raises ``UsageError`` if ``silence`` is no label."""
+    silence = collector.terms.silence
+    try:
+        return collector.checked(row, silence if collector.task == "class" else orjson.loads(silence))
+    except (UsageError, ValueError):
+        what = f"the `silence` of data set {collector.name} is no label of its model"
+        raise UsageError(what, mend="set it to the label of a row that nobody reports") from None
+
+
+def end_wait(collector: Collector, due: Sequence[Sample], silence: Label | None) -> None:
+    """Make samples of waiting rows, or drop them if silence gives no label."""
+    if (waiting := collector.waiting) is None:
+        return
+    drafts = []
     for draft in waiting.drafts(due) if silence is not None else ():
         label = silence if draft.sample.label is None else draft.sample.label
         drafts.append(draft._replace(sample=replace(draft.sample, label=label, is_settled=True)))
     collector.add(drafts)  # first: after a kill, adding them again changes nothing
     waiting.remove(due)
-    return len(due) == SETTLED_ROWS_MAX or size > SETTLED_BYTES_MAX

@@ -31,7 +31,7 @@ _NO_FIELDS: Final = Fault(
 
 async def read_sensors(source: Source, url: str) -> None:
     """Deliver the readings of one connection; raise ``SourceError`` when it ends."""
-    source.is_queued, source.codec = True, "json"
+    source.is_queued, source.is_subscribing, source.codec = True, True, "json"
     mapper = RowMapper(source.spec.name, topic_of(url), source.spec.mapping)
     reader = _Reader(source, mapper)
     try:
@@ -47,6 +47,7 @@ class _Reader:
         self._unused = 0
 
     def expect_reading(self) -> None:
+        self._source.is_subscribing = False
         after_s = self._source.spec.silent_after_s
         remedy = "check the sensor and the topic in url, or raise silent_after_s"
         self._source.set_fault(Fault("silent", f"no reading has arrived for {after_s:g} s", remedy), after_s)

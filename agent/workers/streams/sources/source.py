@@ -113,6 +113,8 @@ class Source:
         """Of a sensor, as it has arrived."""
         self.is_queued = not spec.is_live
         """Whether everything waits for the consumer; otherwise only the newest frame does."""
+        self.is_subscribing = False
+        """The broker has yet to confirm the subscription, so what sensors publish now is lost."""
         self._waiting: deque[tuple[Frame | Reading, int]] = deque()
         self._waiting_bytes = 0
         self._has_news, self._is_idle = asyncio.Event(), asyncio.Event()

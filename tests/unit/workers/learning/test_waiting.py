@@ -14,6 +14,7 @@ from agent.drivers.system.clock import wall_s
 from agent.foundation.errors import NotFound, UsageError
 from agent.learning.sampling import DAY_S
 from agent.wire.internal.learning_messages import CollectionTerms
+from agent.wire.origin import Origin
 from agent.workers.learning.collector import Collector
 from agent.workers.learning.feedback import take_feedback
 from agent.workers.learning.pictures import Picture
@@ -35,6 +36,14 @@ class Site:
         else:
             self.recent.add(seen)
         return seen[0].request
+
+    async def read(self, device, at, *window):
+        seen = rows(*window, name=f"{device}-{at}")
+        request = replace(seen[0].request, source="pumps", device=device, measured_at=at)
+        seen = [replace(row, request=request) for row in seen]
+        await self.collector.observe(seen, TENSORS)
+        chosen = self.collector.choose_waiting(seen)
+        wait_on_disk(self.collector, [await self.collector.prepared(row, "feedback") for row in chosen])
 
     async def report(self, name, *labels):
         return await take_feedback(self.collector, self.recent, "app", {"id": name, "labels": [*labels]})
@@ -219,3 +228,26 @@ async def test_traffic_without_labels_does_not_make_upkeep_read_them(tmp_path):
     assert site.collector.revision == before
     await site.report("a", "no")
     assert site.collector.revision != before
+
+
+async def test_each_devices_newest_rows_wait_evenly_spread_by_their_own_time(tmp_path):
+    site = Site(tmp_path, feedback_days=7, silence="no", samples_per_day=24, person="wearer")
+    for minute in range(0, 120, 20):
+        for device in ("ann", "ben"):
+            await site.read(device, 60 * minute, -1, minute)
+    waiting = [(row.keys.device, row.keys.measured_at, row.cells["x_0"]) for row in site.collector.waiting.samples()]
+    assert waiting == [("ann", 0, 0), ("ben", 0, 0), ("ann", 3600, 60), ("ben", 3600, 60)]
+    await site.forget(person="ann")
+    assert {row.keys.device for row in site.collector.waiting.samples()} == {"ben"}
+
+
+async def test_reported_readings_outlast_the_usual_ones_in_a_quarter_of_a_full_data_set(tmp_path):
+    site = Site(tmp_path, feedback_days=7, silence="no", samples_per_day=24, samples_max=8)
+    site.collector.configure(site.collector.terms, (Origin("source", "pumps", ()),), ())
+    for hour in range(14):
+        await site.read("pump", 3600 * hour, hour)
+        if hour < 3:
+            await site.report(f"pump-{3600 * hour}", "yes")
+        labels = site.labels(8)
+    assert labels == {1: "yes", 2: "yes"} | dict.fromkeys(range(8, 14), "no")
+    assert [row.label for row in site.store.samples() if row.at <= site.collector.thinned_until] == ["yes"] * 2
