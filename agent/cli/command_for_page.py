@@ -13,7 +13,6 @@ Standard output gets a line of JSON for each message. Three of them wait for a l
 ======================================  ===============================================
 """
 
-import argparse
 import base64
 import io
 import json
@@ -30,7 +29,7 @@ from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PublicKey
 from agent.cli import parser
 from agent.cli.main import verb_of
 from agent.cli.shared import unexpected_errors
-from agent.foundation.errors import AtollError, UsageError
+from agent.foundation.errors import AtollError
 
 
 class Browser:
@@ -83,7 +82,7 @@ def main(arguments: Sequence[str]) -> None:
     """Run the command. Without ``--admin-key`` the browser signs, and never this site's own key."""
     browser = Browser(sys.stdin, sys.stdout)
     try:
-        args = _parse(arguments)
+        args = parser.parse_or_raise(arguments)
         args.page_command = shlex.join(["atoll", *(one for one in arguments if not one.startswith("-"))])
         args.confirm = lambda warnings: browser.ask(warnings=warnings)
         if getattr(args, "admin_key", None) is None:
@@ -95,14 +94,6 @@ def main(arguments: Sequence[str]) -> None:
             unexpected_errors.show_traceback(error)
         told = unexpected_errors.explained(error)
         browser.tell(error={"what": told.what, "why": told.why, "mend": told.mend})
-
-
-def _parse(arguments: Sequence[str]) -> argparse.Namespace:
-    with redirect_stderr(io.StringIO()) as usage:
-        try:
-            return parser.parse(arguments)
-        except SystemExit:
-            raise UsageError(usage.getvalue().partition(": error: ")[2].strip().removeprefix("argument ")) from None
 
 
 if __name__ == "__main__":

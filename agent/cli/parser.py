@@ -6,8 +6,10 @@ Functions are named as ``module:function`` of ``agent.cli`` and imported only wh
 """
 
 import argparse
+import io
 import sys
 from collections.abc import Iterator, Sequence
+from contextlib import redirect_stderr
 from functools import cache
 from gettext import gettext
 from itertools import takewhile
@@ -16,6 +18,7 @@ from typing import Any, NoReturn
 
 from agent import __version__
 from agent.cli.shared import argument_types, help_text
+from agent.foundation.errors import UsageError
 
 PROGRAM = "atoll"
 DEMO = "demo"
@@ -244,6 +247,21 @@ def parse(arguments: Sequence[str]) -> argparse.Namespace:
     if not rest and command.get_default("run") is None and "--json" not in arguments:
         command.exit(2, command.format_help())
     return top.parse_args(arguments, common)
+
+
+def parse_or_raise(arguments: Sequence[str]) -> argparse.Namespace:
+    """As ``parse``, but wrong usage raises ``UsageError``."""
+    with redirect_stderr(io.StringIO()) as usage:
+        try:
+            return parse(arguments)
+        except SystemExit:
+            raise UsageError(usage.getvalue().partition(": error: ")[2].strip().removeprefix("argument ")) from None
+
+
+def repeated_options(words: Sequence[str]) -> set[str]:
+    """The options of this command that are given once for each value."""
+    actions = _named_command(build(), words)[0]._actions  # noqa: SLF001 - argparse has no public list of options
+    return {name for action in actions if isinstance(action, argparse._AppendAction) for name in action.option_strings}  # noqa: SLF001 - as above
 
 
 def _verbs(command: argparse.ArgumentParser) -> dict[str, argparse.ArgumentParser]:

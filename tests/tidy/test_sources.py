@@ -9,6 +9,8 @@ TESTS = sorted((ROOT / "tests").rglob("*.py"))
 UNFINISHED = re.compile(r"\b(TODO|FIXME|XXX|NotImplementedError)\b")
 INDEX = re.compile(r"(?:pypi|npmjs)\.(?:org|com)|--index-url|--extra-index-url|--registry", re.IGNORECASE)
 IMPORT = re.compile(r"^ *(?:import [\w.]+|from [\w.]+ import )", re.MULTILINE)
+PUBLIC = ["agent/client/__init__.py"]
+"""Users import from it, and no module of the agent does."""
 PREPARING = ["agent/workers/__init__.py"]
 """It prepares a library before any module of its process imports it."""
 
@@ -29,7 +31,7 @@ def test_nothing_is_left_unfinished() -> None:
 
 def test_packages_import_nothing() -> None:
     packages = [path for path in AGENT if path.name == "__init__.py"]
-    assert [short(path) for path in packages if IMPORT.search(path.read_text())] == PREPARING
+    assert [short(path) for path in packages if IMPORT.search(path.read_text())] == PUBLIC + PREPARING
 
 
 def test_no_file_names_a_package_index() -> None:

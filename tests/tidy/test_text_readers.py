@@ -18,7 +18,7 @@ READERS = {
     "installer/installer.py": {"Installer._root_certificate"},
     "cli/shared/text_files.py": {"first_line_bytes", "open_text", "_read_bytes"},
     "cli/doctor/site_offline.py": {"_applications"},
-    "cli/models/gateway_request.py": {"_endpoint"},
+    "cli/models/gateway_request.py": {"endpoint_of"},
     "config/read.py": {"text_of"},
     "config/proxy_settings.py": {"_password"},
     "drivers/system/keystore.py": {"_read"},
@@ -139,6 +139,7 @@ MACHINES = {
     "cli/bundles/source_files.py": {"_read"},  # Python decodes its source itself
     "cli/models/gguf_files.py": {"_open", "is_gguf"},
     "cli/models/infer.py": {"_read"},  # for a model: a file of any kind
+    "client/values.py": {"_file"},  # likewise
     "cli/models/model_files.py": {"_opened"},  # models and data sets: no text
     "cli/jobs/base_model_checks.py": {"_checked_file"},
     "cli/jobs/base_folder_packing.py": {"_parts", "_pieces", "with_settings"},

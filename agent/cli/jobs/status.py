@@ -79,7 +79,7 @@ def show(args: argparse.Namespace) -> int:
         + (f", {left}" if (left := time_left(answer)) else "")
         + (f" ({clean(answer['reason'])})" if answer["reason"] else "")
     )
-    for line in (*_outcome(answer), *_settings(answer)):
+    for line in (*outcome(answer), *_settings(answer)):
         print(line)
     print(_rows(answer.get("repeat")))
     standbys = f"; standbys with copies: {clean(answer['standbys'])}" if answer.get("standbys") else ""
@@ -96,7 +96,7 @@ def show(args: argparse.Namespace) -> int:
             " rounds that only the lost members knew are gone"
         )
     _print_rounds(answer)
-    for line in (*_left_out(answer), *_warnings(answer)):
+    for line in cautions(answer):
         print(line)
     print_accounts_of_job(answer.get("privacy"))
     _print_missing(answer)
@@ -193,7 +193,7 @@ def _print_rounds(answer: dict[str, Any]) -> None:
         print("Earlier rounds: atoll job result writes them to sites.csv when the job is over.")
 
 
-def _outcome(answer: dict[str, Any]) -> list[str]:
+def outcome(answer: dict[str, Any]) -> list[str]:
     """Metrics of the job's result; agents of older versions do not report them."""
     lines = [*_early_stop(answer)]
     labels = {"final": "the result", "best": "the best round"}
@@ -269,6 +269,11 @@ def _early_stop(answer: dict[str, Any]) -> Iterator[str]:
     done, most = answer["round"], answer["rounds"]
     if answer.get("patience") and answer["state"] == "finished" and done < most:
         yield f"stopped early after round {done} of {most} (patience = {answer['patience']})"
+
+
+def cautions(answer: dict[str, Any]) -> list[str]:
+    """The sites that were left out, the outliers, and the warnings."""
+    return [*_left_out(answer), *_warnings(answer)]
 
 
 def _left_out(answer: dict[str, Any]) -> list[str]:
@@ -353,7 +358,7 @@ def follow(client: AdminClient, job: str, *, as_json: bool) -> int:
             if not as_json:
                 shown = client.get(f"/1/jobs/{job}")
                 sites = _by_site(shown.get("final_sites", []), change)
-                for line in (*sites, *_outcome(change), *_left_out(shown), *_warnings(shown)):
+                for line in (*sites, *outcome(change), *cautions(shown)):
                     print(line, flush=True)
             break
     return 0 if state == "finished" else 1

@@ -8,6 +8,7 @@ import asyncio
 import shutil
 import sys
 import tempfile
+from collections.abc import Callable
 from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import Any
@@ -21,7 +22,7 @@ from agent.cli.jobs.checks_without_data import LOGS
 from agent.cli.jobs.code_bundling import make_bundle
 from agent.cli.jobs.detector_recipe import lost_classes
 from agent.cli.jobs.fine_tuned_folder import FINE_TUNED, unpack_folder
-from agent.cli.jobs.metrics_formatting import note_on, number
+from agent.cli.jobs.metrics_formatting import listed, note_on, number
 from agent.cli.jobs.model_use import about_answers, model_use, names_in
 from agent.cli.jobs.noise_cost import WHOLE_SITES, NoiseCost
 from agent.cli.jobs.portability import column_problems, read_columns, time_series_hint, unnamed_packages
@@ -147,7 +148,7 @@ async def _try(
             job, bundle, base, wheels.path, sample, args.sites, Path(scratch), start, 0 if args.gpu else -1
         )
         try:
-            await _train(trial, results, job, as_json=args.json)
+            await _train(trial, results, job, getattr(args, "on_round", lambda *_: None), as_json=args.json)
             _show_printed(trial, 0)
             results.warnings = await _warnings(trial) + lost_classes(bundle, replaced)
             if job.privacy.epsilon and not job.evaluate_only:
@@ -177,7 +178,11 @@ async def _try(
     return 1 if results.problems else 0
 
 
-async def _train(trial: JobTrial, results: _Results, job: Job, *, as_json: bool) -> None:
+async def _train(
+    trial: JobTrial, results: _Results, job: Job, on_round: Callable[[int, int, str], None], *, as_json: bool
+) -> None:
+    """``on_round`` draws the progress bar of ``agent.client``."""
+    on_round(0, job.rounds, "")
     results.samples = [*await trial.samples()]
     if not as_json and job.evaluate_only:
         print(f"{len(results.samples)} sites evaluate on their held-out samples")
@@ -190,6 +195,7 @@ async def _train(trial: JobTrial, results: _Results, job: Job, *, as_json: bool)
             print(too_few)
     async for one in trial.rounds():
         results.rounds.append(one)
+        on_round(one.round, job.rounds, listed(dict([*measured(one.metrics).items()][:1])))
         if not as_json:
             _show_round(one, is_first=len(results.rounds) == 1)
     if trial.means and not as_json:

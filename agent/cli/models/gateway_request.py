@@ -3,17 +3,22 @@
 import argparse
 import http.client
 import json
+import re
 import ssl
 import time
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
 from pathlib import Path
+from urllib.parse import quote
 
 from agent.cli.shared.client import read_body
 from agent.cli.shared.config_lookup import admin_client
 from agent.cli.shared.text_files import read_line, unreadable
 from agent.foundation.errors import AtollError, Busy, NotFound, Refused, Unreachable, UsageError
 from agent.foundation.text_file_encoding import plain_pem
+from agent.serving.error_responses import TooLarge
+
+Endpoint = tuple[str, ssl.SSLContext | None]
 
 ANSWER_BYTES_MAX = 256 << 20
 """Far above what a site sends by default."""
@@ -25,7 +30,11 @@ _WILDCARDS = {"0.0.0.0": "127.0.0.1", "": "127.0.0.1", "::": "::1", "[::]": "::1
 
 @contextmanager
 def gateway_response(
-    args: argparse.Namespace, path: str, body: bytes | None, headers: Mapping[str, str]
+    args: argparse.Namespace,
+    path: str,
+    body: bytes | None,
+    headers: Mapping[str, str],
+    endpoint: Endpoint | None = None,
 ) -> Iterator[tuple[http.client.HTTPResponse, float]]:
     """Send a request; return the response and when the request was sent (``time.perf_counter``).
 
@@ -36,6 +45,7 @@ def gateway_response(
         path: what is requested.
         body: the request's body; None makes it a GET.
         headers: those that describe the body.
+        endpoint: of ``endpoint_of``, to look it up only once for many requests.
 
     Raises:
         AtollError: there was no answer, or an error.
@@ -45,7 +55,9 @@ def gateway_response(
         headers["Atoll-Residency"] = ",".join(args.residency)
     if args.token_file is not None:
         headers["Authorization"] = f"Bearer {_token(args.token_file)}"
-    address, context = _endpoint(args)
+    elif token := getattr(args, "token", None):  # of ``agent.client``
+        headers["Authorization"] = f"Bearer {quote(token.strip())}"
+    address, context = endpoint or endpoint_of(args)
     host, _, port = address.rpartition(":")
     host = _WILDCARDS.get(host, host).strip("[]")
     if not port.isdecimal():
@@ -87,10 +99,12 @@ def error_of(response: http.client.HTTPResponse, body: bytes) -> AtollError:
     match status:
         case 401 | 403:
             explained = "`atoll route explain` says why each site cannot answer"
-            mend = "give --token-file FILE" if status == 401 else explained  # noqa: PLR2004
+            mend = "give --token-file FILE, or token= in Python" if status == 401 else explained  # noqa: PLR2004
             return Refused(what, why=why, mend="" if "lacks the scope" in why else mend)
         case 404:
             return NotFound(what, why=why, mend="`atoll model list` shows what there is")
+        case 413:
+            return TooLarge(what, why=why)
         case 429 | 503 | 504:
             return Busy(what, why=why, mend="try again, or see `atoll route explain`")
         case _ if status < 500:  # noqa: PLR2004 - HTTP's own border between the two sides
@@ -106,12 +120,15 @@ def error_text(answer: object) -> str:
     return str(found.get("message", "") if isinstance(found, dict) else found)
 
 
-def _endpoint(args: argparse.Namespace) -> tuple[str, ssl.SSLContext | None]:
+def endpoint_of(args: argparse.Namespace) -> Endpoint:
     """The site's ``host:port``, and the TLS context if it uses TLS there."""
     if args.url:
         scheme, is_url, rest = args.url.rpartition("://")
         context = ssl.create_default_context() if scheme == "https" else None
-        return (rest.rstrip("/") if is_url else args.url), context
+        address = rest.rstrip("/") if is_url else args.url
+        if is_url and not re.search(r"/|:[^]]*$", address):  # a URL may leave out its usual port
+            address += ":443" if context else ":80"
+        return address, context
     status = admin_client(args).get("/1/status")
     if not (shown := status.get("http_certificate")):
         return status["http"], None

@@ -6,6 +6,7 @@ import os
 import sys
 import time
 import uuid
+from collections.abc import Iterator
 from http.client import HTTPResponse
 from pathlib import Path
 from typing import Any
@@ -34,7 +35,7 @@ def infer(args: argparse.Namespace) -> int:
 
 def _send_tensors(args: argparse.Namespace) -> int:
     body = _request(args.input)
-    path, headers = _path(args.model, "infer"), {"Content-Type": "application/json"}
+    path, headers = model_path(args.model, "infer"), {"Content-Type": "application/json"}
     with gateway_response(args, path, body, headers) as (response, sent_at):
         data = read_body(response, ANSWER_BYTES_MAX)
     took_ms = (time.perf_counter() - sent_at) * 1000
@@ -58,7 +59,8 @@ def _send_tensors(args: argparse.Namespace) -> int:
     return 0
 
 
-def _path(model: str, operation: str) -> str:
+def model_path(model: str, operation: str) -> str:
+    """Return the path of a route of ``NAME`` or ``NAME:VERSION``."""
     name, _, version = model.partition(":")
     return f"/v2/models/{name}" + (f"/versions/{version}" if version else "") + f"/{operation}"
 
@@ -93,11 +95,12 @@ def _send_form(args: argparse.Namespace) -> int:
     headers = {"Content-Type": f"multipart/form-data; boundary={boundary}"}
     if args.json:
         headers["Accept"] = "application/json, text/event-stream"
-    path, body = _path(args.model, "ask"), _form(args.values, boundary)
+    path, body = model_path(args.model, "ask"), _form(args.values, boundary)
     with gateway_response(args, path, body, headers) as (response, _):
         kind = response.headers.get_content_type()
         if kind == "text/event-stream":
-            _print_events(response)
+            for text in streamed_answers(response):
+                print(clean_lines(text), flush=True)
             return 0
         data = read_body(response, ANSWER_BYTES_MAX)
     if kind in ("application/json", "text/plain"):
@@ -109,8 +112,8 @@ def _send_form(args: argparse.Namespace) -> int:
     return 0
 
 
-def _print_events(response: HTTPResponse) -> None:
-    """Print the answers of a model that gives several, each when it comes."""
+def streamed_answers(response: HTTPResponse) -> Iterator[str]:
+    """Yield the answers of a model that gives several, each when it comes."""
     is_error = False
     while line := response.readline():
         field, _, text = line.rstrip(b"\n").partition(b": ")
@@ -119,7 +122,7 @@ def _print_events(response: HTTPResponse) -> None:
         elif field == b"data" and is_error:
             raise AtollError("the model has failed", why=str(json.loads(text)["error"]))
         elif field == b"data":
-            print(clean_lines(text.decode("utf-8", "replace")), flush=True)
+            yield text.decode("utf-8", "replace")
 
 
 def _form(values: list[str], boundary: str) -> bytes:

@@ -3,7 +3,7 @@
 import argparse
 import sys
 from collections import defaultdict
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from datetime import timedelta
 from typing import Final
 
@@ -25,7 +25,7 @@ def show_counts(args: argparse.Namespace) -> int:
     if args.json:
         print_json({"sites": sites, "silent": silent})
         return int(bool(silent))
-    rows = [*_rows(sites), *({"site": name, "state": "no answer"} for name in silent)]
+    rows = [*count_rows(sites, silent)]
     if args.csv:
         print(csv_text(COLUMNS, ([row.get(key) for key in COLUMNS] for row in rows), "\r\n"), end="")
     else:
@@ -62,12 +62,14 @@ def _ask(args: argparse.Namespace) -> tuple[list[Json], dict[str, str]]:
     return [site for name, site in sites.items() if name not in silent], silent
 
 
-def _rows(sites: Sequence[Json]) -> Iterator[Json]:
+def count_rows(sites: Sequence[Json], silent: Iterable[str]) -> Iterator[Json]:
+    """Yield the rows of the table, including one for each withheld source and silent site."""
     for site in sites:
         for row in sorted(site["rows"], key=lambda row: (row["stream"], row["source"], row["kind"], row["name"])):
             state = "blind" if row["in"] is None else "partial" if row["blind_s"] else "complete"
             yield row | {"site": site["site"], "day": row["start"][:10], "state": state}
         yield from ({"site": site["site"], "source": source, "state": "withheld"} for source in site["withheld"])
+    yield from ({"site": name, "state": "no answer"} for name in silent)
 
 
 def _cells(row: Json, by: str) -> list[object]:

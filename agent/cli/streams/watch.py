@@ -4,14 +4,17 @@ import argparse
 import json
 import sys
 import time
-from collections.abc import Generator
-from contextlib import closing
+from collections.abc import Callable, Generator, Iterator
+from contextlib import closing, contextmanager
+from functools import partial
+from http.client import HTTPResponse
 from itertools import islice
 from typing import Any
+from urllib.parse import quote
 
 from agent.cli.models.gateway_request import gateway_response
 from agent.cli.shared.output import clean, utc
-from agent.foundation.errors import AtollError, NotFound, Refused
+from agent.foundation.errors import AtollError, NotFound, Refused, Unreachable
 
 LINE_BYTES_MAX = 128 << 10
 """Twice the largest event."""
@@ -22,7 +25,7 @@ _NOT_LISTED = ("id", "site", "stream", "at", "source", "event", "model", "versio
 def watch(args: argparse.Namespace) -> int:
     """Print one line for each event."""
     args.residency = ()
-    with closing(_events(args)) as events:
+    with closing(read_events(args, args.name, args.after, tell=partial(print, file=sys.stderr))) as events:
         for event in islice(events, args.count):
             print(json.dumps(event) if args.json else clean(_line(event)), flush=True)
     return 0
@@ -37,14 +40,29 @@ def _line(event: dict[str, Any]) -> str:
     return f"{utc(event['at'], with_seconds=True)}  {event['source']}  {event['event']:<7}  {' '.join(details)}"
 
 
-def _events(args: argparse.Namespace) -> Generator[dict[str, Any], None, None]:
-    """Yield events; if the connection ends, resume after the last one."""
-    after, heard_at = args.after, None
+def newest_id(args: argparse.Namespace, stream: str) -> int:
+    """Return the id that all future events follow."""
+    with _response(args, stream, None) as response:
+        line = response.readline(LINE_BYTES_MAX)
+    if not (line.startswith(b"id:") and line.endswith(b"\n")):
+        raise Unreachable("the site has sent no events", why="it may be stopping", mend="try again")
+    return int(line.removeprefix(b"id:"))
+
+
+def read_events(
+    args: argparse.Namespace,
+    stream: str,
+    after: int | None,
+    *,
+    until: int | None = None,
+    tell: Callable[[str], None] = lambda _: None,
+) -> Generator[dict[str, Any], None, None]:
+    """Yield events, up to the past id ``until`` or without end; if the connection ends, resume after the last one."""
+    heard_at = None
     while True:
-        headers = {} if after is None else {"Last-Event-ID": str(after)}
         try:
-            with gateway_response(args, f"/v2/streams/{args.name}/events", None, headers) as (response, _):
-                print("watching; Ctrl-C ends it" if heard_at is None else "connected again", file=sys.stderr)
+            with _response(args, stream, after) as response:
+                tell("watching; Ctrl-C ends it" if heard_at is None else "connected again")
                 fields: dict[bytes, bytes] = {}
                 while line := response.readline(LINE_BYTES_MAX):
                     heard_at = time.monotonic()
@@ -54,9 +72,20 @@ def _events(args: argparse.Namespace) -> Generator[dict[str, Any], None, None]:
                         after = int(fields[b"id"])
                         if data := fields.pop(b"data", None):
                             yield json.loads(data)
+                    # That id may be another stream's. A site sends a comment only when it has no event to send.
+                    if until is not None and (line == b":\n" or (after or 0) >= until):
+                        return
         except AtollError as error:
             if heard_at is None or isinstance(error, Refused) or time.monotonic() - heard_at > args.timeout:
-                if isinstance(error, NotFound) and error.why:  # without the advice for models
-                    raise NotFound(error.why) from None
                 raise
         time.sleep(RETRY_S)
+
+
+@contextmanager
+def _response(args: argparse.Namespace, stream: str, after: int | None) -> Iterator[HTTPResponse]:
+    headers = {} if after is None else {"Last-Event-ID": str(after)}
+    try:
+        with gateway_response(args, f"/v2/streams/{quote(stream, safe='')}/events", None, headers) as (response, _):
+            yield response
+    except NotFound as error:  # without the advice for models
+        raise NotFound(error.why or error.what) from None

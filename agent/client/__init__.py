@@ -1,0 +1,23 @@
+"""Atoll from Python, for notebooks and programs (docs/call/python.md).
+
+The names in ``__all__`` are a stable interface. The modules of this package, and all others of ``agent``, are not.
+"""
+
+from agent.client.client import Client
+from agent.client.commands import CommandFailed
+from agent.client.job import Job, JobFailed
+from agent.foundation.errors import AtollError, Busy, NotFound, OutcomeUnknown, Refused, Unreachable, UsageError
+
+__all__ = [
+    "AtollError",
+    "Busy",
+    "Client",
+    "CommandFailed",
+    "Job",
+    "JobFailed",
+    "NotFound",
+    "OutcomeUnknown",
+    "Refused",
+    "Unreachable",
+    "UsageError",
+]

@@ -1,0 +1,230 @@
+"""The client of one site."""
+
+import argparse
+from collections.abc import Generator, Iterable, Mapping
+from datetime import date
+from os import PathLike
+from pathlib import Path
+from tempfile import TemporaryDirectory
+from typing import TYPE_CHECKING, Any, Literal, TypeAlias
+
+from agent.cli.shared.config_lookup import admin_client
+from agent.cli.streams.counts import count_rows
+from agent.cli.streams.watch import newest_id, read_events
+from agent.client import frames
+from agent.client.commands import Commands
+from agent.client.job import Job
+from agent.client.model_calls import ModelCalls
+from agent.client.progress import Progress, warn
+from agent.client.values import is_a
+from agent.drivers.system.extras import require
+from agent.foundation.errors import Unreachable, UsageError
+
+if TYPE_CHECKING:
+    from pandas import DataFrame, Series
+
+File: TypeAlias = str | PathLike[str]
+
+
+class Client:
+    """Uses the cluster through one site. Calls block, work beside a running event loop, and may come from any thread.
+
+    ``**options`` are those of the named command: ``no_wait=True`` is ``--no-wait``, ``sites=["a", "b"]`` is
+    ``--sites a,b``, and ``range={"age": (0, 100)}`` is ``--range age=0,100``.
+
+    Every method raises an ``AtollError``, which has ``what``, ``why`` and the remedy ``mend``.
+
+    Args:
+        config: the settings of a site on this machine; by default those of the installed one.
+        socket: its admin socket, instead of ``config``.
+        url: the HTTP endpoint of a site on any machine, which suffices to ask models and read events.
+        token: an application's token, if that endpoint requires one.
+        key: the file with an admin's or submitter's key; by default the site's own.
+        timeout_s: how long to wait for a model's answer, or for the site to come back while reading events.
+        quiet: show no progress. Warnings still go to standard error.
+    """
+
+    def __init__(
+        self,
+        config: File | None = None,
+        *,
+        socket: File | None = None,
+        url: str | None = None,
+        token: str | None = None,
+        key: File | None = None,
+        timeout_s: float = 120.0,
+        quiet: bool = False,
+    ) -> None:
+        if "://" in str(config):
+            raise UsageError("the first argument is a site's settings file", mend="write Client(url=...)")
+        self._commands = Commands(_absolute(config), _absolute(socket), _absolute(key), quiet)
+        self._site = argparse.Namespace(
+            config=_absolute(config),
+            socket=_absolute(socket),
+            url=url,
+            token=token,
+            token_file=None,
+            residency=(),
+            timeout=timeout_s,
+        )
+
+    def __repr__(self) -> str:
+        """Name the site, but not the token."""
+        return f"<Client of {self._site.url or self._site.socket or self._site.config or 'the installed site'}>"
+
+    def ask(
+        self,
+        model: str,
+        inputs: object,
+        *,
+        id: object = None,  # noqa: A002 - its name in feedback
+        person: object = None,
+        residency: str | Iterable[str] = (),
+    ) -> Any:
+        """Return a model's answer: plain values, bytes for a file, and a list of the parts if the model streams.
+
+        Args:
+            model: ``NAME`` or ``NAME:VERSION``.
+            inputs: a text, a file (``Path`` or bytes), a picture of Pillow, an array, a list, or a dict of these. A
+                DataFrame of any length gets a DataFrame with the same index.
+            id: your name for the request, for ``feedback``. With a DataFrame, one for each row.
+            person: whom it is about, so that the site can forget them. With a DataFrame, one for each row.
+            residency: the only jurisdictions that may process it.
+        """
+        calls = ModelCalls(self._site, model, residency)
+        if is_a(inputs, "pandas", "DataFrame"):
+            rows: Any = inputs
+            return frames.answers(calls.ask_rows(rows, id, person), rows.index)
+        return calls.ask(inputs, id, person)
+
+    def feedback(self, model: str, labels: "Mapping[Any, object] | Series") -> int:
+        """Send the right answers to earlier requests, by their ids, and return the number of labelled rows.
+
+        Missing labels are skipped. Requests that the site no longer has cause a warning, or ``NotFound`` if all do.
+        """
+        if not (isinstance(labels, Mapping) or is_a(labels, "pandas", "Series")):
+            raise UsageError("the labels have no ids", mend="give {id: label}, or a Series whose index has the ids")
+        return ModelCalls(self._site, model).feedback(labels)
+
+    def events(self, stream: str, *, after: int = 0) -> "DataFrame":
+        """Return the events of a stream that this site still has, or those after the event with this id."""
+        return frames.events(read_events(self._site, stream, int(after), until=newest_id(self._site, stream)))
+
+    def watch(self, stream: str, *, after: int | None = None) -> Generator[dict[str, Any], None, None]:
+        """Yield a stream's events without end, from this call on or after an id, also across restarts of the site."""
+        return read_events(self._site, stream, newest_id(self._site, stream) if after is None else int(after))
+
+    def counts(
+        self,
+        stream: str | None = None,
+        *,
+        by: Literal["day", "hour"] = "day",
+        since: str | date | None = None,
+        until: str | date | None = None,
+        fleet: bool = False,
+        partial: bool = False,
+        **options: object,
+    ) -> "DataFrame":
+        """Return the totals of lines and zones, as ``atoll stream counts --csv`` does, and their local ``hour``.
+
+        A site that does not answer raises ``Unreachable``. With ``partial``, it gets a row that says so in ``state``.
+        """
+        first, last = (f"{day:%Y-%m-%d}" if isinstance(day, date) else day for day in (since, until))
+        named = [] if stream is None else [stream]
+        found = self.run("stream counts", *named, by=by, since=first, until=last, fleet=fleet, check=False, **options)
+        silent = [f"{name}: {why}" for name, why in found["silent"].items()]
+        if silent and not partial:
+            raise Unreachable("the totals lack sites", why="; ".join(silent), mend="partial=True returns the others")
+        warn(*(f"atoll: {site['site']}: {note}" for site in found["sites"] for note in site["notes"]))
+        return frames.counts(count_rows(found["sites"], found["silent"]))
+
+    def describe(self, dataset: str, **options: Any) -> "DataFrame":
+        """Return ``atoll dataset describe`` with a row for each column; ``attrs`` has ``sites`` and ``rows``."""
+        frames.pandas()  # before any privacy budget is spent
+        return frames.statistics(self.run("dataset describe", dataset, **options))
+
+    def push(self, model: object, name: str, **options: Any) -> str:
+        """Publish a model as ``atoll model push`` does, and return ``NAME:VERSION``.
+
+        ``model`` is what the command takes, or a fitted estimator or pipeline of scikit-learn, XGBoost or LightGBM.
+        """
+        commands = self._local()
+        with TemporaryDirectory(prefix="atoll-") as scratch:
+            if not isinstance(model, str | PathLike):
+                model = self._converted(model, Path(scratch, "model.onnx"), options)
+            return str(commands.run("model push", [model], {"name": name, **options}, scratch=scratch)["model"])
+
+    def try_job(self, file: File, data: "File | DataFrame", **options: object) -> "DataFrame":
+        """Run ``atoll job try``, which needs no site. Return the metrics by round, with its other results in ``attrs``.
+
+        Raises:
+            CommandFailed: the job runs here, but would fail in a cluster.
+        """
+        frames.pandas()  # before the training
+        with TemporaryDirectory(prefix="atoll-") as scratch:
+            if is_a(data, "pandas", "DataFrame"):
+                rows: Any = data
+                rows.to_csv(data := Path(scratch, "rows.csv"), index=False)
+            elif not isinstance(data, str | PathLike):
+                raise UsageError(f"a job cannot read a {type(data).__name__}", mend="give a path or a DataFrame")
+            found = self._commands.run("job try", [file], {"data": data, **options}, scratch=scratch)
+        warn(*(f"WARNING: {text}" for text in found["warnings"]))
+        return frames.rounds(found.pop("rounds"), **found)
+
+    def submit(self, file: File, *, wait: bool = True) -> Job:
+        """Submit a job file and, with ``wait``, call ``Job.wait``. Interrupting that does not cancel the job."""
+        with TemporaryDirectory(prefix="atoll-") as scratch:
+            found = self._local().run("job submit", [file], {}, scratch=scratch)
+        self._say(f"submitted {found['id']}")
+        job = Job(found["id"], admin_client(self._site), self._commands)
+        return job.wait() if wait else job
+
+    def job(self, job_id: str, /) -> Job:
+        """Return a job that was submitted earlier; ``run("job list")`` has the ids."""
+        commands = self._local()
+        admin = admin_client(self._site)
+        return Job(admin.get(f"/1/jobs/{job_id}")["id"], admin, commands)
+
+    def run(self, command: str, /, *arguments: object, check: bool = True, **options: object) -> Any:
+        """Run any command, as in ``run("apply", "fleet.toml", yes=True)``, and return what it prints with ``--json``.
+
+        Raises:
+            CommandFailed: it has a result, but its exit code is not 0, and ``check`` is set.
+        """
+        return self._local().run(command, arguments, options, check=check)
+
+    def _local(self) -> Commands:
+        if self._site.url and not (self._site.config or self._site.socket):  # the installed site may be another one
+            raise UsageError(
+                "this needs a site on this machine",
+                why="a URL serves only ask, feedback, events and watch",
+                mend="give Client the site's settings file",
+            )
+        return self._commands
+
+    def _say(self, *lines: str) -> None:
+        Progress(is_quiet=self._commands.is_quiet).say(*lines)
+
+    def _converted(self, estimator: object, path: Path, options: dict[str, Any]) -> Path:
+        """Write the estimator as an ONNX file, and remove the options that this has used."""
+        require("tables", "the estimator cannot be converted", ("skl2onnx", "pandas"))
+        from agent.workers.tables.conversion import convert  # noqa: PLC0415 - needs these packages
+
+        converted = convert(
+            estimator,
+            columns=_names(options.pop("columns", None)),
+            classes=_names(options.pop("classes", None)),
+            categories={column: _names(names) for column, names in (options.pop("categories", None) or {}).items()},
+            target=options.pop("target", None) or "",
+        )
+        self._say(*converted.report)
+        path.write_bytes(converted.content)
+        return path
+
+
+def _names(given: Iterable[object] | None) -> list[str]:
+    return given.split(",") if isinstance(given, str) else [*map(str, () if given is None else given)]
+
+
+def _absolute(file: File | None) -> Path | None:
+    return None if file is None else Path(file).expanduser().absolute()

@@ -1,0 +1,117 @@
+"""A training job that has been submitted."""
+
+import math
+import time
+from contextlib import closing
+from os import PathLike
+from pathlib import Path
+from typing import TYPE_CHECKING, Any, Self
+
+from agent.cli.jobs.metrics_formatting import listed, means_in, metrics_of, time_left
+from agent.cli.jobs.status import ENDED, RECONNECT_S, cautions, outcome
+from agent.cli.shared.client import AdminClient, Json
+from agent.cli.shared.output import clean
+from agent.client import frames
+from agent.client.commands import Commands
+from agent.client.progress import Progress, warn
+from agent.foundation.errors import AtollError, Busy, Unreachable
+
+if TYPE_CHECKING:
+    from pandas import DataFrame
+
+POLL_S = 0.3
+POLL_RATIO = 10
+"""Pause for each second that an answer took, so that a job of many rounds and sites does not keep the agent busy."""
+
+
+class JobFailed(AtollError):
+    """A job has failed or was cancelled."""
+
+    job: "Job"
+
+
+class Job:
+    """A job in the cluster, from ``Client.submit`` or ``Client.job``. It goes on when this program ends."""
+
+    def __init__(self, job_id: str, admin: AdminClient, commands: Commands) -> None:
+        self.id, self._admin, self._commands = job_id, admin, commands
+
+    def __repr__(self) -> str:
+        """Name the job."""
+        return f"<Job {self.id}>"
+
+    def status(self) -> dict[str, Any]:
+        """Return what ``atoll job show --json`` prints, such as ``state``, ``final``, ``published`` and ``privacy``."""
+        return self._admin.get(f"/1/jobs/{self.id}")
+
+    def wait(self, timeout_s: float | None = None) -> Self:
+        """Show a progress bar until the job has finished, or a standing job rests after a cycle.
+
+        Raises:
+            JobFailed: it has failed or was cancelled.
+            Busy: it still runs after ``timeout_s``.
+        """
+        give_up_at, told = time.monotonic() + (math.inf if timeout_s is None else timeout_s), {""}
+        with closing(Progress(is_quiet=self._commands.is_quiet)) as progress:
+            while True:
+                status, took_s = self._status_by(min(give_up_at, time.monotonic() + RECONNECT_S))
+                progress.show(status["round"] + (status.get("trained") or 0), status["rounds"], _summary(status))
+                if _has_ended(status):
+                    break
+                if (reason := status["reason"]) not in told:
+                    progress.say(clean(reason))
+                    told = {"", reason}
+                if time.monotonic() >= give_up_at:
+                    what = f"{self.id} is still {status['state']} after {timeout_s:g} s"
+                    raise Busy(what, why=reason, mend="wait() again, or cancel() it")
+                time.sleep(max(POLL_S, POLL_RATIO * took_s))
+            progress.say(*outcome(status))
+        warn(*cautions(status))
+        if failure := _failure(status):
+            what = f"{self.id} {failure}"
+            error = JobFailed(what, why=status["reason"], mend=f"`atoll job show {self.id}` has each site's state")
+            error.job = self
+            raise error
+        return self
+
+    def metrics(self, *, by_site: bool = False) -> "DataFrame":
+        """Return the metrics on held-out rows so far, indexed by round, or by round and site."""
+        status = self.status()
+        if by_site:
+            return frames.site_rounds(status)
+        return frames.rounds(status["rounds_done"], mean_over_sites=means_in(status))
+
+    def download(self, folder: str | PathLike[str] | None = None, **options: object) -> Path:
+        """Write parameters, model and metrics into a folder, and return it; the options are those of ``job result``."""
+        return Path(self._commands.run("job result", [self.id], {"out": folder, **options})["folder"])
+
+    def cancel(self) -> None:
+        """Cancel the job permanently, at every site."""
+        self._commands.run("job cancel", [self.id], {})
+
+    def _status_by(self, give_up_at: float) -> tuple[Json, float]:
+        """Return the status and the time that its answer took; the site may be restarting."""
+        while True:
+            asked_at = time.monotonic()
+            try:
+                return self.status(), time.monotonic() - asked_at
+            except (Unreachable, Busy):
+                if time.monotonic() >= give_up_at:
+                    raise
+            time.sleep(POLL_S)
+
+
+def _has_ended(status: Json) -> bool:
+    """A standing job also rests before its first cycle."""
+    return status["state"] in ENDED or (status["state"] == "resting" and status["repeat"]["cycle"] > 0)
+
+
+def _failure(status: Json) -> str:
+    if status["state"] == "resting" and status["repeat"]["completed_cycle"] < status["repeat"]["cycle"]:
+        return "has not completed its cycle"
+    return {"failed": "has failed", "cancelled": "was cancelled"}.get(status["state"], "")
+
+
+def _summary(status: Json) -> str:
+    first = dict([*metrics_of(status.get("final") or status).items()][:1])
+    return "  ".join(filter(None, (listed(first), time_left(status) or status["state"])))

@@ -1,0 +1,143 @@
+"""Asks models and sends feedback, through a site's HTTP endpoint."""
+
+import argparse
+import json
+import re
+import time
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from contextlib import suppress
+from typing import Any
+from urllib.parse import quote
+
+from agent.cli.models.gateway_request import ANSWER_BYTES_MAX, endpoint_of, gateway_response
+from agent.cli.models.infer import model_path, streamed_answers
+from agent.cli.shared.client import read_body
+from agent.client.progress import warn
+from agent.client.values import JSON, body_of, is_a, is_missing, key_text, request_id, row_of
+from agent.foundation.errors import Busy, NotFound, UsageError
+from agent.serving.error_responses import TooLarge
+from agent.serving.named.model_names import NOTE
+
+BUSY_S = 30.0
+"""Long enough for a model to load. A site that is busy for longer has a reason that the user should read."""
+BATCH_ROWS_MAX, BATCH_BYTES_MAX = 1000, 1 << 20
+"""A site converts such a batch in a few milliseconds, so its other applications hardly wait."""
+
+
+class ModelCalls:
+    """The requests of one call of the client."""
+
+    def __init__(self, site: argparse.Namespace, model: str, residency: str | Iterable[str] = ()) -> None:
+        self._site, self._model, self._endpoint = site, quote(model, safe=":"), endpoint_of(site)
+        labels = residency if isinstance(residency, str) else ",".join(residency)
+        self._headers = {"Atoll-Residency": labels} if labels else {}
+
+    def ask(self, inputs: object, request: object, person: object) -> Any:
+        """Return the answer to one request."""
+        return self._ask(*body_of(inputs), request, person)
+
+    def ask_rows(self, table: Any, ids: object, persons: object) -> list[Any]:
+        """Return the answer for each row of a DataFrame."""
+        if not table.columns.is_unique:
+            raise UsageError("two columns have the same name", mend="rename or drop one")
+        requests = [None] * len(table) if ids is None else [*map(request_id, _for_each_row(table, ids, "id"))]
+        if ids is not None and len({*requests}) < len(table):
+            raise UsageError("several rows have the same id", mend='give one for each row, as in id=rows["visit"]')
+        keys = [None] * len(table) if persons is None else [*map(key_text, _for_each_row(table, persons, "person"))]
+        if ids is None and persons is None and self._takes_lists():
+            starts = range(0, len(table), BATCH_ROWS_MAX)
+            return [answer for at in starts for answer in self._ask_batch(table.iloc[at : at + BATCH_ROWS_MAX])]
+        answers = []
+        for label, row, request, key in zip(table.index, _rows(table), requests, keys, strict=True):
+            try:
+                answers.append(self.ask(row, request, key))
+            except UsageError as error:
+                raise _about_row(error, label, error.why) from None
+        return answers
+
+    def feedback(self, labels: Any) -> int:
+        """Send each label, and return the number of rows that the site has labelled."""
+        path = model_path(self._model.partition(":")[0], "feedback")
+        given = [(request_id(request), label) for request, label in labels.items() if not is_missing(label)]
+        labelled, unknown = 0, []
+        for request, label in given:
+            try:
+                labelled += self._send(path, *body_of({"id": request, **_label_field(label)}), {})["labelled"]
+            except NotFound as error:  # a site may keep only a part of the requests
+                unknown.append(error.why or error.what)
+        if unknown and len(unknown) == len(given):
+            raise NotFound("no feedback was taken", why=unknown[0])
+        if unknown:
+            warn(f"atoll: {len(unknown)} of {len(given)} labels were not taken: {unknown[0]}")
+        return labelled
+
+    def _takes_lists(self) -> bool:
+        return NOTE in self._send(model_path(self._model, "").rstrip("/"), None, JSON, {}).get("parameters", ())
+
+    def _ask_batch(self, table: Any) -> Sequence[Any]:
+        body, kind = body_of([*_rows(table)])
+        try:
+            with suppress(*[TooLarge] * (len(table) > 1)):
+                if len(body) <= BATCH_BYTES_MAX or len(table) == 1:
+                    return _by_row(self._ask(body, kind, None, None))
+        except UsageError as error:
+            if found := re.match(r"row (\d+): ", error.why):  # the site counts within the batch
+                raise _about_row(error, table.index[int(found[1]) - 1], error.why[found.end() :]) from None
+            raise
+        half = len(table) // 2
+        return [*self._ask_batch(table.iloc[:half]), *self._ask_batch(table.iloc[half:])]
+
+    def _ask(self, body: bytes, kind: str, request: object, person: object) -> Any:
+        headers = {} if request is None else {"Atoll-Request-Id": request_id(request)}
+        if person is not None:  # in UTF-8, although ``http.client`` encodes headers as Latin-1
+            headers["Atoll-Person"] = key_text(person).encode().decode("latin-1")
+        return self._send(model_path(self._model, "ask"), body, kind, headers)
+
+    def _send(self, path: str, body: bytes | None, kind: str, headers: Mapping[str, str]) -> Any:
+        headers = {"Content-Type": kind, **self._headers, **headers}
+        give_up_at = time.monotonic() + min(BUSY_S, self._site.timeout)
+        while True:
+            try:
+                with gateway_response(self._site, path, body, headers, self._endpoint) as (response, _):
+                    if (answered := response.headers.get_content_type()) == "text/event-stream":
+                        return [*map(json.loads, streamed_answers(response))]
+                    content = read_body(response, ANSWER_BYTES_MAX)
+            except Busy as error:
+                if time.monotonic() + error.retry_after_s > give_up_at:
+                    raise
+                time.sleep(error.retry_after_s)
+                continue
+            if answered == JSON:
+                return json.loads(content)
+            return content.decode() if answered == "text/plain" else content
+
+
+def _rows(table: Any) -> Iterator[dict[str, Any]]:
+    return map(row_of, table.to_dict("records"))
+
+
+def _by_row(answer: Any) -> Sequence[Any]:
+    """A model with several unnamed outputs answers with a list for each output."""
+    if isinstance(answer, list):
+        return answer
+    return [dict(zip(answer, row, strict=True)) for row in zip(*answer.values(), strict=True)]
+
+
+def _for_each_row(table: Any, given: Any, name: str) -> list[Any]:
+    if is_a(given, "pandas", "Series") and not given.index.equals(table.index):
+        raise UsageError(f"{name} has another index than the rows", mend="take both from the same DataFrame")
+    if isinstance(given, str) or not isinstance(given, Iterable) or len(values := [*given]) != len(table):
+        raise UsageError(f"{name} needs a value for each row", mend=f'write {name}=rows["COLUMN"] or {name}=rows.index')
+    return values
+
+
+def _about_row(error: UsageError, label: object, why: str) -> UsageError:
+    return type(error)(f"the row with the index {label} got no answer", why=why or error.what, mend=error.mend)
+
+
+def _label_field(label: Any) -> dict[str, Any]:
+    """A list has a label for each row of its request, unless it holds the boxes of a picture."""
+    label = label.tolist() if hasattr(label, "tolist") else label
+    if isinstance(label, list | tuple) and not all(isinstance(box, Mapping) for box in label):
+        return {"labels": [None if is_missing(part) else part for part in label]}
+    return {"label": label}
