@@ -37,6 +37,7 @@ READERS = {
 They or their callers decode it with ``decode_text``, ``plain_pem`` or ``encoding_of``.
 """
 MACHINES = {
+    "workers/streams/sinks/delivery.py": {"_Sender.connected"},  # the stream worker
     "drivers/training/labelled_residency.py": {"read_marks"},  # the learning worker
     "workers/data/local_data.py": {"_persons_of_files"},  # the same
     "cli/doctor/machine.py": {"_seccomp"},  # from here on: the kernel

@@ -32,6 +32,7 @@ from agent.streams.window_requests import window_request
 from agent.wire.documents.stream import Stream
 from agent.wire.internal.calls import Caller
 from agent.wire.internal.stream_messages import RunState, RunStatus, StreamProblem
+from agent.wire.messagepack_codec import STRING_CHARS_MAX
 from agent.workers.streams.pictures import Pictures
 from agent.workers.streams.run_checks import RunChecks, status_for_receivers
 from agent.workers.streams.sensor_windows import ERROR_CHARS_MAX, SEE_LIST, SensorWindows
@@ -167,7 +168,8 @@ class StreamRun:
         if self._is_alive and self._may_run.is_set():
             problems += self._checks.problems(self._stream, self.spec.name, self._fps, self._devices())
         is_failing = any(not problem.is_advice for problem in problems)
-        has_begun = counts["received"] or (source is not None and source.is_queued)  # a folder may stay empty for days
+        # A folder may stay empty for days.
+        has_begun = counts["received"] or (source is not None and source.is_queued and not source.is_subscribing)
         state: RunState = "failing" if is_failing else "running" if has_begun else "starting"
         since = max(now - RECENT_S, self._recent[0][0] if len(self._recent) == RECENT_MAX else self._began_at)
         lags = [lag_s for at, lag_s in self._recent if at > since]
@@ -243,7 +245,7 @@ class StreamRun:
         return None
 
     async def _analyse(self, item: Frame | Reading, request_for: Callable[[Signature], ModelRequest]) -> None:
-        model, caller = self._model, self._caller(item if isinstance(item, Frame) else None)
+        model, caller = self._model, self._caller(item)
 
         def checked_request(signature: Signature) -> ModelRequest:
             self._checks.require_fit(self._stream, signature)
@@ -341,14 +343,18 @@ class StreamRun:
         shows_size = fit.mode != "stretch" and (self.is_collected or self._stream.answer_field)
         return Fit() if shows_size or (self._part.zones and not self._has_boxes) else fit
 
-    def _caller(self, frame: Frame | None = None) -> Caller:
-        return Caller(
+    def _caller(self, item: Frame | Reading | None = None) -> Caller:
+        caller = Caller(
             f"stream.{self._stream.name}"[:APPLICATION_CHARS_MAX],
             residency=self._part.residency,
             source=self.spec.name,
-            moved=frame is not None and frame.has_motion,
+            moved=isinstance(item, Frame) and item.has_motion,
             new_track=self._machine.has_new_track,
         )
+        if isinstance(item, Reading):
+            device = (item.device or item.topic)[:STRING_CHARS_MAX]
+            return replace(caller, device=device, measured_at=float(item.happened_at))
+        return caller
 
     def _model_problem(self, error: Exception, *, may_quote: bool = False) -> StreamProblem:
         why, remedy = str(error), ""
