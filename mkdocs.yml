@@ -150,6 +150,7 @@ nav:
       - design/cpu-shortage.md
       - design/scaling.md
       - design/serving.md
+      - design/streams.md
       - design/trained-models.md
       - design/training.md
       - design/learning.md
