@@ -50,6 +50,8 @@ class AdminSamples:
             PageRoute("admin", web.post("/1/samples/{name}/forget", self._forget)),
             web.get("/1/samples/{name}/keys", self._read),
             web.post("/1/samples/{name}/feedback", self._label),
+            web.get("/1/samples/{name}/readings", self._read),
+            web.post("/1/samples/{name}/settle", self._settle),
             web.post("/1/samples/{name}/access", self._record_copy),
             web.post("/1/samples/{name}/release", self._release),
         ]
@@ -181,6 +183,12 @@ class AdminSamples:
             self._require_collecting(name)
         await self._access.record(await requester_of(request), name, action)
         return answer({})
+
+    async def _settle(self, request: web.Request) -> web.Response:
+        name, requester = await self._admit(request)
+        body = await read_object(request, ("ids",))
+        await self._access.record(requester, name, "labelled", f"{len(body.get('ids', ()))} readings by a complete log")
+        return answer(await self._supervisor.call("POST", request.raw_path, body))
 
     async def _release(self, request: web.Request) -> web.Response:
         name, requester = await self._admit(request)
