@@ -175,6 +175,12 @@ def check_image(content: Content | str, name: str) -> None:
     _image_header(read_base64(content, name) if isinstance(content, str) else content, name)
 
 
+def read_image_with(decode: Callable[[Any], Any], content: Content | str, name: str) -> Any:
+    """As ``read_value`` for an image, whose pixels ``decode`` reads from the opened file."""
+    file = read_base64(content, name) if isinstance(content, str) else content
+    return _read_image(lambda: decode(_image_header(file, name)), file, name)
+
+
 def _image_header(content: Content, name: str) -> Any:
     from agent.workers.pictures import opened  # noqa: PLC0415 - not every site has Pillow
 
@@ -184,7 +190,7 @@ def _image_header(content: Content, name: str) -> Any:
 def _image(content: Content, name: str) -> Any:
     from agent.workers.pictures import decoded  # noqa: PLC0415 - as above
 
-    return _read_image(lambda: decoded(_image_header(content, name)), content, name)
+    return read_image_with(decoded, content, name)
 
 
 def _read_image(read: Callable[[], Any], content: Content, name: str) -> Any:
