@@ -74,6 +74,7 @@ nav:
   - Publish models:
       - publish/index.md
       - publish/formats.md
+      - publish/transformers.md
       - publish/tables.md
       - publish/language-models.md
       - publish/precision.md

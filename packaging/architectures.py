@@ -34,7 +34,9 @@ class Architecture:
 AMD64 = Architecture("amd64", "x86_64", ROOT / "build/package", 4 << 10)
 # A Raspberry Pi 5 has pages of 16 KiB. PyTorch 2.10.0 crashes on ARMv8.0 processors such as a Raspberry Pi 4's, and
 # PyPI's later wheels need CUDA.
-ARM64 = Architecture("arm64", "aarch64", ROOT / "build/package-arm64", 16 << 10, ("torch==2.9.1",))
+ARM64 = Architecture(
+    "arm64", "aarch64", ROOT / "build/package-arm64", 16 << 10, ("torch==2.9.1", "torchvision==0.24.1")
+)
 ARCHITECTURES = {one.name: one for one in (AMD64, ARM64)}
 
 

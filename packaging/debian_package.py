@@ -54,7 +54,7 @@ HEAR = {
 TRAIN = {
     "Package": "atoll-train",
     "Depends": "atoll",
-    "Description": "PyTorch, with which a site of Atoll trains models",
+    "Description": "PyTorch and transformers, with which a site of Atoll trains models and runs pipelines",
 }
 SERVE_ON_GPU = {
     "Package": "atoll-gpu",
@@ -143,7 +143,10 @@ def library_packages(
     _check_binaries(tree, architecture)
     yield write(tree, folder, architecture, HEAR, restart, *compression)
     options = _torch_for_cpu() if architecture == AMD64 else ()
-    tree, trained = _libraries(architecture, TRAINING, extras["train"], own, *options)
+    vision = extras["vision"] if architecture != AMD64 or _has_torchvision_for_cpu() else []
+    tree, trained = _libraries(
+        architecture, TRAINING, [*extras["train"], *extras["transformers"], *vision], own, *options
+    )
     if any(name.startswith("nvidia") for name in trained):
         sys.exit("PIP_FIND_LINKS names no PyTorch for the CPU; without it, pytorch.org's is taken")
     _check_binaries(tree, architecture)
@@ -151,8 +154,8 @@ def library_packages(
     if is_for_gpu and architecture == AMD64:
         tree, served = _libraries(architecture, GPU_FILES, extras["gpu"], own)
         yield gpu_package(tree, folder, *compression)
-        others = (own | trained | served | {*NO_COMPILER}) - {"torch"}
-        tree, _ = _libraries(architecture, GPU_FILES, ["torch"], others)
+        others = (own | trained | served | {*NO_COMPILER}) - {"torch", "torchvision"}
+        tree, _ = _libraries(architecture, GPU_FILES, extras["vision"], others)
         yield write(tree, folder, AMD64, TRAIN_ON_GPU, restart, *compression)
     shutil.rmtree(tree)
 
@@ -203,6 +206,15 @@ def _torch_for_cpu() -> tuple[str, ...]:
     """Options of uv for the build of PyTorch without 3 GB of CUDA libraries, which PyPI does not have."""
     folder = os.environ.get("PIP_FIND_LINKS")
     return (f"--find-links={folder}",) if folder else ("--torch-backend=cpu",)
+
+
+def _has_torchvision_for_cpu() -> bool:
+    """Whether ``_torch_for_cpu`` also finds torchvision. PyPI's build would fail to import, and break transformers."""
+    folder = os.environ.get("PIP_FIND_LINKS")
+    if folder and not any(Path(folder).glob("torchvision-*+cpu-*.whl")):
+        print("PIP_FIND_LINKS has no torchvision for the CPU, so atoll-train runs no models of timm", file=sys.stderr)
+        return False
+    return True
 
 
 def _script(name: str) -> str:

@@ -145,15 +145,25 @@ install_everything() {
 }
 
 # PyPI's PyTorch brings gigabytes of CUDA libraries. uv knows where the build without them is.
-install_torch_for_cpu() {
+# torchvision works only with the PyTorch of its own build, so both come from the same place.
+install_torch_for_cpu() { # the requirements that will be installed next
   if [ -e /dev/nvidiactl ] || [ -e /dev/nvmap ]; then return 0; fi
-  # It may be installed already, or lie in a folder of wheels that pip is set to use.
-  if pip_install --no-index --no-deps "$(grep '^torch==' constraints.txt)+cpu" 2>/dev/null; then return 0; fi
+  local name names=(torch) builds=()
+  if [[ ${1:-} == *torchvision* ]] || is_installed 'torchvision-*'; then names+=(torchvision); fi
+  for name in "${names[@]}"; do builds+=("$(grep "^$name==" constraints.txt)+cpu"); done
+  # They may be installed already, or lie in a folder of wheels that pip is set to use.
+  if pip_install --no-index --no-deps "${builds[@]}" 2>/dev/null; then return 0; fi
+  if is_installed 'torch-*' && ! is_installed 'torch-*+cpu'; then return 0; fi
   pip_install uv
   "$VENV/bin/uv" pip install --quiet --python "$VENV/bin/python" --constraint constraints.txt \
-    --torch-backend=cpu --compile-bytecode --no-deps torch ||
-    say "setup: no PyTorch for the CPU alone could be had; taking the one with CUDA, which is gigabytes larger"
+    --torch-backend=cpu --compile-bytecode --no-deps "${names[@]}" && return 0
+  say "setup: no PyTorch for the CPU alone could be had; taking the one with CUDA, which is gigabytes larger"
+  # With ==, pip would keep the build for the CPU.
+  local pinned=${builds[0]%+cpu}
+  if [ "${#names[@]}" -gt 1 ]; then pip_install "${pinned/==/===}"; fi
 }
+
+is_installed() { compgen -G "$VENV/lib/*/site-packages/$1.dist-info" >/dev/null; }
 
 # pip would only warn of a misspelt extra.
 requirements_of_extras() {
@@ -171,7 +181,7 @@ install_extras() { # their names, with commas or spaces between them
   read -ra names <<<"${1//,/ }"
   requirements=$(requirements_of_extras "${names[@]}")
   say "setup: installing the agent${names:+ with ${names[*]}}"
-  if grep -qE '^(torch|opacus)\b' <<<"$requirements"; then install_torch_for_cpu; fi
+  if grep -qE '^(torch|opacus)\b' <<<"$requirements"; then install_torch_for_cpu "$requirements"; fi
   pip_install --editable ".${names:+[${names[*]}]}"
   say "setup: ready; to get the command atoll, run: . $PWD/$VENV/bin/activate"
 }

@@ -16,6 +16,7 @@ from agent.wire.gateway_control_messages import model_key
 from agent.wire.residency_matching import Group, is_within
 
 NO_LLAMA_SERVER = "it has no llama-server, and forwards requests"
+LACKS_PACKAGES = "this site lacks the packages"
 SEARCHED_MAX = 32
 """A shorter list is searched as quickly as a set."""
 SETS_MAX = 128
@@ -55,6 +56,8 @@ class Abilities:
     upstreams: frozenset[str] = frozenset()
     """Names of the model servers that the operator has set."""
     has_llama_server: bool = False
+    missing_packages: tuple[tuple[str, str], ...] = ()
+    """Those of ``MODEL_PACKAGES`` that are not installed, each with how to install it here."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -167,7 +170,9 @@ def _evaluate(
         return Placement(deployment, None, reason)
     lacking = _lacking(deployment, model, abilities)
     if not deployment.replicas:
-        return Placement(deployment, None if lacking else model, lacking)
+        missing = "" if _lacking_hardware(deployment, abilities) else lacking_packages(model, abilities)
+        refused = Placement(deployment, model, "", (), missing)  # reported, since others cannot know what is installed
+        return refused if missing else Placement(deployment, None if lacking else model, lacking)
     others = rivals(deployment, model)
     chosen = tuple(chosen_among(deployment, model, (replace(me, refuses=frozenset()), *others), groups))
     if me.site in chosen:
@@ -197,7 +202,15 @@ def _lacking(deployment: Deployment, model: ModelVersion, abilities: Abilities) 
         return f"this site has no [upstreams.{model.upstream_name}]"
     if model.kind.needs_llama_server and not abilities.has_llama_server:
         return NO_LLAMA_SERVER
-    return _lacking_hardware(deployment, abilities)
+    return lacking_packages(model, abilities) or _lacking_hardware(deployment, abilities)
+
+
+def lacking_packages(model: ModelVersion, abilities: Abilities) -> str:
+    """Return which packages the model needs and this site lacks, and how to get them; empty if none."""
+    needed = model.packages
+    if not (missing := {name: advice for name, advice in abilities.missing_packages if name in needed}):
+        return ""
+    return "; ".join(dict.fromkeys((f"{LACKS_PACKAGES} {', '.join(missing)}", *missing.values())))
 
 
 def _lacking_hardware(deployment: Deployment, abilities: Abilities) -> str:

@@ -39,6 +39,8 @@ READABLE: Final = ("tensor", "json", "text")
 """The kinds of outputs that are no files."""
 NAME_THE_FIELD: Final = "name the part that counts with `answer_field` (docs/reference/answers.md)"
 _CODES: Final = ARRAY_CODES | {"BOOL": "?", "UINT16": "H", "UINT32": "I", "UINT64": "Q"}
+_PICTURE_TASKS: Final = ("image-segmentation", "mask-generation", "depth-estimation")
+_PICTURE_KEYS: Final = ("mask", "masks", "depth", "predicted_depth")
 _OTHER_FORM: Final = (ArithmeticError, AttributeError, LookupError, TypeError, ValueError)
 
 
@@ -198,7 +200,14 @@ def _outputs(body: bytes, json_bytes: int | None, signature: Signature) -> dict[
             found[name] = nested_lists(values, output["shape"])
         else:
             found[name] = read_json(values[0].encode()) if kind == "json" else values[0]
-    return found
+    return _without_pictures(found) if dict(signature.notes).get("task") in _PICTURE_TASKS else found
+
+
+def _without_pictures(value: Any) -> Any:
+    """Leave out the masks and depth maps in a pipeline's JSON: they show the frame, which events never do."""
+    if isinstance(value, dict):
+        return {key: _without_pictures(part) for key, part in value.items() if key not in _PICTURE_KEYS}
+    return [*map(_without_pictures, value)] if isinstance(value, list) else value
 
 
 def _elements(content: bytes, datatype: str, count: int) -> list[Any]:

@@ -32,6 +32,9 @@ def check_fit(stream: Stream, signature: Signature) -> str:
     if stream.events == "tracks" and (predicted or task.endswith("classification")):
         mend = 'use a detector, or set events = "changes"'
         raise Misfit(f'events = "tracks" needs boxes, and {model} is a classifier', mend=mend)
+    if task == "depth-estimation":
+        mend = "call it from a Python model that returns a few values"
+        raise Misfit(f"{model} returns only pictures, which events never hold", mend=mend)
     known = listed_classes(stream, signature)
     if not known or not (unknown := [name for name in stream.classes if name not in known]):
         return ""

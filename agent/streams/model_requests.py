@@ -101,12 +101,15 @@ def frame_request(
         tensor, scale = _pixel_tensor(signature, required[0], pixels, fitted)
         header = _header(signature, [_binary_input(required[0], tensor.shape, tensor.nbytes)])
         return ModelRequest(signature, [tensor.reshape(-1).data], header, scale=scale)
+    if [spec.name for spec in required] == ["image", "candidate_labels"]:
+        mend = """push it with --defaults '{"candidate_labels": ["a cat", "a dog"]}'"""
+        raise _no_frames(signature, "it needs candidate_labels", mend)
     if kind not in ("image", "file"):
         raise _no_frames(signature, f"it takes {', '.join(one.name for one in required)}, and not one picture")
     file = _ppm(pixels)
     size = sum(map(len, file))
     inputs = [_binary_input(required[0], (1,), 4 + size)]
-    if ("task", "object-detection") in signature.notes:
+    if dict(signature.notes).get("task") in ("object-detection", "zero-shot-object-detection"):
         inputs.append({"name": "threshold", "datatype": "BYTES", "shape": [1], "data": [str(SCORE_FLOOR)]})
     return ModelRequest(signature, [size.to_bytes(4, "little"), *file], _header(signature, inputs))
 

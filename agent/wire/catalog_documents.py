@@ -114,12 +114,17 @@ class ModelVersion(Body):
 
     def as_kind(self, kind: ModelKind, upstream: str = "") -> Self:
         """Return it with the fields that store ``kind``; ``upstream`` is for a kind that needs one."""
-        return replace(self, is_code=kind.needs_approval, is_language=kind.takes_text, upstream=kind.mark or upstream)
+        return replace(self, is_code=kind.needs_approval, is_language=kind.takes_text, upstream=upstream or kind.mark)
 
     @property
     def upstream_name(self) -> str:
         """Name of the upstream."""
         return self.upstream.partition("/")[0]
+
+    @property
+    def packages(self) -> tuple[str, ...]:
+        """The optional packages without which a site does not take it."""
+        return self.kind.packages and (*self.kind.packages, *filter(None, self.name_at_upstream.split(",")))
 
     @property
     def name_at_upstream(self) -> str:

@@ -230,6 +230,8 @@ class Feature(IntFlag):
     """It copies the state of a committee of one, and follows committees that change their size."""
     CONTRACTS = STANDING_TREES
     """It exports, checks and serves a model with ``Job.contract``. The same release brought both."""
+    TRANSFORMERS = STANDING_TREES
+    """It runs pipelines of transformers, or reports that it lacks the packages."""
     PERSONS = STANDING_TREES
     """It reads a ``PersonJob``."""
 

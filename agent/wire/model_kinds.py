@@ -3,7 +3,7 @@
 Code asks a kind for the decision that it needs, and never compares kinds, so a new row works everywhere.
 """
 
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Final, Literal
 
 HUGE_PAGES: Final = "glibc.malloc.hugetlb=1"
@@ -54,6 +54,8 @@ class ModelKind:
     """
     needs_torch: bool = False
     """Only sites that have PyTorch serve it, with a single process unless the operator sets a number."""
+    packages: tuple[str, ...] = ()
+    """Only sites with these packages serve it. A version names further ones after its mark: ``@NAME/av,timm``."""
     needs_upstream: bool = False
     """Only sites that have its server among their ``[upstreams]`` serve it."""
     needs_llama_server: bool = False
@@ -75,6 +77,11 @@ class ModelKind:
 
     Below ``/v1``, every model gets that time.
     """
+
+    @property
+    def needs_sandbox(self) -> bool:
+        """Whether it runs only in a complete sandbox: it is code, or settings that other packages act on."""
+        return self.needs_approval or bool(self.packages)
 
 
 ONNX: Final = ModelKind(name="onnx", worker="agent.workers.onnx.model_worker", settings="onnx", is_shared=True)
@@ -134,6 +141,15 @@ PIPELINE: Final = ModelKind(
     may_transcribe=True,
     hears_long=True,
 )
+TRANSFORMERS: Final = replace(
+    PIPELINE,
+    name="transformers",
+    mark="@transformers",
+    worker="agent.workers.torch_pipelines.torch_worker",
+    packages=("torch", "transformers", "pillow"),
+)
+MODEL_PACKAGES: Final = (*TRANSFORMERS.packages, "av", "pandas", "timm", "torchvision")
+"""All that a version can ask for."""
 LOAD: Final = ModelKind(
     name="load",
     mark="@load",
@@ -147,13 +163,15 @@ LOAD: Final = ModelKind(
 )
 """A job's code, beside the model that it has published (``site/models/trained_versions.py``)."""
 
-KINDS: Final = {kind.name: kind for kind in (ONNX, CODE, LANGUAGE, UPSTREAM, GGUF, PIPELINE, LOAD)}
+KINDS: Final = {kind.name: kind for kind in (ONNX, CODE, LANGUAGE, UPSTREAM, GGUF, PIPELINE, TRANSFORMERS, LOAD)}
 
 
 def stored_kind(*, is_code: bool, is_language: bool, upstream: str) -> ModelKind:
     """Return the kind that these fields of a ``ModelVersion`` stand for."""
     if upstream:
-        return next((kind for kind in KINDS.values() if kind.mark == upstream), UPSTREAM)
+        return next(
+            (kind for kind in KINDS.values() if kind.mark and kind.mark == upstream.partition("/")[0]), UPSTREAM
+        )
     if is_language:
         return LANGUAGE
     return CODE if is_code else ONNX

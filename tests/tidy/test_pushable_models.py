@@ -27,6 +27,7 @@ TESTS = {
     "an image classifier": f"{PIPELINES}/test_images.py::test_an_image_is_classified_as_by_transformers",
     "an object detector": f"{PIPELINES}/test_images.py::test_objects_are_found_as_by_transformers",
     "Whisper": "process/models/test_pipelines_process.py::test_speech_is_transcribed_as_by_transformers",
+    "any other model": "process/models/test_torch_pipelines_process.py::test_clip_answers_as_its_pipeline",
     "a GGUF model of any": "process/language/test_gguf_process.py::test_a_model_in_parts_reads_pictures_for_every_site",
     "for other sites, a GGUF": (
         "unit/workers/convert/test_decoder_export.py::test_a_gguf_file_gives_the_scores_of_its_original"

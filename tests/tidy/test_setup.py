@@ -73,6 +73,13 @@ def test_without_a_gpu_pytorch_for_the_cpu_is_asked_for_first(checkout, words):
     assert ("--torch-backend=cpu" in installs(checkout, *words).partition("--editable")[0]) != has_gpu
 
 
+def test_torchvision_comes_from_the_same_place_as_pytorch(checkout):
+    has_gpu = Path("/dev/nvidiactl").exists() or Path("/dev/nvmap").exists()
+    asked = installs(checkout, "--extras=vision")
+    assert has_gpu or "torch===" in asked.partition("--no-deps torch torchvision")[2]
+    assert "torchvision" not in installs(checkout)
+
+
 def test_a_misspelt_extra_is_refused(checkout, capfd):
     with pytest.raises(subprocess.CalledProcessError):
         installs(checkout, "--extras=trian")

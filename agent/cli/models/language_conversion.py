@@ -68,6 +68,16 @@ _LAYER = re.compile(r"Reading layer (\d+)(?: of (\d+))?")
 _SHARE = re.compile(r"Progress: \[.*\] +(\d+)")
 
 
+class NotConverted(UsageError):
+    """A converter cannot handle this model, which transformers itself may still run."""
+
+
+def failure_of(done: Outcome) -> type[UsageError]:
+    """Return the error for a failed converter. A lack of memory, disk or time says nothing about the model."""
+    is_of_machine = done.status != 1 or any(words in done.reason for words in ("memory is short", "No space left"))
+    return UsageError if is_of_machine else NotConverted
+
+
 def is_language_model(path: Path) -> bool:
     """Whether this is a folder with a text generator, in Hugging Face's format or from the model builder."""
     if not path.is_dir():
@@ -163,7 +173,7 @@ def _convert(path: Path, folder: Path, precision: str) -> bool:
     done = _run(BUILDER, path, folder, precision)
     if done.failure:
         architecture = clean(architecture_of(config_if_any(path)))
-        raise UsageError(
+        raise failure_of(done)(
             f"{path} cannot be converted",
             why=f"onnxruntime-genai's model builder fails on its architecture {architecture}: {clean(done.reason)}",
             mend=f"use a model like Llama, Mistral, Qwen, Phi-3 or Gemma; or {_ELSEWHERE}",

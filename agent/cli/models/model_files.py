@@ -98,6 +98,11 @@ def opened(path: Path) -> Iterator[tuple[ModelFile, ...]]:
         yield given, weights
 
 
+def opened_file(path: Path, stack: ExitStack) -> ModelFile:
+    """Open any file of a model; links are followed only in Hugging Face's cache. Raises as ``_opened``."""
+    return _opened(_in_cache(path), stack)
+
+
 def _in_cache(path: Path) -> Path:
     """Return where Hugging Face's cache holds the file that ``path`` links to; ``path`` itself outside the cache.
 

@@ -10,18 +10,26 @@ from functools import partial
 from io import BytesIO
 from typing import Any
 
+from agent.catalog.deployment_site_matching import LACKS_PACKAGES
 from agent.catalog.immutable_versions import content_differs
 from agent.catalog.rollout import is_rollout
 from agent.cli.bundles.wheel_locking import locked_wheels
 from agent.cli.models.code_bundling import bundled, is_code
 from agent.cli.models.encoder_conversion import converted_encoder, encoder_task, golden_of
+from agent.cli.models.folder_files import config_if_any
 from agent.cli.models.gguf_files import is_gguf
 from agent.cli.models.gguf_push import check_no_gguf_options, gguf_model, would_convert
 from agent.cli.models.hugging_face.download import downloaded, is_on_hub
 from agent.cli.models.hugging_face.file_sizes import SizeCheck
-from agent.cli.models.hugging_face.pipeline_conversion import check_task, converted_pipeline, pipeline_task
+from agent.cli.models.hugging_face.pipeline_conversion import (
+    check_task,
+    converted_pipeline,
+    fitting_tasks,
+    pipeline_task,
+)
+from agent.cli.models.hugging_face.torch_files import read_defaults, torch_files, torch_task
 from agent.cli.models.language_conversion import GOLDEN as GENERATES
-from agent.cli.models.language_conversion import converted, is_language_model
+from agent.cli.models.language_conversion import NotConverted, converted, is_language_model
 from agent.cli.models.model_files import ModelFile, opened
 from agent.cli.models.push_documents import PushPlan, blobs_in, draft_documents, read_golden
 from agent.cli.models.removal_confirmation import NAMES_SHOWN_MAX, confirm_losses
@@ -33,9 +41,10 @@ from agent.cli.shared.config_lookup import admin_client
 from agent.cli.shared.download_progress import PushProgress
 from agent.cli.shared.output import ROWS_MAX, abridged, clean, print_json, size, span
 from agent.foundation.errors import AtollError, NotFound, UsageError
+from agent.serving.hugging_face.torch_tasks import TORCH_TASKS, further_packages
 from agent.serving.pipeline_tasks import TASKS
 from agent.wire.catalog_documents import Body, Deployment, ModelVersion
-from agent.wire.model_kinds import CODE, LANGUAGE, ONNX, PIPELINE, UPSTREAM, ModelKind
+from agent.wire.model_kinds import CODE, LANGUAGE, ONNX, PIPELINE, TRANSFORMERS, UPSTREAM, ModelKind
 
 Publish = Callable[[Sequence[Body]], list[dict[str, Any]]]
 """Signs documents and submits them."""
@@ -64,8 +73,8 @@ class Readiness:
     """Names asked for at which the cluster does not (yet) expect it."""
     replicas: int = 0
     """Number of sites that must be ready, whichever they are; one that refuses is replaced by another."""
-    needs_approval: bool = False
-    """A site that refuses code says nothing about the others: each operator approves it for herself."""
+    is_up_to_sites: bool = False
+    """A refusal says nothing about other sites: each operator approves code and installs packages for herself."""
 
     @property
     def is_settled(self) -> bool:
@@ -73,7 +82,7 @@ class Readiness:
         if self.replicas:
             ready = [place for place in self.places if place["state"] == "ready"]
             return len(ready) >= self.replicas
-        if self.refused and not self.needs_approval:
+        if self.refused and not self.is_up_to_sites:
             return True
         is_ready = all(place["state"] in ("ready", "refused", "unloaded") for place in self.places)
         return bool(self.places) and not self.missing and is_ready
@@ -108,7 +117,11 @@ def push(args: argparse.Namespace) -> int:
         return _push_local(args, publish)
     _check_no_wheels(args)
     wants_projector = not (args.projector or args.convert or args.golden or args.precision)
-    use = SizeCheck(precision=args.precision, converts_gguf=partial(would_convert, args))
+    use = SizeCheck(
+        needs_folder=bool(args.task or args.defaults),
+        precision=args.precision,
+        converts_gguf=partial(would_convert, args),
+    )
     with downloaded(str(args.file), use, wants_projector=wants_projector) as found:
         args.file, args.source = found.path, found.source
         args.projector = args.projector or found.projector
@@ -118,6 +131,7 @@ def push(args: argparse.Namespace) -> int:
 
 def _preflight(args: argparse.Namespace) -> Publish:
     """Check what does not depend on the model's files, since their download and conversion can take an hour."""
+    read_defaults(args.defaults)
     if args.golden is not None:
         args.golden = read_golden(args.golden)
     signer = None if "publish" in args else load_signer(args)  # see ``push_for_page``
@@ -130,6 +144,10 @@ def _preflight(args: argparse.Namespace) -> Publish:
 
 
 def _push_local(args: argparse.Namespace, publish: Publish) -> int:
+    if args.defaults and (args.upstream is not None or not _needs_transformers(args)):
+        raise UsageError(
+            f"--defaults does nothing for {args.file}", why="no pipeline of transformers fits it", mend="leave it out"
+        )
     if not (library := table_library(args.file) if args.upstream is None else ""):
         check_no_table_options(args)
     if args.upstream is None and is_gguf(args.file):
@@ -145,7 +163,39 @@ def _push_local(args: argparse.Namespace, publish: Publish) -> int:
         _check_no_wheels(args)
         with converted_table(args, library) as files:
             return _push(args, publish, ONNX, files)
-    return _push_path(args, publish)
+    if _needs_transformers(args):
+        return _push_for_transformers(args, publish)
+    try:
+        return _push_path(args, publish)
+    except NotConverted as error:
+        if args.precision or (args.task or torch_task(args.file)) not in TORCH_TASKS:
+            raise
+        print(f"atoll: the model is not converted: {error.why}", file=sys.stderr)
+    return _push_for_transformers(args, publish)
+
+
+def _needs_transformers(args: argparse.Namespace) -> bool:
+    """Whether it is a model for a pipeline, and Atoll has no conversion for it."""
+    if args.task:
+        return args.task in TORCH_TASKS and bool(args.defaults or args.task not in fitting_tasks(args.file))
+    is_converted = encoder_task(args.file) or pipeline_task(args.file) or is_language_model(args.file)
+    return bool(torch_task(args.file) and (args.defaults or not is_converted))
+
+
+def _push_for_transformers(args: argparse.Namespace, publish: Publish) -> int:
+    if args.precision:
+        raise UsageError(
+            f"--precision does nothing for {args.file}", why="transformers runs it as it is", mend="leave it out"
+        )
+    task = args.task or torch_task(args.file)
+    further = further_packages(task, config_if_any(args.file))
+    with torch_files(args.file, task, read_defaults(args.defaults)) as files:
+        print(
+            f"transformers' pipeline {task} answers at /v2/models/{args.name}/ask;"
+            f" it needs PyTorch, and runs only at sites with {', '.join(('torch', 'transformers', *further))}",
+            file=sys.stderr if args.json else sys.stdout,
+        )
+        return _push(args, publish, TRANSFORMERS, files, upstream=f"{TRANSFORMERS.mark}/{','.join(further)}")
 
 
 def _push_path(args: argparse.Namespace, publish: Publish) -> int:
@@ -178,8 +228,8 @@ def _push_gguf(args: argparse.Namespace, publish: Publish) -> int:
 def _check_task(args: argparse.Namespace) -> None:
     if args.task is None:
         return
-    if args.task not in TASKS:
-        raise UsageError(f"there is no task {args.task!r:.80}", mend=f"give one of {', '.join(TASKS)}")
+    if args.task not in (tasks := TASKS | TORCH_TASKS):
+        raise UsageError(f"there is no task {args.task!r:.80}", mend=f"give one of {', '.join(tasks)}")
     if args.upstream is not None:
         raise UsageError("--task does nothing with --upstream", why="the server runs the model", mend="leave it out")
     if not is_on_hub(args.file):  # otherwise after the download
@@ -255,6 +305,9 @@ def _push(
     if not args.json:
         _print_published(plan, length)
     _warn_of_absent_sites(client, plan, [*expected, *selected.get("lacking", ())])
+    if kind.packages and (older := selected.get("lacking")):
+        names = abridged([*map(clean, older)], NAMES_SHOWN_MAX)
+        print(f"atoll: sites of earlier releases only forward its requests: {names}", file=sys.stderr)
     if args.no_wait or not expected or is_rollout(deployment):
         if args.json:
             print_json({"digest": digest, "results": results})
@@ -391,7 +444,8 @@ def _wait(
     _print_unloaded(place for place in places if place["name"] in expected and place not in state.refused)
     for place in state.refused:
         refusal = _refusal(client, place, f"{args.name}:{args.version}")
-        if APPROVES not in refusal.why:
+        is_passed_over = LACKS_PACKAGES in refusal.why and not deployment.sites and state.refused != state.places
+        if APPROVES not in refusal.why and not is_passed_over:
             raise refusal
         print(f"atoll: {clean(place['name'])} does not serve it yet: {refusal.why}", file=sys.stderr)
     if paused:
@@ -441,6 +495,8 @@ def _refusal(client: AdminClient, place: dict[str, Any], model: str) -> AtollErr
     )
     if place["state"] == "unloaded":
         mend = f"run at that site: atoll model load {model.partition(':')[0]}"
+    elif LACKS_PACKAGES in reason:
+        mend = "until then, that site forwards requests to the sites that serve the model"
     elif any(words in reason for words in ("lacks the package", "is not installed here", "needs PyTorch")):
         mend = "install it there, into the agent's environment, and restart the agent"
     elif "does not have the task" in reason:
@@ -478,7 +534,7 @@ def _readiness(
     is_open = deployment.replicas or version.kind.needs_upstream or any(needs)
     missing = () if is_open else tuple(sorted(wanted - {one["name"] for one in places}))
     own = tuple(one for one in places if one["name"] in wanted)
-    return Readiness(own, missing, deployment.replicas, version.kind.needs_approval)
+    return Readiness(own, missing, deployment.replicas, version.kind.needs_sandbox)
 
 
 def _places(answer: dict[str, Any], name: str, version: str) -> tuple[dict[str, Any], ...]:

@@ -7,12 +7,13 @@ from agent.catalog.deployment_site_matching import Abilities
 from agent.config.settings import SiteSettings
 from agent.drivers.processes.file_confinement import can_confine_files
 from agent.drivers.system.clock import second_of_day
-from agent.drivers.system.extras import package_advice, site_advice
+from agent.drivers.system.extras import MODULES, package_advice, site_advice
 from agent.drivers.system.installed_packages import version_of, wheel_tags
 from agent.drivers.training.trainer_oom_restart_limit import TrainerMemoryLimits
 from agent.hardware.runtime_settings import Hardware
 from agent.hardware.sysfs_facts import usable_memory_bytes
 from agent.site.restored_state import Program, SiteCapabilities
+from agent.wire.model_kinds import MODEL_PACKAGES
 
 REASON_CHARS_MAX = 200
 """Of a site's reason not to train; the record of a round cuts longer ones."""
@@ -70,6 +71,11 @@ def capabilities(settings: SiteSettings, hardware: Hardware, program: Program) -
             usable_memory_bytes(),
             upstreams=frozenset(settings.upstreams),
             has_llama_server=bool(settings.serving.llama_server.find_program()),
+            missing_packages=tuple(
+                (name, package_advice(name) if name in ("av", *MODULES["vision"]) else site_advice("transformers"))
+                for name in MODEL_PACKAGES
+                if importlib.util.find_spec("PIL" if name == "pillow" else name) is None
+            ),
         ),
     )
 

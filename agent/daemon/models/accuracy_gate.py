@@ -224,7 +224,7 @@ class AccuracyGate:
         links = GatewayLinks(connect, DEDICATED_SLOTS, plan.slot_bytes, self._numbers)
         stack.callback(links.end)
         trial = ModelTrial(
-            plan.trial(version), log=self._log_of(version), connect=links.renew, needs_sandbox=kind.needs_approval
+            plan.trial(version), log=self._log_of(version), connect=links.renew, needs_sandbox=kind.needs_sandbox
         )
         providers = plan.providers if kind.is_shared or (kind.tries_gpu and plan.gpus) else ()
         with closed_afterwards() as descriptors:

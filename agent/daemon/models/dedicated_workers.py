@@ -219,7 +219,7 @@ class DedicatedWorkers:
     def _up(self, worker: WorkerProcess) -> None:
         self.workers[worker] = "waiting"
         try:
-            if self._kind.needs_approval:
+            if self._kind.needs_sandbox:
                 check_confined(worker.sandbox)
         except AttemptFailed as error:
             self._refuse(str(error))

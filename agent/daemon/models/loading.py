@@ -7,7 +7,6 @@ from operator import itemgetter
 
 from aiohttp import web
 
-from agent.catalog.deployment_site_matching import NO_LLAMA_SERVER
 from agent.daemon.api.derived import open_to_members
 from agent.daemon.api.json_bodies import Json, answer, read_object
 from agent.daemon.api.roles import PageRoute
@@ -15,8 +14,8 @@ from agent.daemon.core.effect_runner import EffectRunner
 from agent.daemon.core.findings import Finding, Reader, problem_if
 from agent.daemon.core.reachability import obstacles
 from agent.daemon.core.state_machine_driver import Driver
-from agent.daemon.models.llama_server_sites import passed_over
 from agent.daemon.models.serving_supervisor import GatewayProcess
+from agent.daemon.models.unfit_sites import passed_over, why_unfit
 from agent.drivers.system.clock import monotonic_s
 from agent.foundation.errors import Busy, NotFound, UsageError
 from agent.foundation.valid_name_patterns import JURISDICTION, MODEL
@@ -159,9 +158,9 @@ class AdminModels:
         return found.as_dict()
 
     def _places(self, version: ModelVersion, others: list[Json]) -> list[Json]:
-        lacking = passed_over(self._driver.site, version)
+        lacking, reason = passed_over(self._driver.site, version), why_unfit(version.kind)
         found = [one for one in (*self._own_place(version), *others) if one["name"] not in lacking]
-        found += [{"name": name, "state": "refused", "reason": NO_LLAMA_SERVER, "service_us": 0} for name in lacking]
+        found += [{"name": name, "state": "refused", "reason": reason, "service_us": 0} for name in lacking]
         return sorted((_NO_DEVICE | one for one in found), key=itemgetter("name"))
 
     def _own_place(self, version: ModelVersion) -> list[Json]:

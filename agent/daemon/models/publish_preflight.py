@@ -9,11 +9,11 @@ from typing import cast
 from aiohttp import web
 
 from agent.catalog.deployment_impact import Holder, lose
-from agent.catalog.deployment_site_matching import place_of, selects
+from agent.catalog.deployment_site_matching import lacking_packages, place_of, selects
 from agent.daemon.api.json_bodies import Json, answer, read_digest, read_object
 from agent.daemon.core.holdings import Holdings
-from agent.daemon.models.llama_server_sites import without_llama_server
 from agent.daemon.models.trial import UNCHECKED
+from agent.daemon.models.unfit_sites import unfit_sites, why_unfit
 from agent.daemon.models.workers import Workers
 from agent.drivers.blobs.blob_store import BlobStore
 from agent.drivers.mesh.client import MeshClient
@@ -64,7 +64,7 @@ class AdminPublishing:
         """What each deployment among ``bodies`` would change if it were signed.
 
         Keys: model, expected (names of the living sites that it selects) and losing (names of sites that have
-        the model now and would not). For a model that needs llama-server also lacking: the selected sites without it,
+        the model now and would not). For some kinds also lacking: the selected sites that are unfit for the kind,
         which are not among the expected ones.
         """
         published = self._site.versions.all_versions()
@@ -89,8 +89,8 @@ class AdminPublishing:
             ]
             losing = lose(before, (body, version), holders, groups)
             rows.append({"model": body.model, "expected": sorted(expected), "losing": losing})
-            if version.kind.needs_llama_server:
-                lacking = {one.name for one in without_llama_server(self._site)}
+            if why_unfit(version.kind):
+                lacking = {one.name for one in unfit_sites(self._site, version.kind)}
                 rows[-1]["expected"] = sorted({*expected} - lacking)
                 rows[-1]["lacking"] = sorted({*expected} & lacking)
         return rows
@@ -189,6 +189,9 @@ class AdminPublishing:
             NotFound: a blob is not here.
             Busy: it cannot be tried here; says why.
         """
+        if missing := lacking_packages(version, self._site.versions.abilities):
+            mend = f"or push it at a site that has them; {UNCHECKED}"
+            raise Busy("the model cannot be tried at this site", why=missing, mend=mend)
         if self._waiting >= TRIALS_WAITING_MAX:
             raise Busy("too many models wait to be tried", why=f"the limit is {TRIALS_WAITING_MAX}")
         self._waiting += 1

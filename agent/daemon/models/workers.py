@@ -295,7 +295,7 @@ class Workers:
                 launch,
                 log=self._log_of(version),
                 connect=links.renew,
-                needs_sandbox=version.kind.needs_approval,
+                needs_sandbox=version.kind.needs_sandbox,
                 needs="atoll doctor says more",
                 mend=f"atoll model logs {version.name} shows what it has printed",
             )

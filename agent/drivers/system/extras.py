@@ -17,7 +17,19 @@ from agent.drivers.system.python_command import SOURCE_ROOT
 from agent.foundation.errors import UsageError
 
 Extra = Literal[
-    "audio", "demo", "extensions", "gpu", "images", "language", "mlflow", "tables", "tracing", "train", "video"
+    "audio",
+    "demo",
+    "extensions",
+    "gpu",
+    "images",
+    "language",
+    "mlflow",
+    "tables",
+    "tracing",
+    "train",
+    "transformers",
+    "video",
+    "vision",
 ]
 
 MODULES: Final[dict[Extra, tuple[str, ...]]] = {
@@ -28,6 +40,8 @@ MODULES: Final[dict[Extra, tuple[str, ...]]] = {
     "tracing": ("opentelemetry",),
     "mlflow": ("mlflow", "alembic", "sqlalchemy"),
     "train": ("torch", "safetensors", "onnx", "onnxscript", "PIL", "arro3", "python_calamine", "yaml"),
+    "transformers": ("torch", "transformers", "PIL"),
+    "vision": ("timm", "torchvision"),
     "language": ("torch", "transformers", "sentence_transformers", "gguf", "onnx_ir", "onnxruntime_genai"),
     "tables": ("skl2onnx", "skops"),
     "demo": ("torch", "safetensors", "onnx", "onnxscript", "PIL", "av", "tritonclient"),
@@ -35,8 +49,15 @@ MODULES: Final[dict[Extra, tuple[str, ...]]] = {
 """Modules that each extra brings. Small extras come first, because the first that has a module is advised."""
 PACKAGED: Final = Path("/opt/atoll/versions")
 """Where the Debian package and the container image have their environments."""
-_DEBIAN_PACKAGES: Final = {"audio": "atoll-audio", "video": "atoll-audio", "train": "atoll-train", "gpu": "atoll-gpu"}
-_IMAGE_VARIANTS: Final = ("train", "gpu")
+_DEBIAN_PACKAGES: Final = {
+    "audio": "atoll-audio",
+    "video": "atoll-audio",
+    "train": "atoll-train",
+    "transformers": "atoll-train",
+    "vision": "atoll-train",
+    "gpu": "atoll-gpu",
+}
+_IMAGE_VARIANTS: Final = {"train": "train", "transformers": "train", "vision": "train", "gpu": "gpu"}
 
 
 @dataclass(frozen=True, slots=True)
@@ -66,7 +87,7 @@ class Installation:
             file = f"{_DEBIAN_PACKAGES[extra]}_{__version__}_{architecture}.deb"
             return f"run `sudo apt install ./{file}` in the folder with Atoll's packages"
         if self.kind == "image" and extra in _IMAGE_VARIANTS:
-            return f"use the image `atoll:{__version__}-{extra}`"
+            return f"use the image `atoll:{__version__}-{_IMAGE_VARIANTS[extra]}`"
         if extra == "demo":
             return "run `make demo` in a checkout of Atoll"
         lack = {"debian": "no Debian package has this; ", "image": "no container image has this; "}.get(self.kind, "")

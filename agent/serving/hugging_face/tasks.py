@@ -79,6 +79,8 @@ def _options(content: Mapping[str, Any]) -> dict[str, Any]:
 
 def _for_inputs(inputs: Any, options: dict[str, Any], signature: Signature, body: bytes) -> Translation:
     kinds = kinds_of(signature).inputs
+    if ("task", "text-generation") in signature.notes:  # the client also sends the options that are turned off
+        options = {name: value for name, value in options.items() if value or name in kinds}
     first = next((name for name in kinds if name not in options), "inputs")
     has_names = isinstance(inputs, dict) and not kinds.keys().isdisjoint(inputs)
     fields = options | (inputs if has_names else {first: inputs})

@@ -132,6 +132,8 @@ def is_transcriber(signature: Signature) -> bool:
     """Whether a model is code that turns a sound file into a text, or into an object with one."""
     kinds = kinds_of(signature)
     outputs = [*kinds.outputs.values()]
+    if dict(signature.notes).get("task", "").endswith("classification"):  # of recordings or videos
+        return False
     return bool(_audio_input(signature)) and outputs in (["text"], ["json"]) and not kinds.is_stream
 
 

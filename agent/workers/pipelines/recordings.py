@@ -26,11 +26,11 @@ DAMAGED_SHARE_MAX: Final = 2 / 3
 LOUDNESS_FRAMES: Final = 10
 """A tenth of a second, which is shorter than a syllable."""
 FRAMES_AT_ONCE: Final = 3000
-_CONTAINERS: Final = "aac,aiff,amr,asf,au,avi,caf,flac,matroska,mov,mp3,mpeg,mpegts,ogg,w64,wav"
+CONTAINERS: Final = "aac,aiff,amr,asf,au,avi,caf,flac,matroska,mov,mp3,mpeg,mpegts,ogg,w64,wav"
 """FFmpeg knows hundreds more, among them playlists, which name other files."""
 
 
-def read_recording(file: bytes, check: Callable[[], None]) -> Array:
+def read_recording(file: bytes, check: Callable[[], None], rate: int = RATE) -> Array:
     """Return the samples of the first sound track, mixed to one channel; ``check`` is called now and then.
 
     Raises:
@@ -39,10 +39,10 @@ def read_recording(file: bytes, check: Callable[[], None]) -> Array:
     samples, seconds = bytearray(), 0.0
     try:
         with av.open(
-            io.BytesIO(file), "r", options={"format_whitelist": _CONTAINERS}, metadata_errors="ignore"
+            io.BytesIO(file), "r", options={"format_whitelist": CONTAINERS}, metadata_errors="ignore"
         ) as opened:
             for _, frames in groupby(_frames(opened, check), _form):
-                mono = av.AudioResampler("flt", "mono", RATE)  # it takes frames of only one form
+                mono = av.AudioResampler("flt", "mono", rate)  # it takes frames of only one form
                 for frame in chain(frames, [None]):  # None: what the resampler holds
                     # Before it is resampled: at a low rate, a single frame lasts for hours.
                     seconds += frame.samples / frame.sample_rate if frame else 0

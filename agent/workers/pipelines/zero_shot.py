@@ -44,15 +44,10 @@ class ZeroShotClassification(TextPipeline):
         truncation: bool = False,
     ) -> Prepared:
         """Answer with the text as ``sequence``, and ``labels`` with their ``scores``, the best first."""
-        labels = _checked_labels(candidate_labels)
+        labels = checked_labels(candidate_labels)
         if not text:
             raise UsageError("the text is empty")
-        if len(hypothesis_template) > TEMPLATE_CHARS_MAX or not _TEMPLATE.fullmatch(hypothesis_template):
-            raise UsageError(
-                "hypothesis_template is not a sentence with one {} for the label",
-                why=f"given {hypothesis_template!r:.80}",
-                mend='send one like "This text is about {}.", and write other braces twice',
-            )
+        check_template(hypothesis_template)
 
         def finish(outputs: Iterator[Outputs]) -> dict[str, Any]:
             logits = np.stack([one[0, self._classes] for (one,) in outputs])
@@ -79,18 +74,28 @@ class ZeroShotClassification(TextPipeline):
         return self.feeds(tokens)
 
 
-def _checked_labels(given: object) -> list[str]:
+def check_template(template: str) -> None:
+    """Raise ``UsageError`` unless a ``hypothesis_template`` is safe to format."""
+    if len(template) > TEMPLATE_CHARS_MAX or not _TEMPLATE.fullmatch(template):
+        raise UsageError(
+            "hypothesis_template is not a sentence with one {} for the label",
+            why=f"given {template!r:.80}",
+            mend='send one like "This text is about {}.", and write other braces twice',
+        )
+
+
+def checked_labels(given: object, name: str = "candidate_labels") -> list[str]:
     """Return the labels of a list, or of a text with commas between them."""
     labels = [*filter(None, map(str.strip, given.split(",")))] if isinstance(given, str) else given
     if not isinstance(labels, list) or not labels or not all(isinstance(one, str) for one in labels):
         raise UsageError(
-            "candidate_labels is not a list of one or more texts",
+            f"{name} is not a list of one or more texts",
             why=f"given {given!r:.80}",
             mend='send ["travel", "cooking"], or travel,cooking',
         )
     if len(labels) > LABELS_MAX:
         raise UsageError(
-            f"there are {len(labels)} candidate_labels, and the limit is {LABELS_MAX}",
+            f"there are {len(labels)} {name}, and the limit is {LABELS_MAX}",
             mend="send them in several requests with multi_label=true, which rates each label on its own",
         )
     return labels

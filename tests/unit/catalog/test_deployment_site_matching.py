@@ -68,6 +68,16 @@ def test_a_deployment_means_a_site_if_every_list_contains_it(options: dict[str, 
     assert bool(wanted(catalog(model("m"), deployment), ME)) is is_wanted
 
 
+@pytest.mark.parametrize("replicas", [0, 1])
+@pytest.mark.parametrize(
+    ("further", "told"), [("", {}), ("av,timm", {KEY: "this site lacks the packages timm; get it"})]
+)
+def test_a_site_refuses_only_the_pipelines_whose_packages_it_lacks(replicas, further, told):
+    version = replace(model("m"), upstream=f"@transformers/{further}")
+    known = catalog(version, Deployment("m", "1", (), replicas=replicas))
+    assert unable(placements(known, ME, among([]), Abilities(missing_packages=(("timm", "get it"),)))) == told
+
+
 @pytest.mark.parametrize(
     ("residency", "is_wanted"), [((), True), (("DE",), True), (("FR", "DE"), True), (("FR",), False)]
 )

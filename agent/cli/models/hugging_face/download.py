@@ -84,7 +84,8 @@ def downloaded(reference: str, use: SizeCheck = _PUSH, *, wants_projector: bool 
         listed = ((one.rfilename, one.size or 0) for one in about.siblings or ())
         names = {name: length for name, length in listed if not {"", ".."} & {*name.split("/")}}
         try:
-            path = (fetch_base if use.is_base else fetch_needed)(names, wanted, fetch, folder)
+            choose = fetch_base if use.is_base or use.needs_folder else fetch_needed
+            path = choose(names, wanted, fetch, folder)
             source = f"hf:{repository}@{about.sha}" + (f"/{wanted}" if wanted else "")
             if wants_projector and (name := projector_for(str(path.relative_to(folder)), names)):
                 fetch([name])

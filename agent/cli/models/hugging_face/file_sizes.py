@@ -13,7 +13,8 @@ from agent.cli.models.encoder_conversion import OWN_GRAPH, encoder_task
 from agent.cli.models.folder_files import config_if_any
 from agent.cli.models.gguf_files import SPLIT
 from agent.cli.models.hugging_face.pipeline_conversion import PACKAGES, pipeline_task
-from agent.cli.models.language_conversion import require_converter
+from agent.cli.models.hugging_face.torch_files import torch_task
+from agent.cli.models.language_conversion import is_generator, require_converter
 from agent.cli.models.model_files import GRAPH_BYTES_MAX
 from agent.cli.shared.output import size
 from agent.foundation.errors import UsageError
@@ -33,6 +34,8 @@ class SizeCheck:
 
     is_base: bool = False
     """Whether a job trains the model; otherwise it is pushed."""
+    needs_folder: bool = False
+    """Whether options of the push ask for the files of transformers, whatever else the repository has."""
     precision: str | None = None
     converts_gguf: Callable[[], bool] = lambda: False
     """Whether a single GGUF file would be converted. It is called only for one that is too large as it is."""
@@ -73,6 +76,9 @@ class SizeCheck:
         if has_graph:  # that is published instead
             return
         config = config_if_any(root)
+        is_converted = pipeline_task(root) or (not self.needs_folder and (encoder_task(root) or is_generator(config)))
+        if not is_converted and (self.needs_folder or torch_task(root)):
+            return
         stored = _bits_in(config.get("dtype") or config.get("torch_dtype")) or BITS_MAX
         is_rounded = not encoder_task(root) and not pipeline_task(root)
         least = length * (self._bits if is_rounded or self.precision else BITS_MAX) // stored

@@ -11,27 +11,12 @@ from agent.cli.models.encoder_conversion import OWN_GRAPH, encoder_task
 from agent.cli.models.encoder_settings import read_modules
 from agent.cli.models.folder_files import architecture_of, config_if_any, read_json
 from agent.cli.models.hugging_face.pipeline_conversion import pipeline_task
+from agent.cli.models.hugging_face.torch_files import SETTINGS, torch_task
 from agent.cli.models.language_conversion import is_generator
 from agent.cli.shared.output import abridged, clean
 from agent.foundation.errors import UsageError
 
 NAMES_SHOWN_MAX: Final = 30
-_SETTINGS: Final = (
-    "config.json",
-    "*_config.json",
-    "config_*.json",
-    "modules.json",
-    "model.safetensors.index.json",
-    "tokenizer.json",
-    "vocab.*",
-    "merges.txt",
-    "added_tokens.json",
-    "special_tokens_map.json",
-    "normalizer.json",
-    "*.model",
-    "*.jinja",
-)
-"""The small files that transformers and sentence-transformers read. Python code is never among them."""
 _PART: Final = re.compile(r"-\d{5}-of-(\d{5}\.gguf)$")
 
 
@@ -66,6 +51,9 @@ def fetch_needed(names: Collection[str], wanted: str, fetch: Callable[[Iterable[
         return folder / wanted
     if len(single := _single_files(inside)) == 1:
         return fetch_needed(names, single[0], fetch, folder)
+    if torch_task(folder / wanted) and (weights := _weights(names, folder, folder / wanted)):
+        fetch(weights)
+        return folder / wanted
     if single:
         raise UsageError(
             f"{folder / wanted} has several models",
@@ -76,7 +64,7 @@ def fetch_needed(names: Collection[str], wanted: str, fetch: Callable[[Iterable[
     why = "it has no ONNX or GGUF file, and no model.safetensors"
     if any(name.endswith(".safetensors") for name in inside):
         why = (
-            f"its architecture {clean(architecture)} is not converted"
+            f"its architecture {clean(architecture)} fits no pipeline of transformers"
             if architecture
             else "its config.json names no architecture"
         )
@@ -89,12 +77,12 @@ def _fetch_folder(names: Collection[str], wanted: str, fetch: Callable[[Iterable
     """Fetch the settings; if they are those of a folder that can be pushed, fetch its weights and return True."""
     within = partial(_within, names, folder)
     root = folder / wanted
-    fetch(within(root, *_SETTINGS) + within(root / "additional_chat_templates", "*.jinja"))
+    fetch(within(root, *SETTINGS) + within(root / "additional_chat_templates", "*.jinja"))
     if (root / "genai_config.json").is_file():
         fetch(within(root, "model.onnx", "model.onnx.data"))
         return True
     places = [root, *(one.folder for one in read_modules(root))]
-    fetch(name for place in places for name in within(place, *_SETTINGS))
+    fetch(name for place in places for name in within(place, *SETTINGS))
     weights = [name for place in places for name in _weights(names, folder, place)]
     if encoder_task(root):
         for place in places[:2]:
@@ -106,14 +94,14 @@ def _fetch_folder(names: Collection[str], wanted: str, fetch: Callable[[Iterable
 
 
 def fetch_base(names: Collection[str], wanted: str, fetch: Callable[[Iterable[str]], None], folder: Path) -> Path:
-    """As ``fetch_needed``, for a job that trains the model: any architecture will do.
+    """As ``fetch_needed``, for a job that trains the model or a push that names its task: any architecture will do.
 
     Raises:
         UsageError: it is not in the format of transformers.
     """
     root = folder / wanted
     templates = _within(names, folder, root / "additional_chat_templates", "*.jinja")
-    fetch(_within(names, folder, root, *_SETTINGS, "chat_template.json") + templates)
+    fetch(_within(names, folder, root, *SETTINGS) + templates)
     if not (root / "config.json").is_file() or not (weights := _weights(names, folder, root)):
         raise UsageError(f"{root} has no config.json with model.safetensors", why=_offered(names))
     fetch(weights)

@@ -13,16 +13,24 @@ from typing import Any, Final
 from agent.cli.models.code_bundling import is_code
 from agent.cli.models.encoder_conversion import encoder_task
 from agent.cli.models.folder_files import architecture_of, checked_weights, config_if_any
-from agent.cli.models.language_conversion import require_converter
+from agent.cli.models.language_conversion import failure_of, require_converter
 from agent.cli.models.model_files import ModelFile, opened
 from agent.cli.shared.output import abridged, clean
 from agent.drivers.processes.converter_process import run_converter
 from agent.foundation.errors import UsageError
+from agent.serving.hugging_face.torch_tasks import fitting_torch_tasks
 from agent.serving.pipeline_tasks import TASKS
 
 EXPORTER: Final = "agent.workers.pipelines.export.conversion"
 LABELS_SHOWN_MAX: Final = 8
 PACKAGES: Final = ("onnxscript", "torch", "transformers")
+_LOOK_ALIKES: Final = {
+    "audio-classification",
+    "document-question-answering",
+    "table-question-answering",
+    "zero-shot-object-detection",
+}
+"""The architectures for these tasks are named like those for others."""
 
 
 def pipeline_task(path: Path) -> str:
@@ -37,14 +45,23 @@ def pipeline_task(path: Path) -> str:
 
 
 def fitting_tasks(path: Path) -> list[str]:
-    """Return all tasks that the model in a folder can do."""
+    """Return all tasks for which the model in a folder can be converted."""
     config = config_if_any(path)
+    if _LOOK_ALIKES.intersection(fitting_torch_tasks(architecture_of(config), config)):
+        return []
     return [name for name in TASKS if not _lacking(config, name)]
 
 
 def check_task(path: Path, task: str) -> None:
     """Raise ``UsageError`` unless the model in a folder can do the task that ``--task`` names."""
-    if why := _lacking(config_if_any(path), task):
+    config = config_if_any(path)
+    if task not in TASKS:  # the site that tries the model finds out
+        why = "" if config else "a folder with config.json"
+    elif not TASKS[task].label and task in fitting_torch_tasks(architecture_of(config), config):
+        why = ""
+    else:
+        why = _lacking(config, task)
+    if why:
         mend = "leave it out" + "".join(f", or give --task {one}" for one in fitting_tasks(path))
         raise UsageError(f"--task {task} does not fit {path}", why=f"the task needs {why}", mend=mend)
 
@@ -97,7 +114,7 @@ def converted_pipeline(
     with tempfile.TemporaryDirectory(prefix="atoll-") as made:
         done = run_converter(EXPORTER, task, path, "compare" if report else "", precision or "fp32", folder=made)
         if done.failure:
-            raise UsageError(
+            raise failure_of(done)(
                 f"{path} cannot be converted for {task}",
                 why=clean(done.reason),
                 mend=""

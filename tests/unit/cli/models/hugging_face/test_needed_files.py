@@ -47,6 +47,8 @@ def fetched(folder: Path, files: dict[str, Any], wanted: str = "", choose=fetch_
     "needed",
     [
         model("ViTForImageClassification", "model.safetensors", "preprocessor_config.json"),
+        model("Wav2Vec2ForCTC", "model.safetensors", "vocab.json"),
+        {"config.json": {"architecture": "resnet18", "pretrained_cfg": {}}, "model.safetensors": None},
         model("BertForTokenClassification", "model.safetensors", "vocab.txt", "tokenizer_config.json"),
         model(
             "LlamaForCausalLM",
@@ -118,7 +120,7 @@ def test_one_projector_is_chosen_for_a_gguf_model(tmp_path: Path) -> None:
         (
             model("T5ForConditionalGeneration", "model.safetensors", is_encoder_decoder=True),
             "",
-            "architecture T5ForConditionalGeneration is not converted",
+            "architecture T5ForConditionalGeneration fits no pipeline",
         ),
         ({"config.json": {"architecture": "resnet18"}, "model.safetensors": None}, "", "names no architecture"),
         (model("ViTForImageClassification", "pytorch_model.bin"), "", "no model.safetensors"),

@@ -1,0 +1,40 @@
+"""Finds the sites whose records show that they cannot serve a kind of model.
+
+A site's record says once, for all models, whether it has llama-server. Sites of older releases say nothing, which means
+that they have none.
+"""
+
+from agent.catalog.deployment_site_matching import NO_LLAMA_SERVER, SiteProperties, place_of, selects
+from agent.site.site import Site
+from agent.wire.catalog_documents import Deployment, Key, ModelVersion
+from agent.wire.membership_records import Feature
+from agent.wire.model_kinds import ModelKind
+
+
+def why_unfit(kind: ModelKind) -> str:
+    """Return what the ``unfit_sites`` lack; empty if the kind has no such sites."""
+    if kind.packages:
+        return "its release runs no pipelines of transformers, and it forwards requests"
+    return NO_LLAMA_SERVER if kind.needs_llama_server else ""
+
+
+def unfit_sites(site: Site, kind: ModelKind) -> list[SiteProperties]:
+    """Return the members that cannot serve a kind for which ``why_unfit`` has a reason, this site too."""
+    needed = Feature.TRANSFORMERS if kind.packages else Feature.LLAMA_SERVER
+    found = [] if site.swim.record.features & needed else [place_of(site.identity.claims)]
+    for member in site.swim.members().values():
+        is_lacking = member.state != "left" and not member.record.features & needed
+        if is_lacking and (identity := site.identities.get(member.site)) is not None:
+            found.append(place_of(identity.claims))
+    return found
+
+
+def passed_over(site: Site, version: ModelVersion) -> set[str]:
+    """Return the names of the sites that the version is deployed to, but that are unfit for it."""
+    entry = site.catalog.get(Key("deployment", version.name))
+    deployment = entry.body if entry is not None and why_unfit(version.kind) else None
+    if not isinstance(deployment, Deployment) or deployment.version != version.version:
+        return set()
+    groups = site.identities.groups
+    lacking = unfit_sites(site, version.kind)
+    return {one.name for one in lacking if selects(deployment, version.residency, one, groups)}
