@@ -68,5 +68,13 @@ TASKS: Final = {
 }
 """By transformers' name of the task. A push without ``--task`` takes the first that fits the model."""
 SIGMOID_DETECTION: Final = "object-detection with RT-DETR's scores"
-VARIANTS: Final = {SIGMOID_DETECTION: "object-detection"}
+REDUCIBLE: Final = ("image-classification", "object-detection")
+"""The tasks that can be pushed with reduced decoding."""
+REDUCED: Final = ", with reduced decoding"
+"""Follows the name of the task in the file of such a model."""
+VARIANTS: Final = {
+    SIGMOID_DETECTION: "object-detection",
+    SIGMOID_DETECTION + REDUCED: "object-detection",
+    **{task + REDUCED: task for task in REDUCIBLE},
+}
 """What a model's file names in place of a task, so that sites refuse it if they would ignore one of its settings."""

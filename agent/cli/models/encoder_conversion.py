@@ -17,6 +17,7 @@ from typing import Any, Final
 from agent.cli.models.conversion_check import compare, not_compared
 from agent.cli.models.encoder_settings import encoder_settings, named_prompts, read_modules
 from agent.cli.models.folder_files import architecture_of, checked_weights, config_if_any, read_json
+from agent.cli.models.language_conversion import require_converter
 from agent.cli.models.model_files import ModelFile, opened
 from agent.cli.models.tokenizer_files import read_tokenizer
 from agent.cli.shared.output import clean
@@ -30,6 +31,7 @@ from agent.serving.onnx.metadata_props import encoded_notes
 from agent.serving.safetensors_files import weight_files
 
 EXPORTER = "agent.workers.convert.encoder_export"
+ROUNDER = "agent.workers.pipelines.export.rounded_embeddings"
 PACKAGES = ("onnxscript", "torch", "transformers")
 OWN_GRAPH = Path("onnx", "model.onnx")
 _OF_TOKENS: Final = ("last_hidden_state", "token_embeddings")
@@ -84,7 +86,7 @@ def _text(name: str, content: Any) -> dict[str, Any]:
 
 @contextlib.contextmanager
 def converted_encoder(
-    path: Path, task: str, report: Callable[[str], None] | None = None
+    path: Path, task: str, report: Callable[[str], None] | None = None, precision: str | None = None
 ) -> Iterator[tuple[ModelFile, ...]]:
     """Convert the folder if it has no suitable ONNX file, and open the files to publish.
 
@@ -93,6 +95,14 @@ def converted_encoder(
     Raises:
         UsageError: the packages for that are missing, or the model cannot be served; says why.
     """
+    if precision not in (None, "int8", "fp32"):
+        raise UsageError(
+            f"--precision {precision} is only for models that generate text",
+            why=f"{path} makes embeddings",
+            mend="give int8, or leave it out to keep fp32",
+        )
+    if precision == "int8":
+        require_converter(path, PACKAGES)
     modules = read_modules(path)
     root = modules[0].folder if modules else path
     settings = encoder_settings(path, task, modules)
@@ -116,14 +126,33 @@ def converted_encoder(
         if unsuitable:
             graph, mend = Path(made, "model.onnx"), "run it in a Python model"
             _export(root, task, graph, unsuitable)
+        if report is not None and has_weights:
+            report(compare(path, graph, notes, mend=mend, transformer=str(root.relative_to(path))))
+        elif report is not None:
+            report(not_compared("the folder has only the ONNX file, and no model.safetensors"))
+        if precision == "int8":
+            graph = _rounded(root, graph, Path(made, "int8"), notes, report)
         with opened(graph) as (first, *others):
-            if report is not None and has_weights:
-                report(compare(path, graph, notes, mend=mend, transformer=str(root.relative_to(path))))
-            elif report is not None:
-                report(not_compared("the folder has only the ONNX file, and no model.safetensors"))
             first.content.seek(0)
             content = first.content.read() + encoded_notes(notes)
             yield ModelFile(f"{path}, as ONNX", io.BytesIO(content), len(content)), *others
+
+
+def _rounded(
+    path: Path, graph: Path, target: Path, notes: dict[str, str], report: Callable[[str], None] | None
+) -> Path:
+    """Write the model with weights of 8 bits into a new folder, and return its graph."""
+    if sys.stderr.isatty():
+        print("atoll: rounding the model to int8, which takes up to a minute", file=sys.stderr)
+    target.mkdir()
+    order = json.dumps(notes if report else {}).encode()
+    # The graph's path is not resolved, because its data file lies beside the link in Hugging Face's cache.
+    done = run_converter(ROUNDER, path, str(graph.absolute()), folder=target, stdin=order)
+    if done.failure:
+        raise UsageError(f"{path} cannot be served with int8", why=clean(done.reason), mend="leave out --precision")
+    if report is not None:
+        report(clean(done.text))
+    return target / "model.onnx"
 
 
 def _unsuitable(graph: Path, task: str, config: dict[str, Any]) -> str:

@@ -174,8 +174,8 @@ class LanguageWorker:
             )
             return Encoder(session, settings, gpu)
 
-        # CUDA lacks this operator, and would wait for the CPU in every layer.
-        wanted = () if b"DynamicQuantizeLinear" in model else message.providers
+        # CUDA lacks these operators, and would wait for the CPU in every layer.
+        wanted = () if b"DynamicQuantizeLinear" in model or b"MatMulIntegerToFloat" in model else message.providers
         encoder, self._passed_over = open_model(build, encoders_differ, wanted, self._gpu)
         self._adopt(encoder)
         limits = (("context_length", str(settings.context)), ("dimensions", str(encoder.width)))

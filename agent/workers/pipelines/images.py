@@ -9,15 +9,20 @@ from collections.abc import Mapping
 from typing import Any, Final
 
 import numpy as np
-from PIL import Image
+from PIL import ExifTags, Image
 
 from agent.foundation.errors import UsageError
-from agent.workers.pictures import PIXELS_MAX, plain
+from agent.workers.pictures import PIXELS_MAX, decoded, plain
 from agent.workers.pipelines.classification import best_labels, check_options
 from agent.workers.pipelines.pipeline import Pipeline, check_range, softmax
+from agent.workers.runtime.code_values import Content, read_image_with
 from agent.workers.runtime.tensors import Array
 
 _CORNERS: Final = ("xmin", "ymin", "xmax", "ymax")
+_SIDEWAYS: Final = (5, 6, 7, 8)
+"""EXIF's orientations that exchange width and height."""
+_FULL_SIZE: Final = "atoll_full_size"
+"""An attribute of a reduced image. It is no key of ``Image.info``, because a file can set those."""
 
 
 def pixel_values(image: Image.Image, settings: Mapping[str, Any]) -> Array:
@@ -26,7 +31,7 @@ def pixel_values(image: Image.Image, settings: Mapping[str, Any]) -> Array:
     Raises:
         UsageError: the image is too narrow to be resized, or its pixels have no known range.
     """
-    width, height = _resized(image.width, image.height, settings)
+    width, height = _resized(*_full_size(image), settings)
     if not 0 < width * height <= PIXELS_MAX:
         raise UsageError(
             f"an image of {image.width} x {image.height} pixels is too narrow for this model",
@@ -56,10 +61,33 @@ def _resized(width: int, height: int, settings: Mapping[str, Any]) -> tuple[int,
     return (short, long) if width < height else (long, short)
 
 
-class ImageClassification(Pipeline):
-    """Says what an image shows."""
+def _full_size(image: Image.Image) -> tuple[int, int]:
+    """Return the size of the upright picture that the client has sent."""
+    return getattr(image, _FULL_SIZE, image.size)
 
+
+class _ImagePipeline(Pipeline):
     lists = ("image",)
+
+    def read_image(self, content: Content | str, name: str) -> Any:
+        """Decode the file of an input as the push has chosen."""
+        return read_image_with(self._reduced if self.settings.get("reduces_jpeg") else decoded, content, name)
+
+    def _reduced(self, image: Image.Image) -> Image.Image:
+        """Decode a JPEG at a half, a quarter or an eighth of its size, but no smaller than the model needs it."""
+        if image.format not in ("JPEG", "MPO"):  # many phones write the second, a JPEG with further pictures
+            return decoded(image)
+        is_sideways = image.getexif().get(ExifTags.Base.Orientation) in _SIDEWAYS
+        width, height = image.size[::-1] if is_sideways else image.size
+        if all(needed := _resized(width, height, self.settings)):  # otherwise ``pixel_values`` refuses it
+            image.draft(None, needed[::-1] if is_sideways else needed)
+        image = decoded(image)
+        setattr(image, _FULL_SIZE, (width, height))
+        return image
+
+
+class ImageClassification(_ImagePipeline):
+    """Says what an image shows."""
 
     def answer(self, image: Image.Image, *, top_k: int | None = 5, function_to_apply: str = "") -> list[dict[str, Any]]:
         """Return ``label`` and ``score`` of the best classes."""
@@ -68,10 +96,8 @@ class ImageClassification(Pipeline):
         return best_labels(logits[0], self.settings, top_k, function_to_apply)
 
 
-class ObjectDetection(Pipeline):
+class ObjectDetection(_ImagePipeline):
     """Says where in an image which objects are."""
-
-    lists = ("image",)
 
     def answer(self, image: Image.Image, *, threshold: float = 0.5) -> list[dict[str, Any]]:
         """Return ``score``, ``label`` and ``box`` of each object whose score is above the threshold."""
@@ -79,7 +105,7 @@ class ObjectDetection(Pipeline):
         logits, boxes, *_ = self.run({"pixel_values": pixel_values(image, self.settings)})
         choose = _best_pairs if self.settings.get("scores_each_class") else _best_classes
         centers, halves = boxes[0, :, :2], boxes[0, :, 2:] / 2
-        corners = np.hstack([centers - halves, centers + halves]) * np.array(image.size * 2, np.float32)
+        corners = np.hstack([centers - halves, centers + halves]) * np.array(_full_size(image) * 2, np.float32)
         return [
             {
                 "score": float(score),

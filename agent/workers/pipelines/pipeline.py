@@ -13,6 +13,7 @@ from agent.drivers.system.extras import package_advice
 from agent.foundation.errors import UsageError
 from agent.serving.pipeline_tasks import TASKS, VARIANTS
 from agent.serving.python_function_signature import at_index
+from agent.workers.runtime.code_values import Content, read_value
 from agent.workers.runtime.exceptions import LoadRefused
 from agent.workers.runtime.session import ModelSession, run_options
 from agent.workers.runtime.tensors import Array
@@ -53,6 +54,10 @@ class Pipeline:
     def declaration(self) -> Callable[..., Any]:
         """The method whose parameters are the inputs of the model."""
         return self.answer
+
+    def read_image(self, content: Content | str, name: str) -> Any:
+        """Decode the file of an input; raises as ``read_value``."""
+        return read_value("image", content, name)
 
     def answer_list(self, items: Iterable[dict[str, Any]]) -> list[Any]:
         """Return the answer for each set of arguments."""

@@ -76,6 +76,11 @@ class PipelineRequests(FunctionModel):
             for row in zip(*lists.values(), strict=True)
         )
 
+    def _value(self, name: str, element: memoryview | str) -> Any:
+        if self._declared.kinds.inputs[name] == "image":
+            return self._pipeline.read_image(element, name)
+        return super()._value(name, element)
+
     def serve(self, link: GatewayConnection) -> None:
         """Answer requests until the gateway closes its end."""
         parser = RequestParser(with_lists(self.signature))

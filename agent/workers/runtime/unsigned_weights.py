@@ -19,6 +19,8 @@ UINT8, INT8, INT32 = 2, 3, 6
 """``TensorProto.DataType``."""
 COPIED_BYTES_MAX: Final = 1 << 29
 """A larger file gets no converted copies of its weights, because a file may have only 2 GiB."""
+CANNOT_OVERFLOW: Final = "atoll: no input is above 128"
+"""The description of a node whose sums are exact with signed weights, which are faster."""
 _DEQUANTIZE: Final = "DequantizeLinear"
 _WEIGHTS: Final = {
     "MatMulInteger": {1: 3},
@@ -127,7 +129,7 @@ class _Rewriter:
 
     def _may_overflow(self, node: Any, factors: set[str]) -> bool:
         places = _WEIGHTS.get(node.op_type, {})
-        if not self._is_signed(node, *places, *places.values()):
+        if node.doc_string == CANNOT_OVERFLOW or not self._is_signed(node, *places, *places.values()):
             return False
         stored = (self._stored.get(node.input[at]) for at in places)
         if all(tensor is not None and not tensor.raw_data.translate(None, _SEVEN_BITS) for tensor in stored):

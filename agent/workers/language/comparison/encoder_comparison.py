@@ -53,7 +53,7 @@ def compare_encoder(order: Order) -> str:
     # The original as float32, and the converted model with a copy while it loads.
     require_memory(4 * sum(file.stat().st_size for file in files))
     content = graph.read_bytes()
-    encoder = Encoder(ModelSession(content, "", "", (), weights=_weights(graph, content)), settings)
+    encoder = Encoder(ModelSession(content, "", "", (), weights=mapped_weights(graph, content)), settings)
     tokenizer, is_embedding = EncoderTokenizer(notes, settings), settings.task == EMBED
     # A character may take several tokens, and no text is cut off.
     query, *texts = (one[: settings.context // 8] for one in ("Where is my parcel?", *TEXTS))
@@ -85,7 +85,8 @@ def compare_encoder(order: Order) -> str:
     return f"compared with {name}: the same token ids, and {said}"
 
 
-def _weights(graph: Path, content: bytes) -> mmap.mmap | None:
+def mapped_weights(graph: Path, content: bytes) -> mmap.mmap | None:
+    """Return the external data file of a graph, if it has one."""
     if (needed := weights_file(content)) is None:
         return None
     with graph.with_name(needed.name).open("rb") as file:

@@ -17,9 +17,10 @@ import onnx
 import onnx_ir
 
 from agent.serving.onnx.metadata_props import encoded_notes, read_notes
-from agent.serving.pipeline_tasks import TASKS
+from agent.serving.pipeline_tasks import REDUCED, TASKS
 from agent.workers.pipelines.export.int8 import round_graph
 from agent.workers.pipelines.export.original import Original, Unsupported
+from agent.workers.pipelines.export.reduced_decoding import compare_reduced
 from agent.workers.pipelines.pipeline import DECODER, SETTINGS, TOKENIZER, Pipeline, open_pipeline
 from agent.workers.runtime.session import ModelSession
 
@@ -38,15 +39,18 @@ ROUNDED_BOX_ERROR_MAX: Final = 0.05
 """The same for boxes, relative to the picture's size. With more, the box of a small object would miss it."""
 
 
-def convert(task: str, source: Path, target: Path) -> Original:
+def convert(task: str, source: Path, target: Path, *, reduces_jpeg: bool = False) -> Original:
     """Write ``GRAPH`` and ``WEIGHTS`` into the folder ``target``.
 
     Raises:
         Unsupported: sites would answer differently. transformers and PyTorch raise many other kinds.
     """
     original: Original = resolve_name(f"{__package__}.{TASKS[task].original}")(task, source)
-    notes = {SETTINGS: json.dumps({"task": task, **original.settings}), TOKENIZER: original.tokenizer}
-    _write(original.graphs(), notes, target)
+    settings = {"task": task, **original.settings}
+    if reduces_jpeg:
+        settings |= {"task": settings["task"] + REDUCED, "reduces_jpeg": True}
+    notes = {SETTINGS: json.dumps(settings), TOKENIZER: original.tokenizer}
+    write_graphs(original.graphs(), notes, target)
     return original
 
 
@@ -59,10 +63,11 @@ def round_converted(source: Path, target: Path) -> None:
         one.metadata_props.clear()
         onnx_ir.external_data.set_base_dir(one.graph, source)
         round_graph(one)
-    _write(graphs, notes, target)
+    write_graphs(graphs, notes, target)
 
 
-def _write(graphs: list[Any], notes: dict[str, str], target: Path) -> None:
+def write_graphs(graphs: list[Any], notes: dict[str, str], target: Path) -> None:
+    """Write ``GRAPH`` and ``WEIGHTS``; a second graph becomes a note."""
     values: list[Any] = [
         value
         for one in graphs
@@ -132,20 +137,24 @@ def compare_rounded(original: Original, pipeline: Pipeline) -> str:
     return f"with int8: the same best choice at {sum(same)} of {len(same)} places, and {told}"
 
 
-def run(task: str, source: str, compares: str, precision: str) -> str:
+def run(task: str, source: str, compares: str, precision: str, *photos: str) -> str:
     """Convert into the working folder, for ``confined_converter``; return the result of the comparison, if any.
 
     The model is also compared before it is rounded, because the error of rounding would hide a wrong export.
+    With ``photos``, it gets reduced decoding, which is tried on them.
     """
     target = Path.cwd()
     try:
         with tempfile.TemporaryDirectory(dir=target) as scratch:
             exact = Path(scratch) if precision == "int8" else target
-            original = convert(task, Path(source), exact)
-            told = compare(original, load_converted(exact)) if compares else ""
-            if exact == target:
-                return told
-            round_converted(exact, target)
-        return f"{told}; {compare_rounded(original, load_converted(target))}" if compares else ""
+            original = convert(task, Path(source), exact, reduces_jpeg=bool(photos))
+            findings = [compare(original, load_converted(exact))] if compares else []
+            if exact != target:
+                round_converted(exact, target)
+        if compares and exact != target:
+            findings.append(compare_rounded(original, load_converted(target)))
+        if compares and photos:
+            findings.append(compare_reduced(load_converted(target), [*map(Path, photos)]))
+        return "; ".join(findings)
     except Unsupported as error:
         sys.exit(str(error))

@@ -10,6 +10,7 @@ Embeddings and convolutions are only stored with 8 bits, and computed with 32.
 """
 
 import math
+from functools import partial
 from typing import Any, Final
 
 import numpy as np
@@ -17,27 +18,42 @@ import onnx_ir
 from onnx_ir.passes.common import NameFixPass, RemoveUnusedNodesPass
 
 from agent.workers.runtime.tensors import Array
+from agent.workers.runtime.unsigned_weights import CANNOT_OVERFLOW
 
+OPSET_MIN: Final = 18
+"""The added nodes need this version of ONNX's operators."""
 WEIGHTS_MIN: Final = 1 << 15
 """Smaller tensors, such as a classifier's last matrix, take little time and count much."""
-STEPS, ZERO = 127, 128
-"""Levels are unsigned: with signed ones, sums overflow on processors without VNNI."""
+STEPS, INPUT_STEPS = 127, 64
+"""Levels on each side of zero. x86 is fast only with signed weights, and without VNNI it adds two of their products in
+16 bits. Inputs from 0 to 128 keep that sum from overflowing.
+"""
 ROTATED: Final = 32
 """Features that are rotated together. The rotation takes as long as this many further outputs in float32."""
 _SCALE_MIN: Final = np.float32(1e-20)
 """Keeps a row of zeros from being divided by zero."""
 
 
-def round_graph(model: Any) -> None:
-    """Replace the large weights of an ``onnx_ir`` model."""
-    rewriter = _Rewriter(model.graph)
+def round_graph(model: Any) -> int:
+    """Replace the large weights of an ``onnx_ir`` model; return how many products now use integers."""
+    rewriter, products = _Rewriter(model.graph), 0
     for node in [*model.graph]:
         if (matrix := _matrix(node)) is not None:
             rewriter.multiply_as_integers(node, matrix)
+            products += 1
         elif node.op_type in ("Gather", "Conv"):
             rewriter.store_as_integers(node, int(node.op_type == "Conv"))
+        elif node.op_type == "LayerNormalization":
+            _prevent_fusion(node.inputs[0].producer())
     model.opset_imports["com.microsoft"] = 1
     NameFixPass()(RemoveUnusedNodesPass()(model).model)
+    return products
+
+
+def _prevent_fusion(node: Any) -> None:
+    """Rename an addition that ONNX Runtime would fuse into SkipLayerNormalization, which takes three times as long."""
+    if node is not None and node.op_type == "Add":
+        node.op_type = "Sum"
 
 
 def _weights(value: Any) -> Array | None:
@@ -84,22 +100,29 @@ class _Rewriter:
         """Levels and scales of each rounded input; queries, keys and values share one."""
 
     def multiply_as_integers(self, node: Any, matrix: Array) -> None:
-        given, one, zero = node.inputs[0], np.float32(1), np.uint8(ZERO)
-        rotation = _hadamard(size := math.gcd(matrix.shape[1], ROTATED))
-        matrix = (matrix.reshape(-1, size) @ rotation).reshape(matrix.shape)
+        given, rotation = node.inputs[0], _hadamard(size := math.gcd(matrix.shape[1], ROTATED))
         if given not in self._inputs:
-            blocks = self._add(node, "MatMul", self._add(node, "Reshape", given, np.array([-1, size])), rotation)
-            rotated = self._add(node, "Reshape", blocks, self._add(node, "Shape", given))
-            largest = self._add(node, "ReduceMax", self._add(node, "Abs", rotated), np.array([-1]))
-            scale = self._add(node, "Max", self._add(node, "Div", largest, np.float32(STEPS)), _SCALE_MIN)
-            steps = self._add(node, "Div", rotated, scale)
-            self._inputs[given] = self._add(node, "QuantizeLinear", steps, one, zero), scale
-        (rows, scale), (levels, scales) = self._inputs[given], _rounded(matrix)
-        factors = rows, (levels.T + ZERO).astype(np.uint8, order="C"), one, scales.ravel(), zero, zero
-        found = self._add(node, "Mul", self._add(node, "MatMulIntegerToFloat", *factors, domain="com.microsoft"), scale)
+            self._inputs[given] = self._round_input(node, rotation, matrix.shape[1])
+        rows, row_scales = self._inputs[given]
+        levels, scales = _rounded((matrix.reshape(-1, size) @ rotation).reshape(matrix.shape))
+        factors = rows, levels.T.astype(np.int8, order="C"), np.float32(1), scales.ravel(), np.uint8(INPUT_STEPS)
+        product = self._add(node, "MatMulIntegerToFloat", *factors, domain="com.microsoft")
+        product.producer().doc_string = CANNOT_OVERFLOW
+        found = self._add(node, "Mul", product, row_scales)
         for bias in filter(None, node.inputs[2:]):
             found = self._add(node, "Add", found, bias)
         onnx_ir.convenience.replace_nodes_and_values(self._graph, node, [node], [], node.outputs, [found])
+
+    def _round_input(self, node: Any, rotation: Array, width: int) -> tuple[Any, Any]:
+        """Return the levels of a node's rotated input, and the scale of each token."""
+        given, add, last = node.inputs[0], partial(self._add, node), np.array([-1])
+        shape = add("Shape", given)
+        rotated = add("Reshape", add("MatMul", add("Reshape", given, np.array([-1, len(rotation)])), rotation), shape)
+        largest = add("Max", add("ReduceMax", rotated, last), add("Neg", add("ReduceMin", rotated, last)), _SCALE_MIN)
+        scales = add("Div", largest, np.float32(INPUT_STEPS))
+        rows, row_scales = add("Reshape", rotated, np.array([-1, width])), add("Reshape", scales, last)
+        zeros = add("Expand", np.uint8(INPUT_STEPS), add("Shape", row_scales))
+        return add("Reshape", add("QuantizeLinear", rows, row_scales, zeros, axis=0), shape), scales
 
     def store_as_integers(self, node: Any, at: int) -> None:
         """ONNX Runtime computes the floats once, when it loads the model."""

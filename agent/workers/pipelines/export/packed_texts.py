@@ -44,6 +44,27 @@ AttendEach <heads, scale> (query, key, value, query_lengths, lengths) => (mixed)
     mixed = ConcatFromSequence <axis = 1> (all)
 }
 """
+_PADDING: Final = """
+<ir_version: 10, opset_import: ["": 18]>
+padding (int64[texts, columns] attention_mask) => (int64[1, ?] kept, int64[?] firsts, int64[?, ?] places) {
+    zero = Constant <value_int = 0> ()
+    one = Constant <value_int = 1> ()
+    last = Constant <value_ints = [-1]> ()
+    counts = ReduceSum (attention_mask, last)
+    lengths = Max (counts, one)
+    offsets = CumSum <exclusive = 1> (lengths, zero)
+    firsts = Reshape (offsets, last)
+    shape = Shape (attention_mask)
+    width = Gather (shape, one)
+    columns = Range (zero, width, one)
+    is_token = Less (columns, lengths)
+    flat = Reshape (is_token, last)
+    kept = NonZero (flat)
+    own_places = Add (offsets, columns)
+    places = Where (is_token, own_places, offsets)
+}
+"""
+"""Finds the tokens among the padding, where each text begins once packed, and the packed place of each padded one."""
 
 
 def can_pack(config: Any) -> bool:
@@ -73,6 +94,28 @@ def packed_graph(model: Any, example: Mapping[str, Tensor], outputs: Sequence[st
     starts.const_value = onnx_ir.tensor(np.zeros(1, np.int64), name=STARTS)
     found.graph.register_initializer(starts)
     return found
+
+
+def accept_padded_texts(model: Any) -> None:
+    """Give a packed graph the usual inputs and output of an encoder: a row for each text, padded at its end."""
+    graph, padding, tape = model.graph, onnx_ir.from_onnx_text(_PADDING).graph, onnx_ir.tape.Tape()
+    (kept, firsts, places), mask, nodes = padding.outputs, padding.inputs.pop(), [*padding]
+    padding.outputs.clear()
+    padding.remove(nodes)
+    graph.inputs.pop().replace_all_uses_with(firsts)
+    del graph.initializers[STARTS]
+    flat = tape.op("Constant", [], {"value_ints": [-1]})
+    for at, packed in enumerate(graph.inputs):
+        graph.inputs[at] = padded = onnx_ir.val(packed.name, packed.dtype, mask.shape)
+        packed.replace_all_uses_with(tape.op("Gather", [tape.op("Reshape", [padded, flat]), kept]))
+    graph.inputs.append(mask)
+    states = graph.outputs[0]
+    rows = tape.op("Gather", [tape.op("Flatten", [states], {"axis": 2}), places])
+    rows.name, rows.type, rows.shape = states.name, states.type, onnx_ir.Shape(["texts", "columns", states.shape[-1]])
+    graph.extend([*nodes, *tape.nodes])
+    graph.outputs[0] = rows
+    graph.sort()
+    NameFixPass()(model)
 
 
 class _Packed(torch.nn.Module):
