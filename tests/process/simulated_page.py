@@ -16,6 +16,7 @@ from simulated_sites import SimulatedSites
 from simulated_views import SimulatedViews
 
 from agent import daemon
+from agent.daemon.api.derived import no_data
 from agent.daemon.api.roles import PageRoute
 from agent.daemon.page import questions
 from agent.daemon.page.access import PageAuthentication
@@ -87,7 +88,7 @@ class SimulatedPage:
         """Listen; ``server`` and ``url`` are those of the latest call."""
         routes = [*self.sites.routes(self._reports, self.folder / "none.key"), *self.views.routes()]
         routes += questions.routes(self.sites, self.key)
-        routes += [PageRoute("viewer", web.get("/1/streams/fleet", no_streams))]
+        routes += [PageRoute("viewer", web.get("/1/streams/fleet", no_data(no_streams)))]
         routes += history_routes(self.sites.rows)
         if self._fleet is not None:
             own = self._fleet.routes(self._reports)
