@@ -9,22 +9,25 @@ import json
 import shutil
 import sys
 import tempfile
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass
 from importlib.util import find_spec
 from pathlib import Path
 
-from agent.bundles.code_bundle import CodeBundle
+from agent.bundles.cell_values import OTHERS, ClassNumbers
+from agent.bundles.code_bundle import CodeBundle, declaration
 from agent.bundles.missing_packages import lacking
 from agent.cli.jobs.result import ABOUT, job_in
 from agent.cli.shared.client import AdminClient
+from agent.cli.shared.output import clean
 from agent.cli.shared.text_files import unreadable
 from agent.drivers.system.installed_packages import version_of
 from agent.drivers.training.processes import Trainers
 from agent.drivers.training.trainer_client import JobFiles
 from agent.federation.job_spec import JobSpec
-from agent.foundation.errors import Malformed, UsageError
+from agent.federation.job_spec_detector_keys import DETECTOR_CODE
+from agent.foundation.errors import AtollError, Malformed, UsageError
 from agent.foundation.ids import ID_BYTES, Digest, JobId
 from agent.foundation.valid_name_patterns import JOB_ID
 from agent.training.code_report_filter import START_DIFFERS
@@ -51,7 +54,8 @@ def prepared_start(spec: JobSpec, job_file: Path, client: Callable[[], AdminClie
     """Yield what ``start`` names; None if the job has none. ``client`` is called only for a job's result.
 
     Raises:
-        AtollError: there is no such file or result, it may not be at this site, or it is damaged.
+        AtollError: there is no such file or result, it may not be at this site, it is damaged, or its job
+            numbered a class differently.
     """
     if not spec.start:
         yield None
@@ -62,18 +66,19 @@ def prepared_start(spec: JobSpec, job_file: Path, client: Callable[[], AdminClie
             job = job_in(source.with_name(ABOUT))
         else:
             source = Path(scratch, "result")
-            job = _download(client, spec.start, source)
+            job = _download(client, spec, source)
         copy = Path(scratch, f"start{SUFFIX}")
         _copy_with_label(source, copy, start_label(spec.residency))
         yield Start(copy, job)
 
 
-def _download(connect: Callable[[], AdminClient], start: str, path: Path) -> str:
+def _download(connect: Callable[[], AdminClient], spec: JobSpec, path: Path) -> str:
     """Write a job's parameters to ``path``; return the job's id."""
-    job, _, part = start.partition(":")
+    job, _, part = spec.start.partition(":")
     if not JOB_ID.fullmatch(job) or part not in ("", "best", "final"):
         raise UsageError(
-            f"start is {start!r:.100}", mend=f"write the id of a job, ID:best, ID:final, or the path of a {SUFFIX} file"
+            f"start is {spec.start!r:.100}",
+            mend=f"write the id of a job, ID:best, ID:final, or the path of a {SUFFIX} file",
         )
     client = connect()
     shown = client.get(f"/1/jobs/{job}")
@@ -82,7 +87,35 @@ def _download(connect: Callable[[], AdminClient], start: str, path: Path) -> str
         file.writelines(client.download(f"/1/jobs/{job}/result/{part}"))
     if (shown.get("final") or {}).get("is_personal"):
         print(f"atoll: {job} {PERSONAL}", file=sys.stderr)
+    if spec.classes and shown.get("code") and spec.code != DETECTOR_CODE:  # a detector matches classes by name
+        try:
+            earlier = client.get(f"/1/code/{shown['code']}")["classes"]
+        except AtollError as error:  # a result can outlive its code
+            print(f"atoll: the classes of {job} cannot be compared: {clean(str(error))}", file=sys.stderr)
+        else:
+            check_class_order(job, earlier, spec.classes)
     return job
+
+
+def check_class_order(job: str, earlier: Mapping[str, Sequence[str]], classes: Mapping[str, Sequence[str]]) -> None:
+    """Check that each class of both jobs keeps its number, which is all that the parameters know of it.
+
+    Raises:
+        UsageError: a class has moved.
+    """
+    by_column = {column.casefold(): names for column, names in earlier.items()}
+    for column, names in classes.items():
+        before = by_column.get(column.casefold(), ())
+        numbers = ClassNumbers(before)
+        for number, name in enumerate(names):
+            former = numbers.number(name)
+            is_new = former < 0 or (numbers.is_for_others(former) and name != OTHERS)
+            if not is_new and former != number:
+                raise UsageError(
+                    f"{name!r} is class {number} of {column}, but was class {former} in {job}",
+                    why="the parameters of start would take it for another class",
+                    mend=f"keep {clean(declaration({column: before})):.300}, and add new classes at the end",
+                )
 
 
 def _copy_with_label(source: Path, copy: Path, label: str) -> None:

@@ -1,10 +1,10 @@
-"""Checks a drafted job against what only a site knows: earlier jobs, and the versions of the members."""
+"""Checks a drafted job against what only a site knows: earlier jobs, deployments, and the versions of the members."""
 
 from agent.daemon.core.site_names import name_of
 from agent.federation.job_spec import JobSpec
 from agent.foundation.errors import Refused
 from agent.site.site import Site
-from agent.wire.catalog_documents import Job, Key
+from agent.wire.catalog_documents import Deployment, Job, Key
 from agent.wire.membership_records import Feature
 from agent.wire.residency_matching import stays_within
 
@@ -42,6 +42,18 @@ def _check_within(site: Site, spec: JobSpec, makers: list[Job]) -> None:
         f"the result of {earlier.id} may be in {', '.join(earlier.residency)} only",
         why=f"this job builds on it, and its residency is {', '.join(spec.residency) or 'anywhere'}",
         mend=f"write residency = [{wanted}] in the job file, or a part of that",
+    )
+
+
+def unserved_result(site: Site, job: Job) -> str:
+    """Warn if the deployment of the model that a job publishes keeps the result from applications; else empty."""
+    entry = site.catalog.get(Key("deployment", job.publish))
+    deployment = entry and entry.body
+    if not isinstance(deployment, Deployment) or not deployment.is_active or deployment.rollout is not None:
+        return ""
+    return (
+        f"applications will still get {deployment.model}:{deployment.version}, because its deployment has no rollout;"
+        f" to let this job replace it, apply [deployment.{deployment.model}.rollout] (docs/publish/rollouts.md)"
     )
 
 

@@ -418,7 +418,9 @@ class AdminJobs:
 
     async def job_warning(self, job: Job) -> str:
         """What the author of a new job should know; empty if nothing."""
-        found = [without_data(job.dataset, self._site.settings.datasets)]
+        from agent.daemon.jobs.draft_checks import unserved_result  # noqa: PLC0415
+
+        found = [without_data(job.dataset, self._site.settings.datasets), unserved_result(self._site, job)]
         if job.dataset in self._site.settings.datasets and not self._site.settings.can_train:
             found.append(f"this site takes no part: {self._site.settings.why_not}")
         found.append(await self._privacy.warning(job))

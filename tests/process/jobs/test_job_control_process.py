@@ -15,6 +15,7 @@ import onnxruntime
 import pytest
 import torch
 from daemon_cluster import (
+    ROOT,
     Daemon,
     digits,
     has_finished,
@@ -210,6 +211,29 @@ def test_job_try_stops_starts_and_evaluates_as_a_cluster_does(sites: list[Daemon
     (only,) = hub.json("job", "try", file, *given)["rounds"]
     chances = reference(sites, 1, 2, 3)(inputs).softmax(1).numpy()
     assert only["metrics"]["loss"] == pytest.approx(log_loss(targets, chances), abs=1e-5)
+
+
+def test_a_start_whose_classes_had_another_order_is_refused(sites: list[Daemon]) -> None:
+    first = run_job(sites, rounds=1, patience=1, **{"classes.ill": ["0", "1"]})
+    swapped = job_file(sites[0], start=first["id"], **{"classes.ill": ["1", "0"]})
+    done = sites[0].cli("job", "submit", swapped, ok=False)
+    assert done.returncode
+    assert f"'1' is class 0 of ill, but was class 1 in {first['id']}" in done.stderr
+
+
+def test_a_submission_says_if_a_pushed_version_will_go_on_serving(sites: list[Daemon]) -> None:
+    hub = sites[0]
+
+    def warnings() -> str:
+        file = job_file(hub, code=None, recipe="mnist-2nn", dataset="none", publish="pushed")
+        return hub.cli("job", "submit", file).stderr
+
+    assert "rollout" not in warnings()
+    hub.cli("model", "push", str(ROOT / "examples/double.onnx"), "--name", "pushed", "--no-check", "--no-wait")
+    assert "applications will still get pushed:1" in warnings()
+    (hub.folder / "fleet.toml").write_text('[deployment.pushed]\nversion = "1"\n[deployment.pushed.rollout]\n')
+    hub.cli("apply", str(hub.folder / "fleet.toml"), "--yes")
+    assert "rollout" not in warnings()
 
 
 def test_a_recipe_starts_from_its_earlier_result() -> None:

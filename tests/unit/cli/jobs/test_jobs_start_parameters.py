@@ -10,7 +10,7 @@ import numpy as np
 import pytest
 from safetensors.numpy import load_file, save_file
 
-from agent.cli.jobs.start_parameters import prepared_start
+from agent.cli.jobs.start_parameters import check_class_order, prepared_start
 from agent.drivers.training.processes import Trainers
 from agent.federation.job_spec import parse_job_spec
 from agent.federation.state.effect_queue import JobEnv, Outbox
@@ -71,3 +71,14 @@ def test_a_wrong_start_is_explained(result: Path, start: str, saying: str):
     result.with_name("cut.safetensors").write_bytes(result.read_bytes()[:-1])
     with pytest.raises(AtollError, match=saying), prepared(result.parent, start):
         pass
+
+
+@pytest.mark.parametrize("names", [["yes", "no", "*"], ["YES", "*"], ["no", "yes", "maybe", "*"]])
+def test_a_class_with_another_number_is_refused(names):
+    with pytest.raises(AtollError, match="but was class"):
+        check_class_order("a-1", {"Ill": ["no", "yes", "*"]}, {"ill": names})
+
+
+@pytest.mark.parametrize("names", [["No", "yes", "*"], ["no", "yes", "*", "maybe"], ["nein", "ja", "*"]])
+def test_classes_may_be_appended_or_renamed(names):
+    check_class_order("a-1", {"ill": ["no", "yes", "*"]}, {"ill": names, "smokes": ["yes", "no"]})
