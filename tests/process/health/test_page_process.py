@@ -578,6 +578,7 @@ async def test_the_map_fits_the_shops_of_one_town_and_follows_one_that_moves(
       const [top, bottom] = [Math.min(...ys), Math.max(...ys)];
       return top > frame.top && bottom < frame.bottom && bottom - top > 0.6 * frame.height;
     })()"""
+    await browser.show(1280, 972)  # the scale depends on the map's height
     await page.open("sites")
     await browser.until(f"{fits} && document.querySelector('text.scale').textContent === '1 km'")
     monkeypatch.setitem(PLACES, row["name"], (37.4, 13.4))
