@@ -28,6 +28,7 @@ from agent.cli.models.hugging_face.pipeline_conversion import (
     pipeline_task,
 )
 from agent.cli.models.hugging_face.torch_files import read_defaults, torch_files, torch_task
+from agent.cli.models.hugging_face.trial_photos import trial_photos
 from agent.cli.models.language_conversion import GOLDEN as GENERATES
 from agent.cli.models.language_conversion import NotConverted, converted, is_language_model
 from agent.cli.models.model_files import ModelFile, opened
@@ -42,7 +43,8 @@ from agent.cli.shared.download_progress import PushProgress
 from agent.cli.shared.output import ROWS_MAX, abridged, clean, print_json, size, span
 from agent.foundation.errors import AtollError, NotFound, UsageError
 from agent.serving.hugging_face.torch_tasks import TORCH_TASKS, further_packages
-from agent.serving.pipeline_tasks import TASKS
+from agent.serving.language.tasks import EMBED
+from agent.serving.pipeline_tasks import REDUCIBLE, TASKS
 from agent.wire.catalog_documents import Body, Deployment, ModelVersion
 from agent.wire.model_kinds import CODE, LANGUAGE, ONNX, PIPELINE, TRANSFORMERS, UPSTREAM, ModelKind
 
@@ -132,6 +134,7 @@ def push(args: argparse.Namespace) -> int:
 def _preflight(args: argparse.Namespace) -> Publish:
     """Check what does not depend on the model's files, since their download and conversion can take an hour."""
     read_defaults(args.defaults)
+    args.photos = trial_photos(args.reduced_decoding) if args.reduced_decoding else []
     if args.golden is not None:
         args.golden = read_golden(args.golden)
     signer = None if "publish" in args else load_signer(args)  # see ``push_for_page``
@@ -148,6 +151,7 @@ def _push_local(args: argparse.Namespace, publish: Publish) -> int:
         raise UsageError(
             f"--defaults does nothing for {args.file}", why="no pipeline of transformers fits it", mend="leave it out"
         )
+    _check_reduced_decoding(args)
     if not (library := table_library(args.file) if args.upstream is None else ""):
         check_no_table_options(args)
     if args.upstream is None and is_gguf(args.file):
@@ -168,7 +172,7 @@ def _push_local(args: argparse.Namespace, publish: Publish) -> int:
     try:
         return _push_path(args, publish)
     except NotConverted as error:
-        if args.precision or (args.task or torch_task(args.file)) not in TORCH_TASKS:
+        if args.precision or args.photos or (args.task or torch_task(args.file)) not in TORCH_TASKS:
             raise
         print(f"atoll: the model is not converted: {error.why}", file=sys.stderr)
     return _push_for_transformers(args, publish)
@@ -204,10 +208,10 @@ def _push_path(args: argparse.Namespace, publish: Publish) -> int:
         _check_no_wheels(args)  # before it is converted
     report = None if args.no_check else partial(print, file=sys.stderr if args.json else sys.stdout)
     if task:
-        with converted_encoder(args.file, task, report) as files:
+        with converted_encoder(args.file, task, report, args.precision) as files:
             return _push(args, publish, LANGUAGE, files, golden=golden_of(task))
     if pipeline:
-        with converted_pipeline(args.file, pipeline, report, args.precision) as files:
+        with converted_pipeline(args.file, pipeline, report, args.precision, args.photos) as files:
             return _push(args, publish, PIPELINE, files)
     if is_language_model(args.file):
         with converted(args.file, report, args.precision) as files:
@@ -239,12 +243,24 @@ def _check_task(args: argparse.Namespace) -> None:
 def _check_precision(args: argparse.Namespace) -> None:
     if args.precision is None:
         return
-    if args.upstream is None and (args.task or pipeline_task(args.file)):
-        return  # ``converted_pipeline`` checks it
+    if args.upstream is None and (args.task or pipeline_task(args.file) or encoder_task(args.file) == EMBED):
+        return  # the conversion checks it
     if args.upstream is not None or encoder_task(args.file) or not is_language_model(args.file):
         raise UsageError(
             f"--precision does nothing for {args.file}",
-            why="only models that generate text or do a Hugging Face task are rounded when they are converted",
+            why="only models that generate text, make embeddings or do a Hugging Face task are rounded",
+            mend="leave it out",
+        )
+
+
+def _check_reduced_decoding(args: argparse.Namespace) -> None:
+    if not args.photos:
+        return
+    is_converted = args.upstream is None and not _needs_transformers(args)
+    if not is_converted or (args.task or pipeline_task(args.file)) not in REDUCIBLE:
+        raise UsageError(
+            f"--reduced-decoding does nothing for {args.file}",
+            why=f"it is for Hugging Face models that are converted for {' or '.join(REDUCIBLE)}",
             mend="leave it out",
         )
 

@@ -6,7 +6,7 @@
 import contextlib
 import sys
 import tempfile
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from pathlib import Path
 from typing import Any, Final
 
@@ -81,11 +81,16 @@ def _lacking(config: dict[str, Any], name: str) -> str:
 
 @contextlib.contextmanager
 def converted_pipeline(
-    path: Path, task: str, report: Callable[[str], None] | None = None, precision: str | None = None
+    path: Path,
+    task: str,
+    report: Callable[[str], None] | None = None,
+    precision: str | None = None,
+    photos: Sequence[Path] = (),
 ) -> Iterator[tuple[ModelFile, ...]]:
     """Convert the folder, and open the files to publish.
 
-    With ``report``, the result is compared with the original, and it gets a line about that.
+    With ``report``, the result is compared with the original, and it gets a line about that. With ``photos``, the
+    model gets reduced decoding, which is tried on them.
 
     Raises:
         UsageError: the packages for that are missing, or sites would not answer as transformers does; says why.
@@ -112,13 +117,15 @@ def converted_pipeline(
     if sys.stderr.isatty():
         print(f"atoll: converting the model for {task}, which takes about a minute", file=sys.stderr)
     with tempfile.TemporaryDirectory(prefix="atoll-") as made:
-        done = run_converter(EXPORTER, task, path, "compare" if report else "", precision or "fp32", folder=made)
+        done = run_converter(
+            EXPORTER, task, path, "compare" if report else "", precision or "fp32", *photos, folder=made
+        )
         if done.failure:
             raise failure_of(done)(
                 f"{path} cannot be converted for {task}",
                 why=clean(done.reason),
                 mend=""
-                if "--precision" in done.reason
+                if "--precision" in done.reason or "--reduced-decoding" in done.reason
                 else "export it to ONNX yourself, and prepare its input in a Python model",
             )
         if report is not None:

@@ -412,6 +412,11 @@ def test_wheels_for_a_language_model_are_refused_before_it_is_converted(
     assert "--wheels does nothing" in atoll("model", "push", tmp_path, *words).err
 
 
+def test_reduced_decoding_for_a_model_that_is_not_converted_is_refused(push: Push, tmp_path: Path) -> None:
+    (tmp_path / "photo.jpg").touch()
+    assert "--reduced-decoding does nothing" in push("--reduced-decoding", str(tmp_path)).err
+
+
 def test_a_precision_for_a_model_that_is_not_converted_is_refused(push: Push) -> None:
     assert "--precision does nothing" in push("--precision", "int4").err
 
