@@ -11,7 +11,8 @@ gain is measured. Atoll is the complete daemon with identity, gateway, sandboxed
 see ``inference_servers``. It fuses operators by default; here that is off unless a row says so, to compare equal work.
 
 Rates are in the table *other servers*, from five turns of a second. The table *minimal server* is a separate, longer
-run of 16 turns beside the bare server alone. It gives only ratios, each of two neighbouring turns.
+run of 16 turns beside the bare server alone. It gives only ratios, each of two neighbouring turns. The table
+*large model* does the same beside BentoML, and also with the settings that a site has by default.
 """
 
 import sys
@@ -28,7 +29,7 @@ from report import publish
 
 def main() -> int:
     """Measure and publish; 1 if a part failed."""
-    names = ["other_servers", "minimal_server", *inference_scenarios.PARTS]
+    names = ["other_servers", "minimal_server", "large_model", *inference_scenarios.PARTS]
     parser = harness.argument_parser(__doc__)
     parser.add_argument("--only", choices=names, nargs="+", help="measure only these parts")
     parser.add_argument("--peers", choices=PEERS, nargs="*", default=list(PEERS), help="packaged servers")
@@ -37,10 +38,13 @@ def main() -> int:
     parts = inference_scenarios.PARTS | {
         "other_servers": partial(inference_comparison.measure, asked.peers),
         "minimal_server": inference_comparison.minimal_server,
+        "large_model": inference_comparison.large_model,
         "memory_drift": partial(inference_scenarios.drift, asked.drift_requests),
     }
     wanted = asked.only or names
     set_up(asked.peers if "other_servers" in wanted else [])
+    if "large_model" in wanted:
+        set_up(["bentoml"])
     failed = 0
     for name in wanted:
         print(f"== {name}", flush=True)

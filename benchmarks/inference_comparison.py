@@ -13,7 +13,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass, field
 
 from inference_peers import payloads
-from inference_servers import ATOLL, FLOOR, WRAPPERS, Server, Site, floor, peers, running, scratch
+from inference_servers import ATOLL, FLOOR, THREADS, WRAPPERS, Server, Site, floor, peers, running, scratch
 from inference_setup import MODELS
 from report import Row, leave_out, row
 
@@ -95,7 +95,26 @@ def minimal_server() -> list[Row]:
             return [one for model in payloads.MODELS for one in _paired(servers, model)]
 
 
-def _paired(servers: dict[str, Server], model: str) -> list[Row]:
+def large_model() -> list[Row]:
+    """The large model at concurrency 8 beside BentoML; each ratio is of neighbouring slices."""
+    with scratch() as folder:
+        (bento,) = peers(["bentoml"], folder)
+        servers = {
+            "default settings": Site(folder / "default", unless_set={}),
+            bento.name: bento,
+            f"threads = {THREADS}": Site(folder / "threads", host="127.0.64.2", unless_set={"threads": THREADS}),
+            f"threads = {THREADS}, no fused operators": Site(folder / "equal", "batch_rows_max = 1", host="127.0.64.3"),
+        }
+        with running(*servers.values()):
+            found = _in_turns(servers, "det")
+    theirs, rows = found.pop(bento.name), []
+    for name, slices in found.items():
+        ratios = [ours["rps"] / other["rps"] for ours, other in zip(slices, theirs, strict=True)]
+        rows.append(row(f"det at concurrency 8, {name}: speed relative to {bento.name}", ratios, "x", 1, is_least=True))
+    return rows
+
+
+def _in_turns(servers: dict[str, Server], model: str) -> dict[str, list[dict[str, float]]]:
     names = [name for name in servers if (name, model) != (FUSED, "vad")]  # it has nothing to fuse
     found: dict[str, list[dict[str, float]]] = {name: [] for name in names}
     for name in names:
@@ -104,6 +123,11 @@ def _paired(servers: dict[str, Server], model: str) -> list[Row]:
         for name in names:
             found[name].append(_slice(servers[name], model, 8))
         names.reverse()
+    return found
+
+
+def _paired(servers: dict[str, Server], model: str) -> list[Row]:
+    found = _in_turns(servers, model)
     least = found.pop(FLOOR)
     rows = []
     for name, ours in found.items():
