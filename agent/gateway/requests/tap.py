@@ -90,6 +90,7 @@ class Tap:
                 persons,
                 caller.device,
                 caller.measured_at,
+                caller.recorded_at,
             )
         )
         self._bytes += size

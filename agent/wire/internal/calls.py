@@ -34,6 +34,8 @@ class Caller:
     """The device that has sent the readings."""
     measured_at: float = 0.0
     """Unix time of the newest reading."""
+    recorded_at: float = 0.0
+    """Unix time of a frame from a watched folder, whose videos are read much faster than they play; else 0."""
 
     def require_allowed(self, model: str) -> None:
         """Raise ``Refused`` if the model is barred."""

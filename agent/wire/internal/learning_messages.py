@@ -50,6 +50,8 @@ class TappedRequest:
     device: str = ""
     """This and the next are as in ``Caller``."""
     measured_at: float = 0.0
+    recorded_at: float = 0.0
+    """As in ``Caller``."""
 
     def emptied(self) -> "TappedRequest":
         """Return it with the same digest, and without any row."""

@@ -188,7 +188,13 @@ class Collector:
         chosen = []
         for one in Random().sample(seen, len(seen)) if seen[1:] else seen:  # noqa: S311 - a batch may be sorted
             reason = self._sampler.choose(
-                one.result, monotonic_s(), per_day, request.source, moved=moved, new_track=request.new_track
+                one.result,
+                monotonic_s(),
+                per_day,
+                request.source,
+                moved=moved,
+                new_track=request.new_track,
+                recorded_at=request.recorded_at,
             )
             if reason and not (request.source and self.store.with_digest(one.digest, one.row)):
                 chosen.append(await self.prepared(one, reason, self._sampler.weight))

@@ -22,7 +22,7 @@ from agent.learning.decision import FEEDBACK_MIN, ROWS_MIN, Decision, decide
 from agent.learning.disputes import THUMBNAIL_SIDE, Picks, Repeats, gain
 from agent.learning.evidence import Case, Evidence, case_of
 from agent.learning.metrics import METRICS, metric_for, value
-from agent.learning.sampling import DAY_S
+from agent.learning.sampling import DAY_S, Pause
 from agent.wire.internal.learning_messages import Candidate, TappedRequest
 from agent.wire.membership_records import Comparison
 from agent.workers.learning.collector import BOOST, Collector
@@ -82,7 +82,7 @@ class Shadow:
         self._waiting: deque[Sequence[Observation]] = deque()
         self._picks, self._repeats = Picks(), Repeats()
         self._is_new: dict[_Row, bool] = {}
-        self._next_frame_at: dict[str, float] = {}
+        self._pauses: defaultdict[str, Pause] = defaultdict(Pause)
         self._revision: object = None
         self._decided_by: object = None
         self._decision, self._decided_s, self._labelled_s = Decision(Comparison.RUNNING), 0.0, 0.0
@@ -114,7 +114,7 @@ class Shadow:
             places
             and size < WAITING_BYTES_MAX
             and not is_queued
-            and monotonic_s() >= self._next_frame_at.get(source, 0)
+            and not self._pauses[source].covers(seen[0].request.recorded_at or monotonic_s())
         ):
             self._waiting.append(self._random.sample(seen, min(len(seen), places)))
 
@@ -278,7 +278,7 @@ class Shadow:
             if self._room and await self._pick(seen, row, case):  # the next frames show the same people
                 apart_s = DAY_S / max(1, BOOST * collector.terms.samples_per_day)
         if request.source:
-            self._next_frame_at[request.source] = monotonic_s() + max(FRAMES_APART_S_MIN, apart_s)
+            self._pauses[request.source] = Pause(request.recorded_at or monotonic_s(), max(FRAMES_APART_S_MIN, apart_s))
 
     async def _pick(self, seen: Observation, row: _Row, case: Case) -> bool:
         """Put an input first in the queue for labels, if it can tell something new."""

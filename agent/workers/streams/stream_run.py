@@ -350,6 +350,7 @@ class StreamRun:
             source=self.spec.name,
             moved=isinstance(item, Frame) and item.has_motion,
             new_track=self._machine.has_new_track,
+            recorded_at=item.happened_at if isinstance(item, Frame) and item.recording else 0.0,
         )
         if isinstance(item, Reading):
             device = (item.device or item.topic)[:STRING_CHARS_MAX]
