@@ -1,7 +1,8 @@
 """Finds the wheels that a job or model brings, so that sites need not have its packages.
 
 Each package gets the version that is installed here, with which the code was tried; what is missing here, pip resolves.
-The packages of Atoll's own environment are at every site, so pip may not change their versions, and they are not sent.
+The packages of Atoll's own environment are at every site, so they are sent only if the code needs a certain version.
+Those that the code's process itself works with (``FIXED``) are never sent, and pip may not change their versions.
 pip then fetches the wheels, from the index that its own settings name. Nothing is built, here or at a site.
 """
 
@@ -11,7 +12,7 @@ import re
 import sys
 import tempfile
 from collections.abc import Iterable, Iterator, Mapping, Sequence
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field
 from email.parser import BytesHeaderParser, HeaderParser
 from hashlib import file_digest
@@ -26,6 +27,7 @@ from packaging.requirements import InvalidRequirement, Requirement
 from packaging.utils import canonicalize_name, parse_sdist_filename, parse_wheel_filename
 from packaging.version import Version
 
+from agent.bundles.fixed_packages import FIXED
 from agent.bundles.locked_wheels import WHEELS_BYTES_MAX, WHEELS_MAX, Wheel
 from agent.bundles.missing_packages import lacking
 from agent.cli.shared.text_files import unreadable
@@ -74,6 +76,8 @@ class _Found:
     names: set[str] = field(default_factory=set)
     lacking: dict[str, None] = field(default_factory=dict)
     """Requirements that no known package fulfils."""
+    capped: set[str] = field(default_factory=set)
+    """Packages of which a requirement rules out later versions."""
 
 
 def wheels_folder(spec: JobSpec, job_file: Path) -> Path | None:
@@ -125,7 +129,7 @@ def _files(needs: Sequence[str], folder: Path | None, scratch: Path) -> Sequence
     ours = {name: installed[name] for name in own}
     if (gpu := ours.get("onnxruntime-gpu")) is not None:
         ours["onnxruntime"] = gpu  # the same modules
-    others = [one for one in needs if canonicalize_name(Requirement(one).name) not in ours]
+    others = [need for need in needs if not _is_at_sites(need, ours)]
     if not others:
         return ()
     if folder is not None:
@@ -138,6 +142,15 @@ def _files(needs: Sequence[str], folder: Path | None, scratch: Path) -> Sequence
         reason = f"{error.what}: {error.why}"  # the sites may have them, too
         print(f"atoll: {reason}; so only sites that have the packages can run the code", file=sys.stderr)
         return ()
+
+
+def _is_at_sites(need: str, ours: Mapping[str, _Package]) -> bool:
+    name = canonicalize_name(Requirement(need).name)
+    return name in ours and (name in FIXED or not _dependencies([need], {}, ours).lacking)
+
+
+def _fixed(ours: Mapping[str, _Package]) -> Mapping[str, _Package]:
+    return {name: package for name, package in ours.items() if name in FIXED}
 
 
 def _installed() -> Iterator[tuple[str, _Package]]:
@@ -159,11 +172,27 @@ def _fetched(
     needs: Sequence[str], installed: Mapping[str, _Package], ours: Mapping[str, _Package], scratch: Path
 ) -> Sequence[Path]:
     """Have pip fetch the packages and their dependencies."""
-    known, found = installed, _dependencies(needs, installed, ours)
+    fixed = _fixed(ours)
+    known, found = installed, _dependencies(needs, installed, fixed)
     if found.lacking:
-        known = {**installed, **_resolved(needs, ours, scratch)}
-        found = _dependencies(needs, known, ours)
-    wanted = {(name, Version(known[name].version)) for name in found.names}
+        known = {**installed, **_resolved(needs, fixed, scratch)}
+        found = _dependencies(needs, known, fixed)
+    versions = {name: Version(known[name].version) for name in found.names}
+    same = {name for name in found.names & ours.keys() if known[name].version == ours[name].version}
+    files = _with_public_builds({(name, versions[name]) for name in found.names - same}, scratch)
+    # Installing the code's packages here may have downgraded some of Atoll's, of which sites have later versions.
+    spare: Sequence[Path] = ()
+    with suppress(UsageError):  # sites then use their own
+        spare = _downloaded({(name, versions[name]) for name in same & found.capped}, scratch)
+    # A precaution must not tie the code to this kind of machine.
+    return [*files, *(file for file in spare if _is_portable(file) or not all(map(_is_portable, files)))]
+
+
+def _is_portable(wheel: Path) -> bool:
+    return wheel.name.endswith("-none-any.whl")
+
+
+def _with_public_builds(wanted: set[tuple[str, Version]], scratch: Path) -> Sequence[Path]:
     try:
         return _downloaded(wanted, scratch)
     except UsageError:
@@ -222,6 +251,8 @@ def _dependencies(needs: Sequence[str], known: Mapping[str, _Package], ours: Map
             found.lacking[f"{wanted}{has}"] = None
         elif name not in ours:
             found.names.add(name)
+            if any(limit.operator not in (">", ">=", "!=") for limit in wanted.specifier):
+                found.capped.add(name)
             left += _required(package, wanted.extras)
     return found
 
@@ -238,11 +269,13 @@ def _required(package: _Package, extras: Iterable[str]) -> Iterator[Requirement]
             yield one
 
 
-def _resolved(needs: Sequence[str], ours: Mapping[str, _Package], scratch: Path) -> Mapping[str, _Package]:
+def _resolved(needs: Sequence[str], fixed: Mapping[str, _Package], scratch: Path) -> Mapping[str, _Package]:
     """The packages that pip would install here, with their versions."""
     constraints, report = scratch / "constraints.txt", scratch / "report.json"
-    fixed = (f"{name}=={one.version}" for name, one in ours.items() if name != "atoll-agent")
-    constraints.write_text("\n".join(fixed))
+    libraries = {name: package for name, package in fixed.items() if name != "atoll-agent"}
+    limits = [f"{name}=={package.version}" for name, package in libraries.items()]
+    limits += [f"{need.name}{need.specifier}" for package in libraries.values() for need in _required(package, ())]
+    constraints.write_text("\n".join(limits))
     _pip(["install", "--dry-run", "--report", str(report), "--constraint", str(constraints), *needs], scratch)
     found = (one["metadata"] for one in json.loads(report.read_bytes())["install"])
     return {canonicalize_name(one["name"]): _Package(one["version"], one.get("requires_dist", ())) for one in found}
@@ -263,6 +296,8 @@ def _in_folder(needs: Sequence[str], folder: Path, ours: Mapping[str, _Package])
         if newest[name] == version
     }
     found = _dependencies(needs, known, ours)
+    if found.lacking:  # the folder may have other versions of Atoll's packages
+        found = _dependencies(needs, known, {name: ours[name] for name in ours if name in FIXED or name not in known})
     if found.lacking:
         missing = ", ".join(found.lacking)
         raise UsageError(
@@ -326,7 +361,7 @@ def _explained(errors: str, output: str, log: str) -> UsageError:
         return UsageError(
             "pip finds no packages that fit together",
             why="\n".join(one for one in lines[:LINES_SHOWN] if not one.startswith("WARNING")),
-            mend="change the versions in needs; those of Atoll's own packages are fixed, because sites have them",
+            mend="change the versions in needs; those of PyTorch, numpy and ONNX are fixed, because sites use them",
         )
     wanted = missing[1].partition(" (from")[0].strip()
     what = f"there is no wheel of {wanted}"

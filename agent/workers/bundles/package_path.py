@@ -5,6 +5,8 @@ import os
 import sys
 from pathlib import Path
 
+from agent.bundles.fixed_packages import FIXED
+
 INSTALLED = ("site-packages", "dist-packages")
 
 
@@ -15,5 +17,23 @@ def add_packages(folder: Path) -> None:
     (``agent.drivers.processes.unpacked_wheels``).
     """
     fcntl.flock(os.open(folder, os.O_RDONLY), fcntl.LOCK_SH)
+    _forget_replaced(folder)
     installed = (at for at, path in enumerate(sys.path) if path.rstrip("/").endswith(INSTALLED))
     sys.path.insert(next(installed, len(sys.path)), str(folder))
+
+
+def _forget_replaced(folder: Path) -> None:
+    """Have the next import load the brought version of a package that this process, or its parent, has loaded.
+
+    Modules that have imported the site's version keep it.
+    """
+    from importlib.metadata import distributions  # noqa: PLC0415 - workers without packages start sooner
+
+    replaced = {
+        file.parts[0].partition(".")[0]
+        for brought in distributions(path=[str(folder)])
+        if any(own.version != brought.version for own in distributions(name=brought.name))
+        for file in brought.files or ()
+    } - {*FIXED.values(), *sys.stdlib_module_names}
+    for name in [name for name in sys.modules if name.partition(".")[0] in replaced]:
+        del sys.modules[name]

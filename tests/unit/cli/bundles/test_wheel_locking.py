@@ -5,7 +5,7 @@ import tarfile
 from types import SimpleNamespace
 
 import pytest
-from wheel_files import OTHER_TAG, make_wheel
+from wheel_files import OTHER_TAG, OWN_TAG, make_wheel
 
 from agent.cli.bundles import wheel_locking
 from agent.cli.bundles.wheel_locking import locked_wheels
@@ -50,6 +50,30 @@ def test_a_folder_gives_the_packages_with_what_they_require(tmp_path):
     assert "has no wheel of numpy<2 (sites have 2." in refused(["old"], tmp_path)
     assert "there is no folder" in refused(["brought"], tmp_path / "missing")
     assert "there is no folder" in refused([], tmp_path / "missing")
+
+
+@pytest.mark.parametrize("has_folder", [True, False])
+def test_code_brings_its_own_version_of_a_package_that_only_the_agent_uses(tmp_path, monkeypatch, has_folder):
+    monkeypatch.setenv("XDG_CACHE_HOME", str(tmp_path / "cache"))
+    monkeypatch.setenv("PIP_NO_INDEX", "1")
+    monkeypatch.setenv("PIP_FIND_LINKS", str(tmp_path))
+    make_wheel(tmp_path, requires="rich<2")
+    make_wheel(tmp_path, "rich", requires="pygments")
+    make_wheel(tmp_path, "cryptography")
+    found = locked(["brought", "cryptography<2"], tmp_path if has_folder else None)
+    assert found == ["brought-1.0", "cryptography-1.0", "rich-1.0"]
+
+
+def test_a_package_that_sites_may_have_in_too_new_a_version_is_brought_if_it_is_portable(tmp_path, monkeypatch):
+    monkeypatch.setenv("XDG_CACHE_HOME", str(tmp_path))
+    (cache := tmp_path / "atoll/wheels").mkdir(parents=True)
+    requires = {"atoll-agent": ["rich", "yarl", "idna"], "brought": ["rich<2", "yarl<2", "idna>=1"]}
+    names = (*requires, *requires["atoll-agent"])
+    installed = {name: wheel_locking._Package("1.0", requires.get(name, ())) for name in names}
+    monkeypatch.setattr(wheel_locking, "_installed", installed.items)
+    for name in names[1:]:
+        make_wheel(cache, name, tag=OWN_TAG if name == "yarl" else "py3-none-any")
+    assert locked(["brought"]) == ["brought-1.0", "rich-1.0"]
 
 
 def test_pypis_torchvision_stands_in_for_a_build_that_the_index_lacks(tmp_path, monkeypatch):
