@@ -176,6 +176,8 @@ class Client:
         with TemporaryDirectory(prefix="atoll-") as scratch:
             found = self._local().run("job submit", [file], {}, scratch=scratch)
         self._say(f"submitted {found['id']}")
+        if code := found.get("code"):
+            self._say(f"at sites that require approval, run: atoll code approve {code[:12]}")
         job = Job(found["id"], admin_client(self._site), self._commands)
         return job.wait() if wait else job
 

@@ -10,7 +10,6 @@ from typing import TYPE_CHECKING, Any, Self
 from agent.cli.jobs.metrics_formatting import listed, means_in, metrics_of, time_left
 from agent.cli.jobs.status import ENDED, RECONNECT_S, cautions, outcome
 from agent.cli.shared.client import AdminClient, Json
-from agent.cli.shared.output import clean
 from agent.client import frames
 from agent.client.commands import Commands
 from agent.client.progress import Progress, warn
@@ -51,19 +50,17 @@ class Job:
             JobFailed: it has failed or was cancelled.
             Busy: it still runs after ``timeout_s``.
         """
-        give_up_at, told = time.monotonic() + (math.inf if timeout_s is None else timeout_s), {""}
+        give_up_at = time.monotonic() + (math.inf if timeout_s is None else timeout_s)
         with closing(Progress(is_quiet=self._commands.is_quiet)) as progress:
             while True:
                 status, took_s = self._status_by(min(give_up_at, time.monotonic() + RECONNECT_S))
                 progress.show(status["round"] + (status.get("trained") or 0), status["rounds"], _summary(status))
                 if _has_ended(status):
                     break
-                if (reason := status["reason"]) not in told:
-                    progress.say(clean(reason))
-                    told = {"", reason}
+                progress.explain(status["reason"], time.monotonic())
                 if time.monotonic() >= give_up_at:
                     what = f"{self.id} is still {status['state']} after {timeout_s:g} s"
-                    raise Busy(what, why=reason, mend="wait() again, or cancel() it")
+                    raise Busy(what, why=status["reason"], mend="wait() again, or cancel() it")
                 time.sleep(max(POLL_S, POLL_RATIO * took_s))
             progress.say(*outcome(status))
         warn(*cautions(status))
@@ -113,5 +110,6 @@ def _failure(status: Json) -> str:
 
 
 def _summary(status: Json) -> str:
-    first = dict([*metrics_of(status.get("final") or status).items()][:1])
+    newest = next(filter(None, map(metrics_of, reversed(status["rounds_done"]))), dict[str, float]())
+    first = dict([*newest.items()][:1])
     return "  ".join(filter(None, (listed(first), time_left(status) or status["state"])))

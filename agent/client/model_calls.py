@@ -5,7 +5,6 @@ import json
 import re
 import time
 from collections.abc import Iterable, Iterator, Mapping, Sequence
-from contextlib import suppress
 from typing import Any
 from urllib.parse import quote
 
@@ -77,9 +76,11 @@ class ModelCalls:
     def _ask_batch(self, table: Any) -> Sequence[Any]:
         body, kind = body_of([*_rows(table)])
         try:
-            with suppress(*[TooLarge] * (len(table) > 1)):
-                if len(body) <= BATCH_BYTES_MAX or len(table) == 1:
-                    return _by_row(self._ask(body, kind, None, None))
+            if len(body) <= BATCH_BYTES_MAX or len(table) == 1:
+                return _by_row(self._ask(body, kind, None, None))
+        except TooLarge:  # a model with many columns, or with a picture, takes fewer rows
+            if len(table) == 1:
+                raise
         except UsageError as error:
             if found := re.match(r"row (\d+): ", error.why):  # the site counts within the batch
                 raise _about_row(error, table.index[int(found[1]) - 1], error.why[found.end() :]) from None

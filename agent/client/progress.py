@@ -1,8 +1,13 @@
 """Shows progress as plain text, so that it needs no widgets and stays in a saved notebook."""
 
+import re
 import sys
 
+from agent.cli.shared.output import clean
+
 BAR_CHARS = 20
+LASTING_S = 5.0
+"""Every round waits for something; only a longer wait is worth a line."""
 
 
 class Progress:
@@ -11,6 +16,7 @@ class Progress:
     def __init__(self, *, is_quiet: bool) -> None:
         self._is_quiet, self._shown = is_quiet, ""
         self._redraws = "ipykernel" in sys.modules or sys.stdout.isatty()
+        self._reason, self._reason_at, self._explained = "", 0.0, ""
 
     def show(self, done: float, total: int, text: str) -> None:
         """Draw the bar for ``done`` of ``total`` rounds."""
@@ -19,6 +25,14 @@ class Progress:
         if line != self._shown and not self._is_quiet:
             print(f"\r{line.ljust(len(self._shown))}" if self._redraws else f"{line}\n", end="", flush=True)
             self._shown = line
+
+    def explain(self, reason: str, now: float) -> None:
+        """Print why the bar stands still if that reason lasts, but not again when only its numbers change."""
+        if (kind := re.sub(r"\d+", "", reason)) != self._reason:
+            self._reason, self._reason_at = kind, now
+        if kind not in ("", self._explained) and now - self._reason_at >= LASTING_S:
+            self._explained = kind
+            self.say(clean(reason))
 
     def say(self, *lines: str) -> None:
         """Print lines below the bar."""

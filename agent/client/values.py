@@ -40,9 +40,10 @@ def is_missing(value: object) -> bool:
     return value is None or (pandas.isna(value) is True if pandas else isinstance(value, float) and math.isnan(value))
 
 
-def key_text(value: object) -> str:
+def key_text(value: Any) -> str:
     """Return a person's key or a request's id as text; pandas often turns 17 into 17.0."""
-    text = str(int(value) if isinstance(value, float) and value.is_integer() else value)
+    is_whole = hasattr(value, "is_integer") and value.is_integer()
+    text = str(int(value) if is_whole else value)
     if is_missing(value) or not (text and text.isprintable()) or not isinstance(value, str | Number | UUID):
         raise UsageError(f"{value!r:.80} cannot name a request or a person", mend="give a text or a number")
     return text

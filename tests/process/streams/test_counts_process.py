@@ -16,6 +16,8 @@ import pytest
 from daemon_cluster import that_met, wait_for
 from stream_sites import apply_stream, push_code, row_of, table, wait_for_row
 
+from agent.client import Client
+
 pytestmark = [pytest.mark.process, pytest.mark.system, pytest.mark.timeout(900)]
 
 PLACES = {"berlin": "DE", "mumbai": "IN", "pokhara": "NP"}
@@ -153,6 +155,14 @@ def test_the_totals_of_three_shops_are_within_two_percent_across_a_kill_a_restar
             truth = [crossings(walks, -1), crossings(walks, 1), len(walks), len(walks)]
             assert counted == pytest.approx(truth, rel=0.02), (shop, day)
             assert float(till["spent_s"]) == pytest.approx(sum(stays_s(walks)), rel=0.02), (shop, day)
+
+
+def test_the_python_client_has_the_totals_by_local_hour(chain):
+    totals = Client(chain.hub.config).counts(by="hour", fleet=True, since=chain.days[1], until=chain.days[3])
+    for shop in chain.shops:
+        seen = totals[(totals["site"] == shop.name) & (totals["name"] == "entrance")].dropna(subset="in")
+        assert seen["in"].sum() == sum(row["in"] for row in chain.rows(shop, "entrance"))
+        assert seen["hour"].tolist()[:2] == [23, 0]
 
 
 def test_hours_without_video_are_gaps_and_not_zero(chain):

@@ -12,6 +12,7 @@ from types import SimpleNamespace
 import pytest
 from daemon_cluster import ATOLL, ROOT, found, running, scratch, wait_for
 
+from agent.client import Client, Refused
 from tests.mosquitto import Mosquitto
 
 pytestmark = pytest.mark.process
@@ -156,6 +157,20 @@ def test_readers_resume_by_id_and_need_the_streams_scope(shop):
         assert json.loads(next(line for line in response if line.startswith(b"data: "))[6:]) == wanted
         site.cli("app", "token", "revoke", "board")
         response.read()  # returns only if the site ends the response
+
+
+def test_the_python_client_reads_the_kept_events(shop):
+    client = Client(shop.site.config)
+    events = client.events("flow")
+    assert [answer["n"] for answer in events["answer"]] == [*range(1001)]
+    assert events["at"][0].timestamp() == pytest.approx(shop.got.events()[0]["at"], abs=0.002)
+    assert client.events("flow", after=events["id"].max()).empty
+    with closing(client.watch("flow", after=events["id"][4])) as watched:
+        assert next(watched)["answer"]["n"] == 5
+    token = client.run("app token create", "notebook", scope=["read", "events:flow"])["token"]
+    wait_for(lambda: len(Client(url=shop.site.http, token=token).events("flow")) == 1001, 60, "the token is known")
+    with pytest.raises(Refused, match="lacks the scope"):
+        Client(url=shop.site.http, token=token).events("other")
 
 
 def test_readers_and_the_broker_learn_which_devices_are_alive(shop):

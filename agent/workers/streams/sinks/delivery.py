@@ -243,6 +243,7 @@ class Delivery:
             await response.prepare(request)
             await response.write(b"id: %d\n\n" % last_id)  # so that it can, even before its first event
             written_at, told = monotonic_s(), set[bytes]()
+            is_behind = "Last-Event-ID" in request.headers  # the first comment tells it that it has caught up
             while True:
                 if "status" in request.query:
                     before, told = told, set(self._status_messages(request.match_info["name"]))
@@ -250,9 +251,9 @@ class Delivery:
                         await response.write(message)
                 added = self._added
                 events = await self._stored(self._outbox.after, request.match_info["name"], last_id)
-                if events or monotonic_s() - written_at >= IDLE_S:
+                if events or is_behind or monotonic_s() - written_at >= IDLE_S:
                     await response.write(b"".join(b"id: %d\ndata: %b\n\n" % (e.id, e.body) for e in events) or b":\n")
-                    written_at = monotonic_s()
+                    written_at, is_behind = monotonic_s(), is_behind and bool(events)
                 if events:
                     last_id = events[-1].id
                 else:

@@ -1,0 +1,48 @@
+"""Rows and retries of the client."""
+
+import argparse
+import json
+
+import pandas as pd
+import pytest
+
+from agent.client import Busy, UsageError, model_calls
+from agent.serving.error_responses import TooLarge
+
+ROWS = pd.DataFrame({"age": [50, 60], "visit": ["a", "b"]})
+
+
+@pytest.fixture
+def calls():
+    return model_calls.ModelCalls(argparse.Namespace(url="127.0.0.1:0", timeout=2.5), "risk")
+
+
+@pytest.mark.parametrize(
+    ("ids", "persons"),
+    [("ab", None), (["a"], None), (["a", "a"], None), (ROWS["visit"][::-1], None), (None, ["a", None])],
+)
+def test_ids_and_persons_must_match_the_rows_before_anything_is_sent(calls, ids, persons):
+    with pytest.raises(UsageError):
+        calls.ask_rows(ROWS, ids, persons)
+
+
+def test_a_batch_that_is_too_large_is_divided(calls, monkeypatch):
+    def echo(body, *_):
+        if len(rows := json.loads(body)) > 1:
+            raise TooLarge("this model takes 1")
+        return rows
+
+    monkeypatch.setattr(calls, "_ask", echo)
+    assert calls._ask_batch(ROWS) == ROWS.to_dict("records")
+
+
+def test_a_busy_site_is_asked_again_until_the_timeout(calls, monkeypatch):
+    def busy(*_):
+        raise Busy("the model loads")
+
+    pauses = []
+    monkeypatch.setattr(model_calls, "gateway_response", busy)
+    monkeypatch.setattr(model_calls, "time", argparse.Namespace(sleep=pauses.append, monotonic=lambda: sum(pauses)))
+    with pytest.raises(Busy, match="the model loads"):
+        calls.ask("text", None, None)
+    assert pauses == [1, 1]
