@@ -38,6 +38,15 @@ _DEFAULT_TYPES = ("", URLENCODED, "text/plain;charset=UTF-8")
 _OBJECT = re.compile(rb'(?:\xef\xbb\xbf)?\s*+\{\s*+(?:"([^"]{1,200})"\s*+:)?')
 _LIST = re.compile(rb'(?:\xef\xbb\xbf)?\s*+\[[\s\[]*+["{\]]')
 """The beginnings of an object with its first key, and of a list of texts or objects."""
+_MISWRITTEN = re.compile(
+    rb"""(?:\xef\xbb\xbf)?\s*+(?:
+        \[object\ \w++\](?:,|$)                                   # without JSON.stringify
+      | '?\[\s*+(?:"[^"]*+"|'[^']*+')\s*+(?:,\s*+["']|\]'?\s*+$)  # Python's str of a list, or one that is cut off
+      | '?(?:\[\s*+)?\{\s*+["']?\w++["']?\s*+:                    # the same for an object, or without its quotes
+      | '\[.*\]'$                                                 # Windows' shell keeps only the outer quotes
+    )""",
+    re.VERBOSE | re.DOTALL,
+)
 _AS_TEXT = 'if the body is meant as one text, send it as {"%s": "..."} or with curl -F'
 _FROM_URL_SAFE = bytes.maketrans(b"-_", b"+/")
 _LENGTH = struct.Struct("<I")
@@ -189,6 +198,8 @@ def _read(
             f"the body is one value, and the model takes {', '.join(inputs) or 'nothing'}",
             mend="send a form (curl -F NAME=VALUE) or a JSON object with these names",
         )
+    if only.takes_list:
+        check_not_miswritten(body, content_type, only.name)
     return {only.name: [body]}
 
 
@@ -217,6 +228,15 @@ def _is_meant_as_json(body: bytes, content_type: str, only: _Input) -> bool:
     if value and all(isinstance(item, str) for item in value):
         raise only.wrong("a list", _AS_TEXT % only.name)
     return False
+
+
+def check_not_miswritten(body: bytes, content_type: str, name: str) -> None:
+    """Raise ``UsageError`` for a failed attempt at JSON, which would otherwise be read as the one text ``name``."""
+    if content_type in _DEFAULT_TYPES and _MISWRITTEN.match(body):
+        try:
+            parsed_json(body)
+        except ValueError as error:
+            raise UsageError("the body is not JSON", why=str(error), mend=_AS_TEXT % name) from None
 
 
 def _read_json(

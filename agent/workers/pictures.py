@@ -6,7 +6,9 @@ not clipped.
 """
 
 import io
+import re
 from collections.abc import Callable
+from contextlib import suppress
 from functools import cache
 from operator import attrgetter
 from typing import Any, Final
@@ -69,6 +71,23 @@ def opened(file: bytes) -> Image.Image:
     except Image.DecompressionBombError:
         why = f"the limit is {2 * (Image.MAX_IMAGE_PIXELS or 0):,} pixels"
         raise UsageError("the image is too large", why=why, mend="scale it down") from None
+
+
+def check_pixels(file: bytes) -> None:
+    """Raise what decoding the picture would. To save time, a JPEG or PNG is decoded only if its structure is odd."""
+    image = opened(file)
+    if (
+        image.format == "JPEG"
+        and re.search(rb"\xff[^\0\xd0-\xd7]", file.rpartition(b"\xff\xda")[2][:-2]) is None
+        and file.endswith(b"\xff\xd9")
+    ):
+        return  # no marker interrupts its last scan
+    if image.format == "PNG":
+        with suppress(OSError, SyntaxError):
+            opened(file).verify()
+            return
+    image.draft(None, (1, 1))
+    decoded(image)
 
 
 def add_decoder_for(file: bytes) -> None:

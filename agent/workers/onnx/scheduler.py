@@ -50,7 +50,7 @@ from agent.workers.onnx.request_queue import GpuInbox, WorkQueue
 from agent.workers.runtime.exceptions import RunFailed, Terminated
 from agent.workers.runtime.request_state import GatewayConnection, Run, Work
 from agent.workers.runtime.session import ModelSession, run_options
-from agent.workers.runtime.tensors import Array, array_of, send_answer
+from agent.workers.runtime.tensors import Array, array_of, check_answer_size, least_elements, send_answer
 
 EXIT_STUCK = 70
 """Exit status when native code did not stop (``EX_SOFTWARE``)."""
@@ -66,6 +66,8 @@ LARGE_BYTES = 2 << 20
 """Above this size, memory is returned to the system when the model has been idle for ``IDLE_S``."""
 IDLE_S = 2.0
 TRIM_EVERY_S = 1.0
+FEW_ELEMENTS = 4096
+"""The size of a smaller answer is not checked before the run, which would slow small requests."""
 
 _PreparePicture = Callable[[InferRequest, memoryview], tuple[Array, Callable[[Array], bytes]]]
 _Compute = Callable[[ModelSession, Any], Any]
@@ -82,6 +84,8 @@ class ScheduledModel:
     used_at: float = 0.0
     """Monotonic seconds."""
     parser: RequestParser = field(init=False)
+    row_elements: int = field(init=False)
+    """Of the answer for one row, as far as the shapes say."""
     parallel: ModelSession | None = None
     """The second session, with several threads for each run."""
     asks_at: float = math.inf
@@ -94,6 +98,7 @@ class ScheduledModel:
     def __post_init__(self) -> None:
         """Create the parser for the model's signature."""
         self.parser = RequestParser(self.session.signature)
+        self.row_elements = sum(least_elements(spec, 1) for spec in self.session.signature.outputs)
 
     def drop_parallel(self) -> None:
         """Free the second session, until a long run asks for it again."""
@@ -272,6 +277,8 @@ class Runner:
             return _Prepared(work, request, [tensor], read_output)
         if loaded.session.signature.takes_batches:
             work.rows = max(1, rows_of(request))
+        if work.rows * loaded.row_elements > FEW_ELEMENTS:
+            check_answer_size(request, rows_of(request) if loaded.sizes.may_join else 0, len(work.slot))
         return _Prepared(work, request, [array_of(tensor, body) for tensor in request.inputs])
 
     def _run_alone(self, loaded: ScheduledModel, one: _Prepared) -> None:

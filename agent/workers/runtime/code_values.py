@@ -171,8 +171,11 @@ def _opened(read: Callable[[], Any], content: Content, name: str, expected: str)
 
 
 def check_image(content: Content | str, name: str) -> None:
-    """Raise the ``UsageError`` of ``read_value`` if an image's header shows it, without decoding the pixels."""
-    _image_header(read_base64(content, name) if isinstance(content, str) else content, name)
+    """Raise the ``UsageError`` of ``read_value`` for an image, without keeping its pixels."""
+    from agent.workers.pictures import check_pixels  # noqa: PLC0415 - not every site has Pillow
+
+    file = read_base64(content, name) if isinstance(content, str) else bytes(content)
+    _read_image(lambda: check_pixels(file), file, name)
 
 
 def read_image_with(decode: Callable[[Any], Any], content: Content | str, name: str) -> Any:

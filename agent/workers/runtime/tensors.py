@@ -6,6 +6,7 @@ Binary inputs are views of the request's slot, not copies; binary outputs are co
 import struct
 from collections.abc import Sequence
 from itertools import chain
+from math import prod
 from typing import Any
 
 import numpy as np
@@ -17,7 +18,7 @@ from agent.foundation.read_only_dataclass import read_only
 from agent.serving.datatypes import Datatype
 from agent.serving.json_tensor_validation import flat_values
 from agent.serving.json_with_nan import read_exactly
-from agent.serving.model_signature import Signature
+from agent.serving.model_signature import FREE, Signature, TensorSpec
 from agent.serving.request import InferRequest, InputTensor, WantedOutput
 from agent.serving.shared_memory_doorbell import RunStats
 from agent.workers.runtime.request_state import Work
@@ -209,17 +210,42 @@ def write_answer(
     text = orjson.dumps(content, option=orjson.OPT_SERIALIZE_NUMPY)
     total = len(text) + sum(part.nbytes for part in parts)
     if total > len(slot):
-        raise AnswerTooLarge(
-            f"the answer of {total} bytes is too large",
-            why=f"the limit is {len(slot)} bytes",
-            mend="ask for fewer outputs, in binary, or raise serving.request_bytes_max",
-        )
+        raise _too_large(str(total), len(slot))
     slot[: len(text)] = text
     at = len(text)
     for part in parts:
         slot[at : at + part.nbytes] = part
         at += part.nbytes
     return ResponseLength(len(text) if parts else None, total)
+
+
+def check_answer_size(request: InferRequest, rows: int, bytes_max: int) -> None:
+    """Raise ``AnswerTooLarge`` if the shapes show it before the run; ``rows``: of each output, or 0 if unknown.
+
+    Other free dimensions count as 0, because exporters give one name to dimensions of different sizes.
+    """
+    least = 0
+    for wanted in request.outputs:
+        if not wanted.classes:
+            in_json = len("0.0," if wanted.datatype.kind == "float" else "0,")
+            least += least_elements(wanted.spec, rows) * (
+                wanted.datatype.element_bytes if wanted.is_binary else in_json
+            )
+    if least > bytes_max:
+        raise _too_large(f"at least {least}", bytes_max)
+
+
+def least_elements(spec: TensorSpec, rows: int) -> int:
+    """Return how many elements an output has at least."""
+    return prod(rows if size == FREE and not at else max(size, 0) for at, size in enumerate(spec.shape))
+
+
+def _too_large(size: str, bytes_max: int) -> AnswerTooLarge:
+    return AnswerTooLarge(
+        f"the answer of {size} bytes is too large",
+        why=f"the limit is {bytes_max} bytes",
+        mend="send fewer rows, ask for fewer outputs, in binary, or raise serving.request_bytes_max",
+    )
 
 
 def binary_form(array: Array, datatype: Datatype) -> memoryview:

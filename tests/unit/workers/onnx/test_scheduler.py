@@ -67,6 +67,22 @@ def test_a_request_is_answered_in_its_slot(gateway: Gateway) -> None:
     assert gateway.slots.running() == []
 
 
+def test_an_answer_that_cannot_fit_is_refused_before_the_run(gateway):
+    model = parser.parse_model("""<ir_version: 8, opset_import: ["" : 17]>
+    g (float[n, 1] x) => (float[n, 1000] y) <int64[2] times = {1, 1000}> { y = Tile(x, times) }""")
+    session = ModelSession(model.SerializeToString(), "wide", "1", ())
+    gateway.runner.models[KEY] = ScheduledModel(session, "berlin", BatchSizes(8))
+
+    def ask(rows):
+        gateway.ring(0, inputs=[{"name": "x", "shape": [rows, 1], "datatype": "FP32", "data": [0] * rows}])
+        return gateway.answer()
+
+    assert ask(16)[0].status == 200
+    ring, content = ask(17)
+    assert "at least 68000 bytes is too large" in content["error"]
+    assert not ring.ran.run_us
+
+
 def test_a_long_run_at_a_quiet_site_asks_for_a_second_session_once_and_then_uses_it(
     gateway: Gateway, monkeypatch: pytest.MonkeyPatch
 ) -> None:
