@@ -12,7 +12,7 @@ from agent.bundles.column_kinds import column_name
 from agent.foundation.errors import AtollError
 from agent.serving.form_data import MULTIPART, read_multipart, read_urlencoded
 from agent.serving.json_with_nan import read_json
-from agent.serving.named.csv_rows import is_csv, read_csv
+from agent.serving.named.csv_rows import is_csv, is_uploaded_csv, read_csv
 from agent.serving.named.questions import ARRAY_CODES
 from agent.serving.plain_input_conversion import is_too_much_json
 
@@ -51,6 +51,8 @@ def keys_in(body: bytes, content_type: str | None, header_bytes: int | None, fie
             return [*map(written_key, _of_tensors(body, header_bytes, field))]
         if content_type.lower().startswith(MULTIPART):
             form = read_multipart(body, content_type)
+            if is_uploaded_csv(form) and column_name(form[0].name) != field:
+                return keys_in(form[0].content, "", None, field)
         elif body.removeprefix(BOM_UTF8).lstrip()[:1] in (b"{", b"["):
             return [*map(written_key, _of_json(_parsed(body), field))]
         elif is_csv(body, content_type):

@@ -66,7 +66,7 @@ def converted_table(args: argparse.Namespace, library: str) -> Iterator[tuple[Mo
             mend = f"save it again with the version of the library that is installed here, or {OTHER_WAY}"
             raise UsageError(what, why=clean(done.reason.partition(" Stack trace:")[0]), mend=mend)
         if "why" in (result := json.loads(done.output)):
-            raise UsageError(what, why=clean(result["why"]), mend=clean(result["mend"]) or OTHER_WAY)
+            raise UsageError(what, why=clean(result["why"]), mend=clean(result["mend"] or OTHER_WAY))
         print(*map(clean, result["report"]), sep="\n", file=sys.stderr if args.json else sys.stdout)
         with opened(Path(folder, "model.onnx")) as files:
             yield files

@@ -3,11 +3,13 @@
 import csv
 import io
 import re
+from collections.abc import Sequence
 from typing import Final
 
 from agent.foundation.errors import UsageError
 from agent.foundation.text_file_encoding import decode_text
 from agent.serving.error_responses import TooLarge
+from agent.serving.form_data import FormField
 
 CSV: Final = "text/csv"
 CSV_BYTES_MAX, LINES_MAX, CELLS_MAX = 4 << 20, 20_000, 400_000
@@ -18,6 +20,18 @@ _TWO_LINES: Final = re.compile(rb"[^\s={\[][^=\r\n]{0,65536}+[\r\n]{1,3}[^\r\n]"
 def is_csv(body: bytes, content_type: str) -> bool:
     """Whether a body is declared as CSV, or has lines and is neither JSON nor a form. curl calls all bodies forms."""
     return content_type.partition(";")[0].strip().lower() == CSV or bool(_TWO_LINES.match(body))
+
+
+def is_uploaded_csv(form: Sequence[FormField]) -> bool:
+    """Whether a form has nothing but a file of lines."""
+    return len(form) == 1 and is_csv(form[0].content, "")
+
+
+def first_cells(body: bytes) -> list[str]:
+    """Return what would be the names of the columns if a text were CSV."""
+    found = _TWO_LINES.match(body)
+    line = found[0].splitlines()[0].decode("utf-8-sig", "replace") if found else ""
+    return [cell.strip('"') for cell in re.split("[,;\t]", line)]
 
 
 def read_csv(body: bytes) -> list[dict[str, bytes]]:
@@ -39,6 +53,8 @@ def read_csv(body: bytes) -> list[dict[str, bytes]]:
                 why = f"its first line has {len(header)}"
                 raise UsageError(f"line {lines.line_num} of the CSV has {len(cells)} cells", why=why)
             rows.append(dict(zip(header, map(str.encode, cells), strict=True)))
+            if len(header) > 1 and not header[0]:  # pandas and R write the rows' numbers there
+                del rows[-1][""]
     except csv.Error as error:
         raise UsageError(f"line {lines.line_num} of the CSV cannot be read", why=str(error)) from None
     if not rows:

@@ -1,6 +1,8 @@
 """The note of a trained model: its columns, how they become its inputs, and what its output means."""
 
 import math
+import zlib
+from base64 import b64decode, b64encode
 from collections.abc import Mapping
 from dataclasses import MISSING, dataclass, field, fields, is_dataclass, replace
 from functools import cached_property, lru_cache
@@ -8,18 +10,21 @@ from typing import Any, Final, TypeAlias
 
 import orjson
 
-from agent.bundles.cell_values import ClassNumbers
+from agent.bundles.cell_values import ClassNumbers, composed
 from agent.foundation.errors import Malformed
 from agent.serving.model_signature import Signature, signature_of_metadata
 
 NOTE: Final = "atoll.names"
 NOTE_BYTES_MAX: Final = 36_000
 """As a string in JSON; with the other notes it fits into the 64 KiB of a model's metadata."""
+UNPACKED_BYTES_MAX: Final = 400_000
+"""Of a compressed note; enough for some 3,000 columns."""
 KNOWN_MAX: Final = 256
 """The most parsed notes that are cached; more than the trained models in use at a site."""
 NUMBER, INTEGER, DATE, CLASS, TEXT, IMAGE = "number", "integer", "date", "class", "text", "image"
 NEEDS_UPGRADE: Final = "its job has a function predict, which this site can serve after an upgrade"
 INHERITS: Final = "it answers like the version that it replaces, which this site can do after an upgrade"
+IS_PACKED: Final = "its names are compressed, which this site can read after an upgrade"
 ANY_COLUMN: Final = "*"
 AS_TEXT: Final = "class as text"
 """The whole answer is a class, in plain text for the clients that accept it."""
@@ -38,6 +43,14 @@ class Column:
     """How ``load`` gets it, if not as usual: ``float64``; ``file`` for a text that is not stripped; an image's kind."""
     classes: tuple[str, ...] = ()
     may_be_missing: bool = False
+    is_exact: bool = False
+    """Another spelling of a class is another class, as in the library that the model comes from."""
+
+    @cached_property
+    def exact_numbers(self) -> Mapping[str, int]:
+        """The numbers of its classes, as they are spelt and as a data set stores them."""
+        spelt = {name: number for number, name in enumerate(self.classes)}
+        return {composed(name).strip(): number for name, number in spelt.items()} | spelt
 
     @cached_property
     def numbers(self) -> ClassNumbers:
@@ -55,6 +68,8 @@ class Term:
     missing: float | None = None
     """Its value if the cell is missing; None: NaN."""
     by_class: tuple[float, ...] = ()
+    text_steps: tuple[str, ...] = ()
+    """If not empty, the element is the column's text after these steps of ``text_steps.py``."""
 
     def value(self, row: Mapping[str, Any]) -> float:
         """Compute it for a row."""
@@ -125,6 +140,8 @@ class ModelNames:
     """That version's name for its only argument, which is the only column. Requests need not name it."""
     template: str = ""
     """That version's answer, as a JSON list. Each field has its path, a conversion, and its path in the own answer."""
+    rows_max: int = 0
+    """The most rows of a request, if each takes much memory inside the model."""
 
     @cached_property
     def fields(self) -> list[tuple[tuple[str, ...], str, tuple[str, ...]]]:
@@ -150,6 +167,15 @@ class ModelNames:
         return orjson.dumps(note, _without_defaults, orjson.OPT_PASSTHROUGH_DATACLASS).decode()
 
 
+def packed(note: str) -> str:
+    """Compress a note that is too long."""
+    if fits(note) or len(note.encode()) > UNPACKED_BYTES_MAX:
+        return note
+    return orjson.dumps(
+        {"tensors_only": IS_PACKED, "packed": b64encode(zlib.compress(note.encode())).decode()}
+    ).decode()
+
+
 def fits(note: str) -> bool:
     """Whether a note is short enough for a model's metadata."""
     return len(orjson.dumps(note)) <= NOTE_BYTES_MAX
@@ -165,6 +191,8 @@ def read_names(note: str) -> ModelNames | None:
     """Read a note, which any pushed file may have; None if it is something else."""
     try:
         found = orjson.loads(note)
+        if "packed" in found:
+            found = orjson.loads(zlib.decompressobj().decompress(b64decode(found["packed"]), UNPACKED_BYTES_MAX))
         found = found.get("inherited") or found.get("predict", found)
         names = ModelNames(
             tuple(map(_column, found.get("columns", ()))),
@@ -178,9 +206,10 @@ def read_names(note: str) -> ModelNames | None:
             tuple(map(str, found.get("unread", ()))),
             str(found.get("argument", "")),
             str(found.get("template", "")),
+            int(found.get("rows_max", 0)),
         )
         return names if _is_consistent(names) else None
-    except (AttributeError, LookupError, TypeError, ValueError):
+    except (AttributeError, LookupError, TypeError, ValueError, zlib.error):
         return None
 
 
@@ -218,6 +247,7 @@ def _column(found: Any) -> Column:
         str(found.get("form", "")),
         tuple(map(str, found.get("classes", ()))),
         bool(found.get("may_be_missing")),
+        bool(found.get("is_exact")),
     )
 
 
@@ -229,6 +259,7 @@ def _term(found: Any) -> Term:
         float(found.get("offset", 0)),
         None if missing is None else float(missing),
         tuple(map(float, found.get("by_class", ()))),
+        tuple(map(str, found.get("text_steps", ()))),
     )
 
 
@@ -250,10 +281,13 @@ def _entry(found: Any) -> Entry:
 
 def _is_consistent(names: ModelNames) -> bool:
     sizes = {one.name: len(one.classes) for one in names.columns if one.type not in (TEXT, IMAGE)}
-    terms = (one for some in names.terms.values() for one in some if one.column)
+    texts = {column.name for column in names.columns if column.type == TEXT}
+    terms = [term for some in names.terms.values() for term in some]
     return (
         all(one.type in (NUMBER, INTEGER, DATE, CLASS, TEXT, IMAGE) for one in names.columns)
-        and all(sizes.get(one.column) == len(one.by_class) for one in terms)
+        and all(sizes.get(term.column) == len(term.by_class) for term in terms if term.column and not term.text_steps)
+        and all(term.column in texts for term in terms if term.text_steps)
+        and all(len({*term.text_steps}) == len(term.text_steps) for term in terms)
         and (not names.columns or bool(names.terms) != bool(names.code))
         and all(one.path for one in names.entries)
         and all(source for _, _, source in names.fields)

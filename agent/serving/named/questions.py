@@ -21,10 +21,11 @@ from agent.serving.form_data import MULTIPART, URLENCODED, FormField, read_multi
 from agent.serving.json_with_nan import read_json
 from agent.serving.model_signature import Signature
 from agent.serving.named.answers import UNFIT, flat, inherited_answer, named_answer, predicted_answer
-from agent.serving.named.csv_rows import is_csv, read_csv
+from agent.serving.named.csv_rows import CSV, first_cells, is_csv, is_uploaded_csv, read_csv
 from agent.serving.named.model_names import IMAGE, TEXT, ModelNames, names_of
 from agent.serving.named.rows import Row, RowReader
-from agent.serving.plain_input_conversion import JSON_BYTES_MAX, parsed_json
+from agent.serving.named.text_steps import TEXT_CHARS_MAX, prepared_text
+from agent.serving.plain_input_conversion import JSON_BYTES_MAX, check_not_miswritten, parsed_json
 from agent.serving.plain_output_conversion import JSON, TYPES, Converted, accepts, plain_response
 
 ROWS_MAX: Final = 10_000
@@ -154,29 +155,41 @@ class Question:
             UsageError: a value is too large for the model's input.
         """
         inputs, prediction = [], self.names.prediction
+        computed = {} if self.needs_code else self._computed()
         for spec in self.signature.inputs:
             shape = (count or len(self.rows), *spec.shape[1:])
-            size = {"binary_data_size": prod(shape) * spec.datatype.element_bytes}
+            size = {
+                "binary_data_size": len(computed[spec.name]) if computed else prod(shape) * spec.datatype.element_bytes
+            }
             inputs.append({"name": spec.name, "datatype": spec.datatype.name, "shape": shape, "parameters": size})
         outputs = self.signature.outputs
         if prediction is not None:
             outputs = outputs[prediction.output : prediction.output + 1]
         wanted = [{"name": one.name, "parameters": {"binary_data": bool(count)}} for one in outputs]
         header = orjson.dumps({"inputs": inputs, "outputs": wanted})
-        return Message(header + (from_code if self.needs_code else self._computed()), len(header))
+        return Message(header + (from_code if self.needs_code else b"".join(computed.values())), len(header))
 
-    def _computed(self) -> bytes:
-        parts = []
+    def _computed(self) -> dict[str, bytes]:
+        parts = {}
         try:
             for spec in self.signature.inputs:
-                code, terms = ARRAY_CODES[spec.datatype.name], self.names.terms[spec.name]
+                terms = self.names.terms[spec.name]
+                if any(term.text_steps for term in terms):
+                    texts = (
+                        prepared_text(str(row[term.column]), term.text_steps) for row in self.rows for term in terms
+                    )
+                    parts[spec.name] = b"".join(
+                        len(text).to_bytes(4, "little") + text for text in map(str.encode, texts)
+                    )
+                    continue
+                code = ARRAY_CODES[spec.datatype.name]
                 values = [term.value(row) for row in self.rows for term in terms]
-                parts.append(array(code, values if code in "fd" else map(round, values)).tobytes())
+                parts[spec.name] = array(code, values if code in "fd" else map(round, values)).tobytes()
         except KeyError:
             raise AtollError("the model's inputs do not fit the names in its file") from None
         except (OverflowError, ValueError):
             raise UsageError("a value is out of range for the model's input") from None
-        return b"".join(parts)
+        return parts
 
     def response(self, body: bytes, json_bytes: int | None) -> Converted:
         """Convert the model's response.
@@ -225,11 +238,19 @@ def read_question(body: bytes, content_type: str, signature: Signature, ignored:
         except UsageError as error:
             where = f"row {number}: " if rows is given else ""
             raise UsageError(where + error.what, why=error.why, mend=error.mend) from None
+    _check_texts(found, names)
     return Question(names, signature, found, rows is given, [*map(reader.unread, rows)] if names.unread else ())
 
 
+def _check_texts(rows: Sequence[Row], names: ModelNames) -> None:
+    columns = [term.column for terms in names.terms.values() for term in terms if term.text_steps]
+    if sum(len(str(row[column])) for column in columns for row in rows) > TEXT_CHARS_MAX:
+        why = f"the model's vectorizers together read {TEXT_CHARS_MAX:,} characters of a request"
+        raise TooLarge("the texts are too long", why=why, mend="send fewer or shorter ones")
+
+
 def _check_count(rows: int, names: ModelNames) -> None:
-    most = min(ROWS_MAX, VALUES_MAX // max(1, sum(map(len, names.terms.values()))))
+    most = min(ROWS_MAX, names.rows_max or ROWS_MAX, VALUES_MAX // max(1, sum(map(len, names.terms.values()))))
     if any(one.type == IMAGE for one in names.columns):
         most = 1
     if not rows:
@@ -260,14 +281,26 @@ class _Body:
         value = self._parsed(body, is_json=is_json)
         if value is not _NO_JSON:
             return self._of_json(value)
-        if self._names.columns and not self._only and is_csv(body, content_type):
-            return read_csv(body)
+        if self._is_table(body, plain_type):
+            return self._of_csv(body)
         fields = read_urlencoded(body) if plain_type == URLENCODED else []
         knows = RowReader(self._names).knows
         known = [one.name in self._inputs or knows(one.name) for one in fields]
         if fields and (all(known) or not self._only):
             return self._of_form(fields)
+        if self._only:
+            check_not_miswritten(body, content_type, self._only)
         return {self._only: body} if self._only and body else {}
+
+    def _is_table(self, body: bytes, plain_type: str) -> bool:
+        if not self._only:
+            return bool(self._names.columns) and is_csv(body, plain_type)
+        # A text has lines too, so the first must name the column.
+        may_be_table = plain_type == CSV or (bool(self._names.terms) and plain_type != "text/plain")
+        return may_be_table and self._only in map(column_name, first_cells(body))
+
+    def _of_csv(self, body: bytes) -> list[dict[str, Any]]:
+        return RowReader(self._names).with_decimal_points(read_csv(body))
 
     def _parsed(self, body: bytes, *, is_json: bool) -> Any:
         """Return the value of a body that is JSON; a bare number or word is rather the model's text."""
@@ -286,7 +319,18 @@ class _Body:
             return None
         if isinstance(value, list):
             return [self._row(one) for one in value]
+        if self._are_columns(value):
+            if len(lengths := {*map(len, value.values())}) > 1:
+                raise UsageError("the columns have different lengths", mend="send null for a value that is not known")
+            _check_count(lengths.pop(), self._names)
+            return [dict(zip(value, cells, strict=True)) for cells in zip(*value.values(), strict=True)]
         return self._row(value)
+
+    def _are_columns(self, value: Any) -> bool:
+        """Whether it has a list of cells for each column. For an image, a list would be its bytes."""
+        if not isinstance(value, dict) or any(column.type == IMAGE for column in self._names.columns):
+            return False
+        return bool(value and self._names.columns) and all(isinstance(cells, list) for cells in value.values())
 
     def _row(self, value: Any) -> dict[str, Any]:
         if isinstance(value, dict):
@@ -295,12 +339,18 @@ class _Body:
             return {self._only: value}
         raise UsageError("a row is not a JSON object with the names of columns", why=RowReader(self._names).described())
 
-    def _of_form(self, fields: Sequence[FormField]) -> dict[str, Any] | None:
+    def _of_form(self, fields: Sequence[FormField]) -> dict[str, Any] | list[dict[str, Any]] | None:
         row = {one.name: one.content for one in fields}
         if row.keys() <= self._inputs and self._are_tensors(
             {name: self._parsed_field(content) for name, content in row.items()}
         ):
             return None
+        if (
+            is_uploaded_csv(fields)
+            and not RowReader(self._names).knows(fields[0].name)
+            and self._is_table(fields[0].content, CSV)
+        ):
+            return self._of_csv(fields[0].content)
         if len(row) < len(fields):
             raise UsageError("the form has a field twice", mend="send several rows as a JSON list")
         return row

@@ -35,6 +35,10 @@ FLOAT32_MAX: Final = 3.4e38
 EPOCH: Final = datetime(1970, 1, 1, tzinfo=UTC)
 _SURROGATE: Final = re.compile("[\ud800-\udfff]")
 """JSON can encode half of a surrogate pair, which UTF-8 cannot."""
+_MISSING_IN_CSV: Final = frozenset(("NA", "N/A", "n/a", "#N/A", "<NA>", "NaN", "nan", "NULL", "null", "None"))
+"""The usual words that pandas reads as a missing value."""
+_DECIMAL_COMMA: Final = re.compile(rb"-?\d+,\d+(?:[eE][-+]?\d+)?")
+_THOUSANDS: Final = re.compile(rb"-?[1-9]\d{0,2},\d{3}")
 _EXPECTED: Final = {
     NUMBER: "a number",
     INTEGER: "a whole number",
@@ -108,6 +112,22 @@ class RowReader:
             )
         return row
 
+    def with_decimal_points(self, rows: list[dict[str, bytes]]) -> list[dict[str, bytes]]:
+        """Replace the decimal commas in the rows of a CSV, unless they may separate thousands."""
+        columns = {written: column for written in rows[0] if (column := self._columns.get(self._own_name(written)))}
+        numbers = [written for written, column in columns.items() if column.type in (NUMBER, INTEGER)]
+        cells = [row[written] for written in numbers for row in rows]
+        if any(b"." in cell for cell in cells) or all(
+            map(_THOUSANDS.fullmatch, filter(_DECIMAL_COMMA.fullmatch, cells))
+        ):
+            return rows
+        for written, column in columns.items():
+            if column.type != TEXT and not column.is_exact and not any("," in name for name in column.classes):
+                for row in rows:
+                    if _DECIMAL_COMMA.fullmatch(row[written]):
+                        row[written] = row[written].replace(b",", b".")
+        return rows
+
     def described(self) -> str:
         """Say which columns the model takes."""
         return f"the model takes {_listed([*self._columns])}"
@@ -155,7 +175,7 @@ def _of_field(column: Column, content: bytes) -> Any:
     if (text := text_of(content)) is None:
         raise _wrong(column, content)
     if column.type in (TEXT, CLASS):
-        return text
+        return None if column.is_exact and text in _MISSING_IN_CSV and text not in column.exact_numbers else text
     if (word := text.strip().lower()) in MISSING:
         return None
     for convert in (int, float) if column.type != DATE else ():
@@ -183,6 +203,8 @@ def _days(value: Any) -> float | None:
 def _class(column: Column, value: Any) -> int | None:
     if isinstance(value, list | dict):
         return None
+    if column.is_exact and isinstance(value, str | None):
+        return column.exact_numbers.get(value or "", column.exact_numbers.get(OTHERS))
     number = column.numbers.number("" if value is None else composed(str(value)))
     return number if number >= 0 else None
 

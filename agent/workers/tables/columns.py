@@ -11,7 +11,7 @@ import pandas as pd
 from agent.bundles.cell_values import OTHERS, composed
 from agent.bundles.column_kinds import column_name
 from agent.foundation.errors import UsageError
-from agent.serving.named.model_names import CLASS, NUMBER, Column, Term
+from agent.serving.named.model_names import CLASS, NUMBER, TEXT, Column, Term
 
 MISSING_CODE, UNSEEN_CODE = -(2.0**53), 1 - 2.0**53
 """Stand for these two classes in the input tensor, since a model's note cannot hold NaN."""
@@ -34,6 +34,13 @@ class TableColumn:
     may_be_missing: bool = False
     landmarks: list[float] = field(default_factory=list)
     """Thresholds and typical values, at which the conversion is compared."""
+    words: list[str] = field(default_factory=list)
+    """What its vectorizers know, if it has texts."""
+
+    @property
+    def is_number(self) -> bool:
+        """Whether it has neither categories nor texts."""
+        return not self.categories and not self.words
 
     def keep_as_number(self) -> None:
         """Take plain numbers if one step computes with what another encodes; a class would lose an unseen value."""
@@ -43,16 +50,33 @@ class TableColumn:
 
     def described(self) -> Column:
         """Return it for the model's note."""
+        if self.words:
+            if self.categories:
+                raise UsageError(f"{self.name!r} is read both as a text and as a category", mend="copy the column")
+            return Column(column_name(self.name), TEXT, "file")
+        is_exact = bool(self.categories) and all(
+            isinstance(value, str) for name, value in self.categories.items() if name
+        )
         kind = CLASS if self.categories else NUMBER
-        return Column(column_name(self.name), kind, classes=(*self.categories,), may_be_missing=self.may_be_missing)
+        return Column(
+            column_name(self.name),
+            kind,
+            classes=(*self.categories,),
+            may_be_missing=self.may_be_missing,
+            is_exact=is_exact,
+        )
 
     def term(self) -> Term:
         """Return its element of the input tensor."""
-        return Term(column_name(self.name), by_class=codes_of(self.categories)) if self.is_read else Term()
+        return (
+            Term(column_name(self.name), by_class=codes_of(self.categories))
+            if self.is_read and not self.words
+            else Term()
+        )
 
     def usual_cell(self) -> Any:
         """Return a cell that the original accepts."""
-        return next(iter(self.categories.values()), 1.0)
+        return next(iter(self.words or self.categories.values()), 1.0)
 
 
 def class_name(value: Any) -> str:
@@ -65,11 +89,11 @@ def class_name(value: Any) -> str:
 
 def named_categories(values: Sequence[Any], column: str, missing: Any = np.nan) -> dict[str, Any]:
     """Return the categories by name, followed by a missing and an unseen one."""
-    named = {class_name(value): value for value in values}
+    named = {str(value) if isinstance(value, str) else class_name(value): value for value in values}
     if len(named) < len(values) or OTHERS in named:
         raise UsageError(
             f"requests could not tell the categories of {column!r} apart",
-            why=f"one is {OTHERS!r}, two are empty, or two differ only in blanks",
+            why=f"one is {OTHERS!r}, two are empty, or a number is also there as a text",
             mend="rename them, and fit the model again",
         )
     return {**named, "": named.get("", missing), OTHERS: UNSEEN_CODE if are_numbers(named) else UNSEEN_TEXT}
@@ -91,4 +115,6 @@ def frame_of(columns: Sequence[TableColumn], rows: Sequence[Sequence[Any]], labe
     """Return rows for the original; ``labels``: its own names of the columns, if it has any."""
     pairs = zip(columns, zip(*rows, strict=True), strict=True)
     frame = pd.DataFrame({at: pd.Series(cells, dtype=column.dtype) for at, (column, cells) in enumerate(pairs)})
+    if labels is None and len(columns) == 1 and columns[0].words:
+        return frame[0]
     return frame if labels is None else frame.set_axis(labels, axis=1)

@@ -9,9 +9,10 @@ import pandas as pd
 
 from agent.foundation.errors import UsageError
 from agent.serving.named.model_names import ModelNames
-from agent.serving.named.rows import RowReader
+from agent.serving.named.rows import Row, RowReader
+from agent.serving.named.text_steps import prepared_text
 from agent.workers.tables.columns import TableColumn, frame_of
-from agent.workers.tables.graph import INPUT, Scores, session_of
+from agent.workers.tables.graph import Scores, session_of
 
 ROWS, ROWS_MIN = 1000, 100
 """Rows that are made up, and how many of them the original must answer; it may refuse negative numbers, say."""
@@ -22,6 +23,10 @@ CERTAIN, HALVINGS = 0.99, 20
 """The search for rows whose probabilities are all lower ends at a millionth of the distance between two rows."""
 LANDMARK_MAX: Final = 1e30
 """Larger thresholds only separate missing values from all others."""
+ODD_WORDS: Final = ("Größe", "CAFÉ", "cafe\u0301", "İ", "ΟΔΟΣ", "東京", "😀", "x", "it's", "a_1", "m²", "the")
+GAPS: Final = (" ", " ", " ", "  ", ", ", "\n", "-", "\xa0", "")
+WORDS_MAX: Final = 12
+"""Longer made-up texts would mostly be clear cases."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -71,8 +76,7 @@ def compare(original: Original, content: bytes, names: ModelNames, random: np.ra
         {column.name: None if pd.isna(cell) else cell for column, cell in zip(columns, row, strict=True)}
         for row in rows
     ]
-    tensor = np.array([[term.value(row) for term in names.terms[INPUT]] for row in map(reader.read, records)], float)
-    theirs, (ours, *more) = original.answers(rows), session_of(content).run(None, {INPUT: tensor})
+    theirs, (ours, *more) = original.answers(rows), outputs_of(content, names, [*map(reader.read, records)])
     chosen = ours if original.scores.chosen else ours.argmax(axis=1)
     if original.scores.chosen:
         ours = np.stack(more, axis=1) if more else np.eye(theirs.shape[1])[chosen]
@@ -91,13 +95,35 @@ def compare(original: Original, content: bytes, names: ModelNames, random: np.ra
     return f"it answers {len(rows)} made-up rows as the original does, within {differences.max():.0e}"
 
 
+def outputs_of(content: bytes, names: ModelNames, rows: Sequence[Row]) -> list[Any]:
+    """Run the converted model, on as many rows at once as a request may have."""
+    inputs = {
+        name: np.array([[prepared_text(str(row[terms[0].column]), terms[0].text_steps)] for row in rows], object)
+        if terms[0].text_steps
+        else np.array([[term.value(row) for term in terms] for row in rows], float)
+        for name, terms in names.terms.items()
+    }
+    session, most = session_of(content), names.rows_max or len(rows)
+    runs = (
+        session.run(None, {name: tensor[start : start + most] for name, tensor in inputs.items()})
+        for start in range(0, len(rows), most)
+    )
+    return [*map(np.concatenate, zip(*runs, strict=True))]
+
+
+def _text(words: Sequence[str], random: np.random.Generator) -> str:
+    known = [words[at] for at in random.integers(len(words), size=random.integers(WORDS_MAX))]
+    chosen = [random.choice([word, word, word.upper(), known[0], random.choice(ODD_WORDS)]) for word in known]
+    return "".join(word + random.choice(GAPS) for word in chosen)
+
+
 def _close_calls(original: Original, rows: Sequence[Any]) -> list[Any]:
     """Find rows between those of different classes, since a wrong formula also gives 0 and 1 for clear cases."""
     answers, found = original.answers(rows), list[Any]()
     classes, cells = answers.argmax(axis=1), np.array(rows, object)
     if (answers.max(axis=1) < CERTAIN).sum() >= ROWS_MIN or (classes == classes[0]).all():
         return []
-    numbers = [not column.categories for column in original.columns]
+    numbers = [column.is_number for column in original.columns]
     near, far = (np.resize(cells[(classes == classes[0]) == side], (ROWS_MIN, len(numbers))) for side in (True, False))
     for _ in range(HALVINGS):
         middle = near.copy()
@@ -112,7 +138,9 @@ def _close_calls(original: Original, rows: Sequence[Any]) -> list[Any]:
 
 
 def _cells(column: TableColumn, count: int, random: np.random.Generator) -> list[Any]:
-    """Return every category, or numbers at, just beside and between the landmarks."""
+    """Return texts, every category, or numbers at, just beside and between the landmarks."""
+    if column.words:
+        return [_text(column.words, random) for _ in range(count)]
     if values := [*column.categories.values()]:
         return [values[at % len(values)] for at in random.permutation(count)]
     landmarks = np.array(column.landmarks)

@@ -4,6 +4,7 @@ import re
 import warnings
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, replace
+from itertools import cycle
 from typing import Any
 
 import numpy as np
@@ -12,13 +13,16 @@ from onnx import TensorProto, helper
 
 from agent.bundles.column_kinds import column_name, listed_columns
 from agent.foundation.errors import UsageError
-from agent.serving.named.model_names import NOTE, NUMBER, Column, Entry, ModelNames, Prediction, Term, fits
+from agent.serving.named.model_names import NOTE, NUMBER, Column, Entry, ModelNames, Prediction, Term, fits, packed
 from agent.workers.tables.columns import TableColumn, class_name, frame_of
 from agent.workers.tables.comparison import Original, compare
 from agent.workers.tables.estimators import scores_of
 from agent.workers.tables.graph import INPUT, Feature, Graph, Scores, Table
+from agent.workers.tables.preprocessing import reads_texts, treats_columns_alike
 
 TOO_WIDE = "the names of its columns and categories are too long for a model's metadata"
+WORD_COUNTS_MAX = 10_000_000
+"""Rows of a request times words of the vocabularies. Each step of the model then takes 80 MB."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -59,23 +63,26 @@ def convert(
         scores = scores_of(graph, table, model, lambda: frame_of(found, [_usual_row(found)], labels))
         for column in found:
             column.keep_as_number()
-            if [*column.categories][: len(column.stated)] != [*map(class_name, column.stated)]:
+            if [*map(class_name, column.categories)][: len(column.stated)] != [*map(class_name, column.stated)]:
                 own = ",".join(column.categories)[:200] or "none"
                 raise UsageError(
                     f"--categories does not fit {column.name!r}", mend=f"leave it out; the model has {own}"
                 )
         original = Original(model, found, labels, scores)
         width = original.answers([_usual_row(found)]).shape[1]
-        numbers = [column for column in found if column.is_read and not column.categories]
-        for column, is_so in zip(numbers, original.accepts([_usual_row(found, gap) for gap in numbers]), strict=True):
+        numbers = [column for column in found if column.is_read and column.is_number]
+        gaps = numbers[:1] if treats_columns_alike(model) else numbers  # trying hundreds takes minutes
+        for column, is_so in zip(numbers, cycle(original.accepts([_usual_row(found, gap) for gap in gaps]))):
             column.may_be_missing = is_so
         own_classes = [*map(class_name, getattr(model, "classes_", range(width)))] if scores.is_classifier else []
         classes = _renamed("classes", own_classes, classes)
         names = _names(found, scores, (*classes,), column_name(target), width)
+        if words := sum(len(column.words) for column in found):
+            names = replace(names, terms={**names.terms, **graph.texts}, rows_max=max(1, WORD_COUNTS_MAX // words))
         content = _file(graph, scores, names, classes, width)
         agreement = compare(original, content, names, np.random.default_rng(seed))
     taken = listed_columns([column.name for column in found if column.is_read])
-    taken = taken if fits(names.written()) else f"only lists of {len(found)} numbers, because {TOO_WIDE}"
+    taken = taken if fits(packed(names.written())) else f"only lists of {len(found)} numbers, because {TOO_WIDE}"
     return ConvertedModel(content, [f"the model takes {taken}", *graph.remarks, agreement])
 
 
@@ -91,6 +98,8 @@ def _columns(
         labels, count = model.feature_names, model.num_features()
     elif hasattr(model, "num_feature"):  # LightGBM
         labels, count = model.feature_name(), model.num_feature()
+    elif reads_texts(model):
+        labels, count, given = None, 1, given or ["text"]
     elif hasattr(model, "n_features_in_"):
         labels, count = getattr(model, "feature_names_in_", None), model.n_features_in_
     else:
@@ -149,10 +158,10 @@ def _file(graph: Graph, scores: Scores, names: ModelNames, classes: Sequence[str
         for at in range(width if scores.tensor else 0):
             outputs.append((f"probability_{at}", graph.add("Gather", scores.tensor, at, axis=1), TensorProto.FLOAT, []))
     model = graph.model(len(names.terms[INPUT]), outputs)
-    if not fits(names.written()):
-        if any(column.classes for column in names.columns):
+    if not fits(packed(names.written())):
+        if graph.texts or any(column.classes for column in names.columns):
             raise UsageError(TOO_WIDE)
         names = ModelNames(prediction=names.prediction, tensors_only=TOO_WIDE)
     labels = {"labels": orjson.dumps(classes).decode()} if classes else {}
-    helper.set_model_props(model, {NOTE: names.written(), **labels})
+    helper.set_model_props(model, {NOTE: packed(names.written()), **labels})
     return bytes(model.SerializeToString(deterministic=True))

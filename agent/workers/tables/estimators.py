@@ -5,10 +5,13 @@ from functools import partial
 from typing import Any, Final
 
 import numpy as np
+from onnx import TensorProto
 from scipy.sparse import issparse
 from sklearn import ensemble
 from sklearn.base import is_classifier, is_regressor
+from sklearn.calibration import CalibratedClassifierCV
 from sklearn.compose import TransformedTargetRegressor
+from sklearn.model_selection import FixedThresholdClassifier, TunedThresholdClassifierCV
 from sklearn.preprocessing import FunctionTransformer
 from sklearn.svm import SVC, NuSVC
 from sklearn.tree import BaseDecisionTree
@@ -47,7 +50,72 @@ def scores_of(graph: Graph, table: Table, model: Any, example: Callable[[], Any]
         inner = scores_of(graph, table, last.regressor_, lambda: run_steps(steps, example()))
         values = applied(graph, Table(inner.tensor, ()), last.transformer_.inverse_func)
         return Scores(values.tensor, is_classifier=False)
-    return _of_scikit_learn(graph, table, last)
+    return _of_wrapper(graph, table, last, lambda: run_steps(steps, example())) or _of_scikit_learn(graph, table, last)
+
+
+def _of_wrapper(graph: Graph, table: Table, model: Any, example: Callable[[], Any]) -> Scores | None:
+    """Add a model that consists of others, if it is one. skl2onnx takes no boosters or named columns inside them."""
+
+    def inner(estimator: Any) -> str:
+        return graph.cast(scores_of(graph, table, estimator, example).tensor)
+
+    if isinstance(model, ensemble.VotingRegressor) or getattr(model, "voting", "") == "soft":
+        given = np.ones(len(model.estimators)) if model.weights is None else model.weights
+        weights = [weight for weight, (_, voter) in zip(given, model.estimators, strict=True) if voter != "drop"]
+        return Scores(_mean(graph, [*map(inner, model.estimators_)], weights), is_classifier(model))
+    if isinstance(model, FixedThresholdClassifier | TunedThresholdClassifierCV):
+        if model.response_method == "decision_function" or not hasattr(model, "predict_proba"):
+            raise UsageError(f"{type(model).__name__} is supported only with a threshold for predict_proba")
+        threshold = model.threshold if isinstance(model, FixedThresholdClassifier) else model.best_threshold_
+        probabilities = inner(getattr(model, "estimator_", model.estimator))
+        positive = int(getattr(model, "pos_label", None) != model.classes_[0])
+        score = graph.cast(graph.add("Gather", probabilities, positive, axis=1), TensorProto.FLOAT)
+        # Trees give float32, and their votes often equal the threshold.
+        is_second = graph.add(
+            "GreaterOrEqual" if positive else "Less", score, np.float32(0.5 if threshold == "auto" else threshold)
+        )
+        return Scores(probabilities, is_classifier=True, chosen=graph.cast(is_second, TensorProto.INT64))
+    if isinstance(model, CalibratedClassifierCV) and model.method in ("sigmoid", "isotonic"):
+        folds = []
+        for fold in model.calibrated_classifiers_:
+            *steps, last = steps_of(fold.estimator)
+            if not hasattr(last, "decision_function"):
+                scores = inner(fold.estimator)
+            elif hasattr(last, "coef_") and not isinstance(last, SVC | NuSVC):
+                scores = graph.add(
+                    "MatMul", transformed(graph, table, steps).read(), np.atleast_2d(last.coef_).T.astype(float)
+                )
+                scores = graph.add("Add", scores, np.array(last.intercept_, float))
+            else:
+                return None
+            folds.append(_calibrated(graph, scores, fold.calibrators))
+        return Scores(_mean(graph, folds, [1] * len(folds)), is_classifier=True)
+    return None
+
+
+def _mean(graph: Graph, tensors: list[str], weights: list[float]) -> str:
+    shares = np.array(weights, float) / sum(weights)
+    return graph.add("Sum", *(graph.add("Mul", tensor, share) for tensor, share in zip(tensors, shares, strict=True)))
+
+
+def _calibrated(graph: Graph, scores: str, calibrators: list[Any]) -> str:
+    parts = []
+    for at, calibrator in enumerate(calibrators, -len(calibrators)):  # of two classes, only the second has one
+        score = graph.add("Gather", scores, [at], axis=1)
+        if hasattr(calibrator, "a_"):
+            parts.append(
+                graph.add(
+                    "Sigmoid", graph.add("Sub", -float(calibrator.b_), graph.add("Mul", score, float(calibrator.a_)))
+                )
+            )
+            continue
+        knots, heights = calibrator.X_thresholds_.astype(float), calibrator.y_thresholds_.astype(float)
+        ramps = graph.add("Clip", graph.add("Div", graph.add("Sub", score, knots[:-1]), np.diff(knots)), 0.0, 1.0)
+        parts.append(graph.add("Add", graph.add("MatMul", ramps, np.diff(heights)[:, None]), heights[0]))
+    if len(parts) == 1:
+        return both_classes(graph, parts[0])
+    # Classes that all have 0 become equally probable.
+    return graph.add("LpNormalization", graph.add("Add", graph.add("Concat", *parts, axis=1), 1e-100), axis=1, p=1)
 
 
 def _of_scikit_learn(graph: Graph, table: Table, model: Any) -> Scores:

@@ -10,7 +10,9 @@ import onnxruntime
 from onnx import TensorProto, compose, helper, numpy_helper
 
 from agent.bundles.cell_values import OTHERS
+from agent.bundles.column_kinds import column_name
 from agent.foundation.errors import UsageError
+from agent.serving.named.model_names import Term
 from agent.workers.tables.columns import TableColumn, codes_of
 
 INPUT, ML = "features", "ai.onnx.ml"
@@ -69,6 +71,8 @@ class Graph:
         self._constants: list[onnx.TensorProto] = []
         self.remarks: list[str] = []
         """Choices that the user should know of."""
+        self.texts: dict[str, tuple[Term, ...]] = {}
+        """The inputs beside ``INPUT``: one for each vectorizer."""
 
     def add(self, operator: str, *operands: Any, **attributes: Any) -> str:
         """Append an operator; an operand that is no name becomes a constant."""
@@ -118,6 +122,19 @@ class Graph:
         places = self.add("Where", self.add("IsNaN", cells), missing, places)
         return Table(self.add("Gather", np.array(rows, float), places), [Feature()] * len(rows[0]))
 
+    def text_input(self, column: TableColumn, steps: tuple[str, ...]) -> str:
+        """Add an input that has the column's texts after these ``TEXT_STEPS``."""
+        name = f"prepared_text_{len(self.texts)}"
+        self.texts[name] = (Term(column_name(column.name), text_steps=steps),)
+        return name
+
+    def as_body(self, name: str, result: str, width: int) -> onnx.GraphProto:
+        """Return it as the body of a ``Scan``, whose ``INPUT`` is one text."""
+        text = helper.make_tensor_value_info(INPUT, TensorProto.STRING, [1])
+        numbers = helper.make_tensor_value_info(result, TensorProto.DOUBLE, [width])
+        body = helper.make_graph(self._nodes, name, [text], [numbers], self._constants)
+        return compose.add_prefix_graph(body, f"{name}/")
+
     def include(self, model: onnx.ModelProto, tensor: str) -> list[str]:
         """Append a converter's model with one input, and return its outputs."""
         graph = compose.add_prefix_graph(model.graph, f"part{len(self._nodes)}/")
@@ -132,7 +149,10 @@ class Graph:
         graph = helper.make_graph(
             [*self._nodes, *ends],
             "table",
-            [helper.make_tensor_value_info(INPUT, TensorProto.DOUBLE, ["n", width])],
+            [
+                helper.make_tensor_value_info(INPUT, TensorProto.DOUBLE, ["n", width]),
+                *(helper.make_tensor_value_info(name, TensorProto.STRING, ["n", 1]) for name in self.texts),
+            ],
             [helper.make_tensor_value_info(name, element, ["n", *shape]) for name, _, element, shape in outputs],
             self._constants,
         )

@@ -15,7 +15,9 @@ import pandas as pd
 import skl2onnx
 from scipy.sparse import issparse
 from sklearn import preprocessing
-from sklearn.compose import ColumnTransformer
+from sklearn.base import MetaEstimatorMixin
+from sklearn.compose import ColumnTransformer, TransformedTargetRegressor
+from sklearn.feature_extraction.text import CountVectorizer, TfidfTransformer, TfidfVectorizer
 from sklearn.feature_selection import SelectorMixin
 from sklearn.impute import SimpleImputer
 from sklearn.pipeline import FeatureUnion, Pipeline
@@ -24,6 +26,7 @@ from sklearn.utils import check_array
 from agent.foundation.errors import UsageError
 from agent.workers.tables.columns import are_numbers, named_categories
 from agent.workers.tables.graph import ML, OPSETS, Feature, Graph, Table, session_of
+from agent.workers.tables.vectorizers import counted, weighted
 
 _ENCODERS: Final = (preprocessing.OneHotEncoder, preprocessing.OrdinalEncoder, preprocessing.TargetEncoder)
 _FUNCTIONS: Final[dict[Any, str]] = {np.log: "Log", np.log1p: "Log", np.exp: "Exp", np.expm1: "Exp", np.sqrt: "Sqrt"}
@@ -33,9 +36,34 @@ def steps_of(model: Any) -> list[Any]:
     """Return the steps of nested pipelines and searches in one list."""
     if hasattr(model, "best_estimator_"):
         return steps_of(model.best_estimator_)
+    if type(model).__name__ == "FrozenEstimator":
+        return steps_of(model.estimator)
     if isinstance(model, Pipeline):
         return [inner for _, step in model.steps for inner in steps_of(step)]
     return [] if model in (None, "passthrough") else [model]
+
+
+def reads_texts(model: Any) -> bool:
+    """Whether the model takes a list of texts instead of a table."""
+    first = steps_of(model)[0]
+    if isinstance(first, FeatureUnion):
+        return any(reads_texts(inner) for _, inner in first.transformer_list if not isinstance(inner, str))
+    if (inner := getattr(first, "estimator", None)) is not None:
+        return reads_texts(inner)
+    return type(first).__module__ == CountVectorizer.__module__ and not isinstance(first, TfidfTransformer)
+
+
+def treats_columns_alike(model: Any) -> bool:
+    """Whether a missing number is certain to be accepted either in all columns or in none."""
+    choosing = (
+        ColumnTransformer,
+        FeatureUnion,
+        SelectorMixin,
+        MetaEstimatorMixin,
+        TransformedTargetRegressor,
+        *_ENCODERS,
+    )
+    return not any(isinstance(step, choosing) or getattr(step, "add_indicator", False) for step in steps_of(model))
 
 
 def run_steps(steps: Sequence[Any], frame: Any) -> Any:
@@ -53,7 +81,10 @@ def transformed(graph: Graph, table: Table, steps: Sequence[Any]) -> Table:
     return table
 
 
-def _step(graph: Graph, table: Table, step: Any) -> Table:
+def _step(graph: Graph, table: Table, step: Any) -> Table:  # noqa: PLR0911 - one for each kind of step
+    if isinstance(step, CountVectorizer | TfidfTransformer):
+        table = counted(graph, table, step) if isinstance(step, CountVectorizer) else table
+        return weighted(graph, table, step) if isinstance(step, TfidfVectorizer | TfidfTransformer) else table
     if isinstance(step, ColumnTransformer | FeatureUnion):
         return _side_by_side(graph, table, step)
     if isinstance(step, SelectorMixin):
@@ -71,7 +102,10 @@ def _step(graph: Graph, table: Table, step: Any) -> Table:
 def by_skl2onnx(graph: Graph, table: Table, step: Any, *, is_float32: bool = False) -> tuple[list[str], list[Any]]:
     """Add a step, in float64 if ONNX Runtime has its operators for that; return its outputs, and examples of them."""
     if type(step).__module__.startswith("sklearn.feature_extraction"):
-        raise UsageError(f"{type(step).__name__} is not supported", why="it reads neither numbers nor categories")
+        raise UsageError(
+            f"{type(step).__name__} is not supported",
+            why="of the vectorizers, only CountVectorizer and TfidfVectorizer are",
+        )
     for key in ("support_vectors_", "_fit_X", "theta_", "cluster_centers_", "mean_", "means_"):
         if isinstance(rows := getattr(step, key, None), np.ndarray):
             for feature, values in zip(table.features, np.atleast_2d(rows).T, strict=False):
@@ -89,7 +123,7 @@ def by_skl2onnx(graph: Graph, table: Table, step: Any, *, is_float32: bool = Fal
                 model.graph.node.remove(node)
             examples = session_of(model.SerializeToString()).run(None, {"X": example})
         except Exception as error:  # noqa: BLE001 - the two libraries raise many kinds
-            reason = str(error).partition(". ")[0]
+            reason = " ".join(str(error).split()).partition(". ")[0]
         else:
             return graph.include(model, table.read()), examples
     raise UsageError(f"skl2onnx cannot convert {type(step).__name__}", why=reason[:200])

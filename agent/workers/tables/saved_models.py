@@ -16,6 +16,8 @@ TRUSTED_TYPES: Final = frozenset(
         "collections.defaultdict",
         "functools.partial",  # skops also checks the function inside
         "numpy.dtype",
+        "sklearn.utils._metadata_requests.MetadataRequest",
+        "sklearn.utils._metadata_requests.MethodMetadataRequest",
         "sklearn.utils.validation.check_array",
         "lightgbm.basic.Booster",
         "xgboost.core.Booster",

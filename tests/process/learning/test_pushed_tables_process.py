@@ -12,6 +12,9 @@ import xgboost
 from daemon_cluster import that_met
 from learning.test_table_loop_process import ROLLOUT, post, wait_for_candidate, wait_until_served
 from sklearn.ensemble import HistGradientBoostingClassifier
+from sklearn.feature_extraction.text import TfidfVectorizer
+from sklearn.linear_model import LogisticRegression
+from sklearn.pipeline import make_pipeline
 from streams.stream_sites import table
 
 pytestmark = [pytest.mark.process, pytest.mark.timeout(900), pytest.mark.filterwarnings("ignore")]
@@ -79,6 +82,16 @@ def test_a_pushed_file_answers_as_its_library_at_a_second_site(sites, ending):
     assert "as the original does" in pushed.stdout
     found = [answer["probabilities"]["ill"] for answer in ask_with_csv(paris, ending, rows)[0]]
     np.testing.assert_allclose(found, model.predict_proba(rows)[:, 1], atol=1e-5)
+
+
+def test_a_pipeline_of_texts_answers_as_its_library_at_a_second_site(sites):
+    berlin, paris = sites
+    rows = pd.DataFrame({"text": ["Très BON, merci", "zu GROSS\nund spät 😀", "?", "bon und SPÄT"]})
+    model = make_pipeline(TfidfVectorizer(ngram_range=(1, 2)), LogisticRegression()).fit(rows.text[:2], ["good", "bad"])
+    skops.io.dump(model, path := berlin.folder / "mood.skops")
+    berlin.cli("model", "push", str(path), "--name", "mood", "--sites", "paris")
+    found = [answer["probabilities"]["good"] for answer in ask_with_csv(paris, "mood", rows)[0]]
+    np.testing.assert_allclose(found, model.predict_proba(rows.text)[:, 1], atol=1e-5)
 
 
 @pytest.mark.prove

@@ -8,18 +8,19 @@ import skops.io
 import xgboost
 from sklearn import ensemble, linear_model, svm
 from sklearn import preprocessing as pre
+from sklearn.calibration import CalibratedClassifierCV
 from sklearn.compose import TransformedTargetRegressor, make_column_selector, make_column_transformer
 from sklearn.datasets import load_breast_cancer
 from sklearn.decomposition import PCA
 from sklearn.discriminant_analysis import LinearDiscriminantAnalysis
-from sklearn.feature_extraction.text import TfidfVectorizer
+from sklearn.feature_extraction.text import CountVectorizer, HashingVectorizer, TfidfTransformer, TfidfVectorizer
 from sklearn.feature_selection import SelectKBest
 from sklearn.impute import SimpleImputer
-from sklearn.model_selection import GridSearchCV
-from sklearn.naive_bayes import GaussianNB
+from sklearn.model_selection import FixedThresholdClassifier, GridSearchCV, TunedThresholdClassifierCV
+from sklearn.naive_bayes import GaussianNB, MultinomialNB
 from sklearn.neighbors import KNeighborsClassifier
 from sklearn.neural_network import MLPClassifier
-from sklearn.pipeline import make_pipeline
+from sklearn.pipeline import make_pipeline, make_union
 from threadpoolctl import threadpool_limits
 
 from agent.foundation.errors import UsageError
@@ -27,6 +28,7 @@ from agent.serving.named.answers import named_answer, predicted_answer
 from agent.serving.named.model_names import NOTE, read_names
 from agent.serving.named.rows import RowReader
 from agent.workers.tables import boosters
+from agent.workers.tables.comparison import outputs_of
 from agent.workers.tables.conversion import convert
 from agent.workers.tables.graph import INPUT, session_of
 from agent.workers.tables.saved_models import load
@@ -75,8 +77,9 @@ def saved(tmp_path):
 def ask(converted, frame):
     session = session_of(converted.content)
     names = read_names(session.get_modelmeta().custom_metadata_map[NOTE])
-    rows = map(RowReader(names).read, frame.to_dict("records"))
-    outputs = session.run(None, {INPUT: np.array([[term.value(row) for term in names.terms[INPUT]] for row in rows])})
+    outputs = outputs_of(
+        converted.content, names, [*map(RowReader(names).read, pd.DataFrame(frame).to_dict("records"))]
+    )
     if names.entries:
         return [predicted_answer(names.entries, row) for row in zip(*(part.tolist() for part in outputs), strict=True)]
     return [named_answer(names.prediction, row) for row in outputs[0].tolist()]
@@ -204,6 +207,75 @@ def test_pipelines_with_missing_values_and_unseen_categories(model, target, save
     check(convert(saved(model.fit(ROWS, target))), model, pd.concat([ROWS, NEW]))
 
 
+@pytest.mark.parametrize(
+    ("model", "target"),
+    [
+        (FixedThresholdClassifier(prepared(linear_model.LogisticRegression()), threshold=0.2, pos_label=0), IS_HIGH),
+        (TunedThresholdClassifierCV(prepared(lightgbm.LGBMClassifier(**LGB)), cv=2, thresholds=9), IS_HIGH),
+        (CalibratedClassifierCV(prepared(xgboost.XGBClassifier(**XGB)), cv=2), IS_HIGH),
+        (prepared(CalibratedClassifierCV(svm.LinearSVC(), cv=2, method="isotonic")), WORDS),
+        (
+            prepared(
+                ensemble.VotingClassifier(
+                    [("a", linear_model.LogisticRegression()), ("b", xgboost.XGBClassifier(**XGB))],
+                    voting="soft",
+                    weights=[1, 3],
+                )
+            ),
+            GRADE,
+        ),
+    ],
+)
+def test_models_that_wrap_pipelines_and_boosters(model, target, saved):
+    rows = ROWS.assign(city=ROWS.city.str[:4])  # each fold has all categories
+    check(convert(saved(model.fit(rows, target))), model, pd.concat([rows, NEW]))
+
+
+def test_another_spelling_of_a_category_is_another_category():
+    rows = ROWS.assign(city=np.array(["Rome", "Rome ", "007"])[GRADE])
+    model = prepared(linear_model.Ridge()).fit(rows, AMOUNT)
+    check(convert(model), model, rows[:8].assign(city=["Rome", "Rome ", "rome", " Rome", "7", "?", "none", np.nan]))
+
+
+def test_a_wide_model_takes_columns_by_name():
+    rows = pd.DataFrame(np.random.default_rng(0).random((20, 150))).add_prefix("measurement_" * 10)
+    model = linear_model.Ridge().fit(rows, AMOUNT[:20])
+    check(convert(model), model, rows)
+
+
+PHRASES = ["Die GRÖSSE ist zu groß", "not at all good!!", "Très bon café 😀", "ΟΔΟΣ 東京 İyi", "it's a\n\tB_2", "x", ""]
+TEXTS = pd.Series([" ".join(random.choice(PHRASES[grade:], at % 4)) for at, grade in enumerate(GRADE)], name="text")
+
+
+@pytest.mark.parametrize(
+    "steps",
+    [
+        (
+            TfidfVectorizer(ngram_range=(1, 3), stop_words="english", sublinear_tf=True),
+            linear_model.LogisticRegression(),
+        ),
+        (CountVectorizer(strip_accents="unicode", token_pattern=r"\w+"), TfidfTransformer(norm="l1"), MultinomialNB()),
+        (
+            CountVectorizer(analyzer="char", ngram_range=(2, 3), lowercase=False, binary=True),
+            xgboost.XGBClassifier(**XGB),
+        ),
+        (
+            make_union(TfidfVectorizer(strip_accents="ascii"), TfidfVectorizer(analyzer="char_wb", ngram_range=(3, 5))),
+            svm.LinearSVC(),
+        ),
+    ],
+)
+def test_pipelines_of_texts(steps, saved):
+    model = make_pipeline(*steps).fit(TEXTS[:99], GRADE[:99])
+    check(convert(saved(model)), model, TEXTS)
+
+
+def test_texts_beside_other_columns():
+    columns = make_column_transformer((TfidfVectorizer(), "Review"), (pre.OneHotEncoder(), ["month"]))
+    model = make_pipeline(columns, linear_model.Ridge()).fit(rows := ROWS.assign(Review=TEXTS), AMOUNT)
+    check(convert(model), model, rows)
+
+
 def test_a_column_may_be_both_a_category_and_a_number():
     encoder = pre.OneHotEncoder(handle_unknown="ignore")
     columns = make_column_transformer((encoder, ["month"]), ("passthrough", ["month"]))
@@ -256,7 +328,8 @@ def doubled(rows):
     [
         (pre.FunctionTransformer(doubled), ["time"], "doubled.*could run code"),
         (pre.FunctionTransformer(np.sin), ["time"], "sin is not supported"),
-        (TfidfVectorizer(), "city", "TfidfVectorizer is not supported"),
+        (HashingVectorizer(n_features=8), "city", "HashingVectorizer is not supported"),
+        (TfidfVectorizer(token_pattern=r"\b[a-z]+\b"), "city", "token_pattern"),
     ],
 )
 def test_other_steps_are_refused_by_name(step, column, reason, saved):

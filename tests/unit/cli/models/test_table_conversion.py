@@ -4,6 +4,7 @@ from argparse import Namespace
 
 import pytest
 
+from agent.cli.models import table_conversion
 from agent.cli.models.model_files import opened
 from agent.cli.models.table_conversion import check_no_table_options, converted_table, table_library
 from agent.foundation.errors import UsageError
@@ -22,6 +23,13 @@ def test_a_pickle_is_refused_with_the_lines_that_save_it_safely(module, tmp_path
 def test_options_for_tables_are_refused_for_other_files():
     with pytest.raises(UsageError, match="--target does nothing"):
         check_no_table_options(Namespace(file="model.onnx", **NO_OPTIONS | {"target": "price"}))
+
+
+def test_a_refusal_without_a_remedy_suggests_python_code(monkeypatch):
+    refusal = Namespace(failure="", output='{"why": "no converter", "mend": ""}')
+    monkeypatch.setattr(table_conversion, "run_converter", lambda *_, **__: refusal)
+    with pytest.raises(UsageError, match="as Python code"), converted_table(Namespace(file="m", **NO_OPTIONS), "skops"):
+        pass
 
 
 @pytest.mark.prove

@@ -1,11 +1,14 @@
 """Rows in CSV mean the same as in JSON."""
 
 import json
+from dataclasses import replace
 
 import pytest
+from urllib3 import encode_multipart_formdata
 
 from agent.foundation.errors import AtollError
 from agent.learning.persons import keys_in
+from agent.serving.named.model_names import Column, ModelNames, Term
 from agent.serving.named.questions import read_question
 from tests.unit.serving.named.test_questions import CURL, ROW, TEXTS, model, numbers
 
@@ -35,6 +38,45 @@ def test_csv_gives_the_rows_and_persons_that_json_gives(content_type, separator,
 def test_a_wrong_table_is_refused_with_its_cause(text, reason):
     with pytest.raises(AtollError, match=reason):
         numbers(text.encode(), "text/csv")
+
+
+def test_an_uploaded_file_gives_its_rows_and_persons():
+    body, content_type = encode_multipart_formdata({"file": ("rows.csv", TABLE)})
+    assert numbers(body, content_type) == numbers(TABLE.encode())
+    assert keys_in(body, content_type, None, "ward") == ["east", "1"]
+
+
+@pytest.mark.parametrize(
+    "text",
+    [
+        ",ward,age,bmi,day\n0,east,61,,1970-01-03\n1,1,2,3.5,1970-01-04",
+        "ward;age;bmi;day\neast;61,000;;1970-01-03\n1,0;2;3,5;1970-01-04",
+        '{"age": [61, 2], "ward": ["east", 1], "bmi": [null, 3.5], "day": ["1970-01-03", "1970-01-04"]}',
+    ],
+)
+def test_tables_as_pandas_and_excel_write_them(text):
+    assert numbers(text.encode()) == numbers(TABLE.encode())
+
+
+@pytest.mark.parametrize("cells", [b"1,234;5", b"1.234;5,5"])
+def test_what_may_separate_thousands_is_refused(cells):
+    with pytest.raises(AtollError, match="expected a number"):
+        numbers(b"ward;day;age;bmi\n1;1970-01-01;" + cells)
+
+
+def test_exact_classes_are_missing_where_pandas_reads_them_so():
+    column = Column("a", "class", classes=("NA", "", "*"), is_exact=True)
+    names = ModelNames((column,), terms={"x": (Term("a", by_class=(0, 1, 2)),)})
+    assert [row["a"] for row in read_question(b"a\nNA\nNULL\n?\nna", CURL, model(names)).rows] == [0, 1, 2, 2]
+
+
+def test_a_vectorizer_takes_a_column_of_texts_up_to_its_limits():
+    words = model(replace(TEXTS, code="", terms={"x": (Term("text", text_steps=("word",)),)}, rows_max=2))
+    for content_type, signature in (CURL, words), ("text/csv", model(TEXTS)):
+        assert read_question(b"Text\na\nb", content_type, signature).rows == [{"text": "a"}, {"text": "b"}]
+    for body, reason in (b"text\na\nb\nc", "too many"), (b"a" * 1_000_001, "too long"):
+        with pytest.raises(AtollError, match=reason):
+            read_question(body, "", words)
 
 
 def test_lines_stay_one_text_for_a_model_of_texts():
