@@ -127,6 +127,8 @@ MACHINES = {
     "workers/pipelines/export/rounded_embeddings.py": {"_loaded", "_packed", "compare_vectors.directions"},
     "workers/pipelines/export/text_models.py": {"TextModel.__init__"},
     "workers/pipelines/export/timm_backbone.py": {"load_without_timm"},
+    "workers/torch_pipelines/loading.py": {"_tensors"},
+    "workers/torch_pipelines/videos.py": {"read_video.frames"},
     "workers/pipelines/recordings.py": {"read_recording"},
     "workers/language/comparison/conversion_findings.py": {"require_memory"},
     "workers/language/comparison/decoder_comparison.py": {"compare_decoder", "original_scores"},
