@@ -54,6 +54,7 @@ def fetch_for_system_tier() -> None:
         unpack(CACHE / server, server, with_dependencies=True)
     cameras.mediamtx()
     smollm()
+    runpy.run_path(str(ROOT / "examples/factory/machines.py"))["benchmark"](CACHE / "factory")
     npm_packages.installed()
     subprocess.run([sys.executable, ROOT / "packaging/fetch_axe.py"], check=True)
 
