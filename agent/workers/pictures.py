@@ -19,8 +19,11 @@ from agent.drivers.system.extras import site_advice
 from agent.foundation.errors import UsageError
 from agent.serving.input_file_type_detection import HEIC, recognize
 
-PIXELS_MAX: Final = 64_000_000
-"""Most pixels of a picture in a request. A small file can unpack to any size, and a pixel takes 4 bytes."""
+PIXELS_MAX: Final = 64_500_000
+"""Most pixels of a picture in a request. A small file can unpack to any size, and a pixel takes 4 bytes.
+
+Phones with "64 megapixels" take up to 9280 by 6944.
+"""
 _ORIENTED: Final = ("exif", "Raw profile type exif", "xmp", "XML:com.adobe.xmp")
 """Keys of ``Image.info`` that may say how a picture is to be turned."""
 

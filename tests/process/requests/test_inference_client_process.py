@@ -125,9 +125,9 @@ def test_photos_are_classified_up_to_the_limit_of_pixels(site, tmp_path):
     for options in ({}, {"top_k": 2}):
         wanted = like(fields(theirs(photograph(), **options), "label"))
         assert fields(client.image_classification(png(photograph()), **options), "label") == wanted
-    for file in (HEIC, png(Image.new("RGBA", (8000, 8000)))):
+    for file in (HEIC, png(Image.new("RGBA", (9280, 6944)))):
         assert len(client.image_classification(file)) == 3
-    with pytest.raises(BadRequestError, match="too large; the limit is 64,000,000 pixels"):
+    with pytest.raises(BadRequestError, match="too large; the limit is 64,500,000 pixels"):
         client.image_classification(png(Image.new("1", (8125, 8000))))
 
 

@@ -36,7 +36,7 @@ def test_every_kind_of_file_becomes_a_plain_one():
         (b"", "UnidentifiedImageError"),
         (FILES["grey"][:200], "OSError"),
         (FLOATS, "floats"),
-        (b"P4 9000 9000 ", "the limit is 64,000,000 pixels"),
+        (b"P4 9000 9000 ", "the limit is 64,500,000 pixels"),
     ],
     ids=range(4),
 )
