@@ -85,8 +85,9 @@ class DatasetPart:
 
     # From here on: the operator's consent to keep requests. Files that delegate data sets did not mean to give it.
     collect: Annotated[str, IS_MODEL_OR_EMPTY] = setting("", FILE_ONLY)
-    """The model whose inputs this site may keep as samples, from its own streams and applications. Jobs read those
-    that have a label, after the rows of `path` if that is set too; see docs/train/learning.md."""
+    """The model whose inputs this site may keep as samples, from its own streams and applications. Jobs read those that
+    have a label, after the rows of `path` if that is set too; see docs/train/learning.md. With `path`, it is refused if
+    another data set has the same data with other terms, or with a budget."""
 
     teacher: Annotated[str, IS_MODEL_OR_EMPTY] = setting("", FILE_ONLY)
     """A model served at this site that labels the samples. They are shown as model-labelled."""
@@ -96,7 +97,8 @@ class DatasetPart:
     label."""
 
     classes: Annotated[tuple[str, ...], LengthLimit(1000), Each(LengthLimit(200))] = setting((), FILE_ONLY)
-    """The classes that labels may have. Empty: those that the model names, or any if it names none."""
+    """The classes that labels may have. Empty: those that the model names, or any if it names none. Use those that the
+    model answers with, even if they are `0` and `1`. After you add one, send its refused labels again."""
 
     label_column: Annotated[str, LengthLimit(200)] = setting("", FILE_ONLY)
     """The column in which jobs find the label of a row or a text. Empty: the column that the model was trained to
@@ -112,7 +114,8 @@ class DatasetPart:
 
     silence: Annotated[str, LengthLimit(200)] = setting("", FILE_ONLY)
     """The label of a request that has had no feedback after `feedback_days`: a class, a number such as `"0"`, or `"[]"`
-    for no boxes. Empty: it gets none."""
+    for no boxes. Empty: it gets none. If it is no label of the model, requests wait until you correct it, for up to
+    `labelled_days`."""
 
     random_feedback: bool = setting(False, FILE_ONLY)
     """Declares that whether a request gets feedback depends neither on its answer nor on its label. The site then uses

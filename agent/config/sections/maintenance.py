@@ -30,7 +30,8 @@ class MaintenancePart:
     windows: Annotated[tuple[str, ...], LengthLimit(WINDOWS_MAX), Each(_IS_WINDOW)] = setting(
         (), ANY_ADMIN, is_live=True
     )
-    """Hours in which a restart may begin, such as `["Mon-Fri 22:00-05:00", "Sun 00:00-24:00"]`. Empty: at any time."""
+    """Hours in which a restart may begin, such as `["Mon-Fri 22:00-05:00", "Sun 00:00-24:00"]`. Empty: at any time. A
+    window without days is daily. `atoll doctor` shows the next one."""
 
     time_zone: Annotated[str, LengthLimit(64), is_time_zone] = setting("", ANY_ADMIN, is_live=True)
     """Time zone of the windows, of `membership.transfers` and of the counts of streams, such as `Europe/Berlin`.

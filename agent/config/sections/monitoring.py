@@ -46,7 +46,8 @@ class ReceiverPart:
     """A service that gets each alert in its own form; see docs/operate/alerts.md."""
 
     format: Literal["atoll", "slack", "teams", "discord", "pagerduty", "alertmanager"] = setting("atoll", DELEGATED)
-    """`slack`, `teams`, `discord`, `pagerduty`, `alertmanager`, or `atoll`: the JSON of `alerts.webhook`."""
+    """`slack`, `teams`, `discord`, `pagerduty`, `alertmanager`, or `atoll`: the JSON of `alerts.webhook`. Teams accepts
+    a message before its workflow runs, so if no card appears, look at the workflow's run history."""
 
     url: Annotated[str, receiver_url] = setting("", DELEGATED, holds_secret=token_in_receiver_url, is_private=True)
     """Address of Alertmanager, or of a webhook if it is no secret. For `pagerduty` only if it is not
@@ -114,7 +115,7 @@ class AlertsPart:
 
     use_proxy: bool = setting(False, DELEGATED, is_live=True)
     """Whether webhooks, receivers and mail go through `network.proxy`, if that is set. Hosts in `network.no_proxy`
-    never do."""
+    never do. The proxy must allow CONNECT even for `http://` addresses; many allow only port 443."""
 
     after_s: Annotated[float, Between(0.0, 86_400.0)] = setting(60.0, DELEGATED, is_live=True)
     """How long a problem must last before an alert is sent, and be gone before it counts as resolved, seconds."""

@@ -74,7 +74,8 @@ class ListenPart:
     cluster, gossip a key."""
 
     mesh_port: Annotated[int, Between(1, 65_535)] = setting(7411, DELEGATED)
-    """Gossip (UDP) and control calls (TCP, TLS)."""
+    """Gossip (UDP) and control calls (TCP, TLS). The systemd unit lets the main process bind a port below 1024. Its
+    children inherit that privilege only if another port is below 1024 too."""
 
     data_port: Annotated[int, Between(1, 65_535)] = setting(7412, DELEGATED)
     """Inference and blobs between sites (TCP, TLS)."""
@@ -104,7 +105,8 @@ class NetworkPart:
 
     proxy: Annotated[str | None, proxy_url] = setting(None, DELEGATED, example="http://proxy.example.com:3128")
     """HTTP proxy (CONNECT) for all connections to other sites. The agent ignores `https_proxy` in its environment;
-    `atoll join` tries it if nothing else works, and then sets this."""
+    `atoll join` tries it if nothing else works, and then sets this. Deployments in the web UI follow `HTTPS_PROXY`
+    instead: set it in a drop-in of the unit, or with a password in an `EnvironmentFile` that only root can read."""
 
     proxy_user: Annotated[str | None, LengthLimit(256), basic_user] = setting(None, DELEGATED, example="shop-17")
     """User name at the proxy (Basic authentication)."""
@@ -172,8 +174,9 @@ class MembershipPart:
     `atoll model load NAME` fetches one at once. Empty: at any time."""
 
     monthly_allowance_mb: Annotated[int, Between(0, 1_000_000_000)] = setting(0, ANY_ADMIN, is_live=True)
-    """Traffic with other sites that this site can afford in a calendar month, sent plus received, MB. It sends an
-    alert at 80 % and at 100 %, and goes on working. 0: no allowance."""
+    """Traffic with other sites that this site can afford in a calendar month, sent plus received, MB. It sends an alert
+    at 80 % and at 100 %, and goes on working. 0: no allowance. Months are those of UTC, and sites in the same building
+    count too. A crash loses the count of the last second, and up to 20 kB more."""
 
     expected_sites: Annotated[int, Between(1, 10_000)] = setting(16, ANY_ADMIN)
     """Has no effect: timeouts follow the number of members."""

@@ -40,8 +40,8 @@ class PagePart:
     """TCP port of the web UI. `atoll ui` picks another one if it is in use."""
 
     places: Annotated[tuple[str, ...], LengthLimit(PLACES_MAX), Each(map_place)] = setting((), ANY_ADMIN)
-    """Where regions or sites are on the map, latitude and longitude in degrees:
-    `["north=53.55,9.99", "shop-7=48.14,11.58"]`. Others are shown in their country."""
+    """Where regions or sites are on the map, latitude and longitude in degrees: `["north=53.55,9.99",
+    "shop-7=48.14,11.58"]`. Others are shown in their country. Set it at the site that serves the UI."""
 
     viewers: Annotated[tuple[str, ...], LengthLimit(PEOPLE_MAX), named_keys] = setting(
         (), DELEGATED, is_live=True, stricter=allows_fewer
@@ -66,12 +66,14 @@ class PagePart:
     """Header in which the proxy lists the person's groups. The proxy must replace both headers in every request."""
 
     groups_separator: Literal["", ",", ", ", "|", ";"] = setting("", DELEGATED)
-    """What the proxy puts between two groups. Empty: a vertical bar in authentik's headers, and otherwise a comma."""
+    """What the proxy puts between two groups. Empty: a vertical bar in authentik's headers, and otherwise a comma.
+    Write `", "` if it puts a blank after each comma. With `","`, a group named `Sales, platform` stays one group."""
 
     roles: Annotated[tuple[str, ...], LengthLimit(PEOPLE_MAX), Each(IS_GROUP_ROLE)] = setting(
         (), DELEGATED, is_live=True
     )
-    """Roles of these groups: `["platform=admin", "security=reviewer", "staff=viewer", "nurses=labeller"]`."""
+    """Roles of these groups: `["platform=admin", "security=reviewer", "staff=viewer", "nurses=labeller"]`. A person
+    without a role is asked for a key. People sign out at the proxy."""
 
     @property
     def viewers_by_key(self) -> dict[bytes, str]:
@@ -156,4 +158,4 @@ class SnapshotsPart:
     """Hours after which a snapshot is deleted."""
 
     disk_mib: Annotated[int, Between(1, 2048)] = setting(256, FILE_ONLY, is_live=True)
-    """Size of all snapshots, MiB. Beyond it, the oldest are deleted."""
+    """Size of all snapshots, MiB. Beyond it, the oldest are deleted. On a nearly full disk, none are taken."""

@@ -47,7 +47,8 @@ class ModelCodePart:
     applications. 0: the number of cores plus one, at most 8."""
 
     memory_mib: Annotated[int, AtLeast(100, high=1 << 24)] = setting(1000, ANY_ADMIN)
-    """Private memory of each process, MiB."""
+    """Private memory of each process, MiB. On more than two cores, the site adds 8 MiB for the stack of each thread in
+    the libraries' pools."""
 
     log_mib: Annotated[int, Between(5, 1024)] = setting(10, ANY_ADMIN)
     """Size of a model's log, MiB; only the end is kept. See `atoll model logs`."""
@@ -65,7 +66,8 @@ class LlamaServerPart:
     """Requests that each model answers at once."""
 
     options: Annotated[tuple[str, ...], LengthLimit(64)] = setting((), DELEGATED, holds_secret=key_in_options)
-    """Further arguments for every model's server: `["--ctx-size", "65536"]`. They override the agent's choices."""
+    """Further arguments for every model's server: `["--ctx-size", "65536"]`. They override the agent's choices. If they
+    choose GPUs, as `--tensor-split` does, the server sees all that the model may use."""
 
     def find_program(self) -> str:
         """Return the program's own path, without links; empty if it is not installed."""
@@ -103,7 +105,7 @@ class ServingPart:
 
     model_gpus: Annotated[tuple[str, ...], LengthLimit(256), Each(IS_MODEL_WITH_GPUS)] = setting((), ANY_ADMIN)
     """The only GPUs that a model may use, as `atoll status` names them: `["chat=0,1", "ocr=2"]`. Other models may use
-    any GPU."""
+    any GPU. Several entries for one model add up."""
 
     copies_kept_s: Annotated[float, Between(1.0, 86_400.0)] = setting(300.0, ANY_ADMIN)
     """How long a model keeps the further copies that it got while it was busy, seconds."""

@@ -51,10 +51,13 @@ class FleetPart:
     delegate: Annotated[tuple[str, ...], LengthLimit(256)] = setting((), FILE_ONLY, is_live=True)
     """What documents may set although it protects this site's data: sections, keys or named tables, such as
     `["datasets", "serving.code.allowed", "upstreams.big"]`, or `["*"]` for all of it. Without that, they may set only
-    limits and what affects speed."""
+    limits and what affects speed. An admin who may set `datasets` can let any code read the files within `paths`.
+    If you remove an entry, the site at once drops the documents that needed it."""
 
     paths: Annotated[tuple[Path, ...], LengthLimit(64), Each(absolute_path)] = setting((), FILE_ONLY, is_live=True)
-    """Folders within which documents may name files, such as those of data sets: `["/srv/data"]`."""
+    """Folders within which documents may name files, such as those of data sets: `["/srv/data"]`. Paths are compared as
+    written, without following links. Those that this file names, and the folders above them, are refused. An admin who
+    may name a key file can have the key sent elsewhere."""
 
     move_to: Annotated[tuple[str, ...], LengthLimit(64), Each(IS_JURISDICTION)] = setting((), FILE_ONLY, is_live=True)
     """Jurisdictions and groups to which an admin may move this site, such as `["AT", "EU"]`. Any other needs
@@ -66,11 +69,12 @@ class UpgradesPart:
     """Who decides which version of Atoll runs here. See docs/operate/upgrade.md."""
 
     needs_consent: bool = setting(False, FILE_ONLY, is_live=True)
-    """Whether `atoll upgrade` waits for `consent`. If not, any admin can run a program as root here."""
+    """Whether `atoll upgrade` waits for `consent`. If not, any admin can run a program as root here. The installer
+    reads this file itself, so the rule holds even if the agent is compromised."""
 
     consent: Annotated[str, _is_consent] = setting("", FILE_ONLY, is_live=True)
     """The one package that may be installed, as `atoll upgrade digest FILE` prints it; or the version that may be taken
-    back, as in `"1.2.0:back"`."""
+    back, as in `"1.2.0:back"`. An automatic rollback needs no consent."""
 
     @property
     def only(self) -> str | None:
@@ -119,18 +123,21 @@ class HardwarePart:
     it does not train, and at 100 % it takes no requests at all. 0: no limit."""
 
     require_gpu: bool = setting(False, FILE_ONLY)
-    """Refuse a model or a job that cannot use the GPU, instead of running it on the CPU."""
+    """Refuse a model or a job that cannot use the GPU, instead of running it on the CPU. Python models and those with
+    `onnxruntime-extensions` operators are still served. A model that was unloaded for another one waits for room on a
+    GPU."""
 
     # Needs delegation because the options reach the GPU's libraries.
     provider_options: Annotated[dict[str, Any], LengthLimit(64), are_provider_options] = setting({}, DELEGATED)
     """Options of ONNX Runtime's execution providers, by a model's name or `*` for all:
-    `{ "*" = { trt_fp16_enable = true } }`. See docs/operate/gpus.md."""
+    `{ "*" = { trt_fp16_enable = true } }`. Options for devices, files, caches and CUDA graphs are refused. If a
+    provider refuses an option, the model goes to the next provider. See docs/operate/gpus.md."""
 
     sandbox_paths: Annotated[tuple[Path, ...], LengthLimit(SANDBOX_PATHS_MAX), Each(absolute_path)] = setting(
         (), FILE_ONLY
     )
     """Further files and folders that workers with a GPU may read, if its driver needs them. The code of jobs can read
-    them too, so paths with the site's keys, state or data are refused."""
+    them too, so paths with the site's keys, state or data are refused. Atoll cannot know your other secrets."""
 
     sandbox_devices: Annotated[tuple[Path, ...], LengthLimit(SANDBOX_PATHS_MAX), Each(absolute_path)] = setting(
         (), FILE_ONLY
