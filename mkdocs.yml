@@ -147,6 +147,7 @@ nav:
       - design/sandbox.md
       - design/nat.md
       - design/enrolment.md
+      - design/operations.md
       - design/site-changes.md
       - design/cpu-shortage.md
       - design/scaling.md
