@@ -133,6 +133,14 @@ def test_wav2vec2_transcribes_as_its_pipeline(push, shop):
 
 
 @pytest.mark.prove
+def test_a_model_of_timm_classifies_as_its_pipeline(push):
+    pytest.importorskip("timm", reason="needs the extra vision")
+    answer = push("hf:timm/resnet18.a1_in1k", "timm").image_classification(PHOTO)
+    original = transformers.pipeline("image-classification", "timm/resnet18.a1_in1k")
+    assert [*map(dict, answer)] == like(original(str(PHOTO)))
+
+
+@pytest.mark.prove
 def test_segformer_gives_the_masks_of_its_pipeline_and_a_released_site_forwards(push, hub, shop, tmp_path):
     old = admit(hub, "old", extra=f'[discovery]\nseeds = ["{hub.host}:7411"]\n')
     old.program = released_program(old.folder / "released")
