@@ -32,8 +32,8 @@ ERROR_MAX: Final = 2e-3
 and one level of a pixel makes 4e-3 or more.
 """
 ROUNDED_ERROR_MAX: Final = 0.25
-"""Largest allowed root mean square of the differences with 8 bits, relative to the spread of an input's scores. BERT,
-ResNet and Whisper have less than 0.1, and unrelated scores have more than 1.
+"""Largest allowed root mean square of the differences with 8 bits, relative to the spread of an input's scores.
+Whisper has 0.1 and DistilBERT 0.16, and unrelated scores have more than 1.
 """
 ROUNDED_BOX_ERROR_MAX: Final = 0.05
 """The same for boxes, relative to the picture's size. With more, the box of a small object would miss it."""
