@@ -64,6 +64,7 @@ nav:
 
   - Call models:
       - call/index.md
+      - call/python.md
       - call/requests.md
       - call/language-models.md
       - call/clients.md
@@ -99,6 +100,7 @@ nav:
   - Train:
       - train/index.md
       - train/your-code.md
+      - train/frameworks.md
       - train/datasets.md
       - train/statistics.md
       - train/predict.md

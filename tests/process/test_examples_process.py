@@ -45,10 +45,14 @@ BLOCKS = [
     for one in EXAMPLES
     if one.language == "sh" and one.is_whole and one.page not in (FOR_CONTRIBUTORS, COMMANDS_PAGE)
 ]
+WITH_OWN_TESTS = ("docs/call/python.md", "docs/train/frameworks.md")
+"""Their blocks build on each other; see ``framework_examples.py``."""
 PROGRAMS = [
     one
     for one in EXAMPLES
-    if one.language == "python" and one.page != FOR_CONTRIBUTORS and "torchvision" not in one.text
+    if one.language == "python"
+    and one.page not in (FOR_CONTRIBUTORS, *WITH_OWN_TESTS)
+    and "torchvision" not in one.text
 ]
 """torchvision comes only with a job: ``jobs/test_image_folders_process.py`` trains with that example."""
 ANSWERS = {
