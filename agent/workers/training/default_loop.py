@@ -193,7 +193,14 @@ def _not_pairs() -> AttemptFailed:
 def _loss(outputs: Tensor, targets: Tensor) -> Tensor:
     if targets.is_floating_point():
         return nn.functional.mse_loss(outputs.reshape(targets.shape), targets)
-    return nn.functional.cross_entropy(outputs, targets.long())
+    return nn.functional.cross_entropy(*logits_and_classes(outputs, targets))
+
+
+def logits_and_classes(outputs: Tensor, targets: Tensor) -> tuple[Tensor, Tensor]:
+    """Return the arguments of the cross-entropy. A single logit for a row is that of the second of two classes."""
+    if outputs.numel() == targets.numel() == len(targets):
+        return nn.functional.pad(outputs.reshape(-1, 1), (1, 0)), targets.flatten().long()
+    return outputs, targets.long()
 
 
 def _gradients(

@@ -23,7 +23,7 @@ from agent.training.trainer_messages import AttemptFailed
 from agent.wire.catalog_documents import Job
 from agent.workers.data.persons import rows_by_person
 from agent.workers.system_noise import add_noise, poisson_sample
-from agent.workers.training.default_loop import device_of, scaled
+from agent.workers.training.default_loop import device_of, logits_and_classes, scaled
 from agent.workers.training.model_outputs import prediction
 from agent.workers.training.private.clipped_gradients import ClippedGradients
 from agent.workers.training.private.row_samples import Pair, RowSamples
@@ -158,4 +158,4 @@ def _loss_of_row(model: nn.Module, loss: Loss | None, inputs: Tensor, targets: T
         return loss(outputs, targets).mean()
     if targets.is_floating_point():
         return nn.functional.mse_loss(outputs.reshape(targets.shape), targets)
-    return nn.functional.cross_entropy(outputs, targets.long(), reduction="none").mean()
+    return nn.functional.cross_entropy(*logits_and_classes(outputs, targets), reduction="none").mean()

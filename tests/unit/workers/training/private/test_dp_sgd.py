@@ -14,6 +14,7 @@ from agent.training.code_report_filter import CHANGES_BUFFERS, NO_ROWS, NOT_WEIG
 from agent.training.trainer_messages import AttemptFailed
 from agent.wire.catalog_documents import Privacy
 from agent.workers.data.column_table import ColumnTable
+from agent.workers.training.default_loop import train_locally
 from agent.workers.training.private.dp_sgd import ROWS_AT_ONCE, PrivateData, train_privately
 from agent.workers.training.private.row_samples import RowSamples
 from tests.unit.workers import recipes_bench
@@ -178,3 +179,17 @@ def test_a_step_takes_a_person_whole_or_not_at_all_and_none_adds_more_than_clip(
     data = of_persons(model, (100 * torch.eye(5)[persons], torch.ones(ROWS)), persons, job)
     found = torch.cat([model.weight.grad * job.batch for _ in data.gradients(lambda outputs, _: outputs)])
     assert found.round(decimals=4).unique().tolist() == [0, job.privacy.clip]
+
+
+@pytest.mark.parametrize("is_private", [False, True])
+def test_a_single_logit_is_trained_with_the_binary_cross_entropy(is_private):
+    inputs, targets = rows()[0], torch.arange(ROWS) % 2
+    ours, job = nn.Linear(8, 1), replace(JOB, epochs=1, privacy=Privacy(epsilon=3.0, clip=100.0))
+    theirs = copy.deepcopy(ours)
+    nn.BCEWithLogitsLoss()(theirs(inputs)[:, 0], targets.float()).backward()
+    torch.optim.SGD(theirs.parameters(), job.learning_rate).step()
+    if is_private:
+        train_privately(ours, noiseless(ours, (inputs, targets), job), job.learning_rate)
+    else:
+        train_locally(ours, (inputs, targets), job, 1)
+    assert torch.allclose(ours.weight, theirs.weight, atol=1e-6)
