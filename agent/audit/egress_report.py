@@ -100,6 +100,9 @@ class EgressReport:
 
     def __init__(self, jurisdiction: str = "") -> None:
         """``jurisdiction``: count only entries whose label names it; empty for all."""
+        from agent.audit.sent_contents import SentContents  # noqa: PLC0415 - loaded on first use
+
+        self.sent = SentContents()
         self._jurisdiction = jurisdiction
         self._sums: dict[_Key, Sum] = {}
         self.relayed = RelayedTraffic()
@@ -123,9 +126,10 @@ class EgressReport:
         elif (command := command_in(entry)) is not None:
             self.commands.append(command)
         elif not self._jurisdiction or folded(self._jurisdiction) in map(folded, one.label):
-            self._count(one)
+            self._count(entry)
 
-    def _count(self, one: Decision) -> None:
+    def _count(self, entry: AuditEntry) -> None:
+        one = entry.decision
         self.relayed.add(one)
         if is_carried(one):
             return  # the data of other sites
@@ -137,6 +141,8 @@ class EgressReport:
             kind, counted = "events", Sum(1, one.bytes)
         else:
             kind, counted = one.kind, Sum(1, one.bytes)
+        if one.kind != "outcome":
+            self.sent.add(entry, kind)
         key = _Key(kind, one.label, one.receiver, one.name, folded(one.place), one.allowed_by)
         if (known := self._sums.get(key)) is not None:
             known.add(counted)

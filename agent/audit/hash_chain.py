@@ -26,7 +26,7 @@ ENTRIES_MAX: Final = 500_000
 """About 200 MB, or six days at one forwarded request a second. Export the log to keep more."""
 
 ENTRY_BYTES_MAX: Final = 8192
-"""Room for 64 jurisdictions of 64 characters, four texts of 200 and five names."""
+"""Room for 64 jurisdictions of 64 characters, four texts of 200 and six names."""
 
 FINDINGS_MAX: Final = 20
 """Findings that are reported for a damaged chain."""
@@ -65,6 +65,8 @@ class Decision:
     """Name of the site through which the data went, encrypted; empty if there was none."""
     relay_place: _Name = omitted("")
     """The relay's jurisdiction in its certificate at that time."""
+    content: _Name = omitted("")
+    """What a blob is, such as ``update`` or ``model`` (see ``sent_contents``); empty if that is not known."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -458,6 +458,16 @@ class JobMachine:
             or (digest in participant.training_from and not self.is_over)
         )
 
+    def content_of(self, digest: Digest) -> str:
+        """What the blob is to this job, for the audit log; empty if it is not known here."""
+        if digest in self.sums.masked:
+            return "masked-update"
+        if (update := self.participant.update) is not None and digest in update.blobs:
+            return "update"
+        if any(digest == copy.digest for copy in self._submitted):
+            return "submitted"
+        return "rounds" if self.needs(digest) else ""
+
     def references(self) -> References:
         """All blobs that matter to this job, whether they are here or not.
 

@@ -18,6 +18,10 @@ from agent.foundation.ids import SiteId
 
 WITNESSES_ASKED = 12
 """A site has three witnesses; others may have taken their place since."""
+NOT_RECORDED = (
+    "The log has no entries for answers to the requests of applications and other sites,\n"
+    "nor for metrics and small facts such as numbers of rows: see docs/compliance/privacy.md."
+)
 _ALLOWED = {True: "yes", False: "NO", None: "unknown"}
 """By the receiver's jurisdiction when the data left. Unknown: an older version did not record it, and
 the receiver is no longer known."""
@@ -162,7 +166,7 @@ def _conclude(findings: list[str], witnesses: int, *, as_json: bool) -> int:
 
 
 def report(args: argparse.Namespace) -> int:
-    """Print what left this site, by kind, label and receiver; 1 if a label forbade any of it."""
+    """Print what left this site, by content, label and receiver; 1 if a label forbade any of it."""
     query = {"jurisdiction": args.jurisdiction or ""}
     for name in ("since", "until"):
         if (day := getattr(args, name)) is not None:
@@ -199,13 +203,25 @@ def report(args: argparse.Namespace) -> int:
         what = f"Nothing with {args.jurisdiction} in its label" if args.jurisdiction else "Nothing"
         when = " in that time" if args.since or args.until else ""
         own = " of its own" if relayed else ""
+        _print_sent(answer.get("sent", []))
         print_table(columns, shown, nothing=f"{what}{own} has left this site{when}.")
         _print_relayed(relayed, "this site")
         _print_reviews(reviews)
         _print_commands(answer.get("commands", []))
         _print_access(answer.get("access", []))
         print_ledgers(ledgers)
+        print(f"\n{NOT_RECORDED}")
     return 1 if any(row["is_within"] is False for row in rows) else 0
+
+
+def _print_sent(sent: Sequence[dict[str, Any]]) -> None:
+    if not sent:
+        return
+    print("What has left this site, and where to:")
+    keys = ("name", "jurisdiction", "what", "entries")
+    rows = [(*map(row.get, keys), size(row["bytes"]), utc(row["first_at"]), utc(row["last_at"])) for row in sent]
+    print_table(("to", "in", "what", "entries", "bytes", "first", "last"), rows, nothing="", optional=("first", "last"))
+    print("\nWhether the residency labels allowed it:")
 
 
 def _ledgers(args: argparse.Namespace) -> list[dict[str, Any]]:

@@ -60,7 +60,8 @@ def described(site: Site, decision: Decision) -> Decision:
     if decision.relay:
         decision = replace(decision, relay_place=_relay_place(site, decision))
     if decision.kind == "blob" and not decision.detail:
-        decision = replace(decision, detail=_owner(site, Digest(bytes.fromhex(decision.subject))))
+        owner, content = _identify(site, Digest(bytes.fromhex(decision.subject)))
+        decision = replace(decision, detail=owner, content=content)
     return describe(decision, receiver_of(site, decision.receiver), site.identities.groups)
 
 
@@ -75,11 +76,16 @@ def _relay_place(site: Site, decision: Decision) -> str:
     return next((planner.jurisdiction(one) for one in sites if planner.name(one) == decision.relay), "")
 
 
-def _owner(site: Site, digest: Digest) -> str:
+def _identify(site: Site, digest: Digest) -> tuple[str, str]:
+    """Return the model or job that a blob belongs to, and what it is there."""
     for version in site.versions.all_versions().values():
         if digest in version.blobs:
-            return f"{version.name}:{version.version}"
-    return next((job for job, one in site.site_jobs.machines.items() if one.needs(digest)), "")
+            return f"{version.name}:{version.version}", "model"
+    # Several jobs may have the same code, and it leaves for one that still runs.
+    for job, machine in sorted(site.site_jobs.machines.items(), key=lambda item: item[1].is_over):
+        if content := machine.content_of(digest):
+            return job, content
+    return "", ""
 
 
 class AdminEgressAudit:
@@ -130,7 +136,9 @@ class AdminEgressAudit:
                     "is_within": one.is_within,
                 }
                 for one in lines
+                if one.receiver != self._site.me or one.kind != "statistics"  # its own part of a total has not left
             ],
+            "sent": report.sent.rows(self._site.me),
             "relayed": report.relayed.rows(claims.name, claims.jurisdiction),
             "reviews": [*report.reviews],
             **({"commands": [*report.commands]} if report.commands else {}),

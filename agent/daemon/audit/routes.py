@@ -57,6 +57,7 @@ class AuditOperations(Protocol):
         Keys: rows [{kind, label [str], receiver, name, jurisdiction (of the receiver, by its certificate
         at that time), entries, bytes, answered, bytes_back, is_within}]. ``is_within``: whether the label
         allowed that jurisdiction; None if nobody knows any more where the receiver was.
+        sent (see ``SentContents.rows``): the same by content.
         relayed (see ``RelayedTraffic.rows``): the part of ``rows`` that passed a relay, and what this site carried
         for others, which is not in ``rows``.
         """

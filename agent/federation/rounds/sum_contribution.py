@@ -183,9 +183,13 @@ class SumContribution:
     @property
     def kept(self) -> set[Digest]:
         """Blobs that the open sum needs here."""
+        return {*self.masked, *(() if self._tally is None else (self._tally,))}
+
+    @property
+    def masked(self) -> tuple[Digest, ...]:
+        """The blobs of this site's masked update in the open sum."""
         vector = self._masking.reply
-        masked = (vector.envelope, *vector.parts) if isinstance(vector, MaskedVector) else ()
-        return {*masked, *(() if self._tally is None else (self._tally,))}
+        return (vector.envelope, *vector.parts) if isinstance(vector, MaskedVector) else ()
 
     def moved(self, value: JobValue, now: float) -> None:
         """The register holds ``value``: forget the sums of committed rounds."""

@@ -45,7 +45,7 @@ def site() -> Any:
         return SimpleNamespace(claims=claims)
 
     versions = {("m", "1"): ModelVersion("m", "1", MODEL, 1, "onnx", ())}
-    job = SimpleNamespace(needs=lambda digest: digest == UPDATE)
+    job = SimpleNamespace(content_of={UPDATE: "update"}.get, is_over=False)
     return SimpleNamespace(
         me=ME,
         identity=called(ME),
@@ -75,3 +75,4 @@ async def test_who_asks_again_pays_for_new_entries_only(monkeypatch: pytest.Monk
 def test_a_blob_is_named_by_what_it_belongs_to(digest: Digest, owner: str) -> None:
     found = described(site(), Decision("blob", digest.hex(), PARIS, (), 1))
     assert (found.detail, found.name) == (owner, "paris")
+    assert found.content == {MODEL: "model", UPDATE: "update", UNKNOWN: ""}[digest]

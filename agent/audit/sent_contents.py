@@ -1,0 +1,64 @@
+"""Answers an auditor's first question: what has left this site, where to, and when.
+
+Rule: every entry with another receiver than the site itself is in exactly one row, also if its content is not known.
+"""
+
+from typing import Any, Final
+
+from agent.audit.hash_chain import AuditEntry
+from agent.foundation.countries import folded
+from agent.foundation.ids import SiteId, short
+
+ROWS_MAX: Final = 10_000
+"""About 3 MB of JSON. Further jobs and models share rows without a name."""
+UNNAMED: Final = "(not named)"
+_WORDS: Final = {
+    "requests": "requests with their inputs, to model {}",
+    "events": "events of stream {}",
+    "statistics": "statistics of data set {}",
+    "update": "this site's updates for job {}",
+    "masked-update": "this site's masked updates for job {}",
+    "rounds": "the shared model and the records of job {}",
+    "submitted": "the code or other submitted files of job {}",
+    "model": "model {}",
+    "files": "files of job or model {}",
+    "other": "{}",
+}
+
+
+class SentContents:
+    """Adds up entries by content and receiver."""
+
+    def __init__(self) -> None:
+        self._rows: dict[tuple[SiteId, str, str, str, str], dict[str, Any]] = {}
+
+    def add(self, entry: AuditEntry, kind: str) -> None:
+        """Count an entry that ``EgressReport`` lists as ``kind``."""
+        decision, at = entry.decision, entry.at_ms / 1000
+        if kind == "forward":
+            content, of = "requests", decision.detail.partition(" trace ")[0]
+        elif kind in ("events", "statistics"):
+            content, of = kind, decision.detail.partition(" of ")[2]
+        elif kind == "other":
+            content, of = kind, decision.detail
+        else:  # earlier releases have recorded no content
+            content, of = decision.content if decision.content in _WORDS else "files", decision.detail
+        key = (decision.receiver, decision.name or short(decision.receiver), folded(decision.place), content)
+        if (*key, of) not in self._rows and len(self._rows) >= ROWS_MAX:
+            of = ""
+        row = self._rows.setdefault((*key, of), {"entries": 0, "bytes": 0, "first_at": at})
+        row.update(entries=row["entries"] + 1, bytes=row["bytes"] + decision.bytes, last_at=at)
+
+    def rows(self, site: SiteId) -> list[dict[str, Any]]:
+        """Return what has left ``site``, by receiver.
+
+        Keys: name and jurisdiction (of the receiver), content, of (the job, model, stream or data set), what (both in
+        words), entries, bytes, first_at, last_at.
+        """
+        rows = [
+            {"name": name, "jurisdiction": place, "content": content, "of": of}
+            | {"what": _WORDS[content].format(of or UNNAMED), **totals}
+            for (receiver, name, place, content, of), totals in self._rows.items()
+            if receiver != site
+        ]
+        return sorted(rows, key=lambda row: (row["jurisdiction"], row["name"]))
