@@ -21,6 +21,8 @@ if TYPE_CHECKING:
 POLL_S = 0.3
 POLL_RATIO = 10
 """Pause for each second that an answer took, so that a job of many rounds and sites does not keep the agent busy."""
+SERVED_S = 60.0
+"""Long enough to load a model. Slow links and rollouts in waves take longer than a notebook should wait."""
 
 
 class JobFailed(AtollError):
@@ -44,17 +46,19 @@ class Job:
         return self._admin.get(f"/1/jobs/{self.id}")
 
     def wait(self, timeout_s: float | None = None) -> Self:
-        """Show a progress bar until the job has finished, or a standing job rests after a cycle.
+        """Show a progress bar until the job has finished and its model is served, or a standing job rests.
 
         Raises:
             JobFailed: it has failed or was cancelled.
             Busy: it still runs after ``timeout_s``.
         """
         give_up_at = time.monotonic() + (math.inf if timeout_s is None else timeout_s)
+        done = 0.0
         with closing(Progress(is_quiet=self._commands.is_quiet)) as progress:
             while True:
                 status, took_s = self._status_by(min(give_up_at, time.monotonic() + RECONNECT_S))
-                progress.show(status["round"] + (status.get("trained") or 0), status["rounds"], _summary(status))
+                done = max(done, status["round"] + (status.get("trained") or 0))
+                progress.show(done, status["rounds"], _summary(status))
                 if _has_ended(status):
                     break
                 progress.explain(status["reason"], time.monotonic())
@@ -69,6 +73,8 @@ class Job:
             error = JobFailed(what, why=status["reason"], mend=f"`atoll job show {self.id}` has each site's state")
             error.job = self
             raise error
+        if status["state"] == "finished" and status.get("published"):
+            self._wait_until_served(status, min(give_up_at, time.monotonic() + SERVED_S))
         return self
 
     def metrics(self, *, by_site: bool = False) -> "DataFrame":
@@ -85,6 +91,25 @@ class Job:
     def cancel(self) -> None:
         """Cancel the job permanently, at every site."""
         self._commands.run("job cancel", [self.id], {})
+
+    def _wait_until_served(self, status: Json, give_up_at: float) -> None:
+        """Otherwise the next request could find no model, or get the previous version's answer."""
+        name, _, version = status["published"].partition(":")
+        trainers = (site["name"] for row in status["rounds_done"][-1:] for site in row["counted"])
+        expected = dict.fromkeys(status.get("deploy_sites") or trainers, "waiting")
+        while True:
+            rows = self._admin.get("/1/models", model=name)["models"]
+            ours = next((row for row in rows if row["version"] == version), None)
+            if ours and (ours["is_retired"] or any(row["published_ms"] > ours["published_ms"] for row in rows)):
+                return  # the job has ended long ago
+            states = expected | {site["name"]: site["state"] for site in (ours["sites"] if ours else ())}
+            late = [site for site, state in states.items() if state in ("waiting", "fetching", "loading")]
+            if not late:
+                return
+            if time.monotonic() >= give_up_at:
+                warn(f"atoll: {len(late)} sites do not serve {name}:{version} yet; see atoll model status")
+                return
+            time.sleep(POLL_S)
 
     def _status_by(self, give_up_at: float) -> tuple[Json, float]:
         """Return the status and the time that its answer took; the site may be restarting."""

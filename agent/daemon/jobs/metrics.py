@@ -39,6 +39,7 @@ def outcome(machine: JobMachine) -> Json:
         "update_bits": job.update_bits,
         "metrics_noise": _noise(job),
         "repeat": job.repeat and {**asdict(job.repeat), **cycles, "versions": versions},
+        "deploy_sites": [*job.deploy_sites],
     }
     if value is None:
         return {**settings, "final": None, "best": None, "best_unknown": "", "published": None, "mean_over_sites": []}
