@@ -6,9 +6,10 @@ from datetime import datetime
 from typing import Any
 
 from agent.cli.cluster.ui import open_page
-from agent.cli.shared.client import UPLOAD_TIMEOUT_S
+from agent.cli.shared.client import UPLOAD_TIMEOUT_S, Json
 from agent.cli.shared.config_lookup import admin_client
-from agent.cli.shared.output import print_json
+from agent.cli.shared.output import clean, print_json
+from agent.cli.shared.privacy_tables import budget_lines
 
 CONDITIONS = ("all", "before", "since", "id", "request", "source", "labeller", "where", "person", "unsearchable")
 
@@ -42,12 +43,20 @@ def forget(args: argparse.Namespace) -> int:
     has_matched = done["forgotten"] != 0 or any(
         map(done.get, ("waiting", "in_memory", "forgotten_elsewhere", "events"))
     )
+    if "published" in done:  # a person is named, and the agent is not of an older release
+        ledgers = admin_client(args).get("/1/privacy")["datasets"]
+        done = {**done, "ledger": next((ledger for ledger in ledgers if ledger["dataset"] == args.dataset), None)}
+    own = done.get("own_data", {})
     if args.json:
         print_json(done)
     else:
         _print_forgotten(args, done, has_matched=has_matched)
         _print_left(args, done)
-    return int(args.person is not None and bool(done["unsearchable"] or done.get("unclear_events") or not has_matched))
+    if args.person is None:
+        return 0
+    may_stay = done["unsearchable"] or done.get("unclear_events") or own.get("rows") or own.get("is_complete") is False
+    # After the operator has deleted the rows of their table, finding nothing is the proof.
+    return int(bool(may_stay) or not (has_matched or own))
 
 
 def release(args: argparse.Namespace) -> int:
@@ -66,7 +75,7 @@ def _print_forgotten(args: argparse.Namespace, done: Mapping[str, Any], *, has_m
         print(f"{verb} all samples of {args.dataset}.")
     elif has_matched:
         print(f"{verb} {count} of {count + done['left']} samples of {args.dataset}, {done['labelled']} with a label.")
-    else:
+    elif not done.get("own_data", {}).get("is_all_data"):
         print(f"Nothing matched: no sample or waiting request of {args.dataset} meets the conditions.")
     if waiting := done.get("waiting") or done.get("in_memory"):
         print(f"{verb} {waiting} rows that wait for feedback.")
@@ -78,6 +87,28 @@ def _print_forgotten(args: argparse.Namespace, done: Mapping[str, Any], *, has_m
         print(f"{'Would empty' if args.dry_run else 'Emptied'} the logs of models, and of the jobs on these samples.")
 
 
+def _print_own_data(own: Mapping[str, Any]) -> None:
+    table = f"the query on {own['path']}" if own["has_query"] else own["path"]
+    if own["rows"]:
+        print(f"NOT COMPLETE: {table} still has {own['rows']} rows of this person, and jobs go on using them.")
+        print("  Atoll never changes your own data. Delete the rows there, then run this command again.")
+    elif own["rows"] is None:
+        print(f"NOT COMPLETE: {table} cannot be read, or lacks the column of the key; see atoll doctor.")
+    elif own["is_complete"]:
+        print(f"Searched {table}: no row has this key.")
+    else:
+        print(f"NOT COMPLETE: no row of {table} has this key, but some lines have no key or are damaged.")
+
+
+def _print_earlier_uses(ledger: Json, published: Mapping[str, str]) -> None:
+    print("These may have used the person's rows, and their results stay:")
+    for account in ledger["accounts"]:
+        model = published.get(account["name"].split()[0])  # the account of a cycle has more words than the job's id
+        bound = "no noise" if account["epsilon"] is None else f"epsilon {account['epsilon']} for a {account['unit']}"
+        print(f"  - {clean(account['name'])}{f', for model {model}' if model else ''}: {bound}")
+    print(*budget_lines(ledger), sep="\n")
+
+
 def _print_left(args: argparse.Namespace, done: Mapping[str, Any]) -> None:
     if count := done.get("unsearchable"):
         lacking = f"the column {args.where[0]}" if args.where else "the key of a person"
@@ -86,5 +117,9 @@ def _print_left(args: argparse.Namespace, done: Mapping[str, Any]) -> None:
     if count := done.get("unclear_events"):
         print(f"NOT COMPLETE: {count} events of streams have this number in a text, where it may mean something else.")
         print("  Forget those of a source by adding --source NAME --unsearchable.")
+    if own := done.get("own_data"):
+        _print_own_data(own)
+    if (ledger := done.get("ledger")) and (ledger["accounts"] or ledger["is_in_doubt"]):
+        _print_earlier_uses(ledger, done["published"])
     copies = [f"{count} such rows in data set {name}" for name, count in done.get("left_elsewhere", {}).items()]
     print("This does not reach:", *copies, *done.get("not_reached", ["trained models"]), sep="\n  - ")

@@ -207,7 +207,7 @@ class AdminSamples:
         return name, requester
 
     async def _forget(self, request: web.Request) -> web.Response:
-        from agent.daemon.learning.erasure import Erasure  # noqa: PLC0415 - loaded on first use
+        from agent.daemon.learning.erasure import Erasure, audit_remarks  # noqa: PLC0415 - loaded on first use
 
         name, conditions = request.match_info["name"], dict(await read_object(request))
         requester, is_trial = await requester_of(request), conditions.pop("is_trial", False)
@@ -215,10 +215,12 @@ class AdminSamples:
         if name not in self._supervisor.abandoned and not erasure.has_only_logs(name, conditions):
             self._require_collecting(name)
         found = await erasure.count(name, conditions)
+        stays = await erasure.what_stays(name, conditions)
 
         async def record() -> None:
             for dataset, count in {name: found["forgotten"], **found.get("forgotten_elsewhere", {})}.items():
                 detail = f"{'all' if count is None else count} by {', '.join(conditions)}"  # never their values
+                detail += audit_remarks(found | stays) if dataset == name else ""
                 await self._access.record(requester, dataset, "searched" if is_trial else "forgot", detail)
 
         async def erase() -> Json:
@@ -232,7 +234,7 @@ class AdminSamples:
 
         if is_trial:
             await record()
-            return answer(found | await erasure.forget_events(name, conditions, is_trial=True))
+            return answer(found | stays | await erasure.forget_events(name, conditions, is_trial=True))
         try:
             await record()
         except StoreFault:
@@ -242,7 +244,7 @@ class AdminSamples:
             done = await erase()
         if done.get("events"):
             await self._access.record(requester, name, "forgot", f"{done['events']} events of streams")
-        return answer(done)
+        return answer(done | stays)
 
     def _require_collecting(self, name: str) -> None:
         if name not in (known := [key for key, one in self._core.settings.datasets.items() if one.collect]):

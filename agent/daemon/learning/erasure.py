@@ -1,10 +1,13 @@
 """Carries ``forget`` beyond the learning worker's files, and names the copies that it cannot reach."""
 
 import asyncio
+import os
 import shutil
 from collections.abc import Collection, Iterator, Mapping
 from contextlib import suppress
 from typing import Any
+
+import orjson
 
 from agent.bundles.column_kinds import column_name
 from agent.daemon.api.json_bodies import Json
@@ -13,6 +16,7 @@ from agent.daemon.core.printed_data import empty_logs
 from agent.daemon.learning.supervisor import LearningSupervisor
 from agent.drivers.database.erasure_record import ErasureRecord
 from agent.drivers.system.disk_errors import as_store_fault
+from agent.drivers.training.dataset_sums_process import run_reader
 from agent.foundation.errors import AtollError, UsageError
 from agent.identity.claims import is_name
 from agent.site.site_events_and_effects import Reconfigured
@@ -22,6 +26,14 @@ TAP_S = 0.2
 """The gateway gathers answered requests for a quarter of this before the worker gets them."""
 _OF_EVENTS = {"before", "since", "source", "unsearchable", "all"}
 """The conditions besides a key that an event can meet."""
+
+
+def audit_remarks(found: Json) -> str:
+    """Return what the audit entry says after the number of samples."""
+    remarks = f", and {found['waiting']} that wait for feedback" if found.get("waiting") else ""
+    if (own := found.get("own_data")) and (own["rows"] or not own["is_complete"]):
+        remarks += f"; NOT COMPLETE, {own['rows'] or 'perhaps some'} rows stay in the data set's path"
+    return remarks
 
 
 class Erasure:
@@ -81,6 +93,29 @@ class Erasure:
             return {}
         order = {"keys": keys, "field": self._field(name), "conditions": conditions, "is_trial": is_trial}
         return await core.forget_events(order)
+
+    async def what_stays(self, name: str, conditions: Mapping[str, Any]) -> Json:
+        """Return what ``forget`` cannot delete of a person.
+
+        Keys: published (the model of each job on the data set) and, if the operator's table can name the person,
+        own_data {path, has_query, is_all_data, rows (None: it cannot be searched), is_complete}.
+        """
+        if "person" not in conditions:
+            return {}
+        settings, jobs = self._core.settings, self._core.site.catalog.of_kind(Job)
+        stays: dict[str, Any] = {"published": {job.id: job.publish for job in jobs if job.dataset == name}}
+        part = settings.datasets.get(name)
+        if not part or not part.person or part.path.is_relative_to(settings.samples_dir):
+            return stays
+        if await asyncio.to_thread(os.path.isdir, part.path):
+            return stays
+        order = {"path": str(part.path), "query": part.query, "column": part.person, "key": str(conditions["person"])}
+        done = await run_reader("agent.workers.data.person_search", orjson.dumps(order))
+        found = {"rows": None, "is_complete": False} if done.failure else orjson.loads(done.output)
+        if part.collect and not done.failure and found["rows"] is None:
+            return stays  # original data beside samples need not have the key that requests have
+        about = {"path": str(part.path), "has_query": bool(part.query), "is_all_data": not part.collect}
+        return stays | {"own_data": about | found}
 
     def _field(self, name: str) -> str:
         part = self._core.settings.datasets.get(name)

@@ -1,7 +1,7 @@
 """Runs the process that reads a data set for its statistics (``agent.workers.dataset_sums``)."""
 
 from agent.drivers.system.python_command import code_path, module_command
-from agent.drivers.system.short_process import run_process_async
+from agent.drivers.system.short_process import Outcome, run_process_async
 from agent.training.data_statistics.worker_messages import FROM_SUMS, SumsFailed, SumsRequest
 from agent.wire.limits import MESH_BODY_BYTES_MAX
 from agent.wire.messagepack_codec import pack
@@ -19,10 +19,15 @@ _ENVIRONMENT = {
 }
 
 
+async def run_reader(module: str, request: bytes) -> Outcome:
+    """Run a worker that reads a data set once, with ``request`` as its standard input."""
+    environment = {**_ENVIRONMENT, **code_path()}
+    return await run_process_async(module_command(module), READ_S_MAX, stdin=request, cwd="/", env=environment)
+
+
 async def read_sums(request: SumsRequest) -> DataSums | SumsFailed:
     """Return the sums, or why there are none. Cancelling this ends the process."""
-    command, environment = module_command("agent.workers.dataset_sums"), {**_ENVIRONMENT, **code_path()}
-    done = await run_process_async(command, READ_S_MAX, stdin=pack(request), cwd="/", env=environment)
+    done = await run_reader("agent.workers.dataset_sums", pack(request))
     if done.failure:  # other sites get only the second text, because what the process wrote may show data
         return SumsFailed(f"it cannot read its data: {done.reason}", f"it cannot read its data: {done.failure}")
     if len(done.output) > SUMS_BYTES_MAX:

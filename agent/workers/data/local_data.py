@@ -188,6 +188,12 @@ def read_local_data(
     return tables
 
 
+def read_persons(path: Path, query: str, column: str) -> tuple[list[str], bool]:
+    """Return the person of each row of a table as jobs see it, and whether damaged lines were left out."""
+    cells = _cells(path, format_of(path), query, is_lenient=True)
+    return [*map(_person_key, _groups(cells, column, is_lenient=True))], bool(cells.skipped)
+
+
 def _person_key(group: str) -> str:
     """Two spellings of one key would double a person's part, while joining two persons only protects them more."""
     key = PADDING.sub("", column_name(group))

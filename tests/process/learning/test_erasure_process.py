@@ -234,7 +234,10 @@ def test_forget_names_the_data_sets_that_it_has_not_searched(site):
     said = site.cli("dataset", "forget", "visits", "--person", "Victor").stdout
     assert ("archive.csv" in said, "person in data set scans" in said, "data set desk" in said) == (True, True, False)
     assert "these do: visits" in site.cli("dataset", "forget", "vists", "--person", "Victor", ok=False).stderr
-    assert "Emptied the logs" in site.cli("dataset", "forget", "archive", "--person", "A", ok=False).stdout
+    said = site.cli("dataset", "forget", "archive", "--person", "A", ok=False).stdout
+    assert "Emptied the logs" in said
+    assert "archive.csv still has 20 rows of this person" in said
+    assert "NOT COMPLETE, 20 rows stay" in site.json("audit", "report")["access"][-1]["detail"]
 
 
 def test_a_site_that_only_answers_forgets_what_its_models_have_printed():

@@ -1,0 +1,22 @@
+import pytest
+
+from agent.workers.data.person_search import search
+
+pytestmark = pytest.mark.slow
+
+
+@pytest.mark.parametrize(
+    ("lines", "key", "rows", "is_complete"),
+    [
+        ("7,1\n007,2\n7.0,3\n70,4\n", "07", 3, True),
+        ("Müller,1\nMÜLLER,2\n", " müller", 2, True),
+        ("123456789012,1\n123456789013,2\n", "123456789013", 1, True),
+        ("8,7\n", "7", 0, True),
+        ("8,1\n,2\n", "7", 0, False),
+        ("8,1\n" * 30 + "7,2,too,many\n", "7", 0, False),
+    ],
+)
+def test_all_spellings_of_a_key_are_found_and_unclear_lines_are_reported(tmp_path, lines, key, rows, is_complete):
+    (path := tmp_path / "visits.csv").write_text(f"Patient,age\n{lines}")
+    assert search(str(path), "", "patient", key) == {"rows": rows, "is_complete": is_complete}
+    assert search(str(path), "", "customer", key) == {"rows": None, "is_complete": False}
