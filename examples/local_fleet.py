@@ -13,6 +13,7 @@ moved into that folder.
 import atexit
 import ctypes
 import json
+import os
 import secrets
 import shlex
 import shutil
@@ -31,6 +32,8 @@ PORTS = {"http_port": 18000, "grpc_port": 0, "metrics_port": 0, "mesh_port": 174
 PATIENCE_S = 600  # only ends a run that hangs
 STOP_S = 20
 PR_SET_PDEATHSIG = 1
+
+os.environ.pop("FORCE_COLOR", None)  # Jupyter sets it, and commands would squeeze their tables into 80 columns
 
 
 class Failed(Exception):

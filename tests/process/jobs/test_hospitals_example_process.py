@@ -1,0 +1,37 @@
+"""The notebook of examples/hospitals runs in a real kernel, and gives the patient and the auditor true answers."""
+
+import os
+import re
+import shutil
+import subprocess
+import sys
+
+import psutil
+import pytest
+from daemon_cluster import ROOT
+
+
+@pytest.mark.process
+@pytest.mark.timeout(900)
+def test_the_notebook_trains_serves_erases_and_audits(tmp_path):
+    shutil.copytree(ROOT / "examples/hospitals", tmp_path / "hospitals")
+    shutil.copy(ROOT / "examples/local_fleet.py", tmp_path)
+    command = [sys.executable, tmp_path / "hospitals/run.py", "--exit"]
+    environment = os.environ | {"IPYTHONDIR": str(tmp_path / "ipython")}
+    done = subprocess.run(command, capture_output=True, text=True, check=False, env=environment)
+    assert done.returncode == 0, done.stdout[-4000:] + done.stderr[-6000:]
+    for expected in (
+        r"Forgot 1 rows that wait for feedback",
+        r"NOT COMPLETE: the query on \S+ still has \d rows of this person",
+        r"for model risk: epsilon [23]\.\d+ for a person",
+        r"now hold 0 records about you",
+        r"statistics of data set patients",
+        # An aggregator keeps its own update, and sends the sums.
+        r"(this site's masked updates for|the shared model and the records of) job risk-",
+        r"sound: nothing was changed",
+        r"AUC 0\.\d+ at epsilon 3\.\d+ for each patient",
+    ):
+        assert re.search(expected, done.stdout), f"{expected}\n{done.stdout}"
+    fleet = re.search(r"the query on (\S+)/lyon/", done.stdout)[1]
+    commands = (" ".join(process.info["cmdline"] or ()) for process in psutil.process_iter(["cmdline"]))
+    assert [command for command in commands if fleet in command] == []
