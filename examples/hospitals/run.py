@@ -4,6 +4,7 @@ import argparse
 import json
 import signal
 import sys
+import time
 from contextlib import suppress
 from pathlib import Path
 from tempfile import TemporaryDirectory
@@ -62,7 +63,8 @@ def main():
             execute(kernel, 'fleet.issuer.atoll("ui");')
             with suppress(KeyboardInterrupt):
                 print("The hospitals keep running until you press Ctrl-C.", flush=True)
-                signal.pause()
+                while manager.is_alive():
+                    time.sleep(1)
     except KeyboardInterrupt:
         sys.exit(130)
     finally:

@@ -13,13 +13,23 @@ from daemon_cluster import ROOT
 
 @pytest.mark.process
 @pytest.mark.timeout(900)
-def test_the_notebook_trains_serves_erases_and_audits(tmp_path):
+@pytest.mark.parametrize("option", ["--short", pytest.param("--exit", marks=pytest.mark.prove)])
+def test_the_notebook_trains_serves_erases_and_audits(tmp_path, option):
     shutil.copytree(ROOT / "examples/hospitals", tmp_path / "hospitals")
     shutil.copy(ROOT / "examples/local_fleet.py", tmp_path)
-    command = [sys.executable, tmp_path / "hospitals/run.py", "--exit"]
-    environment = os.environ | {"IPYTHONDIR": str(tmp_path / "ipython")}
-    done = subprocess.run(command, capture_output=True, text=True, check=False, env=environment)
-    assert done.returncode == 0, done.stdout[-4000:] + done.stderr[-6000:]
+    command = [sys.executable, tmp_path / "hospitals/run.py", option]
+    environment = os.environ | {"IPYTHONDIR": str(tmp_path / "ipython"), "BROWSER": "true", "HOME": str(tmp_path)}
+    said = ""
+    with subprocess.Popen(command, stdout=subprocess.PIPE, text=True, env=environment) as run:
+        try:
+            for line in run.stdout:
+                said += line
+                if "until you press Ctrl-C" in line:
+                    run.terminate()  # handled as Ctrl-C, which a test in the background would ignore
+            assert run.wait() == 0, said[-4000:]
+        finally:
+            run.terminate()
+    assert ("The link works once" in said) == (option != "--exit")
     for expected in (
         r"Forgot 1 rows that wait for feedback",
         r"NOT COMPLETE: the query on \S+ still has \d rows of this person",
@@ -31,7 +41,7 @@ def test_the_notebook_trains_serves_erases_and_audits(tmp_path):
         r"sound: nothing was changed",
         r"AUC 0\.\d+ at epsilon 3\.\d+ for each patient",
     ):
-        assert re.search(expected, done.stdout), f"{expected}\n{done.stdout}"
-    fleet = re.search(r"the query on (\S+)/lyon/", done.stdout)[1]
+        assert re.search(expected, said), f"{expected}\n{said}"
+    fleet = re.search(r"the query on (\S+)/lyon/", said)[1]
     commands = (" ".join(process.info["cmdline"] or ()) for process in psutil.process_iter(["cmdline"]))
     assert [command for command in commands if fleet in command] == []
