@@ -380,6 +380,8 @@ def _print_published(plan: PushPlan, length: int) -> None:
     where = abridged(deployment.sites, ROWS_MAX) or "every allowed site"
     if deployment.replicas:
         where = f"{deployment.replicas} of the allowed sites"
+    for places in filter(None, (deployment.tiers, deployment.regions, deployment.jurisdictions)):
+        where += f" in {' or '.join(places)}"
     if version.kind.needs_upstream:
         where += f" with [upstreams.{version.upstream_name}]"
     if version.kind.needs_llama_server:

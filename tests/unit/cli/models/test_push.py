@@ -41,6 +41,11 @@ def impatient(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(model_push, "POLL_S", 0.0)
 
 
+@pytest.mark.usefixtures("canned")
+def test_a_push_names_the_tiers_that_it_is_limited_to(push: Push) -> None:
+    assert "for every allowed site in edge or core" in push("--tiers", "edge,core", "--no-wait").out
+
+
 def test_a_model_is_uploaded_signed_and_awaited_here_by_default(canned: "CannedSite", push: Push) -> None:
     found = push("--residency", "DE,FR")
     assert (found.code, found.err) == (0, "")
