@@ -56,7 +56,8 @@ def checked(name: str, value: Any) -> Any:
     kind = FIELDS[name]
     if kind == list[str] | str:
         return checked_labels(value, name)
-    if not isinstance(value, int | float if kind is float else list if get_origin(kind) is list else kind):
+    is_of_kind = isinstance(value, int | float if kind is float else list if get_origin(kind) is list else kind)
+    if not is_of_kind:
         raise UsageError(f"{name} is not of the type {getattr(kind, '__name__', kind)}", why=f"given {value!r:.40}")
     if name in _RANGES:
         check_range(name, value, *_RANGES[name])

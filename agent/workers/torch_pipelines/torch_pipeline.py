@@ -157,7 +157,7 @@ class TorchPipeline(Pipeline):
                 raise UsageError("the image is too large for this site's free memory", why=why, mend="scale it down")
 
     def _call(self, fields: dict[str, Any]) -> Any:
-        media = {name: fields.pop(name) for name in _MEDIA if name in fields}
+        media: dict[str, Any] = {name: fields.pop(name) for name in _MEDIA if name in fields}
         match self._task.form:
             case "chat":
                 found = self._chat(media, fields)
@@ -167,7 +167,7 @@ class TorchPipeline(Pipeline):
                 media |= {name: fields.pop(name) for name in self._inputs if name in fields}
                 found = self._pipeline(media, **fields)
                 found = [found] if "text" in media and isinstance(found, dict) else found  # as for a bare text
-            case "arguments":
+            case _:
                 found = self._pipeline(*media.values(), **fields)
         return as_wav(found) if self._task.returns_sound else as_json(found)
 
