@@ -31,6 +31,9 @@ nav:
 
   - Start:
       - start/index.md
+      - examples/shops/README.md
+      - examples/factory/README.md
+      - examples/hospitals/README.md
       - start/comparison.md
       - start/limits.md
 

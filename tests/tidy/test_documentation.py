@@ -110,7 +110,7 @@ def test_the_changelog_and_the_names_of_packages_have_this_version() -> None:
 
 
 def test_the_figures_of_the_readme_are_those_that_were_measured() -> None:
-    figure = r"[\d,.]+ (?:/s|tokens/s|s|x)\b"
+    figure = r"[\d,.]+ (?:/s|tokens/s|m?s|x)\b"
     told = re.findall(figure, (ROOT / "README.md").read_text())
     headlines = (ROOT / "benchmarks/results/README.md").read_text().partition("\n## ")[0]
     headlines += (ROOT / "benchmarks/results/peers.svg").read_text()  # the table has only the best of the others
