@@ -11,7 +11,14 @@ from dataclasses import dataclass, field, fields, replace
 from typing import Annotated, Any, Literal
 
 from agent.bundles.code_bundle import RANKS_MAX, RECIPE, TYPED_COLUMNS_MAX, Classes, CodeBundle, SourceFile
-from agent.federation.job_spec_code_keys import IS_COLUMN, IS_METRIC, IS_PATTERN, package_requirement, problems_of_code
+from agent.federation.job_spec_code_keys import (
+    IS_COLUMN,
+    IS_METRIC,
+    IS_PATTERN,
+    package_requirement,
+    problems_of_code,
+    with_classes_as_text,
+)
 from agent.federation.job_spec_detector_keys import DETECTOR_CODE, problems_of_detector, with_detector_code
 from agent.federation.job_spec_privacy_keys import (
     PrivacyTable,
@@ -352,6 +359,7 @@ def parse_job_spec(raw: Mapping[str, Any], text: str = "") -> JobSpec:
     Raises:
         UsageError: with all problems, one a line.
     """
+    raw = with_classes_as_text(raw)
     of_detector, raw = [*problems_of_detector(raw)], with_detector_code(raw)
     raw = {**{key: least for key, (least, _) in fewest_sites(raw).items()}, **raw}
     raw = {**defaults_of_trees(raw), **raw, **without_regions(raw)}

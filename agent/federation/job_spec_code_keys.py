@@ -79,6 +79,17 @@ def _problems_of_recipe(raw: Mapping[str, Any]) -> Iterator[Problem]:
         yield Problem(("best",), f"best must be one of {', '.join(OF_RECIPES)}: recipes have no other metric")
 
 
+def with_classes_as_text(raw: Mapping[str, Any]) -> Mapping[str, Any]:
+    """Let a job file write classes such as 0 and 1, or false and true, without quotes."""
+    if not isinstance(raw.get("classes"), dict):
+        return raw
+    classes = dict(raw["classes"])
+    for column, names in classes.items():
+        if isinstance(names, list):
+            classes[column] = [json.dumps(name) if isinstance(name, int) else name for name in names]
+    return {**raw, "classes": classes}
+
+
 def _problem_of_classes(column: str, names: object) -> str:
     if not isinstance(names, list) or not all(isinstance(one, str) for one in names):
         return 'must be a list of texts, for example ["no", "yes"]'

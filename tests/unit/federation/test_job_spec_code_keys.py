@@ -27,6 +27,11 @@ def problems(text):
     return caught.value.why.splitlines()
 
 
+@pytest.mark.parametrize(("written", "names"), [("0, 1", ["0", "1"]), ('false, true, ""', ["false", "true", ""])])
+def test_classes_that_are_whole_numbers_or_booleans_need_no_quotes(written, names):
+    assert parse_job_spec(tomllib.loads(JOB.replace('"benign", "malignant"', written))).classes == {"diagnosis": names}
+
+
 def test_code_comes_with_packages_classes_and_arguments():
     bundle = parse_job_spec(tomllib.loads(JOB), JOB).bundle("cancer.py", ())
     assert bundle.needs == ("scikit-learn>=1.6", "numpy")
