@@ -94,6 +94,9 @@ def _print_own_data(own: Mapping[str, Any]) -> None:
         print("  Atoll never changes your own data. Delete the rows there, then run this command again.")
     elif own["rows"] is None:
         print(f"NOT COMPLETE: {table} cannot be read, or lacks the column of the key; see atoll doctor.")
+    elif similar := own.get("similar"):
+        print(f"NOT COMPLETE: {similar} rows of {table} have this key with other punctuation or leading zeros.")
+        print("  If they are this person's, run this command again with the key as it is written there.")
     elif own["is_complete"]:
         print(f"Searched {table}: no row has this key.")
     else:

@@ -98,7 +98,7 @@ class Erasure:
         """Return what ``forget`` cannot delete of a person.
 
         Keys: published (the model of each job on the data set) and, if the operator's table can name the person,
-        own_data {path, has_query, is_all_data, rows (None: it cannot be searched), is_complete}.
+        own_data {path, has_query, is_all_data, rows (None: it cannot be searched), is_complete, perhaps similar}.
         """
         if "person" not in conditions:
             return {}
