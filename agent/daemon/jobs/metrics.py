@@ -2,6 +2,7 @@
 
 from collections.abc import Callable, Iterable
 from dataclasses import asdict
+from math import sqrt
 
 from agent.daemon.api.json_bodies import Json
 from agent.federation.job_state_machine import JobMachine
@@ -19,6 +20,9 @@ from agent.wire.catalog_documents import Job
 
 SITES_SHOWN_MAX = 20
 """Most updates whose metrics a watcher sees, those with the most samples first; ``atoll job show`` lists all."""
+OF_SECOND_CLASS = ("precision", "recall", "f1")
+SECOND_CLASS_CELLS = 12
+"""Of a site's 16 noisy counts, all but those of the true negatives."""
 
 
 def outcome(machine: JobMachine) -> Json:
@@ -201,4 +205,17 @@ def _metrics(job: Job, metrics: Metrics) -> dict[str, float]:
     """The job's own metrics; the one that selects the best round comes first."""
     known = measured(metrics)
     first = job.best.removeprefix("-")
-    return {name: known[name] for name in sorted(known, key=lambda name: name != first)}
+    hidden = {*OF_SECOND_CLASS} - {first} if _is_second_class_noise(job, dict(metrics)) else ()
+    return {name: known[name] for name in sorted(known, key=lambda name: name != first) if name not in hidden}
+
+
+def _is_second_class_noise(job: Job, metrics: dict[str, float]) -> bool:
+    """Whether the rows that have or get the second class are fewer than two deviations of their noise.
+
+    Noise alone would then give a recall of about 0.5 to a model that never predicts a rare class.
+    """
+    if not {"accuracy", "f1", "holdout"} <= metrics.keys() or not (noise := _noise(job)):
+        return False
+    wrong, f1 = (1 - metrics["accuracy"]) * metrics["holdout"], metrics["f1"]
+    true_positives = wrong * f1 / (2 - 2 * f1) if f1 < 1 else 0
+    return wrong + true_positives < 2 * noise * sqrt(SECOND_CLASS_CELLS * job.sites_min)
