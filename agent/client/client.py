@@ -86,7 +86,8 @@ class Client:
         Args:
             model: ``NAME`` or ``NAME:VERSION``.
             inputs: a text, a file (``Path`` or bytes), a picture of Pillow, an array, a list, or a dict of these. A
-                DataFrame of any length gets a DataFrame with the same index.
+                DataFrame of any length gets a DataFrame with the same index. A model for tables gets only its own
+                columns of a DataFrame or Series, and the person's key.
             id: your name for the request, for ``feedback``. With a DataFrame, one for each row.
             person: whom it is about, so that the site can forget them. With a DataFrame, one for each row.
             residency: the only jurisdictions that may process it.
@@ -141,7 +142,7 @@ class Client:
     def describe(self, dataset: str, **options: Any) -> "DataFrame":
         """Return ``atoll dataset describe`` with a row for each column; ``attrs`` has ``sites`` and ``rows``."""
         frames.pandas()  # before any privacy budget is spent
-        return frames.statistics(self.run("dataset describe", dataset, **options))
+        return frames.as_spelt(frames.statistics(self.run("dataset describe", dataset, **options)), options)
 
     def push(self, model: object, name: str, **options: Any) -> str:
         """Publish a model as ``atoll model push`` does, and return ``NAME:VERSION``.

@@ -5,6 +5,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from importlib import import_module
 from typing import TYPE_CHECKING, Any
 
+from agent.bundles.column_kinds import column_name
 from agent.cli.jobs.metrics_formatting import metrics_of, names_in
 from agent.cli.shared.client import Json
 from agent.cli.streams.counts import COLUMNS
@@ -65,6 +66,15 @@ def statistics(found: Json) -> "DataFrame":
         quantiles = {f"{float(at):.0%}": value for at, value in column.pop("quantiles", {}).items()}
         rows.append({"column": name, **quantiles, **column})
     return table(rows, ("column", *STATISTICS), **found).set_index("column")
+
+
+def as_spelt(described: "DataFrame", options: Mapping[str, Any]) -> "DataFrame":
+    """Give the columns that the caller has named their spelling back; sites answer in lower case."""
+    names: list[str] = []
+    for given in map(options.get, ("columns", "range", "classes")):
+        if given is not None:
+            names += given.split(",") if isinstance(given, str) else map(str, given)
+    return described.rename(index={column_name(name): name for name in names})
 
 
 def rounds(found: Iterable[Json], /, **attrs: Any) -> "DataFrame":

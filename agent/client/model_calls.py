@@ -5,9 +5,12 @@ import json
 import re
 import time
 from collections.abc import Iterable, Iterator, Mapping, Sequence
+from dataclasses import replace
+from functools import cached_property
 from typing import Any
 from urllib.parse import quote
 
+from agent.bundles.column_kinds import column_name
 from agent.cli.models.gateway_request import ANSWER_BYTES_MAX, endpoint_of, gateway_response
 from agent.cli.models.infer import model_path, streamed_answers
 from agent.cli.shared.client import read_body
@@ -15,7 +18,8 @@ from agent.client.progress import warn
 from agent.client.values import JSON, body_of, is_a, is_missing, key_text, request_id, row_of
 from agent.foundation.errors import Busy, NotFound, UsageError
 from agent.serving.error_responses import TooLarge
-from agent.serving.named.model_names import NOTE
+from agent.serving.named.model_names import NOTE, PERSON_FIELDS, read_names
+from agent.serving.named.rows import RowReader
 
 BUSY_S = 30.0
 """Long enough for a model to load. A site that is busy for longer has a reason that the user should read."""
@@ -31,8 +35,10 @@ class ModelCalls:
         labels = residency if isinstance(residency, str) else ",".join(residency)
         self._headers = {"Atoll-Residency": labels} if labels else {}
 
-    def ask(self, inputs: object, request: object, person: object) -> Any:
+    def ask(self, inputs: Any, request: object, person: object) -> Any:
         """Return the answer to one request."""
+        if is_a(inputs, "pandas", "Series"):
+            inputs = inputs.drop(self._unused(inputs.index, has_person=person is not None))
         return self._ask(*body_of(inputs), request, person)
 
     def ask_rows(self, table: Any, ids: object, persons: object) -> list[Any]:
@@ -43,7 +49,8 @@ class ModelCalls:
         if ids is not None and len({*requests}) < len(table):
             raise UsageError("several rows have the same id", mend='give one for each row, as in id=rows["visit"]')
         keys = [None] * len(table) if persons is None else [*map(key_text, _for_each_row(table, persons, "person"))]
-        if ids is None and persons is None and self._takes_lists():
+        table = table.drop(columns=self._unused(table.columns, has_person=persons is not None))
+        if ids is None and persons is None and NOTE in self._notes:
             starts = range(0, len(table), BATCH_ROWS_MAX)
             return [answer for at in starts for answer in self._ask_batch(table.iloc[at : at + BATCH_ROWS_MAX])]
         answers = []
@@ -70,8 +77,27 @@ class ModelCalls:
             warn(f"atoll: {len(unknown)} of {len(given)} labels were not taken: {unknown[0]}")
         return labelled
 
-    def _takes_lists(self) -> bool:
-        return NOTE in self._send(model_path(self._model, "").rstrip("/"), None, JSON, {}).get("parameters", ())
+    @cached_property
+    def _notes(self) -> dict[str, str]:
+        return dict(self._send(model_path(self._model, "").rstrip("/"), None, JSON, {}).get("parameters", {}))
+
+    def _unused(self, columns: Sequence[object], *, has_person: bool) -> list[object]:
+        """Return the columns that neither the model nor the site takes, so that they are never sent or collected."""
+        names = read_names(self._notes.get(NOTE, ""))
+        if names is None or not names.columns:
+            return []
+        person_fields = json.loads(self._notes.get(PERSON_FIELDS, "[]"))
+        reader = RowReader(replace(names, unused=(), unread=(*names.unread, *person_fields)))
+        if not reader.has_all_columns(map(str, columns)):
+            return []  # the site's error names the column that is misspelt
+        unused = [column for column in columns if not reader.knows(str(column))]
+        has_key = has_person or any(column_name(str(column)) in person_fields for column in columns)
+        if unused and person_fields and not has_key:
+            warn(
+                f"atoll: there is no column {' or '.join(map(repr, person_fields))}, so an erasure cannot find these"
+                " rows if the site collects them; rename the column of the person's key, or give person="
+            )
+        return unused
 
     def _ask_batch(self, table: Any) -> Sequence[Any]:
         body, kind = body_of([*_rows(table)])

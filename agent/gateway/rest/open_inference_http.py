@@ -10,6 +10,7 @@ Source: kserve/open-inference-protocol ``inference_rest.md``; triton-inference-s
 import logging
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import aclosing
+from dataclasses import replace
 from functools import partial
 from itertools import chain
 from math import ceil
@@ -69,6 +70,7 @@ from agent.serving.hugging_face.tasks import translate
 from agent.serving.hugging_face.translation import Translation
 from agent.serving.language.transcription_request import is_transcriber
 from agent.serving.model_signature import Signature
+from agent.serving.named.model_names import NOTE, PERSON_FIELDS
 from agent.serving.named.questions import read_question
 from agent.serving.onnx.ultralytics_signature import signature_for_body
 from agent.serving.plain_input_conversion import infer_request
@@ -222,7 +224,14 @@ class Endpoints:
     # --- models ----------------------------------------------------------------------------------
     async def model_metadata(self, request: web.Request) -> web.Response:
         """``GET /v2/models/M[/versions/V]``: metadata of a model, served here or by another site."""
-        return await self._signature(request, lambda signature: signature.metadata())
+        return await self._signature(request, self._metadata_with_person_fields)
+
+    def _metadata_with_person_fields(self, signature: Signature) -> bytes:
+        notes = dict(signature.notes)
+        notes.pop(PERSON_FIELDS, None)  # those of the site that serves the model do not hold here
+        if NOTE in notes and (fields := self._inference.tap.person_fields):
+            notes[PERSON_FIELDS] = orjson.dumps(fields).decode()
+        return replace(signature, notes=tuple(notes.items())).metadata()
 
     async def model_config(self, request: web.Request) -> web.Response:
         """``GET /v2/models/M[/versions/V]/config``: the configuration in Triton's form."""

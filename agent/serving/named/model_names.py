@@ -17,6 +17,8 @@ from agent.serving.model_signature import Signature, signature_of_metadata
 NOTE: Final = "atoll.names"
 NOTE_BYTES_MAX: Final = 36_000
 """As a string in JSON; with the other notes it fits into the 64 KiB of a model's metadata."""
+PERSON_FIELDS: Final = "atoll.person_fields"
+"""Beside the note in a model's metadata: a JSON list of the columns in which the asked site expects a person's key."""
 UNPACKED_BYTES_MAX: Final = 400_000
 """Of a compressed note; enough for some 3,000 columns."""
 KNOWN_MAX: Final = 256

@@ -2,7 +2,7 @@
 
 import math
 import re
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from contextlib import suppress
 from datetime import UTC, datetime, timedelta
 from difflib import get_close_matches
@@ -61,6 +61,10 @@ class RowReader:
         """Whether a row may have this column."""
         name = self._own_name(name)
         return any(name in known for known in (self._columns, self._unused, self._renamed)) or self._is_unread(name)
+
+    def has_all_columns(self, names: Iterable[str]) -> bool:
+        """Whether a row with these names has every column that the model needs."""
+        return self._columns.keys() <= {self._renamed.get(name, name) for name in map(self._own_name, names)}
 
     def _own_name(self, written: str) -> str:
         """A blank may stand for an underscore, because LightGBM saves the names of columns in that way."""

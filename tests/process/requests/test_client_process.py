@@ -97,6 +97,11 @@ def test_feedback_finds_each_row_by_its_id(site, capsys):
     with pytest.raises(NotFound, match="does not have the request"):
         site.feedback("tree", {"never": 1})
     assert site.run("dataset forget", "asked", person="Łucja", check=False)["labelled"] == 2
+    records = X[30:32].assign(Patient="P7", surname="Meier")
+    assert len(site.ask("tree", records)) == 2
+    site.ask("tree", records.iloc[0], id="whole")
+    assert site.feedback("tree", {"whole": 0}) == 1
+    assert site.run("dataset forget", "asked", person="P7", check=False)["labelled"] == 1
 
 
 def test_pictures_and_texts_need_only_the_url(site, berlin, tmp_path):

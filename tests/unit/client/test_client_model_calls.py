@@ -8,6 +8,7 @@ import pytest
 
 from agent.client import Busy, UsageError, model_calls
 from agent.serving.error_responses import TooLarge
+from agent.serving.named.model_names import NOTE, NUMBER, PERSON_FIELDS, Column, ModelNames
 
 ROWS = pd.DataFrame({"age": [50, 60], "visit": ["a", "b"]})
 
@@ -34,6 +35,22 @@ def test_a_batch_that_is_too_large_is_divided(calls, monkeypatch):
 
     monkeypatch.setattr(calls, "_ask", echo)
     assert calls._ask_batch(ROWS) == ROWS.to_dict("records")
+
+
+@pytest.mark.parametrize(
+    ("given", "sent", "warns"),
+    [
+        (["Age", "surname", "Patient"], ["Age", "Patient"], False),
+        (["age", "patient_id"], ["age"], True),
+        (["aeg", "patient"], ["aeg", "patient"], False),
+    ],
+)
+def test_a_table_model_gets_its_columns_and_the_persons_key(calls, monkeypatch, capsys, given, sent, warns):
+    notes = {NOTE: ModelNames((Column("age", NUMBER),), code="ab" * 32).written(), PERSON_FIELDS: '["patient"]'}
+    monkeypatch.setattr(calls, "_send", lambda _, body, *__: json.loads(body) if body else {"parameters": notes})
+    rows = pd.DataFrame(1, index=[0], columns=given)
+    assert [*calls.ask_rows(rows, None, None)[0]] == [*calls.ask(rows.iloc[0], None, None)] == sent
+    assert ("an erasure cannot find" in capsys.readouterr().err) == warns
 
 
 def test_a_busy_site_is_asked_again_until_the_timeout(calls, monkeypatch):
