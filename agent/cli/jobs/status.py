@@ -244,9 +244,8 @@ def _about_metrics(answer: dict[str, Any]) -> Iterator[str]:
             f"NOISE: the metrics and their samples are estimates; with epsilon, each count of each site"
             f" is off by about {max(1, round(noise))} of its held-out {units}"
         )
-        shown = (answer.get("final") or answer["best"]).get("metrics") or {}
-        if "auc" in shown and not {"precision", "recall"} <= shown.keys():
-            yield f"too few held-out {units} have the second class to tell precision and recall, and auc is unreliable"
+        if names := ", ".join(answer.get("unreliable_metrics", ())):
+            yield f"UNRELIABLE: so few held-out {units} have the second class that noise alone may explain {names}"
     if answer["state"] != "finished" or answer.get("final", ...) is not None:
         return
     if answer.get("repeat") and (answer.get("privacy") or {}).get("secure_sum"):

@@ -20,7 +20,7 @@ from agent.wire.catalog_documents import Job
 
 SITES_SHOWN_MAX = 20
 """Most updates whose metrics a watcher sees, those with the most samples first; ``atoll job show`` lists all."""
-OF_SECOND_CLASS = ("precision", "recall", "f1")
+OF_SECOND_CLASS = ("precision", "recall", "f1", "auc")
 SECOND_CLASS_CELLS = 12
 """Of a site's 16 noisy counts, all but those of the true negatives."""
 
@@ -32,6 +32,7 @@ def outcome(machine: JobMachine) -> Json:
     cycles = (
         {"cycle": machine.cycle.number, "completed_cycle": value.completed_cycle if value else 0} if job.repeat else {}
     )
+    result = value and (value.final or value.best)
     settings = {
         "patience": job.patience or None,
         "evaluate_only": job.evaluate_only,
@@ -42,6 +43,7 @@ def outcome(machine: JobMachine) -> Json:
         "bad_sites_max": job.bad_sites_max or None,
         "update_bits": job.update_bits,
         "metrics_noise": _noise(job),
+        "unreliable_metrics": unreliable(job, dict(result.metrics)) if result else [],
         "repeat": job.repeat and {**asdict(job.repeat), **cycles, "versions": versions},
         "deploy_sites": [*job.deploy_sites],
     }
@@ -205,17 +207,17 @@ def _metrics(job: Job, metrics: Metrics) -> dict[str, float]:
     """The job's own metrics; the one that selects the best round comes first."""
     known = measured(metrics)
     first = job.best.removeprefix("-")
-    hidden = {*OF_SECOND_CLASS} - {first} if _is_second_class_noise(job, dict(metrics)) else ()
-    return {name: known[name] for name in sorted(known, key=lambda name: name != first) if name not in hidden}
+    return {name: known[name] for name in sorted(known, key=lambda name: name != first)}
 
 
-def _is_second_class_noise(job: Job, metrics: dict[str, float]) -> bool:
-    """Whether the rows that have or get the second class are fewer than two deviations of their noise.
+def unreliable(job: Job, metrics: dict[str, float]) -> list[str]:
+    """Return the metrics of the second class, if the rows that have or get it are fewer than twice their noise.
 
     Noise alone would then give a recall of about 0.5 to a model that never predicts a rare class.
     """
-    if not {"accuracy", "f1", "holdout"} <= metrics.keys() or not (noise := _noise(job)):
-        return False
+    if not {"accuracy", "f1", "holdout"} <= metrics.keys() or metrics["f1"] >= 1 or not (noise := _noise(job)):
+        return []
     wrong, f1 = (1 - metrics["accuracy"]) * metrics["holdout"], metrics["f1"]
-    true_positives = wrong * f1 / (2 - 2 * f1) if f1 < 1 else 0
-    return wrong + true_positives < 2 * noise * sqrt(SECOND_CLASS_CELLS * job.sites_min)
+    true_positives = wrong * f1 / (2 - 2 * f1)
+    is_noise = wrong + true_positives < 2 * noise * sqrt(SECOND_CLASS_CELLS * job.sites_min)
+    return [name for name in OF_SECOND_CLASS if is_noise and name in metrics]

@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from agent.daemon.jobs.metrics import by_site, newest, of_round, outcome, underway
+from agent.daemon.jobs.metrics import by_site, newest, of_round, outcome, underway, unreliable
 from agent.federation.state.history import CommittedRound
 from agent.federation.state.job_register_transitions import Contribution, Contributions, JobValue, evaluation
 from agent.foundation.ids import Digest, JobId, SiteId
@@ -69,12 +69,13 @@ def test_the_noise_of_the_metrics_is_told(privacy: Privacy, noise: object) -> No
     assert outcome(told)["metrics_noise"] == noise
 
 
-@pytest.mark.parametrize(("epsilon", "held_out", "is_shown"), [(3.0, 446, False), (3.0, 4460, True), (0.0, 446, True)])
-def test_a_recall_that_noise_alone_explains_is_left_out(epsilon, held_out, is_shown):
+@pytest.mark.parametrize(("epsilon", "held_out", "is_sound"), [(3.0, 446, False), (3.0, 4460, True), (0.0, 446, True)])
+def test_a_recall_that_noise_alone_explains_is_called_unreliable(epsilon, held_out, is_sound):
     job = replace(machine("").job, sites_min=3, privacy=Privacy(epsilon=epsilon, rounds=3))
     pooled = {"accuracy": 0.9215, "precision": 0.5745, "recall": 0.6429, "f1": 0.6067, "auc": 0.8121}
     shown = of_round(job, None, 1, [], (*pooled.items(), ("holdout", held_out)))["metrics"]
-    assert [*shown] == ([*pooled] if is_shown else ["accuracy", "auc"])
+    assert [*shown] == [*pooled]
+    assert unreliable(job, pooled | {"holdout": held_out}) == ([] if is_sound else [*pooled][1:])
 
 
 def test_a_late_site_is_left_out_where_metrics_of_one_round_are_compared() -> None:
