@@ -249,6 +249,7 @@ class RowMapper:
         for name in self._names(part) if part.own_time else ():
             if latest := known.get(name):
                 if checksum == latest.checksum:  # with a clock of whole seconds, a steady value looks like a repetition
+                    latest.late_since = math.inf  # any earlier times were a buffer that was sent again
                     return bool(part.own_time % 1) or part.arrived_at - latest.first_at >= 1
                 if part.own_time < latest.row.own_time:
                     latest.late_since = min(latest.late_since, part.arrived_at)

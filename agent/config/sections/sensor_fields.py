@@ -10,7 +10,9 @@ FIELDS_MAX, PATH_CHARS_MAX = 256, 256
 """Each path is evaluated for every message."""
 MAPPING_KEYS = ("fields", "device", "time", "time_zone", "rows", "stale_after_s")
 _OPTIONS = {"path": (str,), "topic": (str,), "scale": (int, float), "on_change": (bool,)}
-_DOTTED_KEYS = re.compile(r"[\w:-]+(\.[\w:-]+)*")
+_KEY = r"[\w:-]+( [\w°%][\w:°%/-]*)*"
+"""May have blanks and a unit, as in ``Bearing °C``."""
+_DOTTED_KEYS = re.compile(rf"{_KEY}(\.{_KEY})*")
 
 
 def message_path(path: str) -> str | None:

@@ -99,6 +99,16 @@ def test_overtaken_readings_are_skipped_unless_the_clock_was_set_back():
     assert [row.values["n"] for row in rows] == [0, 2, 100, 150, 151]
 
 
+def test_a_buffer_that_is_sent_again_and_again_is_no_clock_that_was_set_back():
+    messages = [(at, "p", {"t": NOON + own}) for at in (0, 100, 200) for own in (-20, -10, 0)]
+    assert len(rows_of("p", messages, time="t")) == 3
+
+
+@pytest.mark.parametrize("key", ["Vibration mm/s", "Lager °C", "Load %"])
+def test_a_key_in_a_path_may_have_blanks_and_a_unit(key):
+    assert values_of("p", [(0, "p", {"v": {key: 2}})], fields={"a": f"v.{key}"})[0][1] == {"a": 2}
+
+
 def test_a_topic_that_another_covers_is_not_subscribed_to_again():
     fields = {"a": "a", "b": {"topic": "p/+/b"}, "c": {"topic": "q"}}
     assert RowMapper("s", "p/#", {"fields": fields}).topics == ["p/#", "q"]
