@@ -21,8 +21,8 @@ from agent.workers.learning.waiting import RecentRequests
 
 _TESTS: Final[Mapping[str, Callable[[Sample, Any], bool]]] = {
     "all": lambda _, is_all: is_all is True,
-    "before": lambda row, at: row.at < at,
-    "since": lambda row, at: row.at >= at,
+    "before": lambda row, at: (row.keys.measured_at or row.at) < at,
+    "since": lambda row, at: (row.keys.measured_at or row.at) >= at,
     "id": lambda row, wanted: row.id == wanted,
     "request": lambda row, wanted: wanted in _ids(row),
     "source": lambda row, wanted: row.source == wanted,

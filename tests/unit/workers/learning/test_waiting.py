@@ -251,3 +251,11 @@ async def test_reported_readings_outlast_the_usual_ones_in_a_quarter_of_a_full_d
         labels = site.labels(8)
     assert labels == {1: "yes", 2: "yes"} | dict.fromkeys(range(8, 14), "no")
     assert [row.label for row in site.store.samples() if row.at <= site.collector.thinned_until] == ["yes"] * 2
+
+
+async def test_readings_that_arrived_late_are_forgotten_by_their_own_time(tmp_path):
+    site = Site(tmp_path, feedback_days=7, silence="no", samples_per_day=24)
+    for hour in (1, 2, 3):
+        await site.read("pump", 3600 * hour, hour)
+    await site.forget(since=2 * 3600, before=3 * 3600)
+    assert [row.cells["x_0"] for row in site.collector.waiting.samples()] == [1, 3]
