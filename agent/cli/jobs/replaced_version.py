@@ -15,7 +15,7 @@ from agent.serving.inheritance.probing import Probe
 from agent.serving.inheritance.rows import inherited_names
 from agent.serving.inheritance.tensors import sources_of
 from agent.serving.model_signature import PYTHON, Signature, signature_of_metadata
-from agent.serving.named.model_names import ANY_COLUMN, CLASS, DATE, IMAGE, TEXT, ModelNames, names_of
+from agent.serving.named.model_names import ANY_COLUMN, CLASS, DATE, IMAGE, NUMBER, TEXT, ModelNames, names_of
 from agent.wire.data_report import ColumnInfo
 
 MANUAL = "docs/train/predict.md, Replace a served model"
@@ -119,6 +119,8 @@ def _between_trained(served: ModelNames, names: ModelNames) -> Iterator[str]:
         old = before.get(column.name, column)
         if old.may_be_missing and not column.may_be_missing:
             yield f"it refuses null for {column.name!r}; replace NaN in the job's code"
+        if column.type == NUMBER and (words := [name for name in old.classes if any(map(str.isalpha, name))]):
+            yield f"it needs numbers for {column.name!r}; list its values, such as {words[0]!r}, under classes"
         if column.classes and (lost := [name for name in old.classes if column.numbers.number(name) < 0]):
             yield f"it refuses {lost[0]!r} for {column.name!r}; add that to classes"
     old_classes, classes = (_classes(note) for note in (served, names))

@@ -137,3 +137,10 @@ def test_the_author_hears_what_an_earlier_job_did_otherwise():
     null, order = replaced(served).warnings(CLASSIFIER)
     assert "refuses null for 'amount'" in null
     assert "in their order" in order
+
+
+def test_the_author_hears_of_a_column_of_words_that_the_job_takes_as_numbers():
+    columns = (Column("amount", "class", classes=("low", "high")),)
+    served = replace(CLASSIFIER, columns=columns, terms={"x": (Term("amount", by_class=(0, 1)),)})
+    version = replace(replaced(CLASSIFIER), signature=signature(served))
+    assert "such as 'low', under classes" in version.warnings(CLASSIFIER)[0]
