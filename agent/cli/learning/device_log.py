@@ -3,7 +3,7 @@
 import math
 import re
 from bisect import bisect_right
-from collections.abc import Collection, Iterable, Sequence
+from collections.abc import Collection, Iterable, Mapping, Sequence
 from contextlib import suppress
 from datetime import datetime, timedelta
 from pathlib import Path
@@ -15,9 +15,22 @@ from agent.config.sections.maintenance import is_time_zone
 from agent.foundation.errors import UsageError
 from agent.learning.labels import Task
 
-DEVICES_NAMED_MAX = 10
-"""In an error: enough to show how they are spelt."""
-_HEADINGS = {"device": ("device", "machine"), "start": ("start", "from", "time", "date"), "end": ("end", "until", "to")}
+NAMED_MAX = 10
+"""Devices or lines in a message: enough to show what is wrong."""
+NIGHT_SHIFT_S = 12 * 3600
+"""22:00 to 02:00 ends on the next day, but 14:00 to 13:00 is more likely a mistake."""
+AHEAD_S_MAX = 25 * 3600
+"""A line may end with today. A later end is a mistake, and would label all readings since its start."""
+_HEADINGS = {
+    "device": ("device", "machine"),
+    "start": ("starttime", "start", "from", "time", "startdate", "date"),
+    "end": ("endtime", "end", "until", "to", "enddate"),
+    "day": ("startdate", "date", "day"),
+    "end_day": ("enddate",),
+}
+_CLOCK = re.compile(r"(?<![^ ])(\d\d?:\d\d)(:\d\d)? ?([AP]M)?$", re.IGNORECASE)
+_DAY_FORMATS = ("%Y-%m-%d", "%Y/%m/%d", "%d.%m.%Y", "%d %b %Y", "%d-%b-%Y")
+"""Those that leave no doubt which number is the month."""
 
 
 class LogFormat(NamedTuple):
@@ -26,6 +39,8 @@ class LogFormat(NamedTuple):
     device: str | None = None
     start: str | None = None
     end: str | None = None
+    day: str | None = None
+    end_day: str | None = None
     label: str | None = None
     all_as: str | None = None
     before: float | None = None
@@ -35,18 +50,51 @@ class LogFormat(NamedTuple):
     def span(self, text: str) -> tuple[float, float]:
         """Return the first and last Unix time that a text can mean: it may be a day, or in the repeated autumn hour."""
         try:
-            if self.time_format:
-                first = datetime.strptime(text, self.time_format)  # noqa: DTZ007 - the zone follows
-                is_day = not re.search("%[HIXc]", self.time_format)
-            else:
-                first, is_day = datetime.fromisoformat(text), len(text) <= len("2026-07-01")
+            first, is_day = self.parse(text)
             last = first + timedelta(days=is_day)
         except (ValueError, OverflowError, re.error):
-            mend = "write it like 2026-07-01 14:30, or give a --time-format such as '%d.%m.%Y %H:%M'"
+            mend = "write it like 2026-07-01 14:30, or give a --time-format such as %d/%m/%Y, %m/%d/%y or %d.%m.%y"
             raise UsageError(f"{text!r:.60} is no time", mend=mend) from None
         if not (zone := first.tzinfo or (ZoneInfo(self.time_zone) if self.time_zone else None)):
             raise UsageError(f"{text!r} names no time zone", mend="give --time-zone, such as Europe/Berlin or UTC")
         return first.replace(tzinfo=zone).timestamp(), last.replace(tzinfo=zone, fold=1).timestamp()
+
+    def parse(self, text: str) -> tuple[datetime, bool]:
+        """Return the time as written, and whether it is a whole day. A spreadsheet formats each cell on its own."""
+        day_formats: Sequence[str] = _DAY_FORMATS
+        with suppress(ValueError):
+            if not self.time_format:
+                return datetime.fromisoformat(text), len(text) <= len("2026-07-01")
+            day, *time_of_day = re.split("%[HIXc]", self.time_format)
+            day_formats = [day.strip()]
+            return datetime.strptime(text, self.time_format), not time_of_day  # noqa: DTZ007 - the zone follows
+        clock_format = ""
+        if clock := _CLOCK.search(text):
+            text = f"{text[: clock.start()]}{clock[1]}{clock[2] or ':00'}{clock[3] or ''}"
+            clock_format = " %I:%M:%S%p" if clock[3] else " %H:%M:%S"
+        for day in filter(None, day_formats):
+            with suppress(ValueError):
+                return datetime.strptime(text, day + clock_format), not clock  # noqa: DTZ007
+        raise ValueError(text)
+
+    def period(self, cells: Mapping[str, str]) -> tuple[float, float]:
+        """Return the start and end of a line, whose days and times of day may have separate columns."""
+        start, end = cells["start"], cells["end"] or cells.get("end_day")
+        if not end:
+            raise UsageError("it has no end", mend="give today's date if it still lasts, or the start for a moment")
+        if _CLOCK.match(start):
+            if not cells.get("day"):
+                raise UsageError(f"{start!r} names no day", mend="add it, or give --day COLUMN")
+            start = _on_day(cells["day"], start)
+        first = self.span(start)[0]
+        if not _CLOCK.match(end):
+            return first, self.span(end)[1]
+        end = _on_day(cells.get("end_day") or start, end)
+        if (last := self.span(end)[1]) < first and not cells.get("end_day"):
+            next_day = self._replace(time_format=None).span(str(self.parse(end)[0] + timedelta(days=1)))[1]
+            if next_day - first <= NIGHT_SHIFT_S:
+                last = next_day
+        return first, last
 
     def end_of_log(self, text: str) -> float:
         """Read ``--complete-until``, which is written like the file's times or in ISO 8601."""
@@ -66,37 +114,59 @@ class _Period(NamedTuple):
 class DeviceLog:
     """Raises ``UsageError`` for whatever is unclear, with its line."""
 
-    def __init__(self, text: str, path: Path, form: LogFormat, label_column: str = "label") -> None:
+    def __init__(self, text: str, path: Path, form: LogFormat, now: float, label_column: str = "label") -> None:
         if form.time_zone and (problem := is_time_zone(form.time_zone)):
             raise UsageError(f"--time-zone: {problem}")
         if form.label and form.all_as:
             raise UsageError("--label and --all-as exclude each other", mend="give one of them")
-        self._path, self._form = path, form
+        if form.time_format and not re.search("%[YyGxc]", form.time_format):
+            raise UsageError("--time-format has no year", mend="describe the date, such as %d/%m/%Y")
+        self._path, self._form, self._now = path, form, now
         self._periods: dict[str, list[_Period]] = {}
         """Of each device, in the order of their ends."""
         usual = {**_HEADINGS, "label": ("label", heading(label_column))}
         headings = {key: [heading(name)] if (name := getattr(form, key)) else usual[key] for key in usual}
-        needed = {key: f"--{key} COLUMN" for key in usual if key in ("device", "start") or getattr(form, key)}
+        named = ("device", "start", *(key for key in usual if getattr(form, key)))
+        needed = {key: f"--{key.replace('_', '-')} COLUMN" for key in named}
+        # An end under an unknown heading must not be overlooked: silence would call the failure itself normal.
+        needed["end"] = "--end COLUMN (that of the start if the log has only moments or days)"
         needed |= {} if form.all_as else {"label": "--label COLUMN or --all-as LABEL"}
         for line, cells in read_rows(text, path, headings, needed, has_comments=False):
             try:
-                period = self._period(line, cells["start"], cells.get("end", ""), form.all_as or cells["label"])
+                period = self._period(line, cells, form.all_as or cells["label"])
             except UsageError as error:
                 raise self._error(line, error.what, error.mend) from None
             self._periods.setdefault(cells["device"], []).append(period)
-        self._periods = {device: self._without_nested(periods) for device, periods in self._periods.items()}
-        self.lines = sum(map(len, self._periods.values()))
 
-    def require_known(self, devices: Collection[str]) -> None:
-        """Refuse a device without readings. If it is misspelt, silence would call its failures normal."""
-        known = {*map(plain_cell, devices)}
-        for device, periods in self._periods.items():
-            if device not in known:
+    @property
+    def lines(self) -> set[int]:
+        """The numbers of the lines that count."""
+        return {period.line for periods in self._periods.values() for period in periods}
+
+    def match_devices(self, devices: Collection[str], *, skip_unknown: bool = False) -> dict[str, str]:
+        """Find each line's device before ``joined``, and return the names that the log spells differently.
+
+        A device without readings is refused. If it is misspelt, silence would call its failures normal.
+        """
+        known = sorted({*map(plain_cell, devices)})
+        spellings: dict[str, list[str]] = {}
+        for device in known:
+            spellings.setdefault(_loose_name(device), []).append(device)
+        renamed = {}
+        for written, periods in [*self._periods.items()]:
+            similar = spellings.get(_loose_name(written), [])
+            if written in similar or (skip_unknown and not similar):
+                continue
+            if len(similar) != 1:
                 raise UsageError(
-                    f"{self._path} line {periods[0].line}: this site has kept no reading of {device!r:.80}",
-                    why=f"it has those of {', '.join(sorted(known)[:DEVICES_NAMED_MAX]) or 'no device'}",
-                    mend="write the device as events do, or give --skip-unknown",
+                    f"{self._path} line {periods[0].line}: this site has kept no reading of {written!r:.80}",
+                    why=f"it has those of {', '.join((similar or known)[:NAMED_MAX]) or 'no device'}",
+                    mend="write the device as events do" + ("" if similar else ", or give --skip-unknown"),
                 )
+            renamed[written] = similar[0]
+            self._periods.setdefault(similar[0], []).extend(self._periods.pop(written))
+        self._periods = {device: self._without_nested(periods) for device, periods in self._periods.items()}
+        return renamed
 
     def joined(self, readings: Iterable[Sequence[Any]], task: Task) -> list[list[Any]]:
         """Return the labelled ones of the site's readings, as ``agent.workers.learning.sample_routes`` has both."""
@@ -108,12 +178,16 @@ class DeviceLog:
                 found[*address] = periods[place]
         return [[*address, period.line, self._label(period, task)] for address, period in found.items()]
 
-    def _period(self, line: int, start: str, end: str, label: str) -> _Period:
-        period = _Period(self._form.span(start)[0], self._form.span(end or start)[1], line, label)
+    def _period(self, line: int, cells: Mapping[str, str], label: str) -> _Period:
+        period = _Period(*self._form.period(cells), line, label)
+        if not cells["device"]:
+            raise UsageError("it names no device", mend="repeat it in each line; merged cells are saved only once")
         if not label:
             raise UsageError("it has no label", mend="add one, or remove the line")
         if period.end < period.start:
             raise UsageError("it ends before it starts", mend="correct its times")
+        if period.end > self._now + AHEAD_S_MAX:
+            raise UsageError("it ends in the future", mend="correct its date or --time-format, or remove the line")
         if period.end == period.start and not self._form.before:
             raise UsageError("it names a moment and no period", mend="add its end, or give a time such as --before 2h")
         return period
@@ -137,3 +211,13 @@ class DeviceLog:
 
     def _error(self, line: int, what: str, mend: str) -> UsageError:
         return UsageError(f"{self._path} line {line}: {what}", mend=mend)
+
+
+def _on_day(day: str, clock: str) -> str:
+    return f"{_CLOCK.sub('', day).strip()} {clock}"
+
+
+def _loose_name(device: str) -> str:
+    """Without case, blanks and dashes, which people vary, and without the leading zeros that spreadsheets drop."""
+    parts = re.findall(r"\d+|[^\d\s_-]", device.casefold())
+    return " ".join(part.lstrip("0") or "0" for part in parts)

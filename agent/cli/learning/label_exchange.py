@@ -8,13 +8,14 @@ from pathlib import Path
 from typing import Any
 from zipfile import ZIP_DEFLATED, ZIP_STORED, ZipFile, is_zipfile
 
-from agent.cli.learning.device_log import DeviceLog, LogFormat
+from agent.cli.learning.device_log import NAMED_MAX, DeviceLog, LogFormat
 from agent.cli.learning.label_table import LabelTable
 from agent.cli.learning.labelled_export import write_export
 from agent.cli.shared.client import AdminClient
 from agent.cli.shared.config_lookup import admin_client
 from agent.cli.shared.output import print_json
 from agent.cli.shared.text_files import read_spreadsheet_text, unwritable
+from agent.drivers.system.clock import wall_s
 from agent.foundation.errors import NotFound, UsageError
 from agent.foundation.text_file_encoding import decode_text
 from agent.foundation.zip_errors import ZIP_ERRORS
@@ -152,24 +153,28 @@ def import_log(args: argparse.Namespace) -> int:
         mend = "set its `silence` to that label, and run atoll reload"
         raise UsageError(f"data set {args.dataset} has no label for readings that nobody reports", mend=mend)
     form = LogFormat(*(getattr(args, option) for option in LogFormat._fields))
-    log = DeviceLog(read_spreadsheet_text(args.file, FILE_BYTES_MAX), args.file, form, dataset["label_column"])
+    log = DeviceLog(
+        read_spreadsheet_text(args.file, FILE_BYTES_MAX), args.file, form, wall_s(), dataset["label_column"]
+    )
     complete_until = form.end_of_log(args.complete_until) if args.complete_until else 0.0
     readings = [*page["rows"]]
     while page["next"] is not None:
         page = client.get(f"{path}/readings", after=str(page["next"]))
         readings += page["rows"]
-    if not args.skip_unknown:
-        log.require_known({device for device, *_ in readings})
+    renamed = log.match_devices({device for device, *_ in readings}, skip_unknown=args.skip_unknown)
     labels = log.joined(readings, dataset["task"])
-    count, unknown = _send_feedback(client, path, labels), log.lines - len({line for *_, line, _ in labels})
+    count, unknown = _send_feedback(client, path, labels), sorted(log.lines - {line for *_, line, _ in labels})
     due = [sample_id for _, at, sample_id, *_ in readings if sample_id and at < complete_until]
     settled = sum(client.post(f"{path}/settle", {"ids": ids})["settled"] for ids in _batches(due) if ids)
     if args.json:
-        print_json({"labelled": count, "unknown": unknown, "settled": settled})
+        print_json({"labelled": count, "unknown": len(unknown), "settled": settled, "renamed": renamed})
         return int(not (count or settled))
-    print(f"Labelled {count} readings of {args.dataset} from {log.lines - unknown} lines.")
+    print(f"Labelled {count} readings of {args.dataset} from {len(log.lines) - len(unknown)} lines.")
+    for written, device in renamed.items():
+        print(f"Took {written!r} for the device {device!r}.")
     if unknown:
-        print(f"Left out {unknown} lines in whose time this site has kept no reading of the device.")
+        last = "..., " * (len(unknown) > NAMED_MAX) + ", ".join(map(str, unknown[-NAMED_MAX:]))
+        print(f"Left out {len(unknown)} lines in whose time this site has kept no reading of the device: line {last}.")
     if args.complete_until:
         print(f"{settled} readings have become samples; those without a report are {page['silence']!r}.")
     elif page["silence"]:
