@@ -43,7 +43,7 @@ def outcome(machine: JobMachine) -> Json:
         "bad_sites_max": job.bad_sites_max or None,
         "update_bits": job.update_bits,
         "metrics_noise": _noise(job),
-        "unreliable_metrics": unreliable(job, dict(result.metrics)) if result else [],
+        "unreliable_metrics": unreliable(job, dict(result.all_metrics)) if result else [],
         "repeat": job.repeat and {**asdict(job.repeat), **cycles, "versions": versions},
         "deploy_sites": [*job.deploy_sites],
     }
