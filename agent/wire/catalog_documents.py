@@ -101,6 +101,11 @@ class ModelVersion(Body):
 
     Older sites do not serve that kind.
     """
+    pushed_with: Annotated[tuple[Annotated[str, AtMost(64)], ...], AtMost(16)] = omitted(())
+    """Options that the next push has to repeat, such as ``classes`` or ``task fill-mask``. Sites ignore them.
+
+    Only the task has its value, because every site reads the catalog, whatever the model's residency.
+    """
 
     @property
     def digest(self) -> Digest:

@@ -369,14 +369,18 @@ def _check_contents(client: AdminClient, wanted: dict[Key, Body]) -> None:
 
 
 def _with_publish_times(client: AdminClient, wanted: dict[Key, Body], present: dict[Key, Body]) -> dict[Key, Body]:
-    """Add the fields that catalog files lack to model versions: when and where each was published, and ``may_fuse``."""
+    """Add the fields that catalog files lack to model versions: when, where and how each was published."""
     found, now_ms, here = dict(wanted), 0, b""
     for key, body in wanted.items():
         if isinstance(body, ModelVersion):
             former = present.get(key)
             if isinstance(former, ModelVersion):
                 found[key] = replace(
-                    body, published_ms=former.published_ms, origin=former.origin, may_fuse=former.may_fuse
+                    body,
+                    published_ms=former.published_ms,
+                    origin=former.origin,
+                    may_fuse=former.may_fuse,
+                    pushed_with=former.pushed_with,
                 )
             else:
                 now_ms = now_ms or int(client.get("/1/stamp")["wall_ms"])

@@ -9,13 +9,13 @@ import io
 import json
 import sys
 import tempfile
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from importlib.util import find_spec
 from pathlib import Path
 from typing import Any, Final
 
 from agent.cli.models.conversion_check import compare, not_compared
-from agent.cli.models.encoder_settings import encoder_settings, named_prompts, read_modules
+from agent.cli.models.encoder_settings import Module, encoder_settings, named_prompts, read_modules
 from agent.cli.models.folder_files import architecture_of, checked_weights, config_if_any, read_json
 from agent.cli.models.language_conversion import require_converter
 from agent.cli.models.model_files import ModelFile, opened
@@ -24,7 +24,7 @@ from agent.cli.shared.output import clean
 from agent.drivers.processes.converter_process import run_converter
 from agent.drivers.system.extras import install_advice
 from agent.foundation.errors import UsageError
-from agent.serving.language.encoder_request import PROMPTS_NOTE
+from agent.serving.language.encoder_request import PROMPT_SYNONYMS, PROMPTS_NOTE
 from agent.serving.language.tasks import EMBED, RERANK
 from agent.serving.onnx.editable_model import EditableModel
 from agent.serving.onnx.metadata_props import encoded_notes
@@ -86,11 +86,16 @@ def _text(name: str, content: Any) -> dict[str, Any]:
 
 @contextlib.contextmanager
 def converted_encoder(
-    path: Path, task: str, report: Callable[[str], None] | None = None, precision: str | None = None
+    path: Path,
+    task: str,
+    report: Callable[[str], None] | None = None,
+    precision: str | None = None,
+    prefixes: Mapping[str, str] | None = None,
 ) -> Iterator[tuple[ModelFile, ...]]:
     """Convert the folder if it has no suitable ONNX file, and open the files to publish.
 
-    With ``report``, the result is compared with the original, and it gets a line about that.
+    With ``report``, the result is compared with the original, and it gets a line about that. ``prefixes`` for
+    ``query`` and ``document`` replace those of the folder.
 
     Raises:
         UsageError: the packages for that are missing, or the model cannot be served; says why.
@@ -120,7 +125,7 @@ def converted_encoder(
         )
     notes = {"atoll.language.encoder": json.dumps(settings), "atoll.language.tokenizer": read_tokenizer(root).text}
     if task == EMBED:
-        notes[PROMPTS_NOTE] = json.dumps(named_prompts(path, modules))
+        notes[PROMPTS_NOTE] = _prompts_note(path, modules, prefixes or {})
     mend = f"if {OWN_GRAPH} was made from other weights, remove it, so that the model is converted anew"
     with tempfile.TemporaryDirectory(prefix="atoll-") as made:
         if unsuitable:
@@ -136,6 +141,22 @@ def converted_encoder(
             first.content.seek(0)
             content = first.content.read() + encoded_notes(notes)
             yield ModelFile(f"{path}, as ONNX", io.BytesIO(content), len(content)), *others
+
+
+def _prompts_note(path: Path, modules: Sequence[Module], prefixes: Mapping[str, str]) -> str:
+    """Return the note with the model's prefixes, and tell the user if ``input_type`` will find none."""
+    note = named_prompts(path, modules)
+    prompts = note["prompts"]
+    for names in PROMPT_SYNONYMS:
+        if names[0] in prefixes:
+            prompts |= {name: prefixes[names[0]] for name in names if name in prompts}
+    if not prefixes and not any(prompts.get(name) for names in PROMPT_SYNONYMS for name in names):
+        print(
+            "atoll: the model's files name no prefixes for queries and documents, so input_type adds none;"
+            " if its card names some, push it with --query-prefix and --document-prefix",
+            file=sys.stderr,
+        )
+    return json.dumps(note)
 
 
 def _rounded(

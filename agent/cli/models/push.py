@@ -34,6 +34,7 @@ from agent.cli.models.language_conversion import NotConverted, converted, is_lan
 from agent.cli.models.model_files import ModelFile, opened
 from agent.cli.models.push_documents import PushPlan, blobs_in, draft_documents, read_golden
 from agent.cli.models.removal_confirmation import NAMES_SHOWN_MAX, confirm_losses
+from agent.cli.models.repeated_options import check_options_repeated, given_prefixes
 from agent.cli.models.stream_checks import warn_of_unfit_streams
 from agent.cli.models.table_conversion import check_no_table_options, converted_table, table_library
 from agent.cli.shared.catalog_document_submission import check_can_publish, load_signer, submit_bodies
@@ -152,6 +153,8 @@ def _push_local(args: argparse.Namespace, publish: Publish) -> int:
             f"--defaults does nothing for {args.file}", why="no pipeline of transformers fits it", mend="leave it out"
         )
     _check_reduced_decoding(args)
+    _check_prefixes(args)
+    check_options_repeated(admin_client(args), args)
     if not (library := table_library(args.file) if args.upstream is None else ""):
         check_no_table_options(args)
     if args.upstream is None and is_gguf(args.file):
@@ -208,7 +211,7 @@ def _push_path(args: argparse.Namespace, publish: Publish) -> int:
         _check_no_wheels(args)  # before it is converted
     report = None if args.no_check else partial(print, file=sys.stderr if args.json else sys.stdout)
     if task:
-        with converted_encoder(args.file, task, report, args.precision) as files:
+        with converted_encoder(args.file, task, report, args.precision, given_prefixes(args)) as files:
             return _push(args, publish, LANGUAGE, files, golden=golden_of(task))
     if pipeline:
         with converted_pipeline(args.file, pipeline, report, args.precision, args.photos) as files:
@@ -265,6 +268,16 @@ def _check_reduced_decoding(args: argparse.Namespace) -> None:
         )
 
 
+def _check_prefixes(args: argparse.Namespace) -> None:
+    for role in given_prefixes(args):
+        if args.upstream is not None or args.task or args.defaults or encoder_task(args.file) != EMBED:
+            raise UsageError(
+                f"--{role}-prefix does nothing for {args.file}",
+                why="it is for Hugging Face models that are converted for embeddings",
+                mend="leave it out",
+            )
+
+
 def _check_no_wheels(args: argparse.Namespace) -> None:
     if args.wheels is not None:
         raise UsageError(
@@ -307,7 +320,7 @@ def _push(
     )
     version, deployment = plan.version, plan.deployment
     selected = confirm_losses(client, args, (version, deployment))[args.name]
-    expected = selected["expected"]
+    expected, site_ids = selected["expected"], _site_ids(client)
     for file in files:
         file.content.seek(0)
         client.upload("/1/blobs", file.content, file.bytes)
@@ -328,7 +341,7 @@ def _push(
         if args.json:
             print_json({"digest": digest, "results": results})
         return 0
-    return _wait(client, args, tuple(expected), deployment, version)
+    return _wait(client, args, {name: site_ids.get(name, "") for name in expected}, deployment, version)
 
 
 def _checked(client: AdminClient, plan: PushPlan) -> ModelVersion:
@@ -430,13 +443,25 @@ def _warn_of_absent_sites(client: AdminClient, plan: PushPlan, expected: Sequenc
         print("atoll: no living site may serve it yet", file=sys.stderr)
 
 
+def _site_ids(client: AdminClient) -> dict[str, str]:
+    return {row["name"]: row["site"] for row in client.get("/1/members")["members"]}
+
+
+def _present_names(client: AdminClient, site_ids: dict[str, str]) -> tuple[str, ...]:
+    """Return the names of these sites, which may have been renamed during the push."""
+    present = _site_ids(client)
+    names = {site: name for name, site in present.items()}
+    return tuple(name if name in present else names.get(site, name) for name, site in site_ids.items())
+
+
 def _wait(
     client: AdminClient,
     args: argparse.Namespace,
-    expected: tuple[str, ...],
+    site_ids: dict[str, str],
     deployment: Deployment,
     version: ModelVersion,
 ) -> int:
+    expected, seen = tuple(site_ids), set(site_ids)
     before, progress = time.monotonic(), PushProgress(client, version, is_quiet=args.json)
     paused: list[str] = []
     while True:
@@ -445,6 +470,8 @@ def _wait(
         pause_s = max(POLL_S, POLL_RATIO * (time.monotonic() - asked_at))
         _require_ours(answer, version)
         places = _places(answer, args.name, args.version)
+        if new_names := {place["name"] for place in places} - seen:
+            expected, seen = _present_names(client, site_ids), seen | new_names
         state = _readiness(places, expected, deployment, version)
         took_s = time.monotonic() - before
         if state.is_settled:
@@ -460,12 +487,7 @@ def _wait(
         is_ready = state.is_settled and not state.refused
         print_json({"digest": digest, "ready": is_ready, "sites": list(places), "paused": paused})
     _print_unloaded(place for place in places if place["name"] in expected and place not in state.refused)
-    for place in state.refused:
-        refusal = _refusal(client, place, f"{args.name}:{args.version}")
-        is_passed_over = LACKS_PACKAGES in refusal.why and not deployment.sites and state.refused != state.places
-        if APPROVES not in refusal.why and not is_passed_over:
-            raise refusal
-        print(f"atoll: {clean(place['name'])} does not serve it yet: {refusal.why}", file=sys.stderr)
+    _report_refusals(client, state, deployment)
     if paused:
         _report_paused(args, paused, progress)
     elif not state.is_settled:
@@ -479,6 +501,16 @@ def _wait(
     if ready and not args.json:
         print(f"ready after {took_s:.1f} s: {abridged(ready, ROWS_MAX)}")
     return 0
+
+
+def _report_refusals(client: AdminClient, state: Readiness, deployment: Deployment) -> None:
+    """Raise a site's refusal, or only print it if the site just waits for its operator."""
+    for place in state.refused:
+        refusal = _refusal(client, place, f"{deployment.model}:{deployment.version}")
+        is_passed_over = LACKS_PACKAGES in refusal.why and not deployment.sites and state.refused != state.places
+        if APPROVES not in refusal.why and not is_passed_over:
+            raise refusal
+        print(f"atoll: {clean(place['name'])} does not serve it yet: {refusal.why}", file=sys.stderr)
 
 
 def _print_unloaded(places: Iterable[dict[str, Any]]) -> None:

@@ -52,7 +52,9 @@ def try_stream(args: argparse.Namespace) -> int:
     outcome = run_process(command, TRIAL_S_MAX, stdin=json.dumps(order).encode(), watch=_show_progress)
     _show_progress(b"\r\x1b[K")
     if outcome.failure:
-        raise UsageError(f"stream {stream.name} could not be tried", why=clean(outcome.reason))
+        is_elsewhere = "may not leave its site" in outcome.reason
+        mend = f"try it at a site that serves {stream.model}; `atoll model list` names them" if is_elsewhere else ""
+        raise UsageError(f"stream {stream.name} could not be tried", why=clean(outcome.reason), mend=mend)
     found = {"stream": stream.name, "source": source, **json.loads(outcome.output), **files}
     if args.json:
         print_json(found)

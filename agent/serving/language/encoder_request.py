@@ -15,6 +15,8 @@ from agent.foundation.errors import UsageError
 TEXTS_MAX: Final = 2048
 """Most texts in a request, as in OpenAI's API."""
 TOKEN_MAX: Final = (1 << 31) - 1
+PROMPT_SYNONYMS: Final = (("query", "search_query"), ("document", "passage", "corpus", "search_document"))
+"""What models and APIs call the prefixes of the two sides of a search."""
 PROMPT_KEYS: Final = ("input_type", "prompt_name")
 """Cohere's and sentence-transformers' names of the parameter that chooses a prefix."""
 PROMPTS_NOTE: Final = "atoll.language.prompts"

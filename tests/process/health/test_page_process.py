@@ -366,6 +366,20 @@ async def test_an_image_is_scaled_in_the_browser_for_the_model(browser: Chromium
     assert colours == pytest.approx([1, 0.2, 0, 192])
 
 
+async def test_a_model_of_tables_is_tried_by_column_name(browser: Chromium, page: SimulatedPage) -> None:
+    await page.open("models/model-1")
+    labels, body = await browser.run(
+        """import("/static/model_trial.js").then(async ({ formFor }) => {
+          const columns = [{ name: "age", type: "number" }, { name: "pipe, size", type: "class", classes: ['3"'] }];
+          const { parts, read } = formFor({ inputs: [], parameters: { "atoll.names": JSON.stringify({ columns }) } });
+          parts[1].querySelector("input").value = '3"';
+          return [parts.map((part) => part.querySelector("label").textContent), (await read()).body];
+        })"""
+    )
+    assert labels == ["age", "pipe, size"]
+    assert body.splitlines() == ['"age","pipe, size"', '"","3"""']
+
+
 async def test_a_restart_of_the_site_costs_neither_the_session_nor_what_was_entered(
     browser: Chromium, page: SimulatedPage
 ) -> None:

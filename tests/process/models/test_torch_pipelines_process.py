@@ -105,7 +105,7 @@ def test_streams_work_before_and_after_a_rollout_and_their_events_have_no_masks(
     assert first_event("first")["answer"] == like(wanted)
     waves = table("deployment.seen.rollout", waves=[50], observe_s=1, p99_ratio_max=0)
     hub.cli("apply", "-", "--yes", text=table("deployment.seen", version="1", sites=["shop"]) + waves)
-    push(segformer(tmp_path / "2"), "seen")
+    push(segformer(tmp_path / "2"), "seen", "--reset-options")
     wait_for(lambda: "mask" in post(shop, "seen", content=PHOTO.read_bytes()).json()[0], 300, "version 2", [shop])
     assert {key for segment in first_event("second")["answer"] for key in segment} == {"label", "score"}
 

@@ -5,6 +5,7 @@ import { scaled, tensorOf, PIXELS, imageShape } from "./image_tensor.js";
 import { parsed, problemOf, showAnswer } from "./model_answer.js";
 
 const DEFAULT = "Default version";
+const CLASSES_SHOWN_MAX = 12; // about two lines below a field
 const ACCEPT = { image: "image/*", audio: "audio/wav,.wav", file: "" };
 
 export function trial(site, name) {
@@ -117,9 +118,11 @@ export function trial(site, name) {
 }
 
 // --- the form ----------------------------------------------------------------------------------
-function formFor(metadata) {
+export function formFor(metadata) {
   const notes = metadata.parameters ?? {};
   if (metadata.platform === "language") return conversation(parsed(notes.tasks)?.[0] ?? "generate");
+  const names = parsed(notes["atoll.names"]);
+  if (takesCsv(names)) return tableRow(names.columns);
   const kinds = metadata.platform?.startsWith("onnx") ? {} : (parsed(notes.inputs) ?? {});
   const optional = metadata.platform?.startsWith("onnx") ? [] : (parsed(notes.optional) ?? []);
   const inputs = metadata.inputs.map((spec, index) => input(spec, kinds[spec.name] ?? "tensor", optional.includes(spec.name), index));
@@ -140,6 +143,23 @@ function formFor(metadata) {
 
 function field(id, title, control, hint) {
   return element("div", { class: "field" }, element("label", { for: id }, title), control, hint && element("p", { class: "hint" }, hint));
+}
+
+function takesCsv(names) {
+  if (!names?.columns?.length || names.tensors_only || names.argument) return false;
+  const types = names.columns.map((column) => column.type);
+  return !types.includes("image") && types.join() !== "text";
+}
+
+/** A field for each column. The row is sent as CSV, so that the site reads each cell by its column's type. */
+function tableRow(columns) {
+  const cells = columns.map((_, index) => element("input", { type: "text", id: `trial-${index}` }));
+  const hint = ({ type, classes }) => (classes?.length && classes.length <= CLASSES_SHOWN_MAX ? classes.join(", ") : type);
+  const line = (texts) => `${texts.map((text) => `"${text.replaceAll('"', '""')}"`).join(",")}\n`;
+  return {
+    parts: columns.map((column, index) => field(cells[index].id, column.name, cells[index], hint(column))),
+    read: async () => ({ body: line(columns.map((column) => column.name)) + line(cells.map((cell) => cell.value)), headers: { "Content-Type": "text/csv" } }),
+  };
 }
 
 function conversation(task) {

@@ -9,7 +9,7 @@ from tokenizers import Tokenizer, normalizers
 
 from agent.foundation.errors import UsageError
 from agent.serving.error_responses import PromptTooLong
-from agent.serving.language.encoder_request import PROMPTS_NOTE, Text, Truncation
+from agent.serving.language.encoder_request import PROMPT_SYNONYMS, PROMPTS_NOTE, Text, Truncation
 from agent.serving.language.token_ids import TokenIdCheck, foreign_tokens
 from agent.workers.language.encoders.encoder import EncoderSettings, Tokens
 from agent.workers.runtime.exceptions import LoadRefused
@@ -22,8 +22,6 @@ QUERY_CHARS_MAX = 1 << 24
 """The limit for the query's length times the number of documents, because the query is tokenized with each document. It
 is as much as a body can have.
 """
-_SYNONYMS = (("query", "search_query"), ("document", "passage", "corpus", "search_document"))
-"""What models and APIs call the prefixes of the two sides of a search."""
 _Cut = TypeVar("_Cut", str, list[int], tuple[int, ...])
 
 
@@ -65,7 +63,7 @@ class EncoderTokenizer:
                 "this version of the model was stored without its prefixes",
                 mend="push it again, or leave out input_type and prompt_name",
             )
-        synonyms = next((names for names in _SYNONYMS if name in names), ())
+        synonyms = next((names for names in PROMPT_SYNONYMS if name in names), ())
         if not synonyms and name not in self._prompts:
             raise UsageError(f"the model has no prefix {name!r:.80}", why=f"it has {', '.join(self._prompts)}")
         return next(filter(None, map(self._prompts.get, (name, *synonyms))), "")

@@ -32,9 +32,9 @@ def settings(folder: Path) -> EncoderSettings:
         return read_settings(read_notes(graph.content.read()))
 
 
-def requests(folder: Path, task: str) -> EncoderRequests:
+def requests(folder: Path, task: str, **prefixes: str) -> EncoderRequests:
     assert encoder_task(folder) == task
-    with converted_encoder(folder, task) as (graph,):
+    with converted_encoder(folder, task, prefixes=prefixes) as (graph,):
         content = graph.content.read()
     notes = read_notes(content)
     found = read_settings(notes)
@@ -138,3 +138,22 @@ def test_an_onnx_file_for_another_task_is_not_used(tmp_path: Path, task: str, ou
     (folder / "onnx/model.onnx").write_bytes(parser.parse_model(graph).SerializeToString())
     with pytest.raises(UsageError, match=f"gives {name}, and not"):
         settings(folder)
+
+
+@pytest.mark.usefixtures("forks")
+@pytest.mark.parametrize("own", [{}, {"passage": "invoice "}])
+def test_prefixes_of_the_push_replace_those_of_the_folder(tmp_path, own):
+    folder = encoder_folder(tmp_path / "small")
+    change(folder / "config_sentence_transformers.json", prompts=own)
+    plain, model = requests(folder, "embedding"), requests(folder, "embedding", query="the ", document="truck ")
+    for input_type, text in (("query", "the invoice"), ("passage", "truck invoice"), (None, "invoice")):
+        found = answer(model, task="embedding", input=["invoice"], input_type=input_type)
+        assert found == answer(plain, task="embedding", input=[text])
+
+
+@pytest.mark.parametrize("own", [{}, {"search_query": "the "}])
+def test_the_push_says_if_a_model_has_no_prefixes(tmp_path, capsys, own):
+    folder = encoder_folder(tmp_path / "small")
+    change(folder / "config_sentence_transformers.json", prompts=own)
+    settings(folder)
+    assert ("--query-prefix" in capsys.readouterr().err) == (not own)

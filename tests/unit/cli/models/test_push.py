@@ -121,6 +121,19 @@ def test_code_is_approved_here_and_other_operators_are_waited_for_by_nobody(
     assert "ready after" not in found.out
 
 
+def test_a_site_that_is_renamed_during_the_push_is_awaited_by_its_new_name(canned, push, monkeypatch):
+    member, models = canned.members()[0], canned.models
+
+    def renamed(site):
+        return site | {"name": "mitte"} if canned.bodies else site
+
+    monkeypatch.setattr(canned, "members", lambda: [renamed(member)])
+    monkeypatch.setattr(canned, "models", lambda *_: [row | {"sites": [renamed(row["sites"][0])]} for row in models()])
+    canned.model_states = [("ready", "")]
+    found = push("--everywhere", "--timeout", "0")
+    assert (found.code, found.out.split()[-1]) == (0, "mitte")
+
+
 def test_waiting_ends_and_says_where_it_is_not_ready(canned: "CannedSite", push: Push) -> None:
     canned.model_states = [("fetching", "")]
     found = push("--timeout", "0")
