@@ -163,6 +163,11 @@ class Tracks(EventMachine):
         """Begin without tracks."""
         self.tracker = Tracker(self.score_min or SCORE_MIN)
 
+    def occupied_zones(self) -> list[str]:
+        """Return a zone's name for each object that the last frame has shown in it."""
+        seen = (track for track in self.tracker.tracks if not track.misses)
+        return [name for track in seen for name, zone in track.zones.items() if zone.is_in]
+
     def redraw(self, lines: Shapes, zones: Shapes, inside: dict[str, str], stay_s_max: dict[str, float]) -> None:
         """Keep the tracks, so that nobody enters a zone twice. A line that moves past an object is no crossing."""
         for track in self.tracker.tracks:

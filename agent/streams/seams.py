@@ -29,12 +29,13 @@ class Look(NamedTuple):
     result: Result
     size: tuple[int, int]
     events: Sequence[Event]
+    occupied_zones: Sequence[str] = ()
     step_s: float = 0.0
     """The time since the frame before, on the clock of the tracks."""
 
 
 class Correction(NamedTuple):
-    """A crossing or an entry into a zone that was missed (``change`` is 1) or counted too often (-1)."""
+    """A crossing, zone entry or part of a stay that was missed (``change`` is 1) or counted too often (-1)."""
 
     event: Event
     change: int
@@ -66,7 +67,6 @@ class Seams:
         stretch = self._current
         if not stretch or (recording != self._recording and pause_s(stretch.ended_at, look.at, recording.duration_s)):
             self._stretches.append(stretch := _Stretch(look.at))
-            self._tracked_at = tracked_at
         self._frames += 1
         counted = [event for event in look.events if "line" in event or self._frames > FIRST_FRAMES]
         look = look._replace(events=counted, step_s=tracked_at - self._tracked_at)
@@ -91,12 +91,16 @@ class Seams:
 
     def _join(self, earlier: _Stretch, later: _Stretch, machine: Tracks) -> Iterator[Correction]:
         seam_at, again, now = earlier.tail[-1].at, replace(machine), 0.0
+        # Whoever stood still was followed across the gap, whose time the late videos count too.
+        yield from _stays_before(later.head[0], -1, seam_at)
         later.head[0] = later.head[0]._replace(step_s=max(earlier.ended_at - seam_at, 0.0))
         for look in earlier.tail:
             again.step(look.result, now := now + look.step_s, look.size)
-        true = [
-            look._replace(events=again.step(look.result, now := now + look.step_s, look.size)) for look in later.head
-        ]
+        true = []
+        for look in later.head:
+            events = again.step(look.result, now := now + look.step_s, look.size)
+            true.append(look._replace(events=events, occupied_zones=again.occupied_zones()))
+        yield from _stays_before(true[0], 1, seam_at)
         yield from (Correction(event, 1, seam_at) for event in _only_in(true, later.head))
         yield from (Correction(event, -1, seam_at) for event in _only_in(later.head, true))
         later.began_at, later.head = earlier.began_at, (earlier.head + true)[:EDGE_FRAMES]
@@ -107,6 +111,11 @@ class Seams:
 
 def _adjoin(earlier: _Stretch, later: _Stretch) -> bool:
     return earlier.ended_at < later.ended_at and abs(later.began_at - earlier.ended_at) <= SEAM_S
+
+
+def _stays_before(look: Look, change: int, seam_at: float) -> Iterator[Correction]:
+    for zone in look.occupied_zones:
+        yield Correction({"event": "stayed", "zone": zone, "seconds": look.step_s, "at": seam_at}, change, seam_at)
 
 
 def _only_in(looks: Sequence[Look], others: Sequence[Look]) -> Iterator[Event]:

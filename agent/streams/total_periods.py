@@ -109,8 +109,8 @@ def _counted(kind: str, quarters: Sequence[Quarter], levels: Sequence[_Level], k
         row |= {"spent_s": round(spent_s, 1), "occupancy_mean": round(spent_s / known_s, 2) if known_s > 0 else None}
         if kind == "line" and entered:  # Little's law
             row["stay_s"] = round(spent_s / entered, 1)
-        elif kind == "zone" and exited:
-            row["stay_s"] = round(sum(quarter.exited_s for quarter in quarters) / exited, 1)
+        elif kind == "zone" and exited > 0 and (stays_s := sum(quarter.exited_s for quarter in quarters)) >= 0:
+            row["stay_s"] = round(stays_s / exited, 1)  # a seam's correction may come before the stay's end
     return row
 
 

@@ -86,6 +86,8 @@ class Tally:
         self._unsaved: defaultdict[Series, Totals] = defaultdict(Totals)
         self._machine: Tracks | None = None
         self._counted_at = -math.inf
+        self._spent_from = -math.inf
+        """Earlier time in zones has been added, or was blind: a late video may still show it."""
         self._seen_at: dict[int, float] = {}
         """When each track was last in a frame."""
         self._frames = 0
@@ -99,13 +101,24 @@ class Tally:
         """Note a frame of this Unix time, which was due at most ``step_s`` after the one before."""
         before, self._counted_at = self._counted_at, at if can_count else -math.inf
         if is_repeated or not (can_count and 0 < at - before <= step_s + PAUSE_S_MAX):
-            return
-        self._add_seen(machine, before, at)
+            self._spent_from = at
+        else:
+            self._add_seen(machine, before, at)
 
     def see_still_end(self, machine: "Tracks", still_s: float, ended_at: float) -> None:
         """Note that nothing has moved for ``still_s`` after the last frame, in a video that has ended."""
         if (until := min(self._counted_at + still_s, ended_at)) > self._counted_at:
             self._add_seen(machine, self._counted_at, until)
+            for track in machine.tracker.tracks:
+                for zone, state in track.zones.items():
+                    if state.is_on and not track.misses:
+                        self._add_spent(zone, self._counted_at, until)
+            self._spent_from = until
+
+    def _add_spent(self, zone: str, since: float, until: float) -> None:
+        if (since := max(since, self._spent_from)) < until:
+            for quarter, spent_s in _by_quarter(since, until):
+                self._of("zone", zone).quarters[quarter].entered_s += spent_s
 
     def _add_seen(self, machine: "Tracks", before: float, at: float) -> None:
         for kind, names in (("line", machine.lines), ("zone", machine.zones)):
@@ -132,13 +145,12 @@ class Tally:
             latest.present, latest.present_at = sum(state.is_in for state in states.values()), at
             for track in states.keys() & before.keys():
                 if states[track].is_on and 0 < self._seen_at[track] - before[track] <= HIDDEN_S_MAX:
-                    for quarter, spent_s in _by_quarter(before[track], at):
-                        quarters[quarter].entered_s += spent_s
+                    self._add_spent(zone, before[track], at)
 
     def correct(self, event: "Event", change: int, seam_at: float) -> None:
         """Add or take back a crossing, or a stay in a zone that a seam between two videos has cut in two."""
         self._add(event, event["at"], change)
-        if "zone" in event:
+        if event["event"] == "entered":
             self._of("zone", event["zone"]).quarters[quarter_of(seam_at)].exited += change
 
     def _add(self, event: "Event", at: float, change: int = 1) -> None:
@@ -155,6 +167,8 @@ class Tally:
             case "out" | "left":
                 quarter.exited += change
                 quarter.exited_s += change * event.get("seconds", rest_s)
+            case "stayed":
+                quarter.exited_s += change * event["seconds"]
             case _:
                 pass
 

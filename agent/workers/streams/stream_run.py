@@ -275,7 +275,7 @@ class StreamRun:
             if await self._add_to_totals(item, events):
                 about["repeated"] = True
             if item.recording and item.recording.duration_s and isinstance(self._machine, Tracks):
-                look = Look(item.happened_at, Result(result.detections), size, events)
+                look = Look(item.happened_at, Result(result.detections), size, events, self._machine.occupied_zones())
                 self._seams.add(item.recording, look, item.at, is_repeated=item.is_repeated or "repeated" in about)
             events = [] if item.is_repeated else events
         self._checks.add(item, result, self._machine)
