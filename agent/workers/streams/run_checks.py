@@ -1,5 +1,6 @@
 """Finds what makes a run's results wrong although inputs arrive and the model answers."""
 
+from collections import deque
 from collections.abc import Collection, Iterator, Mapping
 from itertools import accumulate
 from typing import Any, Final
@@ -30,6 +31,33 @@ BLACK_S: Final = 15.0
 """A camera that switches to its night mode is black for a shorter time."""
 FROZEN_S: Final = 300.0
 """A sensor's noise changes even a still picture with each key frame, and frugal codecs send one every few minutes."""
+ENCODINGS_MAX, CODEC_LEVELS = 32, 16
+"""A codec turns a frozen picture into a few that recur, as at each video's start. They differ by so many levels."""
+
+
+class _FreezeCheck:
+    """Notices that a still picture is, to the pixel, one of ``FROZEN_S`` ago."""
+
+    def __init__(self) -> None:
+        self._encodings: deque[tuple[NDArray[np.int16], float]] = deque(maxlen=ENCODINGS_MAX)
+        """Each with the watched time at which it first appeared; the one seen last is at the end."""
+        self._objects, self._sampled_at, self._watched_s, self._frozen_until = 0, 0.0, 0.0, 0.0
+
+    def is_frozen(self, sample: NDArray[np.int16], objects: int, at: float) -> bool:
+        self._watched_s += min(at - self._sampled_at, LOOK_EVERY_S)
+        if not (self._encodings and objects == self._objects and _look_alike(sample, self._encodings[-1][0])):
+            self._encodings.clear()
+            self._frozen_until = self._watched_s
+        self._objects, self._sampled_at, first_seen = objects, at, self._watched_s
+        for place, (earlier, since) in enumerate(self._encodings):
+            if _nearly_all(sample == earlier):
+                sample, first_seen = earlier, since
+                del self._encodings[place]
+                break
+        self._encodings.append((sample, first_seen))
+        if self._watched_s - first_seen >= FROZEN_S:
+            self._frozen_until = self._watched_s + 3 * LOOK_EVERY_S  # a look or two may meet a rare encoding
+        return self._watched_s < self._frozen_until
 
 
 class RunChecks:
@@ -40,8 +68,7 @@ class RunChecks:
         self._checked: tuple[Stream, Signature] | None = None
         self._warning, self._classes = "", SeenClasses((), 0.0)
         self._black_since: float | None = None
-        self._sample: NDArray[np.uint8] = np.empty(0, np.uint8)
-        self._objects, self._sampled_at, self._unchanged_s = 0, 0.0, 0.0
+        self._freeze = _FreezeCheck()
         self.picture_fault = ""
         """``black`` or ``frozen``, if a camera that should count has long been so."""
 
@@ -64,20 +91,16 @@ class RunChecks:
         self.picture_fault = self._picture_fault(item, result) if should_count and isinstance(item, Frame) else ""
 
     def _picture_fault(self, frame: Frame, result: Result) -> str:
-        sample = frame.pixels[::16, ::16].copy()
+        sample = frame.pixels[::16, ::16].astype(np.int16)
         objects = len(result.detections or ())  # a distant walker changes fewer pixels than a clock
-        if (sample.shape, objects) == (self._sample.shape, self._objects) and _nearly_all(sample == self._sample):
-            self._unchanged_s += min(frame.at - self._sampled_at, LOOK_EVERY_S)
-        else:
-            self._sample, self._objects, self._unchanged_s = sample, objects, 0.0
-        self._sampled_at = frame.at
+        is_frozen = self._freeze.is_frozen(sample, objects, frame.at)
         if result.detections or not _nearly_all(sample <= BLACK_LEVEL):
             self._black_since = None
         elif self._black_since is None:
             self._black_since = frame.at
         elif frame.at - self._black_since >= BLACK_S:
             return "black"
-        return "frozen" if self._unchanged_s >= FROZEN_S else ""
+        return "frozen" if is_frozen else ""
 
     @property
     def is_too_slow(self) -> bool:
@@ -114,6 +137,10 @@ class RunChecks:
             seen = ", ".join(sorted(self._classes.names)[:CLASSES_SHOWN]) or "answers without a class"
             evidence = f"the model has given none of the classes of stream {stream.name} for {source}"
             yield StreamProblem("stream-classes", evidence, remedy, f"it has given {seen}; {remedy}", is_advice=True)
+
+
+def _look_alike(sample: NDArray[np.int16], other: NDArray[np.int16]) -> bool:
+    return sample.shape == other.shape and _nearly_all(np.abs(sample - other) <= CODEC_LEVELS)
 
 
 def _nearly_all(pixels: NDArray[np.bool_]) -> bool:

@@ -56,3 +56,12 @@ def test_only_the_operator_reads_the_name_of_a_silent_device():
     (problem,) = RunChecks().problems(Stream("stream", "s", "pumps", "m"), "pumps", 5, {"south": False, "north": True})
     assert "1 of 2: south;" in problem.private
     assert "south" not in problem.evidence + problem.remedy
+
+
+@pytest.mark.parametrize(("difference", "wanted"), [(3, "frozen"), (60, "")])
+def test_a_frozen_picture_that_each_video_encodes_anew_is_told_from_a_scene_that_repeats(difference, wanted):
+    checks, machine = RunChecks(), event_machine("tracks", lines={"door": [[0.5, 0], [0.5, 1]]})
+    for at in range(0, 370, 10):
+        pixels = np.full((180, 320, 3), 90 if at % 60 else 90 + difference + at // 60, np.uint8)
+        checks.add(Frame(pixels, at, at), Result(()), machine)
+    assert checks.picture_fault == wanted
