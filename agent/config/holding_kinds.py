@@ -142,7 +142,11 @@ VOTES: Final = HoldingKind(
     deploy=KEEP,
     drain=Outcome("hand over"),
     move=PLAN,
-    retire=Outcome("warn", "they go on if most of their committee, or a standby, remains"),
+    retire=Outcome(
+        "warn",
+        "another site takes over its vote by itself once it is revoked. Keep the other sites running until then;"
+        " if a job waits, atoll job show ID says for which site",
+    ),
     backup=KEEP,
     restore=Outcome("hand over", "it does not vote in training jobs until it has their state from other sites"),
     is_known_to_members=True,

@@ -46,6 +46,9 @@ from agent.wire.membership_records import Feature, SiteRecord
 from agent.wire.messagepack_codec import pack
 from agent.wire.residency_matching import is_within, stays_within
 
+STILL_FETCHES = "this site still fetches"
+PREPARING = (NOT_ARRIVED, STILL_READING, STILL_FETCHES)
+"""The beginnings of the refusals that end by themselves, once the job's files are here."""
 JOBS_MAX = 10_000
 """Far more jobs than a site trains; bounds the memory that signed jobs can use."""
 MISSED_MAX = 64
@@ -164,7 +167,7 @@ class SiteJobContext:
                 job.start: "the parameters that the job starts from",
             }
             what = names.get(missing[0], "the job's packages")
-            reason = self.resting_because or f"this site still fetches {what}"
+            reason = self.resting_because or f"{STILL_FETCHES} {what}"
         reason = reason or ("this site is draining" if self.is_draining else self.resting_because)
         return reason or self._loss_refusal(job) or BEHIND * self.is_behind
 

@@ -47,7 +47,10 @@ def _approval(row: dict[str, Any]) -> str:
 
 def _users(row: dict[str, Any]) -> list[tuple[str, str, str, str]]:
     """Name, data set, state here and reason of all jobs and models with one code."""
-    jobs = [(one["id"], one["dataset"], one["state"], one["reason"]) for one in row["jobs"]]
+    jobs = [
+        (job["id"], job["dataset"], "preparing" if job.get("is_preparing") else job["state"], job["reason"])
+        for job in row["jobs"]
+    ]
     models = [(f"{one['name']}:{one['version']}", "", one["state"], one["reason"]) for one in row.get("models", ())]
     return [*jobs, *models] or [("", "", "", "")]
 
@@ -133,9 +136,16 @@ def _decide(args: argparse.Namespace, word: str) -> int:
         print_json(decided)
         return 0
     print(f"code {decided['digest'][:SHOWN_CHARS]} is {word}d at this site")
+    _print_consequences(decided)
+    return 0
+
+
+def _print_consequences(decided: dict[str, Any]) -> None:
     for job in decided["jobs"]:
         if job["state"] == "allowed":
             print(f"{clean(job['id'])}: this site takes part")
+        elif job.get("is_preparing"):
+            print(f"{clean(job['id'])}: getting ready to take part: {clean(job['reason'])}")
         elif job["state"] == "refused":
             print(f"{clean(job['id'])}: this site does not take part: {clean(job['reason'])}")
     for model in decided.get("models", ()):
@@ -144,7 +154,6 @@ def _decide(args: argparse.Namespace, word: str) -> int:
             print(f"{named}: this site does not serve it: {clean(model['reason'])}")
         elif model["state"] != "elsewhere":
             print(f"{named}: this site serves it")
-    return 0
 
 
 def _sign(args: argparse.Namespace, *, is_approved: bool) -> int:

@@ -24,7 +24,7 @@ from agent.identity.admin_names import admin_title
 from agent.identity.reviews import id_of
 from agent.identity.submitters import author_of
 from agent.site.code_permission import SHOWN_CHARS
-from agent.site.jobs import JOBS_MAX
+from agent.site.jobs import JOBS_MAX, PREPARING
 from agent.site.site_events_and_effects import BlobStored, CodeDecided
 from agent.wire.catalog_documents import Job, Key, ModelVersion, Review, Submitter
 from agent.wire.gateway_control_messages import model_key
@@ -122,7 +122,7 @@ class AdminCode:
             reason = "" if machine.is_over else self.driver.site.site_jobs.refusal(machine.job)
             state = "over" if machine.is_over else "refused" if reason else "allowed"
             row = {"id": machine.job.id, "dataset": machine.job.dataset, "state": state, "reason": reason}
-            rows.append(row)
+            rows.append(row | {"is_preparing": reason.startswith(PREPARING)})
         return rows
 
     def _author(self, users: _Users) -> str:

@@ -287,7 +287,9 @@ export function mount(root, site) {
     pages.hidden = !isLarge() && !region;
     [previous.disabled, next.disabled, everywhere.disabled] = [!first, first + answer.page_size >= answer.matching, !region];
     if (isLarge()) search.placeholder = "Name, region, address";
-    setText(trouble.querySelector(".empty"), answer.sites.length < answer.total ? "None of the listed sites." : "All sites are healthy.");
+    const unheard = answer.sites.filter((row) => row.kind === "good" && !row.version).length;
+    const allWell = answer.sites.length < answer.total ? "None of the listed sites." : "All sites are healthy.";
+    setText(trouble.querySelector(".empty"), unheard ? `No report yet from ${plural(unheard, "site")}.` : allWell);
     const wanted = search.value.trim().toLowerCase();
     const rows = isLarge() ? answer.sites : answer.sites.filter(
       (one) =>

@@ -2,10 +2,12 @@
 
 import base64
 import json
+from types import SimpleNamespace
 
 import pytest
 
 from agent.cli.bundles import code_approval
+from agent.daemon.jobs.code_approval import AdminCode
 
 SOURCE = b"class Model: ...  # harmless\rimport os\n\tx = '\x1b[2J'\n"
 DIGEST = "3f" * 32
@@ -80,3 +82,19 @@ def test_code_is_listed_and_approved(agent, atoll):
     assert found.out == ("code 3f3f3f3f3f3f is approved at this site\ncancer-1: this site takes part\n")
     assert agent.asked[-1] == ("/1/code/approve", {"digest": "3f3f"})
     assert atoll("code", "approve", "cancer").code == 2
+
+
+@pytest.mark.parametrize(
+    ("reason", "said"),
+    [
+        ("this site still fetches the job's packages", "getting ready to take part"),
+        ("the job's code has not arrived here yet", "getting ready to take part"),
+        ("the job is restricted to FR", "this site does not take part"),
+    ],
+)
+def test_a_site_that_only_waits_for_files_is_not_said_to_refuse(agent, atoll, reason, said):
+    site = SimpleNamespace(site_jobs=SimpleNamespace(refusal=lambda _: reason))
+    machine = SimpleNamespace(is_over=False, job=SimpleNamespace(id="cancer-1", dataset="patients"))
+    jobs = AdminCode(SimpleNamespace(site=site), None, None, None)._jobs([machine])
+    agent.post = lambda *_: {"digest": DIGEST, "jobs": jobs}
+    assert f"cancer-1: {said}: {reason}" in atoll("code", "approve", DIGEST).out
