@@ -125,6 +125,10 @@ def _line_levels(totals: Totals, start: int, end: int, now: float) -> Iterator[t
     unmatched = max(accumulate((weight * part.exited - part.entered for part in quarters.values()), initial=0.0))
     is_balanced &= unmatched <= DRIFT_MAX * entered
     exits_left = exited
+    # Those who have not come out yet are still inside, unless they may have left during a long gap.
+    opened_at = next((at for at, quarter in quarters.items() if quarter.entered), now)
+    are_inside = not is_over and entered > exited
+    are_inside &= all(until - since < QUARTER_S for since, until in _gaps(totals, opened_at, min(now, end)))
     for at, quarter in quarters.items():
         spent_s = occupancy * QUARTER_S + quarter.entered_s - weight * quarter.exited_s
         occupancy += quarter.entered - weight * quarter.exited
@@ -132,7 +136,7 @@ def _line_levels(totals: Totals, start: int, end: int, now: float) -> Iterator[t
         occupancy, exits_left = max(0.0, occupancy), exits_left - quarter.exited
         if is_over and is_balanced and entered:
             occupancy = min(occupancy, weight * exits_left * entered / (entered - unmatched))
-        yield at, _Level(occupancy, max(0.0, spent_s) if is_balanced or (not is_over and entered > exited) else None)
+        yield at, _Level(occupancy, max(0.0, spent_s) if is_balanced or are_inside else None)
 
 
 def _gaps(totals: Totals, start: float, end: float) -> list[tuple[float, float]]:

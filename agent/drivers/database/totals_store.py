@@ -81,6 +81,15 @@ class TotalsStore:
                     row = *run, recording.key, done_s, recording.began_at + done_s if recording.is_dated else None
                     database.execute("INSERT OR REPLACE INTO recordings VALUES (?, ?, ?, ?, ?)", row)
 
+    def mark_blind(self, stream: str, source: str, start: float, end: float) -> None:
+        """Take back the seen time between two Unix times."""
+        of_run = "series IN (SELECT id FROM series WHERE stream = ? AND source = ?)"
+        touched = f"DELETE FROM seen WHERE {of_run} AND until > ? AND since < ? RETURNING *"  # noqa: S608 - constants
+        with self._transaction() as database:
+            for number, since, until in database.execute(touched, (stream, source, start, end)).fetchall():
+                rests = [(number, *rest) for rest in ((since, start), (end, until)) if rest[0] < rest[1]]
+                database.executemany("INSERT INTO seen VALUES (?, ?, ?)", rests)
+
     def counted(self, stream: str, source: str, recording: Recording) -> tuple[float, list[tuple[float, float]]]:
         """Return up to which second a recording is counted, and the spans of its seconds that others have covered."""
         terms = {"stream": stream, "source": source, **recording._asdict()}

@@ -34,7 +34,7 @@ from agent.wire.internal.calls import Caller
 from agent.wire.internal.stream_messages import RunState, RunStatus, StreamProblem
 from agent.wire.messagepack_codec import STRING_CHARS_MAX
 from agent.workers.streams.pictures import Pictures
-from agent.workers.streams.run_checks import RunChecks, status_for_receivers
+from agent.workers.streams.run_checks import FROZEN_S, RunChecks, status_for_receivers
 from agent.workers.streams.sensor_windows import ERROR_CHARS_MAX, SEE_LIST, SensorWindows
 from agent.workers.streams.sinks.delivery import Delivery
 from agent.workers.streams.sinks.mqtt_status import SourceStatus
@@ -278,7 +278,7 @@ class StreamRun:
                 look = Look(item.happened_at, Result(result.detections), size, events, self._machine.occupied_zones())
                 self._seams.add(item.recording, look, item.at, is_repeated=item.is_repeated or "repeated" in about)
             events = [] if item.is_repeated else events
-        self._checks.add(item, result, self._machine)
+        await self._check(item, result)
         self._tune_source()
         stream = self._stream
         await self._delivery.add(stream.name, stream.sink, [about | one for one in events], self._part.residency)
@@ -311,6 +311,14 @@ class StreamRun:
         events = [about | event | {"file": file, "track": machine.tracker.new_id()} for event in missed]
         await self._delivery.add(stream.name, stream.sink, events, self._part.residency)
         self._counts.update(events=len(events))
+
+    async def _check(self, item: Frame | Reading, result: Result) -> None:
+        """Run the checks. A picture has been frozen for minutes when that shows, so those become a gap too."""
+        had_fault = bool(self._checks.picture_fault)
+        self._checks.add(item, result, self._machine)
+        if self.totals and not had_fault and self._checks.picture_fault == "frozen":
+            run = self._stream.name, self.spec.name
+            await self.totals.mark_blind(run, item.happened_at - FROZEN_S, item.happened_at)
 
     def _date_ended_tracks(self, frame: Frame, events: list[Event]) -> None:
         """Give the last events of a track the time when it was last seen: the next file may be of another day."""

@@ -182,6 +182,19 @@ async def test_the_hour_that_the_end_of_summer_time_repeats_is_told_by_the_last_
     assert [NOON + at - first for at in shop.seconds("crossed")] == pytest.approx([3, 3603, 3603], abs=1)
 
 
+async def test_a_frozen_picture_is_blind_from_the_freeze_on(shop):
+    async with shop.running() as run:
+        run.totals = TotalsWriter(shop.home / "totals.db")
+        saving = asyncio.create_task(run.totals.run())
+        await shop.finished(film(shop.uploads / "20240501T120000Z.mp4", [*WALK, *[-99] * 1700]))
+        assert "frozen" in str(run.status().problems)
+    saving.cancel()
+    await asyncio.wait([saving])
+    with existing_totals(shop.home / "totals.db") as store:
+        ((since, until),) = store.read(Series("s", "door", "line", "door"), NOON, NOON + 900).seen
+    assert 4 < until - since < 25
+
+
 async def test_standing_still_from_one_clip_to_the_next_does_not_shorten_the_stay(shop):
     film(shop.uploads / "20240501T120000Z.mp4", [20] * 28)
     async with shop.running():

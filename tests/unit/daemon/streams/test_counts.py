@@ -114,6 +114,11 @@ async def test_an_exit_before_the_first_entry_keeps_nobody_inside_until_midnight
     assert await shop.column("stay_s", {"since": DAY, "until": "2026-06-02"}) == [None, pytest.approx(HOUR, abs=10)]
 
 
+async def test_todays_stay_is_unknown_if_people_may_have_left_during_a_gap(shop):
+    shop.add({9: (10, 2)}, seen=(0, 9.5))
+    assert await shop.column("stay_s", now=MIDNIGHT + 12 * HOUR) == [None]
+
+
 async def test_a_night_shift_stays_inside_over_midnight(shop):
     shop.add({22: (8, 0), 30: (0, 8)})
     part = SourcePart(lines=PART.lines, empty_at_hour=12)
