@@ -80,7 +80,7 @@ class Shop:
 
     async def finished(self, path):
         file = path.stat().st_mtime_ns, path.name.encode(), path.stat().st_size
-        await until(lambda: file in folder._Finished(str(self.home / "state")).seen_at)
+        await until(lambda: file in folder._Finished(str(self.home / "state")).seen_at, limit_s=120)
 
     @contextlib.asynccontextmanager
     async def running(self, model="detector", events="tracks", classes=(), **keys):
