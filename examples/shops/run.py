@@ -62,7 +62,7 @@ class Story:
 
     def compare(self):
         step(f"{DARK} compares both versions on its next recording, and takes the better one")
-        for minute in (15, 30, 45):  # one is enough, unless the machine is too busy to keep its frames
+        for minute in range(10, 60, 10):  # one is enough, unless the machine is too busy to keep its frames
             self.film(HOURS[1] + timedelta(minutes=minute), FIRST_HALF, [DARK])
             with suppress(Failed):
                 until("it has switched", lambda: {*self.learning()["serving"]} - {"people:1"}, 180, every_s=1)
