@@ -61,6 +61,10 @@ def history(site: Daemon, query: str) -> dict[str, Any]:
 def test_the_curves_have_what_a_client_sent_until_the_sites_restarted(sites: list[Daemon]) -> None:
     hub, shop, _ = sites
     sent: list[tuple[int, float]] = []
+    unknown = 1
+    while (first := send(hub, "double", BODY))[0] == 404:  # until the gateway knows the model, they count for none
+        unknown += 1
+    sent.append(first)
     while sum(status == 200 for status, _ in sent) < 50:
         sent.append(send(hub, "double", BODY))
     sent += [send(hub, "double", "{}") for _ in range(5)]
@@ -80,7 +84,7 @@ def test_the_curves_have_what_a_client_sent_until_the_sites_restarted(sites: lis
         assert 0 < total["p50_ms"] < 1.19 * median_ms
         assert found["missing"] == [{"name": "old", "why": OLDER}]
         assert found["by_site"][1]["received"] >= 50
-    assert history(shop, "site=hub")["total"]["requests"] == len(sent) + 1
+    assert history(shop, "site=hub")["total"]["requests"] == len(sent) + unknown
 
 
 def test_a_site_with_a_damaged_file_records_on_and_one_that_is_away_is_named(sites: list[Daemon]) -> None:
