@@ -220,7 +220,11 @@ def _limit_anonymous_requests() -> Middleware:
     @web.middleware
     async def count_requests(request: web.Request, handler: Handler) -> web.StreamResponse:
         transport = request.transport
-        if transport is None or transport.get_extra_info("peercert"):
+        try:
+            has_certificate = transport is not None and transport.get_extra_info("peercert")
+        except AttributeError:  # asyncio's TLS transport, once it has been closed twice
+            return web.Response(status=503, text="the connection is closed")
+        if transport is None or has_certificate:
             return await handler(request)
         asked[transport] = asked.get(transport, 0) + 1
         if asked[transport] > STRANGER_REQUESTS_MAX:

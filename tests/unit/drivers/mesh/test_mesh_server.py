@@ -2,10 +2,12 @@
 
 import asyncio
 import ssl
+from asyncio.sslproto import _SSLProtocolTransport
 from collections.abc import AsyncIterator
 from dataclasses import dataclass, field
 from datetime import UTC, datetime
 from pathlib import Path
+from unittest.mock import Mock
 
 import aiohttp
 import pytest
@@ -13,7 +15,7 @@ import pytest
 from agent.drivers.mesh import server as mesh_server
 from agent.drivers.mesh.client import MeshClient, RemoteBlobs
 from agent.drivers.mesh.routes import CALL_PATH, CHAIN_PATH, JOIN_PATH
-from agent.drivers.mesh.server import MeshServer
+from agent.drivers.mesh.server import MeshServer, _limit_anonymous_requests
 from agent.drivers.network import tls, tls_handshake_limits
 from agent.drivers.network.connection_pool import Target
 from agent.drivers.network.tls_pinning import server_name
@@ -274,3 +276,10 @@ async def test_dialing_a_port_says_why_it_cannot_be_used(two: Two) -> None:
     assert await two.client.dial(two.hub.site, where.host, 1, CHAIN_PATH) == "port refused"
     two.revoked.add(two.hub.site)
     assert await two.client.dial(two.hub.site, where.host, where.mesh_port, CHAIN_PATH) == "revoked"
+
+
+async def test_a_request_on_a_tls_connection_that_was_closed_twice_is_refused_quietly():
+    transport = _SSLProtocolTransport(None, Mock())
+    transport.close()
+    transport.close()
+    assert (await _limit_anonymous_requests()(Mock(transport=transport), None)).status == 503
