@@ -33,7 +33,7 @@ from agent.daemon.storage.feature import wire_storage
 from agent.daemon.streams.feature import wire_streams
 from agent.daemon.trust.feature import wire_trust
 from agent.daemon.upgrades.feature import wire_upgrades
-from agent.drivers.network import tls
+from agent.drivers.network import harmless_exceptions, tls
 from agent.drivers.system import memory_tuning
 from agent.drivers.telemetry.recent_log import keep_recent
 from agent.site.site_events_and_effects import LeaveRequested, StopAnnounced
@@ -55,6 +55,7 @@ def main(stored: StoredDocuments, config: Path | None = None) -> int:
     """
     settings = stored.layers.settings
     logging.basicConfig(level=settings.log.level.upper(), format="%(asctime)s %(levelname)s %(name)s: %(message)s")
+    harmless_exceptions.ignore_answers_at_shutdown()
     os.umask(0o077)
     memory_tuning.limit_heap()
     tls.use_small_buffers()

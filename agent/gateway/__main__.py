@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING
 import uvloop
 
 import agent
-from agent.drivers.network import tls, uvloop_exceptions
+from agent.drivers.network import harmless_exceptions, tls
 from agent.drivers.network.gateway_certificate import ServedCertificate
 from agent.drivers.network.private_socket import listen_privately
 from agent.drivers.processes.blocking_channel import exit_with_parent, inherited_descriptor
@@ -262,8 +262,9 @@ def main() -> int:
     memory_tuning.keep_free(KEPT_FREE_BYTES)
     sys.setswitchinterval(SWITCH_INTERVAL_S)
     logging.basicConfig(level=logging.INFO, format="gateway: %(levelname)s: %(message)s")
+    harmless_exceptions.ignore_answers_at_shutdown()
     with asyncio.Runner(loop_factory=uvloop.new_event_loop) as runner:
-        runner.get_loop().set_exception_handler(uvloop_exceptions.handle_exception)
+        runner.get_loop().set_exception_handler(harmless_exceptions.handle_exception)
         return runner.run(_run(descriptor))
 
 

@@ -19,7 +19,7 @@ from aiohttp.http_exceptions import HttpProcessingError
 from yarl import URL
 
 from agent.drivers.network import request_heartbeat
-from agent.drivers.network.uvloop_exceptions import is_closed_connection
+from agent.drivers.network.harmless_exceptions import is_closed_connection
 
 if TYPE_CHECKING:
     from agent.drivers.network.connection_pool import SitePool

@@ -11,7 +11,7 @@ from typing import Final
 from aiohttp import web
 from aiohttp.typedefs import Handler
 
-from agent.drivers.network.uvloop_exceptions import is_closed_connection
+from agent.drivers.network.harmless_exceptions import is_closed_connection
 
 HEADER: Final = "Atoll-Heartbeat"
 NOW, LATER = "now", "later"

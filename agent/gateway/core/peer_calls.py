@@ -29,8 +29,8 @@ from agent.drivers.network.connection_pool import (
     Target,
     dial_directly,
 )
+from agent.drivers.network.harmless_exceptions import is_closed_connection
 from agent.drivers.network.http_client import ClosedBeforeSending, Response, Server
-from agent.drivers.network.uvloop_exceptions import is_closed_connection
 from agent.drivers.system import clock
 from agent.drivers.system.keystore import SiteKeys
 from agent.foundation.errors import Malformed, Refused, Unreachable

@@ -1,12 +1,16 @@
-"""Errors of uvloop about closed connections, which are no ``OSError``.
+"""Exceptions that uvloop and aiohttp log as errors when a connection ends, although nothing is wrong.
 
 When a TLS connection is closed early (deadline passed, peer lost), it may still have data to decrypt. uvloop
 then writes to the closed transport and logs that as a fatal error with a traceback (MagicStack/uvloop issue
 506). No data is lost.
+
+A stopping aiohttp server waits a while for each open request. If the request ends in the same turn of the loop as that
+wait, aiohttp sends the answer, and then fails to wake the waiter that it has just cancelled.
 """
 
 import asyncio
 import logging
+from traceback import extract_tb
 from typing import Any, Final
 
 _CLOSED: Final = "the handler is closed"
@@ -27,3 +31,15 @@ def handle_exception(loop: asyncio.AbstractEventLoop, context: dict[str, Any]) -
         _log.debug("a connection was closed before all that came over it was read: %s", error)
         return
     loop.default_exception_handler(context)
+
+
+def ignore_answers_at_shutdown() -> None:
+    """Keep all HTTP servers of this process from logging an answer at their last moment as an error."""
+    logging.getLogger("aiohttp.server").addFilter(_is_real_error)
+
+
+def _is_real_error(record: logging.LogRecord) -> bool:
+    _, error, traceback = record.exc_info or (None, None, None)
+    if not isinstance(error, asyncio.InvalidStateError):
+        return True
+    return not all(frame.filename.endswith("aiohttp/web_protocol.py") for frame in extract_tb(traceback))
