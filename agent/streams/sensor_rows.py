@@ -27,7 +27,9 @@ BATCH_BYTES_MAX: Final = 1 << 20
 """Room for Telegraf's default of 1,000 metrics in a message."""
 DEVICE_CHARS_MAX: Final = 256
 CLOCK_RESET_S: Final = 30.0
-"""A device that sends only earlier times for so long has had its clock set back."""
+"""A device has had its clock set back if it sends only earlier times for so long, at the pace of a clock."""
+PACE_TOLERANCE: Final = 0.1
+"""Allows for delays in the network. A replay of old readings runs at the pace of the link instead."""
 _UNKNOWN: Final = "\0"
 _SHARED: Final = ""
 """Stands for the device of fields that belong to all devices."""
@@ -85,7 +87,17 @@ class _Latest:
     size: int
     first_at: float
     """When the first of several equal messages arrived."""
-    late_since: float = math.inf
+    late_since: tuple[float, float] | None = None
+    """The arrival and the own time of the older reading from which the pace is measured."""
+
+    def is_clock_set_back(self, older: Row) -> bool:
+        """Note a reading with an earlier time than this one."""
+        arrived_at, own_time = self.late_since = self.late_since or (older.arrived_at, older.own_time)
+        waited_s, advanced_s = older.arrived_at - arrived_at, older.own_time - own_time
+        if waited_s < CLOCK_RESET_S or not advanced_s:  # a clock may show only minutes
+            return False
+        self.late_since = older.arrived_at, older.own_time
+        return abs(advanced_s - waited_s) <= PACE_TOLERANCE * waited_s
 
 
 @dataclass(slots=True)
@@ -249,11 +261,10 @@ class RowMapper:
         for name in self._names(part) if part.own_time else ():
             if latest := known.get(name):
                 if checksum == latest.checksum:  # with a clock of whole seconds, a steady value looks like a repetition
-                    latest.late_since = math.inf  # any earlier times were a buffer that was sent again
+                    latest.late_since = None  # any earlier times were a buffer that was sent again
                     return bool(part.own_time % 1) or part.arrived_at - latest.first_at >= 1
                 if part.own_time < latest.row.own_time:
-                    latest.late_since = min(latest.late_since, part.arrived_at)
-                    return part.arrived_at - latest.late_since < CLOCK_RESET_S
+                    return not latest.is_clock_set_back(part)
         return False
 
     def _remember(self, part: Row, checksum: int) -> None:

@@ -99,6 +99,20 @@ def test_overtaken_readings_are_skipped_unless_the_clock_was_set_back():
     assert [row.values["n"] for row in rows] == [0, 2, 100, 150, 151]
 
 
+@pytest.mark.parametrize(("measured_every_s", "sent_every_s"), [(1200, 1), (2, 1), (1, 2), (1200, 40)])
+def test_a_long_replay_of_old_readings_is_skipped(measured_every_s, sent_every_s):
+    readings = [{"t": NOON + number * measured_every_s} for number in range(-100, 0)]
+    messages = [(number * sent_every_s, "p", body) for number, body in enumerate([*readings * 2, {"t": NOON}])]
+    assert len(rows_of("p", messages, time="t")) == 101
+
+
+@pytest.mark.parametrize(("tick_s", "sent_every_s"), [(1, 1), (60, 1), (1, 60)])
+def test_a_clock_that_was_set_back_is_followed_also_if_it_is_coarse_or_readings_come_in_bursts(tick_s, sent_every_s):
+    later = [(at - at % sent_every_s, "p", {"n": at, "t": NOON - 3600 + at - at % tick_s}) for at in range(70, 300, 5)]
+    rows = rows_of("p", [(0, "p", {"n": 0, "t": NOON}), *later], time="t")
+    assert {row.values["n"] for row in rows} >= {*range(180, 300, 5)}
+
+
 def test_a_buffer_that_is_sent_again_and_again_is_no_clock_that_was_set_back():
     messages = [(at, "p", {"t": NOON + own}) for at in (0, 100, 200) for own in (-20, -10, 0)]
     assert len(rows_of("p", messages, time="t")) == 3
