@@ -47,6 +47,10 @@ SIGNED_IN: Final = 235
 """SMTP's answer to the right password."""
 READ_AGAIN: Final = "a changed file is read with the next message"
 _BEHIND_PROXY: Final = "behind a proxy, set use_proxy in [alerts]"
+_REJECTIONS: Final = (400, 413, 422)
+"""The HTTP statuses that object to a request's content."""
+_PERMANENT: Final = 500
+"""SMTP's codes for a lasting refusal begin here."""
 _MENDS: Final = {
     400: "check the receiver's format and key",
     **dict.fromkeys((401, 403, 404, 410), "correct its address or key, or make a new webhook there"),
@@ -78,6 +82,8 @@ class DeliveryResult:
     mend: str = ""
     retry_after_s: float = 0.0
     """The pause that the server asks for."""
+    is_rejected: bool = False
+    """The server objects to this message, and may take others."""
 
 
 def deliver(order: Order) -> DeliveryResult:
@@ -250,6 +256,7 @@ def _refused_post(response: HTTPResponse, reply: str, host: str, name: str) -> D
         f"the {name} answers {status} {_one_line(response.reason)}: {_one_line(reply) or 'nothing more'}",
         _MENDS.get(status, "look at its log"),
         float(wait[0]) if wait else 0.0,
+        is_rejected=status in _REJECTIONS,
     )
 
 
@@ -317,7 +324,8 @@ def _refused_mail(error: smtplib.SMTPException) -> DeliveryResult:
             why, mend = ("refuses every recipient", "check mail_to; some servers want mail_user and a password first")
         case _:
             why, mend = ("does not take the mail", "check mail_server and mail_tls, and look at its log")
-    return DeliveryResult(False, f"the mail server {why}: {_server_reply(error)}", mend)
+    is_rejected = isinstance(error, smtplib.SMTPDataError) and error.smtp_code >= _PERMANENT
+    return DeliveryResult(False, f"the mail server {why}: {_server_reply(error)}", mend, is_rejected=is_rejected)
 
 
 def _server_reply(error: smtplib.SMTPException) -> str:

@@ -285,8 +285,9 @@ class Alerting:
                 self._outbox.delivered(message, channel)
                 await self._save()
             else:
+                wait_s, is_rejected = outcome.get("retry_after_s", 0.0), outcome.get("is_rejected", False)
                 self._outbox.failed(
-                    message, channel, outcome["problem"], monotonic_s(), outcome.get("retry_after_s", 0.0)
+                    message, channel, outcome["problem"], monotonic_s(), wait_s, is_rejected=is_rejected
                 )
                 _log.warning("an alert waits: %s", outcome["problem"])
         del self._has_messages[channel]

@@ -94,6 +94,10 @@ def compose(changed: Iterable[Alert], site: str, to: Sequence[str], per_cause: S
     return found
 
 
+def _without(message: Message, channel: str) -> Message:
+    return replace(message, to=tuple(name for name in message.to if name != channel))
+
+
 @dataclass(slots=True)
 class _Channel:
     next_at: float = 0.0
@@ -108,6 +112,8 @@ class AlertOutbox:
         """``stored``: ``waiting`` of the last run; ``channels``: those that there are now."""
         self._channels: dict[str, _Channel] = {}
         self._tries: dict[tuple[str, str], int] = {}
+        self._rejected: set[tuple[str, str]] = set()
+        """Each message whose content a receiver has refused, with the channel."""
         self.waiting: tuple[Message, ...] = ()
         """What to store."""
         self._use(channels, stored, ())
@@ -135,7 +141,7 @@ class AlertOutbox:
     def next(self, channel: str, now: float, wall_s: float) -> Message | None:
         """What to send now: the oldest of the messages that were tried least, so that none keeps others back.
 
-        Those about one cause keep their order: the operator believes the last one.
+        Those about one cause keep their order: the operator believes the last one. Only a rejected one is overtaken.
         """
         self.waiting = tuple(one for one in self.waiting if wall_s - one.at_s < KEPT_S)
         if now < self._channels[channel].next_at:
@@ -146,24 +152,43 @@ class AlertOutbox:
                 about = message.subjects
                 if earlier.isdisjoint(about):
                     mine.append(message)
-                earlier |= about
+                if (message.id, channel) not in self._rejected:
+                    earlier |= about
         return min(mine, key=lambda one: self._tries.get((one.id, channel), 0), default=None)
 
     def delivered(self, message: Message, channel: str) -> None:
-        """The receiver has it."""
+        """The receiver has it, and no longer gets what rejected messages before it say about its causes."""
         self._tries.pop((message.id, channel), None)
         self._channels[channel] = _Channel()
-        kept = [
-            replace(one, to=tuple(to for to in one.to if to != channel)) if one.id == message.id else one
-            for one in self.waiting
-        ]
-        self.waiting = tuple(one for one in kept if one.to)
+        place = next((place for place, other in enumerate(self.waiting) if other.id == message.id), 0)
+        kept, told = [], message.subjects
+        for earlier in self.waiting[:place]:
+            if channel in earlier.to and earlier.subjects & told:
+                rest = tuple(cause for cause in earlier.causes if (earlier.site, cause.key) not in told)
+                kept += [_without(earlier, channel), replace(earlier, causes=rest, to=(channel,) if rest else ())]
+            else:
+                kept.append(earlier)
+        kept += [_without(other, channel) if other.id == message.id else other for other in self.waiting[place:]]
+        self.waiting = ()
+        self.add(kept)
 
-    def failed(self, message: Message, channel: str, problem: str, now: float, wait_s: float = 0.0) -> None:
+    def failed(
+        self,
+        message: Message,
+        channel: str,
+        problem: str,
+        now: float,
+        wait_s: float = 0.0,
+        *,
+        is_rejected: bool = False,
+    ) -> None:
         """Try again later, after longer and longer pauses, and at least ``wait_s`` if the receiver asks for that."""
         known = {one.id for one in self.waiting}
         self._tries = {key: count for key, count in self._tries.items() if key[0] in known}
         self._tries[message.id, channel] = self._tries.get((message.id, channel), 0) + 1
+        self._rejected.intersection_update(self._tries)
+        if is_rejected:
+            self._rejected.add((message.id, channel))
         state = self._channels[channel]
         state.problem, state.next_at = problem, now + max(state.delay_s, min(wait_s, RETRY_S_MAX))
         state.delay_s = min(RETRY_S_MAX, 2 * state.delay_s)

@@ -86,6 +86,11 @@ def test_an_address_comes_from_a_file_as_editors_save_it(hook, tmp_path, encodin
     assert headers["User-Agent"].startswith("DiscordBot (")
 
 
+def test_a_rejected_message_is_told_from_a_receiver_that_takes_none(hook) -> None:
+    results = [received(format="slack", url=f"{hook}/{status}") for status in (400, 401, 503)]
+    assert [result.is_rejected for result in results] == [True, False, False]
+
+
 def test_secrets_come_from_the_environment_and_stay_out_of_errors(hook, monkeypatch) -> None:
     assert "no environment variable URL" in received(format="slack", url_variable="URL").problem
     for url, expected in (

@@ -86,3 +86,15 @@ def test_neither_number_nor_age_is_without_limit() -> None:
     assert outbox.next("mail", 0.0, 1e9) == message(3)
     assert outbox.next("mail", 0.0, 1e9 + 10 + KEPT_S) == message(11)
     assert outbox.next("mail", 0.0, 2e9) is None
+
+
+def test_a_rejected_message_gives_way_to_a_later_one_and_never_contradicts_it() -> None:
+    rome, oslo = (Cause(name, f"{name} does not answer", "look there", SITES) for name in ("rome", "oslo"))
+    (begun,) = compose([Alert(cause, is_open=True, at_s=1e9) for cause in (rome, oslo)], "berlin", BOTH)
+    (over,) = compose([Alert(rome, is_open=False, at_s=1e9)], "berlin", BOTH)
+    outbox = AlertOutbox([begun, over], BOTH)
+    outbox.failed(begun, "mail", "it looks like spam", 0.0, is_rejected=True)
+    assert outbox.next("mail", RETRY_S, 1e9) == over
+    outbox.delivered(over, "mail")
+    assert outbox.next("mail", RETRY_S, 1e9).causes == (oslo,)
+    assert outbox.next("webhook", RETRY_S, 1e9).causes == (rome, oslo)
