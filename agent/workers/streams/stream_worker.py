@@ -124,6 +124,7 @@ class StreamWorker:
                 del self._runs[key]
         for stream, source in wanted.runs:
             key, part = (stream.name, source), settings.sources[source]
+            self._delivery.adopt(stream.name, stream.sink, part.residency)  # the plan has allowed this label there
             if key not in self._runs:
                 run = StreamRun(stream, part, specs[key], self._client, self._delivery)
                 run.pictures = self._pictures

@@ -28,7 +28,7 @@ from agent.drivers.system.clock import monotonic_s, wall_s
 from agent.foundation.errors import AtollError, Busy, StoreFault, Unreachable
 from agent.workers.streams.sinks.connections import MqttSink, WebhookSink, connect
 from agent.workers.streams.sinks.mqtt_status import SourceStatus, Statuses
-from agent.workers.streams.sinks.outbox import BATCH_EVENTS_MAX, BYTES_MAX, Event, Outbox
+from agent.workers.streams.sinks.outbox import BATCH_EVENTS_MAX, BYTES_MAX, Event, LabelledStream, Outbox
 
 EVENT_BYTES_MAX: Final = 64 << 10
 """Half of what AWS IoT takes in one message."""
@@ -64,6 +64,8 @@ class _Sender:
         self.delivered, self.status_problem = 0, ""
         self.audited: dict[tuple[str, str, tuple[str, ...]], int] = {}
         """The last id of the current batch that has an audit entry, by host, stream and label."""
+        self.to_adopt: list[LabelledStream] = []
+        """See ``Delivery.adopt``."""
         self._connection: MqttSink | WebhookSink | None = None
 
     def connected(self, site: str) -> MqttSink | WebhookSink:
@@ -116,8 +118,15 @@ class Delivery:
             name: same.get(name) or _Sender(part, proxy, self._folder / f"sink-{name}.site")
             for name, part in sinks.items()
         }
+        for sender in same.values():
+            sender.to_adopt = []
         self._has_streams = has_streams
         self._configured.set()
+
+    def adopt(self, stream: str, sink: str, label: Sequence[str]) -> None:
+        """Give a stream's sink the events with this label that wait for a sink that the site lacks, as after a typo."""
+        if sender := self._senders.get(sink):
+            sender.to_adopt.append((stream, label))
 
     def limit(self, bytes_max: int) -> None:
         """Change the size of the outbox, from the next event on."""
@@ -301,6 +310,11 @@ class Delivery:
             await run(sender.thread, sender.disconnect)
             sender.is_withdrawn = False
         connection = await run(sender.thread, sender.connected, self._site)
+        while sender.to_adopt:  # between two batches, or an acknowledgement would cover the older events too
+            streams, sender.to_adopt = sender.to_adopt, []
+            with suppress(StoreFault):  # delivery goes on while the disk is full, and they wait for the next start
+                if await self._stored(self._outbox.adopt, name, streams, {*self._senders}):
+                    sender.audited.clear()
         events = await self._stored(self._outbox.next_batch, name)
         has_more = 0 < len(events) < self._outbox.waiting[name]
         if events and sender.part.public:

@@ -13,10 +13,10 @@ import os
 import shutil
 import sqlite3
 from collections import Counter
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Collection, Iterator, Sequence
 from contextlib import closing, contextmanager, suppress
 from pathlib import Path
-from typing import Final, LiteralString, NamedTuple
+from typing import Final, LiteralString, NamedTuple, TypeAlias
 from zlib import crc32
 
 from agent.drivers.system import clock
@@ -51,6 +51,10 @@ CREATE TABLE IF NOT EXISTS events (
 CREATE INDEX IF NOT EXISTS by_stream ON events (stream);
 CREATE INDEX IF NOT EXISTS by_sink ON events (sink);
 """
+_MARK_TAKEN: Final = "UPDATE events SET sink = '' WHERE sink = ? AND id <= ?"
+
+LabelledStream: TypeAlias = tuple[str, Sequence[str]]
+"""A stream's name, and the residency label of one of its sources."""
 
 _log = logging.getLogger("atoll.outbox")
 
@@ -118,6 +122,23 @@ class Outbox:
                     database.execute("INSERT INTO events VALUES (?, ?, ?, ?, ?, ?, ?)", row)
             self.waiting[sink] += len(bodies) if sink else 0
 
+    def adopt(self, sink: str, streams: Collection[LabelledStream], known_sinks: Collection[str]) -> int:
+        """Give a sink the events of these streams that wait for an unknown sink, and return their number."""
+        move = "UPDATE events SET sink = ? WHERE sink = ? AND id > ? AND stream = ? AND label = ?"
+        moved: Counter[str] = Counter()
+        with self._opened() as database, database:
+            if unknown := [name for name in +self.waiting if name not in known_sinks]:
+                # The sink will start again at a lower id, so what it has taken must be on disk.
+                database.execute(_MARK_TAKEN, (sink, self._taken.get(sink, 0)))
+            for name in unknown:
+                rows = [(sink, name, self._taken.get(name, 0), stream, ",".join(label)) for stream, label in streams]
+                moved[name] = database.executemany(move, rows).rowcount
+        if count := moved.total():
+            self._taken.pop(sink, None)
+            self.waiting.subtract(moved)
+            self.waiting[sink] += count
+        return count
+
     def next_batch(self, sink: str) -> list[Event]:
         """Return the oldest events that wait for a sink."""
         with self._opened() as database:
@@ -132,7 +153,7 @@ class Outbox:
             count = "SELECT count(*) FROM events WHERE sink = ? AND id > ? AND id <= ?"
             self.waiting[sink] -= database.execute(count, (sink, self._taken.get(sink, 0), last_id)).fetchone()[0]
             self._taken[sink] = last_id
-            database.execute("UPDATE events SET sink = '' WHERE sink = ? AND id <= ?", (sink, last_id))
+            database.execute(_MARK_TAKEN, (sink, last_id))
 
     def after(self, stream: str, last_id: int) -> list[Event]:
         """Return the next batch of a stream's events, delivered or not.

@@ -128,3 +128,17 @@ def test_erased_events_leave_no_trace_and_the_others_are_delivered(tmp_path):
         outbox.erase([outbox.page(0)[1].id])
         assert not [file for file in tmp_path.iterdir() if b"Secret" in file.read_bytes()]
         assert (outbox.waiting["shop"], outbox.dropped, drain(outbox)) == (2, 0, [1, 3])
+
+
+def test_events_for_a_misspelt_sink_reach_the_corrected_one_if_their_residency_allows(tmp_path):
+    with closing(Outbox(tmp_path)) as outbox:
+        fill(outbox, [1, 2], sink="shpo")
+        fill(outbox, [3], sink="archive")
+        outbox.add("visitors", "shpo", ("DE",), [b'{"n":4}'])
+        outbox.add("queue", "shpo", (), [b'{"n":5}'])
+        outbox.add("pumps", "shop", (), [b'{"n":6}'])
+        assert drain(outbox) == [6]
+        fill(outbox, [7])
+        outbox.adopt("shop", [("visitors", ())], known_sinks={"shop", "archive"})
+        assert drain(outbox) == [1, 2, 7]
+        assert +outbox.waiting == {"shpo": 2, "archive": 1}
