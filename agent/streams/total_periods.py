@@ -20,6 +20,8 @@ GAPS_MAX: Final = 10
 """The longest gaps that a row lists, so that a flickering camera's rows fit into an answer."""
 DRIFT_MAX: Final = 0.2
 """If a day's entries and exits differ by a larger share, there is another way out, and the time spent is unknown."""
+MISSED_EXITS_S: Final = 60.0
+"""After more blind time than a restart takes, those who still seem to be inside may have left unseen."""
 
 
 class Door(NamedTuple):
@@ -74,11 +76,19 @@ def summed(doors: Sequence[Door], start: float, end: float) -> Totals:
 
 
 def figures(
-    kind: str, totals: Totals, spans: Sequence[tuple[int, int]], days: Sequence[tuple[int, int]], now: float
+    kind: str,
+    totals: Totals,
+    spans: Sequence[tuple[int, int]],
+    days: Sequence[tuple[int, int]],
+    now: float,
+    *,
+    has_other_doors: bool,
 ) -> Iterator[dict[str, Any]]:
     """Yield the figures of each span. ``days`` cover the spans, and each begins with nobody inside."""
     if kind == "line":
-        levels = dict(level for day in days for level in _line_levels(totals, *day, now))
+        levels = dict(
+            level for day in days for level in _line_levels(totals, *day, now, has_other_doors=has_other_doors)
+        )
     else:
         levels = {at: _Level(quarter.present, quarter.entered_s) for at, quarter in totals.quarters.items()}
     for start, planned_end in spans:
@@ -114,7 +124,9 @@ def _counted(kind: str, quarters: Sequence[Quarter], levels: Sequence[_Level], k
     return row
 
 
-def _line_levels(totals: Totals, start: int, end: int, now: float) -> Iterator[tuple[int, _Level]]:
+def _line_levels(
+    totals: Totals, start: int, end: int, now: float, *, has_other_doors: bool
+) -> Iterator[tuple[int, _Level]]:
     empty = Quarter()
     quarters = {at: totals.quarters.get(at, empty) for at in range(start, end, QUARTER_S) if at <= now}
     entered = sum(quarter.entered for quarter in quarters.values())
@@ -125,18 +137,24 @@ def _line_levels(totals: Totals, start: int, end: int, now: float) -> Iterator[t
     unmatched = max(accumulate((weight * part.exited - part.entered for part in quarters.values()), initial=0.0))
     is_balanced &= unmatched <= DRIFT_MAX * entered
     exits_left = exited
-    # Those who have not come out yet are still inside, unless they may have left during a long gap.
-    opened_at = next((at for at, quarter in quarters.items() if quarter.entered), now)
+    # Those who have not come out yet are still inside, unless they may have left by another door or during a gap.
     are_inside = not is_over and entered > exited
-    are_inside &= all(until - since < QUARTER_S for since, until in _gaps(totals, opened_at, min(now, end)))
+    is_known, blind_s = not has_other_doors if are_inside else is_balanced, 0.0
     for at, quarter in quarters.items():
+        before, quarter_end = occupancy, min(at + QUARTER_S, now)
         spent_s = occupancy * QUARTER_S + quarter.entered_s - weight * quarter.exited_s
         occupancy += quarter.entered - weight * quarter.exited
         spent_s -= occupancy * max(0.0, at + QUARTER_S - now)
         occupancy, exits_left = max(0.0, occupancy), exits_left - quarter.exited
         if is_over and is_balanced and entered:
             occupancy = min(occupancy, weight * exits_left * entered / (entered - unmatched))
-        yield at, _Level(occupancy, max(0.0, spent_s) if is_balanced or are_inside else None)
+        for since, until in _gaps(totals, at, quarter_end) if is_known and (before or occupancy) else ():
+            if round(before if since == at else occupancy):
+                blind_s += until - since
+                # The time since the last frame may only await its video.
+                hides_exits = are_inside and totals.seen and until < totals.seen[-1][1]
+                is_known &= blind_s < (MISSED_EXITS_S if hides_exits else QUARTER_S)
+        yield at, _Level(occupancy, max(0.0, spent_s) if is_known else None)
 
 
 def _gaps(totals: Totals, start: float, end: float) -> list[tuple[float, float]]:

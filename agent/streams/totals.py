@@ -73,7 +73,8 @@ def quarter_of(unix_s: float) -> int:
     return int(unix_s // QUARTER_S * QUARTER_S)
 
 
-def _by_quarter(start: float, end: float) -> Iterator[tuple[int, float]]:
+def by_quarter(start: float, end: float) -> Iterator[tuple[int, float]]:
+    """Yield each quarter between two Unix times, and how many of its seconds lie between them."""
     for quarter in range(quarter_of(start), math.ceil(end), QUARTER_S):
         yield quarter, min(end, quarter + QUARTER_S) - max(start, quarter)
 
@@ -117,7 +118,7 @@ class Tally:
 
     def _add_spent(self, zone: str, since: float, until: float) -> None:
         if (since := max(since, self._spent_from)) < until:
-            for quarter, spent_s in _by_quarter(since, until):
+            for quarter, spent_s in by_quarter(since, until):
                 self._of("zone", zone).quarters[quarter].entered_s += spent_s
 
     def _add_seen(self, machine: "Tracks", before: float, at: float) -> None:

@@ -115,7 +115,10 @@ class Counts:
                 totals = summed(doors, start, end) if len(doors) > 1 else doors[0].totals
                 days = self._days(start, end, self._source(members[0]).empty_at_hour)
                 of_group = [origin for series in members for origin in origins[series]]
-                for (at, _), row in zip(spans, figures(group.kind, totals, spans, days, self.now), strict=True):
+                lines = {series for series in current if (series.stream, series.kind) == (group.stream, "line")}
+                has_other_doors = group in lines and len(lines) > 1  # a sum names all doors of its place
+                found = figures(group.kind, totals, spans, days, self.now, has_other_doors=has_other_doors)
+                for (at, _), row in zip(spans, found, strict=True):
                     if row["in"] is not None or not current.isdisjoint(members):
                         rows.append(Derived({**group._asdict(), "start": self._text(at), **row}, of_group))
         return {

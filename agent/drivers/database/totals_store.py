@@ -10,7 +10,7 @@ from pathlib import Path
 from typing import Final, NamedTuple
 
 from agent.foundation.errors import StoreFault
-from agent.streams.totals import PAUSE_S_MAX, Quarter, Recording, Series, Totals
+from agent.streams.totals import PAUSE_S_MAX, Quarter, Recording, Series, Totals, by_quarter
 
 RECORDINGS_MAX: Final = 200_000
 """Of one stream and source: as many as a watched folder may hold."""
@@ -81,14 +81,18 @@ class TotalsStore:
                     row = *run, recording.key, done_s, recording.began_at + done_s if recording.is_dated else None
                     database.execute("INSERT OR REPLACE INTO recordings VALUES (?, ?, ?, ?, ?)", row)
 
-    def mark_blind(self, stream: str, source: str, start: float, end: float) -> None:
-        """Take back the seen time between two Unix times."""
+    def mark_blind(self, stream: str, source: str, start: float, end: float, occupied_zones: Sequence[str]) -> None:
+        """Take back the seen time between two Unix times, and that time in a zone as often as the zone is named."""
+        unspend = "UPDATE quarters SET entered_s = max(0, entered_s - ?) WHERE series = ? AND start = ?"
         of_run = "series IN (SELECT id FROM series WHERE stream = ? AND source = ?)"
         touched = f"DELETE FROM seen WHERE {of_run} AND until > ? AND since < ? RETURNING *"  # noqa: S608 - constants
         with self._transaction() as database:
+            occupied = [_number_of(database, Series(stream, source, "zone", zone)) for zone in occupied_zones]
             for number, since, until in database.execute(touched, (stream, source, start, end)).fetchall():
                 rests = [(number, *rest) for rest in ((since, start), (end, until)) if rest[0] < rest[1]]
                 database.executemany("INSERT INTO seen VALUES (?, ?, ?)", rests)
+                for quarter, blind_s in by_quarter(max(since, start), min(until, end)):
+                    database.execute(unspend, (occupied.count(number) * blind_s, number, quarter))
 
     def counted(self, stream: str, source: str, recording: Recording) -> tuple[float, list[tuple[float, float]]]:
         """Return up to which second a recording is counted, and the spans of its seconds that others have covered."""

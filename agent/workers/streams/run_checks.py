@@ -69,6 +69,8 @@ class RunChecks:
         self._warning, self._classes = "", SeenClasses((), 0.0)
         self._black_since: float | None = None
         self._freeze = _FreezeCheck()
+        self._watched: deque[tuple[float, float]] = deque(maxlen=int(FROZEN_S / LOOK_EVERY_S) + 1)
+        """The latest spans of Unix time that had frames, enough to cover ``FROZEN_S``."""
         self.picture_fault = ""
         """``black`` or ``frozen``, if a camera that should count has long been so."""
 
@@ -90,7 +92,21 @@ class RunChecks:
         should_count = isinstance(machine, Tracks) and (machine.lines or machine.zones)
         self.picture_fault = self._picture_fault(item, result) if should_count and isinstance(item, Frame) else ""
 
+    def frozen_spans(self) -> list[tuple[float, float]]:
+        """Return the spans of Unix time that it took to notice a freeze, the latest first. Videos may have pauses."""
+        spans: list[tuple[float, float]] = []
+        left_s = FROZEN_S
+        for since, last_frame_at in reversed(self._watched):
+            until = last_frame_at + LOOK_EVERY_S * bool(spans)  # a video's still end counts as seen
+            spans.append((max(since, until - left_s), until))
+            if (left_s := left_s - (until - since)) <= 0:
+                break
+        return spans
+
     def _picture_fault(self, frame: Frame, result: Result) -> str:
+        watched, at = self._watched, frame.happened_at
+        goes_on = watched and abs(at - watched[-1][1]) <= 2 * LOOK_EVERY_S
+        watched.append((min(watched.pop()[0], at) if goes_on else at, at))
         sample = frame.pixels[::16, ::16].astype(np.int16)
         objects = len(result.detections or ())  # a distant walker changes fewer pixels than a clock
         is_frozen = self._freeze.is_frozen(sample, objects, frame.at)

@@ -26,6 +26,7 @@ from agent.streams.liveness import Devices
 from agent.streams.model_fit import Misfit
 from agent.streams.model_requests import ModelRequest, frame_request
 from agent.streams.picture_size import Fit
+from agent.streams.repeated_stays import RepeatedStays
 from agent.streams.seams import Look, Seams
 from agent.streams.source_spec import LOOK_EVERY_S, SourceSpec, finished_files_name
 from agent.streams.window_requests import window_request
@@ -34,7 +35,7 @@ from agent.wire.internal.calls import Caller
 from agent.wire.internal.stream_messages import RunState, RunStatus, StreamProblem
 from agent.wire.messagepack_codec import STRING_CHARS_MAX
 from agent.workers.streams.pictures import Pictures
-from agent.workers.streams.run_checks import FROZEN_S, RunChecks, status_for_receivers
+from agent.workers.streams.run_checks import RunChecks, status_for_receivers
 from agent.workers.streams.sensor_windows import ERROR_CHARS_MAX, SEE_LIST, SensorWindows
 from agent.workers.streams.sinks.delivery import Delivery
 from agent.workers.streams.sinks.mqtt_status import SourceStatus
@@ -73,7 +74,7 @@ class StreamRun:
         self.totals: TotalsWriter | None = None
         self.devices = Devices(spec.silent_after_s, spec.expected_devices, monotonic_s())
         self._still_before = 0
-        self._checks, self._seams = RunChecks(), Seams()
+        self._checks, self._seams, self._stays = RunChecks(), Seams(), RepeatedStays()
         self._tracks_seen_at: dict[int, float] = {}
         self._model = StreamModel(client, stream.model, stream.answer_field)
         self._machine, self._sensors = _machine(stream, part), SensorWindows(stream, spec)
@@ -93,7 +94,7 @@ class StreamRun:
         if isinstance(self._machine, Tracks) and _event_terms(stream, part) == _event_terms(self._stream, part):
             self._machine.redraw(part.lines, part.zones, part.inside, part.stay_s_max)
         elif _event_terms(stream, part) != _event_terms(self._stream, self._part):
-            self._machine = _machine(stream, part)
+            self._machine, self._stays = _machine(stream, part), RepeatedStays()
         if _event_terms(stream, part) != _event_terms(self._stream, self._part):
             self._seams = Seams()
         if any(getattr(stream, key) != getattr(self._stream, key) for key in ("window", "every", "fields")):
@@ -277,6 +278,7 @@ class StreamRun:
             if item.recording and item.recording.duration_s and isinstance(self._machine, Tracks):
                 look = Look(item.happened_at, Result(result.detections), size, events, self._machine.occupied_zones())
                 self._seams.add(item.recording, look, item.at, is_repeated=item.is_repeated or "repeated" in about)
+                events = self._stays.new_events(events, self._machine.tracker.tracks, item.recording, item.happened_at)
             events = [] if item.is_repeated else events
         await self._check(item, result)
         self._tune_source()
@@ -314,11 +316,12 @@ class StreamRun:
 
     async def _check(self, item: Frame | Reading, result: Result) -> None:
         """Run the checks. A picture has been frozen for minutes when that shows, so those become a gap too."""
-        had_fault = bool(self._checks.picture_fault)
-        self._checks.add(item, result, self._machine)
-        if self.totals and not had_fault and self._checks.picture_fault == "frozen":
+        had_fault, machine = bool(self._checks.picture_fault), self._machine
+        self._checks.add(item, result, machine)
+        if self.totals and isinstance(machine, Tracks) and not had_fault and self._checks.picture_fault == "frozen":
             run = self._stream.name, self.spec.name
-            await self.totals.mark_blind(run, item.happened_at - FROZEN_S, item.happened_at)
+            for since, until in self._checks.frozen_spans():
+                await self.totals.mark_blind(run, since, until, machine.occupied_zones())
 
     def _date_ended_tracks(self, frame: Frame, events: list[Event]) -> None:
         """Give the last events of a track the time when it was last seen: the next file may be of another day."""

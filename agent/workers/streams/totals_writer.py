@@ -102,12 +102,12 @@ class TotalsWriter:
                 self._runs[run].tally.correct(*correction)
             await self.save(run)
 
-    async def mark_blind(self, run: tuple[str, str], start: float, end: float) -> None:
+    async def mark_blind(self, run: tuple[str, str], start: float, end: float, occupied_zones: Sequence[str]) -> None:
         """Make a gap of a time that has turned out to be blind."""
         if run in self._runs:
             await self.save(run)
             with suppress(StoreFault):  # the save has reported it
-                await self._in_thread(self._store.mark_blind, *run, start, end)
+                await self._in_thread(self._store.mark_blind, *run, start, end, occupied_zones)
 
     async def _begin(self, run: tuple[str, str], recording: Recording | None) -> None:
         await self.save(run)

@@ -119,6 +119,40 @@ async def test_todays_stay_is_unknown_if_people_may_have_left_during_a_gap(shop)
     assert await shop.column("stay_s", now=MIDNIGHT + 12 * HOUR) == [None]
 
 
+@pytest.mark.parametrize(
+    ("crossings", "gap", "hour", "stay_s"),
+    [
+        ({9: (10, 2)}, (9.1, 9.2), 12, None),
+        ({9: (10, 9)}, (9.5, 48), 20, None),
+        ({9: (10, 0), 17: (0, 10)}, (9.5, 16.5), 30, None),
+        ({9: (10, 0), 10: (0, 10)}, (9.1, 9.2), 12, HOUR),
+        ({9: (10, 0), 10: (0, 9)}, (10.1, 24), 30, HOUR),
+        ({9: (10, 0)}, (1, 9), 10, HOUR),
+    ],
+    ids=["missed exits", "nearly all left", "others left", "short gap", "after closing", "before opening"],
+)
+async def test_a_gap_makes_the_stay_unknown_only_if_it_may_hide_exits(shop, crossings, gap, hour, stay_s):
+    shop.add(crossings, seen=(0, gap[0]))
+    shop.add({}, seen=(gap[1], 49))
+    assert await shop.column("stay_s", now=MIDNIGHT + hour * HOUR) == [stay_s]
+
+
+async def test_todays_stay_behind_one_of_two_doors_is_unknown(shop):
+    shop.add({9: (7, 0), 10: (0, 3)})
+    shop.add({10: (0, 4)}, "back")
+    site = {"part": SourcePart(lines={"front": LINE, "back": LINE}), "now": MIDNIGHT + 15 * HOUR}
+    assert await shop.column("stay_s", **site) == [None]
+    assert await shop.column("stay_s", {"sum": "*"}, "*", **site) == [HOUR]
+
+
+async def test_time_in_a_zone_is_taken_back_once_with_the_seen_time_of_a_frozen_picture(shop):
+    async with shop.worker() as play:
+        await play([700] * 41, 700, step_s=10)
+        for _ in range(2):
+            await shop.writer.mark_blind(RUN, MIDNIGHT + 800, MIDNIGHT + 1100, ["till"])
+    assert [await shop.column(key, name="till") for key in ("seen_s", "spent_s")] == [[100], [80]]
+
+
 async def test_a_night_shift_stays_inside_over_midnight(shop):
     shop.add({22: (8, 0), 30: (0, 8)})
     part = SourcePart(lines=PART.lines, empty_at_hour=12)

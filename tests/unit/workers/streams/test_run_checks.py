@@ -65,3 +65,12 @@ def test_a_frozen_picture_that_each_video_encodes_anew_is_told_from_a_scene_that
         pixels = np.full((180, 320, 3), 90 if at % 60 else 90 + difference + at // 60, np.uint8)
         checks.add(Frame(pixels, at, at), Result(()), machine)
     assert checks.picture_fault == wanted
+
+
+def test_a_freeze_is_dated_back_across_the_pauses_between_videos():
+    checks, machine = RunChecks(), event_machine("tracks", lines={"door": [[0.5, 0], [0.5, 1]]})
+    for at in (start + second for start in (1000, 2000, 3000) for second in range(0, 120, 10)):
+        pixels = np.full((180, 320, 3), 200 if at < 1050 else 90, np.uint8)
+        checks.add(Frame(pixels, at, at, happened_at=at), Result(()), machine)
+    assert checks.picture_fault == "frozen"
+    assert checks.frozen_spans() == [(3000, 3110), (2000, 2120), (1050, 1120)]
