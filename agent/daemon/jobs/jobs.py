@@ -22,7 +22,16 @@ from agent.daemon.core.site_names import name_of
 from agent.daemon.core.state_machine_driver import Driver
 from agent.daemon.core.store_queries import read_rows
 from agent.daemon.jobs.election import election
-from agent.daemon.jobs.metrics import by_site, final_sites, mean_over_sites, newest, of_round, outcome, underway
+from agent.daemon.jobs.metrics import (
+    by_site,
+    final_sites,
+    mean_over_sites,
+    newest,
+    newest_unreliable,
+    of_round,
+    outcome,
+    underway,
+)
 from agent.daemon.jobs.observation import observe
 from agent.daemon.jobs.participants import JobCohorts
 from agent.daemon.jobs.privacy_report import AdminPrivacy
@@ -98,7 +107,7 @@ class AdminJobs:
         rounds, aggregator (site name or None), reason, metrics ({name: value}; the one that selects the best round
         first), mean_over_sites (the names of those that are not computed over all held-out rows), trained (share of
         this site's present training, or None), left_s (seconds until the job is over, or None), withheld (empty, or
-        where to find the metrics).
+        where to find the metrics), unreliable_metrics (the names of those that noise alone may explain).
         """
         site_jobs = self._site.site_jobs
         outdated = [
@@ -113,6 +122,7 @@ class AdminJobs:
                 **self._brief(machine),
                 "metrics": {} if self._withheld(machine.job) else newest(machine)["metrics"],
                 "mean_over_sites": mean_over_sites(machine),
+                "unreliable_metrics": [] if self._withheld(machine.job) else newest_unreliable(machine),
                 **underway(machine, site_jobs, now),
             }
             for job, machine in site_jobs.machines.items()
@@ -542,6 +552,7 @@ def _tombstone_row(job: Job, stone: Tombstone) -> Json:
         "activity": "over",
         "metrics": {},
         "mean_over_sites": [],
+        "unreliable_metrics": [],
         "trained": None,
         "left_s": None,
     }

@@ -210,6 +210,13 @@ def _metrics(job: Job, metrics: Metrics) -> dict[str, float]:
     return {name: known[name] for name in sorted(known, key=lambda name: name != first)}
 
 
+def newest_unreliable(machine: JobMachine) -> list[str]:
+    """Return which of the metrics in ``newest`` noise alone may explain."""
+    rounds, final = machine.history.rounds, machine.value.final if machine.value else None
+    last = rounds[max(rounds)].round_metrics if rounds else None
+    return unreliable(machine.job, dict(final.all_metrics if final else last.metrics if last else ()))
+
+
 def unreliable(job: Job, metrics: dict[str, float]) -> list[str]:
     """Return the metrics of the second class, if the rows that have or get it are fewer than twice their noise.
 

@@ -57,12 +57,12 @@ function streamItems(streams, totals) {
 
 function jobItem(job) {
   const isOver = ENDED.includes(job.state);
-  const text = [job.state, !isOver && `round ${job.round} of ${job.rounds}`, Object.keys(job.metrics ?? {}).length && measured(job.metrics, job.mean_over_sites)];
+  const text = [job.state, !isOver && `round ${job.round} of ${job.rounds}`, Object.keys(job.metrics ?? {}).length && measured(job.metrics, job)];
   return { name: job.id, kind: isOver ? "off" : (JOB_KINDS[job.state] ?? "off"), text: text.filter(Boolean).join(", "), href: `#/training/${encodeURIComponent(job.id)}` };
 }
 
-/** Returns the cards, which follow the fleet until the view ends. */
-export function fleetActivity(site) {
+/** Returns the cards, which follow the fleet until the view ends. `onFailing` gets the failing streams by site. */
+export function fleetActivity(site, onFailing) {
   const [models, streams, jobs] = [card("Models", "models", "None is published."), card("Streams", "streams", "None runs."), card("Jobs", "training", "None was submitted.")];
   site.follow("/data/models", (answer, error) => (answer ? models.update(modelItems(answer)) : models.fail(error)));
   site.follow("/1/jobs", (answer, error) => (answer ? jobs.update(answer.jobs.map(jobItem)) : jobs.fail(error)));
@@ -75,6 +75,7 @@ export function fleetActivity(site) {
   site.follow("/1/streams/fleet", (answer, error) => {
     if (!answer?.streams) return streams.fail(error);
     fleet = answer;
+    onFailing(grouped(fleet.streams.filter((run) => run.state === "failing"), (run) => run.site));
     if (!counts && fleet.streams.length) {
       counts = {};
       site.follow("/1/streams/totals?by=day&since=today", (found) => ((counts = found ?? {}), showStreams()));

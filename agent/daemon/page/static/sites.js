@@ -1,7 +1,7 @@
 // All sites: on a map, by latency, and as a table; beside them those in trouble, or the one that is chosen.
 // Of a large fleet the site sends sums by region and one page of sites, and does the searching.
 
-import { badge, choice, element, explanation, number, percent, plural, searchField, setAttribute, setText, svg, table, withQuery } from "./elements.js";
+import { badge, choice, element, explanation, number, percent, plural, searchField, setAttribute, setText, someNames, svg, table, withQuery } from "./elements.js";
 import { fleetActivity } from "./fleet_activity.js";
 import { drawRings, farthestOf, neighbours, placeByLatency } from "./latency.js";
 import { plane } from "./plane.js";
@@ -37,6 +37,16 @@ function asRow(one) {
 }
 const reason = (row) => row.causes[0] ?? row.state;
 
+/** Failing streams have a line of their own: the site's report may be older, or begin with another cause. */
+function withTrouble(row, failingRuns) {
+  const streams = [...new Set(failingRuns.map((run) => run.stream))];
+  const lines = [
+    (row.causes.length || !streams.length) && reason(row) + (row.causes.length > 1 ? " (and more)" : ""),
+    streams.length && `${plural(streams.length, "failing stream")}: ${someNames(streams)}`,
+  ];
+  return { ...row, kind: row.kind === "bad" ? "bad" : "warning", lines: lines.filter(Boolean) };
+}
+
 export function mount(root, site) {
   let answer = { sites: [], fleet_problems: [], places: {}, regions: [], counts: {}, total: 0, matching: 0, page: 0, page_size: 1 };
   let [region, page] = ["", 0];
@@ -47,6 +57,7 @@ export function mount(root, site) {
   let details = null;
   let opener = null;
   let only = null; // a kind
+  let failing = new Map(); // runs of streams, by site
 
   const counts = new Map();
   const filters = element(
@@ -73,7 +84,7 @@ export function mount(root, site) {
     key: (row) => row.site,
     open: (row) => site.show(row.name),
     empty: "All sites are healthy.",
-    columns: [{ title: "Needs attention", value: (row) => `${TROUBLE.indexOf(row.kind)} ${reason(row)} ${row.name}`, show: (row) => element("span", {}, badge(row.kind, row.name), element("span", { class: "why" }, reason(row))) }],
+    columns: [{ title: "Needs attention", value: (row) => `${TROUBLE.indexOf(row.kind)} ${reason(row)} ${row.name}`, show: (row) => element("span", {}, badge(row.kind, row.name), row.lines.map((line) => element("span", { class: "why" }, line))) }],
   });
   const trouble = element("aside", { class: "panel in-trouble", "aria-label": "Sites that need attention" }, inTrouble.element);
   const aside = element("aside", { class: "panel site-details", "aria-label": "Site", hidden: true });
@@ -81,7 +92,17 @@ export function mount(root, site) {
   const pictures = choice("Picture", PICTURES, picture, showPicture);
   const fleetText = element("span");
   const fleet = element("div", { class: "bar fleet-problems", role: "status", hidden: true }, badge("warning", "Fleet"), fleetText, element("a", { href: "#/models" }, "See the models"));
-  root.append(fleet, element("div", { class: "bar" }, filters, search, pictures), pages, parts, fleetActivity(site));
+  root.append(fleet, element("div", { class: "bar" }, filters, search, pictures), pages, parts, fleetActivity(site, showFailing));
+
+  function showFailing(bySite) {
+    failing = bySite;
+    if (answer.total) showTrouble(false);
+  }
+
+  function showTrouble(isAsked) {
+    const rows = answer.sites.filter((row) => row.kind === "bad" || row.kind === "warning" || failing.has(row.name));
+    inTrouble.update(rows.map((row) => withTrouble(row, failing.get(row.name) ?? [])), isAsked);
+  }
 
   function showOnly(kind) {
     only = only === kind ? null : kind;
@@ -297,7 +318,7 @@ export function mount(root, site) {
         (!wanted || [one.name, one.region, one.jurisdiction, one.version, one.address, connectionOf(one)].some((text) => text?.toLowerCase().includes(wanted))),
     );
     shown?.update(rows, isAsked);
-    inTrouble.update(answer.sites.filter((one) => one.kind === "bad" || one.kind === "warning"), isAsked);
+    showTrouble(isAsked);
   }
 
   function showSite(name) {

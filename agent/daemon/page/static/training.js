@@ -38,7 +38,7 @@ function showAll(place, site) {
       { title: "Job", value: (row) => row.id },
       { title: "State", value: (row) => `${ENDED.indexOf(row.state)} ${row.state}`, show: (row) => badge(KINDS[row.state] ?? "off", row.state) },
       { title: "Rounds", value: (row) => row.round / row.rounds, show: (row) => rounds(row) },
-      { title: "Result", value: (row) => Object.values(row.metrics)[0], show: (row) => measured(row.metrics, row.mean_over_sites) },
+      { title: "Result", value: (row) => Object.values(row.metrics)[0], show: (row) => measured(row.metrics, row) },
       { title: "Aggregator", value: (row) => row.aggregator, show: (row) => row.aggregator ?? "–" },
       { title: "Now", value: (row) => row.reason, show: (row) => [row.reason, left(row)].filter(Boolean).join("; ") || "–" },
     ],
@@ -55,7 +55,10 @@ function showAll(place, site) {
 }
 
 const left = (row) => (row.left_s && !ENDED.includes(row.state) ? `about ${duration(row.left_s)} left` : "");
-export const measured = (metrics, means) => Object.entries(metrics ?? {}).slice(0, 2).map(([name, value]) => `${name} ${name === "accuracy" ? percent(value) : number(value)}${means?.includes(name) ? ` (${MEAN})` : ""}`).join(", ") || "–";
+export function measured(metrics, job = {}) {
+  const remarks = (name) => (job.mean_over_sites?.includes(name) ? ` (${MEAN})` : "") + (job.unreliable_metrics?.includes(name) ? " (unreliable: may be noise)" : "");
+  return Object.entries(metrics ?? {}).slice(0, 2).map(([name, value]) => `${name} ${name === "accuracy" ? percent(value) : number(value)}${remarks(name)}`).join(", ") || "–";
+}
 
 function rounds(row) {
   return element(
@@ -272,7 +275,7 @@ function drawResult(place, job) {
     element("li", { class: "for-admins" }, element("a", { href: `data/job/result/${part}?job=${encodeURIComponent(job.id)}`, download: "" }, text));
   return place.replaceChildren(
     element("h3", {}, "Result"),
-    element("p", {}, job.withheld ? job.withheld : job.final ? `${measured(job.final.metrics, job.mean_over_sites)} on ${number(job.final.held_out)} samples held out` : "It was not evaluated."),
+    element("p", {}, job.withheld ? job.withheld : job.final ? `${measured(job.final.metrics, job)} on ${number(job.final.held_out)} samples held out` : "It was not evaluated."),
     element(
       "ul",
       {},

@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from agent.daemon.jobs.metrics import by_site, newest, of_round, outcome, underway, unreliable
+from agent.daemon.jobs.metrics import by_site, newest, newest_unreliable, of_round, outcome, underway, unreliable
 from agent.federation.state.history import CommittedRound
 from agent.federation.state.job_register_transitions import Contribution, Contributions, JobValue, evaluation
 from agent.foundation.ids import Digest, JobId, SiteId
@@ -76,6 +76,9 @@ def test_a_recall_that_noise_alone_explains_is_called_unreliable(epsilon, held_o
     shown = of_round(job, None, 1, [], (*pooled.items(), ("holdout", held_out)))["metrics"]
     assert [*shown] == [*pooled]
     assert unreliable(job, pooled | {"holdout": held_out}) == ([] if is_sound else [*pooled][1:])
+    finished = machine("", final=evaluation(3, PARAMETERS, (*pooled.items(), ("holdout", held_out))))
+    finished.job = job
+    assert ("auc" in newest_unreliable(finished)) != is_sound
 
 
 def test_a_late_site_is_left_out_where_metrics_of_one_round_are_compared() -> None:
