@@ -84,17 +84,19 @@ class Sampler:
         is_same_track = state.has_tracks and not state.has_new_track and not is_missed
         if state.pause.covers(recorded_at or now) or not moved or is_same_track:
             return None
-        if (reason := self._take(result, is_missed=is_missed)) is not None:
+        if (reason := self._take(result, is_missed=is_missed, is_recorded=bool(recorded_at))) is not None:
             # Neighbouring frames are nearly the same, and a busy camera must leave samples for the others.
             pause_s = self._random.uniform(0.5, 1.0) * len(self._sources) * DAY_S / per_day
             state.pause = Pause(recorded_at or now, pause_s)
             state.has_new_track = False
         return reason
 
-    def _take(self, result: Result, *, is_missed: bool = False) -> Reason | None:
+    def _take(self, result: Result, *, is_missed: bool = False, is_recorded: bool = False) -> Reason | None:
         # A model without a confidence has no doubts, so both halves are random.
         is_wanted = is_missed or result.confidence is None or _is_doubtful(result)
-        bucket = "doubt" if is_wanted and self._tokens["doubt"] >= self._tokens["random"] else "random"
+        # A comparison sees few frames of a recording as they pass, so it needs random samples even from full buckets.
+        lead = self._tokens["doubt"] - self._tokens["random"]
+        bucket = "doubt" if is_wanted and (lead > 0 if is_recorded else lead >= 0) else "random"
         self._seen[is_wanted] += 1
         if self._tokens[bucket] < 1:
             return None

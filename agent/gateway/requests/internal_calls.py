@@ -111,6 +111,8 @@ class InternalCallServer:
             request = self._request(call, request_id, b"")
             body = (await self._try_versions(call, request)).body
             return InternalReply(OK, len(body), version=request.model.version), body
+        if caller.recorded_at:  # a recording is read as fast as the model answers, which may outrun the learning worker
+            await self._inference.tap.make_room()
         measurement = self._inference.recorder.request(request_id, caller.application, is_received=False)
         with measurement:
             request = self._request(call, request_id, body)

@@ -1,6 +1,7 @@
 """Passes the requests for collected models to the learning worker, with their answers and the feedback on them.
 
-Rule: only a request with ``is_own`` is passed on. No request waits for the worker; if that is slow, it misses some.
+Rule: only a request with ``is_own`` is passed on. Only the frames of recordings wait for a slow worker. It misses some
+of the other requests.
 """
 
 import asyncio
@@ -29,6 +30,8 @@ OVERHEAD_BYTES = 4096
 CONTENT_TYPE_CHARS_MAX = 500
 GATHER_S = 0.05
 """Requests are sent together, so that a small one costs microseconds."""
+RECORDED_BYTES_MAX = TAPPED_BYTES_MAX // 4
+"""Recordings leave the rest of the queue to requests that cannot wait."""
 
 
 class Tap:
@@ -46,6 +49,11 @@ class Tap:
     def wants(self, request: InferenceRequest) -> bool:
         """Whether the operator has consented to keeping this request."""
         return request.is_own and request.model.name in self.models
+
+    async def make_room(self) -> None:
+        """Wait until the worker has taken a long queue, or has failed to."""
+        if self._bytes > RECORDED_BYTES_MAX:
+            await asyncio.shield(self._send())
 
     def offer(self, request: InferenceRequest, response: InferenceResponse, content_type: str | None = None) -> None:
         """Pass on a request if it is wanted; with ``content_type``, both bodies are those of ``ask``."""

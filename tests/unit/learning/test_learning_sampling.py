@@ -51,3 +51,13 @@ def test_recordings_that_are_read_at_once_give_samples_from_their_whole_length_i
         kept = [at for at in range(900) if sampler.choose(NOBODY, 7, 200, "door", recorded_at=began_at + at)]
         assert 3 <= len(kept) <= 5
         assert kept[-1] > 450
+
+
+def test_at_least_half_of_a_recordings_samples_are_random_however_slowly_it_is_read():
+    for frame_s in (0.01, 1, 100):
+        sampler = Sampler(Random(0))
+        reasons = [
+            sampler.choose(Result((), confidence=0.0), frame * frame_s, 100_000, "door", recorded_at=1e9 + frame)
+            for frame in range(20)
+        ]
+        assert reasons.count("random") >= 10
