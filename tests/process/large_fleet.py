@@ -83,7 +83,7 @@ class LargeFleet:
 
     def views(self, reports: SiteReports) -> SiteViews:
         """The sites as the page gets them."""
-        return SiteViews(self.members, lambda _: {}, reports, PLACES)
+        return SiteViews(self.members, lambda _: {}, reports, lambda: PLACES)
 
     def routes(self, reports: SiteReports) -> list[web.RouteDef]:
         """What the page asks about sites, models and upgrades."""

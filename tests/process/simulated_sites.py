@@ -227,7 +227,7 @@ class SimulatedSites:
 
     def routes(self, reports: SiteReports, admin_key: Path) -> list[web.RouteDef]:
         """What the page asks of these sites."""
-        views = SiteViews(self, lambda _: self.places, reports, PLACES)
+        views = SiteViews(self, lambda _: self.places, reports, lambda: PLACES)
 
         async def holdings(_):
             return web.json_response({"holdings": [LOCAL_MODELS.row("drain", ["digits"])]})

@@ -39,7 +39,7 @@ class PagePart:
     port: Annotated[int, Between(1, 65_535)] = setting(8003, DELEGATED)
     """TCP port of the web UI. `atoll ui` picks another one if it is in use."""
 
-    places: Annotated[tuple[str, ...], LengthLimit(PLACES_MAX), Each(map_place)] = setting((), ANY_ADMIN)
+    places: Annotated[tuple[str, ...], LengthLimit(PLACES_MAX), Each(map_place)] = setting((), ANY_ADMIN, is_live=True)
     """Where regions or sites are on the map, latitude and longitude in degrees: `["north=53.55,9.99",
     "shop-7=48.14,11.58"]`. Others are shown in their country. Set it at the site that serves the UI."""
 

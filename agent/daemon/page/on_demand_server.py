@@ -225,7 +225,9 @@ class AdminPage:
 
         if self._reports is None:
             self._reports = sites.SiteReports(lambda name: self._questions.ask(name, "report"))
-        views = sites.SiteViews(self._members, self._coordinates, self._reports, self._settings.page.places_by_name)
+        views = sites.SiteViews(
+            self._members, self._coordinates, self._reports, lambda: self._settings.page.places_by_name
+        )
         return [
             *sites.routes(views),
             *upgrades.routes(AdminUpgrade(self._site).upgrade, views),

@@ -150,7 +150,7 @@ class SiteViews:
         members: Members,
         coordinates: Callable[[Collection[str]], Mapping[str, Sequence[float]]],
         reports: SiteReports,
-        places: Mapping[str, tuple[float, float]],
+        places: Callable[[], Mapping[str, tuple[float, float]]],
     ) -> None:
         """See ``sites`` for ``coordinates`` and ``places``."""
         self._members, self._coordinates, self._reports = members, coordinates, reports
@@ -218,7 +218,7 @@ class SiteViews:
             "counts": Counter(kinds.values()),
             "regions": regions[:LISTED_MAX],
             "region_count": len(regions),
-            "places": self._places,
+            "places": self._places(),
             "sites": rows,
         }
 

@@ -71,7 +71,9 @@ async def test_reports_arrive_while_somebody_looks(monkeypatch: pytest.MonkeyPat
 
     members = [MEMBER, {**MEMBER, "name": "paris"}, {**MEMBER, "name": "lyon", "status": "dead"}]
     reports = SiteReports(ask)
-    views = SiteViews(listing(members), lambda _: {"aa": (1.0, 2.0)}, reports, {"south": (48.1, 11.6)})
+    places = {}
+    views = SiteViews(listing(members), lambda _: {"aa": (1.0, 2.0)}, reports, lambda: places)
+    places = {"south": (48.1, 11.6)}  # as after a reload
     first = views.sites()
     assert first["places"] == {"south": (48.1, 11.6)}
     assert [one["version"] for one in first["sites"]] == [None, None, None]
@@ -96,7 +98,7 @@ async def test_hearing_a_site_does_not_change_the_answer_every_second(monkeypatc
         return views.sites()["sites"][0]
 
     member, reports = {**MEMBER}, SiteReports(ask)
-    views = SiteViews(listing([member]), lambda _: {}, reports, {})
+    views = SiteViews(listing([member]), lambda _: {}, reports, dict)
     assert shown(1000.0)["silent_min"] is None
     first = shown(1001.0, last_heard_at=870.0)
     assert (first["silent_min"], first["last_heard_at"], first["via"]) == (2, None, "hub")
@@ -136,7 +138,7 @@ async def test_of_a_large_fleet_only_one_page_is_listed_and_asked(monkeypatch) -
         for n in range(35)
     ]
     reports = SiteReports(ask)
-    views = SiteViews(listing(members), lambda _: {}, reports, {})
+    views = SiteViews(listing(members), lambda _: {}, reports, dict)
 
     def names(*query, **more):
         return [one["name"] for one in views.sites(*query, **more)["sites"]]
