@@ -175,13 +175,13 @@ class SiteViews:
         number), version, cpu_share, power_w, temperature_c, coordinate (ms; the last is the height), firmware (None
         until the site has reported: machine, profile, versions by name, differences [str]), connection, via, address,
         hidden, homes (as in ``AdminMembers.members``), silent_min (whole minutes since it was last heard, or None),
-        last_heard_at (None while it is alive)}].
+        last_heard_at (None while it is alive)}]. Instead of ``good``, a site without a report is ``unknown``.
         """
         everybody, reports = self._members.briefs(), self._reports.known
         found = wanted.apply(everybody)
         kinds = {one["site"]: self._kind(one) for one in found}
         regions = by_region(found, lambda one: kinds[one["site"]])
-        regions.sort(key=lambda one: one["states"]["good"] - one["sites"])
+        regions.sort(key=lambda one: one["states"]["good"] + one["states"]["unknown"] - one["sites"])
         matching = [one for one in found if kind in ("", kinds[one["site"]])]
         page = min(page, max(0, len(matching) - 1) // LISTED_MAX)
         if len(matching) > LISTED_MAX:
@@ -229,7 +229,7 @@ class SiteViews:
     def _kind(self, brief: Json) -> str:
         report = self._reports.known.get(brief["name"])
         if report is None or report.body is None:
-            return _kind_by_gossip(brief)
+            return "unknown" if (kind := _kind_by_gossip(brief)) == "good" else kind
         return health(brief, report.body)[0]
 
     async def site(self, name: str) -> Json:
@@ -273,6 +273,8 @@ def site_row(member: Json, report: _Report | None, coordinate: Sequence[float] |
     """A site as ``SiteViews.sites`` describes it."""
     body: Mapping[str, Any] = (report.body if report is not None and is_present(member) else None) or {}
     kind, state, causes = health(member, body)
+    if kind == "good" and (report is None or report.body is None):
+        kind, state = "unknown", "no report"
     return {
         **{key: member[key] for key in ("site", "name", "region", "tier", "jurisdiction")},
         **{key: member[key] for key in ("connection", "via", "address", "hidden", "homes")},

@@ -12,13 +12,14 @@ const NAME_CHARS = 24; // longer names are cut, except the chosen one
 const NAMED_MAX = 80; // of more sites only some names would fit, by chance
 const DRAG_MIN = 4; // a click may tremble
 const GOLDEN = Math.PI * (3 - Math.sqrt(5));
-const IMPORTANCE = { bad: 3, warning: 2, off: 1, good: 0 };
+const IMPORTANCE = { bad: 3, warning: 2, off: 1, unknown: 0, good: 0 };
 
 const SHAPES = {
   good: "M-5 0a5 5 0 1 0 10 0a5 5 0 1 0 -10 0z",
   warning: "M0 -6.5L6.5 5.5L-6.5 5.5z",
   bad: "M0 -6.5L6.5 0L0 6.5L-6.5 0z",
   off: "M-5 0a5 5 0 1 0 10 0a5 5 0 1 0 -10 0zM-2.5 0a2.5 2.5 0 1 1 5 0a2.5 2.5 0 1 1 -5 0z",
+  unknown: "M-4 -4h8v8h-8z",
 };
 
 const ruler = document.createElement("canvas").getContext("2d");

@@ -14,7 +14,8 @@ const FILTERS = [
   ["bad", "Away"],
   ["off", "Drained"],
 ];
-const TROUBLE = ["bad", "warning", "off", "good"]; // what a table begins with
+const STATES = [...FILTERS, ["unknown", "Without report"]];
+const TROUBLE = ["bad", "warning", "off", "unknown", "good"]; // what a table begins with
 const PICTURES = [
   ["map", "Map"],
   ["latency", "Latency"],
@@ -27,7 +28,7 @@ const LATENCY_SCALE = { fitMax: () => 3, scaleMax: 40, drifts: true };
 const NEIGHBOURS = 3;
 const NONE = "No site matches.";
 const REGION = "region-"; // begins the key of a region's mark
-const inWords = ({ states }) => FILTERS.filter(([kind]) => states[kind]).map(([kind, title]) => `${states[kind]} ${title.toLowerCase()}`).join(", ");
+const inWords = ({ states }) => STATES.filter(([kind]) => states[kind]).map(([kind, title]) => `${states[kind]} ${title.toLowerCase()}`).join(", ");
 
 /** A region in the shape of a site's row. Among hundreds of sites some are always in trouble. */
 function asRow(one) {
@@ -201,7 +202,7 @@ export function mount(root, site) {
         { title: "Region", value: (row) => row.region },
         { title: "Countries", value: (row) => row.jurisdictions.join(", ") },
         { title: "Sites", value: (row) => row.sites, numeric: true },
-        ...FILTERS.map(([kind, title]) => ({ title, value: (row) => row.states[kind] ?? 0, numeric: true })),
+        ...STATES.map(([kind, title]) => ({ title, value: (row) => row.states[kind] ?? 0, numeric: true })),
       ],
     });
     return { ...made, update: (_, isAsked) => made.update(answer.regions, isAsked), select: () => null, close: () => null };
@@ -304,11 +305,12 @@ export function mount(root, site) {
     const first = answer.page * answer.page_size;
     const some = answer.matching > answer.page_size ? `${first + 1} to ${first + answer.sites.length} of ` : "";
     const regions = answer.region_count > answer.regions.length ? `, of which ${answer.regions.length} are shown` : "";
-    setText(scope, `${some}${plural(answer.matching, "site")} in ${region || plural(answer.region_count ?? 0, "region") + regions}`);
+    const unasked = answer.counts.unknown && !only ? `; ${answer.counts.unknown} without a report, as only listed sites are asked` : "";
+    setText(scope, `${some}${plural(answer.matching, "site")} in ${region || plural(answer.region_count ?? 0, "region") + regions}${unasked}`);
     pages.hidden = !isLarge() && !region;
     [previous.disabled, next.disabled, everywhere.disabled] = [!first, first + answer.page_size >= answer.matching, !region];
     if (isLarge()) search.placeholder = "Name, region, address";
-    const unheard = answer.sites.filter((row) => row.kind === "good" && !row.version).length;
+    const unheard = answer.sites.filter((row) => row.kind === "unknown").length;
     const allWell = answer.sites.length < answer.total ? "None of the listed sites." : "All sites are healthy.";
     setText(trouble.querySelector(".empty"), unheard ? `No report yet from ${plural(unheard, "site")}.` : allWell);
     const wanted = search.value.trim().toLowerCase();

@@ -69,7 +69,11 @@ async def test_reports_arrive_while_somebody_looks(monkeypatch: pytest.MonkeyPat
             raise Unreachable("paris does not answer", why="it is off")
         return {"version": "0.2.0", "state": "ready", "power_w": 8.5, "temperature_c": 41.0}
 
-    members = [MEMBER, {**MEMBER, "name": "paris"}, {**MEMBER, "name": "lyon", "status": "dead"}]
+    members = [
+        MEMBER,
+        {**MEMBER, "site": "bb", "name": "paris"},
+        {**MEMBER, "site": "cc", "name": "lyon", "status": "dead"},
+    ]
     reports = SiteReports(ask)
     places = {}
     views = SiteViews(listing(members), lambda _: {"aa": (1.0, 2.0)}, reports, lambda: places)
@@ -77,10 +81,12 @@ async def test_reports_arrive_while_somebody_looks(monkeypatch: pytest.MonkeyPat
     first = views.sites()
     assert first["places"] == {"south": (48.1, 11.6)}
     assert [one["version"] for one in first["sites"]] == [None, None, None]
+    assert first["counts"] == {"unknown": 2, "bad": 1}
     assert {await asked.get(), await asked.get()} == {"shop-7", "paris"}
     await asyncio.sleep(0)
     row = views.sites()["sites"][0]
     assert (row["version"], row["power_w"], row["rtt_ms"], row["load"]) == ("0.2.0", 8.5, 12.0, 0.12)
+    assert [site["kind"] for site in views.sites()["sites"]] == ["good", "unknown", "bad"]
     assert asked.empty()  # the dead one is not asked, and the others not again
     paris = await views.site("paris")
     assert (paris["report"], paris["problem"]) == (None, "it is off")
@@ -149,7 +155,7 @@ async def test_of_a_large_fleet_only_one_page_is_listed_and_asked(monkeypatch) -
         await asyncio.sleep(0)
     assert asked == set(first[1:])
     found = views.sites()
-    assert found["counts"] == {"good": 33, "bad": 1, "warning": 1}
+    assert found["counts"] == {"good": 8, "unknown": 25, "bad": 1, "warning": 1}
     assert [(one["region"], one["sites"]) for one in found["regions"]] == [("a", 18), ("b", 17)]
     assert sorted(one for page in range(4) for one in names(page=page)) == [m["name"] for m in members]
     assert names(page=99) == names(page=3)
