@@ -19,6 +19,13 @@ ROWS_MAX: Final = 10_000
 """Years of work of ten labellers. A report has the latest rows."""
 _DAY_MS: Final = 86_400_000
 _SUBJECT: Final = re.compile(r"(?:samples|pictures) of ((?:source )?\S+): ([a-z ]+)(?:: (.*))?")
+_ERASURE: Final = re.compile(r"erasure ([0-9a-f]+): (.*)")
+COMPLETED: Final = "now complete"
+
+
+def of_erasure(erasure_id: str, detail: str) -> str:
+    """Return the detail of an entry about an erasure that takes several commands. Its id is random."""
+    return f"erasure {erasure_id}: {detail}"
 
 
 def access_decision(dataset: str, action: Action, by: str, site: SiteId, detail: str = "") -> Decision:
@@ -44,6 +51,11 @@ class AccessReport:
         first = {"at": command["at"], "by": command["by"], "action": action, "dataset": dataset, "entries": 0}
         row = self.rows.setdefault(key, first)
         row.update(last_at=command["at"], entries=row["entries"] + 1, detail="" if row["entries"] else detail)
+        if action == "forgot" and (step := _ERASURE.fullmatch(detail)):
+            row.update(erasure=step[1], completed_at=None)
+            for other in self.rows.values() if step[2] == COMPLETED else ():
+                if other.get("erasure") == step[1]:
+                    other["completed_at"] = row["at"]
         if len(self.rows) > ROWS_MAX:
             del self.rows[next(iter(self.rows))]
         return True

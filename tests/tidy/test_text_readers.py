@@ -69,6 +69,7 @@ MACHINES = {
     "cli/site/backup.py": {"_database", "back_up"},
     "cli/site/backup_samples.py": {"sample_parts"},
     "drivers/database/deferred_audit_entries.py": {"write_deferred"},
+    "drivers/database/open_erasures.py": {"OpenErasures._read"},
     "cli/site/backup_file.py": {"read_backup"},
     "cli/site/restore.py": {"restore"},
     "cli/upgrades/upgrade.py": {"_pack"},

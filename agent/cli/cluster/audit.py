@@ -268,9 +268,14 @@ def _print_commands(commands: Sequence[dict[str, Any]]) -> None:
 def _print_access(access: Sequence[dict[str, Any]]) -> None:
     if access:
         print("\nWho has used collected samples or the pictures of sources:")
-        keys = ("by", "action", "dataset", "entries", "detail")
-        rows = [(utc(row["at"]), utc(row["last_at"]), *(row[key] for key in keys)) for row in access]
+        keys = ("by", "action", "dataset", "entries")
+        rows = [(utc(row["at"]), utc(row["last_at"]), *(row[key] for key in keys), _detail(row)) for row in access]
         print_table(("first", "last", "by", "action", "data set", "entries", "detail"), rows, nothing="")
+
+
+def _detail(row: dict[str, Any]) -> str:
+    is_completed_later = row.get("completed_at") not in (None, row["at"])
+    return f"{row['detail']} (completed {utc(row['completed_at'])})" if is_completed_later else str(row["detail"])
 
 
 def _label(row: dict[str, Any]) -> str:

@@ -1,6 +1,7 @@
 """``atoll label``, ``atoll dataset forget`` and ``release``: the samples that this site has collected."""
 
 import argparse
+import sys
 from collections.abc import Mapping
 from datetime import datetime
 from typing import Any
@@ -12,6 +13,10 @@ from agent.cli.shared.output import clean, print_json
 from agent.cli.shared.privacy_tables import budget_lines
 
 CONDITIONS = ("all", "before", "since", "id", "request", "source", "labeller", "where", "person", "unsearchable")
+NOT_FOUND = (
+    "NOT FOUND: nothing that was searched has this key, so this is no proof of an erasure. Check the key.\n"
+    "  If it is right, the person was never in this data set, or was deleted earlier."
+)
 
 
 def label(args: argparse.Namespace) -> int:
@@ -47,16 +52,22 @@ def forget(args: argparse.Namespace) -> int:
         ledgers = admin_client(args).get("/1/privacy")["datasets"]
         done = {**done, "ledger": next((ledger for ledger in ledgers if ledger["dataset"] == args.dataset), None)}
     own = done.get("own_data", {})
+    may_stay = done.get("unsearchable") or done.get("unclear_events") or own.get("rows")
+    may_stay = may_stay or own.get("is_complete") is False
+    was_found = has_matched or done.get("was_found")
     if args.json:
         print_json(done)
     else:
         _print_forgotten(args, done, has_matched=has_matched)
         _print_left(args, done)
+        if erasure := done.get("erasure"):
+            is_completed = was_found and not (may_stay or args.dry_run)
+            print(f"This {'completes' if is_completed else 'is'} erasure {erasure} of the audit report.")
     if args.person is None:
         return 0
-    may_stay = done["unsearchable"] or done.get("unclear_events") or own.get("rows") or own.get("is_complete") is False
-    # After the operator has deleted the rows of their table, finding nothing is the proof.
-    return int(bool(may_stay) or not (has_matched or own))
+    if not (was_found or may_stay):
+        print(NOT_FOUND, file=sys.stderr if args.json else sys.stdout)
+    return int(bool(may_stay) or not was_found)
 
 
 def release(args: argparse.Namespace) -> int:

@@ -3,6 +3,7 @@
 In the routes for labellers, ``NAME@SITE`` is a data set of another site, which answers the question ``samples``.
 """
 
+import asyncio
 from base64 import b64decode, b64encode
 from collections.abc import Mapping
 from contextlib import suppress
@@ -207,7 +208,8 @@ class AdminSamples:
         return name, requester
 
     async def _forget(self, request: web.Request) -> web.Response:
-        from agent.daemon.learning.erasure import Erasure, audit_remarks  # noqa: PLC0415 - loaded on first use
+        from agent.daemon.learning.erasure import Erasure  # noqa: PLC0415 - loaded on first use
+        from agent.daemon.learning.erasure_progress import ErasureProgress  # noqa: PLC0415
 
         name, conditions = request.match_info["name"], dict(await read_object(request))
         requester, is_trial = await requester_of(request), conditions.pop("is_trial", False)
@@ -216,11 +218,12 @@ class AdminSamples:
             self._require_collecting(name)
         found = await erasure.count(name, conditions)
         stays = await erasure.what_stays(name, conditions)
+        progress = await asyncio.to_thread(ErasureProgress, self._core.settings.state_dir, name, conditions)
+        details = {name: await progress.begin(found | stays, is_trial=is_trial)}
+        details |= {other: progress.counted(count) for other, count in found.get("forgotten_elsewhere", {}).items()}
 
         async def record() -> None:
-            for dataset, count in {name: found["forgotten"], **found.get("forgotten_elsewhere", {})}.items():
-                detail = f"{'all' if count is None else count} by {', '.join(conditions)}"  # never their values
-                detail += audit_remarks(found | stays) if dataset == name else ""
+            for dataset, detail in details.items():
                 await self._access.record(requester, dataset, "searched" if is_trial else "forgot", detail)
 
         async def erase() -> Json:
@@ -229,12 +232,12 @@ class AdminSamples:
                 return done | await erasure.forget_events(name, conditions, is_trial=False)
             except AtollError:
                 with suppress(AtollError):  # the first entry alone would prove an erasure that has failed
-                    await self._access.record(requester, name, "forgot", "NOT COMPLETE, ended by an error")
+                    await self._access.record(requester, name, "forgot", await progress.fail())
                 raise
 
         if is_trial:
             await record()
-            return answer(found | stays | await erasure.forget_events(name, conditions, is_trial=True))
+            return answer(progress.result(found | stays | await erasure.forget_events(name, conditions, is_trial=True)))
         try:
             await record()
         except StoreFault:
@@ -242,9 +245,10 @@ class AdminSamples:
             await record()
         else:
             done = await erase()
-        if done.get("events"):
-            await self._access.record(requester, name, "forgot", f"{done['events']} events of streams")
-        return answer(done | stays)
+        events = f"{done['events']} events of streams" if done.get("events") else ""
+        for outcome in filter(None, (events, await progress.end(done | stays))):
+            await self._access.record(requester, name, "forgot", outcome)
+        return answer(progress.result(done | stays))
 
     def _require_collecting(self, name: str) -> None:
         if name not in (known := [key for key, one in self._core.settings.datasets.items() if one.collect]):

@@ -28,14 +28,6 @@ _OF_EVENTS = {"before", "since", "source", "unsearchable", "all"}
 """The conditions besides a key that an event can meet."""
 
 
-def audit_remarks(found: Json) -> str:
-    """Return what the audit entry says after the number of samples."""
-    remarks = f", and {found['waiting']} that wait for feedback" if found.get("waiting") else ""
-    if (own := found.get("own_data")) and (own["rows"] or not own["is_complete"]):
-        remarks += f"; NOT COMPLETE, {own['rows'] or 'perhaps some'} rows stay in the data set's path"
-    return remarks
-
-
 class Erasure:
     """``agent.workers.learning.forgetting`` finds the rows."""
 

@@ -147,3 +147,13 @@ async def test_a_labeller_sees_neither_keys_nor_request_ids(tmp_path, monkeypatc
     async with served_with_rows(tmp_path) as (client, _, _):
         listed = await (await client.get("/1/samples/d")).text()
     assert ('"age"' in listed, "Secret" in listed) == (True, is_admin)
+
+
+async def test_a_second_try_completes_an_erasure_that_failed_after_deleting_the_rows(tmp_path):
+    subjects, answers = [], [found(), FULL, found() | {"forgotten": 0}, found() | {"forgotten": 0}]
+    client, _ = served(tmp_path, answers, lambda decision, _: subjects.append(decision.subject))
+    async with client:
+        await client.post("/1/samples/door/forget", json={"person": "P7"})
+        done = await (await client.post("/1/samples/door/forget", json={"person": "P7"})).json()
+    steps = [subject.rpartition(": ")[2] for subject in subjects if done["erasure"] in subject]
+    assert (done["was_found"], steps) == (True, ["NOT COMPLETE, ended by an error", "now complete"])

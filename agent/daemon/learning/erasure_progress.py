@@ -1,0 +1,92 @@
+"""Follows the erasure of a person through the commands that it takes, and words its audit entries.
+
+Rule: finding nothing proves an erasure only if an earlier command has found that key. Otherwise it may be mistyped.
+"""
+
+import asyncio
+import os
+from collections.abc import Mapping
+from pathlib import Path
+from typing import Any
+
+from agent.audit.sample_access import COMPLETED, of_erasure
+from agent.daemon.api.json_bodies import Json
+from agent.drivers.database.open_erasures import OpenErasure, OpenErasures
+from agent.learning.persons import compared_key
+
+_MATCHES = ("forgotten", "waiting", "in_memory", "forgotten_elsewhere", "events")
+
+
+class ErasureProgress:
+    """One command's part in an erasure. It remembers nothing if the conditions name no person."""
+
+    def __init__(self, state_dir: Path, dataset: str, conditions: Mapping[str, Any]) -> None:
+        """Read what earlier commands have left open, which blocks."""
+        self._file, self._conditions, self._is_person = OpenErasures(state_dir), conditions, "person" in conditions
+        person = dataset, compared_key(str(conditions.get("person", "")))
+        earlier = self._file.find(person) if self._is_person else None
+        entry = earlier or OpenErasure(os.urandom(4).hex(), os.urandom(16).hex())
+        further = sorted(item for item in conditions.items() if item[0] not in ("person", "unsearchable"))
+        self._scope = entry.hashed(further) if further else ""
+        scope = "" if earlier and earlier.scope != self._scope else self._scope
+        self._entry = entry._replace(person=entry.hashed(person), scope=scope)
+        self._was_open, self._recorded_obstacle = earlier is not None, ""
+
+    async def begin(self, found: Json, *, is_trial: bool) -> str:
+        """Return what the audit entry says before anything is deleted."""
+        detail = self.counted(found["forgotten"])
+        if found.get("waiting"):
+            detail += f", and {found['waiting']} that wait for feedback"
+        self._entry = self._entry._replace(was_found=self._was_found(found))
+        if self._is_person and (obstacle := _obstacle(found)):
+            detail, self._recorded_obstacle = f"{detail}; NOT COMPLETE, {obstacle}", obstacle
+            return detail if is_trial else await self._store(detail, is_open=True)
+        return detail
+
+    def counted(self, samples: int | None) -> str:
+        """Return a number of samples with the kinds of the conditions, but never their values."""
+        return f"{'all' if samples is None else samples} by {', '.join(self._conditions)}"
+
+    async def fail(self) -> str:
+        """Return what the audit entry says after an error."""
+        detail = "NOT COMPLETE, ended by an error"
+        return await self._store(detail, is_open=True) if self._is_person else detail
+
+    async def end(self, done: Json) -> str:
+        """Return what a last audit entry says; empty if the first one has said it all."""
+        if not self._is_person:
+            return ""
+        self._entry = self._entry._replace(was_found=self._was_found(done))
+        if obstacle := _obstacle(done):
+            detail = await self._store(f"NOT COMPLETE, {obstacle}", is_open=True)
+            return "" if obstacle == self._recorded_obstacle else detail
+        not_found = "" if self._entry.was_found else "NOT FOUND, nothing has this key"
+        return await self._store(not_found or COMPLETED, is_open=False) if self._can_close else not_found
+
+    def result(self, done: Json) -> Json:
+        """Add ``was_found`` (now, or by the command that began it) and ``erasure`` (its id in the audit log)."""
+        if not self._is_person:
+            return done
+        is_named = self._can_close or (self._was_open and _obstacle(done))
+        return done | {"was_found": self._was_found(done), "erasure": self._entry.id if is_named else None}
+
+    @property
+    def _can_close(self) -> bool:
+        """A command with further conditions has not searched all that an earlier one meant."""
+        return self._was_open and self._scope == self._entry.scope
+
+    def _was_found(self, found: Json) -> bool:
+        return self._entry.was_found or any(map(found.get, _MATCHES)) or bool(found.get("own_data", {}).get("rows"))
+
+    async def _store(self, detail: str, *, is_open: bool) -> str:
+        self._was_open |= is_open
+        await asyncio.to_thread(self._file.update, self._entry, is_open=is_open)
+        return of_erasure(self._entry.id, detail)
+
+
+def _obstacle(found: Json) -> str:
+    if (own := found.get("own_data")) and (own["rows"] or not own["is_complete"]):
+        return f"{own['rows'] or 'perhaps some'} rows stay in the data set's path"
+    if count := found.get("unsearchable"):
+        return f"{count} rows cannot be searched"
+    return f"{count} events may name the person" if (count := found.get("unclear_events")) else ""
