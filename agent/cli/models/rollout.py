@@ -10,15 +10,15 @@ from agent.catalog.rollout import continued
 from agent.cli.shared.catalog_document_submission import find_body, load_signer, submit_bodies
 from agent.cli.shared.client import AdminClient
 from agent.cli.shared.config_lookup import admin_client
-from agent.cli.shared.output import clean, print_json, span
-from agent.cli.shared.wave_tables import print_progress
+from agent.cli.shared.output import ROWS_MAX, abridged, clean, print_json, span
+from agent.cli.shared.wave_tables import LATE_SHOWN_MAX, print_progress
 from agent.foundation.errors import NotFound, UsageError
 from agent.wire.catalog_documents import ATTEMPT_BITS, Body, Deployment, Key, Rollout
 
 
 def status(args: argparse.Namespace) -> int:
     """Print each rollout: its waves, what each site reports, and why this site is where it is."""
-    rows = admin_client(args).get("/1/rollouts", model=args.model or "")["rollouts"]
+    rows = admin_client(args).get("/1/rollouts", model=args.model or "", reasons="1")["rollouts"]
     if args.model and not rows:
         raise _no_rollout(args.model)
     if args.json:
@@ -117,6 +117,11 @@ def _print_rollout(row: Mapping[str, Any]) -> None:
             site["gate"] or "-",
         ),
     )
+    names_by_reason: dict[str, list[str]] = {}
+    for site in (site for wave in row["waves"] for site in wave if site.get("reason")):
+        names_by_reason.setdefault(site["reason"], []).append(clean(site["name"]))
+    for reason, names in [*names_by_reason.items()][:ROWS_MAX]:
+        print(f"  {abridged(names, LATE_SHOWN_MAX)}: {clean(reason)}")
     if any(site["stage"] == "withheld" for wave in row["waves"] for site in wave):
         print("  withheld: that site does not answer, or this one is outside the residency of its samples")
 

@@ -22,7 +22,7 @@ from agent.daemon.models.holdings import ModelHoldings
 from agent.daemon.models.idempotency_key_store import IdempotencyKeys
 from agent.daemon.models.loading import AdminModels
 from agent.daemon.models.publish_preflight import AdminPublishing
-from agent.daemon.models.rollout_status import AdminRollouts
+from agent.daemon.models.rollout_status import REASONS_QUESTION, AdminRollouts
 from agent.daemon.models.serving_supervisor import GatewayProcess
 from agent.daemon.models.worker_plan import WorkerPlan, worker_plan
 from agent.drivers.database.audit_log import AuditLog
@@ -107,6 +107,7 @@ async def wire_models(core: Core, audit: AuditLog, connections: GatewayConnectio
         routes=[*rollouts.routes(core.questions), *(route for part in with_routes for route in part.routes())],
         member_questions={
             DOWNLOADS_QUESTION: no_data(downloads.answer),
+            REASONS_QUESTION: open_to_members(rollouts.reasons),
             QUESTION: figures_of(core.input_origins, requests.answer, "load"),
         },
         checks=[

@@ -1,6 +1,7 @@
 """Shows rollouts to the operator and as metrics."""
 
 import asyncio
+from collections.abc import Mapping
 from contextlib import suppress
 from dataclasses import fields
 
@@ -19,11 +20,14 @@ from agent.foundation.errors import AtollError
 from agent.site.site import Site
 from agent.wire.catalog_documents import Deployment
 from agent.wire.documents.file_tables import RolloutTable
+from agent.wire.gateway_control_messages import model_key
 from agent.wire.membership_records import Comparison, RolloutProgress, Stage
 
 METRICS_MAX = 32
 """Rollouts with a metric of their own, because the message to the gateway is bounded."""
 VERDICTS_QUESTION = "verdicts"
+REASONS_QUESTION = "rollout-reasons"
+MAY_BE_STUCK = ("unable", "trying", "comparing", "withheld")
 ASKED_AT_ONCE, ASKING_S_MAX = 32, 5.0
 """An operator is waiting; the stage of a site that answers later stays ``withheld``."""
 OUTSIDE_WAVES = {Comparison.RUNNING: "comparing", Comparison.NOT_BETTER: "declined", Comparison.BETTER: "accepted"}
@@ -47,6 +51,20 @@ class AdminRollouts:
         running = self._site.site_blobs.rollouts.running()
         return [self._row(one) for one in running if model in ("", one.model)]
 
+    async def reasons(self, _arguments: Mapping[str, object], _by: str) -> Json:
+        """Tell another site why this one cannot try each ``MODEL:VERSION``."""
+        rollouts, found = self._site.site_blobs.rollouts, {}
+        for deployment in rollouts.running():
+            if part := rollouts.part_in(deployment):
+                is_unable = part.state.stage is Stage.UNABLE and part.comparison not in OUTSIDE_WAVES  # no verdicts
+                found[part.version] = self._why_forbidden(deployment) or (part.why_waiting if is_unable else "")
+        return found
+
+    def _why_forbidden(self, deployment: Deployment) -> str:
+        """Code that is not approved fails no rollout, so the rollout's own state does not have this reason."""
+        item = self._site.site_models.items.get(model_key(deployment.model, deployment.version))
+        return item.reason if item and item.is_forbidden else ""
+
     def metrics(self) -> str:
         """This site's stage in each rollout, in the Prometheus text format."""
         samples = {}
@@ -68,6 +86,8 @@ class AdminRollouts:
         here = own_progress(part, "it is not meant by the deployment")
         if part is not None and part.state.stage in GONE_BACK:
             here["waiting"] = ""
+        elif part is not None:
+            here["waiting"] = self._why_forbidden(deployment) or here["waiting"]
         if part is not None and terms.better_on:
             here |= _compared(part.trial)
         has_ended = has_ended_elsewhere({one.stage for one in sites.values()})
@@ -86,7 +106,8 @@ class AdminRollouts:
         async def show(request: web.Request) -> web.Response:
             rows = self.rollouts(request.query.get("model", ""))
             if questions is not None:
-                await add_verdicts(rows, questions)
+                asked = rows if request.query.get("reasons") else []  # a page that polls must not call sites
+                await asyncio.gather(add_verdicts(rows, questions), add_reasons(asked, questions))
             return answer({"rollouts": rows})
 
         return [PageRoute("viewer", web.get("/1/rollouts", open_to_members(show)))]
@@ -108,6 +129,24 @@ async def add_verdicts(rollouts: list[Json], questions: SiteQuestions) -> None:
     with suppress(TimeoutError):
         async with asyncio.timeout(ASKING_S_MAX):
             await ask_sites(withheld, lambda name: questions.ask(name, VERDICTS_QUESTION, b"{}"), heard, ASKED_AT_ONCE)
+
+
+async def add_reasons(rollouts: list[Json], questions: SiteQuestions) -> None:
+    """Add ``reason`` to the other sites that cannot try a version. Those of earlier releases do not tell it."""
+    stuck: dict[str, dict[str, Json]] = {}
+    for rollout in rollouts:
+        for site in (site for wave in rollout["waves"] for site in wave if site["stage"] in MAY_BE_STUCK):
+            if site["presence"] not in ("away", "this site"):
+                stuck.setdefault(site["name"], {})[f"{rollout['model']}:{rollout['version']}"] = site
+
+    async def heard(name: str, reasons: Json | AtollError) -> None:
+        for version, site in stuck[name].items():
+            if isinstance(reasons, dict) and reasons.get(version):
+                site["reason"] = str(reasons[version])
+
+    with suppress(TimeoutError):
+        async with asyncio.timeout(ASKING_S_MAX):
+            await ask_sites(stuck, lambda name: questions.ask(name, REASONS_QUESTION, b"{}"), heard, ASKED_AT_ONCE)
 
 
 def _compared(of: RolloutProgress) -> Json:

@@ -265,3 +265,9 @@ def test_of_many_sites_the_stages_are_counted_and_late_ones_named(capsys: pytest
     assert "100 passed, 1 trying" in printed
     assert "late, no longer waited for: shop-7;" in printed
     assert "shop-8" not in printed
+
+
+def test_the_status_says_why_sites_are_unable(run, canned):
+    for (site,) in canned.rollout_rows[0]["waves"]:
+        site.update(stage="unable", reason="its code is not approved here")
+    assert "berlin, paris: its code is not approved here" in run("rollout", "status").out

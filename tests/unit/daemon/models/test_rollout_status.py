@@ -5,11 +5,12 @@ from types import SimpleNamespace
 from typing import Any, cast
 
 from agent.catalog.rollout import RolloutPeer, RolloutState, SiteRollout, in_order, rollout_id
-from agent.daemon.models.rollout_status import AdminRollouts, add_verdicts
+from agent.daemon.models.rollout_status import AdminRollouts, add_reasons, add_verdicts
 from agent.foundation.ids import SiteId
 from agent.site.site import Site
 from agent.wire.catalog_documents import Deployment, Rollout
-from agent.wire.membership_records import Gate, RolloutProgress, Stage
+from agent.wire.gateway_control_messages import model_key
+from agent.wire.membership_records import Comparison, Gate, RolloutProgress, Stage
 
 OTHER, ME = in_order("m:2", [SiteId(b"a" * 32), SiteId(b"b" * 32)])
 WANTED = Deployment("m", "2", (), rollout=Rollout("1", 1, (50.0,), observe_s=5.0))
@@ -38,7 +39,9 @@ def admin(stage: Stage | None, told: RolloutProgress | None, reason: str = "") -
     if stage is not None:
         known.parts["m"] = SiteRollout(ME, ID, "m:2", RolloutState(stage, reason=reason))
     claims = SimpleNamespace(claims=SimpleNamespace(name="berlin"))
-    site = SimpleNamespace(site_blobs=SimpleNamespace(rollouts=known), identity=claims)
+    site = SimpleNamespace(
+        site_blobs=SimpleNamespace(rollouts=known), identity=claims, site_models=SimpleNamespace(items={})
+    )
     return AdminRollouts(cast("Site", site))
 
 
@@ -118,3 +121,20 @@ async def test_withheld_verdicts_are_asked_of_the_sites_that_are_there():
     wave = [{"name": name, "presence": presence, "stage": "withheld"} for name, presence in presences.items()]
     await add_verdicts([{"model": "m", "version": "2", "waves": [wave]}], SimpleNamespace(ask=ask))
     assert [site["stage"] for site in wave] == ["declined", "withheld", "withheld"]
+
+
+async def test_a_site_tells_why_it_cannot_try_a_version_but_not_its_verdict():
+    paris = admin(Stage.UNABLE, None)
+
+    async def seen_from_hub():
+        found = row(admin(None, RolloutProgress(ID, Stage.UNABLE)))
+        await add_reasons([found], SimpleNamespace(ask=lambda *_: paris.reasons({}, "hub")))
+        return found["waves"][0][0].get("reason")
+
+    part = paris._site.site_blobs.rollouts.parts["m"]
+    part.why_waiting = "it keeps version 1"
+    assert await seen_from_hub() == "it keeps version 1"
+    part.comparison = Comparison.NOT_BETTER
+    assert await seen_from_hub() is None
+    paris._site.site_models.items[model_key("m", "2")] = SimpleNamespace(is_forbidden=True, reason="not approved")
+    assert await seen_from_hub() == row(paris)["here"]["waiting"] == "not approved"
