@@ -70,6 +70,9 @@ class StorageFull:
 class Collect:
     """The operator asks to delete all unreferenced blobs now."""
 
+    spared: frozenset[Digest] = frozenset()
+    """The uploads of pushes that are under way."""
+
 
 @dataclass(frozen=True, slots=True)
 class BlobRequested:
@@ -143,7 +146,8 @@ class Retention:
         """Current use of each unwanted blob, and since when."""
         self._retry_at: dict[Digest, float] = {}
         self._withdrawal: _Withdrawal | None = None
-        self._needs_space = self._collects = False
+        self._needs_space = False
+        self._collect: Collect | None = None
         self._look_at = now
 
     def step(self, event: RetentionEvent, now: float) -> list[RetentionEffect]:
@@ -156,7 +160,7 @@ class Retention:
                 self._needs_space = True
                 effects = [ListBlobs()]
             case Collect():
-                self._collects = True
+                self._collect = event
                 effects = [ListBlobs()]
             case BlobRequested(digest) if (known := self._since.get(digest)) is not None:
                 self._since[digest] = known[0], now
@@ -189,14 +193,14 @@ class Retention:
     def _blobs_listed(self, blobs: Mapping[Digest, Blob], now: float) -> list[RetentionEffect]:
         self._look_at = now + LOOK_S
         self._note(blobs, now)
-        collects, self._collects = self._collects, False
+        collect, self._collect = self._collect, None
         effects: list[RetentionEffect] = []
         for digest, blob in blobs.items():
             if blob.standing is BlobUse.WANTED or digest == self.withdrawn:
                 continue
             since = self._since[digest][1]
             is_named_part = blob.standing is BlobUse.NAMED and not blob.is_whole
-            is_due = collects or now >= since + self.unnamed_s
+            is_due = (collect is not None and digest not in collect.spared) or now >= since + self.unnamed_s
             if self._needs_space and (is_named_part or blob.is_retired):
                 is_due = True
             if is_due and (is_named_part or blob.standing is BlobUse.UNNAMED):

@@ -374,8 +374,8 @@ class Site:
                 self.site_blobs.damaged(digest, now)
             case BlobsFull():
                 self.blob_retention.make_room(now)
-            case CollectRequested(token):
-                self._outbox.append(Resolved(token, self.blob_retention.collect(now)))
+            case CollectRequested(token, spared):
+                self._outbox.append(Resolved(token, self.blob_retention.collect(spared, now)))
             case BlobLoaded(digest, data):
                 self._code_read(digest, data, now)
                 self._job_effects(self.site_jobs.blob(event, now), now)

@@ -134,6 +134,7 @@ class CollectRequested:
     """The operator removes blobs that nothing refers to; ``Resolved(token, ...)`` lists them in hex."""
 
     token: int
+    spared: frozenset[Digest] = frozenset()
 
 
 @dataclass(frozen=True, slots=True)

@@ -67,6 +67,11 @@ def peer_uid(connection: socket.socket) -> int:
     return int(uid)
 
 
+def peer_pid(connection: socket.socket) -> int:
+    """The process at the other end; 0 if it is outside this PID namespace."""
+    return int(_UCRED.unpack(connection.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, _UCRED.size))[0])
+
+
 def _unusable(path: Path, error: OSError) -> ConfigError:
     return ConfigError(
         f"the admin socket {path} cannot be created",

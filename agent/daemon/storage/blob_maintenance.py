@@ -2,13 +2,16 @@
 
 import asyncio
 import math
+import os
 import shutil
+from collections import deque
 from collections.abc import AsyncIterator
 from contextlib import suppress
 
 from aiohttp import web
 
 from agent.daemon.api.json_bodies import Json, answer, read_digest, read_object
+from agent.daemon.api.unix_socket import peer_pid
 from agent.daemon.core.effect_runner import EffectRunner
 from agent.daemon.core.state_machine_driver import Driver
 from agent.distribution.retention import BlobUse
@@ -22,6 +25,8 @@ from agent.wire.limits import BLOB_BYTES_MAX
 
 UPLOADS_MAX = 4
 """More at once would only share one disk."""
+UPLOADERS_MAX = 1024
+"""The latest uploads whose process is remembered; far more than the files of all pushes at one time."""
 READ_BYTES = 256 << 10
 
 
@@ -83,10 +88,10 @@ class AdminBlobs:
         self._driver.feed(BlobStored(digest))
         return {"digest": digest.hex(), "bytes": self._blobs.size(digest)}
 
-    async def collect(self) -> list[str]:
+    async def collect(self, spared: frozenset[Digest] = frozenset()) -> list[str]:
         """Remove blobs that nothing refers to, and partial ones that are not wanted; returns digests in hex."""
         token, removed = self._effect_runner.expect()
-        self._driver.feed(CollectRequested(token))
+        self._driver.feed(CollectRequested(token, spared))
         return list(await removed)
 
     async def verify(self, digest: Digest) -> bool:
@@ -112,6 +117,7 @@ class AdminBlobs:
     def routes(self) -> list[web.RouteDef]:
         """Routes of the admin API, for ``AdminServer.start``."""
         uploads = asyncio.Semaphore(UPLOADS_MAX)
+        uploaders: deque[tuple[Digest, int]] = deque(maxlen=UPLOADERS_MAX)
 
         async def show(_: web.Request) -> web.Response:
             return answer(await self.blobs())
@@ -124,11 +130,16 @@ class AdminBlobs:
                 raise Refused(f"a blob of {size:,} bytes", why=f"the limit is {BLOB_BYTES_MAX:,}")
             if uploads.locked():
                 raise Busy("too many uploads at once", why=f"the limit is {UPLOADS_MAX}")
+            pid = peer_pid(connection) if (connection := request.get_extra_info("socket")) else 0
             async with uploads:
-                return answer(await self.store_blob(_body(request, size)))
+                stored = await self.store_blob(_body(request, size))
+            uploaders.append((read_digest(stored["digest"]), pid))
+            return answer(stored)
 
         async def collect(_: web.Request) -> web.Response:
-            return answer({"removed": await self.collect()})
+            # A command that still runs may be about to sign the document that names its uploads.
+            spared = frozenset(digest for digest, pid in uploaders if _is_running(pid))
+            return answer({"removed": await self.collect(spared)})
 
         async def verify(request: web.Request) -> web.Response:
             digest = read_digest((await read_object(request)).get("digest"))
@@ -140,6 +151,15 @@ class AdminBlobs:
             web.post("/1/blobs/collect", collect),
             web.post("/1/blobs/verify", verify),
         ]
+
+
+def _is_running(pid: int) -> bool:
+    """A process in another PID namespace counts as running, so its uploads stay for the usual hour."""
+    try:
+        os.getpgid(pid)
+    except OSError as error:
+        return not isinstance(error, ProcessLookupError)
+    return True
 
 
 async def _body(request: web.Request, size: int) -> AsyncIterator[bytes]:

@@ -59,10 +59,10 @@ class BlobRetention:
         """Free space when the quota is used up: remove blobs that are not needed here and that others hold."""
         self._step(StorageFull(), now)
 
-    def collect(self, now: float) -> tuple[str, ...]:
+    def collect(self, spared: frozenset[Digest], now: float) -> tuple[str, ...]:
         """Remove all blobs that nothing refers to, and unneeded partial ones; returns their digests in hex."""
         self._removed = []
-        self._step(Collect(), now)
+        self._step(Collect(spared), now)
         return tuple(digest.hex() for digest in self._removed)
 
     def requested(self, digests: tuple[Digest, ...], now: float) -> None:

@@ -368,7 +368,7 @@ class CannedSite:
             "reserve_bytes": 64 << 20,
         }
 
-    async def collect(self) -> list[str]:
+    async def collect(self, _spared: object) -> list[str]:
         self.asked.append("collect")
         return [row["digest"] for row in self.blob_rows if row["standing"] == "unnamed"]
 

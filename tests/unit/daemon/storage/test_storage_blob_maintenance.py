@@ -1,11 +1,15 @@
 """Blobs in the admin API."""
 
 import asyncio
+import os
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any, cast
+from unittest.mock import AsyncMock, Mock
 
 import pytest
+from aiohttp import web
+from aiohttp.test_utils import TestClient, TestServer
 
 from agent.daemon.core.effect_runner import EffectRunner
 from agent.daemon.core.state_machine_driver import Driver
@@ -93,3 +97,17 @@ async def test_the_machine_hears_of_a_full_disk(tmp_path: Path) -> None:
         await found.store.put_bytes(bytes(1001))
     await asyncio.sleep(0)
     assert found.fed == [BlobsFull()]
+
+
+async def test_collecting_spares_only_the_uploads_of_commands_that_still_run(tmp_path, monkeypatch):
+    ended = await asyncio.create_subprocess_exec("true")
+    await ended.wait()
+    monkeypatch.setattr("agent.daemon.storage.blob_maintenance.peer_pid", Mock(side_effect=[ended.pid, os.getpid()]))
+    admin, application = Desk(tmp_path).admin, web.Application()
+    admin.collect = AsyncMock(return_value=[])
+    application.add_routes(admin.routes())
+    async with TestClient(TestServer(application), raise_for_status=True) as client:
+        await client.post("/1/blobs", data=b"abandoned")
+        stored = await (await client.post("/1/blobs", data=b"being pushed")).json()
+        await client.post("/1/blobs/collect")
+    admin.collect.assert_awaited_once_with({bytes.fromhex(stored["digest"])})

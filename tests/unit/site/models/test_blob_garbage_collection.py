@@ -241,3 +241,12 @@ def test_what_an_acceptor_has_accepted_is_kept_though_nobody_has_read_it(*, is_r
     assert accepted in one.site.held
     # What cannot be read may name any blob.
     assert forgotten(one) == ([NOBODYS] if is_readable else [])
+
+
+def test_collecting_spares_the_upload_of_a_push():
+    world = World()
+    node = world.add()
+    world.feed(node, BlobStored(NOBODYS))
+    world.feed(node, CollectRequested(1, frozenset({NOBODYS})))
+    assert forgotten(node) == []
+    assert collected(world, node) == (NOBODYS.hex(),)
