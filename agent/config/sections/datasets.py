@@ -121,6 +121,9 @@ class DatasetPart:
     """Declares that whether a request gets feedback depends neither on its answer nor on its label. The site then uses
     feedback even if it looks one-sided."""
 
+    train_on_samples: bool = setting(True, FILE_ONLY)
+    """Whether jobs and statistics get the labelled samples. With `false`, these only measure and compare models."""
+
     samples_per_day: Annotated[int, Between(0, 1_000_000)] = setting(200, FILE_ONLY)
     """Samples that are chosen in a day, and four times as many during drift. Requests with feedback and inputs on which
     two versions disagree are kept besides."""

@@ -86,6 +86,7 @@ class CollectionTerms:
     random_feedback: bool = False
     person: str = ""
     residency: tuple[str, ...] = ()
+    train_on_samples: bool = True
 
 
 @dataclass(frozen=True, slots=True)

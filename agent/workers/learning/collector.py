@@ -141,8 +141,9 @@ class Collector:
 
     def configure(self, terms: CollectionTerms, sources: tuple[Origin, ...], groups: tuple[Group, ...]) -> None:
         """Apply new terms. What jobs may no longer read goes at once, even while they train."""
-        before, self.terms = (self.terms.residency, self.terms.person, self._sources, self._groups), terms
-        if before != (terms.residency, terms.person, sources, groups):
+        before = self.terms.residency, self.terms.person, self.terms.train_on_samples, self._sources, self._groups
+        self.terms = terms
+        if before != (terms.residency, terms.person, terms.train_on_samples, sources, groups):
             self._sources, self._groups = sources, groups
             self.store.follow_sources(sources)
             self._write(may_remove=True)
@@ -398,6 +399,7 @@ class Collector:
         before, marks = read_marks(copy), {residency} if residency else set()
         write_marks(copy, before | marks)
         may_remove |= bool(before - marks)  # the residency may have changed while no worker ran
+        may_remove |= not self.terms.train_on_samples
         if is_written := write_labelled(self.store, self._for_jobs(), *columns, may_remove=may_remove):
             write_marks(copy, marks)
             self._written, self._written_at = (self.revision, self.label_column), monotonic_s()
@@ -414,12 +416,15 @@ class Collector:
                 f" back; forget them again, then run `atoll dataset release {self.name}`"
             )
             return
+        if not terms.train_on_samples:
+            return
         labels = (origin.residency for origin in self.store.origins())
         stricter = {label for label in labels if not stays_within(terms.residency, label, self._groups)}
         for sample, _ in self.counted():
             if label := next((origin.residency for origin in sample.derives_from if origin.residency in stricter), ()):
                 self.problems["residency"] = (
-                    f"{begin}, which must stay in {', '.join(label)}; give the data set a `residency` within that"
+                    f"{begin}, which must stay in {', '.join(label)}; give the data set a `residency` within that,"
+                    " or set `train_on_samples = false` if they only measure the model"
                 )
             elif terms.person and len(sample.persons(terms.person)) != 1:
                 self.problems["person"] = (

@@ -164,3 +164,14 @@ async def test_a_key_of_256_characters_is_found(tmp_path):
     site = Site(tmp_path, person="patient")
     await visit(site, "a", {"patient": "k" * 256, "age": 1}, {"patient": "k" * 257, "age": 2})
     assert (await forget(site, person="K" * 256)).items() >= {"forgotten": 1, "unsearchable": 1}.items()
+
+
+async def test_samples_that_only_measure_the_model_reach_no_job_and_cause_no_note(tmp_path):
+    site = Site(tmp_path)
+    for age, residency in enumerate([(), ("DE",)]):
+        await visit(site, f"r{age}", {"age": age}, residency=residency)
+    site.collector.is_in_training = True
+    for trains in (False, True, False):
+        site.collector.configure(replace(site.collector.terms, train_on_samples=trains), (), ())
+        assert (bool(written(site.collector)), bool(site.collector.problems)) == (trains, trains)
+        assert len([*site.collector.counted()]) == 2
