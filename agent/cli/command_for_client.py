@@ -31,6 +31,7 @@ def reply_to(order: Mapping[str, Any]) -> dict[str, Any]:
         args = parsed(order["words"], order["options"])
         if order["key"] and getattr(args, "admin_key", "") is None:
             args.admin_key = Path(order["key"])
+        args.tolerates_settings_errors = True
         args.on_round = lambda *state: print(ROUND + json.dumps(state), file=sys.stderr)
         with io.TextIOWrapper(output := io.BytesIO(), "utf-8", write_through=True) as text, redirect_stdout(text):
             code = verb_of(args.run)(args)

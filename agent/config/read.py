@@ -1,5 +1,6 @@
 """Reads the configuration file strictly and reports all problems at once, each with its line."""
 
+import re
 from collections.abc import Iterator
 from operator import attrgetter
 from pathlib import Path
@@ -32,6 +33,16 @@ def load(path: Path = DEFAULT_PATH) -> SiteSettings:
             message holds every problem with its line.
     """
     return parse(text_of(path), str(path))
+
+
+def load_folders(path: Path) -> SiteSettings | None:
+    """Read only the site's folders from a file that has errors elsewhere; None if they are in doubt."""
+    try:
+        lines = re.findall(r"(?m)^[ \t]*(?:site\.)?((?:state|runtime)_dir\b.*)", text_of(path))
+        # The default folders are those of the installed site, which another file may not mean.
+        return parse("\n".join(["[site]", *lines, ""])) if lines or path == DEFAULT_PATH else None
+    except ConfigError:
+        return None
 
 
 def text_of(path: Path) -> str:

@@ -14,7 +14,7 @@ from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 
 from agent.catalog.hybrid_clock import DIFFERS_MS
 from agent.cli.shared.client import AdminClient
-from agent.cli.shared.config_lookup import settings
+from agent.cli.shared.config_lookup import site_folders
 from agent.drivers.system import keystore
 from agent.foundation.errors import AtollError, ConfigError, Malformed, Refused
 from agent.identity.certificates import key_id
@@ -30,7 +30,7 @@ B = TypeVar("B", bound=Body)
 def admin_key_path(args: argparse.Namespace) -> Path:
     """``--admin-key``, else where this site's own admin key would be."""
     given: Path | None = args.admin_key
-    return settings(args).identity_dir / "admin.key" if given is None else given
+    return site_folders(args).identity_dir / "admin.key" if given is None else given
 
 
 def load_signer(args: argparse.Namespace) -> Ed25519PrivateKey:

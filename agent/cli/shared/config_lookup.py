@@ -1,12 +1,13 @@
 """Where this site's settings, socket and keys are."""
 
 import argparse
+import os
 from pathlib import Path
 from typing import TYPE_CHECKING
 
 from agent.cli.shared.argument_types import DEFAULT_CONFIG
 from agent.cli.shared.client import AdminClient
-from agent.foundation.errors import Unreachable
+from agent.foundation.errors import ConfigError, Unreachable
 
 if TYPE_CHECKING:
     from agent.config.settings import SiteSettings
@@ -43,6 +44,22 @@ def settings(args: argparse.Namespace) -> "SiteSettings":
     return load(config_path(args))
 
 
+def site_folders(args: argparse.Namespace) -> "SiteSettings":
+    """As ``settings``, but only for finding the site's socket and keys.
+
+    A running site keeps its settings while the file has an error, and programs that use ``agent.client`` go on too.
+    """
+    from agent.config.read import load_folders  # noqa: PLC0415 - verbs with --socket do not need it
+
+    try:
+        return settings(args)
+    except ConfigError:
+        found = load_folders(config_path(args)) if getattr(args, "tolerates_settings_errors", False) else None
+        if found is None or not os.path.exists(found.admin_socket):  # noqa: PTH110 - Path.exists may raise
+            raise
+        return found
+
+
 def effective_settings(args: argparse.Namespace) -> "SiteSettings":
     """As ``settings``, plus the settings that the site has taken from the catalog."""
     from agent.config.stored_documents import read_layers  # noqa: PLC0415 - cryptography, for few verbs
@@ -72,4 +89,4 @@ def admin_client(args: argparse.Namespace) -> AdminClient:
                 "name its --config",
             )
         return AdminClient(DEFAULT_SOCKET)
-    return AdminClient(settings(args).admin_socket)
+    return AdminClient(site_folders(args).admin_socket)

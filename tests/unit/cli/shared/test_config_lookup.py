@@ -5,8 +5,11 @@ from pathlib import Path
 
 import pytest
 
+from agent.cli.command_for_client import reply_to
 from agent.cli.shared import config_lookup
 from agent.cli.shared.argument_types import DEFAULT_CONFIG
+from agent.cli.shared.catalog_document_submission import admin_key_path
+from agent.client import Client
 from agent.config import read
 from agent.config.settings import SiteSettings
 from agent.foundation.errors import ConfigError, Unreachable
@@ -49,3 +52,22 @@ def test_without_settings_the_packaged_socket_is_tried(tmp_path: Path, monkeypat
         config_lookup.admin_client(asked())
     socket.touch()
     assert config_lookup.admin_client(asked())._path == socket
+
+
+@pytest.mark.parametrize("mistake", ["nmae = 1", "[sources.door", "[listen]\nhttp_port = -1"])
+def test_the_python_client_finds_a_running_site_whose_settings_have_an_error(tmp_path, monkeypatch, mistake):
+    (config := tmp_path / "atoll.toml").write_text(f'[site]\r\nstate_dir = "{tmp_path}"\r\n{mistake}\n')
+    site = Client(config)._site
+    with pytest.raises(ConfigError):  # it does not run, perhaps because of the error
+        config_lookup.admin_client(site)
+    (socket := tmp_path / "run/agent.sock").parent.mkdir()
+    socket.touch()
+    assert config_lookup.admin_client(site)._path == socket
+    assert admin_key_path(argparse.Namespace(**vars(site), admin_key=None)) == tmp_path / "identity/admin.key"
+    monkeypatch.setattr(config_lookup.AdminClient, "get", lambda client, *_, **__: str(client._path))
+    assert reply_to({"words": ["job", "list"], "options": {"config": config}, "key": None})["result"] == str(socket)
+
+
+def test_a_misspelt_folder_does_not_lead_to_the_installed_site(tmp_path):
+    (config := tmp_path / "atoll.toml").write_text(f'[site]\nstat_dir = "{tmp_path}"\n')
+    assert read.load_folders(config) is None
