@@ -66,6 +66,7 @@ class Client:
             token_file=None,
             residency=(),
             timeout=timeout_s,
+            tolerates_settings_errors=True,
         )
 
     def __repr__(self) -> str:
@@ -172,10 +173,13 @@ class Client:
         warn(*(f"WARNING: {text}" for text in found["warnings"]))
         return frames.rounds(found.pop("rounds"), **found)
 
-    def submit(self, file: File, *, wait: bool = True) -> Job:
-        """Submit a job file and, with ``wait``, call ``Job.wait``. Interrupting that does not cancel the job."""
+    def submit(self, file: File, *, wait: bool = True, replace: bool = False) -> Job:
+        """Submit a job file and, with ``wait``, call ``Job.wait``. Interrupting that does not cancel the job.
+
+        ``replace`` cancels the standing jobs of the same name.
+        """
         with TemporaryDirectory(prefix="atoll-") as scratch:
-            found = self._local().run("job submit", [file], {}, scratch=scratch)
+            found = self._local().run("job submit", [file], {"replace": replace}, scratch=scratch)
         self._say(f"submitted {found['id']}")
         if code := found.get("code"):
             self._say(f"at sites that require approval, run: atoll code approve {code[:12]}")

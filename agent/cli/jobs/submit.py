@@ -2,11 +2,14 @@
 
 import argparse
 import json
+import re
 import sys
 from contextlib import ExitStack
 from dataclasses import replace
 from io import BytesIO
 from pathlib import Path
+
+from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 
 from agent.cli.bundles.wheel_locking import locked_wheels, wheels_folder
 from agent.cli.jobs.base_model_checks import prepared_base
@@ -17,8 +20,15 @@ from agent.cli.jobs.noise_cost import WHOLE_SITES
 from agent.cli.jobs.replaced_version import replaced_version
 from agent.cli.jobs.start_parameters import uploaded_start
 from agent.cli.jobs.statistics_for_code import note_job, with_statistics_of_sites
-from agent.cli.jobs.status import follow
-from agent.cli.shared.catalog_document_submission import check_can_publish, load_signer, submit_bodies, unpack_body
+from agent.cli.jobs.status import ENDED, follow
+from agent.cli.shared.catalog_document_submission import (
+    check_can_publish,
+    find_bodies,
+    load_signer,
+    submit_bodies,
+    unpack_body,
+)
+from agent.cli.shared.client import AdminClient
 from agent.cli.shared.config_lookup import admin_client
 from agent.cli.shared.output import clean, print_json
 from agent.cli.shared.text_files import read_text
@@ -44,6 +54,29 @@ def submit(args: argparse.Namespace) -> int:
 def _warn(*warnings: str | None) -> None:
     for warning in filter(None, warnings):
         print(f"atoll: {clean(warning)}", file=sys.stderr)
+
+
+def _standing_jobs(client: AdminClient, name: str, suffix: str) -> list[Job]:
+    """Return the standing jobs of this name that have not ended. ``suffix`` ends the ids of a submitter's own jobs."""
+    pattern = re.compile(rf"{re.escape(name)}-[0-9a-f]{{8}}{re.escape(suffix)}")
+    jobs = [job for job in find_bodies(client, Job, "job") if job.repeat and pattern.fullmatch(job.id)]
+    ended = {row["id"] for row in client.get("/1/jobs")["jobs"] if row["state"] in ENDED} if jobs else set()
+    return [job for job in jobs if job.id not in ended]
+
+
+def _submit_beside(
+    client: AdminClient, signer: Ed25519PrivateKey, job: Job, older: list[Job], *, replaces: bool
+) -> None:
+    submit_bodies(client, signer, [job])  # first, so that a refused job cancels nothing
+    for old in older:
+        if replaces:
+            submit_bodies(client, signer, [replace(old, is_cancelled=True)])
+            _warn(f"cancelled {old.id}, which this job replaces; its versions keep serving")
+        else:
+            _warn(
+                f"standing job {old.id} has the same name, and goes on beside this one;"
+                f" end it with `atoll job cancel {old.id}`, and next time submit with --replace"
+            )
 
 
 def _submit(args: argparse.Namespace, temporary: ExitStack) -> int:
@@ -85,7 +118,8 @@ def _submit(args: argparse.Namespace, temporary: ExitStack) -> int:
     author = key_id(signer.public_key())
     if is_submitter(client, author):
         body = replace(body, id=own_job_id(body.id, author))
-    submit_bodies(client, signer, [body])
+    older = _standing_jobs(client, spec.name, body.id.removeprefix(draft["id"]))
+    _submit_beside(client, signer, body, older, replaces=args.replace)
     note_job(spec, Path(args.file), body.id)
     # Older agents send no warning.
     _warn(draft.get("warning"), WHOLE_SITES * (spec.privacy.unit == "site"))

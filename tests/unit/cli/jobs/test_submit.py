@@ -1,9 +1,13 @@
 """``agent.cli.jobs.submit``: a job with its own code; see also ``test_jobs_status.py``."""
 
+from dataclasses import replace
+from unittest.mock import AsyncMock
+
 import pytest
 
 from agent.bundles.code_bundle import parse_bundle
 from agent.distribution.manifest import build, digest_of, encode
+from agent.federation.job_spec import parse_job_spec
 
 JOB = """\
 name = "cancer"
@@ -75,3 +79,16 @@ def test_a_data_set_that_the_site_does_not_have_is_told(atoll, canned, founded, 
     found = atoll("job", "submit", job, "--config", founded)
     assert (found.code, found.err) == (0, "atoll: this site has no 'wein', but 'weine'\n")
     assert len(canned.bodies) == 1, "other sites may have it"
+
+
+@pytest.mark.parametrize("options", [(), ("--replace",)])
+def test_a_standing_job_of_the_same_name_is_named_or_replaced(atoll, canned, founded, job, options):
+    job.write_text("repeat = { labels_new = 5 }\n" + JOB)
+    spec = parse_job_spec({"name": "cancer", "recipe": "mnist-2nn", "dataset": "d", "repeat": {"labels_new": 5}})
+    old = spec.job(identifier="cancer-0000000a", committee=(b"\1" * 32,))
+    states = {old.id: "resting", "cancer-0000000b": "finished", "cancer-skin-0000000c": "resting"}
+    canned.known = [*(replace(old, id=name) for name in states), replace(old, id="cancer-0000000d", repeat=None)]
+    canned.jobs = AsyncMock(return_value=[{"id": name, "state": state} for name, state in states.items()])
+    found = atoll("job", "submit", job, "--config", founded, *options)
+    assert (found.code, [known.id for known in canned.known if known.id in found.err]) == (0, [old.id])
+    assert [body.id for body in canned.bodies if body.is_cancelled] == [old.id] * len(options)
