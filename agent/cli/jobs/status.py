@@ -41,7 +41,7 @@ def watch(args: argparse.Namespace) -> int:
 
 def list_jobs(args: argparse.Namespace) -> int:
     """Print every job."""
-    answer = admin_client(args).get("/1/jobs")
+    answer = admin_client(args).get("/1/jobs", reasons="1")
     if args.json:
         print_json(answer)
         return 0

@@ -488,8 +488,12 @@ class AdminJobs:
     def routes(self) -> list[web.RouteDef]:
         """Routes of the admin API, for ``AdminServer.start``."""
 
-        async def jobs(_: web.Request) -> web.Response:
-            return answer({"jobs": await self.jobs()})
+        async def jobs(request: web.Request) -> web.Response:
+            rows = await self.jobs()
+            # Only on request, because a page that polls must not call other sites each time.
+            if request.query.get("reasons") and any(row["state"] == "resting" for row in rows):
+                rows = await asyncio.gather(*map(self._cohorts.with_wait, rows))
+            return answer({"jobs": rows})
 
         async def show(request: web.Request) -> web.Response:
             return answer(await self.job(request.match_info["job"]))

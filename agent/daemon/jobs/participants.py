@@ -49,6 +49,16 @@ class JobCohorts:
         names = {one["name"] for one in offline}
         return [one for one in rows if one["name"] not in names] + offline, waiting_for
 
+    async def with_wait(self, row: Json) -> Json:
+        """Add to a resting job's row of the list what it waits for, which only its aggregator knows."""
+        machine = self._site.site_jobs.machines.get(row["id"])
+        if row["state"] != "resting" or row["withheld"] or machine is None or machine.aggregation is not None:
+            return row
+        if (report := await self._from_aggregator(machine)) is None:
+            return {**row, "reason": row["reason"] or "its aggregator does not answer"}
+        reasons = row["reason"], report.waiting_for and f"waiting for {report.waiting_for}"
+        return {**row, "reason": "; ".join(filter(None, reasons))}
+
     async def _mark_queued(self, machine: JobMachine, rows: list[Json]) -> None:
         """Ask the training sites with a launcher whether they wait for hosts, which the aggregator does not know."""
         me, members = self._site.me, self._site.swim.members()

@@ -4,12 +4,15 @@ import asyncio
 from collections.abc import Callable
 from types import SimpleNamespace
 from typing import Any
-from unittest.mock import AsyncMock
+from unittest.mock import AsyncMock, Mock
 
 import pytest
+from aiohttp import web
+from aiohttp.test_utils import TestClient, TestServer
 
 from agent.daemon.jobs import jobs
 from agent.daemon.jobs.jobs import AdminJobs
+from agent.wire.mesh_calls import CohortReport
 
 
 class Driver:
@@ -46,3 +49,22 @@ async def test_a_watcher_is_told_of_each_round_and_of_a_wait_that_lasts(monkeypa
 
     told = await run()
     assert [(one["round"], one["reason"]) for one in told] == [(0, ""), (1, "1 more"), (2, "1 more")]
+
+
+@pytest.mark.parametrize(
+    ("reply", "withheld", "reason"),
+    [
+        (CohortReport((), "5 new rows"), "", "waiting for 5 new rows"),
+        (CohortReport((), "5 new rows"), "outside the residency", ""),
+        (None, "", "its aggregator does not answer"),
+    ],
+)
+async def test_the_list_asks_the_aggregator_why_a_job_rests(reply, withheld, reason):
+    site, machine = Mock(), Mock(aggregation=None, is_over=False, job=Mock(is_paused=False))
+    site.site_jobs.machines = {"job": machine}
+    site.swim.members.return_value = {machine.value.aggregator: Mock(state="alive")}
+    admin = AdminJobs(site, None, None, None, Mock(call=AsyncMock(return_value=(None, reply))), None, dict, None)
+    admin.jobs = AsyncMock(return_value=[{"id": "job", "state": "resting", "reason": "", "withheld": withheld}])
+    (application := web.Application()).add_routes(admin.routes())
+    async with TestClient(TestServer(application)) as client:
+        assert (await (await client.get("/1/jobs?reasons=1")).json())["jobs"][0]["reason"] == reason
