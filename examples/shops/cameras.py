@@ -4,11 +4,12 @@ import io
 import os
 from collections import Counter, defaultdict
 from datetime import UTC
-from functools import cache
+from functools import cache, lru_cache
 from itertools import islice
 
 import av
 import numpy as np
+from av.video.reformatter import VideoReformatter
 
 FPS = 5  # every second frame of the video
 FIRST_HALF, SECOND_HALF = range(0, 390, 2), range(400, 790, 2)
@@ -21,14 +22,22 @@ CROSSINGS = {
 }
 
 
+@lru_cache(1)  # they take 135 MB
+def pictures(path, frames):
+    """Return the pixels of these frames."""
+    with av.open(path) as video:
+        chosen, scaler = islice(video.decode(video=0), frames.start, frames.stop, frames.step), VideoReformatter()
+        return [scaler.reformat(frame, 640, 360, "rgb24").to_ndarray() for frame in chosen]
+
+
 @cache
 def recording(path, frames, light):
     """Return an MP4 file of these frames, with this share of their brightness."""
-    with av.open(path) as video, av.open(file := io.BytesIO(), "w", "mp4") as clip:
+    with av.open(file := io.BytesIO(), "w", "mp4") as clip:
         stream = clip.add_stream("h264", FPS, {"preset": "ultrafast", "crf": "21"}, width=640, height=360)
         stream.thread_count = 1  # the same pixels with any number of cores
-        for frame in islice(video.decode(video=0), frames.start, frames.stop, frames.step):
-            pixels = frame.to_ndarray(format="rgb24", width=640, height=360) * np.float32(light)
+        for picture in pictures(path, frames):
+            pixels = picture * np.float32(light)
             clip.mux(stream.encode(av.VideoFrame.from_ndarray(pixels.astype(np.uint8))))
         clip.mux(stream.encode())
     return file.getvalue()

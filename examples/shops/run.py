@@ -2,8 +2,8 @@
 
 import argparse
 import sys
-from contextlib import suppress
 from datetime import datetime, timedelta
+from functools import partial
 from pathlib import Path
 
 HERE = Path(__file__).resolve().parent
@@ -21,25 +21,27 @@ except ModuleNotFoundError as error:
 
 DETECTOR = HERE.parent / "people/people.onnx"
 VIDEOS = HERE.parents[1] / ".cache/cameras/vtest.avi", Path("/usr/share/doc/opencv-doc/examples/data/vtest.avi")
-SHOPS = BRIGHT, DARK, DYING = "bonn", "kiel", "ulm"
+BRIGHT, DARK, DYING = "bonn", "kiel", "ulm"
 NOW = datetime.now().astimezone().replace(minute=0, second=0, microsecond=0)
 HOURS = [NOW - timedelta(hours=ago) for ago in (3, 2, 1)]
 ERROR_MAX = 0.25  # of a shop's crossings in an hour, which are only 12 or 18
+ASK_EVERY_S = 5  # each question starts a command, which takes processor time from the sites
+TRAINING_S_MAX = 1500  # trainers give way to all other work on the machine
 
 
 class Story:
-    def __init__(self, fleet, video):
-        self.fleet = fleet
-        self.cameras = {name: Camera(video, fleet.site(name).path("/srv/recorder/door")) for name in SHOPS}
+    def __init__(self, fleet, video, shops, trainers):
+        self.fleet, self.shops, self.trainers = fleet, shops, trainers
+        self.cameras = {name: Camera(video, fleet.site(name).path("/srv/recorder/door")) for name in shops}
         self.hub = fleet.site("hub")
 
     def open_shops(self):
-        step("A hub, and three shops that accept no calls")
+        step("A hub, and shops that accept no calls")
         self.fleet.add("hub", tier="core")
         # A minute of video has to give the samples of a day.
-        settings = (HERE / "shop.toml").read_text().replace("samples_per_day = 200", "samples_per_day = 200_000")
-        for name in SHOPS:  # only one keeps frames: three trainers on one machine would take long
-            self.fleet.add(name, settings if name == DARK else settings.partition("[datasets")[0])
+        settings = (HERE / "shop.toml").read_text().replace("samples_per_day = 200", "samples_per_day = 130_000")
+        for name in self.shops:
+            self.fleet.add(name, settings if name in self.trainers else settings.partition("[datasets")[0])
         teacher = write_teacher(DETECTOR, self.fleet.folder / "teacher.onnx")
         self.hub.atoll("model", "push", DETECTOR, "--name", "people", "--tiers", "edge")
         self.hub.atoll("model", "push", teacher, "--name", "teacher", "--tiers", "edge")
@@ -47,32 +49,36 @@ class Story:
 
     def count(self):
         step(f"The shops count. At {HOURS[1]:%H:%M}, the light fails at {DARK}, and the camera of {DYING} dies")
-        self.film(HOURS[0], FIRST_HALF, SHOPS)
+        self.film(HOURS[0], FIRST_HALF, self.shops)
         self.cameras[DARK].light, self.cameras[DYING].is_dead = 0.3, True
-        self.film(HOURS[1], FIRST_HALF, SHOPS)
+        self.film(HOURS[1], FIRST_HALF, self.shops)
         show(self.compared())
 
     def learn(self):
-        step(f"The teacher has labelled frames at {DARK}, and a job trains the detector on them")
-        until("the teacher is done", lambda: (status := self.learning())["labelled"] == status["samples"])
+        step(f"The teacher labels frames at {', '.join(self.trainers)}, and a job trains the detector on them")
+        for name in self.trainers:
+            until(f"the teacher is done at {name}", partial(self.is_labelled, name), every_s=ASK_EVERY_S)
+        text = (HERE / "job.toml").read_text().replace("sites_min = 3", f"sites_min = {len(self.trainers)}")
+        (file := self.fleet.folder / "job.toml").write_text(text.replace('"../', f'"{HERE.parent}/'))
         say("hub$ atoll job submit job.toml")
-        job = self.hub.json("job", "submit", HERE / "job.toml")
-        self.fleet.site(DARK).atoll("code", "approve", job["code"])
-        until("there is a new version", lambda: self.learning()["comparisons"], every_s=1)
+        submitted = self.hub.json("job", "submit", file)
+        for name in self.trainers:
+            self.fleet.site(name).atoll("code", "approve", submitted["code"])
+        job = Client(self.hub.config, quiet=True).job(submitted["id"]).wait(TRAINING_S_MAX)
+        say(job.metrics(by_site=True).to_string(float_format="{:.1f}".format))
 
     def compare(self):
         step(f"{DARK} compares both versions on its next recording, and takes the better one")
-        for minute in range(10, 60, 10):  # one is enough, unless the machine is too busy to keep its frames
-            self.film(HOURS[1] + timedelta(minutes=minute), FIRST_HALF, [DARK])
-            with suppress(Failed):
-                until("it has switched", lambda: {*self.learning()["serving"]} - {"people:1"}, 180, every_s=1)
-                self.hub.atoll("learning", "status", "--fleet")
-                return
-        raise Failed(f"{DARK} has not taken the new version: {self.learning()['comparisons']}")
+        until("it has the new version", lambda: self.learning(DARK)["comparisons"], every_s=ASK_EVERY_S)
+        self.film(HOURS[1] + timedelta(minutes=10), FIRST_HALF, [DARK])
+        try:
+            until("it has switched", lambda: {*self.learning(DARK)["serving"]} - {"people:1"}, every_s=ASK_EVERY_S)
+        finally:
+            self.hub.atoll("learning", "status", "--fleet", check=False)
 
     def replace_the_hub(self):
         step("The hub is replaced while the shops go on counting")
-        self.film(HOURS[2], SECOND_HALF, SHOPS)  # the job has not seen this half
+        self.film(HOURS[2], SECOND_HALF, self.shops)  # the job has not seen this half
         old, self.hub = self.hub, self.fleet.add("hub-2", tier="core")
         root = "--root-key", self.fleet.root_key, "--passphrase-file", self.fleet.passphrase
         self.hub.atoll("issuer", "add", "hub-2", *root)
@@ -84,7 +90,7 @@ class Story:
         rows = self.compared()
         show(rows)
         streams = self.hub.atoll("stream", "list", "--fleet", check=False)
-        self.hub.atoll("job", "list")
+        self.fleet.site(DARK).atoll("job", "list")
         is_dead = (rows.site == DYING) & (rows.hour >= HOURS[1])
         is_dark = (rows.site == DARK) & (rows.hour == HOURS[1])
         if set(rows[is_dead].state) != {"blind"} or streams.count("no new files") != 1:
@@ -100,21 +106,25 @@ class Story:
         for name in shops:
             self.cameras[name].film(began, frames)
 
-    def learning(self):
-        return Client(self.fleet.site(DARK).config).run("learning status")["datasets"][0]
+    def learning(self, shop):
+        return self.fleet.site(shop).json("learning", "status")["datasets"][0]
+
+    def is_labelled(self, shop):
+        status = self.learning(shop)
+        return 0 < status["labelled"] == status["samples"]
 
     def counts(self):
         """Return the fleet's totals by hour, once the shops have read all recordings."""
-
-        def ask():
-            return Client(self.hub.config).counts("visitors", by="hour", since="yesterday", fleet=True, partial=True)
+        client, counts = Client(self.hub.config), None
 
         def is_read():
-            seen_s = ask().groupby("site").seen_s.sum()
+            nonlocal counts
+            counts = client.counts("visitors", by="hour", since="yesterday", fleet=True, partial=True)
+            seen_s = counts.groupby("site").seen_s.sum()
             return all(seen_s.get(name, 0) >= camera.uploaded_s - 1 for name, camera in self.cameras.items())
 
-        until("the shops have read their recordings", is_read, every_s=1)
-        return ask()
+        until("the shops have read their recordings", is_read, every_s=ASK_EVERY_S)
+        return counts
 
     def compared(self):
         """Return the totals beside the true counts."""
@@ -136,12 +146,14 @@ def show(rows):
 def main():
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--video", type=Path, default=next(filter(Path.exists, VIDEOS), None), help="vtest.avi")
+    parser.add_argument("--short", action="store_true", help="two shops, of which only the dark one trains")
     parser.add_argument("--exit", action="store_true", help="stop the sites at the end")
     args = parser.parse_args()
     if not (args.video and args.video.is_file()):
         parser.error("OpenCV's vtest.avi is missing: run `apt install opencv-doc`, or name it with --video")
+    shops = [DARK, DYING] if args.short else [BRIGHT, DARK, DYING]
     with Fleet() as fleet:
-        story = Story(fleet, args.video)
+        story = Story(fleet, args.video, shops, trainers=[DARK] if args.short else shops)
         story.open_shops()
         story.count()
         story.learn()

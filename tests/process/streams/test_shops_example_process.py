@@ -28,8 +28,9 @@ def examples(tmp_path):
     return copy
 
 
-def test_shops_count_right_despite_a_dark_camera_a_dead_one_and_a_new_hub(examples):
-    command = [sys.executable, "shops/run.py", "--video", vtest()]
+@pytest.mark.parametrize("options", [["--short"], pytest.param([], marks=pytest.mark.prove)], ids=["short", "full"])
+def test_shops_count_right_despite_a_dark_camera_a_dead_one_and_a_new_hub(examples, options):
+    command = [sys.executable, "shops/run.py", "--video", vtest(), *options]
     with subprocess.Popen(command, cwd=examples, stdout=subprocess.PIPE, text=True) as run:
         try:
             for line in run.stdout:
@@ -42,5 +43,5 @@ def test_shops_count_right_despite_a_dark_camera_a_dead_one_and_a_new_hub(exampl
         finally:
             run.send_signal(signal.SIGTERM)  # handled like Ctrl-C, which a background job ignores
     assert run.returncode == 0
-    assert [site.is_running() for site in sites] == [False] * 4
+    assert [site.is_running() for site in sites] == [False] * (3 if options else 4)
     assert not Path(config).exists()
