@@ -76,7 +76,6 @@ learning_rate = 0.1
 sites_min = 3
 """
 VIEWS = {
-    "sites": ("sites", ".in-trouble td"),
     "history": ("history", ".curves path.series"),
     "models": ("models", ".models-table tbody tr"),
     "training": ("training/{job}", ".rounds"),
