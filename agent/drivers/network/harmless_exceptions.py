@@ -2,7 +2,7 @@
 
 When a TLS connection is closed early (deadline passed, peer lost), it may still have data to decrypt. uvloop
 then writes to the closed transport and logs that as a fatal error with a traceback (MagicStack/uvloop issue
-506). No data is lost.
+506). No data is lost. And if a call is cancelled just as it connects, uvloop never reads the result of its handshake.
 
 A stopping aiohttp server waits a while for each open request. If the request ends in the same turn of the loop as that
 wait, aiohttp sends the answer, and then fails to wake the waiter that it has just cancelled.
@@ -15,6 +15,7 @@ from typing import Any, Final
 
 _CLOSED: Final = "the handler is closed"
 _FATAL: Final = "Fatal error on SSL protocol"
+_UNREAD: Final = "Future exception was never retrieved"
 
 _log = logging.getLogger("atoll.connections")
 
@@ -25,12 +26,14 @@ def is_closed_connection(error: BaseException | None) -> bool:
 
 
 def handle_exception(loop: asyncio.AbstractEventLoop, context: dict[str, Any]) -> None:
-    """Handle the loop's exceptions: log the harmless one at debug level, all others as asyncio does."""
+    """Handle the loop's exceptions: log the harmless ones at debug level, all others as asyncio does."""
     error = context.get("exception")
     if is_closed_connection(error) and context.get("message") == _FATAL:
         _log.debug("a connection was closed before all that came over it was read: %s", error)
-        return
-    loop.default_exception_handler(context)
+    elif isinstance(error, ConnectionError) and context.get("message") == _UNREAD:
+        _log.debug("a connection that nobody waits for has ended: %r", error)
+    else:
+        loop.default_exception_handler(context)
 
 
 def ignore_answers_at_shutdown() -> None:

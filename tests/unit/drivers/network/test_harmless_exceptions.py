@@ -1,11 +1,15 @@
 """A connection that ends at an unlucky moment is not reported as an error; everything else is."""
 
 import asyncio
+import gc
 import logging
+import socket
+import ssl
 from typing import Any
 from unittest.mock import patch
 
 import pytest
+import uvloop
 from aiohttp import web
 
 from agent.drivers.network.harmless_exceptions import handle_exception, ignore_answers_at_shutdown
@@ -20,6 +24,8 @@ CLOSED = "unable to perform operation on <TCPTransport closed=True reading=False
         ("Fatal error on SSL protocol", RuntimeError("another"), True),
         ("Fatal error on SSL protocol", OSError(CLOSED), True),
         ("Exception in callback", RuntimeError(CLOSED), True),
+        ("Future exception was never retrieved", KeyError(), True),
+        ("Task exception was never retrieved", ConnectionResetError(), True),
         ("Task was destroyed but it is pending!", None, True),
     ],
 )
@@ -35,6 +41,26 @@ async def test_only_a_connection_that_was_closed_under_uvloop_is_passed_over(
     with caplog.at_level(logging.INFO):
         handle_exception(asyncio.get_running_loop(), context)
     assert (message in caplog.text) == is_told
+
+
+def test_a_call_that_is_cancelled_as_it_connects_is_no_error(caplog):
+    async def connect_and_cancel(turns):
+        loop = asyncio.get_running_loop()
+        loop.set_exception_handler(handle_exception)
+        ours, theirs = socket.socketpair()
+        theirs.shutdown(socket.SHUT_WR)
+        context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+        call = loop.create_task(loop.create_connection(asyncio.Protocol, sock=ours, ssl=context, server_hostname="hub"))
+        for _ in range(turns):
+            await asyncio.sleep(0)
+        call.cancel()
+        await asyncio.gather(call, return_exceptions=True)
+        theirs.close()
+
+    for turns in range(1, 5):
+        uvloop.run(connect_and_cancel(turns))
+    gc.collect(1)
+    assert "Traceback" not in caplog.text
 
 
 async def answer_as_the_server_gives_up(make_response):
