@@ -62,8 +62,10 @@ class _WithoutValues(logging.Formatter):
         is_ours = record.name.startswith(("atoll.", "agent.")) and isinstance(record.msg, str)
         bare = copy(record)
         bare.message = _PLACEHOLDER.sub(HIDDEN, record.msg) if is_ours else HIDDEN
-        if record.exc_info and (kind := record.exc_info[0]):
-            bare.message += f"\nTraceback:\n{''.join(format_tb(record.exc_info[2]))}{kind.__name__}"
+        if record.exc_info and (error := record.exc_info[1]) is not None:
+            while isinstance(error, BaseExceptionGroup):  # its own place only names a group of tasks
+                error = error.exceptions[0]
+            bare.message += f"\nTraceback:\n{''.join(format_tb(error.__traceback__))}{type(error).__name__}"
         return self.formatMessage(bare)
 
 

@@ -10,7 +10,7 @@ import math
 import os
 import sqlite3
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from pathlib import Path
 
 import orjson
@@ -24,7 +24,7 @@ from agent.drivers.processes.blocking_channel import exit_with_parent, inherited
 from agent.drivers.processes.process_channel import Channel
 from agent.drivers.system.clock import monotonic_s, thread_cpu_s, wall_s
 from agent.drivers.telemetry.recent_log import keep_recent
-from agent.foundation.errors import AtollError, Busy, NotFound
+from agent.foundation.errors import AtollError, Busy, NotFound, Unreachable
 from agent.wire.internal.learning_messages import (
     STATUS_REQUEST,
     TAPPED_BYTES_MAX,
@@ -261,7 +261,8 @@ async def _serve(descriptor: int) -> None:
         while frame is not None:
             if frame[0] != STATUS_REQUEST:
                 worker.configure(unpack(LearningSettings, frame[0]))
-            channel.post(orjson.dumps(worker.status()))
+            with suppress(Unreachable):  # the control process has died, and the next read ends the worker
+                channel.post(orjson.dumps(worker.status()))
             frame = await channel.receive()
         for task in tasks:
             task.cancel()

@@ -27,7 +27,7 @@ from agent.drivers.processes.gateway_client import GatewayClient
 from agent.drivers.processes.process_channel import Channel
 from agent.drivers.system import memory_tuning
 from agent.drivers.telemetry.recent_log import keep_recent
-from agent.foundation.errors import StoreFault
+from agent.foundation.errors import StoreFault, Unreachable
 from agent.foundation.toml_reading import keys_of, read_table
 from agent.serving.error_responses import OK, error_of, status_of
 from agent.streams.previews import LARGE, SMALL
@@ -136,7 +136,8 @@ class StreamWorker:
 
     def _report(self) -> None:
         runs = tuple(run.status() for run, _ in self._runs.values())
-        self._channel.post(FROM_STREAM_WORKER.pack(StreamReport(runs, orjson.dumps(self._delivery.status()))))
+        with suppress(Unreachable):  # the control process has died, and the next read ends the worker
+            self._channel.post(FROM_STREAM_WORKER.pack(StreamReport(runs, orjson.dumps(self._delivery.status()))))
 
     async def _audit(self, decision: Decision) -> None:
         number = next(self._numbers)

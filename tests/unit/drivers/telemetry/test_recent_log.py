@@ -63,6 +63,14 @@ def test_exceptions_are_kept_with_their_traceback(path):
     assert "No such file" in text.splitlines()[-1]
 
 
+def test_a_worker_with_data_names_the_exception_of_a_failed_task_without_its_text(path, monkeypatch):
+    monkeypatch.setattr(logging.getLogger(), "handlers", [])
+    end = keep_recent(path, "streams")
+    logging.getLogger("atoll.test").error("failed", exc_info=ExceptionGroup("tasks", [KeyError("patient 7")]))
+    end()
+    assert json.loads(path.read_text())["text"] == "failed\nTraceback:\nKeyError"
+
+
 def test_a_mark_leaves_out_what_was_read_also_after_the_file_was_replaced(path, monkeypatch):
     monkeypatch.setattr(recent_log, "FILE_BYTES_MAX", 1000)
     logged(path, "first")
