@@ -1,6 +1,7 @@
 """What people do during a year, with the commands that they type. No action waits for its effect at other sites."""
 
 import json
+import shutil
 from concurrent.futures import ThreadPoolExecutor
 
 import onnx
@@ -113,6 +114,8 @@ def restore_hub(fleet: Fleet) -> None:
     words = str(hub.folder / f"{fleet.count('backups')}.backup"), "--passphrase-file", str(hub.folder / "passphrase")
     hub.stop()
     hub.cli("backup", *words)
+    for former in hub.state_dir.glob("replaced-*"):  # the last restore has left the old database to the operator
+        shutil.rmtree(former)
     hub.cli("restore", *words, "--replace")
     hub.start().wait_ready()
     wait_for(lambda: hub.alive() == set(fleet.sites), START_S_MAX, "the shops are back")
