@@ -11,9 +11,8 @@ import pytest
 
 pytestmark = pytest.mark.slow
 
-OWN_MODULES_MAX = 660
-"""A module takes about 50 kB."""
-OTHER_MODULES_MAX = 475
+MEMORY_MIB_MAX = 70
+"""Of private memory after the imports, which take about 64. A module of ours takes about 50 kB."""
 LIBRARIES = {
     *("cryptography", "iso3166", "msgpack", "orjson", "packaging", "psutil", "typing_extensions"),
     *("aiohttp", "aiohappyeyeballs", "aiosignal", "attr", "frozenlist", "idna", "multidict", "propcache", "yarl"),
@@ -27,19 +26,26 @@ before = set(sys.modules)
 import agent.daemon.run
 print(*(name for name, module in sys.modules.items() if name not in before and vars(module).get("__file__")))
 """
+MEASURE = """
+import ctypes
+PR_SET_THP_DISABLE = 41  # huge pages would round the figure up on some machines
+ctypes.CDLL(None).prctl(PR_SET_THP_DISABLE, 1, 0, 0, 0)
+import agent.daemon.run
+import psutil
+memory = psutil.Process().memory_info()
+print(memory.rss - memory.shared)
+"""
 
 
-@pytest.fixture(scope="module")
-def modules() -> list[str]:
-    return subprocess.check_output([sys.executable, "-c", LIST], text=True, cwd=Path(__file__).parents[2]).split()
+def run_python(program: str) -> str:
+    return subprocess.check_output([sys.executable, "-c", program], text=True, cwd=Path(__file__).parents[2])
 
 
-def test_the_control_process_imports_only_the_listed_libraries(modules) -> None:
+def test_the_control_process_imports_only_the_listed_libraries() -> None:
+    modules = run_python(LIST).split()
     packages = {name.partition(".")[0] for name in modules if not name.startswith("_")}
     assert packages - sys.stdlib_module_names - LIBRARIES == {"agent"}
 
 
-def test_the_number_of_modules_in_the_control_process_is_bounded(modules) -> None:
-    own = [name for name in modules if name.startswith("agent.")]
-    assert len(own) <= OWN_MODULES_MAX
-    assert len(modules) - len(own) <= OTHER_MODULES_MAX
+def test_the_memory_of_the_imports_of_the_control_process_is_bounded() -> None:
+    assert int(run_python(MEASURE)) / 2**20 <= MEMORY_MIB_MAX
