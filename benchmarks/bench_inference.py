@@ -12,7 +12,8 @@ see ``inference_servers``. It fuses operators by default; here that is off unles
 
 Rates are in the table *other servers*, from five turns of a second. The table *minimal server* is a separate, longer
 run of 16 turns beside the bare server alone. It gives only ratios, each of two neighbouring turns. The table
-*large model* does the same beside BentoML, and also with the settings that a site has by default.
+*large model* does the same beside BentoML, and also with the settings that a site has by default. In the table
+*default settings*, a site on which nothing is set takes 16 turns with the bare server.
 """
 
 import sys
@@ -29,13 +30,14 @@ from report import publish
 
 def main() -> int:
     """Measure and publish; 1 if a part failed."""
-    names = ["other_servers", "minimal_server", "large_model", *inference_scenarios.PARTS]
+    names = ["default_settings", "other_servers", "minimal_server", "large_model", *inference_scenarios.PARTS]
     parser = harness.argument_parser(__doc__)
     parser.add_argument("--only", choices=names, nargs="+", help="measure only these parts")
     parser.add_argument("--peers", choices=PEERS, nargs="*", default=list(PEERS), help="packaged servers")
     parser.add_argument("--drift-requests", type=int, default=inference_scenarios.DRIFT_REQUESTS)
     asked = parser.parse_args()
     parts = inference_scenarios.PARTS | {
+        "default_settings": inference_comparison.default_settings,
         "other_servers": partial(inference_comparison.measure, asked.peers),
         "minimal_server": inference_comparison.minimal_server,
         "large_model": inference_comparison.large_model,

@@ -1,8 +1,9 @@
 """A data scientist's own PyTorch code at four sites: Atoll, Flower and NVFlare on the same work.
 
 Breast-cancer data that scikit-learn ships: 234, 119, 51 and 22 patients at four sites, 143 held out. Five rounds of
-five epochs with BatchNorm and AdamW (`examples/breast_cancer`). Sites are warm: each framework has completed one run
-already. A run is timed from its submission to the end of the last round; Atoll's also evaluates the result.
+five epochs with BatchNorm and AdamW (`examples/breast_cancer`). A job is timed from the start of the command that
+submits it to the end of the last round; Atoll's also evaluates the result. The first job after the sites have started
+has a row of its own, and the row *5 rounds* has the later ones. `OMP_NUM_THREADS` is 1 for every framework.
 
 Run: make bench-own_code      (or: python benchmarks/bench_own_code.py [--runs 3] [--only atoll])
 """
@@ -60,12 +61,13 @@ def _rows(found: dict[str, Any], lines_max: int | None = None, seconds_max: floa
     return [
         row("lines that the author writes", found["lines"], "", lines_max),
         row(f"{ROUNDS} rounds", found["took_s"], "s", seconds_max),
+        row(f"{ROUNDS} rounds, first job", found["first_s"], "s"),
         row("AUC on patients held out", found["auc"]),
     ]
 
 
 def atoll(data: Path, runs: int) -> dict[str, Any]:
-    """Seconds and AUC of each run after the first, and the lines that an author writes."""
+    """Seconds of the first job, seconds and AUC of each later one, and the lines that an author writes."""
 
     def bind(site: Daemon) -> None:
         path = data / f"{site.name.replace('clinic', 'site')}.csv"
@@ -84,7 +86,7 @@ def atoll(data: Path, runs: int) -> dict[str, Any]:
             sites[0].cli("job", "result", job, "--out", str(data / job))
             scores.append(auc(load_file(data / job / "final.safetensors"), data / "held-out.csv"))
     author = lines(EXAMPLE / "cancer.py", EXAMPLE / "job.toml")
-    return {"took_s": took[1:], "auc": scores[1:], "lines": author}
+    return {"first_s": took[0], "took_s": took[1:], "auc": scores[1:], "lines": author}
 
 
 def _is_over(site: Daemon, job: str) -> bool:

@@ -1,12 +1,12 @@
 """Routing of inference requests: the latency that forwarding adds, the choice of site, and the death of a serving site.
 
-Run: make bench-routing     (or: python benchmarks/bench_routing.py; 4 minutes)
+Run: make bench-routing     (or: python benchmarks/bench_routing.py; 7 minutes)
      python benchmarks/bench_routing.py FOLDER     (only forwarding, beside the sites of another checkout in FOLDER)
 
 The simulated WAN needs root and /dev/net/tun: five daemons in network namespaces of their own
 (``mesh_coordinates``). paris and lisbon serve magika; frankfurt, madrid and warsaw send requests. The right site is the
 one with the shorter configured round trip. An answer is wrong if it differs from the answer to the same request before
-the kill.
+the kill. Each of five runs has a new cluster and one kill; its pause is the longest at any of the three sites.
 
 The share of the right site varies between runs. The links lose packets, after which a hedged request may win at the
 other site. And lisbon is only 6.5 ms nearer to madrid than paris is, so three slow answers in a row move madrid's
@@ -22,6 +22,7 @@ import sys
 import time
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import ExitStack, contextmanager
+from dataclasses import dataclass
 from itertools import pairwise
 from pathlib import Path
 from tempfile import TemporaryDirectory
@@ -41,6 +42,7 @@ SERVING, ASKING = ("paris", "lisbon"), ("frankfurt", "madrid", "warsaw")
 ASKED = 60
 """Requests of each asking site, one at a time."""
 AFTER_KILL_S = 8.0
+WAN_RUNS = 5
 SEEDS = (1, 2, 3)
 SIMULATED, FORWARDED = 10_000, 300
 """Requests."""
@@ -78,6 +80,16 @@ SAME = 1e-4
 """Equal outputs may differ by less: the number of requests in a batch changes the order of sums."""
 
 
+@dataclass(frozen=True)
+class Kill:
+    """What the clients saw while a serving site was killed."""
+
+    requests: int
+    longest_pause_s: float
+    wrong: int
+    failed: int
+
+
 def _start(daemon: Daemon, many: int, for_s: float) -> "subprocess.Popen[str]":
     words = [sys.executable, "-c", CLIENT, daemon.host, "8000", str(many), str(for_s)]
     return subprocess.Popen([*daemon.within, *words], stdout=subprocess.PIPE, text=True)
@@ -97,11 +109,24 @@ def wide() -> list[Row]:
     if reason := why_not():
         leave_out(f"the simulated WAN: {reason}")
         return []
-    with five_sites() as (_, daemons):
-        return _wide({daemon.name: daemon for daemon in daemons})
+    shares = []
+    kills = []
+    for _ in range(WAN_RUNS):
+        with five_sites() as (_, daemons):
+            share, kill = _run_wan({daemon.name: daemon for daemon in daemons})
+        shares.append(share)
+        kills.append(kill)
+    what = f"SIGKILL of a serving site, {sum(kill.requests for kill in kills)} requests"
+    return [
+        row(f"{ASKED * len(ASKING)} requests that went to the right site of two", shares, "%", 95.0, is_least=True),
+        row(f"{what}: longest time without an answer", [kill.longest_pause_s for kill in kills], "s", 3.0),
+        row(f"{what}: wrong answers", sum(kill.wrong for kill in kills), "", 0),
+        row(f"{what}: failed requests", sum(kill.failed for kill in kills)),
+    ]
 
 
-def _wide(sites: dict[str, Daemon]) -> list[Row]:
+def _run_wan(sites: dict[str, Daemon]) -> tuple[float, Kill]:
+    """Return the percentage of requests that went to the right site, and what followed a kill."""
     founder = sites["frankfurt"]
     push = ("model", "push", str(FileTypes.find().path), "--name", "magika", "--version", "1")
     founder.cli(*push, "--sites", ",".join(SERVING), "--no-wait")
@@ -127,13 +152,10 @@ def _wide(sites: dict[str, Daemon]) -> list[Row]:
         asked += len(answers)
         expected[name] = answers[-1][4]
         print(name, nearest, {by: sum(a[3] == by for a in answers) for by in SERVING}, flush=True)
-    return [
-        row(f"{asked} requests that went to the right site of two", 100 * right / asked, "%", 95.0, is_least=True),
-        *_kill(sites, expected),
-    ]
+    return 100 * right / asked, _kill(sites, expected)
 
 
-def _kill(sites: dict[str, Daemon], expected: dict[str, list[float]]) -> list[Row]:
+def _kill(sites: dict[str, Daemon], expected: dict[str, list[float]]) -> Kill:
     processes = {name: _start(sites[name], 100_000, AFTER_KILL_S) for name in ASKING}
     time.sleep(2.0)
     killed_at, victim = time.monotonic(), sites["paris"]
@@ -149,12 +171,7 @@ def _kill(sites: dict[str, Daemon], expected: dict[str, list[float]]) -> list[Ro
         wrong += sum(not _is_same(one[4], expected[name]) for one in good)
         ends = [one[1] for one in good if one[1] > killed_at - 0.5]
         pauses_s.append(max((b - a for a, b in pairwise(ends)), default=AFTER_KILL_S))
-    what = f"SIGKILL of a serving site, {total} requests"
-    return [
-        row(f"{what}: longest time without an answer", pauses_s, "s", 3.0, of=max),
-        row(f"{what}: wrong answers", wrong, "", 0),
-        row(f"{what}: failed requests", failed),
-    ]
+    return Kill(total, max(pauses_s), wrong, failed)
 
 
 def simulated() -> list[Row]:

@@ -2,6 +2,10 @@
 
 Run: make bench-training      (or: python benchmarks/bench_training.py [--runs 3] [--only atoll nvflare])
 Also kills a process of each other framework in the second round, and measures the time to its next round.
+``--no-kills`` leaves that out.
+
+The time of a round is the median of all rounds but each job's first, and its range is that of single rounds. Atoll and
+plain PyTorch run three jobs, and each other framework runs one. `OMP_NUM_THREADS` is 1 for all of them.
 """
 
 import os
@@ -26,7 +30,7 @@ from training_mnist import BATCH, RATE, ROUNDS, SITES, load, plain, write_sites
 from training_processes import AFTER_KILL_S, Peer
 
 PARTS = {"atoll": "Atoll", "flower": "Flower", "nvflare": "NVFlare", "p2pfl": "p2pfl"}
-PEER_ROUNDS = 4
+ROUNDS_WITH_KILL = 4
 
 
 def main() -> int:
@@ -34,27 +38,36 @@ def main() -> int:
     parser = harness.argument_parser(__doc__)
     parser.add_argument("--runs", type=int, default=3)
     parser.add_argument("--only", nargs="+", choices=PARTS)
+    parser.add_argument("--no-kills", action="store_true", help="do not measure how other frameworks recover")
     asked = parser.parse_args()
     for name in asked.only or PARTS:
-        rows = ours(asked.runs) if name == "atoll" else peer_rows(name)
-        publish("training", {PARTS[name]: rows})
+        title = PARTS[name]
+        if name == "atoll":
+            publish("training", {title: ours(asked.runs)})
+            continue
+        peer: Peer = import_module(f"training_{name}").PEER
+        publish("training", {title: peer_rows(peer)})
+        if not asked.no_kills:
+            publish("training", {f"{title} after a kill": recovery_rows(peer)})
     return 0
 
 
 def ours(runs: int) -> list[Row]:
     """Atoll, beside the same work in plain PyTorch."""
     plains = [plain() for _ in range(runs)]
-    plain_s = statistics.median(value for took, _ in plains for value in took[1:])
+    plain_rounds_s = [value for took, _ in plains for value in took[1:]]
+    plain_s = statistics.median(plain_rounds_s)
     with eight_sites() as sites:
         results = [measured(sites, number) for number in range(runs)]
 
     def of(key: str) -> list[float]:
         return [float(one[key]) for one in results]
 
+    rounds_s = [value for job in results for value in job["rounds_s"]]
     beside = "plain PyTorch, 2 processes"
     return [
-        row("a round, with TLS, sandbox and register", of("round_s"), "s", 2.1, others={beside: plain_s}),
-        row("overhead over plain PyTorch", [value - plain_s for value in of("round_s")], "s", 0.5),
+        row("a round, with TLS, sandbox and register", rounds_s, "s", 2.1, others={beside: plain_rounds_s}),
+        row("overhead over plain PyTorch", [value - plain_s for value in rounds_s], "s", 0.5),
         row(
             "accuracy on MNIST's 10,000 test images after 10 rounds",
             of("accuracy"),
@@ -71,20 +84,28 @@ def ours(runs: int) -> list[Row]:
     ]
 
 
-def peer_rows(name: str) -> list[Row]:
-    """The same work by another framework, and its recovery when one of its processes is killed."""
-    peer: Peer = import_module(f"training_{name}").PEER
-    whole = peer.run(PEER_ROUNDS)
+def peer_rows(peer: Peer) -> list[Row]:
+    """The same work by another framework."""
+    whole = peer.run(ROUNDS)
     told = f"{peer.package}, {peer.sites}"
     rows = [
         row(f"{told}: a round", whole["round_s"], "s"),
         row(f"{told}: accuracy after {whole['rounds']} rounds", whole["accuracy"]),
     ]
+    if "first_s" in whole:
+        rows.append(row(f"{told}: from submission to the end of the first round, first job", whole["first_s"], "s"))
     if whole["server_mib"] is not None:
         rows.append(row(f"{told}: memory of the server (RSS)", whole["server_mib"], "MiB"))
     rows.append(row(f"{told}: memory of a {peer.client} (RSS), largest of 8", whole["client_mib"], "MiB"))
+    return rows
+
+
+def recovery_rows(peer: Peer) -> list[Row]:
+    """How long another framework takes to end a round after one of its processes is killed."""
+    told = f"{peer.package}, {peer.sites}"
+    rows = []
     for who in peer.kills:
-        after = peer.run(PEER_ROUNDS, kill=who)["after_kill_s"]
+        after = peer.run(ROUNDS_WITH_KILL, kill=who)["after_kill_s"]
         within = f"within {AFTER_KILL_S:.0f} s{peer.reason and f'; {peer.reason}'}"
         rows.append(row(f"{told}: SIGKILL of a {who} to the next round ({within})", after, "s"))
     return rows
@@ -138,7 +159,7 @@ def measured(sites: Sequence[Daemon], number: int) -> dict[str, Any]:
     exported = views[0]["value"]["exported"]
     holder = next(s for s in sites if (s.state_dir / "blobs" / "data" / exported).exists())
     return {
-        "round_s": statistics.median(b - a for a, b in pairwise(at)),
+        "rounds_s": [b - a for a, b in pairwise(at)],
         "first_s": at[0] - began,
         "control_mib": control,
         "site_mib": site_mib,

@@ -95,6 +95,22 @@ def minimal_server() -> list[Row]:
             return [one for model in payloads.MODELS for one in _paired(servers, model)]
 
 
+def default_settings() -> list[Row]:
+    """A site with default settings beside the minimal server; each ratio is of neighbouring slices."""
+    rows = []
+    with scratch() as folder:
+        servers = {ATOLL: Site(folder / "site", unless_set={}), FLOOR: floor()}
+        with running(*servers.values()):
+            for model in payloads.MODELS:
+                found = _in_turns(servers, model)
+                ours = [turn["rps"] for turn in found[ATOLL]]
+                theirs = [turn["rps"] for turn in found[FLOOR]]
+                ratios = [rate / other for rate, other in zip(ours, theirs, strict=True)]
+                rows.append(row(f"{model}: requests a second at concurrency 8", ours, "/s", others={FLOOR: theirs}))
+                rows.append(row(f"{model}: the same, relative to {FLOOR}", ratios, "x"))
+    return rows
+
+
 def large_model() -> list[Row]:
     """The large model at concurrency 8 beside BentoML; each ratio is of neighbouring slices."""
     with scratch() as folder:

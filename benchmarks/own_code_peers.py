@@ -1,6 +1,6 @@
 """The task of ``own_code_task`` in Flower and NVFlare: a server and four clients, each a process, on loopback.
 
-A run is timed from its submission to the parameters of its last round. All processes run already, and had a run before.
+A run is timed from its submission to the parameters of its last round.
 Lines are those of the applications and of ``cancer.py``. Not counted are those that read a site's file or only measure,
 and settings that the frameworks generate.
 """
@@ -21,7 +21,7 @@ RUN_S, SUBMIT_S = 600.0, 240.0
 
 
 def flower(data: Path, runs: int) -> dict[str, Any]:
-    """Seconds and AUC of each run after the first, and the lines that an author writes."""
+    """Seconds of the first job, seconds and AUC of each later one, and the lines that an author writes."""
     with training_flower.running_flower(HELD_OUT=f"{data}/held-out.csv") as run:
         training_flower.start_server(run)
         for n in range(len(ROWS)):
@@ -36,6 +36,7 @@ def nvflare(data: Path, runs: int) -> dict[str, Any]:
     with training_nvflare.running_nvflare(NVFLARE, SITES=str(data), HELD_OUT=held_out) as run:
         for who in (training_nvflare.SERVER, *(f"site-{n}" for n in range(len(ROWS)))):
             training_nvflare.start(run, who)
+        training_nvflare.wait_for_clients(run, len(ROWS))
         admin_kit = training_nvflare.startup_kit(run, training_nvflare.ADMIN)
         words = ["python", str(NVFLARE / "submit.py"), str(admin_kit)]
         found = _timed(run, runs, words, NVFLARE)
@@ -51,7 +52,7 @@ def _timed(run: Run, runs: int, submit: list[str], folder: Path) -> dict[str, An
         last = run.ended()[-1]
         took.append(last["at"] - began)
         scores.append(last["accuracy"])
-    return {"took_s": took[1:], "auc": scores[1:]}
+    return {"first_s": took[0], "took_s": took[1:], "auc": scores[1:]}
 
 
 PEERS: dict[str, Callable[[Path, int], dict[str, Any]]] = {

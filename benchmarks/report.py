@@ -26,6 +26,9 @@ ROOT = Path(__file__).resolve().parents[1]
 RESULTS = ROOT / "benchmarks" / "results"
 Row = dict[str, Any]
 
+RUN = datetime.now(UTC).isoformat(timespec="seconds")
+"""When this benchmark started. Tables with the same value were measured in one run."""
+
 CONTROL_MEMORY_GOAL_MIB = 45.0
 """The goal for the PSS of the control process, which several benchmarks measure."""
 
@@ -82,7 +85,7 @@ def row(
     goal: float | None = None,
     *,
     is_least: bool = False,
-    others: Mapping[str, float] | None = None,
+    others: Mapping[str, float | Sequence[float]] | None = None,
     of: Callable[[Sequence[float]], float] = statistics.median,
 ) -> Row:
     """One figure.
@@ -93,18 +96,35 @@ def row(
         unit: of all values.
         goal: the maximum acceptable value, or the minimum with ``is_least``.
         is_least: see ``goal``.
-        others: the same figure of other programs or settings, by name.
+        others: the same figure of other programs or settings, by name: each one's runs, or its only value.
         of: reduces the runs to one value.
     """
-    values = [] if runs is None else [runs] if isinstance(runs, int | float) else list(runs)
+    values = _as_list(runs)
     made: Row = {"name": name, "value": round(of(values), 4) if values else None, "unit": unit}
     if goal is not None:
         made |= {"goal": round(goal, 4), "is_least": is_least}
-    if others:
-        made["others"] = {other: round(value, 4) for other, value in others.items()}
+    for other, other_runs in (others or {}).items():
+        value = other_runs
+        if isinstance(other_runs, Sequence):
+            value = of(other_runs)
+            if len(other_runs) > 1:
+                made.setdefault("other_ranges", {})[other] = _range(other_runs)
+        made.setdefault("others", {})[other] = round(value, 4)
     if len(values) > 1:
-        made["range"] = [round(min(values), 4), round(max(values), 4)]
+        made["range"] = _range(values)
     return made
+
+
+def _as_list(runs: float | Sequence[float] | None) -> list[float]:
+    if runs is None:
+        return []
+    if isinstance(runs, int | float):
+        return [runs]
+    return list(runs)
+
+
+def _range(values: Sequence[float]) -> list[float]:
+    return [round(min(values), 4), round(max(values), 4)]
 
 
 def meets_goal(one: Row) -> bool:
@@ -132,7 +152,7 @@ def publish(benchmark: str, tables: Mapping[str, Sequence[Row]]) -> None:
     Raises:
         NotMeasured: a table has no rows, or a part was left out. The others are published.
     """
-    stamp = {"date": datetime.now(UTC).date().isoformat(), "commit": commit(), "machine": _machine()}
+    stamp = {"date": datetime.now(UTC).date().isoformat(), "commit": commit(), "machine": _machine(), "run": RUN}
     file = RESULTS / f"{benchmark}.json"
     former = json.loads(file.read_text()) if file.exists() else []
     found = {title: list(rows) for title, rows in groupby(former, lambda one: one["table"])}

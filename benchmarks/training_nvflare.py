@@ -11,7 +11,7 @@ from pathlib import Path
 from typing import Any
 
 from training_mnist import SITES
-from training_processes import ROOT, Peer, Process, Run, environment, running
+from training_processes import ROOT, Peer, Process, Run, environment, running, until
 
 PACKAGE = "nvflare==2.9.0"
 APP = ROOT / "benchmarks" / "training_peers" / "nvflare"
@@ -46,17 +46,25 @@ def start(run: Run, who: str) -> Process:
     return run.start(who, "bash", str(startup_kit(run, who) / "startup" / "sub_start.sh"), "--once")
 
 
+def wait_for_clients(run: Run, count: int) -> None:
+    """Wait until all clients have registered, so that their start does not count as part of the first job."""
+    output = run.work / f"{SERVER}.out"
+    until(lambda: f"Total clients: {count}" in output.read_text(), SUBMIT_S, f"{count} clients; see {output}")
+
+
 def nvflare(rounds: int, *, kill: str = "") -> dict[str, Any]:
     """Run it; ``kill``: SIGKILL of the ``server`` or a ``client`` in the second round.
 
-    Returns the keys of ``flower``.
+    Returns the keys of ``flower``, and ``first_s``: the time from submission to the end of the first round.
     """
     with running_nvflare(APP) as run:
         server = start(run, SERVER)
         clients = [start(run, f"site-{n}") for n in range(SITES)]
         words = ["python", str(APP / "submit.py"), str(startup_kit(run, ADMIN)), str(rounds)]
-        run.submit(words, SUBMIT_S, APP)
-        return run.measured(rounds, server, clients, kill, lambda: start(run, SERVER))
+        wait_for_clients(run, SITES)
+        submitted_at = run.submit(words, SUBMIT_S, APP)
+        figures = run.measured(rounds, server, clients, kill, lambda: start(run, SERVER))
+        return figures | {"first_s": run.ended()[0]["at"] - submitted_at}
 
 
 PEER = Peer(PACKAGE, f"{SITES} clients", "client", nvflare, ("server", "client"))

@@ -25,7 +25,8 @@ from training_mnist import SITES
 
 ROOT = Path(__file__).resolve().parents[1]
 FOLDER = (ROOT / ".cache").resolve() / "training"
-LIMIT_S = 420.0
+LIMIT_S = 900.0
+"""Flower, the slowest, takes half a minute for each of ten rounds."""
 AFTER_KILL_S = 75.0
 LOOK_S = 1.0
 """Between readings of the memory, which take CPU time from the training."""
