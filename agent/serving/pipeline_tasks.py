@@ -78,3 +78,5 @@ VARIANTS: Final = {
     **{task + REDUCED: task for task in REDUCIBLE},
 }
 """What a model's file names in place of a task, so that sites refuse it if they would ignore one of its settings."""
+UNSIGNED_INT8: Final = "unsigned int8"
+"""The precision that ``--precision int8`` gave these tasks in 0.3."""

@@ -32,7 +32,7 @@ from agent.cli.models.hugging_face.trial_photos import trial_photos
 from agent.cli.models.language_conversion import GOLDEN as GENERATES
 from agent.cli.models.language_conversion import NotConverted, converted, is_language_model
 from agent.cli.models.model_files import ModelFile, opened
-from agent.cli.models.push_documents import PushPlan, blobs_in, draft_documents, read_golden
+from agent.cli.models.push_documents import PushPlan, blobs_in, draft_documents, has_other_bytes, read_golden
 from agent.cli.models.removal_confirmation import NAMES_SHOWN_MAX, confirm_losses
 from agent.cli.models.repeated_options import check_options_repeated, given_prefixes
 from agent.cli.models.stream_checks import warn_of_unfit_streams
@@ -45,7 +45,7 @@ from agent.cli.shared.output import ROWS_MAX, abridged, clean, print_json, size,
 from agent.foundation.errors import AtollError, NotFound, UsageError
 from agent.serving.hugging_face.torch_tasks import TORCH_TASKS, further_packages
 from agent.serving.language.tasks import EMBED
-from agent.serving.pipeline_tasks import REDUCIBLE, TASKS
+from agent.serving.pipeline_tasks import REDUCIBLE, TASKS, UNSIGNED_INT8
 from agent.wire.catalog_documents import Body, Deployment, ModelVersion
 from agent.wire.model_kinds import CODE, LANGUAGE, ONNX, PIPELINE, TRANSFORMERS, UPSTREAM, ModelKind
 
@@ -214,8 +214,7 @@ def _push_path(args: argparse.Namespace, publish: Publish) -> int:
         with converted_encoder(args.file, task, report, args.precision, given_prefixes(args)) as files:
             return _push(args, publish, LANGUAGE, files, golden=golden_of(task))
     if pipeline:
-        with converted_pipeline(args.file, pipeline, report, args.precision, args.photos) as files:
-            return _push(args, publish, PIPELINE, files)
+        return _push_pipeline(args, publish, pipeline, report)
     if is_language_model(args.file):
         with converted(args.file, report, args.precision) as files:
             return _push(args, publish, LANGUAGE, files, golden=GENERATES)
@@ -223,6 +222,16 @@ def _push_path(args: argparse.Namespace, publish: Publish) -> int:
         return _push_code(args, publish)
     with opened(args.file) as files:
         return _push(args, publish, ONNX, files)
+
+
+def _push_pipeline(args: argparse.Namespace, publish: Publish, task: str, report: Callable[[str], None] | None) -> int:
+    may_be_unsigned = args.precision == "int8" and args.version is not None and not args.photos
+    with converted_pipeline(args.file, task, report, args.precision, args.photos) as files:
+        if not may_be_unsigned or not has_other_bytes(admin_client(args), args, [file.digest() for file in files]):
+            return _push(args, publish, PIPELINE, files)
+    print(f"atoll: checking whether {args.name}:{args.version} is this model as Atoll 0.3 rounded it", file=sys.stderr)
+    with converted_pipeline(args.file, task, None, UNSIGNED_INT8) as files:
+        return _push(args, publish, PIPELINE, files)
 
 
 def _push_gguf(args: argparse.Namespace, publish: Publish) -> int:

@@ -138,6 +138,13 @@ class PushPlan:
         return settled
 
 
+def has_other_bytes(client: AdminClient, args: argparse.Namespace, blobs: Sequence[Digest]) -> bool:
+    """Whether the push names a version that is published with other files."""
+    rows = client.get("/1/models", model=args.name)["models"]
+    known = [row for row in rows if row["name"] == args.name and row["version"] == args.version]
+    return any(blobs_in(row) != tuple(blobs) for row in known)
+
+
 def draft_documents(client: AdminClient, args: argparse.Namespace, kind: ModelKind) -> tuple[ModelVersion, Deployment]:
     """Return documents that select the same sites as those of the push, before its files are known."""
     placed = client.get("/1/publishing", model=args.name)

@@ -1,6 +1,7 @@
 """Models that were pushed in a faster form answer alike at a new site and at one of release 0.3."""
 
 import re
+import subprocess
 from pathlib import Path
 
 import httpx
@@ -10,6 +11,8 @@ from daemon_cluster import admit, found, running, scratch, wait_for
 from PIL import Image
 from released_sites import released_program
 from sklearn.datasets import load_sample_image
+
+from tests.unit.workers.small_pipelines import text_folder
 
 pytestmark = [pytest.mark.process, pytest.mark.prove, pytest.mark.timeout(1800)]
 
@@ -63,3 +66,13 @@ def test_an_old_site_forwards_photos_for_reduced_decoding(sites, tmp_path: Path)
     path, files = "/v2/models/pictures-reduced/ask", {"image": photo.read_bytes()}
     own, forwarded = (answer_of("new", site, path, files=files) for site in sites)
     assert own == forwarded
+
+
+def test_a_push_with_int8_by_the_old_release_can_be_repeated(sites, tmp_path: Path):
+    new, old = sites
+    model = text_folder(tmp_path / "model", "BertForSequenceClassification", hidden_size=128, intermediate_size=256)
+    words = "model", "push", str(model), "--name", "mood", "--version", "1", "--sites", "new", "--precision", "int8"
+    subprocess.run([*old.program, *words, "--config", new.config], check=True)
+    again = new.cli(*words, timeout_s=600)
+    assert "as Atoll 0.3 rounded it" in again.stderr
+    assert "mood:1 is published already, with the same bytes" in again.stdout

@@ -19,7 +19,7 @@ from agent.cli.shared.output import abridged, clean
 from agent.drivers.processes.converter_process import run_converter
 from agent.foundation.errors import UsageError
 from agent.serving.hugging_face.torch_tasks import fitting_torch_tasks
-from agent.serving.pipeline_tasks import TASKS
+from agent.serving.pipeline_tasks import TASKS, UNSIGNED_INT8
 
 EXPORTER: Final = "agent.workers.pipelines.export.conversion"
 LABELS_SHOWN_MAX: Final = 8
@@ -95,7 +95,7 @@ def converted_pipeline(
     Raises:
         UsageError: the packages for that are missing, or sites would not answer as transformers does; says why.
     """
-    if precision not in (None, "int8", "fp32"):
+    if precision not in (None, "int8", UNSIGNED_INT8, "fp32"):
         raise UsageError(
             f"--precision {precision} is only for models that generate text",
             why=f"{path} is one for {task}",

@@ -17,7 +17,7 @@ import onnx
 import onnx_ir
 
 from agent.serving.onnx.metadata_props import encoded_notes, read_notes
-from agent.serving.pipeline_tasks import REDUCED, TASKS
+from agent.serving.pipeline_tasks import REDUCED, TASKS, UNSIGNED_INT8
 from agent.workers.pipelines.export.int8 import round_graph
 from agent.workers.pipelines.export.original import Original, Unsupported
 from agent.workers.pipelines.export.reduced_decoding import compare_reduced
@@ -54,7 +54,7 @@ def convert(task: str, source: Path, target: Path, *, reduces_jpeg: bool = False
     return original
 
 
-def round_converted(source: Path, target: Path) -> None:
+def round_converted(source: Path, target: Path, *, is_unsigned: bool = False) -> None:
     """Write the files of ``convert`` into another folder, with weights of 8 bits."""
     notes = dict(read_notes(model := (source / GRAPH).read_bytes()))
     stored = [model, b64decode(notes[DECODER])] if DECODER in notes else [model]
@@ -62,7 +62,7 @@ def round_converted(source: Path, target: Path) -> None:
     for one in graphs:
         one.metadata_props.clear()
         onnx_ir.external_data.set_base_dir(one.graph, source)
-        round_graph(one)
+        round_graph(one, is_unsigned=is_unsigned)
     write_graphs(graphs, notes, target)
 
 
@@ -146,11 +146,11 @@ def run(task: str, source: str, compares: str, precision: str, *photos: str) -> 
     target = Path.cwd()
     try:
         with tempfile.TemporaryDirectory(dir=target) as scratch:
-            exact = Path(scratch) if precision == "int8" else target
+            exact = Path(scratch) if precision in ("int8", UNSIGNED_INT8) else target
             original = convert(task, Path(source), exact, reduces_jpeg=bool(photos))
             findings = [compare(original, load_converted(exact))] if compares else []
             if exact != target:
-                round_converted(exact, target)
+                round_converted(exact, target, is_unsigned=precision == UNSIGNED_INT8)
         if compares and exact != target:
             findings.append(compare_rounded(original, load_converted(target)))
         if compares and photos:

@@ -34,16 +34,20 @@ _SCALE_MIN: Final = np.float32(1e-20)
 """Keeps a row of zeros from being divided by zero."""
 
 
-def round_graph(model: Any) -> int:
-    """Replace the large weights of an ``onnx_ir`` model; return how many products now use integers."""
-    rewriter, products = _Rewriter(model.graph), 0
+def round_graph(model: Any, *, is_unsigned: bool = False) -> int:
+    """Replace the large weights of an ``onnx_ir`` model; return how many products now use integers.
+
+    ``is_unsigned``: write the slower form of 0.3 byte for byte, to repeat a push of that release.
+    """
+    rewriter = _UnsignedRewriter(model.graph) if is_unsigned else _Rewriter(model.graph)
+    products = 0
     for node in [*model.graph]:
         if (matrix := _matrix(node)) is not None:
             rewriter.multiply_as_integers(node, matrix)
             products += 1
         elif node.op_type in ("Gather", "Conv"):
             rewriter.store_as_integers(node, int(node.op_type == "Conv"))
-        elif node.op_type == "LayerNormalization":
+        elif node.op_type == "LayerNormalization" and not is_unsigned:
             _prevent_fusion(node.inputs[0].producer())
     model.opset_imports["com.microsoft"] = 1
     NameFixPass()(RemoveUnusedNodesPass()(model).model)
@@ -108,6 +112,9 @@ class _Rewriter:
         factors = rows, levels.T.astype(np.int8, order="C"), np.float32(1), scales.ravel(), np.uint8(INPUT_STEPS)
         product = self._add(node, "MatMulIntegerToFloat", *factors, domain="com.microsoft")
         product.producer().doc_string = CANNOT_OVERFLOW
+        self._replace_product(node, product, row_scales)
+
+    def _replace_product(self, node: Any, product: Any, row_scales: Any) -> None:
         found = self._add(node, "Mul", product, row_scales)
         for bias in filter(None, node.inputs[2:]):
             found = self._add(node, "Add", found, bias)
@@ -142,3 +149,26 @@ class _Rewriter:
         value = onnx_ir.val(tensor.name, tensor.dtype, np.shape(numbers), const_value=tensor)
         self._graph.register_initializer(value)
         return value
+
+
+class _UnsignedRewriter(_Rewriter):
+    """Gives weights and inputs unsigned levels. The order of its nodes and constants must not change."""
+
+    def multiply_as_integers(self, node: Any, matrix: Array) -> None:
+        add = partial(self._add, node)
+        given = node.inputs[0]
+        unit = np.float32(1)
+        zero = np.uint8(STEPS + 1)
+        size = math.gcd(matrix.shape[1], ROTATED)
+        rotation = _hadamard(size)
+        if given not in self._inputs:
+            blocks = add("MatMul", add("Reshape", given, np.array([-1, size])), rotation)
+            rotated = add("Reshape", blocks, add("Shape", given))
+            largest = add("ReduceMax", add("Abs", rotated), np.array([-1]))
+            scale = add("Max", add("Div", largest, np.float32(STEPS)), _SCALE_MIN)
+            self._inputs[given] = add("QuantizeLinear", add("Div", rotated, scale), unit, zero), scale
+        rows, row_scales = self._inputs[given]
+        levels, scales = _rounded((matrix.reshape(-1, size) @ rotation).reshape(matrix.shape))
+        weights = (levels.T + zero).astype(np.uint8, order="C")
+        product = add("MatMulIntegerToFloat", rows, weights, unit, scales.ravel(), zero, zero, domain="com.microsoft")
+        self._replace_product(node, product, row_scales)
