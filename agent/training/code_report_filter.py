@@ -61,6 +61,7 @@ NO_EXAMPLE: Final = "the export needs an input of the model: define example"
 NO_EXAMPLE_HERE: Final = "the export needs an input of the model; this site has no data, and the code no example"
 NO_SHAPE: Final = "lazy layers get their shape from an input of the model: define example"
 BASE_DIFFERS: Final = "the base does not fit the code's model; atoll job try says where"
+CLASSES_NOT_MOVED: Final = "the weights of start cannot follow its classes into another order; list them as its job did"
 START_DIFFERS: Final = "start does not have the names and shapes of the model; atoll job try says where"
 NOT_EXPORTED: Final = "the model cannot be exported to ONNX"
 NOT_MERGED: Final = "the trained model cannot be saved as a folder for transformers"
@@ -157,6 +158,7 @@ SUMMARIES: Final = OF_PRIVACY | frozenset(
         NO_SHAPE,
         BASE_DIFFERS,
         START_DIFFERS,
+        CLASSES_NOT_MOVED,
         NOT_EXPORTED,
         EXCEEDED,
         NOT_MERGED,

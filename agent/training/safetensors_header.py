@@ -19,6 +19,8 @@ FILE_BYTES_MAX: Final = 8 << 30
 HEAD_BYTES_MAX: Final = 1 << 20
 """Some 8,000 tensors. The control process reads it in a few milliseconds."""
 TYPE_BYTES: Final = {"F64": 8, "F32": 4, "F16": 2, "BF16": 2, "I64": 8, "I32": 4, "I16": 2, "I8": 1, "U8": 1, "BOOL": 1}
+FORMER_NUMBERS: Final = "atoll.former_numbers"
+"""In the metadata of a job's ``start``: for each column whose classes have moved, their former numbers, as JSON."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -45,6 +47,8 @@ class TensorFile:
     """Whether Atoll has written the file, from parameters of a job."""
     tensors: Mapping[str, StoredTensor]
     label: str = ""
+    former_numbers: str = ""
+    """See ``FORMER_NUMBERS``."""
 
     def check_size(self, size: int) -> None:
         """Check that the file has all bytes.
@@ -78,7 +82,7 @@ def parse_tensor_file(content: bytes | memoryview) -> TensorFile:
         raise Malformed("the header of the safetensors file is damaged") from None
     if not tensors:
         raise Malformed("the safetensors file has no tensors")
-    return TensorFile(LABEL in about, tensors, label)
+    return TensorFile(LABEL in about, tensors, label, str(about.get(FORMER_NUMBERS, "")))
 
 
 def start_label(residency: Iterable[str]) -> str:
@@ -89,16 +93,18 @@ def start_label(residency: Iterable[str]) -> str:
     return f"start/{','.join(sorted(residency))}"
 
 
-def check_start(content: bytes, residency: Iterable[str]) -> None:
-    """Check that a file was uploaded as the ``start`` of a job with this residency.
+def check_start(content: bytes, residency: Iterable[str]) -> TensorFile:
+    """Check that a file was uploaded as the ``start`` of a job with this residency; return its header.
 
     ``content`` is the same as for ``parse_tensor_file``.
 
     Raises:
         Malformed: the file is a blob of another job, which this job must not carry beyond that job's residency.
     """
-    if parse_tensor_file(content).label != start_label(residency):
+    header = parse_tensor_file(content)
+    if header.label != start_label(residency):
         raise Malformed("it is a blob of another job, and was not submitted with this one")
+    return header
 
 
 def _tensor(name: str, entry: Mapping[str, Any], start: int) -> StoredTensor:

@@ -16,9 +16,10 @@ from importlib.util import find_spec
 from pathlib import Path
 
 from agent.bundles.cell_values import OTHERS, ClassNumbers
-from agent.bundles.code_bundle import CodeBundle, declaration
+from agent.bundles.code_bundle import CodeBundle
+from agent.bundles.column_kinds import column_name, listed_columns
 from agent.bundles.missing_packages import lacking
-from agent.cli.jobs.result import ABOUT, job_in
+from agent.cli.jobs.result import ABOUT, PARTS, job_in
 from agent.cli.shared.client import AdminClient
 from agent.cli.shared.output import clean
 from agent.cli.shared.text_files import unreadable
@@ -32,11 +33,21 @@ from agent.foundation.ids import ID_BYTES, Digest, JobId
 from agent.foundation.valid_name_patterns import JOB_ID
 from agent.training.code_report_filter import START_DIFFERS
 from agent.training.parameter_header import ALIGNMENT, LABEL, LENGTH_BYTES
-from agent.training.safetensors_header import FILE_BYTES_MAX, HEAD_BYTES_MAX, parse_tensor_file, start_label
+from agent.training.safetensors_header import (
+    FILE_BYTES_MAX,
+    FORMER_NUMBERS,
+    HEAD_BYTES_MAX,
+    parse_tensor_file,
+    start_label,
+)
 from agent.training.trainer_messages import AttemptFailed
 
 SUFFIX = ".safetensors"
 PERSONAL = "has trained tensors that stayed at its sites; this job begins them anew"
+MOVED = (
+    "in another order. The first aggregator moves their weights; its `atoll job logs` says if this model has to learn"
+    " them again instead (docs/train/experiments.md)"
+)
 
 
 @dataclass(frozen=True, slots=True)
@@ -54,8 +65,7 @@ def prepared_start(spec: JobSpec, job_file: Path, client: Callable[[], AdminClie
     """Yield what ``start`` names; None if the job has none. ``client`` is called only for a job's result.
 
     Raises:
-        AtollError: there is no such file or result, it may not be at this site, it is damaged, or its job
-            numbered a class differently.
+        AtollError: there is no such file or result, it may not be at this site, or it is damaged.
     """
     if not spec.start:
         yield None
@@ -64,11 +74,18 @@ def prepared_start(spec: JobSpec, job_file: Path, client: Callable[[], AdminClie
         if spec.start.endswith(SUFFIX):
             source = job_file.parent / spec.start
             job = job_in(source.with_name(ABOUT))
+            is_result = bool(job) and source.name in PARTS
         else:
             source = Path(scratch, "result")
             job = _download(client, spec, source)
+            is_result = True
+        metadata = {LABEL: start_label(spec.residency)}
+        moved = _find_moved_classes(client, job, spec) if is_result else {}
+        if moved:
+            metadata[FORMER_NUMBERS] = json.dumps(moved, separators=(",", ":"))
+            print(clean(f"atoll: {job} had the classes of {listed_columns([*moved])} {MOVED}"), file=sys.stderr)
         copy = Path(scratch, f"start{SUFFIX}")
-        _copy_with_label(source, copy, start_label(spec.residency))
+        _copy_with_metadata(source, copy, metadata)
         yield Start(copy, job)
 
 
@@ -87,38 +104,55 @@ def _download(connect: Callable[[], AdminClient], spec: JobSpec, path: Path) -> 
         file.writelines(client.download(f"/1/jobs/{job}/result/{part}"))
     if (shown.get("final") or {}).get("is_personal"):
         print(f"atoll: {job} {PERSONAL}", file=sys.stderr)
-    if spec.classes and shown.get("code") and spec.code != DETECTOR_CODE:  # a detector matches classes by name
-        try:
-            earlier = client.get(f"/1/code/{shown['code']}")["classes"]
-        except AtollError as error:  # a result can outlive its code
-            print(f"atoll: the classes of {job} cannot be compared: {clean(str(error))}", file=sys.stderr)
-        else:
-            check_class_order(job, earlier, spec.classes)
     return job
 
 
-def check_class_order(job: str, earlier: Mapping[str, Sequence[str]], classes: Mapping[str, Sequence[str]]) -> None:
-    """Check that each class of both jobs keeps its number, which is all that the parameters know of it.
+def _find_moved_classes(connect: Callable[[], AdminClient], job: str, spec: JobSpec) -> dict[str, list[int]]:
+    """Return ``former_numbers`` for a job that starts from the result of ``job``."""
+    if not spec.classes or spec.code in ("", DETECTOR_CODE):  # a detector matches classes by name
+        return {}
+    try:
+        client = connect()
+        code = client.get(f"/1/jobs/{job}").get("code")
+        earlier = client.get(f"/1/code/{code}")["classes"] if code else {}
+    except AtollError as error:  # a result can outlive its code, and a trial needs no site
+        print(clean(f"atoll: the classes of {job} cannot be compared, so keep their order: {error}"), file=sys.stderr)
+        return {}
+    return former_numbers(earlier, spec.classes)
 
-    Raises:
-        UsageError: a class has moved.
+
+def former_numbers(earlier: Mapping[str, Sequence[str]], classes: Mapping[str, Sequence[str]]) -> dict[str, list[int]]:
+    """Return the number that each class had, for the columns in which one has moved.
+
+    Each list is a permutation: new and renamed classes get the numbers that are left, in their order.
     """
-    by_column = {column.casefold(): names for column, names in earlier.items()}
+    by_column = {column_name(column): names for column, names in earlier.items()}
+    moved = {}
     for column, names in classes.items():
-        before = by_column.get(column.casefold(), ())
-        numbers = ClassNumbers(before)
-        for number, name in enumerate(names):
-            former = numbers.number(name)
-            is_new = former < 0 or (numbers.is_for_others(former) and name != OTHERS)
-            if not is_new and former != number:
-                raise UsageError(
-                    f"{name!r} is class {number} of {column}, but was class {former} in {job}",
-                    why="the parameters of start would take it for another class",
-                    mend=f"keep {clean(declaration({column: before})):.300}, and add new classes at the end",
-                )
+        before = by_column.get(column_name(column), ())
+        known = _match_classes(before, names)
+        if all(number == former for number, former in known.items()):
+            continue
+        numbers = range(max(len(before), len(names)))
+        left = iter(sorted({*numbers} - {*known.values()}))
+        moved[column_name(column)] = [known[number] if number in known else next(left) for number in numbers]
+    return moved
 
 
-def _copy_with_label(source: Path, copy: Path, label: str) -> None:
+def _match_classes(before: Sequence[str], names: Sequence[str]) -> dict[int, int]:
+    """Return the former number of each class that both lists have, by its new number."""
+    numbers = ClassNumbers(before)
+    by_former: dict[int, int] = {}
+    for number, name in enumerate(names):
+        former = numbers.number(name)
+        if former < 0 or (numbers.is_for_others(former) and name != OTHERS):
+            continue
+        if former not in by_former or name == before[former]:  # of two spellings, the same one counts
+            by_former[former] = number
+    return {number: former for former, number in by_former.items()}
+
+
+def _copy_with_metadata(source: Path, copy: Path, metadata: dict[str, str]) -> None:
     try:
         size = source.stat().st_size
         if size > FILE_BYTES_MAX:
@@ -128,7 +162,7 @@ def _copy_with_label(source: Path, copy: Path, label: str) -> None:
             parse_tensor_file(head).check_size(size)
             end = LENGTH_BYTES + int.from_bytes(head[:LENGTH_BYTES], "little")
             header = json.loads(head[LENGTH_BYTES:end])
-            header["__metadata__"] = {LABEL: label}
+            header["__metadata__"] = metadata
             text = json.dumps(header, separators=(",", ":")).encode()
             text += b" " * (-len(text) % ALIGNMENT)
             out.write(len(text).to_bytes(LENGTH_BYTES, "little") + text)

@@ -46,7 +46,7 @@ from agent.training.budget.plan import Plan, plan_for
 from agent.training.code_report_filter import ACROSS_ROWS, BAD_ROW, COLUMN_UNCLEAR, NO_EXAMPLE_HERE, START_DIFFERS
 from agent.training.egress_policy import EgressPolicy, withhold
 from agent.training.export_verdict import Verdict, verdict_of
-from agent.training.safetensors_header import HEAD_BYTES_MAX, check_start
+from agent.training.safetensors_header import HEAD_BYTES_MAX, TensorFile, check_start
 from agent.training.trainer_messages import (
     SILENCE_S_MIN,
     AttemptFailed,
@@ -481,12 +481,16 @@ class Trainers:
         Raises:
             AttemptFailed: the recipe is unknown, ``start`` does not fit, or the process failed.
         """
+        moves_classes = False
         if start is not None:
-            await asyncio.to_thread(_check_start, start, job)
+            header = await asyncio.to_thread(_check_start, start, job)
+            # That calls ``load`` with altered rows, which must leave no trace in the process that trains.
+            moves_classes = bool(header.former_numbers)
+        is_guarded = job.privacy.is_enforced or (code and EgressPolicy.of(job, data).is_guarded)
         needs_example = bool(code and job.publish and not job.publish_as) and data is None
         holder = (
             self._result_trainer(job, data, code)
-            if data is None or job.privacy.is_enforced or (code and EgressPolicy.of(job, data).is_guarded)
+            if data is None or is_guarded or moves_classes
             else self._warm_trainer(job, data, code)
         )
         async with holder as trainer:
@@ -943,11 +947,11 @@ def _loads_compiler(job: Job, code: OwnCode | None, processes: int) -> bool:
     )
 
 
-def _check_start(start: Path, job: Job) -> None:
+def _check_start(start: Path, job: Job) -> TensorFile:
     """Check the file before any code of the job sees it."""
     try:
         with start.open("rb") as file:
-            check_start(file.read(HEAD_BYTES_MAX), job.residency)
+            return check_start(file.read(HEAD_BYTES_MAX), job.residency)
     except Malformed as error:
         what = f"the job cannot start from its file: {error}"
         raise AttemptFailed(what, summary=what, cause="code") from None

@@ -8,6 +8,7 @@ A job's own code may do anything in this process. So the control process checks 
 (``agent.drivers.training.trainer_client``).
 """
 
+import json
 import mmap
 import os
 import shutil
@@ -42,6 +43,7 @@ from agent.training.code_report_filter import (
     ROWS_TOGETHER,
 )
 from agent.training.data_format_detection import paths_read
+from agent.training.safetensors_header import parse_tensor_file
 from agent.training.trainer_messages import (
     FROM_TRAINER,
     TO_TRAINER,
@@ -111,6 +113,7 @@ from agent.workers.training.hugging_face.fine_tuned import FineTuned, explained,
 from agent.workers.training.job_code import JobCode, site_arguments, takes_table
 from agent.workers.training.load_check import check_load
 from agent.workers.training.metrics_validation import compared, differing, results
+from agent.workers.training.moved_classes import move_classes
 from agent.workers.training.naming.made_up_data import check_same, image_size, made_up_inputs, made_up_table, specs_of
 from agent.workers.training.naming.row_tables import Sample, kept_rows, made_up_sample, real_sample, table_of
 from agent.workers.training.private.clipped_gradients import unchanged
@@ -536,8 +539,7 @@ class Trainer:
     def _initialise(self, file: str, start: Sequence[int]) -> Written:
         def first(model: nn.Module) -> Parameters:
             if start:
-                classes = self._bundle.classes if self._bundle and not self._prepared_job().evaluate_only else ()
-                start_from(bytes(mapped(start[0])), model, self._share, {len(column.names) for column in classes})
+                self._start_from(bytes(mapped(start[0])), model)
             return parameters_of(model, label, self._share)
 
         model, label = self._initial()
@@ -547,6 +549,17 @@ class Trainer:
             check_same(parameters, first(self._build(None, is_other=True)))
         check_finite(parameters)
         return self._write(parameters, file)
+
+    def _start_from(self, content: bytes, model: nn.Module) -> None:
+        will_train = not self._prepared_job().evaluate_only
+        classes = self._bundle.classes if self._bundle and will_train else ()
+        start_from(content, model, self._share, {len(column.names) for column in classes})
+        moved = parse_tensor_file(content).former_numbers
+        if not moved:
+            return
+        if not (self._tables or self._outline):  # a site with data takes over
+            raise AttemptFailed(NEEDS_DATA, summary=NEEDS_DATA)
+        move_classes(self._exporter(model), json.loads(moved), will_train=will_train)
 
     def _train(self, train: TrainRequest, base: int, carried: list[int]) -> TrainReply:
         job, code = self._prepared_job(), self._loaded_code()

@@ -213,12 +213,22 @@ def test_job_try_stops_starts_and_evaluates_as_a_cluster_does(sites: list[Daemon
     assert only["metrics"]["loss"] == pytest.approx(log_loss(targets, chances), abs=1e-5)
 
 
-def test_a_start_whose_classes_had_another_order_is_refused(sites: list[Daemon]) -> None:
+def test_each_class_keeps_its_weights_when_a_start_had_another_order(sites: list[Daemon]) -> None:
+    hub = sites[0]
     first = run_job(sites, rounds=1, patience=1, **{"classes.ill": ["0", "1"]})
-    swapped = job_file(sites[0], start=first["id"], **{"classes.ill": ["1", "0"]})
-    done = sites[0].cli("job", "submit", swapped, ok=False)
-    assert done.returncode
-    assert f"'1' is class 0 of ill, but was class 1 in {first['id']}" in done.stderr
+    swapped = {"classes.ill": ["1", "0"]}
+    second = run_job(sites, rounds=1, start=first["id"], **swapped)
+    assert second["state"] == "finished", second["reason"]
+    hub.cli("job", "result", second["id"], "--out", str(hub.folder / "swapped"))
+    wanted = reference(sites, 1, 2)
+    weight = load_file(hub.folder / "swapped/final.safetensors")["weight"]
+    assert weight.numpy() == pytest.approx(wanted.weight.flip(0).numpy(), abs=1e-5)
+
+    file = job_file(hub, start="swapped/final.safetensors", evaluate_only=True, **{"classes.ill": ["0", "1"]})
+    given = ("--data", str(hub.folder / "rows.csv"), "--sites", "1", "--holdout", "0.2")
+    (only,) = hub.json("job", "try", file, *given)["rounds"]
+    inputs, targets = pooled(sites[:1], 1)
+    assert only["metrics"]["loss"] == pytest.approx(log_loss(targets, wanted(inputs).softmax(1).numpy()), abs=1e-5)
 
 
 def test_a_submission_says_if_a_pushed_version_will_go_on_serving(sites: list[Daemon]) -> None:

@@ -10,7 +10,7 @@ import numpy as np
 import pytest
 from safetensors.numpy import load_file, save_file
 
-from agent.cli.jobs.start_parameters import check_class_order, prepared_start
+from agent.cli.jobs.start_parameters import former_numbers, prepared_start
 from agent.drivers.training.processes import Trainers
 from agent.federation.job_spec import parse_job_spec
 from agent.federation.state.effect_queue import JobEnv, Outbox
@@ -73,12 +73,19 @@ def test_a_wrong_start_is_explained(result: Path, start: str, saying: str):
         pass
 
 
-@pytest.mark.parametrize("names", [["yes", "no", "*"], ["YES", "*"], ["no", "yes", "maybe", "*"]])
-def test_a_class_with_another_number_is_refused(names):
-    with pytest.raises(AtollError, match="but was class"):
-        check_class_order("a-1", {"Ill": ["no", "yes", "*"]}, {"ill": names})
+@pytest.mark.parametrize(
+    ("names", "former"),
+    [
+        (["yes", "*", "no"], [1, 2, 0]),
+        (["YES", "*"], [1, 2, 0]),
+        (["no", "yes", "maybe", "*"], [0, 1, 3, 2]),
+        (["Yes", "no", "*", "yes"], [3, 0, 2, 1]),
+    ],
+)
+def test_each_class_is_traced_to_its_former_number(names, former):
+    assert former_numbers({"Ill": ["no", "yes", "*"]}, {"ill": names}) == {"ill": former}
 
 
 @pytest.mark.parametrize("names", [["No", "yes", "*"], ["no", "yes", "*", "maybe"], ["nein", "ja", "*"]])
 def test_classes_may_be_appended_or_renamed(names):
-    check_class_order("a-1", {"ill": ["no", "yes", "*"]}, {"ill": names, "smokes": ["yes", "no"]})
+    assert not former_numbers({"ill": ["no", "yes", "*"]}, {"ill": names, "smokes": ["yes", "no"]})
