@@ -2,13 +2,14 @@
 
 A body without names is the value of the model's only input, or of the only one that a request must have. ``curl -d``
 says that every body is a form, and JavaScript's ``fetch`` that it is a text, so the body itself decides whether it is a
-form, JSON or such a value.
+form, JSON or such a value. A text may look like anything, so it is never refused for resembling JSON.
 
 The values are converted by the kinds of the model's inputs (``agent.serving.python_function_signature``). The worker
 checks the request against the model; this module refuses only what cannot be converted, or is certainly not what the
 input takes.
 """
 
+import codecs
 import re
 import struct
 from array import array
@@ -35,19 +36,9 @@ JSON_BYTES_MAX = 4 << 20
 """The most JSON outside of strings that is converted. The gateway answers nobody else meanwhile, some 50 ms."""
 _DEFAULT_TYPES = ("", URLENCODED, "text/plain;charset=UTF-8")
 """What curl and JavaScript's ``fetch`` send if nobody names a type."""
-_OBJECT = re.compile(rb'(?:\xef\xbb\xbf)?\s*+\{\s*+(?:"([^"]{1,200})"\s*+:)?')
+_OBJECT = re.compile(rb"(?:\xef\xbb\xbf)?\s*+\{")
 _LIST = re.compile(rb'(?:\xef\xbb\xbf)?\s*+\[[\s\[]*+["{\]]')
-"""The beginnings of an object with its first key, and of a list of texts or objects."""
-_MISWRITTEN = re.compile(
-    rb"""(?:\xef\xbb\xbf)?\s*+(?:
-        \[object\ \w++\](?:,|$)                                   # without JSON.stringify
-      | '?\[\s*+(?:"[^"]*+"|'[^']*+')\s*+(?:,\s*+["']|\]'?\s*+$)  # Python's str of a list, or one that is cut off
-      | '?(?:\[\s*+)?\{\s*+["']?\w++["']?\s*+:                    # the same for an object, or without its quotes
-      | '\[.*\]'$                                                 # Windows' shell keeps only the outer quotes
-    )""",
-    re.VERBOSE | re.DOTALL,
-)
-_AS_TEXT = 'if the body is meant as one text, send it as {"%s": "..."} or with curl -F'
+"""The beginnings of an object, and of a list of texts or objects."""
 _FROM_URL_SAFE = bytes.maketrans(b"-_", b"+/")
 _LENGTH = struct.Struct("<I")
 _EXPECTED: Mapping[Kind, str] = {
@@ -188,8 +179,19 @@ def _read(
             return _grouped(fields)
         if only and only.takes_list and any(field.name == only.name for field in fields):
             return _grouped(fields)  # a misspelt option is refused, and does not become part of the text
-    is_json = plain_type == "application/json" or plain_type.endswith("+json")
-    is_json = is_json or (only is not None and _is_meant_as_json(body, content_type, only))
+    return _read_whole(body, content_type, inputs, ignored)
+
+
+def _read_whole(
+    body: bytes, content_type: str, inputs: Mapping[str, _Input], ignored: Sequence[str]
+) -> dict[str, list[_Given]]:
+    """Return the values of a body that is no form."""
+    only = _only(inputs)
+    is_json = is_json_type(content_type)
+    if only is not None and not is_json:
+        if _is_document(body, only, inputs, ignored):
+            return {only.name: [body]}
+        is_json = _is_meant_as_json(body, content_type, only)
     found = _read_json(body, inputs, only, is_json=is_json)
     if found is not None:
         return found
@@ -198,45 +200,49 @@ def _read(
             f"the body is one value, and the model takes {', '.join(inputs) or 'nothing'}",
             mend="send a form (curl -F NAME=VALUE) or a JSON object with these names",
         )
-    if only.takes_list:
-        check_not_miswritten(body, content_type, only.name)
     return {only.name: [body]}
 
 
-def _is_meant_as_json(body: bytes, content_type: str, only: _Input) -> bool:
-    """Whether a body of another type is JSON, which the model would otherwise take for a single text or file.
+def is_json_type(content_type: str) -> bool:
+    """Whether the sender has declared the body as JSON."""
+    plain_type = content_type.partition(";")[0].strip().lower()
+    return plain_type == "application/json" or plain_type.endswith("+json")
 
-    Raises:
-        UsageError: it is JSON with a mistake, or a list for a model that takes one text.
-    """
-    is_untyped = content_type in _DEFAULT_TYPES
-    if _LIST.match(body):
-        is_likely = only.takes_list or (is_untyped and only.kind == "text")
-    else:  # the code of a Python model may want to parse a document itself
-        start = _OBJECT.match(body)
-        is_likely = bool(start and start[1]) and is_untyped and (only.takes_list or only.kind in ("image", "audio"))
-    if not is_likely or not body.rstrip().endswith((b"]", b"}")):
-        return False
+
+def json_if_any(body: bytes) -> Any:
+    """Return the value of a body that may be JSON; None if it is not, or is too much to be converted."""
     try:
-        value = parsed_json(body)
-    except ValueError as error:
-        if is_untyped and only.takes_list:
-            raise UsageError("the body is not JSON", why=str(error), mend=_AS_TEXT % only.name) from None
+        return parsed_json(body)
+    except (ValueError, UsageError):
+        return None
+
+
+def _is_document(body: bytes, only: _Input, inputs: Mapping[str, _Input], ignored: Sequence[str]) -> bool:
+    """Whether a long or marked JSON file is the only input's value, although one of its keys may name an input."""
+    is_like_a_file = len(body) > JSON_BYTES_MAX or body.startswith(codecs.BOM_UTF8)
+    takes_documents = only.spec.datatype.kind == "bytes" and only.kind not in ("image", "audio")
+    if not is_like_a_file or not takes_documents or not _OBJECT.match(body):
         return False
-    if only.takes_list or isinstance(value, dict):
+    value = json_if_any(body)
+    if value is None:
         return True
-    if value and all(isinstance(item, str) for item in value):
-        raise only.wrong("a list", _AS_TEXT % only.name)
-    return False
+    if _as_list(value) is not value:
+        return False
+    return any(name not in inputs and column_name(name) not in ignored for name in value)
 
 
-def check_not_miswritten(body: bytes, content_type: str, name: str) -> None:
-    """Raise ``UsageError`` for a failed attempt at JSON, which would otherwise be read as the one text ``name``."""
-    if content_type in _DEFAULT_TYPES and _MISWRITTEN.match(body):
-        try:
-            parsed_json(body)
-        except ValueError as error:
-            raise UsageError("the body is not JSON", why=str(error), mend=_AS_TEXT % name) from None
+def _is_meant_as_json(body: bytes, content_type: str, only: _Input) -> bool:
+    """Whether a body of another type is JSON, which the model would otherwise take for a single text or file."""
+    if _LIST.match(body):
+        if not only.takes_list:
+            return False
+        if only.kind != "text":
+            return True
+        items = json_if_any(body)
+        return items is not None and all(isinstance(item, str) for item in items)
+    # No picture or recording begins with a brace. A text may, and so may a file that a Python model parses itself.
+    takes_media = only.kind in ("image", "audio") or (only.kind == "file" and only.takes_list)
+    return takes_media and content_type in _DEFAULT_TYPES and bool(_OBJECT.match(body))
 
 
 def _read_json(

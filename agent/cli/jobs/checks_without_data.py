@@ -82,7 +82,8 @@ def foreseen_differences(
             f"only `atoll job try` can tell whether the model will differ from {replaced.name}; without data, {why}"
         )
         return [*replaced.warnings(None), unknown]
-    return (replaced.warnings(names) or [replaced.kept(names)]) + replaced.route_warnings(names)
+    differences = replaced.warnings(names) or [replaced.kept(names)]
+    return [*differences, *replaced.route_warnings(names), *replaced.choices(names)]
 
 
 async def _exported_names(

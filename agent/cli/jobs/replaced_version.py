@@ -12,7 +12,7 @@ from agent.federation.job_spec import JobSpec
 from agent.foundation.errors import NotFound, UsageError
 from agent.serving.inheritance.contract import read_contract
 from agent.serving.inheritance.probing import Probe
-from agent.serving.inheritance.rows import inherited_names
+from agent.serving.inheritance.rows import displaced_keys, inherited_names
 from agent.serving.inheritance.tensors import sources_of
 from agent.serving.model_signature import PYTHON, Signature, signature_of_metadata
 from agent.serving.named.model_names import ANY_COLUMN, CLASS, DATE, IMAGE, NUMBER, TEXT, ModelNames, names_of
@@ -72,6 +72,19 @@ class ReplacedVersion:
             )
         ]
 
+    def choices(self, names: ModelNames | None) -> list[str]:
+        """Say what the model gives up for the served version's form; ``names``: as for ``warnings``."""
+        if not self.contract:
+            return []
+        if names is None:
+            lost = "named rows and answers" if read_contract(self.contract).inputs else ""
+        else:
+            lost = ", ".join(map(repr, displaced_keys(names)))
+        if not lost:
+            return []
+        advice = f"if applications need that instead, write inherit = false in the job file ({MANUAL})"
+        return [clean(f"the form of {self.name} leaves no room for the model's own {lost}; {advice}")]
+
     def kept(self, names: ModelNames | None) -> str:
         """Say what a model without ``warnings`` inherits."""
         text = f"the model takes the requests of {self.name}, and answers in the same form"
@@ -98,6 +111,8 @@ def replaced_version(
     client: AdminClient, spec: JobSpec, raw: Mapping[str, Any], *, has_predict: bool
 ) -> ReplacedVersion:
     """Ask the site's agent; ``raw``: the job file. Raises as ``AdminClient.post``."""
+    if not spec.inherit:
+        return ReplacedVersion()
     try:
         found = client.post("/1/contracts", dict(raw)) if spec.publish and (spec.code or spec.trees) else {}
     except NotFound:  # an older agent

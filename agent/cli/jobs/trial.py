@@ -270,7 +270,7 @@ async def _export(trial: JobTrial, results: _Results, *, publish: str, as_json: 
         if names is not None:
             print(model_use(names))
         if results.replaced.contract and not differences:
-            print(results.replaced.kept(names))
+            print(results.replaced.kept(names), *results.replaced.choices(names), sep="\n")
     if trial.is_refuted:
         results.warnings.append(REFUTED)
     if not as_json:

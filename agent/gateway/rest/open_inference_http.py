@@ -380,11 +380,14 @@ class Endpoints:
         signature = await self._server_metadata.tensors(asked.routing, asked.id, asked.deadline)
         asked.priority = priority_of(headers, None, b"")
         content_type = headers.get(CONTENT_TYPE, "")
-        if translation := translate(body, content_type, headers.get(USER_AGENT, ""), signature):
+        ignored = self._inference.tap.person_fields
+        if translation := translate(body, content_type, headers.get(USER_AGENT, ""), signature, ignored):
             body, content_type = translation.body, translation.content_type
-        plain, ignored = None, self._inference.tap.person_fields
+        plain = None
         if (question := read_question(body, content_type, signature, ignored)) is not None:
             answered, plain = await self._named.answer(question, asked, body, content_type)
+            if plain and not translation:
+                plain = question.add_own_keys(plain)
             plain = plain and question.accepted(plain, headers.get(ACCEPT, ""))
         else:
             signature = signature_for_body(signature, body, content_type)

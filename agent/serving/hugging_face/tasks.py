@@ -1,7 +1,7 @@
 """Recognizes a request in Hugging Face's form, and translates it for pipelines, trained models and Python models."""
 
 import re
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from functools import partial
 from typing import Any, Final
@@ -18,32 +18,86 @@ from agent.serving.language.transcription_request import is_transcriber
 from agent.serving.model_signature import LANGUAGE, Signature
 from agent.serving.named.model_names import INTEGER, NUMBER, TEXT, ModelNames, names_of
 from agent.serving.named.questions import ROWS_MAX
+from agent.serving.named.rows import RowReader
 from agent.serving.onnx.ultralytics_signature import picture_signature
-from agent.serving.plain_input_conversion import is_too_much_json, only_input, parsed_json
-from agent.serving.python_function_signature import kinds_of
+from agent.serving.plain_input_conversion import infer_request, is_json_type, json_if_any, only_input
+from agent.serving.python_function_signature import LIST_LENGTH_MAX, kinds_of
 
-_START: Final = re.compile(rb'\s*+\{\s*+"(?:inputs|parameters|table|options)"')
+_OBJECT: Final = re.compile(rb"\s*+\{")
 _CLIENT: Final = "hf_hub/"
 """Part of the client's User-Agent, which alone tells its bare files from those of others."""
 _NESTED: Final = ("parameters", "generation_parameters", "generate_kwargs")
 
 
-def translate(body: bytes, content_type: str, user_agent: str, signature: Signature) -> Translation | None:
+def translate(
+    body: bytes, content_type: str, user_agent: str, signature: Signature, ignored: Sequence[str] = ()
+) -> Translation | None:
     """Return None if the request is not in Hugging Face's form, or the model takes it as it is.
+
+    ``ignored``: as for ``infer_request``.
 
     Raises:
         UsageError: it has that form, but does not fit the model.
     """
-    if not _START.match(body):
-        return Translation(body, partial(_file_answer, signature), content_type) if _is_file(body, user_agent) else None
+    if _is_file(body, user_agent):
+        return Translation(body, partial(_file_answer, signature), content_type)
+    if not _OBJECT.match(body) or (b'"inputs"' not in body and b'"table"' not in body):
+        return None  # most requests are parsed only once
+    content = json_if_any(body) or {}
+    key = "inputs" if "inputs" in content else "table"
+    if key not in content:
+        return None
+    if _CLIENT in user_agent:
+        may_be_value = _only_kind(signature) == "json"
+    else:
+        may_be_value = not is_json_type(content_type) and _may_be_text(content, signature)
+        is_own = _takes_unchanged(signature, names_of(signature), key) or _is_own_request(content, signature)
+        if is_own or key in ignored or (may_be_value and key == "table"):
+            return None
+    if may_be_value:
+        return _translate_if_it_fits(content, key, signature, body, ignored)
+    return _translate_object(content, key, signature, body)
+
+
+def _translate_if_it_fits(
+    content: dict[str, Any], key: str, signature: Signature, body: bytes, ignored: Sequence[str]
+) -> Translation | None:
+    """Translate a body that may also be the value of the only input, if all of it is a request for this model."""
+    inputs = content[key]
+    # Too long a list is still a list, and its sender has to hear of the limit.
+    is_too_long = isinstance(inputs, list) and len(inputs) > LIST_LENGTH_MAX and bool(kinds_of(signature).lists)
     try:
-        content = {} if is_too_much_json(body) else parsed_json(body)
-    except ValueError:
+        translation = _translate_object(content, key, signature, body)
+        if not is_too_long:
+            infer_request(translation.body, translation.content_type, signature, ignored)
+    except UsageError:
         return None
-    names, key = names_of(signature), "inputs" if "inputs" in content else "table"
-    if key not in content or (_takes_unchanged(signature, names, key) and _CLIENT not in user_agent):
-        return None
+    return translation
+
+
+def _only_kind(signature: Signature) -> str:
+    """Return the kind of the input that a body without names is for; empty if the model has none."""
+    if signature.platform == LANGUAGE or names_of(signature) is not None:
+        return ""
+    return kinds_of(signature).inputs.get(only_input(signature), "")
+
+
+def _may_be_text(content: Mapping[str, Any], signature: Signature) -> bool:
+    """Whether the whole object could be the text or file that the model takes."""
+    return _only_kind(signature) in ("text", "file") and content.keys().isdisjoint(kinds_of(signature).inputs)
+
+
+def _is_own_request(content: Mapping[str, Any], signature: Signature) -> bool:
+    """Whether the object is a language model's request or a complete row, which may have further keys."""
+    if signature.platform == LANGUAGE:
+        return not content.keys().isdisjoint(("request", "messages", "prompt", "input", "documents"))
+    names = names_of(signature)
+    return names is not None and bool(names.columns) and RowReader(names).has_all_columns(content)
+
+
+def _translate_object(content: dict[str, Any], key: str, signature: Signature, body: bytes) -> Translation:
     check_json_nesting(content, body)
+    names = names_of(signature)
     inputs = content.pop(key)
     options = _options(content)
     if signature.platform == LANGUAGE:

@@ -40,6 +40,17 @@ def inherited_names(contract: Contract, names: ModelNames) -> tuple[ModelNames, 
     return fitted, differences
 
 
+def displaced_keys(names: ModelNames) -> list[str]:
+    """Return the keys of the model's own answer that the inherited form leaves out, or gives another value."""
+    taken = {path[0] for path, _, _ in names.fields if path}
+    displaced = []
+    for path, _ in _own_fields(names):
+        is_replaced = path[0] in taken and (path, "", path) not in names.fields
+        if is_replaced or not names.has_room_for_own_keys:
+            displaced.append(".".join(path))
+    return displaced
+
+
 def _template(form: Any, names: ModelNames) -> tuple[str, list[Path]]:
     """Return ``ModelNames.template``, and the fields of the form that it lacks."""
     own = dict(_own_fields(names))

@@ -40,6 +40,14 @@ def inherited_answer(names: ModelNames, own: Any) -> Any:
     return whole.get("", own)
 
 
+def with_own_keys(names: ModelNames, own: Any) -> Any:
+    """Return ``inherited_answer``, followed by those of the model's own keys that fit beside it."""
+    answer = inherited_answer(names, own)
+    if not names.has_room_for_own_keys or not isinstance(own, dict):
+        return answer
+    return answer | {key: value for key, value in own.items() if key not in answer}
+
+
 def whole_number(name: str) -> int | None:
     """Return the number that a class such as ``7`` or ``true`` stands for; None for other classes."""
     try:

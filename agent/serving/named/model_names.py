@@ -156,6 +156,11 @@ class ModelNames:
         """See ``AS_TEXT``."""
         return [how for _, how, _ in self.fields] == [AS_TEXT]
 
+    @property
+    def has_room_for_own_keys(self) -> bool:
+        """False if the inherited answer is a bare value, or probabilities whose keys must all be classes."""
+        return all(path for path, _, _ in self.fields)
+
     def as_trained(self) -> "ModelNames":
         """Return the note without what the model has inherited."""
         return replace(self, unread=(), argument="", template="")

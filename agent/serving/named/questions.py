@@ -8,7 +8,6 @@ import struct
 from array import array
 from collections.abc import Callable, Generator, Mapping, Sequence
 from dataclasses import dataclass, replace
-from functools import partial
 from math import prod
 from typing import Any, Final, NamedTuple, TypeAlias
 
@@ -20,12 +19,12 @@ from agent.serving.error_responses import TooLarge
 from agent.serving.form_data import MULTIPART, URLENCODED, FormField, read_multipart, read_urlencoded
 from agent.serving.json_with_nan import read_json
 from agent.serving.model_signature import Signature
-from agent.serving.named.answers import UNFIT, flat, inherited_answer, named_answer, predicted_answer
+from agent.serving.named.answers import UNFIT, flat, inherited_answer, named_answer, predicted_answer, with_own_keys
 from agent.serving.named.csv_rows import CSV, first_cells, is_csv, is_uploaded_csv, read_csv
 from agent.serving.named.model_names import IMAGE, TEXT, ModelNames, names_of
 from agent.serving.named.rows import Row, RowReader
 from agent.serving.named.text_steps import TEXT_CHARS_MAX, prepared_text
-from agent.serving.plain_input_conversion import JSON_BYTES_MAX, check_not_miswritten, parsed_json
+from agent.serving.plain_input_conversion import JSON_BYTES_MAX, is_json_type, parsed_json
 from agent.serving.plain_output_conversion import JSON, TYPES, Converted, accepts, plain_response
 
 ROWS_MAX: Final = 10_000
@@ -63,6 +62,14 @@ class Message(NamedTuple):
     json_bytes: int | None
 
 
+@dataclass(frozen=True, slots=True)
+class _Inherited(Converted):
+    """An answer in the form of the replaced version, which is what streams, comparisons and later jobs read."""
+
+    own_answers: Sequence[Any] = ()
+    """The answer for each row before it got that form."""
+
+
 Steps: TypeAlias = Generator[list[FormField] | Message, Any, Converted]
 """The steps that lead to an answer. Each step yields either a form for the version with the job's code, and receives
 that version's bytes, or a request for the model, and receives the response.
@@ -97,8 +104,19 @@ class Question:
         own = yield from self._own_steps()
         if not self.names.template:
             return own
-        found, inherited = read_json(own.body), partial(inherited_answer, self.names)
-        return Converted(JSON, orjson.dumps([*map(inherited, found)] if self.is_list else inherited(found)))
+        found = read_json(own.body)
+        own_answers = found if self.is_list else [found]
+        inherited = [inherited_answer(self.names, answer) for answer in own_answers]
+        return _Inherited(JSON, self._write_answers(inherited), own_answers=own_answers)
+
+    def add_own_keys(self, answer: Converted) -> Converted:
+        """Complete the result of ``steps`` for applications, which may read the keys of either form."""
+        if not isinstance(answer, _Inherited):
+            return answer
+        return Converted(JSON, self._write_answers([with_own_keys(self.names, own) for own in answer.own_answers]))
+
+    def _write_answers(self, answers: Sequence[Any]) -> bytes:
+        return orjson.dumps(answers if self.is_list else answers[0])
 
     def accepted(self, answer: Converted, accept: str) -> Converted:
         """Return the result of ``steps`` for a client with this header ``Accept``."""
@@ -208,7 +226,7 @@ class Question:
             answers = [named_answer(prediction, flat(one)) for one in read_json(plain.body)]
         else:
             return plain
-        return Converted(JSON, orjson.dumps(answers if self.is_list else answers[0]))
+        return Converted(JSON, self._write_answers(answers))
 
 
 def read_question(body: bytes, content_type: str, signature: Signature, ignored: Sequence[str] = ()) -> Question | None:
@@ -277,8 +295,7 @@ class _Body:
         start = None if self._only else _NUMBERS.match(body)
         if start and (start[1] is None or start[1].decode(errors="replace") in self._inputs):
             return None
-        is_json = plain_type == JSON or plain_type.endswith("+json")
-        value = self._parsed(body, is_json=is_json)
+        value = self._parsed(body, is_json=is_json_type(content_type))
         if value is not _NO_JSON:
             return self._of_json(value)
         if self._is_table(body, plain_type):
@@ -288,8 +305,6 @@ class _Body:
         known = [one.name in self._inputs or knows(one.name) for one in fields]
         if fields and (all(known) or not self._only):
             return self._of_form(fields)
-        if self._only:
-            check_not_miswritten(body, content_type, self._only)
         return {self._only: body} if self._only and body else {}
 
     def _is_table(self, body: bytes, plain_type: str) -> bool:

@@ -19,8 +19,16 @@ def row_schema(names: ModelNames, *, is_form: bool = False) -> dict[str, Any]:
 
 def answer_schema(names: ModelNames) -> dict[str, Any] | None:
     """Describe the answer for one row; None if it is the model's outputs as they are."""
-    if names.fields:
-        return _object(keys) if (keys := {path[0]: dict[str, Any]() for path, _, _ in names.fields if path}) else {}
+    own = _own_schema(names)
+    if not names.fields:
+        return own
+    if not names.has_room_for_own_keys:
+        return {}
+    own_keys = own["properties"] if own else {}
+    return _object(own_keys | {path[0]: {} for path, _, _ in names.fields})
+
+
+def _own_schema(names: ModelNames) -> dict[str, Any] | None:
     if len(entries := names.entries) == 1 and entries[0].is_probabilities:
         return _classified(entries[0].classes)
     if entries:

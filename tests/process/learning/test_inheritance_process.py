@@ -14,6 +14,7 @@ from tests.unit.workers.training.test_inherited_file import SERVED
 pytestmark = [pytest.mark.process, pytest.mark.timeout(900)]
 
 FUNCTION = "def answer(x_2: float, x_10: float, shop: str, is_new: bool) -> str:\n    return 'good'\n"
+RATING = "def answer(x_2: float, x_10: float) -> dict:\n    return {'label': 'good', 'score': 0.9}\n"
 ROLLOUT = '[deployment.{0}]\nversion = "1"\nsites = ["berlin"]\n[deployment.{0}.rollout]\nbetter_on = "{0}"\n'
 JOB = """
 name = "{0}"
@@ -31,6 +32,7 @@ features = ["x_10", "x_2"]
 def settings(site):
     collecting = table("datasets.next", collect="function-next", classes=["good", "bad"])
     collecting += table("datasets.function", collect="function", classes=["good", "bad"])
+    collecting += table("datasets.rating", collect="rating", classes=["good", "bad"])
     site.configure(table("serving.code", allowed="signers", processes=1) + collecting)
 
 
@@ -46,17 +48,19 @@ def sites():
         yield berlin, paris
 
 
-def job_file(site, model, classes=("bad", "good")):
-    (path := site.folder / "job.toml").write_text(JOB.format(model, json.dumps(classes)))
+def job_file(site, model, classes=("bad", "good"), keys=""):
+    (path := site.folder / "job.toml").write_text(keys + JOB.format(model, json.dumps(classes)))
     return str(path)
 
 
-def retrain(berlin, paris, model):
+def retrain(berlin, paris, model, keys=""):
     """Serve the result of a trial as ``MODEL-next``, and return what the trial has printed."""
     cells = np.random.default_rng(1).normal(size=(400, 2)).round(3)
     rows = [{"x_10": other, "x_2": size, "label": "bad" if size > 0 else "good"} for other, size in cells]
     data, out = write_csv(paris.folder / "rows.csv", rows), paris.folder / model
-    done = paris.cli("job", "try", job_file(paris, model), "--data", str(data), "--out", str(out), timeout_s=600)
+    done = paris.cli(
+        "job", "try", job_file(paris, model, keys=keys), "--data", str(data), "--out", str(out), timeout_s=600
+    )
     berlin.cli("model", "push", str(out / "model.onnx"), "--name", f"{model}-next")
     return done.stdout + done.stderr
 
@@ -80,6 +84,7 @@ def test_ask_takes_all_arguments_and_they_are_still_collected(sites):
     printed = retrain(*sites, "function")
     assert "it ignores columns 'shop', 'is_new'" in printed
     assert "will not take the requests of function:1 over infer or gRPC" in printed
+    assert "no room for the model's own 'class', 'probabilities'" in printed
     berlin, row = sites[0], {"x_2": 2, "x_10": 0, "shop": "harbour", "is_new": True}
     answer, headers = post(berlin, "function-next/ask", row)
     assert (answer, headers["Content-Type"]) == (b"bad", post(berlin, "function/ask", row)[1]["Content-Type"])
@@ -104,6 +109,21 @@ def test_an_application_on_infer_keeps_the_python_model_and_the_site_says_why(si
         return "refuses a request that the served version answers" in berlin.cli("rollout", "status").stdout
 
     wait_for(is_declined, 120, "Berlin declines version 2", sites)
+
+
+def test_an_answer_has_the_keys_of_both_forms_unless_the_job_inherits_nothing(sites):
+    berlin = sites[0]
+    push_code(berlin, "rating", RATING, "--version", "1", "--no-check")
+    row = {"x_2": 2, "x_10": 0}
+    assert "no room" not in retrain(berlin, berlin, "rating")
+    both = json.loads(post(berlin, "rating-next/ask", row)[0])
+    own = {"class": "bad", "probabilities": both["probabilities"]}
+    served = {"label": "bad", "score": own["probabilities"]["bad"]}
+    assert both == served | own
+    assert json.loads(post(berlin, "rating-next/ask", [row])[0]) == [both]
+    assert json.loads(post(berlin, "rating-next/ask", {"table": {"x_2": [2], "x_10": [0]}})[0]) == [served]
+    retrain(berlin, berlin, "rating", "inherit = false")
+    assert json.loads(post(berlin, "rating-next/versions/2/ask", row)[0]).keys() == own.keys()
 
 
 def test_submit_says_what_will_differ(sites):

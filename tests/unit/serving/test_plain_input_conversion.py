@@ -214,13 +214,9 @@ def classifier() -> Signature:
 
 
 @pytest.mark.parametrize("content_type", ["", FORM, "text/plain;charset=UTF-8"])
-def test_json_without_its_type_is_never_classified_as_one_text(content_type):
+def test_a_list_of_texts_without_its_type_is_a_list_for_a_classifier(content_type):
     assert converted(classifier(), '["a", "b"]', content_type) == {"text": ([2, 1, 1], [b"a", b"b"])}
-    for wrong in ('["a", "b",]', '{"txt": "a"}', '{"text": "a",}', '[{"text": "a"}]'):
-        with pytest.raises(UsageError):
-            converted(classifier(), wrong, content_type)
-    with pytest.raises(UsageError, match="given a list"):
-        converted(code(text="text"), '["a", "b"]', content_type)
+    assert converted(code(text="text"), '["a", "b"]', content_type) == {"text": ([1], [b'["a", "b"]'])}
     for text in (b"[urgent] call [me]", b"[1]", b'["Dune"] was good', b"{name}"):
         assert converted(classifier(), text, content_type) == {"text": ([1], [text])}
 

@@ -10,7 +10,7 @@ from agent.serving.hugging_face.tasks import translate
 from agent.serving.language.model_interface import UPSTREAM, language_signature
 from agent.serving.plain_output_conversion import JSON, Converted
 from tests.unit.serving.named.test_questions import TABLE, TEXTS, model
-from tests.unit.serving.test_plain_input_conversion import JPEG, code, converted, onnx
+from tests.unit.serving.test_plain_input_conversion import JPEG, classifier, code, converted, onnx
 
 OF_A_SERVER = language_signature("m", "1", [(UPSTREAM, "vllm")])
 
@@ -22,6 +22,46 @@ def translated(signature, **content):
 @pytest.mark.parametrize("signature", [code(inputs="text"), code(order="json"), onnx(x=("FP32", (1,)))])
 def test_a_model_that_may_mean_the_key_itself_gets_the_body_unchanged(signature):
     assert translated(signature, inputs="a") is None
+
+
+@pytest.mark.parametrize("signature", [code(document="text"), code(document="file"), classifier()])
+@pytest.mark.parametrize(
+    "content",
+    [
+        {"table": 4, "items": ["tea"]},
+        {"table": "A4"},
+        {"inputs": [1, 2]},
+        {"inputs": "flour", "outputs": "bread"},
+        {"parameters": 3, "inputs": "a"},
+    ],
+)
+def test_a_document_with_the_clients_keys_is_a_text(signature, content):
+    assert translated(signature, **content) is None
+
+
+@pytest.mark.parametrize("headers", [(JSON, "curl"), ("", "hf_hub/1.0")])
+def test_a_mistake_in_a_declared_request_is_refused(headers):
+    with pytest.raises(UsageError, match="parameters is not a JSON object"):
+        translate(b'{"inputs": "a", "parameters": 3}', *headers, classifier())
+
+
+def test_a_model_that_takes_any_object_gets_the_clients_options_inside_it():
+    assert translate(b'{"inputs": "a", "parameters": {"top_k": 1}}', JSON, "hf_hub/1.0", code(data="json")) is None
+
+
+def test_the_order_of_the_keys_does_not_matter():
+    for content in {"inputs": "a", "language": "de"}, {"language": "de", "inputs": "a"}:
+        assert json.loads(translated(classifier(), **content).body) == {"text": "a", "language": "de"}
+
+
+def test_a_complete_request_in_the_models_own_names_is_not_translated():
+    assert translated(model(TEXTS), table=4, text="a") is None
+    assert translated(OF_A_SERVER, messages=[], inputs={}) is None
+
+
+def test_too_long_a_list_does_not_become_one_text():
+    with pytest.raises(UsageError, match="several requests"):
+        converted(classifier(), translated(classifier(), inputs=["a"] * 10_000).body)
 
 
 def test_a_trained_classifier_answers_with_its_best_labels():

@@ -12,10 +12,12 @@ from agent.foundation.errors import UsageError
 from agent.serving.datatypes import DATATYPES
 from agent.serving.inheritance.contract import read_contract
 from agent.serving.inheritance.probing import PATTERNS, Probe
-from agent.serving.inheritance.rows import inherited_names
+from agent.serving.inheritance.rows import displaced_keys, inherited_names
 from agent.serving.model_signature import Signature, TensorSpec
+from agent.serving.named.answers import with_own_keys
 from agent.serving.named.model_names import NOTE, Column, Entry, ModelNames, Prediction, Term, read_names
 from agent.serving.named.questions import Message, read_question
+from agent.serving.named.schemas import answer_schema
 from agent.serving.plain_output_conversion import JSON, Converted
 from agent.serving.python_function_signature import read_signature
 
@@ -144,3 +146,30 @@ def test_the_author_hears_of_a_column_of_words_that_the_job_takes_as_numbers():
     served = replace(CLASSIFIER, columns=columns, terms={"x": (Term("amount", by_class=(0, 1)),)})
     version = replace(replaced(CLASSIFIER), signature=signature(served))
     assert "such as 'low', under classes" in version.warnings(CLASSIFIER)[0]
+
+
+OWN = {"class": "7", "probabilities": {"3": 0.25, "7": 0.75}}
+
+
+@pytest.mark.parametrize(
+    ("served", "wanted", "displaced"),
+    [
+        ({"label": "3", "score": 0.9}, {"label": "7", "score": 0.75} | OWN, []),
+        ({"class": "3", "score": 0.9}, {"score": 0.75} | OWN, []),
+        ({"class": 3}, OWN | {"class": 7}, ["class"]),
+        ({"3": 0.9, "7": 0.1}, OWN["probabilities"], [*OWN]),
+        ("3", "7", [*OWN]),
+    ],
+)
+def test_applications_also_get_the_models_own_keys_where_they_fit(served, wanted, displaced):
+    classes = ("3", "7")
+    names, _ = inherit(lambda amount: served, replace(BASE, prediction=Prediction(0, classes)), classes)
+    assert with_own_keys(names, OWN) == wanted
+    assert displaced_keys(names) == displaced
+    if not displaced:
+        assert {*answer_schema(names)["required"]} == {*wanted}
+
+
+def test_a_predicted_number_has_both_of_its_names():
+    names, _ = inherit(lambda amount: {"price": 1.5}, REGRESSION, ())
+    assert with_own_keys(names, {"label": 8.0}) == {"price": 8.0, "label": 8.0}
