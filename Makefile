@@ -12,7 +12,7 @@ export PYTHONDONTWRITEBYTECODE :=
 .DEFAULT_GOAL := help
 .DELETE_ON_ERROR:
 .PHONY: help install install-streams venv mnist demo docs package check fast-tests lint test-setup test quick-tier system-packages
-.PHONY: as-root system-setup test-system prove fuzz bench gpu format clean
+.PHONY: as-root system-setup test-system test-released prove fuzz bench gpu format clean
 
 help: ## this list
 	@sed -n 's/^\([a-z%-]*\):.*## \(.*\)/  make \1\t\2/p' $(MAKEFILE_LIST)
@@ -88,6 +88,9 @@ as-root:
 
 test-system: as-root system-setup ## all other tests, as root; AREA=mesh runs all tests of one area
 	$(RUN_TIER) $(if $(AREA),all --area=$(AREA),system)
+
+test-released: test-setup ## the last release's tests of requests, commands and the client, on today's program; or RELEASE=commit
+	$(BIN)/python -m tests.released.run_released $(RELEASE)
 
 prove: export ATOLL_PROVE = 1
 prove: as-root system-setup ## both tiers with all further variants, cases, seeds and faults, as root

@@ -1,0 +1,113 @@
+"""Runs a release's own tests of requests, commands and the client against today's program.
+
+python -m tests.released.run_released
+python -m tests.released.run_released ccaae4d7 --program 68b4605d
+"""
+
+import argparse
+import compileall
+import os
+import shutil
+import subprocess
+import sys
+import tempfile
+from pathlib import Path
+
+from tests.released.differences import find_problems, read_explanations, read_outcomes
+from tests.releases import LAST_RELEASE
+
+HERE = Path(__file__).parent
+ROOT = HERE.parents[1]
+PROGRAM = ("agent", "firmware_profiles")
+PROOF = "tests/process/test_program_is_todays.py"
+CHOSEN = (
+    "tests/process/jobs/test_job_control_process.py",
+    "tests/process/learning/test_inheritance_process.py",
+    "tests/process/models/test_asking_code_process.py",
+    "tests/process/models/test_catalog_process.py",
+    "tests/process/requests/test_bad_requests_process.py",
+    "tests/process/requests/test_client_process.py",
+    "tests/process/requests/test_grpc_process.py",
+    "tests/process/requests/test_inference_client_process.py",
+    "tests/process/requests/test_serving_process.py",
+    "tests/process/trust/test_application_tokens_process.py",
+    # These call modules, but have the most forms of bodies and answers, and take seconds.
+    "tests/unit/client",
+    "tests/unit/serving/hugging_face",
+    "tests/unit/serving/named",
+    "tests/unit/serving/test_plain_input_conversion.py",
+    "tests/unit/serving/test_plain_input_conversion_of_mistakes.py",
+    "tests/unit/serving/test_plain_output_conversion.py",
+)
+
+
+def run_git(*words: str) -> bytes:
+    done = subprocess.run(["git", *words], cwd=ROOT, capture_output=True, check=False)
+    if done.returncode:
+        sys.exit(f"git {' '.join(words)} has failed; is the whole history here? {done.stderr.decode()}")
+    return done.stdout
+
+
+def extract(commit: str, folder: Path, *paths: str) -> None:
+    folder.mkdir()
+    subprocess.run(["tar", "-x", "-C", folder], input=run_git("archive", commit, *paths), check=True)
+
+
+def build_tree(release: str, program: Path, tree: Path) -> None:
+    """Make a checkout of the release that has another program in place of its own."""
+    extract(release, tree, ".", *(f":(exclude){name}" for name in PROGRAM))
+    for name in PROGRAM:
+        shutil.copytree(program / name, tree / name)
+    compileall.compile_dir(tree / "agent", quiet=1)
+    for name in (".cache", ".venv"):
+        (tree / name).symlink_to(ROOT / name)
+    shutil.copy(HERE / "proof.py", tree / PROOF)
+
+
+def run_tests(tree: Path, program: Path, paths: list[str], report: Path) -> None:
+    variables = {
+        "ATOLL_PROGRAM": str(program),
+        "GIT_DIR": run_git("rev-parse", "--absolute-git-dir").decode().strip(),  # tests start still older releases
+        "PYTHONPATH": str(tree),
+        "ATOLL_FORKS": "1",  # the tests then wait as long as on a busy machine
+        "PYTEST_ADDOPTS": "",
+    }
+    options = [f"--junitxml={report}", "--override-ini=junit_family=xunit1", "--continue-on-collection-errors"]
+    command = [sys.executable, "-m", "pytest", *options, "--tb=short", "--durations=10", *paths]
+    code = subprocess.run(command, cwd=tree, env=os.environ | variables, check=False).returncode
+    if code not in (0, 1) or not report.exists():
+        sys.exit(f"The release's tests have not run to their end: pytest's exit code is {code}.")
+
+
+def main() -> int:
+    parser = argparse.ArgumentParser(description=__doc__.splitlines()[0])
+    parser.add_argument("release", nargs="?", default=LAST_RELEASE, help="the commit whose tests run")
+    parser.add_argument("--program", metavar="COMMIT", help="test this commit instead of the working tree")
+    asked = parser.parse_args()
+    release = run_git("rev-parse", "--verify", f"{asked.release}^{{commit}}").decode().strip()
+    explanations = read_explanations((HERE / "differences.toml").read_text(), release)
+    with tempfile.TemporaryDirectory(prefix="released-") as scratch:
+        program = ROOT
+        if asked.program:
+            program = Path(scratch, "program")
+            extract(asked.program, program, *PROGRAM)
+        tree = Path(scratch, "tree")
+        build_tree(release, program, tree)
+        paths = [path for path in CHOSEN if (tree / path).exists()]
+        absent = [path for path in CHOSEN if path not in paths]
+        if not paths or (absent and release.startswith(LAST_RELEASE)):
+            sys.exit(f"{asked.release} lacks {', '.join(absent)}; correct CHOSEN in {__file__}")
+        report = Path(scratch, "report.xml")
+        run_tests(tree, program, [PROOF, *paths], report)
+        outcomes = read_outcomes(report.read_text())
+    problems = find_problems(outcomes, explanations, [PROOF, *paths])
+    passed = sum(not failure for failure in outcomes.values())
+    lines = [f"not yet in {asked.release}: {path}" for path in absent]
+    lines += problems or [f"explained: {explanation.test}: {explanation.why}" for explanation in explanations]
+    lines.append(f"{passed} of {len(outcomes)} tests pass; {len(problems)} problems (tests/released/differences.toml).")
+    sys.stdout.write("\n".join(lines) + "\n")
+    return 1 if problems else 0
+
+
+if __name__ == "__main__":
+    sys.exit(main())
