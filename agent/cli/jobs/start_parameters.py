@@ -85,7 +85,7 @@ def prepared_start(spec: JobSpec, job_file: Path, client: Callable[[], AdminClie
             metadata[FORMER_NUMBERS] = json.dumps(moved, separators=(",", ":"))
             print(clean(f"atoll: {job} had the classes of {listed_columns([*moved])} {MOVED}"), file=sys.stderr)
         copy = Path(scratch, f"start{SUFFIX}")
-        _copy_with_metadata(source, copy, metadata)
+        _copy_with_label(source, copy, metadata)
         yield Start(copy, job)
 
 
@@ -152,7 +152,7 @@ def _match_classes(before: Sequence[str], names: Sequence[str]) -> dict[int, int
     return {number: former for former, number in by_former.items()}
 
 
-def _copy_with_metadata(source: Path, copy: Path, metadata: dict[str, str]) -> None:
+def _copy_with_label(source: Path, copy: Path, metadata: dict[str, str]) -> None:
     try:
         size = source.stat().st_size
         if size > FILE_BYTES_MAX:
