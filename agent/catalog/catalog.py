@@ -20,10 +20,10 @@ from agent.catalog.document_lifetime import KEPT_DAYS, is_forgotten, is_in_use
 from agent.catalog.immutable_versions import rank
 from agent.foundation.database_write_requests import Put
 from agent.foundation.errors import Busy, Malformed
+from agent.wire.capability_levels import Capability
 from agent.wire.catalog_documents import Body, Document, Key, ModelVersion, Scope, Stamp, is_long
 from agent.wire.documents.kinds import key_of, kind_of
 from agent.wire.limits import DOCUMENTS_IN_USE_MAX, DOCUMENTS_MAX, FLEET_TOKENS_MAX, MESH_BODY_BYTES_MAX
-from agent.wire.membership_records import Feature
 from agent.wire.mesh_calls import PARTS, PRINT_BYTES, DocumentHead
 from agent.wire.messagepack_codec import pack
 
@@ -84,7 +84,7 @@ class Catalog:
         self._signatures: set[bytes] = set()
         self.long: dict[bytes, Key] = {}
         """Documents that older sites cannot read, by signature."""
-        self.needs: dict[bytes, Feature] = {}
+        self.needs: dict[bytes, Capability] = {}
         """The features that a site needs to be sent a document, by signature; most documents are not listed."""
         self._sum = 0
         self._changes: deque[tuple[bytes, tuple[str, str]]] = deque(maxlen=CHANGES_KEPT)
@@ -378,9 +378,9 @@ def _may_win(mine: CatalogEntry, theirs: Order) -> bool:
     return mine.order < theirs and rank(mine.body) > rank(None)
 
 
-def _needs(entry: CatalogEntry) -> Feature:
+def _needs(entry: CatalogEntry) -> Capability:
     needs = kind_of(entry.body).needs(entry.body)
-    return needs | Feature.LONG_LISTS if is_long(entry.document, entry.body) else needs
+    return max(needs, Capability.LONG_LISTS) if is_long(entry.document, entry.body) else needs
 
 
 def _oldest_that_fit(entries: list[CatalogEntry]) -> tuple[Document, ...]:

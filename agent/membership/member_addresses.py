@@ -10,13 +10,14 @@ from ipaddress import IPv4Address, IPv6Address, ip_address
 from typing import Final
 
 from agent.membership.member import REACHABLE, Member
+from agent.wire.capability_levels import Capability, supports
 from agent.wire.limits import MEMBERS_MAX
 from agent.wire.membership_records import Address, Closed, Feature, SiteRecord
 
 _PORTS: Final = int(Closed.MESH | Closed.DATA | Closed.BY_CHOICE)
-_MESH, _BY_CHOICE, _ONE_PORT, _RELAY, _DIGESTS = map(
-    int, (Closed.MESH, Closed.BY_CHOICE, Feature.ONE_PORT, Feature.RELAY, Feature.DIGESTS)
-)
+_MESH: Final = int(Closed.MESH)
+_BY_CHOICE: Final = int(Closed.BY_CHOICE)
+_RELAY: Final = int(Feature.RELAY)
 """Plain numbers, because arithmetic with flags is slow and these are tested for each packet."""
 
 
@@ -54,13 +55,13 @@ def addresses_of(record: SiteRecord) -> tuple[Address, ...]:
 
 
 def has_one_port(record: SiteRecord) -> bool:
-    """Whether the site has ``Feature.ONE_PORT``; one without it is called *older* here."""
-    return bool(record.features & _ONE_PORT)
+    """Whether the site has ``Capability.ONE_PORT``; one without it is called *older* here."""
+    return supports(record, Capability.ONE_PORT)
 
 
 def has_digests(record: SiteRecord) -> bool:
-    """Whether the site has ``Feature.DIGESTS``."""
-    return bool(record.features & _DIGESTS)
+    """Whether the site has ``Capability.DIGESTS``."""
+    return supports(record, Capability.DIGESTS)
 
 
 def is_hidden(record: SiteRecord) -> bool:

@@ -73,7 +73,7 @@ class OwnRecord:
         self._schedule(now)
 
     def resize(self, sites: int, now: float, *, has_older: bool) -> None:
-        """Take the size of the cluster, and whether a member lacks ``Feature.DIGESTS``."""
+        """Take the size of the cluster, and whether a member lacks ``Capability.DIGESTS``."""
         before = self._has_vitals
         self._sites, self._has_older = sites, has_older
         if self._has_vitals != before:

@@ -121,7 +121,7 @@ class Roster:
         return self._lists[_METERED]
 
     def older(self) -> Sequence[SiteId]:
-        """Reachable members without ``Feature.DIGESTS``."""
+        """Reachable members without ``Capability.DIGESTS``."""
         return self._lists[_OLDER]
 
     @property

@@ -40,9 +40,10 @@ from agent.site.unreachable_reason_codes import NO_ANSWER
 from agent.training.job_terms import terms_digest, with_terms
 from agent.training.privacy_floor import PrivacyFloor, floor_refusal
 from agent.training.trees_permission import trees_refusal
+from agent.wire.capability_levels import Capability, supports
 from agent.wire.catalog_documents import Job, Key
-from agent.wire.documents.kinds import feature_for_job
-from agent.wire.membership_records import Feature, SiteRecord
+from agent.wire.documents.kinds import capability_for_job
+from agent.wire.membership_records import SiteRecord
 from agent.wire.messagepack_codec import pack
 from agent.wire.residency_matching import is_within, stays_within
 
@@ -280,9 +281,9 @@ class SiteJobContext:
         if job.is_protected and self.is_older(site):
             return False
         member = self._swim.members().get(site)
-        if (job.repeat or job.privacy.group_column) and member and not member.record.features & feature_for_job(job):
+        if (job.repeat or job.privacy.group_column) and member and not supports(member.record, capability_for_job(job)):
             return False
-        if job.trees and job.trees.has_fine_bins and member and not member.record.features & Feature.FINE_TREES:
+        if job.trees and job.trees.has_fine_bins and member and not supports(member.record, Capability.FINE_TREES):
             return False
         identity = self._identity_of(site)
         return identity is not None and is_within(identity.claims.jurisdiction, job.residency, self._identities.groups)
@@ -290,7 +291,7 @@ class SiteJobContext:
     def is_older(self, site: SiteId) -> bool:
         """See ``JobContext``."""
         member = self._swim.members().get(site)
-        return member is not None and not member.record.features & Feature.PRIVACY
+        return member is not None and not supports(member.record, Capability.PRIVACY)
 
     def region(self, site: SiteId) -> str:
         """The region in the certificate of ``site``; empty if the site is unknown."""
@@ -625,7 +626,7 @@ class SiteJobs:
 
 def seat_of(identity: Identity, record: SiteRecord) -> Seat:
     """A site as a possible member of committees."""
-    claims, is_outdated = identity.claims, not record.features & Feature.STANDBYS
+    claims, is_outdated = identity.claims, not supports(record, Capability.STANDBYS)
     is_behind_homes = is_hidden(record) or not is_reachable(record)
     return Seat(identity.site, claims.region, claims.tier, is_behind_homes, record.is_metered, is_outdated)
 

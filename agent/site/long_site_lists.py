@@ -12,10 +12,10 @@ from agent.foundation.errors import Refused
 from agent.identity.known_identities import KnownIdentities
 from agent.membership.member import REACHABLE
 from agent.membership.swim import Swim
+from agent.wire.capability_levels import Capability, supports
 from agent.wire.catalog_documents import Body, Document, is_long
 from agent.wire.documents.kinds import key_of
 from agent.wire.limits import OLDER_DOCUMENT_BYTES_MAX, OLDER_SITES_MAX
-from agent.wire.membership_records import Feature
 
 NAMES_SHOWN = 5
 
@@ -50,7 +50,7 @@ def _older(swim: Swim, identities: KnownIdentities) -> str:
             identity.claims.name
             for site, one in swim.members().items()
             if one.state in REACHABLE
-            and not one.record.features & Feature.LONG_LISTS
+            and not supports(one.record, Capability.LONG_LISTS)
             and (identity := identities.get(site))
         ]
     )

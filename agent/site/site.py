@@ -97,6 +97,7 @@ from agent.site.site_events_and_effects import (
 from agent.site.transfer_hours import TransferHours
 from agent.site.upgrade import SiteUpgrade
 from agent.training.job_terms import require_same_terms
+from agent.wire.capability_levels import BITS_FOR_OLDER_SITES, OWN_LEVEL
 from agent.wire.catalog_documents import Body, Document, FleetSettings, Job, Release, Review, Reviewer, Stamp, Submitter
 from agent.wire.documents.kinds import BODIES, key_of
 from agent.wire.membership_records import Address, Endpoint, Feature, Passport, SiteRecord
@@ -181,19 +182,12 @@ class Site:
             relay_in=settings.relay_in,
             settings=stored.settings_progress,
             features=int(
-                Feature.ONE_PORT
-                | Feature.DIGESTS
-                | Feature.JOBS
-                | Feature.LONG_LISTS
+                BITS_FOR_OLDER_SITES
                 | (Feature.RELAY if may_relay else 0)
-                | Feature.SETTINGS
-                | Feature.PRIVACY
-                | Feature.FINE_TREES
-                | Feature.STANDING_JOBS
-                | Feature.STANDING_TREES
                 | (Feature.LAUNCHER if settings.has_launcher else 0)
                 | (Feature.LLAMA_SERVER if settings.abilities.has_llama_server else 0)
             ),
+            level=OWN_LEVEL,
         )
         self._outbox: list[SiteEffect] = []
         self._has_unread_settings = False

@@ -55,9 +55,10 @@ from agent.upgrades.settings_state import (
     reported,
     without,
 )
+from agent.wire.capability_levels import Capability, supports
 from agent.wire.catalog_documents import Document, FleetSettings, Rollout
 from agent.wire.limits import SETTINGS_PER_SITE_MAX
-from agent.wire.membership_records import Feature, Gate, Stage
+from agent.wire.membership_records import Gate, Stage
 from agent.wire.residency_matching import Group
 
 ANNOUNCING_S = 3.0
@@ -438,7 +439,7 @@ def peers_of(body: FleetSettings, view: SiteView, *, is_new: bool) -> dict[SiteI
     id_, found = attempt_id(body), {}
     for site, member in view.members.items():
         trial = reported(member.record.settings, id_)
-        may_report = is_new and member.state != "left" and member.record.features & Feature.SETTINGS
+        may_report = is_new and member.state != "left" and supports(member.record, Capability.SETTINGS)
         if not (trial or may_report) or (identity := view.identity_of(site)) is None:
             continue
         if trial is None and not selects_place(body, place_of(identity.claims), view.groups):

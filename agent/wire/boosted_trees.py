@@ -44,7 +44,7 @@ class Trees:
     has_fine_bins: bool = omitted(False)
     """Whether bins distinguish all digits of float64, and not only four.
 
-    Sites without ``Feature.FINE_TREES`` cannot read such parameters, and would ignore ``class_weights``.
+    Sites without ``Capability.FINE_TREES`` cannot read such parameters, and would ignore ``class_weights``.
     """
     class_weights: Annotated[tuple[Annotated[float, Range(WEIGHT_MIN, WEIGHT_MAX)], ...], AtMost(BINS_MAX)] = omitted(
         ()

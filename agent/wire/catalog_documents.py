@@ -438,7 +438,7 @@ class Job(Body):
     repeat: Repeat | None = omitted(None)
     """Makes it a standing job, for which ``rounds`` and ``privacy.epsilon`` are those of one cycle."""
     contract: Annotated[str, AtMost(CONTRACT_BYTES_MAX)] = omitted("")
-    """What the model inherits from the served version (``agent.serving.inheritance``); see ``Feature.CONTRACTS``."""
+    """What the model inherits from the served version (``agent.serving.inheritance``); see ``Capability.CONTRACTS``."""
 
     @property
     def is_protected(self) -> bool:
@@ -472,7 +472,7 @@ class ProtectedJob:
     """How a ``Job`` that ``is_protected`` is packed.
 
     Older sites would ignore its fields and send plain updates. They cannot decode this form, not even as an
-    ``UnknownDocument``, so they neither train, vote nor aggregate. Only sites with ``Feature.PRIVACY`` are sent it.
+    ``UnknownDocument``, so they neither train, vote nor aggregate. Only sites with ``Capability.PRIVACY`` are sent it.
     """
 
     job: Job
@@ -480,7 +480,7 @@ class ProtectedJob:
 
 @dataclass(frozen=True, slots=True)
 class StandingJob:
-    """How a ``Job`` with ``repeat`` is packed, for the reasons of ``ProtectedJob``; see ``Feature.STANDING_JOBS``."""
+    """How a ``Job`` with ``repeat`` is packed, for the reasons of ``ProtectedJob`` (``Capability.STANDING_JOBS``)."""
 
     job: Job
 
@@ -732,7 +732,7 @@ class Key:
 
 
 def is_long(document: Document, body: Body) -> bool:
-    """Whether only sites with ``Feature.LONG_LISTS`` can read a document."""
+    """Whether only sites with ``Capability.LONG_LISTS`` can read a document."""
     names = body.sites if isinstance(body, Deployment | Release) else ()
     names = body.deploy_sites if isinstance(body, Job) else names
     return len(names) > OLDER_SITES_MAX or len(document.body) > OLDER_DOCUMENT_BYTES_MAX

@@ -54,7 +54,7 @@ DOCUMENT_BYTES_MAX = 704 << 10
 """Room for the longest names of ``MEMBERS_MAX`` sites. Documents hold decisions; data is stored in blobs."""
 
 OLDER_DOCUMENT_BYTES_MAX, OLDER_SITES_MAX = 32 << 10, 1024
-"""Size of a document, and names of sites in it, that a site without ``Feature.LONG_LISTS`` can read."""
+"""Size of a document, and names of sites in it, that a site without ``Capability.LONG_LISTS`` can read."""
 
 REQUEST_DOCUMENTS_BYTES_MAX = 2 << 20
 """Documents that an admin can submit together; older agents take as much."""

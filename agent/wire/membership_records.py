@@ -195,45 +195,28 @@ class Closed(IntFlag):
 
 
 class Feature(IntFlag):
-    """What a site can do that older releases cannot."""
+    """What a site's machine has or its operator allows. What its release can do is a ``Capability``.
 
-    ONE_PORT = 1
-    """Its mesh port also takes requests and blob transfers, reversed and relayed connections, and forwarded gossip."""
+    Only 256, 512, 1024 and 2048 are free: releases 0.2 to 0.4 reject a record with a bit above 32768.
+    """
+
     RELAY = 2
     """Its operator lets it be a home and a relay."""
-    DIGESTS = 4
-    """The site reports load and digests in probes instead of its record.
-
-    It also takes ``CatalogChange``, and compares members by hash tree.
-    """
-    JOBS = 8
-    """It knows ``Job.sites_per_round``."""
-    LONG_LISTS = 16
-    """It reads documents that name as many sites as a cluster may have, and takes reviews that no admin has signed."""
     LLAMA_SERVER = 32
     """It has llama.cpp's ``llama-server``, with which it serves GGUF files as they are."""
-    SETTINGS = 64
-    """It takes settings from the catalog."""
-    PRIVACY = 128
-    """It reads a ``ProtectedJob``, and sends ``LetFetch`` when it aggregates."""
-    FINE_TREES = 4096
-    """It knows ``Trees.has_fine_bins`` and ``Trees.class_weights``."""
     LAUNCHER = 8192
     """It trains on the hosts of an engine, so its rounds may wait in a queue."""
+
+    # Releases before 0.5 announce their capabilities with these. Only ``capability_levels.supports`` reads them.
+    ONE_PORT = 1
+    DIGESTS = 4
+    JOBS = 8
+    LONG_LISTS = 16
+    SETTINGS = 64
+    PRIVACY = 128
+    FINE_TREES = 4096
     STANDING_JOBS = 16384
-    """It reads a ``StandingJob``, and takes a job's model through the rollout of its deployment."""
     STANDING_TREES = 32768
-    """It reads ``StandingTrees``."""
-    SPARES_METERED = STANDING_TREES
-    """It places replicas at metered sites last."""
-    STANDBYS = STANDING_TREES
-    """It copies the state of a committee of one, and follows committees that change their size."""
-    CONTRACTS = STANDING_TREES
-    """It exports, checks and serves a model with ``Job.contract``. The same release brought both."""
-    TRANSFORMERS = STANDING_TREES
-    """It runs pipelines of transformers, or reports that it lacks the packages."""
-    PERSONS = STANDING_TREES
-    """It reads a ``PersonJob``."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -252,13 +235,13 @@ class SiteRecord:
     status: Literal["alive", "draining", "left"]
     endpoint: Endpoint
     load: Annotated[float, Range(0.0, 1e6)]
-    """As in ``Vitals``. With ``Feature.DIGESTS`` it is 0, except in a small cluster with older sites."""
+    """As in ``Vitals``. With ``Capability.DIGESTS`` it is 0, except in a small cluster with older sites."""
     capacity: Annotated[float, Range(0.0, 1e9)]
     """Relative computing power (from the hardware profile), used as a weight; > 0 if it takes
     work."""
     serving: Annotated[tuple[Served, ...], AtMost(SERVING_PER_RECORD_MAX)]
     catalog: Annotated[bytes, Length(8)]
-    """As in ``Vitals``. With ``Feature.DIGESTS`` it may be outdated."""
+    """As in ``Vitals``. With ``Capability.DIGESTS`` it may be outdated."""
     coordinate: PackedCoordinate = omitted(b"")
     """Network coordinate (``membership/coordinates.py``); empty: unknown."""
     mark: Annotated[bytes, AtMost(8)] = omitted(b"")
@@ -288,6 +271,8 @@ class SiteRecord:
     """Its progress with each document of settings that applies to it (``upgrades/settings_state.py``)."""
     is_restarting: bool = omitted(False)
     """It stops only to start again, so requests that no other site can answer wait for it."""
+    level: Annotated[int, Range(0, 2**32 - 1)] = omitted(0)
+    """Its highest ``Capability``, which this release may not know; 0 before release 0.5. Test it with ``supports``."""
 
 
 LOAD_PERCENT_MAX = 10**8

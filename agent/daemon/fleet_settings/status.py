@@ -31,9 +31,10 @@ from agent.foundation.secret_redaction import redacted
 from agent.identity.admin_names import admin_title
 from agent.upgrades.settings_rollout import SiteView, order_of, peers_of
 from agent.upgrades.settings_state import reported
+from agent.wire.capability_levels import Capability, supports
 from agent.wire.catalog_documents import FleetSettings
 from agent.wire.limits import SETTINGS_PER_SITE_MAX
-from agent.wire.membership_records import Feature, RolloutProgress, Stage
+from agent.wire.membership_records import RolloutProgress, Stage
 
 ASKED_MAX = 16
 """Most sites that are asked for their reasons, all at once; further sites usually have the same reasons."""
@@ -266,7 +267,7 @@ def _silent(body: FleetSettings, view: SiteView) -> list[Json]:
             continue
         claims = identity.claims
         if selects_labels(body, claims.roles) and selects_place(body, place_of(claims), view.groups):
-            is_older = not member.record.features & Feature.SETTINGS
+            is_older = not supports(member.record, Capability.SETTINGS)
             found.append(
                 {
                     "name": claims.name,

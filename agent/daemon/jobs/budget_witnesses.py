@@ -30,8 +30,8 @@ from agent.foundation.errors import AtollError, NotFound, Refused, StoreFault, U
 from agent.foundation.ids import SiteId, short
 from agent.identity.claims import is_name
 from agent.site.site import Site
+from agent.wire.capability_levels import Capability, supports
 from agent.wire.catalog_documents import EPSILON_MAX
-from agent.wire.membership_records import Feature
 
 SPENDING_QUESTION = "privacy-spending"
 SUCCESSION_QUESTION = "privacy-succession"
@@ -99,7 +99,7 @@ class BudgetWitnesses:
         issuers = [issuer for issuer in site.identities.issuer_sites() if not site.identities.is_gone(issuer)]
         if site.me in issuers and (len(issuers) == 1 or not self._witnesses()):  # all sites tell the issuers
             return True
-        is_any_able = any(member.record.features & Feature.PERSONS for member in members.values())
+        is_any_able = any(supports(member.record, Capability.PERSONS) for member in members.values())
         return not is_any_able and all(issuer in members for issuer in issuers)
 
     async def _tell(self, about: str = "", *, is_forced: bool = False) -> dict[SiteId, Json]:
@@ -220,7 +220,7 @@ class BudgetWitnesses:
         """Issuers come first, because a new site knows them first. All sites choose alike."""
         issuers, members = set(self._site.identities.issuer_sites()), self._site.swim.members().values()
         able = (
-            member.site for member in members if member.state == "alive" and member.record.features & Feature.PERSONS
+            member.site for member in members if member.state == "alive" and supports(member.record, Capability.PERSONS)
         )
         return nsmallest(WITNESSES, able, key=lambda site: (site not in issuers, site))
 

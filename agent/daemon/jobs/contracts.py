@@ -17,9 +17,9 @@ from agent.serving.inheritance.probing import PATTERNS, Probe
 from agent.serving.json_with_nan import read_json
 from agent.serving.model_signature import signature_of_metadata
 from agent.serving.plain_output_conversion import JSON
+from agent.wire.capability_levels import Capability, supports
 from agent.wire.catalog_documents import CONTRACT_BYTES_MAX, Deployment
 from agent.wire.internal.calls import Caller
-from agent.wire.membership_records import Feature
 
 WITHIN_S: Final = 25.0
 """Less than a command waits for the agent."""
@@ -51,7 +51,7 @@ async def _served(core: Core, spec: JobSpec) -> Json:
             except AtollError:
                 return {}
         found = await find_contract(client, spec.publish, callers, spec.classes)
-    has_older_sites = any(not member.record.features & Feature.CONTRACTS for member in members)
+    has_older_sites = any(not supports(member.record, Capability.CONTRACTS) for member in members)
     return {**found, "target": dataset.label_column if dataset else "", "has_older_sites": has_older_sites}
 
 

@@ -4,8 +4,8 @@ from agent.daemon.core.site_names import name_of
 from agent.federation.job_spec import JobSpec
 from agent.foundation.errors import Refused
 from agent.site.site import Site
+from agent.wire.capability_levels import Capability, supports
 from agent.wire.catalog_documents import Deployment, Job, Key
-from agent.wire.membership_records import Feature
 from agent.wire.residency_matching import stays_within
 
 
@@ -67,7 +67,7 @@ def check_recipe_is_understood(site: Site, spec: JobSpec) -> None:
         return
     for member in site.swim.members().values():
         is_gone = member.state == "left" or site.identities.is_gone(member.site)
-        if not is_gone and not member.record.features & Feature.JOBS:
+        if not is_gone and not supports(member.record, Capability.JOBS):
             raise Refused(
                 "a job with a recipe cannot have patience, start or evaluate_only in this cluster",
                 why=f"{name_of(site, member.site)} runs an older Atoll, which would ignore them",

@@ -55,9 +55,9 @@ from agent.site.jobs import seat_of, without_data
 from agent.site.site import Site
 from agent.training.origin_policy import job_origins
 from agent.training.privacy_floor import floor_refusal
+from agent.wire.capability_levels import Capability, supports
 from agent.wire.catalog_documents import Job
-from agent.wire.documents.kinds import BODIES, feature_for_job
-from agent.wire.membership_records import Feature
+from agent.wire.documents.kinds import BODIES, capability_for_job
 from agent.wire.residency_matching import is_within
 
 if TYPE_CHECKING:
@@ -390,7 +390,7 @@ class AdminJobs:
                 why=f"none that is alive is in {', '.join(spec.residency) or 'the cluster'}",
             )
         if spec.sites_per_round or spec.controls_rounds:  # the committee is first to aggregate
-            older = set(self._without(Feature.JOBS, spec.residency))
+            older = set(self._without(Capability.JOBS, spec.residency))
             newer = [seat for seat in allowed if seat.site not in older]
             allowed = newer if len(newer) >= min(SIZES) else allowed
         committee = choose_committee(identifier, allowed)
@@ -411,17 +411,17 @@ class AdminJobs:
 
     def _with_older_trees(self, job: Job) -> list[SiteId]:
         """Living sites that can take part in a job with trees only if it has coarse bins."""
-        too_old = set(self._without(Feature.PRIVACY, job.residency))
-        return [one for one in self._without(Feature.FINE_TREES, job.residency) if one not in too_old]
+        too_old = set(self._without(Capability.PRIVACY, job.residency))
+        return [one for one in self._without(Capability.FINE_TREES, job.residency) if one not in too_old]
 
-    def _without(self, feature: Feature, residency: tuple[str, ...]) -> list[SiteId]:
+    def _without(self, capability: Capability, residency: tuple[str, ...]) -> list[SiteId]:
         """Living sites within ``residency`` whose version lacks ``feature``."""
         site = self._site
         return [
             member.site
             for member in site.swim.members().values()
             if member.state == "alive"
-            and not member.record.features & feature
+            and not supports(member.record, capability)
             and (one := site.identities.get(member.site)) is not None
             and is_within(one.claims.jurisdiction, residency, site.identities.groups)
         ]
@@ -446,12 +446,12 @@ class AdminJobs:
         if job.repeat and job.privacy.epsilon:
             found.append("each cycle costs the job's epsilon anew, until cycles_max or a data set's epsilon_total")
         if job.is_protected or job.repeat:
-            if older := self._without(feature_for_job(job), job.residency):
+            if older := self._without(capability_for_job(job), job.residency):
                 found.append(
                     f"an older Atoll, which cannot read this job, runs at {self._some(older)}:"
                     " such a site takes no part and does not serve the result until it is upgraded"
                 )
-        elif job.sites_per_round and (older := self._without(Feature.JOBS, job.residency)):
+        elif job.sites_per_round and (older := self._without(Capability.JOBS, job.residency)):
             found.append(
                 f"an older Atoll, which does not know sites_per_round, runs at {self._some(older)}:"
                 " such a site trains in every round, and while one aggregates, all sites are counted; upgrade it"
@@ -471,10 +471,10 @@ class AdminJobs:
             for member in site.swim.members().values()
             if member.state == "alive"
             and member.record.status == "alive"
-            and (member.record.features & Feature.PRIVACY or not is_protected)
-            and (member.record.features & Feature.STANDING_JOBS or not spec.repeat)
-            and (member.record.features & Feature.STANDING_TREES or not (spec.repeat and spec.trees))
-            and (member.record.features & Feature.PERSONS or not spec.protected_column)
+            and (supports(member.record, Capability.PRIVACY) or not is_protected)
+            and (supports(member.record, Capability.STANDING_JOBS) or not spec.repeat)
+            and (supports(member.record, Capability.STANDING_TREES) or not (spec.repeat and spec.trees))
+            and (supports(member.record, Capability.PERSONS) or not spec.protected_column)
         ]
         if not (site.is_draining or site.site_jobs.is_barred_for_good):
             candidates.insert(0, (site.identity, site.swim.record))

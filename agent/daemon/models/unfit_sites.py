@@ -6,8 +6,9 @@ that they have none.
 
 from agent.catalog.deployment_site_matching import NO_LLAMA_SERVER, SiteProperties, place_of, selects
 from agent.site.site import Site
+from agent.wire.capability_levels import Capability, supports
 from agent.wire.catalog_documents import Deployment, Key, ModelVersion
-from agent.wire.membership_records import Feature
+from agent.wire.membership_records import Feature, SiteRecord
 from agent.wire.model_kinds import ModelKind
 
 
@@ -20,13 +21,18 @@ def why_unfit(kind: ModelKind) -> str:
 
 def unfit_sites(site: Site, kind: ModelKind) -> list[SiteProperties]:
     """Return the members that cannot serve a kind for which ``why_unfit`` has a reason, this site too."""
-    needed = Feature.TRANSFORMERS if kind.packages else Feature.LLAMA_SERVER
-    found = [] if site.swim.record.features & needed else [place_of(site.identity.claims)]
+    found = [] if _is_fit(site.swim.record, kind) else [place_of(site.identity.claims)]
     for member in site.swim.members().values():
-        is_lacking = member.state != "left" and not member.record.features & needed
+        is_lacking = member.state != "left" and not _is_fit(member.record, kind)
         if is_lacking and (identity := site.identities.get(member.site)) is not None:
             found.append(place_of(identity.claims))
     return found
+
+
+def _is_fit(record: SiteRecord, kind: ModelKind) -> bool:
+    if kind.packages:
+        return supports(record, Capability.TRANSFORMERS)
+    return bool(record.features & Feature.LLAMA_SERVER)
 
 
 def passed_over(site: Site, version: ModelVersion) -> set[str]:

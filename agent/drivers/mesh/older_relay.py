@@ -1,4 +1,4 @@
-"""Relayed connections as sites without ``Feature.ONE_PORT`` make them: each one in a WebSocket, under ``/relay/1``.
+"""Relayed connections as sites without ``Capability.ONE_PORT`` make them: each one in a WebSocket, under ``/relay/1``.
 
 They are used only if one of the three sites is that old. A site that cannot be called keeps a connection open at some
 relays (``WAIT_PATH``). When a member wants to reach it, the relay sends it a number, and it opens a second connection

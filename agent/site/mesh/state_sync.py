@@ -30,6 +30,7 @@ from agent.membership.swim import Swim
 from agent.site.mesh.member_sync import MemberSync
 from agent.site.mesh.removed_keys import RemovedKeys
 from agent.site.site_events_and_effects import Noted, Persist, SiteEffect
+from agent.wire.capability_levels import supports
 from agent.wire.catalog_documents import Body, Document, Key, ModelVersion, Review, Reviewer, Submitter
 from agent.wire.documents.kinds import BODIES, key_of
 from agent.wire.limits import HEADS_MAX
@@ -211,11 +212,11 @@ class StateSync:
     def _readable(self, documents: tuple[Document, ...], site: SiteId | None) -> tuple[Document, ...]:
         """Leave out what an older site would refuse, and what it cannot read: it would drop the whole message."""
         member = None if site is None else self._swim.members().get(site)
-        catalog, features = self._catalog, 0 if member is None else member.record.features
+        catalog = self._catalog
 
         def is_readable(one: Document) -> bool:
-            needs = catalog.needs.get(one.signature, 0)
-            if needs & features == needs:
+            needs = catalog.needs.get(one.signature)
+            if needs is None or (member is not None and supports(member.record, needs)):
                 return True
             # Older sites take the reviews of admins.
             is_short_review = BODIES.has_tag(one.body, Review) and one.signature not in catalog.long

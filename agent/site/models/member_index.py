@@ -11,7 +11,8 @@ from agent.identity.known_identities import KnownIdentities
 from agent.membership.member import REACHABLE, Member
 from agent.membership.member_addresses import has_one_port, is_reachable
 from agent.membership.swim import Swim
-from agent.wire.membership_records import Feature, RolloutProgress, SiteRecord, Stage
+from agent.wire.capability_levels import Capability, supports
+from agent.wire.membership_records import RolloutProgress, SiteRecord, Stage
 
 K = TypeVar("K")
 _NO_KEYS = frozenset[bytes]()
@@ -162,7 +163,7 @@ def _entry_of(member: Member | None, identity: Identity | None) -> _Entry:
         return _NOBODY
     record, is_living = member.record, member.state in REACHABLE
     is_older = is_living and not has_one_port(record)
-    ignores_metering = is_living and not record.features & Feature.SPARES_METERED.value
+    ignores_metering = is_living and not supports(record, Capability.SPARES_METERED)
     claims = None if identity is None else identity.claims
     return _Entry(
         member.ready if member.state == "alive" else _NO_KEYS,

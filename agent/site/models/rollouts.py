@@ -39,10 +39,11 @@ from agent.site.model_load_overrides import ModelOverrides
 from agent.site.models.lifecycle import SiteModels
 from agent.site.models.member_index import MemberIndex
 from agent.site.models.trained_versions import DeployedCatalog
+from agent.wire.capability_levels import Capability, supports
 from agent.wire.catalog_documents import Deployment, ModelVersion
 from agent.wire.gateway_control_messages import model_key
 from agent.wire.limits import TRIALS_PER_RECORD_MAX
-from agent.wire.membership_records import Comparison, Feature, RolloutProgress, Stage
+from agent.wire.membership_records import Comparison, RolloutProgress, Stage
 from agent.wire.messagepack_codec import pack
 
 LOOK_INTERVAL_S = 0.5
@@ -472,7 +473,7 @@ class Rollouts:
             member, identity, trial = (members.get(site), self._identities.get(site), trials.get(site))
             if member is None or identity is None or member.state == "left" or version is None:
                 continue
-            if is_from_job and not member.record.features & Feature.STANDING_JOBS:
+            if is_from_job and not supports(member.record, Capability.STANDING_JOBS):
                 continue  # it keeps the written version
             is_included = selects(deployment, version.residency, place_of(identity.claims), groups)
             if deployment.replicas and chosen:

@@ -8,18 +8,17 @@ from typing import Any, Final, Generic, Literal, TypeVar
 from agent.foundation.errors import Malformed
 from agent.foundation.toml_reading import Rule
 from agent.wire import catalog_documents as bodies
+from agent.wire.capability_levels import Capability
 from agent.wire.catalog_documents import Body, Job, Key, ProtectedJob, StandingJob, StandingTrees, UnknownDocument
 from agent.wire.documents import file_tables as tables
 from agent.wire.documents.applied_file import FILE, AppliedFile
 from agent.wire.documents.retired_issuer import RETIREMENT, RetiredIssuer
 from agent.wire.documents.site_move import MOVE, SiteMove
 from agent.wire.documents.stream import Stream, StreamTable
-from agent.wire.membership_records import Feature
 from agent.wire.messagepack_codec import Tagged
 
 B = TypeVar("B", bound=Body)
 Texts = Callable[[B], tuple[str, ...]]
-NO_FEATURE: Final = Feature(0)
 
 
 @dataclass(frozen=True)
@@ -52,8 +51,8 @@ class DocumentKind(Generic[B]):
     effect: Literal["runs", "grants", "restricts", "other"] = "runs"
     """Whether it starts work, lets in the holder of a secret, or forbids something. This decides what remains of it
     when its signer is removed (``catalog/orphans.py``)."""
-    needs: Callable[[B], Feature] = lambda _: NO_FEATURE
-    """A state sync withholds the document from sites without this feature. Being a new kind does not require one."""
+    needs: Callable[[B], Capability] = lambda _: Capability.BASE
+    """A state sync withholds the document from sites without this capability. A new kind does not require one."""
 
     table: type | None = None
     """The keys of ``[KIND.NAME]`` in catalog files, each named as a field of the body; None: files cannot hold it."""
@@ -68,13 +67,13 @@ def _examples(*patterns: str) -> tuple[str, ...]:
     return tuple(one.replace("*", "x") for one in patterns)
 
 
-def feature_for_job(job: Job) -> Feature:
+def capability_for_job(job: Job) -> Capability:
     """What a site needs to read the job."""
     if job.privacy.group_column:
-        return Feature.PERSONS
+        return Capability.PERSONS
     if job.repeat:
-        return Feature.STANDING_TREES if job.trees else Feature.STANDING_JOBS
-    return Feature.PRIVACY if job.is_protected else NO_FEATURE
+        return Capability.STANDING_TREES if job.trees else Capability.STANDING_JOBS
+    return Capability.PRIVACY if job.is_protected else Capability.BASE
 
 
 _ROWS: Final[tuple[DocumentKind[Any], ...]] = (
@@ -114,7 +113,7 @@ _ROWS: Final[tuple[DocumentKind[Any], ...]] = (
         is_in_use=lambda _: False,  # jobs end by themselves
         expires=True,
         signer="admin or submitter",
-        needs=feature_for_job,
+        needs=capability_for_job,
     ),
     DocumentKind[bodies.Policy](
         4,
@@ -176,7 +175,7 @@ _ROWS: Final[tuple[DocumentKind[Any], ...]] = (
         is_in_use=lambda one: one.is_approved,
         signer="reviewer",
         effect="other",
-        needs=lambda _: Feature.LONG_LISTS,
+        needs=lambda _: Capability.LONG_LISTS,
         summary=lambda one: f"review of code {one.code.hex()[:12]}: atoll code list",
     ),
     DocumentKind[bodies.EnrolmentKey](

@@ -159,6 +159,7 @@ def test_the_longest_record_fits_and_its_models_become_known(count) -> None:
         is_metered=True,
         sends_alerts=True,
         features=65_535,
+        level=most,
         incarnation=most << 30,
         minor=most,
         relay_in=("x" * limits.RELAY_PLACE_CHARS_MAX,) * limits.RELAY_PLACES_MAX,

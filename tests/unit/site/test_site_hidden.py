@@ -19,6 +19,8 @@ def hub_and_shops(monkeypatch=None, *, homeless=0):
     world = World()
     if monkeypatch is not None:
         monkeypatch.setattr(site_module, "Feature", type("Older", (), dict.fromkeys(Feature.__members__, 0)))
+        monkeypatch.setattr(site_module, "BITS_FOR_OLDER_SITES", 0)
+        monkeypatch.setattr(site_module, "OWN_LEVEL", 0)
     hub = world.add()
     if monkeypatch is not None:
         monkeypatch.undo()

@@ -9,9 +9,9 @@ from agent.foundation.errors import Malformed
 from agent.training.budget.accountant import NOTHING, gaussian
 from agent.training.budget.ledger import Account, Ledger
 from agent.training.privacy_floor import PrivacyFloor, floor_refusal
+from agent.wire.capability_levels import Capability
 from agent.wire.catalog_documents import Privacy, ProtectedJob, Repeat, StandingJob, UnknownDocument
-from agent.wire.documents.kinds import BODIES, feature_for_job
-from agent.wire.membership_records import Feature
+from agent.wire.documents.kinds import BODIES, capability_for_job
 from agent.wire.messagepack_codec import Tagged, unpack
 from tests.unit.daemon.sites_for_outside import JOB
 
@@ -43,7 +43,7 @@ def test_a_job_must_group_by_the_sites_column(floor, person, unit, column, told)
 def test_older_sites_cannot_read_a_job_that_protects_persons(repeat):
     job = replace(JOB, privacy=Privacy(epsilon=1.0, group_column="patient"), repeat=repeat)
     older = Tagged({12: ProtectedJob, 20: StandingJob}, UnknownDocument)
-    assert (BODIES.unpack(BODIES.pack(job)), feature_for_job(job)) == (job, Feature.PERSONS)
+    assert (BODIES.unpack(BODIES.pack(job)), capability_for_job(job)) == (job, Capability.PERSONS)
     with pytest.raises(Malformed):
         older.unpack(BODIES.pack(job))
     with pytest.raises(Malformed, match="older sites would ignore"):

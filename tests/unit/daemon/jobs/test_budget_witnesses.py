@@ -12,7 +12,7 @@ from agent.foundation.errors import NotFound, Refused, Unreachable
 from agent.foundation.ids import short
 from agent.training.budget.accountant import gaussian, noise_for
 from agent.training.privacy_floor import PrivacyFloor
-from agent.wire.membership_records import Feature
+from agent.wire.capability_levels import OWN_LEVEL
 from tests.unit.daemon.played_ledgers import PlayedStore, played_ledgers
 
 COST = gaussian(noise_for(1.0, PrivacyFloor().delta))
@@ -21,7 +21,7 @@ COST = gaussian(noise_for(1.0, PrivacyFloor().delta))
 class Machine:
     def __init__(self, fleet, name, dataset="d"):
         self.fleet, self.dataset, self.me = fleet, dataset, bytes([len(fleet.machines)]) * 32
-        self.site, self.state, self.record = self.me, "alive", SimpleNamespace(features=Feature.PERSONS)
+        self.site, self.state, self.record = self.me, "alive", SimpleNamespace(level=OWN_LEVEL)
         self.claims = SimpleNamespace(name=name, names=(name,))
         self.identity, self.swim, self.identities = self, self, fleet
         self.trust = SimpleNamespace(has_revoked=lambda _: False, revoked=frozenset)

@@ -1,7 +1,6 @@
 """Older sites pass on documents of a newer version unchanged; wrong clocks are reported."""
 
 from dataclasses import dataclass, replace
-from types import SimpleNamespace
 
 import pytest
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
@@ -12,10 +11,10 @@ from agent.foundation.errors import Refused
 from agent.foundation.ids import Digest
 from agent.identity.document_signing import sign_document, sign_packed
 from agent.identity.reviews import review, reviewer
-from agent.membership import member_addresses
 from agent.site import site as site_module
 from agent.site.mesh.state_sync import DOCUMENTS_PER_MESSAGE_MAX, LISTED_MAX
 from agent.site.site_events_and_effects import WallClock
+from agent.wire.capability_levels import BITS_FOR_OLDER_SITES
 from agent.wire.catalog_documents import Key, Stamp, UnknownDocument
 from agent.wire.documents.kinds import key_of
 from agent.wire.limits import OLDER_SITES_MAX
@@ -82,7 +81,8 @@ def test_a_site_is_sent_only_the_documents_whose_features_it_has(lacking: str, m
     needed[signed] = "LONG_LISTS"
     world.run(10.0)  # new documents also travel as gossip, which withholds none
     with monkeypatch.context() as patch:
-        patch.setattr(site_module, "Feature", SimpleNamespace(**{**Feature.__members__, lacking: 0}))
+        patch.setattr(site_module, "BITS_FOR_OLDER_SITES", BITS_FOR_OLDER_SITES - Feature.__members__.get(lacking, 0))
+        patch.setattr(site_module, "OWN_LEVEL", 0)
         older = world.add()
     world.meet(older, newer)
     world.run(60.0)
@@ -175,7 +175,8 @@ def requests_of(node: Node) -> list[SyncRequest]:
 @pytest.fixture
 def without_digests(monkeypatch: pytest.MonkeyPatch) -> None:
     """Sites take each other for older ones."""
-    monkeypatch.setattr(member_addresses, "_DIGESTS", 0)
+    monkeypatch.setattr(site_module, "BITS_FOR_OLDER_SITES", BITS_FOR_OLDER_SITES - Feature.DIGESTS)
+    monkeypatch.setattr(site_module, "OWN_LEVEL", 0)
 
 
 @pytest.mark.usefixtures("without_digests")

@@ -9,19 +9,11 @@ from agent.catalog.deployment_site_matching import PlacementCandidate, chosen_am
 from agent.catalog.rollout import rollout_id
 from agent.membership.settings import Settings
 from agent.site.site_events_and_effects import CallReceived
+from agent.wire.capability_levels import Capability
 from agent.wire.catalog_documents import Rollout
 from agent.wire.documents.stream import Stream
 from agent.wire.gateway_control_messages import model_key
-from agent.wire.membership_records import (
-    STATEMENTS,
-    Endpoint,
-    Feature,
-    RolloutProgress,
-    Served,
-    Signed,
-    SiteRecord,
-    Stage,
-)
+from agent.wire.membership_records import STATEMENTS, Endpoint, RolloutProgress, Served, Signed, SiteRecord, Stage
 from agent.wire.mesh_calls import Introduction, Push
 from tests.unit.site.sites_of_one_cluster import World, deployment, model
 
@@ -104,13 +96,13 @@ def test_a_metered_site_keeps_the_replica_that_its_stream_needs_when_all_others_
         around.change(number, capacity=0.001)
     assert around.site.versions.placements(name="r")[0].model
     for number in range(3):
-        around.change(number, capacity=0.001, features=int(Feature.SPARES_METERED))
+        around.change(number, capacity=0.001, level=int(Capability.SPARES_METERED))
     assert bool(around.site.versions.placements(name="r")[0].model) == is_kept
 
 
 def test_metered_sites_get_replicas_last_once_no_member_is_older():
     around = Surrounded(4)
-    new = {"features": int(Feature.SPARES_METERED)}
+    new = {"level": int(Capability.SPARES_METERED)}
     strong_but_metered = {"is_metered": True, "capacity": 1000.0} | new
 
     def holders():

@@ -1,0 +1,99 @@
+"""What a site's release can do: one rising number, and the list of its meanings.
+
+A site announces the highest ``Capability`` that it knows as the ``level`` of its record, and so claims all lower ones.
+Releases before 0.5 announce no level. They set bits of ``Feature``, and read only those in the records of others.
+"""
+
+from enum import IntEnum, unique
+from typing import Final
+
+from agent.wire.membership_records import Feature, SiteRecord
+
+
+@unique
+class Capability(IntEnum):
+    """Append a new one with the next number. A released number never changes, and never gets a second meaning."""
+
+    BASE = 0
+    """What every release can do."""
+
+    # Release 0.2
+    ONE_PORT = 1
+    """Its mesh port also takes requests and blob transfers, reversed and relayed connections, and forwarded gossip."""
+    DIGESTS = 2
+    """The site reports load and digests in probes instead of its record.
+
+    It also takes ``CatalogChange``, and compares members by hash tree.
+    """
+    JOBS = 3
+    """It knows ``Job.sites_per_round``."""
+    LONG_LISTS = 4
+    """It reads documents that name as many sites as a cluster may have, and takes reviews that no admin has signed."""
+    SETTINGS = 5
+    """It takes settings from the catalog."""
+    PRIVACY = 6
+    """It reads a ``ProtectedJob``, and sends ``LetFetch`` when it aggregates."""
+    STATISTICS = 7
+    """It answers ``StatisticsWanted``."""
+    QUESTIONS_OF_0_2 = 8
+
+    # Release 0.3
+    FINE_TREES = 9
+    """It knows ``Trees.has_fine_bins`` and ``Trees.class_weights``."""
+    STANDING_JOBS = 10
+    """It reads a ``StandingJob``, and takes a job's model through the rollout of its deployment."""
+    QUESTIONS_OF_0_3 = 11
+
+    # Release 0.4
+    STANDING_TREES = 12
+    """It reads ``StandingTrees``."""
+    SPARES_METERED = 13
+    """It places replicas at metered sites last."""
+    STANDBYS = 14
+    """It copies the state of a committee of one, and follows committees that change their size."""
+    CONTRACTS = 15
+    """It exports, checks and serves a model with ``Job.contract``."""
+    TRANSFORMERS = 16
+    """It runs pipelines of transformers, or reports that it lacks the packages."""
+    PERSONS = 17
+    """It reads a ``PersonJob``."""
+    QUESTIONS_OF_0_4 = 18
+
+    # Release 0.5
+    LEVELS = 19
+    """It announces its level, and reads that of others."""
+
+
+OWN_LEVEL: Final = int(max(Capability))
+
+_BITS: Final = {
+    Capability.ONE_PORT: Feature.ONE_PORT.value,
+    Capability.DIGESTS: Feature.DIGESTS.value,
+    Capability.JOBS: Feature.JOBS.value,
+    Capability.LONG_LISTS: Feature.LONG_LISTS.value,
+    Capability.SETTINGS: Feature.SETTINGS.value,
+    Capability.PRIVACY: Feature.PRIVACY.value,
+    Capability.STATISTICS: Feature.PRIVACY.value,
+    Capability.QUESTIONS_OF_0_2: Feature.PRIVACY.value,
+    Capability.FINE_TREES: Feature.FINE_TREES.value,
+    Capability.STANDING_JOBS: Feature.STANDING_JOBS.value,
+    Capability.QUESTIONS_OF_0_3: Feature.STANDING_JOBS.value,
+    Capability.STANDING_TREES: Feature.STANDING_TREES.value,
+    Capability.SPARES_METERED: Feature.STANDING_TREES.value,
+    Capability.STANDBYS: Feature.STANDING_TREES.value,
+    Capability.CONTRACTS: Feature.STANDING_TREES.value,
+    Capability.TRANSFORMERS: Feature.STANDING_TREES.value,
+    Capability.PERSONS: Feature.STANDING_TREES.value,
+    Capability.QUESTIONS_OF_0_4: Feature.STANDING_TREES.value,
+}
+"""The bit by which a release without a level shows each capability. No later capability belongs here."""
+
+BITS_FOR_OLDER_SITES: Final = sum(set(_BITS.values()))
+"""Every record still has these bits, or releases before 0.5 would take its site for one of 0.1."""
+
+
+def supports(record: SiteRecord, capability: Capability) -> bool:
+    """Whether the release that the site runs has this capability."""
+    if record.level >= capability:
+        return True
+    return bool(record.features & _BITS.get(capability, 0))
