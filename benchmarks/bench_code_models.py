@@ -26,7 +26,7 @@ from inference_peers.payloads import BOUNDARY
 from inference_servers import ATOLL, START_S_MAX, Body, Server, Site, scratch
 from inference_setup import python_of, set_up
 from PIL import Image, ImageDraw, ImageFont
-from report import Row, publish, row
+from report import Row, publish, record_settings, row
 
 EXAMPLES = harness.ROOT / "examples" / "serving"
 PACKAGES = ("opencv-python-headless", "pillow", "pyclipper", "pyyaml", "shapely", "six")
@@ -155,12 +155,13 @@ def measure(servers: Sequence[Server], seconds: float, rounds: int) -> list[Row]
         ours = values.pop(ATOLL)
         others = {name: statistics.median(runs) for name, runs in values.items()}
         goal = max(others.values()) * (1 if clients == 1 else FASTER_MIN)
-        rows.append(row(f"pictures a second, {who}", ours, "", goal, is_least=True, others=others))
+        rows.append(row(f"pictures a second, {who}", ours, "", goal, is_least=True, others=values))
         times = {
             one.name: statistics.median(run["p50_us"] / 1000 for run in found[one.name, clients]) for one in servers
         }
         rows.append(row(f"time of a request, p50, {who}", times.pop(ATOLL), "ms", others=times))
-    return rows
+    site = next(server for server in servers if isinstance(server, Site))
+    return record_settings(rows, site.changed_settings)
 
 
 if __name__ == "__main__":

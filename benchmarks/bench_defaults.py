@@ -90,12 +90,7 @@ def _compare(contenders: dict[str, Client], clients: int, goal: float | None) ->
     who = "1 client" if clients == 1 else f"{clients} clients"
     goals = {PLAIN: goal} if clients == 1 else {ONE_THREAD: NOT_FALLEN}
     return [
-        row(
-            f"requests a second, {who}",
-            ours,
-            "/s",
-            others={name: statistics.median(theirs) for name, theirs in rates.items()},
-        ),
+        row(f"requests a second, {who}", ours, "/s", others=rates),
         *(
             row(
                 f"{who}, relative to {name}",
@@ -130,7 +125,7 @@ def _single_pictures(site: Site) -> list[Row]:
     ours, plain = zip(*(_single_ms(site) for _ in range(SINGLE_RUNS)), strict=True)
     ratios = [b / a for a, b in zip(ours, plain, strict=True)]
     return [
-        row("time of one picture", ours, "ms", others={PLAIN: statistics.median(plain)}),
+        row("time of one picture", ours, "ms", others={PLAIN: plain}),
         row(f"speed relative to {PLAIN}, worst run", ratios, "x", SINGLE_GOAL, is_least=True, of=min),
     ]
 

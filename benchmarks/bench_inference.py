@@ -5,15 +5,16 @@ Run: make bench-inference       (or: python benchmarks/bench_inference.py [--onl
 Installs what it needs: BentoML, MLServer, LitServe and PyTriton in environments of their own, three ONNX models from
 packages, and wrk (as root, from Debian).
 
-The models: ``vad`` detects speech (tiny), ``cls`` classifies text orientation, ``det`` detects text in an image
-(large). Each inference uses one thread without spinning, and two run concurrently. Batching is off except where its
-gain is measured. Atoll is the complete daemon with identity, gateway, sandboxed worker, admission, audit and metrics;
-see ``inference_servers``. It fuses operators by default; here that is off unless a row says so, to compare equal work.
+The models: ``vad`` detects speech (tiny), ``cls`` classifies text orientation (small), ``det`` detects text in an image
+(large). Atoll is the complete daemon with identity, gateway, sandboxed worker, admission, audit and metrics; see
+``inference_servers``. At the other servers, each inference uses one thread without spinning, and two run concurrently.
 
-Rates are in the table *other servers*, from five turns of a second. The table *minimal server* is a separate, longer
-run of 16 turns beside the bare server alone. It gives only ratios, each of two neighbouring turns. The table
-*large model* does the same beside BentoML, and also with the settings that a site has by default. In the table
-*default settings*, a site on which nothing is set takes 16 turns with the bare server.
+In the table *default settings*, a site on which nothing is set takes 16 turns of a second with the bare server. Each
+ratio is of two neighbouring turns. The table *large model* does the same beside BentoML.
+
+**All other tables change Atoll's settings,** to compare equal work: it has the other servers' threads, and neither
+batches nor fuses operators unless a row says so. The table *minimal server* has 16 turns too. The table *other servers*
+is much shorter: five turns for Atoll and the bare server, and afterwards a single second for each packaged server.
 """
 
 import sys

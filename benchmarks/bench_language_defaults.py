@@ -9,8 +9,7 @@ forbidden. The last rows show what a site leaves of the machine: how much CPU ti
 one while it generates.
 
 ONNX Runtime's kernel for matrices of 8 bits (``MatMulNBits``) takes 83 to 90 % of the model's time in all three cases,
-and attention most of the rest. On a processor with AVX2, products in float32, flash attention, and prompts in pieces of
-64 or 512 tokens are no faster.
+and attention most of the rest.
 """
 
 import json
@@ -114,7 +113,7 @@ def compared(urls: tuple[str, str], rounds: int) -> Iterator[Row]:
     ):
         ours, theirs = zip(*([rate(work, url, turn) for url in urls] for turn in range(rounds)), strict=True)
         peer = statistics.median(theirs)
-        yield row(name, ours, "tokens/s", factor * peer, is_least=True, others={PEER: peer})
+        yield row(name, ours, "tokens/s", factor * peer, is_least=True, others={PEER: theirs})
 
 
 def beside_others(url: str) -> list[Row]:

@@ -12,7 +12,7 @@ One standing job of boosted trees makes all versions. The *first model* is its f
 replay begins on 29 January, when those labels would be known. The job runs a cycle every four weeks, and each site
 chooses its version with ``better_on``. For comparison, scikit-learn's ``HistGradientBoostingClassifier`` is retrained
 on the same days, with the same size and weights, on the pooled rows whose labels have come. It holds no rows out, and
-each of its models serves at once and untested. The sites gain far less than that: a day's flights share its weather, so
+each of its models serves at once and untested. A day's flights share its weather, so for the sites
 four weeks of labels count as few cases, and a lead of several points often stays undecided until the next candidate.
 
 The sites' clocks are not moved: the benchmark resumes the job when a cycle is due, and no comparison reaches its limit

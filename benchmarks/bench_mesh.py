@@ -168,7 +168,7 @@ def _row(
     of: Callable[[Sequence[float]], float] = statistics.median,
 ) -> Row:
     """A figure beside another program's; ``of`` makes one value of the runs of both."""
-    others = {other: of(other_values)} if other_values else None
+    others = {other: other_values} if other_values else None
     return row(name, values, unit, goal, others=others, of=of)
 
 

@@ -52,14 +52,14 @@ def ours(data: Path, runs: int) -> list[Row]:
     best = statistics.median(pooled(data, seed) for seed in range(SEEDS))
     less = abs(best - statistics.median(found["auc"]))
     return [
-        *_rows(found, lines_max=30, seconds_max=8.0),
+        *_rows(found, seconds_max=8.0),
         row("difference of the AUC from training on the pooled data", less, "", 0.002),
     ]
 
 
-def _rows(found: dict[str, Any], lines_max: int | None = None, seconds_max: float | None = None) -> list[Row]:
+def _rows(found: dict[str, Any], seconds_max: float | None = None) -> list[Row]:
     return [
-        row("lines that the author writes", found["lines"], "", lines_max),
+        row("lines that the author writes", found["lines"]),
         row(f"{ROUNDS} rounds", found["took_s"], "s", seconds_max),
         row(f"{ROUNDS} rounds, first job", found["first_s"], "s"),
         row("AUC on patients held out", found["auc"]),

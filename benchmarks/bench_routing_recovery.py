@@ -18,8 +18,7 @@ The fastest site is disturbed until second 60. It runs a *long list* of 1,000 it
 Slow spells lose most over the whole run. At 20 requests a second, most of the loss is in the fleet of two, which the
 spell overloads. The best choice knows when the spell will end, and queues requests at the slow site for that moment;
 without this knowledge, it loses about 60 % there itself. At the low rate, two requests are late before a site counts as
-slow, and its recovery shows only with the next trial copy. More frequent trial copies, and hedging at once after a late
-request, both added extra requests and helped too little.
+slow, and its recovery shows only with the next trial copy.
 """
 
 import json

@@ -14,8 +14,6 @@ The table of costs has one camera at a time, and also the same video enlarged to
 its frames with ``cv2.resize``. A Python model that returns at once shows the cost of frames that are not scaled.
 
 Small frames cost the most extra, because each passes five processes, which costs nearly as much as for a large one.
-Scaling in the decoder and reading frames in place help with large frames only. Planar frames and fewer copies of boxes
-save the stream worker under 1 ms, and its profile is then flat.
 """
 
 import contextlib

@@ -41,7 +41,7 @@ import transformers
 from daemon_cluster import Daemon, found, running, scratch
 from huggingface_hub import snapshot_download
 from PIL import Image
-from report import Row, publish, row
+from report import Row, publish, record_settings, row
 from sentence_transformers import SentenceTransformer
 from training_processes import environment
 
@@ -60,6 +60,7 @@ PAUSE_S = 0.3
 """The other's threads stop spinning."""
 PLAIN, ROUNDED, TRANSFORMERS, FASTER = "fp32", "int8", "transformers", "faster-whisper"
 REDUCED, SENTENCE_TRANSFORMERS, FASTEMBED = "reduced", "sentence-transformers", "fastembed"
+PUSH_OPTIONS = {PLAIN: "", ROUNDED: "--precision int8", REDUCED: "--reduced-decoding"}
 PROCESSOR = "with VNNI" if "vnni" in Path("/proc/cpuinfo").read_text() else "without VNNI"
 Times = dict[str, list[float]]
 """Milliseconds of each round, by who has run."""
@@ -129,9 +130,13 @@ def timed(runs: Mapping[str, Callable[[], Any]], rounds: int) -> tuple[Times, di
 def time_rows(name: str, times: Times, factor: float = 1) -> list[Row]:
     """Return a row for each form of the model, whose goal is ``factor`` times the best other's speed."""
     ours = [who for who in times if who in (PLAIN, ROUNDED, REDUCED)]
-    others = {who: statistics.median(times[who]) for who in times if who not in ours}
-    goal = min(others.values()) / factor
-    return [row(name if who == PLAIN else f"{name}, {who}", times[who], "ms", goal, others=others) for who in ours]
+    others = {who: times[who] for who in times if who not in ours}
+    goal = min(map(statistics.median, others.values())) / factor
+    rows = []
+    for form in ours:
+        title = name if form == PLAIN else f"{name}, {form}"
+        rows += record_settings([row(title, times[form], "ms", goal, others=others)], PUSH_OPTIONS[form])
+    return rows
 
 
 def speed_row(name: str, times: Times, ours: str, other: str, goal: float) -> Row:
@@ -139,7 +144,8 @@ def speed_row(name: str, times: Times, ours: str, other: str, goal: float) -> Ro
     form = f"{ours} {PROCESSOR}" if ours == ROUNDED else ours
     speeds = np.divide(times[other], times[ours]).tolist()
     baseline = "full decoding" if ours == REDUCED else other
-    return row(f"{name}, {form}: speed relative to {baseline}", speeds, "x", goal, is_least=True)
+    ratio = row(f"{name}, {form}: speed relative to {baseline}", speeds, "x", goal, is_least=True)
+    return record_settings([ratio], PUSH_OPTIONS[ours])[0]
 
 
 def in_turns(

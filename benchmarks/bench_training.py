@@ -5,7 +5,7 @@ Also kills a process of each other framework in the second round, and measures t
 ``--no-kills`` leaves that out.
 
 The time of a round is the median of all rounds but each job's first, and its range is that of single rounds. Atoll and
-plain PyTorch run three jobs, and each other framework runs one. `OMP_NUM_THREADS` is 1 for all of them.
+plain PyTorch run three jobs by default, and each other framework one. `OMP_NUM_THREADS` is 1 for all of them.
 """
 
 import os
@@ -64,6 +64,9 @@ def ours(runs: int) -> list[Row]:
         return [float(one[key]) for one in results]
 
     rounds_s = [value for job in results for value in job["rounds_s"]]
+    later_jobs = []
+    if runs > 1:
+        later_jobs.append(row("from submission to the first commit, later jobs", of("first_s")[1:], "s", 5.0))
     beside = "plain PyTorch, 2 processes"
     return [
         row("a round, with TLS, sandbox and register", rounds_s, "s", 2.1, others={beside: plain_rounds_s}),
@@ -78,7 +81,7 @@ def ours(runs: int) -> list[Row]:
         ),
         row("distinct final parameters among the sites", of("digests"), "", 1.0),
         row("from submission to the first commit, first job", of("first_s")[:1], "s", 15.0),
-        row("from submission to the first commit, later jobs", of("first_s")[1:] or None, "s", 5.0),
+        *later_jobs,
         row("memory of control while training (PSS), largest of 8", of("control_mib"), "MiB", CONTROL_MEMORY_GOAL_MIB),
         row("memory of a site while training (PSS), largest of 8", of("site_mib"), "MiB", 550.0),
     ]

@@ -1,11 +1,26 @@
-"""The figures that open the results page, and where each stands in the results files."""
+"""The figures that open the results page, and where each stands in the results files.
 
-import json
-from collections.abc import Mapping
+Where a benchmark compares several sizes, the headlines show those at which Atoll is behind too.
+"""
+
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from fnmatch import fnmatchcase
-from pathlib import Path
 from typing import Any
+
+from figures import Figure, read_others
+
+Row = dict[str, Any]
+Results = Mapping[str, Sequence[Row]]
+"""The rows of each benchmark."""
+
+
+@dataclass(frozen=True)
+class Peer:
+    """Another program's figure, and whether it was measured together with Atoll's."""
+
+    figure: Figure
+    is_same_run: bool
 
 
 @dataclass(frozen=True)
@@ -21,47 +36,117 @@ class Headline:
     peer_rows: str = ""
     """The name of the same figure in the file's other tables, if each peer has a table of its own."""
     is_compared: bool = True
-    """Whether the row's ``others`` are other programs, and not Atoll at other sizes."""
+    """Whether the row's ``others`` did the same work, and are not Atoll at other sizes."""
+    is_in_readme: bool = False
+    summary_only: tuple[str, ...] = ()
+    """The beginnings of the names of slower peers, which the README leaves out."""
 
-    def find(self, results: Path) -> tuple[dict[str, Any] | None, dict[str, float]]:
-        """Return Atoll's row (None unless exactly one matches) and the values of others by name."""
-        file = results / f"{self.benchmark}.json"
-        rows = json.loads(file.read_text()) if file.exists() else []
-        ours = [one for one in rows if one["table"] == self.table and fnmatchcase(one["name"], self.row)]
-        if len(ours) != 1:
-            return None, {}
-        others = dict(ours[0].get("others", {})) if self.is_compared else {}
-        for one in rows:
-            is_peer = one["table"] != self.table and fnmatchcase(one["name"], self.peer_rows)
-            if is_peer and one["value"] is not None:
-                others[one["table"].replace("==", " ")] = one["value"]
-        return ours[0], others
+    def find_row(self, results: Results) -> Row | None:
+        """Return Atoll's row, or None unless exactly one matches."""
+        rows = results.get(self.benchmark, ())
+        matches = [row for row in rows if row["table"] == self.table and fnmatchcase(row["name"], self.row)]
+        if len(matches) != 1:
+            return None
+        return matches[0]
 
-    def best_first(self, values: Mapping[str, float]) -> list[tuple[str, float]]:
-        """Return the names and values, from the best to the worst."""
-        return sorted(values.items(), key=lambda one: one[1], reverse=self.is_more_better)
+    def find_peers(self, results: Results, ours: Row) -> dict[str, Peer]:
+        """Return the others by name, the best first. A table that names no run counts as a run of its own."""
+        if not self.is_compared:
+            return {}
+        peers = {name: Peer(figure, is_same_run=True) for name, figure in read_others(ours).items()}
+        for row in results[self.benchmark]:
+            is_peer = row["table"] != self.table and fnmatchcase(row["name"], self.peer_rows)
+            if is_peer and row["value"] is not None:
+                is_same_run = "run" in ours and row.get("run") == ours["run"]
+                peers[row["table"].replace("==", " ")] = Peer(Figure.from_row(row), is_same_run)
+        return dict(sorted(peers.items(), key=lambda named: named[1].figure.value, reverse=self.is_more_better))
 
 
-HEADLINES = (
+_SERVING = (
+    *(
+        Headline(
+            f"A {size} ONNX model, 8 clients: speed relative to a bare aiohttp server",
+            "inference",
+            "default_settings",
+            f"{model}: the same, relative to *",
+            is_more_better=True,
+            is_in_readme=True,
+        )
+        for size, model in (("tiny", "vad"), ("small", "cls"), ("large", "det"))
+    ),
     Headline(
-        "Requests to a tiny ONNX model, 8 clients",
+        "A large ONNX model, 8 clients: speed relative to BentoML",
         "inference",
-        "other_servers",
-        "vad: requests a second at concurrency 8",
+        "large_model",
+        "det at concurrency 8, default settings: *",
         is_more_better=True,
     ),
     Headline(
-        "The same relative to the bare server, in a longer run",
+        "A tiny ONNX model, 8 clients, two threads: speed relative to the bare server",
         "inference",
         "minimal_server",
         "vad: requests a second at concurrency 8, relative to *",
         is_more_better=True,
     ),
+    *(
+        Headline(
+            f"Requests to a {size} ONNX model, 8 clients, two threads, short run",
+            "inference",
+            "other_servers",
+            f"{model}: requests a second at concurrency 8",
+            is_more_better=True,
+        )
+        for size, model in (("tiny", "vad"), ("large", "det"))
+    ),
     Headline(
-        "A large ONNX model at 8 clients, default settings: speed relative to BentoML",
+        "Memory of an idle server with three models",
         "inference",
-        "large_model",
-        "det at concurrency 8, default settings: *",
+        "other_servers",
+        "memory of all processes (PSS), idle",
+    ),
+    *(
+        Headline(
+            f"{model}, {clients}: speed relative to ONNX Runtime without a server",
+            "defaults",
+            table,
+            f"{clients}, relative to plain ONNX Runtime",
+            is_more_better=True,
+        )
+        for model, table in (
+            ("A small model", "cls"),
+            ("A large model at 224 x 224", "det, 224 x 224"),
+            ("A large model at 640 x 640", "det, 640 x 640"),
+        )
+        for clients in ("1 client", "8 clients")
+    ),
+    *(
+        Headline(
+            f"Pictures a second through OCR in Python, {clients}",
+            "code_models",
+            "text of a picture",
+            f"pictures a second, {clients}",
+            is_more_better=True,
+        )
+        for clients in ("1 client", "8 clients")
+    ),
+)
+
+_CONVERTED_MODELS = (
+    Headline("Classifying 64 texts from 8 clients", "tasks", "Texts", "64 texts from 8 clients"),
+    Headline(
+        "The same with int8: speed relative to transformers in float32",
+        "tasks",
+        "Texts",
+        "*: speed relative to transformers",
+        is_more_better=True,
+    ),
+    Headline("The largest change of a probability by int8", "tasks", "Texts", "largest difference *, int8"),
+    Headline("Embeddings of 64 sentences", "tasks", "Embeddings", "64 sentences"),
+    Headline(
+        "Embeddings: speed of int8 relative to fp32",
+        "tasks",
+        "Embeddings",
+        "*: speed relative to fp32",
         is_more_better=True,
     ),
     Headline(
@@ -71,60 +156,105 @@ HEADLINES = (
         "*: speed relative to full decoding",
         is_more_better=True,
     ),
+    Headline("The change of its best class's probability by reduced decoding", "tasks", "Pictures", "change of *"),
     Headline(
-        "Embeddings: speed of int8 relative to fp32",
-        "tasks",
-        "Embeddings",
-        "*: speed relative to fp32",
+        "Text from SmolLM2-135M, one stream",
+        "language_defaults",
+        "",
+        "one stream",
         is_more_better=True,
+        is_in_readme=True,
+    ),
+)
+
+_STREAMS = tuple(
+    Headline(
+        f"CPU for a camera's {size} frame, beyond the model",
+        "streams",
+        "Cost",
+        f"{size}: CPU a frame *",
+        is_in_readme=True,
+    )
+    for size in ("360p", "1080p")
+)
+
+_TRAINING = (
+    Headline(
+        "5 rounds of your own PyTorch code at 4 sites, first job",
+        "own_code",
+        "Atoll",
+        "5 rounds, first job",
+        peer_rows="5 rounds, first job",
+        is_in_readme=True,
+        summary_only=("flwr",),
     ),
     Headline(
-        "64 texts from 8 clients with int8: speed relative to transformers",
-        "tasks",
-        "Texts",
-        "*: speed relative to transformers",
-        is_more_better=True,
+        "5 rounds of your own PyTorch code at 4 sites, later jobs",
+        "own_code",
+        "Atoll",
+        "5 rounds",
+        peer_rows="5 rounds",
+        is_in_readme=True,
+        summary_only=("flwr",),
     ),
     Headline(
-        "Memory of an idle server with three models",
-        "inference",
-        "other_servers",
-        "memory of all processes (PSS), idle",
+        "MNIST at 8 sites, until the first job's first round ends",
+        "training",
+        "Atoll",
+        "from submission *, first job",
+        peer_rows="*: from submission *, first job",
+        is_in_readme=True,
     ),
     Headline(
-        "Pictures a second through OCR in Python, 8 clients",
-        "code_models",
-        "text of a picture",
-        "pictures a second, 8 clients",
-        is_more_better=True,
+        "MNIST at 8 sites, each further round",
+        "training",
+        "Atoll",
+        "a round, with TLS*",
+        peer_rows="*: a round",
+        is_in_readme=True,
+        summary_only=("Flower", "p2pfl"),
+    ),
+    *(
+        Headline(
+            f"Learning for a year: balanced accuracy on flights from {airport}",
+            "learning_year",
+            "Balanced accuracy over the year",
+            f"{airport}, *",
+            is_more_better=True,
+        )
+        for airport in ("EWR", "JFK", "LGA")
+    ),
+)
+
+_FLEET = (
+    Headline("CPU of an idle site: mean and range of 20 sites", "mesh", "20 sites", "idle CPU, mean, with mDNS"),
+    Headline(
+        "All of 20 sites notice a killed agent",
+        "mesh",
+        "20 sites",
+        "SIGKILL of a process, all notice, p50",
+        is_in_readme=True,
     ),
     Headline(
-        "One stream of SmolLM2-135M, default settings", "language_defaults", "", "one stream", is_more_better=True
-    ),
-    Headline(
-        "A picture of 640 x 640 at an idle site, default settings",
-        "defaults",
-        "det, 640 x 640",
-        "requests a second, 1 client",
-        is_more_better=True,
-    ),
-    Headline("CPU for a camera's 360p frame, beyond the model", "streams", "Cost", "360p: CPU a frame *"),
-    Headline("The same at 1080p", "streams", "Cost", "1080p: CPU a frame *"),
-    Headline("A round of MNIST at 8 sites", "training", "Atoll", "a round, with TLS*", peer_rows="*: a round"),
-    Headline("5 rounds of your own PyTorch code at 4 sites", "own_code", "Atoll", "5 rounds", peer_rows="5 rounds"),
-    Headline("CPU of an idle site among 20", "mesh", "20 sites", "idle CPU, mean, with mDNS"),
-    Headline("All of 20 sites notice a killed one", "mesh", "20 sites", "SIGKILL of a process, all notice, p50"),
-    Headline(
-        "All of 20 sites notice a vanished host",
+        "All of 20 sites notice a vanished host, as in a power cut",
         "mesh",
         "partitions and stalls, 20 sites",
         "host vanishes (black hole), all notice, p50",
+        is_compared=False,
+        is_in_readme=True,
     ),
     Headline(
         "The next round ends after the aggregator is killed",
         "demo",
         "",
         "aggregator SIGKILL in mid-round to next commit",
+    ),
+    Headline(
+        "Requests that go to the nearer of two sites",
+        "routing",
+        "WAN of five sites",
+        "* the right site of two",
+        is_more_better=True,
     ),
     Headline(
         "Longest pause in answers after a serving site is killed",
@@ -147,3 +277,5 @@ HEADLINES = (
         is_compared=False,
     ),
 )
+
+HEADLINES = (*_SERVING, *_CONVERTED_MODELS, *_STREAMS, *_TRAINING, *_FLEET)

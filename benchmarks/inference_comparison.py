@@ -15,7 +15,7 @@ from dataclasses import dataclass, field
 from inference_peers import payloads
 from inference_servers import ATOLL, FLOOR, THREADS, WRAPPERS, Server, Site, floor, peers, running, scratch
 from inference_setup import MODELS
-from report import Row, leave_out, row
+from report import Row, leave_out, record_settings, row
 
 CONCURRENCY = (1, 8)
 SLICES, SLICE_S = 5, 1.0
@@ -80,7 +80,7 @@ def measure(names: list[str]) -> list[Row]:
         model: {key: statistics.median(one[model][key] for one in calibrations) for key in ("p50_us", "rps2", "cpu_ms")}
         for model in payloads.MODELS
     }
-    return _rows(found, limit)
+    return record_settings(_rows(found, limit), ours.changed_settings)
 
 
 def minimal_server() -> list[Row]:
@@ -108,7 +108,7 @@ def default_settings() -> list[Row]:
                 ratios = [rate / other for rate, other in zip(ours, theirs, strict=True)]
                 rows.append(row(f"{model}: requests a second at concurrency 8", ours, "/s", others={FLOOR: theirs}))
                 rows.append(row(f"{model}: the same, relative to {FLOOR}", ratios, "x"))
-    return rows
+    return record_settings(rows, servers[ATOLL].changed_settings)
 
 
 def large_model() -> list[Row]:
@@ -126,7 +126,8 @@ def large_model() -> list[Row]:
     theirs, rows = found.pop(bento.name), []
     for name, slices in found.items():
         ratios = [ours["rps"] / other["rps"] for ours, other in zip(slices, theirs, strict=True)]
-        rows.append(row(f"det at concurrency 8, {name}: speed relative to {bento.name}", ratios, "x", 1, is_least=True))
+        ratio = row(f"det at concurrency 8, {name}: speed relative to {bento.name}", ratios, "x", 1, is_least=True)
+        rows += record_settings([ratio], servers[name].changed_settings)
     return rows
 
 
@@ -149,7 +150,8 @@ def _paired(servers: dict[str, Server], model: str) -> list[Row]:
     for name, ours in found.items():
         ratios = [one["rps"] / other["rps"] for one, other in zip(ours, least, strict=True)]
         what, goal = ("requests a second at concurrency 8", OF_FLOOR[model]) if name == ATOLL else (FUSED, None)
-        rows.append(row(f"{model}: {what}, relative to {FLOOR}", ratios, "x", goal, is_least=True))
+        ratio = row(f"{model}: {what}, relative to {FLOOR}", ratios, "x", goal, is_least=True)
+        rows += record_settings([ratio], servers[name].changed_settings)
     return rows
 
 

@@ -370,6 +370,7 @@ class Site(Server):
         given = tomllib.loads(serving)
         for key, value in self._unless_set.items():
             serving = serving if key in given else f"{key} = {value}\n{serving}"
+        self.changed_settings = ", ".join(sorted(serving.splitlines()))
         listen = f'http_host = "{self.host}"\nmesh_host = "{self.host}"'
         self.config.write_text(
             f'[site]\nstate_dir = "{self.site_folder / "state"}"\nruntime_dir = "{self.site_folder / "run"}"\n'

@@ -5,6 +5,8 @@ from itertools import zip_longest
 from typing import NamedTuple
 from xml.sax.saxutils import escape
 
+from figures import Figure
+
 OURS = "Atoll"
 """The name of the bar that stands out."""
 WIDTH, NAMES, LONGEST = 480, 200, 200
@@ -14,11 +16,11 @@ BLUE, GREY = "#1f6fb4", "#aaa"
 
 
 class Plot(NamedTuple):
-    """One figure; each bar has a name, a value, and the value as it is written."""
+    """One figure; each bar has a name, and a line for its range."""
 
     title: str
     is_more_better: bool
-    bars: Sequence[tuple[str, float, str]]
+    bars: Sequence[tuple[str, Figure]]
 
 
 def svg(plots: Sequence[Plot]) -> str:
@@ -38,17 +40,26 @@ def svg(plots: Sequence[Plot]) -> str:
 
 
 def _plot(plot: Plot) -> list[str]:
-    greatest = max(value for _, value, _ in plot.bars) or 1
+    greatest = max(_greatest(figure) for _, figure in plot.bars) or 1
     parts = [
         f'<text x="8" y="22" font-weight="600">{escape(plot.title)}</text>',
         f'<text x="8" y="38" fill="#666">{"more" if plot.is_more_better else "less"} is better</text>',
     ]
-    for number, (name, value, written) in enumerate(plot.bars):
-        y, length = TOP + number * LINE, round(value / greatest * LONGEST, 1)
+    for number, (name, figure) in enumerate(plot.bars):
+        y = TOP + number * LINE
+        length = round(figure.value / greatest * LONGEST, 1)
+        end = NAMES + _greatest(figure) / greatest * LONGEST
         color = BLUE if name == OURS else GREY
         parts += [
             f'<text x="{NAMES - 6}" y="{y + 11}" text-anchor="end">{escape(name)}</text>',
             f'<rect x="{NAMES}" y="{y}" width="{length}" height="14" fill="{color}"/>',
-            f'<text x="{NAMES + length + 6:g}" y="{y + 11}">{escape(written)}</text>',
+            f'<text x="{end + 6:.1f}" y="{y + 11}">{escape(figure.format_value())}</text>',
         ]
+        if figure.range:
+            start = NAMES + figure.range[0] / greatest * LONGEST
+            parts.append(f'<path d="M{start:.1f} {y + 7}H{end:.1f}" stroke="#000"/>')
     return parts
+
+
+def _greatest(figure: Figure) -> float:
+    return max(figure.range or [figure.value])

@@ -1,10 +1,11 @@
 """Results of the benchmarks: ``results/NAME.json``, a page ``NAME.md`` for each, and their summary.
 
 A benchmark builds its figures with ``row`` and passes them to ``publish`` when it is done.
-``python benchmarks/report.py`` regenerates the pages and plots from the files.
+``python benchmarks/report.py`` regenerates the pages, the plots and the README's table from the files.
 
 A benchmark's docstring describes every run. The pages are for users, so the project's own goals stay in the results
-file, as does a remark about one run (the key ``note`` of a table's first row). A run prints which goals it misses.
+file; a run prints which it misses. A caveat about one run is the key ``note`` of a table's first row. The pages show it
+until the next run replaces the table.
 """
 
 import ast
@@ -17,46 +18,19 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from datetime import UTC, datetime
 from itertools import groupby
 from pathlib import Path
-from typing import Any
 
-import peer_plots
-from headlines import HEADLINES, Headline
+import summary
+from figures import LEVEL, Figure, format_number, is_ratio, judge_ratio, read_others
+from headlines import Results, Row
 
 ROOT = Path(__file__).resolve().parents[1]
 RESULTS = ROOT / "benchmarks" / "results"
-Row = dict[str, Any]
 
 RUN = datetime.now(UTC).isoformat(timespec="seconds")
 """When this benchmark started. Tables with the same value were measured in one run."""
 
 CONTROL_MEMORY_GOAL_MIB = 45.0
 """The goal for the PSS of the control process, which several benchmarks measure."""
-
-SUMMARY = """\
-# Benchmark results
-
-{headlines}
-
-![Atoll beside other programs on the same work](peers.svg)
-
-All of this ran on the CPU of one small machine. *aiohttp + uvloop + thread* and *plain PyTorch* are baselines that do
-the bare work, without a cluster; the packaged model servers are in the plots and [tables](inference.md#other-servers).
-*PyTriton* is Triton in front of a Python function; Triton's own ONNX Runtime backend was not measured. Flower, NVFlare
-and p2pfl ran as separate processes, not in their simulators.
-
-Each of [the benchmarks](all.md) has a page with its method and further figures.
-
-## How to read the tables
-
-Each table gives the command that produced it, the date, the commit and the machine. It describes that commit, not later
-ones. *Never* means not before the benchmark stopped waiting. The pages are generated from the `.json` files in their
-folder, which also hold this project's own goals, met and missed, and remarks on single runs.
-
-A figure is the median of its runs unless its name says otherwise; their range follows in parentheses. All sites run on
-one machine, over loopback or between network namespaces. Shared machines vary in speed by up to a half from day to day,
-so compare figures within a table rather than between tables.
-"""
-
 
 _left_out: list[str] = []
 
@@ -127,6 +101,13 @@ def _range(values: Sequence[float]) -> list[float]:
     return [round(min(values), 4), round(max(values), 4)]
 
 
+def record_settings(rows: Iterable[Row], settings: str) -> list[Row]:
+    """Return the rows with the settings that were not Atoll's defaults, if any. The README refuses such rows."""
+    if not settings:
+        return list(rows)
+    return [figure | {"settings": settings} for figure in rows]
+
+
 def meets_goal(one: Row) -> bool:
     """Return whether a figure was measured and meets its goal; True if it has no goal."""
     value, goal = one["value"], one.get("goal")
@@ -168,34 +149,24 @@ def publish(benchmark: str, tables: Mapping[str, Sequence[Row]]) -> None:
     check_complete()
 
 
+def read_results() -> Results:
+    return {file.stem: json.loads(file.read_text()) for file in sorted(RESULTS.glob("*.json"))}
+
+
 def pages() -> dict[str, str]:
     """The text of each generated file of ``results`` by name, from the results files and the benchmarks' docstrings."""
-    results = {file.stem: json.loads(file.read_text()) for file in sorted(RESULTS.glob("*.json"))}
+    results = read_results()
     texts = {f"{benchmark}.md": _page(benchmark, rows) for benchmark, rows in results.items()}
-    return texts | {"README.md": _summary(), "all.md": _index(results), "peers.svg": _plots()}
-
-
-def _summary() -> str:
-    headlines = ["| figure | Atoll | best of the others | method and date |", "|---|---|---|---|"]
-    headlines += [f"| {headline.name} | {' | '.join(_headline_cells(headline))} |" for headline in HEADLINES]
-    return SUMMARY.format(headlines="\n".join(headlines))
+    return texts | {
+        "README.md": summary.format_page(results),
+        "all.md": _index(results),
+        "peers.svg": summary.draw_plots(results),
+    }
 
 
 def _index(benchmarks: Iterable[str]) -> str:
-    lines = (f"| {_link(benchmark)} | {_description(benchmark)[0]} |\n" for benchmark in benchmarks)
+    lines = (f"| {summary.format_link(benchmark)} | {_description(benchmark)[0]} |\n" for benchmark in benchmarks)
     return "# All benchmarks\n\n| benchmark | measures |\n|---|---|\n" + "".join(lines)
-
-
-def _plots() -> str:
-    """The text of ``results/peers.svg``: one plot for each headline that has figures of others."""
-    found = []
-    for headline in HEADLINES:
-        ours, others = headline.find(RESULTS)
-        if ours and ours["value"] is not None and others:
-            values = headline.best_first({peer_plots.OURS: ours["value"], **others})
-            bars = [(name, value, _measured(ours | {"value": value})) for name, value in values]
-            found.append(peer_plots.Plot(headline.name, headline.is_more_better, bars))
-    return peer_plots.svg(found)
 
 
 def _write_pages() -> None:
@@ -203,20 +174,11 @@ def _write_pages() -> None:
         (RESULTS / name).write_text(text)
 
 
-def _headline_cells(headline: Headline) -> tuple[str, str, str]:
-    """Atoll's figure, the best of the others, and a link to the benchmark's page."""
-    ours, others = headline.find(RESULTS)
-    if ours is None:  # a run that renames a row must still be able to publish; a test reports it
-        return "not measured", "", ""
-    measured = _measured(ours)
-    if others and ours["value"] is not None and headline.best_first({"": ours["value"], **others})[0][0]:
-        measured += ", **behind**"
-    best = [f"{name}: {_measured(ours | {'value': value})}" for name, value in headline.best_first(others)[:1]]
-    return measured, "".join(best), f"{_link(headline.benchmark)}, {ours['date']}"
-
-
-def _link(benchmark: str) -> str:
-    return f"[{benchmark.replace('_', ' ')}]({benchmark}.md)"
+def _write_readme() -> None:
+    readme = ROOT / "README.md"
+    before, rest = readme.read_text().split(summary.README_HEADER)
+    after = rest.partition("\n\n")[2]
+    readme.write_text(f"{before}{summary.format_readme_table(read_results())}\n{after}")
 
 
 def _description(benchmark: str) -> list[str]:
@@ -242,6 +204,7 @@ def _page(benchmark: str, figures: Sequence[Row]) -> str:
         for figure in rows:
             measured, _, others = _cells(figure)
             lines.append(f"| {figure['name']} | {measured} | {others} |")
+        lines += [f"\n**Caveat:** {figure['note']}" for figure in rows if "note" in figure]
         lines += ["", *_chart([one for one in rows if "series" in one])]
     return "\n".join(lines)
 
@@ -255,25 +218,22 @@ def _method(benchmark: str, title: str) -> list[str]:
 
 def _cells(one: Row) -> tuple[str, str, str]:
     """What was measured, the goal, and the figures of others."""
-    measured, goal = _measured(one), one.get("goal")
-    least, greatest = map(_number, one.get("range", (0, 0)))
-    if least != greatest:
-        measured += f" ({least} to {greatest})"
-    bound = ""
-    if goal is not None:
-        sign = "≥ " if one["is_least"] else "≤ " if goal else ""
-        bound = f"{sign}{_number(goal)}{'' if meets_goal(one) else ', **missed**'}"
-    others = (f"{name}: {_number(other)}" for name, other in one.get("others", {}).items())
-    return measured, bound, "; ".join(others)
+    figure = Figure.from_row(one)
+    measured = figure.format_with_range()
+    if is_ratio(one) and judge_ratio(figure) == LEVEL:
+        measured += f", {LEVEL}"
+    others = (f"{name}: {other.format_with_range()}" for name, other in read_others(one).items())
+    return measured, _format_goal(one), "; ".join(others)
 
 
-def _measured(one: Row) -> str:
-    return "never" if one["value"] is None else f"{_number(one['value'])} {one['unit']}".strip()
-
-
-def _number(value: float) -> str:
-    """Three digits, or all of a whole number."""
-    return f"{value:,.0f}" if value == int(value) or abs(value) >= 100 else f"{value:.3g}"
+def _format_goal(figure: Row) -> str:
+    if "goal" not in figure:
+        return ""
+    sign = "≥" if figure["is_least"] else "≤"
+    goal = f"{sign} {format_number(figure['goal'])}"
+    if not meets_goal(figure):
+        goal += ", **missed**"
+    return goal
 
 
 def _chart(points: Sequence[Row]) -> list[str]:
@@ -309,3 +269,4 @@ def _machine() -> str:
 
 if __name__ == "__main__":
     _write_pages()
+    _write_readme()

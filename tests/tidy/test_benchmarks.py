@@ -49,36 +49,95 @@ def test_results_name_only_commits_of_the_history(report: ModuleType) -> None:
     assert lost == [], "a rebase has replaced these commits, or this clone is shallow"
 
 
-def test_goals_and_remarks_stay_in_the_results_file(report: ModuleType, results: Path, capsys) -> None:
+def summary_line(results: Path, words: str) -> str:
+    (line,) = (line for line in (results / "README.md").read_text().splitlines() if words in line)
+    return line
+
+
+def test_pages_show_caveats_but_not_goals(report: ModuleType, results: Path, capsys) -> None:
     report.publish("blobs", {"": [report.row("time", 9.0, "s", 8.76) | {"note": "The disk was busy."}]})
     assert "missed" in capsys.readouterr().out
-    for text in ("8.76", "The disk was busy."):
-        assert text in (results / "blobs.json").read_text()
-        assert text not in (results / "blobs.md").read_text()
+    assert "8.76" in (results / "blobs.json").read_text()
+    assert "8.76" not in (results / "blobs.md").read_text()
+    assert "The disk was busy." in (results / "blobs.md").read_text()
+    assert summary_line(results, "The disk was busy.").startswith("- [blobs](blobs.md)")
 
 
 def test_every_headline_finds_its_figures(report: ModuleType) -> None:
-    for headline in report.HEADLINES:
-        ours, others = headline.find(report.RESULTS)
+    measured = report.read_results()
+    for headline in report.summary.HEADLINES:
+        ours = headline.find_row(measured)
         assert ours, f"benchmarks/headlines.py: no single row for {headline.name!r}"
         if headline.peer_rows:
-            assert others.keys() - ours.get("others", {}).keys(), headline.name
+            assert headline.find_peers(measured, ours).keys() - ours.get("others", {}).keys(), headline.name
 
 
-def test_headlines_and_plots_follow_a_new_run(report: ModuleType, results: Path) -> None:
-
-    def headline() -> str:
-        return next(line for line in (results / "README.md").read_text().splitlines() if "(own_code.md)" in line)
-
-    ours, peer = report.row("5 rounds", 987.0, "s", 8), report.row("5 rounds", 0.123, "s")
-    report.publish("own_code", {"Atoll": [ours], "quick==2.0": [peer]})
-    assert "| 987 s, **behind** | quick 2.0: 0.123 s |" in headline()
+def test_headlines_and_plots_follow_a_new_run(report: ModuleType, results: Path, monkeypatch) -> None:
+    ours = report.row("5 rounds", 987.0, "s", 8)
+    report.publish("own_code", {"Atoll": [ours], "quick==2.0": [report.row("5 rounds", 0.123, "s")]})
+    assert "| 987 s, single measurement | quick 2.0: 0.123 s → **behind**" in summary_line(results, "later jobs |")
     plots = (results / "peers.svg").read_text()
     assert plots.index(">0.123 s<") < plots.index(">987 s<")
 
-    report.publish("own_code", {"Atoll": [report.row("renamed", 1.0)]})
-    assert "| not measured |" in (results / "README.md").read_text()
+    monkeypatch.setattr(report, "RUN", "later on the same day")
+    report.publish("own_code", {"Atoll": [ours]})
+    assert "quick 2.0: 0.123 s → separate run" in summary_line(results, "later jobs |")
     assert ">0.123 s<" not in (results / "peers.svg").read_text()
+
+    report.publish("own_code", {"Atoll": [report.row("renamed", 1.0)]})
+    assert "| not measured |" in summary_line(results, "later jobs |")
+
+
+@pytest.mark.parametrize(
+    ("ratios", "cells"),
+    [
+        ([0.5, 1.1, 1.6], "1.1 x (0.5 to 1.6) | level"),
+        ([1.0, 1.1, 1.6], "1.1 x (1 to 1.6) | level"),
+        ([1.05, 1.1, 1.6], "1.1 x (1.05 to 1.6) | ahead"),
+        ([0.5, 0.8, 0.9], "0.8 x (0.5 to 0.9) | **behind**"),
+        ([1.1], "1.1 x, single measurement | lead unconfirmed"),
+    ],
+)
+def test_a_ratio_is_level_if_its_range_includes_one(report: ModuleType, ratios, cells) -> None:
+    row = report.row("int8: speed relative to fp32", ratios, "x") | {"table": "Embeddings", "date": "today"}
+    assert f"| {cells} |" in report.summary.format_page({"tasks": [row]})
+
+
+@pytest.mark.parametrize(
+    ("theirs", "cell"),
+    [
+        ([3, 8, 9], "8 s (3 to 9) → level"),
+        ([7, 8, 9], "8 s (7 to 9) → ahead"),
+        ([1, 1.5, 1.9], "1.5 s (1 to 1.9) → **behind**"),
+        (3.5, "3.5 s → level"),
+        (8, "8 s → lead unconfirmed"),
+    ],
+)
+def test_a_lead_needs_two_ranges_that_do_not_overlap(report: ModuleType, theirs, cell) -> None:
+    row = report.row("5 rounds", [2, 3, 4], "s", others={"peer": theirs}) | {"table": "Atoll", "date": "today"}
+    assert f"| 3 s (2 to 4) | peer: {cell} |" in report.summary.format_page({"own_code": [row]})
+
+
+def test_the_readme_has_the_figures_of_single_runs_with_default_settings(report: ModuleType) -> None:
+    table = report.summary.format_readme_table(report.read_results())
+    assert f"\n\n{table}\n" in (ROOT / "README.md").read_text(), "run: python benchmarks/report.py"
+
+
+@pytest.mark.parametrize(
+    ("our_run", "their_run", "settings", "reason"),
+    [
+        ({"run": "morning"}, {"run": "evening"}, "", "peer is of another run"),
+        ({}, {}, "", "peer is of another run"),
+        ({"run": "morning"}, {"run": "morning"}, "threads = 2", "measured with threads = 2"),
+    ],
+)
+def test_the_readme_refuses_separate_runs_and_changed_settings(report, our_run, their_run, settings, reason) -> None:
+    headline = report.summary.Headline("Time", "job", "Atoll", "time", peer_rows="time", is_in_readme=True)
+    ours = report.row("time", 1.0) | {"table": "Atoll"} | our_run
+    theirs = report.row("time", 2.0) | {"table": "peer"} | their_run
+    rows = [*report.record_settings([ours], settings), theirs]
+    with pytest.raises(report.summary.UnfitForReadme, match=reason):
+        report.summary.format_readme_table({"job": rows}, [headline])
 
 
 def test_a_benchmark_that_lacks_a_part_publishes_the_others_and_fails(report: ModuleType, results: Path) -> None:
