@@ -56,6 +56,7 @@ nav:
       - operate/reload.md
       - operate/upgrade.md
       - operate/backup.md
+      - operate/damage.md
       - operate/holdings.md
       - operate/web-ui.md
       - operate/reverse-proxy.md

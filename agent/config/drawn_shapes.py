@@ -15,7 +15,8 @@ from typing import Any, Final
 from agent.config.sections.streams import SourcePart
 from agent.drivers.system.disk_errors import as_store_fault
 from agent.drivers.system.keystore import keep_beside_keys
-from agent.foundation.errors import UsageError
+from agent.drivers.system.state_files import read_state_file, require_type
+from agent.foundation.errors import Corruption, UsageError
 from agent.foundation.toml_reading import keys_of, listed, read_table
 
 FILE_NAME: Final = "drawn_shapes.json"
@@ -54,6 +55,19 @@ def _drawn_on(source: SourcePart, drawing: Mapping[str, Any]) -> SourcePart:
     return replace(drawn, inside=inside | edited)
 
 
+def read_drawings(folder: Path) -> dict[str, dict[str, Any]]:
+    """Return the stored drawings by source, or raise ``Corruption``."""
+    return read_state_file(folder / FILE_NAME, _decode, "delete it, and draw the lines and zones again") or {}
+
+
+def _decode(content: bytes) -> dict[str, dict[str, Any]]:
+    drawings = require_type(json.loads(content), dict)
+    for drawing in drawings.values():
+        require_type(drawing["over"], dict)
+        drawing["drawn"] = checked_shapes(drawing["drawn"])
+    return drawings
+
+
 class DrawnShapes:
     """The drawings of one site."""
 
@@ -61,12 +75,9 @@ class DrawnShapes:
         self._folder = folder
         self._drawings: dict[str, dict[str, Any]] = {}
         try:
-            for name, one in json.loads((folder / FILE_NAME).read_bytes()).items():
-                self._drawings[name] = one | {"over": one["over"], "drawn": checked_shapes(one["drawn"])}
-        except FileNotFoundError:
-            pass
-        except (OSError, ValueError, LookupError, TypeError, AttributeError, UsageError) as error:
-            _log.error("%s cannot be read, so the settings' lines and zones apply: %s", folder / FILE_NAME, error)
+            self._drawings = read_drawings(folder)
+        except Corruption as error:
+            _log.error("the drawings cannot be read, so the settings' lines and zones apply: %s", error)
 
     def applied(self, sources: Mapping[str, SourcePart]) -> dict[str, SourcePart]:
         """Return the sources of the settings, with the lines and zones that are in effect."""

@@ -12,7 +12,8 @@ from agent.config.layers import Layers, OwnFile, read_own
 from agent.config.protections import protected
 from agent.config.settings import SiteSettings
 from agent.drivers.system import keystore
-from agent.foundation.errors import AtollError, Malformed
+from agent.drivers.system.state_files import read_state_file
+from agent.foundation.errors import AtollError, Corruption
 from agent.upgrades.settings_state import SettingsState, at_start, body_of, gone_back, to_start_with
 from agent.wire.limits import DOCUMENT_BYTES_MAX, SETTINGS_PER_SITE_MAX
 from agent.wire.messagepack_codec import pack, unpack
@@ -26,14 +27,13 @@ def read_state(settings: SiteSettings) -> SettingsState:
     """Return what is stored; nothing if there is no such file.
 
     Raises:
-        OSError: it cannot be read.
-        Malformed: it is damaged.
+        Corruption: it is damaged or cannot be read.
     """
-    try:
-        with (settings.identity_dir / FILE_NAME).open("rb") as file:
-            data = file.read(BYTES_MAX + 1)
-    except (FileNotFoundError, NotADirectoryError):
-        return SettingsState()
+    mend = "delete it and restart the agent, which takes the settings from its catalog again"
+    return read_state_file(settings.identity_dir / FILE_NAME, _decode, mend) or SettingsState()
+
+
+def _decode(data: bytes) -> SettingsState:
     state = unpack(SettingsState, data, BYTES_MAX)
     state.in_effect()
     for document in (*state.kept, *state.aside, *(state.newest or ()), *(state.with_orphans or ())):
@@ -48,7 +48,7 @@ def read_layers(path: Path) -> Layers:
         ConfigError: as ``agent.config.read.load``.
     """
     own, state = read_own(path), SettingsState()
-    with suppress(OSError, Malformed):
+    with suppress(Corruption):  # the agent and ``atoll doctor`` report it
         state = read_state(own.settings)
     return protected(own, state.in_effect(), state)
 
@@ -65,9 +65,9 @@ class StoredDocuments:
         self._is_first = _lock(own.settings.state_dir)
         try:
             self._on_disk = read_state(own.settings)
-        except (OSError, Malformed) as error:
+        except Corruption as error:
             self._on_disk = SettingsState()
-            self.trouble = f"the stored settings of the catalog cannot be read, and are tried anew: {error}"
+            self.trouble = f"the stored settings of the catalog cannot be read, and are tried anew: {error.what}"
         counted = at_start(self._on_disk)
         if why := self.save(counted):
             counted = gone_back(counted, why)  # crashes could not be counted

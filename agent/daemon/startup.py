@@ -20,6 +20,7 @@ from agent.daemon.core.effect_runner import EffectRunner
 from agent.daemon.core.feature_interface import Core
 from agent.daemon.core.lifecycle import Lifecycle
 from agent.daemon.core.privacy_ledgers import PrivacyLedgers
+from agent.daemon.core.revoked_code import copy_revocations, recover_revocations
 from agent.daemon.core.startup_state_loading import raise_boot_epoch, restore
 from agent.daemon.core.state_machine_driver import Driver
 from agent.daemon.enrolment.copied_state import CopiedState, take_new_identity
@@ -67,6 +68,7 @@ async def open_core(
     hardware = await asyncio.to_thread(detected_hardware, settings.hardware)
     trust = await open_trust(store, keys)
     has_joined_again = bool(keys.identity.claims.replaces) or trust.has_revoked(keys.identity.claims.names)
+    await recover_revocations(settings.state_dir, store)
     boot_epoch = await raise_boot_epoch(store, keys.site, has_joined_again=has_joined_again)
     blobs = BlobStore(
         settings.blobs_dir, reserve_bytes=settings.storage.blob_reserve_bytes, bytes_max=settings.storage.blob_bytes_max
@@ -74,6 +76,7 @@ async def open_core(
     await clean_up_after_move(settings, keys.identity.claims.jurisdiction, trust.groups, blobs)
     await blobs.sweep()
     stored = replace(await restore(store, blobs, keys.site), settings_progress=progress)
+    await asyncio.to_thread(copy_revocations, settings.state_dir, stored.refused_code)
     if stored.barred_because:
         _log.warning("%s", stored.barred_because)
     state = CopiedState(settings, keys, trust, stored.peers)

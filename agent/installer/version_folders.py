@@ -9,6 +9,7 @@
 =======================  ==================================================================
 """
 
+import logging
 import os
 import shutil
 from dataclasses import replace
@@ -16,15 +17,18 @@ from pathlib import Path
 from typing import BinaryIO
 
 from agent.drivers.system.directory_fsync_and_listing import synced
-from agent.drivers.system.installer_files import JOURNAL, VERSIONS
+from agent.drivers.system.installer_files import JOURNAL, VERSIONS, load_journal
+from agent.drivers.system.state_files import PUBLIC, replace_file
 from agent.foundation.disk_space import RESERVE_BYTES
-from agent.foundation.errors import AtollError, StoreFault
+from agent.foundation.errors import Corruption, StoreFault
 from agent.upgrades.release_archive import contents, read_index
 from agent.upgrades.version_switch import KeepOnly, SetSymlink, StoreJournal
 from agent.wire.installer_messages import Journal, Phase
-from agent.wire.messagepack_codec import pack, unpack
+from agent.wire.messagepack_codec import pack
 
 CURRENT = "current"
+
+_log = logging.getLogger("atoll.installer")
 
 
 class VersionFolders:
@@ -47,8 +51,9 @@ class VersionFolders:
         without the former version nothing can go back to it.
         """
         try:
-            found = unpack(Journal, (self.root / JOURNAL).read_bytes())
-        except (OSError, AtollError):
+            found = load_journal(self.root)
+        except Corruption as error:
+            _log.error("%s, so the last upgrade cannot be taken back: %s", error.what, error.why)
             return Journal()
         if not self._has(found.former):
             return replace(found, phase=Phase.NONE, former="")
@@ -61,14 +66,7 @@ class VersionFolders:
 
     def store(self, effect: StoreJournal) -> None:
         """Replace the journal, which everybody may read."""
-        fresh = self.root / f".{JOURNAL}.new"
-        with fresh.open("wb") as file:
-            file.write(pack(effect.journal))
-            file.flush()
-            os.fsync(file.fileno())
-        fresh.chmod(0o644)
-        fresh.rename(self.root / JOURNAL)
-        synced(self.root)
+        replace_file(self.root / JOURNAL, pack(effect.journal), mode=PUBLIC)
 
     def link(self, effect: SetSymlink) -> None:
         """Let a link point to another version, by one rename."""

@@ -37,9 +37,7 @@ READERS = {
 They or their callers decode it with ``decode_text``, ``plain_pem`` or ``encoding_of``.
 """
 MACHINES = {
-    "workers/streams/sinks/delivery.py": {"_Sender.connected"},  # the stream worker
-    "drivers/training/labelled_residency.py": {"read_marks"},  # the learning worker
-    "workers/data/local_data.py": {"_persons_of_files"},  # the same
+    "workers/data/local_data.py": {"_persons_of_files"},  # the learning worker
     "cli/doctor/machine.py": {"_seccomp"},  # from here on: the kernel
     "cli/shared/standard_streams.py": {"_null"},
     "config/address_detection.py": {"_lines"},
@@ -56,26 +54,20 @@ MACHINES = {
     "hardware/sysfs_facts.py": {"text_of"},
     "daemon/page/connection_owner.py": {"_user"},
     "cli/doctor/site_offline.py": {"_database"},  # the agent's own files
+    "cli/doctor/state_files.py": {"_check_header"},
+    "drivers/system/state_files.py": {"read_state_file"},
     "cli/doctor/gpu/check.py": {"_report"},
     "cli/jobs/model_use.py": {"names_in"},
-    "workers/streams/known_devices.py": {"KnownDevices.__init__"},
     "workers/streams/sources/file_probe.py": {"probe_video"},
-    "config/admitted_sites.py": {"admits"},
-    "config/drawn_shapes.py": {"DrawnShapes.__init__"},
     "workers/learning/collector.py": {"Collector.input_of"},
     "workers/learning/labelled_data.py": {"_write_lines", "_write_pictures"},
     "workers/learning/sample_routes.py": {"SampleRoutes._picture"},
-    "config/stored_documents.py": {"read_state"},
     "cli/site/backup.py": {"_database", "back_up"},
     "cli/site/backup_samples.py": {"sample_parts"},
-    "drivers/database/deferred_audit_entries.py": {"write_deferred"},
-    "drivers/database/open_erasures.py": {"OpenErasures._read"},
     "cli/site/backup_file.py": {"read_backup"},
     "cli/site/restore.py": {"restore"},
     "cli/upgrades/upgrade.py": {"_pack"},
-    "drivers/system/installer_files.py": {"read_journal"},
     "installer/installer.py": {"_open_plain_file"},
-    "installer/version_folders.py": {"VersionFolders.journal"},
     "cli/jobs/result.py": {"job_in"},
     "cli/jobs/start_parameters.py": {"_copy_with_label", "uploaded_start"},
     "drivers/training/processes.py": {"_check_start"},
@@ -84,15 +76,14 @@ MACHINES = {
     "workers/accuracy/held_out_rows.py": {"HeldOutRows.file"},
     "workers/training/answers/served_rows.py": {"_picture"},
     "cli/shared/last_failure_file.py": {"read_failure"},
-    "drivers/system/machine_file.py": {"read_last_machine"},
     "cli/site/prepared_token.py": {"prepared_token"},
     "drivers/database/audit_write_ahead_journal.py": {"read_journal"},
     "drivers/launcher/attempt_folder.py": {"AttemptFolder.put", "_regular_file"},
     "drivers/launcher_rank.py": {"HostRank.run", "HostRank._follow_agent", "main"},
     "drivers/processes/job_logs.py": {"end_of"},
-    "drivers/telemetry/recent_log.py": {"forget_quotes", "_append", "read_recent", "keep_origins", "_read_origins"},
+    "drivers/telemetry/recent_log.py": {"forget_quotes", "_append", "read_recent", "keep_origins"},
     "drivers/training/secure_sums.py": {"_small_file", "SecureSums.join.copy"},
-    "drivers/training/sum_secrets.py": {"SumSecrets.keep", "SumSecrets.use"},
+    "drivers/training/sum_secrets.py": {"SumSecrets.use"},
     "workers/aggregation/masked_files.py": {"mask_update"},
     "drivers/training/trainer_client.py": {"_check_update", "read_code"},
     "drivers/blobs/file_writing.py": {"BlobFiles.read_manifest", "PartialFile.open", "file_chunks"},
@@ -101,7 +92,6 @@ MACHINES = {
     "drivers/network/gateway_certificate.py": {"ServedCertificate.read"},  # of what ``read_pem`` has read
     "drivers/network/mqtt_client.py": {"tls_context"},  # likewise
     "drivers/database/store_wal_check.py": {"log_damage"},
-    "drivers/database/store_downgrade.py": {"keep_copy", "replace_newer"},
     "drivers/network/tls.py": {"_trust", "reload_certificate", "renew_context"},
     "drivers/training/worker_process.py": {"_last_line"},
     "gateway/grpc/message_classes.py": {"_load"},
@@ -111,7 +101,6 @@ MACHINES = {
     "cli/site/new_site_files.py": {"add_settings"},  # changes a file only if it is plain UTF-8
     "config/initial_config_file.py": {"render"},  # the shipped file
     "workers/training/tensors_kept_between_rounds.py": {"KeptTensors.newest"},
-    "workers/training/checkpoints.py": {"Checkpoints._write"},
     "workers/training/recipes/shipped.py": {"bundle_of"},
     "workers/bundles/bundle_module.py": {"BundleModule.run"},  # Python decodes its source itself
     "workers/sandbox/device_opening.py": {"OpenDevices.start"},
@@ -157,20 +146,19 @@ MACHINES = {
     "cli/jobs/submit.py": {"_submit"},
     "cli/models/push.py": {"_push_code"},  # wheels
     # wheels, and what pip writes
-    "cli/bundles/wheel_locking.py": {"_append", "_downloaded", "_installed", "_pip", "_resolved"},
+    "cli/bundles/wheel_locking.py": {"_append", "_installed", "_pip", "_resolved"},
     "daemon/core/effect_runner.py": {"_start_of"},  # a blob
     "daemon/core/called_models.py": {"_called_by"},  # a blob
     "cli/jobs/trial_runner.py": {"JobTrial.printed"},  # a trainer's log
     "workers/onnx/holdout_accuracy_check.py": {"_read"},
-    "workers/streams/sinks/outbox.py": {"Outbox.after"},
+    "drivers/database/outbox.py": {"Outbox.after"},
     "workers/streams/sources/connector.py": {"open_camera.opened"},
     "workers/streams/sources/decoder.py": {"_decode_video", "main"},
     "workers/data/idx_images.py": {"_read"},
     "workers/data/workbook.py": {"read_workbook"},
-    "drivers/database/erasure_record.py": {"ErasureRecord._read"},
-    "drivers/database/sample_store.py": {"SampleStore.drafts"},
+    "drivers/database/sample_store.py": {"SampleStore.drafts", "copy_database"},
     "drivers/training/new_row_counts.py": {"_with_origin"},
-    "drivers/training/row_files.py": {"RowFiles.opened", "RowFiles.keep"},
+    "drivers/training/row_files.py": {"RowFiles.opened"},
     "workers/data/sqlite_query.py": {"_address"},
     "training/data_format_detection.py": {"_format_of_file"},  # first bytes
 }

@@ -35,6 +35,7 @@ from agent.drivers.system.clock import wall_s
 from agent.drivers.system.installed_packages import version_of, wheel_tags
 from agent.drivers.system.python_command import module_command
 from agent.drivers.system.short_process import run_process
+from agent.drivers.system.state_files import move_into_place
 from agent.federation.job_spec import JobSpec
 from agent.foundation.errors import UsageError
 from agent.foundation.zip_errors import ZIP_ERRORS
@@ -216,9 +217,7 @@ def _downloaded(wanted: set[tuple[str, Version]], scratch: Path) -> Sequence[Pat
         if missing := sorted(f"{name}==={version}" for name, version in wanted - {*known}):
             _pip(["download", "--no-deps", "--dest", str(unfinished), *missing], scratch)
             for file in unfinished.iterdir():
-                with file.open("rb") as written:
-                    os.fsync(written.fileno())  # a power cut must not leave a damaged one there
-                file.rename(folder / file.name)
+                move_into_place(file, folder / file.name)
             known = _usable(folder)
     finally:
         rmtree(unfinished, ignore_errors=True)

@@ -14,6 +14,7 @@ from agent.cli.doctor.addresses import address_finding, ports_finding, proxy_fin
 from agent.cli.doctor.datasets import dataset_finding
 from agent.cli.doctor.findings import Finding, fine, fine_if, guarded, problem
 from agent.cli.doctor.launcher import launcher_finding
+from agent.cli.doctor.state_files import find_damage
 from agent.cli.doctor.upstreams import upstream_finding
 from agent.cli.shared.output import size
 from agent.config.settings import SiteSettings
@@ -57,6 +58,7 @@ def site_findings(settings: SiteSettings, *, is_running: bool, config: Path | No
     }
     for name, check in checks.items():
         yield guarded(name, check)
+    yield from find_damage(settings)
     if settings.network.proxy is not None:
         yield guarded("proxy", partial(proxy_finding, settings))
     for name, bound in settings.datasets.items():

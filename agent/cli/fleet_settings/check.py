@@ -15,7 +15,7 @@ from agent.config.layers import layered, parse_own, problems_of_document
 from agent.config.live_settings import is_live
 from agent.config.read import text_of
 from agent.config.stored_documents import read_state
-from agent.foundation.errors import Malformed
+from agent.foundation.errors import Corruption
 from agent.foundation.toml_reading import parse_toml
 from agent.wire.catalog_documents import FleetSettings
 
@@ -65,6 +65,6 @@ def _documents(text: str, source: str) -> dict[str, Any]:
 
 def _own_file(text: str, source: str) -> dict[str, Any]:
     own, documents = parse_own(text, source), []
-    with suppress(OSError, Malformed):  # it may be for another machine
+    with suppress(Corruption):  # it may be for another machine
         documents = read_state(own.settings).in_effect()
     return {"refused": dict(layered(own, documents).refused)}

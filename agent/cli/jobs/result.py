@@ -22,6 +22,7 @@ from agent.cli.shared.config_lookup import admin_client
 from agent.cli.shared.csv_tables import csv_text
 from agent.cli.shared.output import clean, print_json, size
 from agent.cli.shared.svg_line_chart import Chart, svg
+from agent.drivers.system.state_files import BY_UMASK, open_replacement
 from agent.foundation.errors import AtollError, NotFound, UsageError
 from agent.wire.catalog_documents import Job
 
@@ -273,20 +274,18 @@ def _write(done: WrittenFiles, name: str, pieces: Iterable[bytes]) -> None:
         AtollError: of ``pieces``.
     """
     path = done.folder / name
-    unfinished = path.with_name(f".{name}.part")
-    count = 0
+    filled = filter(None, pieces)
     try:
-        with unfinished.open("wb") as file:
-            for piece in pieces:
-                count += file.write(piece)
-        if count:
-            unfinished.replace(path)
-            done.files.append(path)
+        first = next(filled, None)
+        if first is None:
+            return
+        # The user's folder may be on a file system that cannot sync, and the command can be repeated.
+        with open_replacement(path, mode=BY_UMASK, is_durable=False) as file:
+            file.write(first)
+            file.writelines(filled)
     except OSError as error:
         raise _unwritable(path, error) from None
-    finally:
-        with suppress(OSError):
-            unfinished.unlink(missing_ok=True)
+    done.files.append(path)
 
 
 class _Unwritable(UsageError):

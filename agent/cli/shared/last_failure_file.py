@@ -7,6 +7,7 @@ from pathlib import Path
 from agent.cli.shared.output import utc
 from agent.config.settings import SiteSettings
 from agent.drivers.system.clock import wall_s
+from agent.drivers.system.state_files import BY_UMASK, read_owner, replace_file
 from agent.foundation.errors import AtollError
 
 BYTES_MAX = 4096
@@ -16,7 +17,8 @@ def keep_failure(settings: SiteSettings, error: AtollError) -> None:
     """Record why this run ends; errors of the disk are ignored."""
     text = ": ".join(part for part in (error.what, error.why) if part)[: BYTES_MAX // 4]
     with suppress(OSError):
-        _path(settings).write_text(json.dumps({"at": wall_s(), "text": text}))
+        content = json.dumps({"at": wall_s(), "text": text}).encode()
+        replace_file(_path(settings), content, mode=BY_UMASK, owner=read_owner(settings.state_dir))
 
 
 def forget_failure(settings: SiteSettings) -> None:

@@ -17,7 +17,7 @@ from agent.cli.shared.output import clean, print_json, size, utc
 from agent.cli.shared.passphrase import new_passphrase
 from agent.cli.shared.removal_warnings import holdings_of
 from agent.cli.shared.service_user import account_of, adopt
-from agent.cli.shared.text_files import create_private, read_text, unwritable
+from agent.cli.shared.text_files import read_text, unwritable
 from agent.cli.site.backup_file import SETTINGS, STATE, read_backup, write_backup
 from agent.cli.site.backup_samples import datasets_in, sample_parts
 from agent.config.holding_kinds import KINDS, LABELS
@@ -27,7 +27,7 @@ from agent.drivers.database.deferred_audit_entries import defer_entry
 from agent.drivers.database.totals_store import existing_totals
 from agent.drivers.system import keystore
 from agent.drivers.system.clock import wall_s
-from agent.drivers.system.directory_fsync_and_listing import synced
+from agent.drivers.system.state_files import open_replacement
 from agent.foundation.errors import Busy, Corruption, Unreachable, UsageError
 from agent.foundation.ids import SiteId, short
 
@@ -131,18 +131,11 @@ def _identity_files(found: SiteSettings) -> list[Path]:
 @contextmanager
 def _new_file(path: Path) -> Iterator[BinaryIO]:
     """A file that gets its name when it is complete and on disk; nothing is left of it otherwise."""
-    unfinished = path.with_name(f".{path.name}.new")
     try:
-        unfinished.unlink(missing_ok=True)
-        with create_private(unfinished) as file:
+        with open_replacement(path) as file:
             yield file
-        unfinished.rename(path)
-        synced(path.parent)
     except OSError as error:
         raise unwritable(path, error, "name another file") from error
-    finally:
-        with suppress(OSError):
-            unfinished.unlink()
 
 
 def _check(file: BinaryIO, passphrase: str, count: int) -> None:

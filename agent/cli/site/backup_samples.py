@@ -11,18 +11,14 @@ from typing import BinaryIO
 from agent.cli.site.backup_file import STATE
 from agent.config.settings import SiteSettings
 from agent.drivers.database.erasure_record import ErasureRecord
-from agent.drivers.database.sample_store import RESTORED, SampleStore
+from agent.drivers.database.sample_store import FILE_NAME, RESTORED, SampleStore, copy_database
 from agent.drivers.system.directory_fsync_and_listing import synced
 from agent.foundation.errors import StoreFault
-
-DATABASE = "samples.db"
-LOCK_WAIT_S = 60.0
-"""The learning worker writes the whole file anew after samples are forgotten."""
 
 
 def datasets_in(samples_dir: Path) -> list[str]:
     """Return the names of the data sets that have a database there."""
-    return sorted(file.parent.name for file in samples_dir.glob(f"[!.]*/{DATABASE}"))
+    return sorted(file.parent.name for file in samples_dir.glob(f"[!.]*/{FILE_NAME}"))
 
 
 def sample_parts(settings: SiteSettings, dataset: str) -> Iterator[tuple[str, BinaryIO]]:
@@ -32,15 +28,11 @@ def sample_parts(settings: SiteSettings, dataset: str) -> Iterator[tuple[str, Bi
     # The copy has no name, so a killed command leaves nothing that `atoll dataset forget` would miss.
     with TemporaryFile(dir=folder) as copy:
         try:
-            with closing(sqlite3.connect(folder / DATABASE, LOCK_WAIT_S)) as database:
-                database.execute("begin")  # from the first read on, this keeps writers out
-                pictures = [name for (name,) in database.execute("select file from samples where file != ''")]
-                with (folder / DATABASE).open("rb") as original:
-                    shutil.copyfileobj(original, copy)
+            pictures = copy_database(folder, copy)
         except (sqlite3.Error, OSError) as error:
             mend = f"check {folder} and its free space, or leave out --with-samples"
             raise StoreFault(f"the samples of {dataset} cannot be copied", why=str(error), mend=mend) from error
-        yield f"{prefix}/{DATABASE}", copy
+        yield f"{prefix}/{FILE_NAME}", copy
     for name in (Path(picture).name for picture in pictures):
         with suppress(FileNotFoundError), (folder / "pictures" / name).open("rb") as picture:  # or deleted meanwhile
             yield f"{prefix}/pictures/{name}", picture

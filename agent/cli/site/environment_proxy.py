@@ -12,6 +12,7 @@ from agent.config.proxy_settings import HTTP_PORT
 from agent.config.sections.network import NO_PROXY_MAX
 from agent.config.settings import SiteSettings
 from agent.drivers.network.http_proxy import Proxy
+from agent.drivers.system.state_files import replace_file
 from agent.foundation.errors import AtollError, UsageError
 
 VARIABLES = ("https_proxy", "HTTPS_PROXY", "all_proxy", "ALL_PROXY")
@@ -68,14 +69,7 @@ def keep_proxy(proxy: Proxy, settings: SiteSettings, config: Path) -> dict[str, 
 
 def _write_password(path: Path, password: str, owner: tuple[int, int] | None) -> None:
     try:
-        path.unlink(missing_ok=True)  # one that is there may be readable by others
-        descriptor = os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600)
-        with os.fdopen(descriptor, "w", encoding="utf-8") as file:
-            if owner is not None and os.geteuid() == 0:
-                os.fchown(descriptor, *owner)
-            file.write(f"{password}\n")
-            file.flush()
-            os.fsync(descriptor)
+        replace_file(path, f"{password}\n".encode(), owner=owner)
     except OSError as error:
         raise AtollError(
             f"the proxy's password cannot be written to {path}",

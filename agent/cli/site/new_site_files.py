@@ -25,6 +25,7 @@ from agent.config.sections.network import ListenPart
 from agent.config.sections.site import STATE_DIR
 from agent.config.settings import SiteSettings
 from agent.drivers.system.installer_files import ROOT_CERTIFICATE
+from agent.drivers.system.state_files import PUBLIC, replace_file
 from agent.foundation.errors import AtollError, ConfigError, UsageError
 from agent.wire.limits import ADDRESSES_MAX
 
@@ -207,8 +208,7 @@ def keep_root_certificate(root: bytes, config: Path) -> None:
     """
     if os.geteuid() == 0 and config == DEFAULT_CONFIG:
         path = config.with_name(ROOT_CERTIFICATE)
-        path.write_text(ssl.DER_cert_to_PEM_cert(root))
-        path.chmod(0o644)
+        replace_file(path, ssl.DER_cert_to_PEM_cert(root).encode(), mode=PUBLIC)
 
 
 def start_or_advise(args: argparse.Namespace, notes: Sequence[str]) -> None:

@@ -9,6 +9,7 @@ from agent.audit.hash_chain import head_of
 from agent.config.settings import SiteSettings
 from agent.drivers.database.audit_log import JOURNALED
 from agent.drivers.database.deferred_audit_entries import PREFIX
+from agent.drivers.database.sqlite_files import open_copy
 from agent.drivers.system import keystore
 from agent.foundation.errors import AtollError, Corruption
 from agent.foundation.ids import SiteId
@@ -30,7 +31,7 @@ def copy_later_entries(staged_database: Path, settings: SiteSettings, site: Site
     """Return False, and change nothing, if this machine's log is missing, unreadable or another one."""
     former = settings.store_path.absolute()
     try:
-        with closing(sqlite3.connect(staged_database.absolute().as_uri(), uri=True)) as database, database:
+        with closing(open_copy(staged_database)) as database, database:
             database.row_factory = sqlite3.Row
             database.execute("attach ? as former", (f"{former.as_uri()}?mode=ro",))
             ends = (
@@ -45,6 +46,7 @@ def copy_later_entries(staged_database: Path, settings: SiteSettings, site: Site
                 query = "select 1 from former.audit where sequence = ? and hash = ?"
                 is_same_log = bool(database.execute(query, (head.sequence, head.hash)).fetchall())
             if is_same_log:
+                database.execute("begin")
                 database.execute("delete from main.audit where sequence < ?", (first,))
                 query = "insert into main.audit select * from former.audit where sequence > ?"
                 database.execute(query, (head.sequence,))

@@ -91,7 +91,7 @@ class CopiedState:
                 keystore.prepare_join(self._new_identity)
         if addresses and addresses != last.addresses:
             with suppress(OSError):  # a full disk must not keep the site from starting
-                write_last_machine(file, LastMachine(addresses, self.moves))
+                await asyncio.to_thread(write_last_machine, file, LastMachine(addresses, self.moves))
 
     async def _original_runs(self) -> bool:
         """Ask members whether the original site runs; return the first answer, or False if no member answers."""

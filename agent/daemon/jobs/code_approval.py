@@ -6,6 +6,7 @@ import re
 from collections import defaultdict
 from dataclasses import dataclass, field
 from functools import partial
+from pathlib import Path
 
 from aiohttp import web
 
@@ -13,6 +14,7 @@ from agent.bundles.code_bundle import BUNDLE_BYTES_MAX, parse_bundle
 from agent.daemon.api.json_bodies import Json, answer, read_object
 from agent.daemon.api.roles import PageRoute
 from agent.daemon.core.effect_runner import EffectRunner
+from agent.daemon.core.revoked_code import copy_revocations
 from agent.daemon.core.state_machine_driver import Driver
 from agent.daemon.models.loading import shown
 from agent.drivers.blobs.blob_store import BlobStore
@@ -51,6 +53,8 @@ class AdminCode:
     effect_runner: EffectRunner
     blobs: BlobStore
     mesh: MeshClient
+    state_dir: Path
+    _copying: asyncio.Lock = field(default_factory=asyncio.Lock)
 
     def code(self) -> list[Json]:
         """The code of every job and model, and code that is approved or signed without one.
@@ -226,6 +230,9 @@ class AdminCode:
         token, answer = self.effect_runner.expect()
         self.driver.feed(CodeDecided(token, found, is_approved))
         await answer
+        async with self._copying:
+            revoked = set(self.driver.site.code_permission.refused)
+            await asyncio.to_thread(copy_revocations, self.state_dir, revoked)
         users = self._known().get(found, _Users())
         return {
             "digest": found.hex(),

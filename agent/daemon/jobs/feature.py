@@ -64,7 +64,7 @@ async def wire_jobs(core: Core, audit: AuditLog) -> JobsFeature:
     jobs = AdminJobs(site, driver, store, blobs, core.mesh, results, core.obstacles, privacy)
     sums = StatisticsContribution(core.settings, driver, audit, core.effect_runner.ledgers)
     statistics = AdminStatistics(site, core.mesh, sums, lambda: (one for one, _ in core.away()))
-    code = AdminCode(driver, core.effect_runner, blobs, core.mesh)
+    code = AdminCode(driver, core.effect_runner, blobs, core.mesh, core.settings.state_dir)
     reviews, review_log = AdminReviews(site, code, core.questions), ReviewLog(site, store, audit)
     await review_log.open()
     core.effect_runner.on_reviews = review_log.changed

@@ -9,7 +9,7 @@ from agent.config.holding_kinds import ONLY_COPIES
 from agent.daemon.api.derived import RECIPIENT
 from agent.daemon.core.feature_interface import Core
 from agent.daemon.core.holdings import Change
-from agent.daemon.moves.cleanup import OUTBOX, Cleanup
+from agent.daemon.moves.cleanup import Cleanup
 from agent.drivers.processes.job_logs import KEPT
 from agent.foundation.countries import folded
 from agent.foundation.ids import Digest
@@ -137,7 +137,9 @@ def _forbidden_records(core: Core, place: str) -> Iterator[tuple[str, list[Path]
 
     if logs := _forbidden_logs(core, place):
         yield f"logs of models and jobs that may not be in {place}: {len(logs)}", logs
-    if any(core.settings.streams_dir.glob(f"{OUTBOX}*")):  # only the stream worker can open it now
+    from agent.drivers.database import outbox  # noqa: PLC0415 - few sites move
+
+    if any(core.settings.streams_dir.glob(f"{outbox.FILE_NAME}*")):  # only the stream worker can open it now
         yield f"any events of streams whose residency excludes {place}, also those that wait for a sink", []
     if core.settings.snapshots.sources or core.settings.snapshots_dir.exists():
         yield "any snapshots of events", [core.settings.snapshots_dir]

@@ -8,12 +8,12 @@ import asyncio
 import logging
 import sqlite3
 from collections.abc import Sequence
-from contextlib import closing
 from dataclasses import dataclass
 from pathlib import Path
 
 from agent.config.settings import SiteSettings
 from agent.drivers.blobs.blob_store import BlobStore
+from agent.drivers.database.sqlite_files import damaged_path
 from agent.drivers.system import keystore
 from agent.drivers.system.directory_fsync_and_listing import synced
 from agent.drivers.system.disk_errors import as_store_fault
@@ -24,8 +24,6 @@ from agent.wire.messagepack_codec import pack, unpack
 from agent.wire.residency_matching import Group, is_within
 
 FILE_NAME = "move-cleanup"
-OUTBOX = "outbox.db"
-"""The file of ``agent.workers.streams.sinks.outbox``, which the control process may not import."""
 
 _log = logging.getLogger("atoll.move")
 
@@ -62,7 +60,7 @@ async def clean_up_after_move(settings: SiteSettings, place: str, groups: Sequen
             for digest in gone:
                 await blobs.remove(digest)
             await asyncio.to_thread(_delete_all, [settings.state_dir / path for path in cleanup.paths])
-            await asyncio.to_thread(_delete_events, settings.streams_dir / OUTBOX, place, groups)
+            await asyncio.to_thread(_delete_events, settings.streams_dir, place, groups)
             await asyncio.to_thread(_delete_totals, settings.totals_path, place, groups)
             if any(Path(path).parent.name == settings.samples_dir.name for path in cleanup.paths):
                 from agent.daemon.core.printed_data import empty_logs  # noqa: PLC0415 - only after a move
@@ -116,24 +114,10 @@ def _delete_totals(path: Path, place: str, groups: Sequence[Group]) -> None:
             store.keep_only(lambda residency: is_within(place, residency, groups))
         except DamagedTotals:
             store.set_aside()
-    _delete_all([Path(f"{path}.damaged")])
+    _delete_all([damaged_path(path)])
 
 
-def _delete_events(outbox: Path, place: str, groups: Sequence[Group]) -> None:
-    """Delete the events whose label excludes ``place``, and damaged files, whose labels nobody can read."""
-    _delete_all([outbox.with_name(f"{OUTBOX}.damaged")])
-    if not outbox.exists():
-        return
-    try:
-        with closing(sqlite3.connect(outbox)) as database, database:
-            database.text_factory = lambda text: text.decode(errors="replace")
-            database.execute("PRAGMA secure_delete = ON")  # or they would stay readable in the file
-            labels = database.execute("SELECT DISTINCT label FROM events WHERE label > ''").fetchall()
-            forbidden = [row for row in labels if not is_within(place, str(row[0]).split(","), groups)]
-            database.executemany("DELETE FROM events WHERE label = ?", forbidden)
-            database.commit()
-            database.execute("VACUUM")  # its free pages still have the events that have expired
-    except sqlite3.DatabaseError as error:
-        if error.sqlite_errorcode & 0xFF not in (sqlite3.SQLITE_CORRUPT, sqlite3.SQLITE_NOTADB, sqlite3.SQLITE_ERROR):
-            raise
-        _delete_all([*outbox.parent.glob(f"{OUTBOX}-*"), outbox])
+def _delete_events(folder: Path, place: str, groups: Sequence[Group]) -> None:
+    from agent.drivers.database.outbox import keep_only_events  # noqa: PLC0415 - few sites move
+
+    keep_only_events(folder, lambda residency: is_within(place, residency, groups))

@@ -1,9 +1,8 @@
 """Finds this site's streams, its undelivered events and its drawings; deletes its snapshots when their time is up."""
 
 import asyncio
-import sqlite3
 from collections.abc import Iterator
-from contextlib import closing, suppress
+from contextlib import suppress
 from pathlib import Path
 
 from agent.config.drawn_shapes import DrawnShapes
@@ -70,11 +69,9 @@ def stream_holdings(
 
 def _read_backlog(outbox: Path) -> dict[str, int] | None:
     """Events outlive their stream and their sink, and then no worker runs that could count them."""
-    try:
-        with closing(sqlite3.connect(outbox, timeout=0)) as database:
-            return dict(database.execute("SELECT sink, count(*) FROM events WHERE sink > '' GROUP BY sink"))
-    except sqlite3.Error:
-        return None
+    from agent.drivers.database.outbox import read_backlog  # noqa: PLC0415 - few sites have such events
+
+    return read_backlog(outbox)
 
 
 class SnapshotExpiry:

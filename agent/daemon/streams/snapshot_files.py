@@ -12,6 +12,7 @@ from typing import Any, Final
 
 from agent.config.sections.people import is_listed
 from agent.config.settings import SiteSettings
+from agent.drivers.system.state_files import replace_file
 from agent.foundation.disk_space import RESERVE_BYTES
 
 FREE_BYTES_MIN: Final = 3 * RESERVE_BYTES
@@ -44,8 +45,7 @@ def write_snapshot(path: Path, jpeg: bytes) -> None:
     path.parent.mkdir(0o700, parents=True, exist_ok=True)
     if shutil.disk_usage(path.parent).free < FREE_BYTES_MIN:
         raise OSError("the disk is nearly full")
-    (partial := path.with_suffix(".partial")).write_bytes(jpeg)
-    partial.replace(path)
+    replace_file(path, jpeg, is_durable=False)  # each event may have one
 
 
 def is_kept(settings: SiteSettings, path: Path, unix_s: float) -> bool:

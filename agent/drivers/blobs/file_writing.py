@@ -22,6 +22,7 @@ from agent.drivers.blobs.chunk_reuse import shared_chunks
 from agent.drivers.blobs.quota import BlobQuota
 from agent.drivers.system.directory_fsync_and_listing import synced
 from agent.drivers.system.disk_errors import as_store_fault, fault_of
+from agent.drivers.system.state_files import BY_UMASK, replace_file
 from agent.foundation.errors import Corruption, NotFound, Refused, StoreFault
 from agent.foundation.ids import ID_BYTES, Digest, short
 from agent.wire.limits import BLOB_BYTES_MAX, CHUNK_BYTES, MESH_BODY_BYTES_MAX
@@ -83,16 +84,7 @@ class BlobFiles:
         path = self.manifests / name_of(digest)
         if path.is_file():
             return
-        temporary = self.incoming / secrets.token_hex(16)
-        try:
-            with temporary.open("xb") as stream:
-                stream.write(encoded)
-                stream.flush()
-                os.fsync(stream.fileno())
-            temporary.rename(path)
-        finally:
-            temporary.unlink(missing_ok=True)
-        synced(self.manifests)
+        replace_file(path, encoded, mode=BY_UMASK, draft=self.incoming / secrets.token_hex(16))
 
     def restore_manifest(self, digest: Digest) -> bool:
         """Rebuild the manifest from the blob's data; False if that is incomplete or damaged."""

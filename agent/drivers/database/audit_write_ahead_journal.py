@@ -183,9 +183,12 @@ def read_journal(path: Path) -> list[tuple[int, JournalEntry]]:
     """
     try:
         with path.open("rb") as file:
-            return list(decode(file.read(JOURNAL_BYTES)))
+            content = file.read(JOURNAL_BYTES)
     except FileNotFoundError:
         return []
+    if len(content) < JOURNAL_BYTES:
+        _log.warning("%s is too short, so the audit log may lack the last requests; check the disk and its space", path)
+    return list(decode(content))
 
 
 def _joined(group: list[_Record]) -> list[tuple[int, bytes]]:

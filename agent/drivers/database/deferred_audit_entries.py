@@ -5,6 +5,7 @@ They wait beside the keys, so a backup has them too.
 
 import asyncio
 import logging
+from functools import partial
 from hashlib import sha256
 from pathlib import Path
 
@@ -13,6 +14,7 @@ from agent.drivers.database.audit_log import AuditLog
 from agent.drivers.system.clock import wall_s
 from agent.drivers.system.disk_errors import as_store_fault
 from agent.drivers.system.keystore import keep_beside_keys
+from agent.drivers.system.state_files import read_state_file
 from agent.foundation.errors import AtollError
 from agent.wire.messagepack_codec import pack, unpack
 
@@ -28,11 +30,19 @@ def defer_entry(identity_dir: Path, decision: Decision) -> None:
         keep_beside_keys(identity_dir, PREFIX + sha256(packed).hexdigest(), packed)
 
 
+def read_deferred(file: Path) -> Decision | None:
+    """Return a stored entry, or raise ``Corruption``."""
+    mend = "note that the audit log lacks a command from the time of this file, then delete it"
+    return read_state_file(file, partial(unpack, Decision), mend)
+
+
 async def write_deferred(identity_dir: Path, audit: AuditLog) -> None:
     """Move the stored entries into the log. One that fails is tried again at the next start."""
     for file in await asyncio.to_thread(lambda: sorted(identity_dir.glob(f"{PREFIX}*"))):
         try:
-            await audit.write(unpack(Decision, file.read_bytes()), int(wall_s() * 1000))
+            decision = read_deferred(file)
+            if decision is not None:
+                await audit.write(decision, int(wall_s() * 1000))
             file.unlink()
         except (AtollError, OSError) as error:
             _log.error("%s cannot be added to the audit log: %s", file, error)

@@ -4,6 +4,7 @@ A list of the erased ones would miss a person's samples that had already expired
 The ids are random, so the record tells nothing about anybody. Without a record, restored samples wait for the operator.
 """
 
+import logging
 import os
 import sqlite3
 from collections.abc import Iterator, Sequence
@@ -14,11 +15,15 @@ from typing import Final, NamedTuple
 import orjson
 
 from agent.drivers.database.sample_store import RESTORED, SampleStore
-from agent.drivers.system.directory_fsync_and_listing import synced
+from agent.drivers.system.state_files import read_state_file, remove_file, replace_file, require_type
+from agent.foundation.errors import Corruption
 
 FOLDER: Final = "erasures"
 _FACT: Final = "erasures"
 """``history`` and ``erasures`` of the record, kept in the store so that a backup has them."""
+_MEND: Final = "delete it, restart the agent and make a new backup; the samples of earlier ones are restored locked"
+
+_log = logging.getLogger("atoll.learning")
 
 
 class _Content(NamedTuple):
@@ -38,7 +43,7 @@ class ErasureRecord:
         """Start a new history, unless the record is that of this store."""
         content = self._read()
         if store.fact(RESTORED):
-            self._discard()
+            remove_file(self._path)
         elif content is None or store.fact(_FACT) != [content.history, content.erasures]:
             self._write(_Content(os.urandom(16).hex(), 0, ()), store)
 
@@ -46,7 +51,7 @@ class ErasureRecord:
     def erasing(self, store: SampleStore | None) -> Iterator[None]:
         """Record the erasure in the block; without ``store``, of all samples. A crash leaves no outdated record."""
         content = self._read()
-        self._discard()
+        remove_file(self._path)
         yield
         if content is not None:
             self._write(_Content(content.history, content.erasures + 1, store.ids() if store else ()), store)
@@ -65,21 +70,27 @@ class ErasureRecord:
         restored.compact()
         return len(gone)
 
+    def check(self) -> None:
+        """Raise ``Corruption`` if the record is damaged or cannot be read."""
+        read_state_file(self._path, _decode, _MEND)
+
     def _read(self) -> _Content | None:
         try:
-            return _Content(**orjson.loads(self._path.read_bytes()))
-        except (OSError, ValueError, TypeError):
+            return read_state_file(self._path, _decode, _MEND)
+        except Corruption as error:
+            _log.error("a record of erasures is lost, so samples of earlier backups will be locked: %s", error.what)
             return None
 
-    def _discard(self) -> None:
-        with suppress(FileNotFoundError):
-            self._path.unlink()
-            synced(self._path.parent)
-
     def _write(self, content: _Content, store: SampleStore | None) -> None:
-        self._discard()
+        remove_file(self._path)
         with suppress(OSError, sqlite3.Error):  # a full disk must not prevent an erasure
             if store is not None:
                 store.set_fact(_FACT, [content.history, content.erasures])
             self._path.parent.mkdir(0o700, exist_ok=True)
-            self._path.write_bytes(orjson.dumps(content._asdict()))
+            replace_file(self._path, orjson.dumps(content._asdict()))
+
+
+def _decode(content: bytes) -> _Content:
+    fields = orjson.loads(content)
+    left = [require_type(sample_id, str) for sample_id in require_type(fields["left"], list)]
+    return _Content(require_type(fields["history"], str), require_type(fields["erasures"], int), left)

@@ -5,7 +5,6 @@ every few minutes, and a connection would keep its cache in between.
 """
 
 import contextlib
-import logging
 import shutil
 import sqlite3
 import zlib
@@ -14,6 +13,14 @@ from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Final, TypeVar
 
+from agent.drivers.database.sqlite_files import (
+    BROKEN_PAGES_OR_SCHEMA,
+    Durability,
+    OnDamage,
+    StoreFormat,
+    open_store,
+    set_aside,
+)
 from agent.drivers.system.disk_errors import as_store_fault
 from agent.foundation.disk_space import RESERVE_BYTES
 from agent.foundation.errors import Malformed, StoreFault
@@ -55,21 +62,22 @@ _PRUNE: Final = """DELETE FROM points WHERE step_s = :step_s AND at IN (
     SELECT DISTINCT at FROM points WHERE step_s = :step_s
     ORDER BY at BETWEEN :first AND :last DESC, at DESC LIMIT -1 OFFSET :steps
 )"""
-_PASSING: Final = frozenset(
-    {
-        sqlite3.SQLITE_FULL,
-        sqlite3.SQLITE_IOERR,
-        sqlite3.SQLITE_CANTOPEN,
-        sqlite3.SQLITE_BUSY,
-        sqlite3.SQLITE_LOCKED,
-        sqlite3.SQLITE_PERM,
-        sqlite3.SQLITE_NOMEM,
-    }
+_ODD_CONTENT: Final = {
+    sqlite3.SQLITE_READONLY,
+    sqlite3.SQLITE_CONSTRAINT,
+    sqlite3.SQLITE_MISMATCH,
+    sqlite3.SQLITE_TOOBIG,
+}
+"""A changed byte can cause these too, and little is lost if something else has."""
+FORMAT: Final = StoreFormat(
+    version=0,
+    durability=Durability.ALL_BUT_LAST_COMMIT,
+    on_damage=OnDamage.START_ANEW,
+    schema=_SCHEMA,
+    damage_codes=BROKEN_PAGES_OR_SCHEMA | _ODD_CONTENT,
+    is_autocommit=True,
 )
-"""Errors that are not the file's fault."""
 _MEND: Final = "free space on the disk of state_dir, and check that disk"
-
-_log = logging.getLogger("atoll.history")
 
 
 class HistoryFile:
@@ -148,19 +156,13 @@ class HistoryFile:
 
     def _use(self, work: Callable[[sqlite3.Connection], T], *, is_new: bool = False) -> T:
         try:
-            with contextlib.closing(sqlite3.connect(self._path, isolation_level=None)) as database:
-                database.execute("PRAGMA trusted_schema=OFF")
-                database.execute("PRAGMA cell_size_check=ON")
-                database.execute(_SCHEMA)
+            with contextlib.closing(open_store(self._path, FORMAT)) as database:
                 return work(database)
         except (sqlite3.Error, UnicodeDecodeError) as error:
-            if is_new or getattr(error, "sqlite_errorcode", 0) & 0xFF in _PASSING:
+            if is_new or not FORMAT.is_damage(error):
                 raise StoreFault(f"{self._path} cannot be used", why=str(error), mend=_MEND) from None
-            why = str(error)
         with as_store_fault(f"{self._path} is damaged and cannot be moved aside"):
-            Path(f"{self._path}-journal").unlink(missing_ok=True)
-            aside = self._path.replace(f"{self._path}.damaged")
-        _log.warning("the history begins anew; its damaged file is now %s: %.200r", aside, why)
+            set_aside(self._path, FORMAT)
         return self._use(work, is_new=True)
 
 

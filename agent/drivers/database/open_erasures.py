@@ -5,19 +5,25 @@ deleted when the erasure ends. The audit log has only the entry's random id.
 """
 
 import hmac
-import os
+import logging
 import threading
-from contextlib import suppress
 from pathlib import Path
 from typing import Final, NamedTuple
 
 import orjson
 
-from agent.drivers.system.directory_fsync_and_listing import synced
+from agent.drivers.system.state_files import read_state_file, remove_file, replace_file, require_type
+from agent.foundation.errors import Corruption
 
 OPEN_MAX: Final = 10_000
 """Years of requests that nobody has followed up. The oldest entry goes first."""
 _WRITING: Final = threading.Lock()
+_MEND: Final = (
+    "delete it, then run `atoll dataset forget` again, also for each erasure that `atoll audit report` shows as not"
+    " complete"
+)
+
+_log = logging.getLogger("atoll.learning")
 
 
 class OpenErasure(NamedTuple):
@@ -37,33 +43,48 @@ class OpenErasure(NamedTuple):
 
 
 class OpenErasures:
-    """The file of one site. Its methods block."""
+    """The file of one site. Its methods block, and raise ``Corruption`` if it is damaged or cannot be read."""
 
     def __init__(self, state_dir: Path) -> None:
         self._path = state_dir / "open-erasures.json"
 
     def find(self, person: tuple[str, str]) -> OpenErasure | None:
         """Return the entry for a data set and a key."""
-        return next((entry for entry in self._read() if entry.person == entry.hashed(person)), None)
+        try:
+            entries = self.read()
+        except Corruption as error:
+            _log.error("no person can be forgotten: %s", error)
+            raise
+        return next((entry for entry in entries if entry.person == entry.hashed(person)), None)
 
     def update(self, erasure: OpenErasure, *, is_open: bool) -> None:
         """Store or delete an entry. A full disk must not prevent an erasure, so it only loses the change."""
-        with _WRITING, suppress(OSError):
-            entries = [entry for entry in self._read() if entry.id != erasure.id] + [erasure] * is_open
-            if not entries:
-                self._path.unlink()
-                return
-            fresh = self._path.with_suffix(".new")
-            fresh.touch(0o600)
-            with fresh.open("wb") as file:
-                file.write(orjson.dumps([entry._asdict() for entry in entries[-OPEN_MAX:]]))
-                file.flush()
-                os.fsync(file.fileno())
-            fresh.rename(self._path)
-            synced(self._path.parent)
+        with _WRITING:
+            entries = [entry for entry in self.read() if entry.id != erasure.id]
+            if is_open:
+                entries.append(erasure)
+            try:
+                self._write(entries[-OPEN_MAX:])
+            except OSError as error:
+                _log.error("the state of erasure %s cannot be stored: %s", erasure.id, error)
 
-    def _read(self) -> list[OpenErasure]:
-        try:
-            return [OpenErasure(**fields) for fields in orjson.loads(self._path.read_bytes())]
-        except (OSError, ValueError, TypeError):
-            return []
+    def read(self) -> list[OpenErasure]:
+        """Return all entries, the oldest first."""
+        return read_state_file(self._path, _decode, _MEND) or []
+
+    def _write(self, entries: list[OpenErasure]) -> None:
+        draft = self._path.with_suffix(".new")
+        if entries:
+            replace_file(self._path, orjson.dumps([entry._asdict() for entry in entries]), draft=draft)
+        else:
+            remove_file(draft)
+            remove_file(self._path)
+
+
+def _decode(content: bytes) -> list[OpenErasure]:
+    entries = []
+    for fields in require_type(orjson.loads(content), list):
+        for name, kind in OpenErasure.__annotations__.items():
+            require_type(fields[name], kind)
+        entries.append(OpenErasure(**fields))
+    return entries

@@ -4,6 +4,7 @@ Jobs never see these files, only the labelled copy that ``agent.workers.learning
 """
 
 import os
+import shutil
 import sqlite3
 from collections.abc import Collection, Generator, Iterable, Iterator, Mapping, Sequence
 from contextlib import closing, contextmanager, suppress
@@ -11,22 +12,30 @@ from dataclasses import dataclass, fields, replace
 from functools import lru_cache
 from hashlib import blake2b
 from pathlib import Path
-from typing import Any, Final, NamedTuple
+from typing import Any, BinaryIO, Final, NamedTuple
 
 import orjson
 
 from agent.bundles.column_kinds import column_name
+from agent.drivers.database.sqlite_files import (
+    DamagedContent,
+    Durability,
+    OnDamage,
+    StoreFormat,
+    is_empty,
+    open_existing,
+    open_store,
+)
+from agent.drivers.system.state_files import require_type
 from agent.foundation.errors import NotFound
 from agent.learning.labels import Label, Labeller
 from agent.learning.persons import written_key
 from agent.learning.sampling import Reason
-from agent.wire.internal.learning_messages import TAPPED_BYTES_MAX, TappedRequest
+from agent.wire.internal.learning_messages import LABELLED, TAPPED_BYTES_MAX, TappedRequest
 from agent.wire.messagepack_codec import pack, unpack
 from agent.wire.origin import Origin
 
 _SCHEMA: Final = """
-pragma auto_vacuum = full;
-pragma secure_delete = on;
 create table if not exists samples (
     id text primary key, at real, reason text, version text, application text, request text, body_id text,
     row integer, rows integer, source text, digest text, bytes integer, file text, width integer, height integer,
@@ -58,11 +67,21 @@ create trigger if not exists forget_provenance after delete on samples begin
     delete from provenance where owner = old.id;
 end;
 """
-"""There is no write-ahead log, because it would keep the content of deleted samples.
-
-Earlier releases open the same file, and only they fill ``disputes``.
+"""Earlier releases open the same file, and only they fill ``disputes``.
 The triggers make them erase a request and the keys with a sample.
 """
+FILE_NAME: Final = "samples.db"
+FORMAT: Final = StoreFormat(
+    version=0,
+    durability=Durability.ALL_BUT_LAST_COMMIT,  # a write-ahead log would keep the content of deleted samples
+    on_damage=OnDamage.REFUSE,
+    schema=_SCHEMA,
+    pragmas=("auto_vacuum = full", "secure_delete = on"),
+    is_autocommit=True,
+    is_for_one_thread=False,
+)
+COPY_WAIT_S: Final = 60.0
+"""The learning worker writes the whole file anew after samples are forgotten."""
 _JSON_FIELDS: Final = ("cells", "answer", "label")
 RESTORED: Final = "restored"
 """The fact that the samples are from a backup, and may include persons who were forgotten since."""
@@ -175,8 +194,9 @@ class SampleStore:
     def __init__(self, folder: Path) -> None:
         self.folder, self.pictures = folder, folder / "pictures"
         self.pictures.mkdir(0o700, parents=True, exist_ok=True)
-        self._db = sqlite3.connect(folder / "samples.db", isolation_level=None, check_same_thread=False)
-        self._db.executescript(_SCHEMA)
+        if has_lost_content(folder):
+            raise DamagedContent(f"{FILE_NAME} is empty, although it has had samples")
+        self._db = open_store(folder / FILE_NAME, FORMAT)
         self.count = self.bytes = self._request_bytes = 0
         self.reserved_share = 0.0
         """Of the requests that get labels from now on. Their digests choose them, so a batch stays together."""
@@ -489,13 +509,30 @@ class SampleStore:
         )
         for *row, cells, answer, label, weight, is_settled, keys, origins in self._db.execute(query, values):
             row.extend((_loaded(cells), _loaded(answer), _loaded(label), weight, bool(is_settled)))
-            row.extend((Keys(**_loaded(keys)) if keys else NO_KEYS, _origins(origins or "[]")))
+            row.extend((Keys(**_loaded(keys)) if keys else NO_KEYS, _origins("[]" if origins is None else origins)))
             yield Sample(*row)
+
+
+def has_lost_content(folder: Path) -> bool:
+    """Whether the database is empty beside files of its samples. Without those, a kill may have cut its creation."""
+    if not is_empty(folder / FILE_NAME):
+        return False
+    return (folder / LABELLED).exists() or any(folder.glob("pictures/*"))
+
+
+def copy_database(folder: Path, copy: BinaryIO) -> list[str]:
+    """Copy the database of a store that another process may have open, and return the names of its pictures."""
+    with closing(open_existing(folder / FILE_NAME, FORMAT, timeout_s=COPY_WAIT_S)) as database:
+        database.execute("begin")  # from the first read on, this keeps writers out
+        pictures = [name for (name,) in database.execute("select file from samples where file != ''")]
+        with (folder / FILE_NAME).open("rb") as original:
+            shutil.copyfileobj(original, copy)
+    return pictures
 
 
 def read_origins(folder: Path) -> tuple[set[Origin], bool]:
     """Return the origins in a store that another process may have open, and whether some samples have none."""
-    with closing(sqlite3.connect(f"{(folder / 'samples.db').absolute().as_uri()}?mode=ro", uri=True)) as database:
+    with closing(open_existing(folder / FILE_NAME, FORMAT)) as database:
         query = "select (select count(*) from samples) > (select count(*) from provenance)"
         origins = {origin for text in _distinct_origins(database) for origin in _origins(text)}
         return origins, bool(database.execute(query).fetchone()[0]) or "[]" in _distinct_origins(database)
@@ -509,7 +546,13 @@ def _distinct_origins(database: sqlite3.Connection) -> Iterator[str]:
 
 @lru_cache(maxsize=256)  # a data set has a few
 def _origins(text: str) -> tuple[Origin, ...]:
-    return tuple(Origin(origin["kind"], origin["name"], tuple(origin["residency"])) for origin in _loaded(text))
+    try:
+        return tuple(
+            Origin(origin["kind"], origin["name"], tuple(require_type(origin["residency"], list)))
+            for origin in require_type(_loaded(text), list)
+        )
+    except (TypeError, KeyError):
+        raise DamagedContent("the residency of a sample is damaged") from None
 
 
 def _dumped(value: Any) -> str | None:
@@ -517,4 +560,7 @@ def _dumped(value: Any) -> str | None:
 
 
 def _loaded(text: str | None) -> Any:
-    return None if text is None else orjson.loads(text)
+    try:
+        return None if text is None else orjson.loads(text)
+    except ValueError:
+        raise DamagedContent("a stored value is damaged") from None

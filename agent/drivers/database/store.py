@@ -29,6 +29,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, Final, TypeVar
 
+from agent.drivers.database.sqlite_files import open_copy
 from agent.drivers.database.sqlite_utils_light_import import Database
 from agent.drivers.database.store_opening import open_examined
 from agent.drivers.database.store_schema import TABLES
@@ -225,7 +226,7 @@ class Store:
 
         error: BaseException | None = None
         try:
-            with contextlib.closing(sqlite3.connect(copy.path, isolation_level=None)) as target:
+            with contextlib.closing(open_copy(copy.path)) as target:
                 target.execute("PRAGMA synchronous=OFF")  # whoever needs the copy reads it at once
                 database.conn.backup(target, pages=COPIED_PAGES, progress=carry_out)
         except (sqlite3.Error, StoreFault) as fault:

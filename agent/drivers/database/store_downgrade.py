@@ -4,15 +4,16 @@ Before a migration, a copy is kept for the former version (``keep_copy``). It is
 since is not in it. Most migrations only add tables, so ``downgrade`` can take over all others as they are.
 """
 
-import os
 import shutil
 import sqlite3
 from contextlib import closing, suppress
 from pathlib import Path
 
+from agent.drivers.database.sqlite_files import NewerStore, open_copy, open_existing, write_version
 from agent.drivers.database.sqlite_utils_light_import import Database
-from agent.drivers.database.store_schema import APPLICATION_ID, MIGRATIONS, ROW_HASH, SCHEMA_VERSION, TABLES, damage
+from agent.drivers.database.store_schema import FORMAT, MIGRATIONS, ROW_HASH, SCHEMA_VERSION, TABLES, damage
 from agent.drivers.system.directory_fsync_and_listing import synced
+from agent.drivers.system.state_files import move_into_place, sync_path
 from agent.foundation.disk_space import RESERVE_BYTES
 from agent.foundation.errors import ConfigError
 
@@ -44,19 +45,18 @@ def keep_copy(connection: sqlite3.Connection, path: Path) -> None:
         )
     connection.execute("VACUUM INTO ?", [str(fresh)])
     fresh.chmod(0o600)
-    with fresh.open("rb") as file:
-        os.fsync(file.fileno())
-    fresh.rename(copy)
-    synced(path.parent)
+    move_into_place(fresh, copy)
 
 
 def is_newer(path: Path) -> bool:
     """Whether a newer version has written the database at ``path``; False without one."""
     if not path.exists():
         return False
-    with closing(sqlite3.connect(path, timeout=0.0)) as connection:
-        (version,) = connection.execute("PRAGMA user_version").fetchone()
-    return bool(version > SCHEMA_VERSION)
+    try:
+        open_existing(path, FORMAT, timeout_s=0.0).close()
+    except NewerStore:
+        return True
+    return False
 
 
 def downgrade(path: Path, fresh: Path) -> bool:
@@ -66,11 +66,10 @@ def downgrade(path: Path, fresh: Path) -> bool:
         False if the newer version has changed a table that this one knows.
     """
     fresh.unlink(missing_ok=True)
-    with closing(sqlite3.connect(fresh, isolation_level=None)) as connection:
+    with closing(open_copy(fresh)) as connection:
         database = Database(connection, execute_plugins=False)
         MIGRATIONS.apply(database)
-        connection.execute(f"PRAGMA application_id={APPLICATION_ID}")
-        connection.execute(f"PRAGMA user_version={SCHEMA_VERSION}")
+        write_version(connection, SCHEMA_VERSION)
         connection.execute("ATTACH ? AS newer", [str(path)])
         try:
             for table in TABLES.values():
@@ -89,13 +88,11 @@ def replace_newer(path: Path, staged: Path) -> None:
 
     After an interruption the newer one is still there, so it can be repeated.
     """
-    with staged.open("rb") as file:
-        os.fsync(file.fileno())
+    sync_path(staged)  # if the disk refuses, the newer one still has its log
     newer = path.with_name(f"{path.name}.newer")
     newer.unlink(missing_ok=True)
     with suppress(FileNotFoundError):  # SQLite would replay it into the other file
         path.with_name(f"{path.name}-wal").rename(newer.with_name(f"{newer.name}-wal"))
     newer.hardlink_to(path)
     synced(path.parent)
-    staged.rename(path)
-    synced(path.parent)
+    move_into_place(staged, path)

@@ -7,35 +7,21 @@ from datetime import UTC, datetime
 from pathlib import Path
 from typing import Final
 
+from agent.drivers.database.sqlite_files import APPLICATION_ID, NewerStore, open_store, write_version
 from agent.drivers.database.sqlite_utils_light_import import Database
 from agent.drivers.database.store_downgrade import copy_for, keep_copy
-from agent.drivers.database.store_schema import APPLICATION_ID, MIGRATIONS, SCHEMA_VERSION, TABLES, Table, damage
+from agent.drivers.database.store_schema import FORMAT, MIGRATIONS, SCHEMA_VERSION, TABLES, Table, damage
 from agent.drivers.database.store_wal_check import log_damage
 from agent.drivers.system.directory_fsync_and_listing import synced
+from agent.drivers.system.state_files import move_into_place
 from agent.foundation.database_write_requests import Scalar
 from agent.foundation.errors import ConfigError, Corruption
-
-WAL_BYTES_MAX: Final = 64 << 20
-"""Size to which the log is truncated after a checkpoint; its normal size is 1,000 pages (4 MiB)."""
 
 SALVAGE_BYTES_MAX: Final = 64 << 20
 """Limit for rows copied from a damaged file: 10,000 peers and 10,000 typical documents."""
 
 ASIDE_MAX: Final = 1000
 """Damaged files that are kept; more mean that the disk is broken."""
-
-_PRAGMAS: Final = (
-    "PRAGMA locking_mode=EXCLUSIVE",
-    "PRAGMA journal_mode=WAL",
-    "PRAGMA synchronous=FULL",
-    "PRAGMA trusted_schema=OFF",
-    "PRAGMA foreign_keys=ON",
-    "PRAGMA cell_size_check=ON",
-    "PRAGMA mmap_size=0",
-    "PRAGMA cache_size=-512",  # KiB: most rows are read once, at the start, and the kernel caches the file too
-    "PRAGMA wal_autocheckpoint=1000",
-    f"PRAGMA journal_size_limit={WAL_BYTES_MAX}",
-)
 
 FINDING: Final = "store.finding"
 """The ``meta`` row that holds a finding until it has been handled."""
@@ -103,9 +89,9 @@ def _make(path: Path, rescued: _Rescued, reason: str) -> None:
     for suffix in _SUFFIXES:
         Path(f"{fresh}{suffix}").unlink(missing_ok=True)
     os.close(os.open(fresh, os.O_RDWR | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC, 0o600))
-    connection = sqlite3.connect(fresh, isolation_level=None)
+    connection = open_store(fresh, FORMAT)
     try:
-        database = _configured(connection, fresh)
+        database = _wrap(connection, fresh)
         with database.atomic():
             _upgrade(database)
             if reason:
@@ -118,8 +104,7 @@ def _make(path: Path, rescued: _Rescued, reason: str) -> None:
         numbers = (n for n in range(1, ASIDE_MAX) if not Path(f"{_aside(path, n)}-wal").exists())
         orphan.rename(f"{_aside(path, next(numbers, ASIDE_MAX))}-wal")
         synced(path.parent)
-    fresh.rename(path)
-    synced(path.parent)
+    move_into_place(fresh, path)
 
 
 def _open(path: Path, rescued: _Rescued) -> tuple[Database | None, str]:
@@ -128,17 +113,21 @@ def _open(path: Path, rescued: _Rescued) -> tuple[Database | None, str]:
     Only SQLite may open the file: closing any other descriptor of it would drop SQLite's locks (POSIX advisory
     locks belong to the process).
     """
-    connection = sqlite3.connect(path, isolation_level=None, timeout=0.0)
     try:
-        database = _configured(connection, path)
-        _check_owner(connection, path)
-        wrong = log_damage(path.with_name(path.name + "-wal"))  # locked: no other writer
-        if not wrong:
-            keep_copy(connection, path)
-            with database.atomic():
-                _upgrade(database)
-    except sqlite3.DatabaseError as error:
-        connection.close()
+        with contextlib.ExitStack() as on_error:
+            connection = open_store(path, FORMAT, timeout_s=0.0)
+            on_error.callback(connection.close)
+            database = _wrap(connection, path)
+            _check_owner(connection, path)
+            wrong = log_damage(path.with_name(path.name + "-wal"))  # locked: no other writer
+            if not wrong:
+                keep_copy(connection, path)
+                with database.atomic():
+                    _upgrade(database)
+            on_error.pop_all()
+    except NewerStore as error:
+        raise _explain_newer(path, error.version) from None
+    except (sqlite3.DatabaseError, UnicodeDecodeError) as error:
         name = getattr(error, "sqlite_errorname", "")
         if name.startswith(("SQLITE_BUSY", "SQLITE_LOCKED")):
             raise ConfigError(
@@ -146,15 +135,11 @@ def _open(path: Path, rescued: _Rescued) -> tuple[Database | None, str]:
                 why="another agent runs with this state_dir, or a tool has the file open",
                 mend="stop it; one state_dir belongs to one agent",
             ) from None
-        if name.startswith(("SQLITE_CORRUPT", "SQLITE_NOTADB")) or name == "SQLITE_ERROR":
+        if FORMAT.is_damage(error):
             return None, str(error)
         raise
     except Corruption as error:
-        connection.close()
         return None, str(error)
-    except BaseException:
-        connection.close()
-        raise
     found = damage(connection, _Collector(rescued).take)
     return database, "; ".join(part for part in (wrong, found) if part)
 
@@ -175,19 +160,17 @@ class _Collector:
 def _upgrade(database: Database) -> None:
     if MIGRATIONS.pending(database):
         MIGRATIONS.apply(database)
-        database.conn.execute(f"PRAGMA application_id={APPLICATION_ID}")
-        database.conn.execute(f"PRAGMA user_version={SCHEMA_VERSION}")
+        write_version(database.conn, SCHEMA_VERSION)
 
 
-def _configured(connection: sqlite3.Connection, path: Path) -> Database:
-    for pragma in _PRAGMAS:
-        answer = connection.execute(pragma).fetchone()
-        if pragma.endswith("=WAL") and (answer is None or answer[0] != "wal"):
-            raise ConfigError(
-                f"{path} cannot use a write-ahead log",
-                why="the file system does not support it",
-                mend="put state_dir on a local disk, not on a network file system",
-            )
+def _wrap(connection: sqlite3.Connection, path: Path) -> Database:
+    (journal_mode,) = connection.execute("PRAGMA journal_mode").fetchone()
+    if journal_mode != "wal":
+        raise ConfigError(
+            f"{path} cannot use a write-ahead log",
+            why="the file system does not support it",
+            mend="put state_dir on a local disk, not on a network file system",
+        )
     return Database(connection, execute_plugins=False, recursive_triggers=False)
 
 
@@ -195,7 +178,6 @@ def _check_owner(connection: sqlite3.Connection, path: Path) -> None:
     """Lock the file and check that it is an Atoll database."""
     (tables,) = connection.execute("SELECT count(*) FROM sqlite_master").fetchone()
     (application,) = connection.execute("PRAGMA application_id").fetchone()
-    (version,) = connection.execute("PRAGMA user_version").fetchone()
     if not tables:
         raise Corruption("the database is empty", why="it lost its content")
     if application != APPLICATION_ID:
@@ -204,16 +186,19 @@ def _check_owner(connection: sqlite3.Connection, path: Path) -> None:
             why=f"its application id is {application}",
             mend="move it away, or set another state_dir",
         )
-    if version > SCHEMA_VERSION:
-        mend, copy = "install the newer version again", copy_for(path)
-        if copy.exists():
-            made = datetime.fromtimestamp(copy.stat().st_mtime, UTC)
-            mend += f", or go back to the state of {made:%Y-%m-%d %H:%M} UTC: atoll restore {copy} --replace"
-        raise ConfigError(
-            f"{path} was written by a newer Atoll",
-            why=f"its schema is version {version}, this agent knows {SCHEMA_VERSION}",
-            mend=mend,
-        )
+
+
+def _explain_newer(path: Path, version: int) -> ConfigError:
+    mend = "install the newer version again"
+    copy = copy_for(path)
+    if copy.exists():
+        made = datetime.fromtimestamp(copy.stat().st_mtime, UTC)
+        mend += f", or go back to the state of {made:%Y-%m-%d %H:%M} UTC: atoll restore {copy} --replace"
+    return ConfigError(
+        f"{path} was written by a newer Atoll",
+        why=f"its schema is version {version}, this agent knows {SCHEMA_VERSION}",
+        mend=mend,
+    )
 
 
 def _aside(path: Path, number: int) -> Path:

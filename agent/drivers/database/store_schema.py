@@ -15,11 +15,9 @@ from typing import Final
 
 import msgpack
 
+from agent.drivers.database.sqlite_files import Durability, OnDamage, StoreFormat
 from agent.drivers.database.sqlite_utils_light_import import Database, Migrations
 from agent.foundation.database_write_requests import Scalar
-
-APPLICATION_ID: Final = 0x41544F4C
-"""``ATOL``: identifies an Atoll database (shown by ``file(1)``)."""
 
 ROW_HASH: Final = "row_hash"
 _ROW_HASH_BYTES: Final = 8
@@ -173,6 +171,24 @@ for _number, _name in enumerate(
 
 SCHEMA_VERSION: Final = 8
 """Number of migrations, written to ``user_version``."""
+
+WAL_BYTES_MAX: Final = 64 << 20
+"""Size to which the log is truncated after a checkpoint; its normal size is 1,000 pages (4 MiB)."""
+
+FORMAT: Final = StoreFormat(
+    version=SCHEMA_VERSION,
+    durability=Durability.EVERY_COMMIT,
+    on_damage=OnDamage.RESCUE,
+    pragmas=(
+        "foreign_keys = ON",
+        "mmap_size = 0",
+        "cache_size = -512",  # KiB: most rows are read once, at the start, and the kernel caches the file too
+        "wal_autocheckpoint = 1000",
+        f"journal_size_limit = {WAL_BYTES_MAX}",
+    ),
+    is_exclusive=True,
+    is_autocommit=True,
+)
 
 
 def damage(connection: sqlite3.Connection, on_row: Callable[[Table, tuple[Scalar, ...]], None]) -> str:

@@ -9,13 +9,22 @@ from dataclasses import astuple
 from pathlib import Path
 from typing import Final, NamedTuple
 
+from agent.drivers.database.sqlite_files import (
+    BROKEN_PAGES,
+    IN_MEMORY,
+    DamagedContent,
+    Durability,
+    OnDamage,
+    StoreFormat,
+    open_store,
+    set_aside,
+)
 from agent.foundation.errors import StoreFault
 from agent.streams.totals import PAUSE_S_MAX, Quarter, Recording, Series, Totals, by_quarter
 
 RECORDINGS_MAX: Final = 200_000
 """Of one stream and source: as many as a watched folder may hold."""
 _SCHEMA: Final = """
-PRAGMA journal_mode = WAL; PRAGMA synchronous = NORMAL; PRAGMA wal_autocheckpoint = 64; PRAGMA foreign_keys = ON;
 CREATE TABLE IF NOT EXISTS series (
     id INTEGER PRIMARY KEY, stream, source, kind, name, UNIQUE (stream, source, kind, name));
 CREATE TABLE IF NOT EXISTS labels (
@@ -28,6 +37,14 @@ CREATE TABLE IF NOT EXISTS seen (
 CREATE TABLE IF NOT EXISTS recordings (stream, source, key, done_s, dated_until, UNIQUE (stream, source, key));
 CREATE INDEX IF NOT EXISTS by_date ON recordings (stream, source, dated_until);
 """
+FORMAT: Final = StoreFormat(
+    version=0,
+    durability=Durability.UP_TO_CHECKPOINT,
+    on_damage=OnDamage.START_ANEW,
+    schema=_SCHEMA,
+    pragmas=("wal_autocheckpoint = 64", "foreign_keys = ON"),
+    damage_codes=BROKEN_PAGES,  # a failed statement is too little reason to give up months of totals
+)
 _FORGET_RECORDINGS: Final = """
 DELETE FROM recordings WHERE rowid IN (SELECT id FROM (
     SELECT rowid AS id, row_number() OVER (PARTITION BY stream, source ORDER BY rowid DESC) AS age FROM recordings
@@ -110,7 +127,10 @@ class TotalsStore:
         """Return each series, with every residency that its source has had while it counted."""
         found = defaultdict(list)
         with self._transaction() as database:
-            for _, *series, _, label in database.execute("SELECT * FROM series JOIN labels ON labels.series = id"):
+            query = "SELECT * FROM series LEFT JOIN labels ON labels.series = id"
+            for _, *series, _, label in database.execute(query):
+                if not isinstance(label, str):
+                    raise DamagedContent("the residency of a series is lost")
                 found[Series(*series)].append(tuple(filter(None, label.split(","))))
         return dict(found)
 
@@ -160,9 +180,7 @@ class TotalsStore:
     def set_aside(self) -> None:
         """Rename a damaged file, so that a new one begins."""
         self.close()
-        self._path.replace(f"{self._path}.damaged")
-        for suffix in ("-wal", "-shm"):
-            Path(f"{self._path}{suffix}").unlink(missing_ok=True)
+        set_aside(self._path, FORMAT)
 
     def close(self) -> None:
         """Close the file until it is needed again."""
@@ -174,23 +192,24 @@ class TotalsStore:
     def _transaction(self) -> Iterator[sqlite3.Connection]:
         try:
             if self._database is None:
-                self._database = sqlite3.connect(self._path)
-                self._database.executescript(_SCHEMA)
+                self._database = open_store(self._path, FORMAT)
             with self._database:
                 yield self._database
-        except sqlite3.Error as error:
+        except (sqlite3.Error, UnicodeDecodeError) as error:
             self.close()
-            is_damaged = getattr(error, "sqlite_errorcode", 0) & 0xFF in (sqlite3.SQLITE_CORRUPT, sqlite3.SQLITE_NOTADB)
+            is_damaged = FORMAT.is_damage(error)
             raise (DamagedTotals if is_damaged else StoreFault)(
                 "the totals of streams cannot be read or stored",
                 why=str(error),
-                mend=f"move {self._path.name} out of the state folder" if is_damaged else "check the site's disk",
+                mend=f"stop the agent, and move {self._path.name} out of the state folder"
+                if is_damaged
+                else "check the site's disk",
             ) from error
 
 
 def existing_totals(path: Path) -> closing[TotalsStore]:
     """Open the file without creating it."""
-    return closing(TotalsStore(path if path.exists() else Path(":memory:")))
+    return closing(TotalsStore(path if path.exists() else IN_MEMORY))
 
 
 def _number_of(database: sqlite3.Connection, series: Series) -> int | None:

@@ -8,6 +8,7 @@ import threading
 from contextlib import suppress
 from pathlib import Path
 
+from agent.drivers.system.state_files import replace_file
 from agent.foundation.valid_name_patterns import JOB_ID
 
 KEPT = ".logs"
@@ -40,7 +41,8 @@ class JobLogs:
                 return
             self._kept.mkdir(exist_ok=True)
             (self._jobs_dir / job_id / "work.log").unlink(missing_ok=True)
-            (self._kept / f"{job_id}.log").write_text(text)
+            draft = self._kept / "unfinished.log"  # an erasure empties the files with this ending
+            replace_file(self._kept / f"{job_id}.log", text.encode(), is_durable=False, draft=draft)
             logs = sorted(self._kept.iterdir(), key=lambda path: path.stat().st_mtime)
             for path in logs[:-LOGS_MAX]:
                 path.unlink()

@@ -1,9 +1,10 @@
 """The installation that this program runs from, and the files with which the agent talks to its installer."""
 
-import os
+from functools import partial
 from pathlib import Path
 
-from agent.foundation.errors import AtollError
+from agent.drivers.system.state_files import read_state_file, replace_file
+from agent.foundation.errors import Corruption
 from agent.wire.installer_messages import REASON_CHARS_MAX, InstallerOrder, Journal
 from agent.wire.messagepack_codec import pack, unpack
 
@@ -36,9 +37,15 @@ def why_fixed(prefix: Path) -> str:
 def read_journal(prefix: Path) -> Journal:
     """Read what has become of the last order, from beside the versions; an empty journal if there was none."""
     try:
-        return unpack(Journal, (prefix.parent.parent / JOURNAL).read_bytes())
-    except (OSError, AtollError):
+        return load_journal(prefix.parent.parent)
+    except Corruption:  # the installer and ``atoll doctor`` report it
         return Journal()
+
+
+def load_journal(root: Path) -> Journal:
+    """Read the journal in the folder of all versions, or raise ``Corruption``."""
+    mend = "delete it; to go back to the former version, install its package"
+    return read_state_file(root / JOURNAL, partial(unpack, Journal), mend) or Journal()
 
 
 class OrderFiles:
@@ -60,8 +67,4 @@ class OrderFiles:
 
     def _write(self, name: str, data: bytes) -> None:
         self._orders.mkdir(mode=0o700, exist_ok=True)
-        fresh = self._orders / f".{name}"
-        fresh.unlink(missing_ok=True)
-        with os.fdopen(os.open(fresh, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600), "wb") as file:
-            file.write(data)
-        fresh.rename(self._orders / name)
+        replace_file(self._orders / name, data, is_durable=False)  # a reboot empties the runtime folder

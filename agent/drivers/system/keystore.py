@@ -44,6 +44,7 @@ from cryptography.hazmat.primitives.serialization import (
 )
 
 from agent.drivers.system.directory_fsync_and_listing import synced
+from agent.drivers.system.state_files import read_owner, replace_file
 from agent.foundation.errors import AtollError, ConfigError
 from agent.foundation.ids import SiteId
 from agent.foundation.randomness import Entropy
@@ -73,7 +74,6 @@ FILE_BYTES_MAX = 16 << 20
 """The largest file here is the trust log."""
 
 _PENDING_ISSUER = "issuer.new.key"
-_PRIVATE = 0o600
 _FOLDER = 0o700
 _SCRYPT_N, _SCRYPT_R, _SCRYPT_P = 2**15, 8, 1
 
@@ -536,20 +536,8 @@ def keep_beside_keys(directory: Path, name: str, data: bytes) -> None:
 
 
 def _write(path: Path, data: bytes) -> None:
-    """Write a file atomically and durably."""
-    fresh = path.with_name(f".{path.name}.new")
-    fresh.unlink(missing_ok=True)  # left by an interrupted write
-    descriptor = os.open(fresh, os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC, _PRIVATE)
-    with os.fdopen(descriptor, "wb") as file:
-        if os.geteuid() == 0:
-            # Files that root creates must be readable for the agent's user.
-            owner = path.parent.stat()
-            os.fchown(file.fileno(), owner.st_uid, owner.st_gid)
-        file.write(data)
-        file.flush()
-        os.fsync(file.fileno())
-    fresh.rename(path)
-    synced(path.parent)
+    """Write a private file that the agent's user can read, also if root runs the command."""
+    replace_file(path, data, owner=read_owner(path.parent))
 
 
 def _in_use(directory: Path) -> ConfigError:

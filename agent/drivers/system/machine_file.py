@@ -1,15 +1,20 @@
 """The file in the state folder that says on which machine the folder was last used."""
 
+import logging
 from collections.abc import Collection
 from dataclasses import dataclass
+from functools import partial
 from pathlib import Path
 from typing import Annotated
 
-from agent.foundation.errors import Malformed
+from agent.drivers.system.state_files import read_owner, read_state_file, replace_file
+from agent.foundation.errors import Corruption
 from agent.wire.messagepack_codec import Range, pack, unpack
 
 MOVES_MAX = 255
 """The number of moves must fit into one byte of a site's mark."""
+
+_log = logging.getLogger("atoll.daemon")
 
 
 @dataclass(frozen=True, slots=True)
@@ -27,11 +32,12 @@ class LastMachine:
 
 
 def read_last_machine(path: Path) -> LastMachine:
-    """Read the file; the result has no addresses if the file is missing or damaged."""
+    """Read the file. The result has no addresses if it is missing, and is another machine if it is damaged."""
     try:
-        return unpack(LastMachine, path.read_bytes())
-    except (OSError, Malformed):
-        return LastMachine()
+        return read_state_file(path, partial(unpack, LastMachine), "the site writes it anew") or LastMachine()
+    except Corruption as error:
+        _log.error("the state folder may be a copy: %s", error)
+        return LastMachine(("unknown",))
 
 
 def write_last_machine(path: Path, machine: LastMachine) -> None:
@@ -40,6 +46,4 @@ def write_last_machine(path: Path, machine: LastMachine) -> None:
     Raises:
         OSError: it cannot be written.
     """
-    fresh = path.with_name(f"{path.name}.new")
-    fresh.write_bytes(pack(machine))
-    fresh.rename(path)
+    replace_file(path, pack(machine), owner=read_owner(path.parent))

@@ -25,12 +25,13 @@ from logging.handlers import QueueHandler, QueueListener
 from math import inf
 from pathlib import Path
 from traceback import format_tb
-from typing import Any
+from typing import Any, get_args, get_type_hints
 from zlib import crc32
 
 import orjson
 
-from agent.foundation.errors import AtollError
+from agent.drivers.system.state_files import read_state_file, replace_file, require_type
+from agent.foundation.errors import AtollError, Corruption
 from agent.foundation.secret_redaction import HIDDEN, redacted
 from agent.training.origin_policy import ANYONE, Recipient
 from agent.wire.origin import RESTRICTIONS_MAX, UNKNOWN, Origin
@@ -53,6 +54,8 @@ _DATA_PROCESSES = ("streams", "learning")
 _DATA_LOGGERS = ("atoll.streams", "gateway.requests")
 """Each of their records in other processes tells that an input has come."""
 _PLACEHOLDER = re.compile(r"%[-#+.\d]*[a-z]")
+
+_log = logging.getLogger("atoll.daemon")
 
 
 class _WithoutValues(logging.Formatter):
@@ -218,7 +221,11 @@ def read_recent(
 
 def withheld_until(path: Path, recipient: Recipient, origins: Sequence[Origin]) -> float:
     """Return the Unix time up to which ``recipient`` gets no records about inputs and alerts; 0 if it gets all."""
-    ends = _read_origins(path) | dict.fromkeys(origins, inf)
+    try:
+        ends = read_log_origins(path)
+    except Corruption:
+        ends = {UNKNOWN: inf}
+    ends |= dict.fromkeys(origins, inf)
     return max((end for origin, end in ends.items() if not recipient.may_get([origin])), default=0.0)
 
 
@@ -228,7 +235,12 @@ def keep_origins(path: Path, origins: Collection[Origin], now: float) -> None:
     Raises:
         OSError: they cannot be stored.
     """
-    file, ends = _origins_file(path), _read_origins(path)
+    file = _origins_file(path)
+    try:
+        ends = read_log_origins(path)
+    except Corruption as error:
+        _log.error("%s, so earlier records about inputs stay at this site: %s", error.what, error.why)
+        ends = {UNKNOWN: inf}
     oldest, newest, has_data = now, now, False  # the clock may have been set back
     for part in (path, _former(path)):
         with suppress(FileNotFoundError):
@@ -242,25 +254,24 @@ def keep_origins(path: Path, origins: Collection[Origin], now: float) -> None:
     ends = {origin: min(end, newest) for origin, end in ends.items() if end >= oldest}
     if len(ends) > RESTRICTIONS_MAX:
         ends = {UNKNOWN: newest}
-    fresh = file.with_name(f"{file.name}.new")
-    with open(fresh, "wb", opener=partial(os.open, mode=0o600)) as out:
-        out.write(orjson.dumps([*(ends | dict.fromkeys(origins)).items()]))
-        out.flush()
-        os.fsync(out.fileno())
-    fresh.replace(file)
+    replace_file(file, orjson.dumps([*(ends | dict.fromkeys(origins)).items()]))
 
 
-def _read_origins(path: Path) -> dict[Origin, float]:
-    """Return until when each origin restricts the log."""
-    try:
-        return {
-            Origin(**fields | {"residency": tuple(fields["residency"])}): inf if end is None else float(end)
-            for fields, end in orjson.loads(_origins_file(path).read_bytes())
-        }
-    except FileNotFoundError:
-        return {}
-    except (OSError, ValueError, TypeError, KeyError):
-        return {UNKNOWN: inf}
+def read_log_origins(path: Path) -> dict[Origin, float]:
+    """Return until when each origin restricts the log, or raise ``Corruption``."""
+    mend = "restart the agent; the records about inputs that the log has so far stay at this site"
+    return read_state_file(_origins_file(path), _decode_origins, mend) or {}
+
+
+def _decode_origins(content: bytes) -> dict[Origin, float]:
+    ends = {}
+    for fields, end in require_type(orjson.loads(content), list):
+        residency = tuple(require_type(place, str) for place in require_type(fields["residency"], list))
+        origin = Origin(**fields | {"residency": residency})
+        if origin.kind not in get_args(get_type_hints(Origin)["kind"]) or isinstance(end, (bool, str)):
+            raise ValueError("not an origin with a time")
+        ends[origin] = inf if end is None else float(end)
+    return ends
 
 
 def _origins_file(path: Path) -> Path:

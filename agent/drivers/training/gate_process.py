@@ -5,11 +5,11 @@ The gate's files lie beside the trainer's ``work`` folder, so the job's code can
 
 import asyncio
 import contextlib
-import os
 from collections.abc import AsyncIterator, Awaitable, Callable
 from pathlib import Path
 
 from agent.drivers.processes.files_passed_to_workers import created, opened
+from agent.drivers.system.state_files import move_into_place
 from agent.drivers.training.worker_process import WorkerProcess
 from agent.training.gate_messages import Released, ReleaseUpdate
 from agent.wire.catalog_documents import Job
@@ -60,8 +60,7 @@ class Gate:
                 request = ReleaseUpdate(job, round_, is_noiseless)
                 await worker.ask(request, given, expect=Released, timeout_s=RELEASE_S_MAX)
             if job.is_quantized:  # after a power cut it must not hold the update, which it held first
-                await asyncio.to_thread(os.fsync, given[3])
-                left.replace(folder / f"{REMAINDER}-{round_}")
+                await asyncio.to_thread(move_into_place, left, folder / f"{REMAINDER}-{round_}")
         return update
 
     def counted(self, job: Job, round_: int) -> None:

@@ -9,7 +9,7 @@ from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
 from pathlib import Path
 
-from agent.drivers.system.directory_fsync_and_listing import synced
+from agent.drivers.system.state_files import move_into_place
 from agent.training.trainer_messages import AttemptFailed
 
 
@@ -45,11 +45,11 @@ class RowFiles:
         """Store what the trainer has written durably, once. Raises as ``opened``."""
         if self._is_kept:
             return
-        with _explained(), self._new.open("rb") as file:
-            os.fsync(file.fileno())
-            self._new.replace(self._kept)
-            self._is_kept = True
-            synced(self._kept.parent)
+        with _explained():
+            try:
+                move_into_place(self._new, self._kept)
+            finally:  # the file may have its new name although the folder could not be synced
+                self._is_kept = self._kept.exists() and not self._new.exists()
 
 
 @contextmanager

@@ -12,8 +12,8 @@ from hashlib import sha256
 from pathlib import Path
 from typing import Annotated, Final, Literal
 
-from agent.drivers.processes.files_passed_to_workers import created
 from agent.drivers.system.directory_fsync_and_listing import synced
+from agent.drivers.system.state_files import move_into_place, replace_file
 from agent.foundation.errors import Malformed
 from agent.training.job_terms import sum_terms_digest
 from agent.training.secure_sums.figures import round_key
@@ -67,13 +67,8 @@ class SumSecrets:
             synced(path.parent.parent.parent)
         _make_room(path.parent, round_)
         if update is not None:
-            with update.rename(path.with_suffix(".update")).open("rb") as moved:
-                os.fsync(moved.fileno())
-        with created(path) as descriptor, open(descriptor, "wb", closefd=False) as file:
-            file.write(pack(kept))
-            file.flush()
-            os.fsync(file.fileno())
-        synced(path.parent)
+            move_into_place(update, path.with_suffix(".update"))
+        replace_file(path, pack(kept), draft=path.with_suffix(".new"))  # a name that ``forget`` finds
         return key
 
     def use(self, job_id: str, round_: int, key: bytes, **terms: bytes) -> Kept:
@@ -88,7 +83,7 @@ class SumSecrets:
         try:
             kept = unpack(Kept, path.read_bytes())
         except (FileNotFoundError, Malformed):
-            why = "the round is over, or the site was restored"
+            why = "the round is over, the site was restored, or the key's file is damaged"
             raise AttemptFailed(KEY_IS_GONE, why=why, summary=KEY_IS_GONE, cause="site") from None
         for name, value in terms.items():
             link, wanted = path.with_suffix(f".{name}"), Path(sha256(value).hexdigest())

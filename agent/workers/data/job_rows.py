@@ -42,8 +42,8 @@ class RowsGone(ConfigError):
 class JobRows:
     """The rows of one job at this site, during one reading."""
 
-    def __init__(self, data: LocalData, stored: bytes = b"") -> None:
-        """``stored``: what ``packed`` returned after an earlier reading; empty: there was none.
+    def __init__(self, data: LocalData, stored: bytes | None = None) -> None:
+        """``stored``: what ``packed`` returned after an earlier reading; None: there was none.
 
         Raises:
             RowsGone: it is damaged.
@@ -59,7 +59,7 @@ class JobRows:
         self.added = 0
         """The number of rows that the job has for the first time."""
         try:
-            if stored:
+            if stored is not None:
                 version, self._first_binding, self._is_replaced, *sides = msgpack.unpackb(stored)
                 if version != VERSION:
                     raise self._gone("a newer version has written their list")

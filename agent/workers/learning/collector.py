@@ -19,7 +19,7 @@ from agent.bundles.column_kinds import column_name
 from agent.drivers.database.erasure_record import ErasureRecord
 from agent.drivers.database.sample_store import RESTORED, Draft, Keys, Sample, SampleStore
 from agent.drivers.system.clock import monotonic_s, wall_s
-from agent.drivers.training.labelled_residency import read_marks, write_marks
+from agent.drivers.training.labelled_residency import add_marks, write_marks
 from agent.foundation.errors import UsageError
 from agent.learning.feedback_bias import FeedbackCounts
 from agent.learning.labels import Label, Task, checked_label, declared_class, label_of, task_of
@@ -396,12 +396,13 @@ class Collector:
     def _write(self, *, may_remove: bool) -> bool:
         columns = self.label_column, self.terms.person
         copy, residency = self.store.folder / LABELLED, self.terms.residency
-        before, marks = read_marks(copy), {residency} if residency else set()
-        write_marks(copy, before | marks)
-        may_remove |= bool(before - marks)  # the residency may have changed while no worker ran
+        marks = {residency} if residency else set()
+        has_other_marks = add_marks(copy, marks)
+        may_remove |= has_other_marks  # the residency may have changed while no worker ran
         may_remove |= not self.terms.train_on_samples
         if is_written := write_labelled(self.store, self._for_jobs(), *columns, may_remove=may_remove):
-            write_marks(copy, marks)
+            if has_other_marks:
+                write_marks(copy, marks)
             self._written, self._written_at = (self.revision, self.label_column), monotonic_s()
         return is_written
 

@@ -16,6 +16,7 @@ import orjson
 
 from agent.bundles.column_kinds import column_name
 from agent.drivers.database.sample_store import Sample, SampleStore
+from agent.drivers.system.state_files import replace_file
 from agent.wire.internal.learning_messages import LABELLED, PICTURES_PERSONS
 
 ANNOTATIONS: Final = "annotations.json"
@@ -109,5 +110,5 @@ def _coco(samples: Sequence[Sample]) -> bytes:
 
 
 def _replace(path: Path, draft: Path, content: bytes) -> None:
-    draft.write_bytes(content)
-    draft.replace(path)
+    """Do not wait for the disk: the worker compares the copy with the store at each start."""
+    replace_file(path, content, is_durable=False, draft=draft)

@@ -2,8 +2,8 @@
 
 import asyncio
 import hashlib
+import logging
 import math
-import os
 from collections.abc import Iterable
 from contextlib import suppress
 from pathlib import Path
@@ -12,12 +12,15 @@ from typing import Final
 import orjson
 
 from agent.drivers.system.clock import monotonic_s, wall_s
-from agent.foundation.errors import StoreFault
+from agent.drivers.system.state_files import read_state_file, replace_file
+from agent.foundation.errors import Corruption, StoreFault
 from agent.streams.liveness import Devices
 from agent.streams.source_spec import SourceSpec
 
 SAVE_EVERY_S: Final = 10.0
 """Devices that come and go must not wear out an SD card."""
+
+_log = logging.getLogger("atoll.streams")
 
 
 class KnownDevices:
@@ -27,11 +30,10 @@ class KnownDevices:
         self._path, self._saving = path, asyncio.Lock()
         self._devices: dict[str, Devices] = {}
         self._saved: dict[str, dict[str, bool]] | None = None
-        with suppress(OSError, ValueError, TypeError, AttributeError):  # living devices fill a damaged list again
-            for key, times in orjson.loads(path.read_bytes()).items():
-                devices = self._devices[key] = Devices(math.inf, (), monotonic_s())
-                for name, at in times.items():
-                    devices.heard(name, monotonic_s() - (max(0.0, wall_s() - at) if at else 0.0))
+        try:
+            self._devices = read_state_file(path, _decode, "check that all devices still send") or {}
+        except Corruption as error:  # living devices fill the list again
+            _log.error("the list of devices is lost, so those that are silent now go unnoticed: %s", error)
 
     def follow(self, specs: Iterable[SourceSpec]) -> dict[str, Devices]:
         """Return the devices of these sources by the source's name, and forget all others."""
@@ -72,11 +74,18 @@ class KnownDevices:
             staged.unlink(missing_ok=True)
             self._path.unlink(missing_ok=True)
             return
-        with staged.open("wb") as file:
-            file.write(orjson.dumps(times))
-            file.flush()
-            os.fsync(file.fileno())
-        staged.replace(self._path)
+        replace_file(self._path, orjson.dumps(times), draft=staged)
+
+
+def _decode(content: bytes) -> dict[str, Devices]:
+    by_source = {}
+    for key, times in orjson.loads(content).items():
+        devices = Devices(math.inf, (), monotonic_s())
+        for name, heard_at in times.items():
+            silent_s = 0.0 if heard_at is None else max(0.0, wall_s() - heard_at)
+            devices.heard(name, monotonic_s() - silent_s)
+        by_source[key] = devices
+    return by_source
 
 
 def _key_of(spec: SourceSpec) -> str:

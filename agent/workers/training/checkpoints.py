@@ -5,7 +5,6 @@ one of another round, or of other parameters, is never used; it is deleted when 
 """
 
 import hashlib
-import os
 import shutil
 import time
 from collections.abc import Iterable, Iterator
@@ -19,6 +18,7 @@ from safetensors.torch import save_file
 from torch import Tensor, nn
 
 from agent.bundles.code_bundle import CHECKPOINT
+from agent.drivers.system.state_files import move_into_place
 from agent.foundation.errors import Unreachable
 from agent.training.launched_ranks import is_lost_peer
 from agent.workers.training.seeding import random_state, restore_random_state
@@ -127,9 +127,7 @@ class Checkpoints:
         # Copies, because tensors of a model may share their memory, or be in another order (channels_last).
         copies = {name: one.cpu().clone(memory_format=torch.contiguous_format) for name, one in self._state.items()}
         save_file(copies, self._unfinished, about)
-        with self._unfinished.open("rb") as file:
-            os.fsync(file.fileno())
-        self._unfinished.rename(self._place)
+        move_into_place(self._unfinished, self._place)
 
 
 def _outline(tensors: dict[str, Tensor]) -> dict[str, tuple[torch.dtype, torch.Size]]:

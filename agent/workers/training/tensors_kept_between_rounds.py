@@ -3,6 +3,7 @@
 from collections.abc import Sequence
 from pathlib import Path
 
+from agent.drivers.system.state_files import BY_UMASK, open_replacement
 from agent.foundation.errors import Malformed
 from agent.workers.aggregation.parameter_files import Parameters, check_finite, parse, write
 
@@ -38,10 +39,9 @@ class KeptTensors:
             if number > round_:
                 self._path(number).unlink(missing_ok=True)
         path = self._path(round_)
-        unfinished = path.with_name(f"{path.name}.part")
-        with unfinished.open("wb") as file:
+        # They may be as large as the model, and a round should not wait for the disk.
+        with open_replacement(path, mode=BY_UMASK, is_durable=False, draft=path.with_name(f"{path.name}.part")) as file:
             write(tensors, file)
-        unfinished.rename(path)
         for number in sorted(self._rounds())[:-KEPT]:
             self._path(number).unlink(missing_ok=True)
 

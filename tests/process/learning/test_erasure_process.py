@@ -4,8 +4,10 @@ import json
 import os
 import shutil
 import socket
+import sqlite3
 import urllib.error
 import urllib.request
+from contextlib import closing
 
 import numpy as np
 import pytest
@@ -238,6 +240,32 @@ def test_forget_names_the_data_sets_that_it_has_not_searched(site):
     assert "Emptied the logs" in said
     assert "archive.csv still has 20 rows of this person" in said
     assert "NOT COMPLETE, 20 rows stay" in site.json("audit", "report")["access"][-1]["detail"]
+
+
+def test_a_damaged_list_of_open_erasures_is_reported_until_it_is_deleted(site):
+    ask(site, "risk", {"patient": "Quentin", "note": "a rash"})
+    file = site.state_dir / "open-erasures.json"
+    file.write_text('[{"id":')
+    forget = ("dataset", "forget", "visits", "--person", "Quentin")
+    assert f"{file} is damaged" in site.cli(*forget, ok=False).stderr
+    assert f"{file} is damaged" in site.cli("doctor", "--json", ok=False).stdout
+    site.wait_for_log(f"{file} is damaged")
+    file.unlink()
+    site.cli(*forget, "--unsearchable")
+    assert not kept_files_with(site, b"Quentin")
+
+
+def test_revoked_code_stays_revoked_when_the_database_is_damaged(site):
+    digests = {row["models"][0]["name"]: row["digest"] for row in site.get("/1/code")["code"] if row["models"]}
+    site.cli("code", "revoke", digests["risk"])
+    site.cli("code", "revoke", digests["intake"])
+    site.cli("code", "approve", digests["intake"])
+    site.stop()
+    with closing(sqlite3.connect(site.state_dir / "atoll.db")) as database:
+        database.executescript("UPDATE meta SET row_hash = x'00' WHERE key LIKE 'code_%'")
+    site.start().wait_ready()
+    refused = {row["digest"]: row["refused"] for row in site.get("/1/code")["code"]}
+    assert refused == {digests["risk"]: True, digests["intake"]: False}
 
 
 def test_a_site_that_only_answers_forgets_what_its_models_have_printed():

@@ -16,10 +16,10 @@ from year_observations import lasting_files
 from year_plan import FAULTS, ROUTINE, SPARED, STEPS_MIN, plan
 from year_violations import Violations
 
+from agent.drivers.database.outbox import Outbox
 from agent.drivers.system.clock import wall_s
 from agent.site.mesh.inbound_reachability import closed_reason
 from agent.wire.membership_records import Closed, Endpoint
-from agent.workers.streams.sinks.outbox import Outbox
 
 
 def answer(version, *data):

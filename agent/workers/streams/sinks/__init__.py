@@ -1,1 +1,1 @@
-"""Where events go: the outbox, MQTT, webhooks and server-sent events. The stream worker uses only ``delivery``."""
+"""Where events go: MQTT, webhooks and server-sent events. The stream worker uses only ``delivery``."""

@@ -23,12 +23,13 @@ from aiohttp import web
 from agent.audit import sink_batches
 from agent.audit.hash_chain import Decision
 from agent.config.sections.streams import SinkPart
+from agent.drivers.database.outbox import BATCH_EVENTS_MAX, BYTES_MAX, Event, LabelledStream, Outbox
 from agent.drivers.network.http_proxy import Proxy
 from agent.drivers.system.clock import monotonic_s, wall_s
-from agent.foundation.errors import AtollError, Busy, StoreFault, Unreachable
+from agent.drivers.system.state_files import read_state_file, replace_file, require_type
+from agent.foundation.errors import AtollError, Busy, Corruption, StoreFault, Unreachable
 from agent.workers.streams.sinks.connections import MqttSink, WebhookSink, connect
 from agent.workers.streams.sinks.mqtt_status import SourceStatus, Statuses
-from agent.workers.streams.sinks.outbox import BATCH_EVENTS_MAX, BYTES_MAX, Event, LabelledStream, Outbox
 
 EVENT_BYTES_MAX: Final = 64 << 10
 """Half of what AWS IoT takes in one message."""
@@ -73,12 +74,15 @@ class _Sender:
             self.disconnect()
         if self._connection is None:
             part, last_name = replace(self.part, status_topic="") if self.is_withdrawn else self.part, ""
-            with suppress(OSError, ValueError):
-                last_name = orjson.loads(self._name_file.read_bytes())
+            try:
+                mend = "if the site was renamed, delete its former status at the broker"
+                last_name = read_state_file(self._name_file, _decode_name, mend) or ""
+            except Corruption as error:
+                _log.warning("the name under which a sink knew this site is lost: %s", error)
             self._connection = connect(part, self.proxy, site, "" if last_name == site else last_name)
             if last_name != site and isinstance(self._connection, MqttSink) and self._connection.status:
                 with suppress(OSError):  # the outbox reports a full disk
-                    self._name_file.write_bytes(orjson.dumps(site))
+                    replace_file(self._name_file, orjson.dumps(site))
         return self._connection
 
     def withdraw(self) -> None:
@@ -380,3 +384,7 @@ async def _wait(event: asyncio.Event, timeout_s: float) -> None:
     with suppress(TimeoutError):
         async with asyncio.timeout(timeout_s):
             await event.wait()
+
+
+def _decode_name(content: bytes) -> str:
+    return require_type(orjson.loads(content), str)

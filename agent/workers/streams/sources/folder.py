@@ -14,6 +14,15 @@ from functools import partial
 from pathlib import Path
 from typing import Any, Final, NamedTuple
 
+from agent.drivers.database.sqlite_files import (
+    IN_MEMORY,
+    DamagedContent,
+    Durability,
+    OnDamage,
+    StoreFormat,
+    open_store,
+    set_aside,
+)
 from agent.drivers.system.clock import monotonic_s, wall_s
 from agent.streams.file_times import AHEAD_S_MAX, SEAM_S, has_stamp, possible_starts
 from agent.streams.source_spec import Fault, SourceError, SourceSpec
@@ -48,6 +57,9 @@ CREATE TABLE IF NOT EXISTS finished (changed_ns, name PRIMARY KEY, size) WITHOUT
 CREATE TABLE IF NOT EXISTS progress (name PRIMARY KEY, inode, sample_start, sample_bytes, digest, began_at, done_s);
 CREATE INDEX IF NOT EXISTS by_inode ON progress (inode);
 """
+FORMAT: Final = StoreFormat(
+    version=0, durability=Durability.ALL_BUT_LAST_COMMIT, on_damage=OnDamage.START_ANEW, schema=_SCHEMA
+)
 
 log = logging.getLogger(__name__)
 
@@ -77,15 +89,11 @@ class _Finished:
     """The files that have been read, in memory and in SQLite. Its methods block."""
 
     def __init__(self, state_file: str) -> None:
-        self._path = state_file or ":memory:"
-        Path(self._path).parent.mkdir(parents=True, exist_ok=True)
+        self._path = Path(state_file or IN_MEMORY)
+        self._path.parent.mkdir(parents=True, exist_ok=True)
         try:
             rows = self._execute("SELECT * FROM finished", [()])
-        except sqlite3.OperationalError:
-            raise
-        except sqlite3.DatabaseError:
-            log.warning("the list of a folder's finished files is damaged; all its files are read again")
-            Path(self._path).unlink()
+        except DamagedContent:
             rows = []
         self.seen_at = dict.fromkeys(map(_File._make, rows), monotonic_s())
         self._opened_at, self._changed_ns = wall_s(), max((file.changed_ns for file in self.seen_at), default=0)
@@ -136,9 +144,16 @@ class _Finished:
         return faults.NO_NEW_FILES if now - (self._changed_ns / 1e9 or self._opened_at) > spec.file_age_s_max else None
 
     def _execute(self, statement: str, rows: list[tuple[object, ...]]) -> list[Any]:
-        with contextlib.closing(sqlite3.connect(self._path)) as database, database:
-            database.executescript(_SCHEMA)
-            return [found for row in rows for found in database.execute(statement, row)]
+        try:
+            with contextlib.closing(open_store(self._path, FORMAT)) as database, database:
+                return [found for row in rows for found in database.execute(statement, row)]
+        except (sqlite3.Error, UnicodeDecodeError) as error:
+            if not FORMAT.is_damage(error):
+                raise
+            log.warning("the list of a folder's finished files is damaged; all its files are read again")
+            with contextlib.suppress(OSError):  # the next statement tries again
+                set_aside(self._path, FORMAT)
+            raise DamagedContent("it is damaged") from error
 
 
 async def read_folder(source: Source, folder: Path) -> None:

@@ -95,6 +95,6 @@ def test_code_is_listed_and_approved(agent, atoll):
 def test_a_site_that_only_waits_for_files_is_not_said_to_refuse(agent, atoll, reason, said):
     site = SimpleNamespace(site_jobs=SimpleNamespace(refusal=lambda _: reason))
     machine = SimpleNamespace(is_over=False, job=SimpleNamespace(id="cancer-1", dataset="patients"))
-    jobs = AdminCode(SimpleNamespace(site=site), None, None, None)._jobs([machine])
+    jobs = AdminCode(SimpleNamespace(site=site), None, None, None, None)._jobs([machine])
     agent.post = lambda *_: {"digest": DIGEST, "jobs": jobs}
     assert f"cancer-1: {said}: {reason}" in atoll("code", "approve", DIGEST).out

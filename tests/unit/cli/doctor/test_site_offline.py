@@ -209,3 +209,22 @@ def test_a_private_mesh_host_that_the_machine_lacks_may_be_a_mistake(settings, l
     moved = replace(settings, listen=replace(settings.listen, mesh_host="172.31.254.253"))
     assert "172.31.254.253:" in look(moved)["announced address"].evidence
     assert "correct [listen] mesh_host" in look(moved)["announced address"].mend
+
+
+def test_each_damaged_state_file_is_named_with_a_remedy(settings):
+    assert not list(site_offline.find_damage(settings))
+    names = [
+        *("open-erasures.json", "recent.log.origins", "totals.db", "history.db", "streams/outbox.db"),
+        *("identity/fleet-settings", "identity/admitted_sites.json", "identity/drawn_shapes.json"),
+        *("identity/audit-entry-1", "samples/d/labelled.residency", "samples/d/samples.db", "erasures/d.json"),
+        *("samples/d/waiting/samples.db", "totals.db.damaged", "streams/outbox.db.damaged"),
+    ]
+    for name in names:
+        path = settings.state_dir / name
+        path.parent.mkdir(parents=True, exist_ok=True)
+        path.write_bytes(bytes(100))
+        (finding,) = site_offline.find_damage(settings)
+        assert str(path) in finding.evidence
+        assert finding.mend
+        assert finding.ok == name.endswith(".damaged")
+        path.unlink()

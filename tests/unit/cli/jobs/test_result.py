@@ -2,6 +2,7 @@
 
 import csv
 import json
+import os
 from pathlib import Path
 from typing import TYPE_CHECKING
 
@@ -76,7 +77,16 @@ def test_a_full_disk_is_told_and_leaves_no_half_file(
 ) -> None:
     folder = tmp_path / "out"
     folder.mkdir()
-    (folder / ".final.safetensors.part").symlink_to("/dev/full")
+    real_open = os.open
+
+    def open_on_full_disk(path, *arguments, **options):
+        descriptor = real_open(path, *arguments, **options)
+        if path != folder / ".final.safetensors.new":
+            return descriptor
+        os.close(descriptor)
+        return real_open("/dev/full", os.O_RDWR)
+
+    monkeypatch.setattr(os, "open", open_on_full_disk)
     found = atoll("job", "result", ID, "--out", folder)
     assert found.code == 1
     assert "cannot write" in found.err

@@ -35,7 +35,7 @@ def made(answers: dict | None = None, reviewers: dict | None = None):
             world.submit(node, review(code, key, is_approved=True))
 
     blobs = SimpleNamespace(is_held=lambda _: False)
-    code = AdminCode(SimpleNamespace(site=node.site), None, blobs, None)
+    code = AdminCode(SimpleNamespace(site=node.site), None, blobs, None, None)
     return AdminReviews(node.site, code, SimpleNamespace(ask=ask)), submit
 
 

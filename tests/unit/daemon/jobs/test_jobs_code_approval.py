@@ -22,7 +22,7 @@ def admin(tmp_path):
         catalog = Catalog()
         versions = SimpleNamespace(all_versions=dict)
         site = SimpleNamespace(site_jobs=jobs, code_permission=permission, catalog=catalog, versions=versions)
-        return AdminCode(SimpleNamespace(site=site), None, blobs, None)
+        return AdminCode(SimpleNamespace(site=site), None, blobs, None, None)
 
     blobs = BlobStore(tmp_path / "blobs", reserve_bytes=0)
     made.blobs = blobs

@@ -10,8 +10,8 @@ import pytest
 from agent.config.read import parse
 from agent.daemon.moves.cleanup import FILE_NAME, Cleanup, clean_up_after_move, schedule_cleanup
 from agent.drivers.blobs.blob_store import BlobStore
+from agent.drivers.database.outbox import Outbox
 from agent.foundation.errors import StoreFault
-from agent.workers.streams.sinks.outbox import Outbox
 
 
 def moving(folder, *paths):

@@ -18,7 +18,7 @@ from tests.unit.workers.data.test_idx_images import write_pair
 
 class Job:
     def __init__(self, column: str = "id", classes=None, **options) -> None:
-        self.stored, self.column, self.classes, self.options = b"", column, classes or {}, options
+        self.stored, self.column, self.classes, self.options = None, column, classes or {}, options
 
     def read(self, data: LocalData) -> tuple[list, list, str]:
         rows = JobRows(data, self.stored)

@@ -55,7 +55,7 @@ def test_a_trial_evaluates_on_all_rows_of_the_persons_that_its_training_holds_ou
 
 
 def test_a_standing_job_counts_a_person_with_many_new_rows_once(tmp_path):
-    stored, added = b"", []
+    stored, added = None, []
     for cycle, patients in enumerate((PATIENTS * 2, PATIENTS * 2 + ["P3", "new", ""] * 15), start=1):
         rows = JobRows(data := visits(tmp_path, patients, cycle=cycle), stored)
         trained, held = read_local_data(data, {}, rows=rows, **BY_PERSON)

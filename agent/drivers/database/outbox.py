@@ -8,7 +8,6 @@ space. They also catch up with the clock, in microseconds, which covers a site t
 Ages are measured in running time, so that setting the clock expires nothing.
 """
 
-import logging
 import os
 import shutil
 import sqlite3
@@ -19,8 +18,19 @@ from pathlib import Path
 from typing import Final, LiteralString, NamedTuple, TypeAlias
 from zlib import crc32
 
+from agent.drivers.database.sqlite_files import (
+    DamagedContent,
+    Durability,
+    OnDamage,
+    StoreFormat,
+    damaged_path,
+    open_existing,
+    open_store,
+    set_aside,
+)
 from agent.drivers.system import clock
 from agent.drivers.system.directory_fsync_and_listing import synced
+from agent.drivers.system.state_files import remove_file
 from agent.foundation.disk_space import RESERVE_BYTES
 from agent.foundation.errors import StoreFault
 
@@ -43,20 +53,26 @@ _IDS_RESERVED: Final = 100_000
 _IDS_BEHIND_MAX: Final = 3600 * 10**6
 _CLOCK_ID_MAX: Final = 1 << 52
 """Keeps ids exact in JavaScript, whatever the clock says."""
-_SCHEMA: Final = f"""
-PRAGMA page_size = {_PAGE_BYTES}; PRAGMA locking_mode = EXCLUSIVE; PRAGMA journal_mode = WAL;
-PRAGMA synchronous = NORMAL; PRAGMA wal_autocheckpoint = 256; PRAGMA journal_size_limit = {2 << 20};
+_SCHEMA: Final = """
 CREATE TABLE IF NOT EXISTS events (
     id INTEGER PRIMARY KEY, stream TEXT, sink TEXT, label TEXT, running_s REAL, checksum INTEGER, body BLOB);
 CREATE INDEX IF NOT EXISTS by_stream ON events (stream);
 CREATE INDEX IF NOT EXISTS by_sink ON events (sink);
 """
+FILE_NAME: Final = "outbox.db"
+FORMAT: Final = StoreFormat(
+    version=0,
+    durability=Durability.UP_TO_CHECKPOINT,
+    on_damage=OnDamage.START_ANEW,
+    schema=_SCHEMA,
+    pragmas=(f"page_size = {_PAGE_BYTES}", "wal_autocheckpoint = 256", f"journal_size_limit = {2 << 20}"),
+    is_exclusive=True,
+)
+_COUNT_WAITING: Final = "SELECT sink, count(*) FROM events WHERE sink > '' GROUP BY sink"
 _MARK_TAKEN: Final = "UPDATE events SET sink = '' WHERE sink = ? AND id <= ?"
 
 LabelledStream: TypeAlias = tuple[str, Sequence[str]]
 """A stream's name, and the residency label of one of its sources."""
-
-_log = logging.getLogger("atoll.outbox")
 
 
 class Event(NamedTuple):
@@ -72,12 +88,6 @@ class Event(NamedTuple):
     """A JSON object on one line."""
 
 
-class _Altered(sqlite3.DatabaseError):
-    """An event does not match its checksum. SQLite checks only the structure of its pages."""
-
-    sqlite_errorcode = sqlite3.SQLITE_CORRUPT
-
-
 class Outbox:
     """Opens its file when needed. A method raises ``StoreFault`` if the disk refuses, and may be called again."""
 
@@ -88,7 +98,8 @@ class Outbox:
         wall_s: Callable[[], float] = clock.wall_s,
         monotonic_s: Callable[[], float] = clock.monotonic_s,
     ) -> None:
-        self.path, self.damaged_path = folder / "outbox.db", folder / "outbox.db.damaged"
+        self.path = folder / FILE_NAME
+        self.damaged_path = damaged_path(self.path)
         self.bytes_max = bytes_max
         self.used_bytes = self.dropped = self.damages = 0
         self.waiting: Counter[str] = Counter()
@@ -180,7 +191,7 @@ class Outbox:
         ):
             for stored_label, checksum, body in rows:
                 if not isinstance(body, bytes) or crc32(body) != checksum:
-                    raise _Altered(f"an event of stream {stream} is damaged")
+                    raise DamagedContent(f"an event of stream {stream} is damaged")
                 if stored_label == ",".join(label) and is_wanted(body):
                     found.append(body)
                 if len(found) == count or (size := size + len(body)) > SEARCHED_BYTES_MAX:
@@ -261,10 +272,7 @@ class Outbox:
         try:
             yield self._database or self._open()
         except (sqlite3.DatabaseError, UnicodeDecodeError, OSError) as error:
-            # A damaged schema gives SQLITE_ERROR, and damaged text an error without a code.
-            code = getattr(error, "sqlite_errorcode", sqlite3.SQLITE_ERROR) & 0xFF
-            is_damage = code in (sqlite3.SQLITE_CORRUPT, sqlite3.SQLITE_NOTADB, sqlite3.SQLITE_ERROR)
-            if is_damage and not isinstance(error, OSError):
+            if FORMAT.is_damage(error):
                 with suppress(OSError):  # the next call tries again
                     self._move_aside()
             mend = "check the free space and the health of the disk of state_dir"
@@ -274,14 +282,12 @@ class Outbox:
         self.path.parent.mkdir(0o700, parents=True, exist_ok=True)
         marks = (one.suffix[1:] for one in self.path.parent.glob("outbox.ids.*"))
         self._reserved = max((int(one) for one in marks if one.isdecimal()), default=0)
-        database = sqlite3.connect(self.path)
+        database = open_store(self.path, FORMAT)
         try:
-            database.executescript(_SCHEMA)
             newest = database.execute("SELECT id, CAST(running_s AS REAL) FROM events ORDER BY id DESC LIMIT 1")
             last_id, running_s = newest.fetchone() or (0, 0.0)
             _select(database, "id = ?", last_id)  # a damaged id must not be continued
-            waiting = database.execute("SELECT sink, count(*) FROM events WHERE sink > '' GROUP BY sink")
-            self.waiting = Counter(dict(waiting))
+            self.waiting = Counter(dict(database.execute(_COUNT_WAITING)))
         except BaseException:
             database.close()
             raise
@@ -290,14 +296,46 @@ class Outbox:
         return database
 
     def _move_aside(self) -> None:
-        """Keep only the latest damaged file, so that a bad disk does not fill up with them."""
         self.close()
-        Path(f"{self.path}-wal").unlink(missing_ok=True)
-        self.path.replace(self.damaged_path)
+        set_aside(self.path, FORMAT)
         self.damages += 1
         self.dropped += self.waiting.total()
         self.waiting = Counter()
-        _log.error("the outbox is damaged, and was moved to %s", self.damaged_path)
+
+
+def read_backlog(path: Path) -> dict[str, int] | None:
+    """Count the waiting events by sink while no worker runs; None if the file cannot be read."""
+    try:
+        with closing(open_existing(path, FORMAT, timeout_s=0)) as database:
+            return dict(database.execute(_COUNT_WAITING))
+    except (sqlite3.Error, UnicodeDecodeError):
+        return None
+
+
+def keep_only_events(folder: Path, is_allowed: Callable[[Sequence[str]], bool]) -> None:
+    """Erase the events with any other residency, and damaged files, whose labels nobody can read.
+
+    No worker may run. Raises ``sqlite3.Error`` or ``OSError`` for trouble with the disk.
+    """
+    path = folder / FILE_NAME
+    remove_file(damaged_path(path))
+    if not path.exists():
+        return
+    try:
+        with closing(open_existing(path, FORMAT)) as database, database:
+            database.text_factory = lambda text: text.decode(errors="replace")
+            database.execute("PRAGMA secure_delete = ON")  # or they would stay readable in the file
+            labels = database.execute("SELECT DISTINCT label FROM events WHERE label IS NOT ''").fetchall()
+            for (label,) in labels:
+                if not isinstance(label, str) or not is_allowed(label.split(",")):
+                    database.execute("DELETE FROM events WHERE label IS ?", (label,))
+            database.commit()
+            database.execute("VACUUM")  # its free pages still have the events that have expired
+    except (sqlite3.Error, UnicodeDecodeError) as error:
+        if not FORMAT.is_damage(error):
+            raise
+        set_aside(path, FORMAT)
+        remove_file(damaged_path(path))
 
 
 def _sizes(database: sqlite3.Connection) -> tuple[int, int]:
@@ -314,9 +352,11 @@ def _select(database: sqlite3.Connection, condition: LiteralString, *values: obj
     with closing(database.execute(query, (*values, BATCH_EVENTS_MAX))) as rows:
         for number, stream, sink, label, checksum, body in rows:
             if not isinstance(body, bytes) or crc32(body) != checksum or not body.startswith(b'{"id":%d,' % number):
-                raise _Altered(f"event {number} is damaged")
+                raise DamagedContent(f"event {number} is damaged")
+            if not isinstance(label, str):
+                raise DamagedContent(f"the residency of event {number} is lost")
             size += len(body)
             if events and size > BATCH_BYTES_MAX:
                 break
-            events.append(Event(number, stream, sink, tuple(str(label).split(",")) if label else (), body))
+            events.append(Event(number, stream, sink, tuple(label.split(",")) if label else (), body))
     return events

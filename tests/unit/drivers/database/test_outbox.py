@@ -3,13 +3,14 @@
 import json
 import random
 import shutil
+import sqlite3
 import subprocess
 from contextlib import closing, suppress
 
 import pytest
 
+from agent.drivers.database.outbox import AGE_S_MAX, BYTES_MIN, Outbox
 from agent.foundation.errors import StoreFault
-from agent.workers.streams.sinks.outbox import AGE_S_MAX, BYTES_MIN, Outbox
 
 NOW = 1.8e9
 
@@ -142,3 +143,12 @@ def test_events_for_a_misspelt_sink_reach_the_corrected_one_if_their_residency_a
         outbox.adopt("shop", [("visitors", ())], known_sinks={"shop", "archive"})
         assert drain(outbox) == [1, 2, 7]
         assert +outbox.waiting == {"shpo": 2, "archive": 1}
+
+
+def test_an_event_that_has_lost_its_residency_is_not_delivered(tmp_path):
+    with closing(Outbox(tmp_path)) as outbox:
+        outbox.add("people", "shop", ["DE"], [b'{"count":1}'])
+    with closing(sqlite3.connect(outbox.path)) as database:
+        database.executescript("UPDATE events SET label = NULL")
+    with closing(Outbox(tmp_path)) as outbox, pytest.raises(StoreFault, match="residency"):
+        outbox.next_batch("shop")

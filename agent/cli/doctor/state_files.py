@@ -1,0 +1,79 @@
+"""Finds damaged files in the state folder, with the agent's own readers. Of a store, it reads only the first bytes."""
+
+import sys
+from collections.abc import Callable, Iterator
+from functools import partial
+from pathlib import Path
+
+from agent.cli.doctor.findings import Finding, fine, guarded
+from agent.config.admitted_sites import read_admitted
+from agent.config.drawn_shapes import read_drawings
+from agent.config.settings import SiteSettings
+from agent.config.stored_documents import read_state
+from agent.drivers.database import deferred_audit_entries, outbox, sample_store
+from agent.drivers.database.erasure_record import ErasureRecord
+from agent.drivers.database.open_erasures import OpenErasures
+from agent.drivers.database.sqlite_files import damaged_path, is_empty
+from agent.drivers.system.installer_files import load_journal
+from agent.drivers.telemetry.recent_log import read_log_origins
+from agent.drivers.training.labelled_residency import MARKS, REWRITE, read_marks
+from agent.foundation.errors import Corruption
+from agent.foundation.magic_numbers import SQLITE
+from agent.wire.internal.learning_messages import LABELLED
+
+CHECK = "state files"
+
+
+def find_damage(settings: SiteSettings) -> Iterator[Finding]:
+    """Yield a problem for each damaged file, and advice for each store that was set aside."""
+    for read in _list_readers(settings):
+        finding = guarded(CHECK, partial(_try_reader, read))
+        if not finding.ok:
+            yield finding
+    for pattern in (settings.totals_path, settings.history_path, settings.streams_dir / "*"):
+        for path in sorted(pattern.parent.glob(damaged_path(pattern).name)):
+            evidence = f"a damaged store was set aside as {path}"
+            yield Finding(CHECK, ok=True, evidence=evidence, mend="check this disk (dmesg), then delete that file")
+
+
+def _try_reader(read: Callable[[], object]) -> Finding:
+    read()
+    return fine("")
+
+
+def _list_readers(settings: SiteSettings) -> Iterator[Callable[[], object]]:
+    yield OpenErasures(settings.state_dir).read
+    yield partial(read_state, settings)
+    yield partial(read_admitted, settings.identity_dir)
+    yield partial(read_drawings, settings.identity_dir)
+    yield partial(read_log_origins, settings.recent_log)
+    yield partial(load_journal, Path(sys.prefix).parent.parent)
+    for file in sorted(settings.identity_dir.glob(f"{deferred_audit_entries.PREFIX}*")):
+        yield partial(deferred_audit_entries.read_deferred, file)
+    for path in (settings.totals_path, settings.history_path, settings.streams_dir / outbox.FILE_NAME):
+        yield partial(_check_header, path, "stop the agent, delete the file, and start the agent")
+    for folder in sorted(settings.samples_dir.glob("*/")):
+        yield ErasureRecord(settings.samples_dir, folder.name).check
+        yield partial(_check_marks, folder)
+        yield partial(_check_samples, folder)
+
+
+def _check_marks(folder: Path) -> None:
+    if read_marks(folder / LABELLED) is None:
+        raise Corruption(f"{folder / MARKS} is empty", why="jobs get no samples until they are checked", mend=REWRITE)
+
+
+def _check_samples(folder: Path) -> None:
+    for path in (folder / sample_store.FILE_NAME, *folder.glob(f"*/{sample_store.FILE_NAME}")):
+        mend = f"stop the agent, delete {path.parent}, and start the agent; its samples are then lost"
+        if sample_store.has_lost_content(path.parent):
+            raise Corruption(f"{path} is damaged", why="it is empty", mend=mend)
+        _check_header(path, mend)
+
+
+def _check_header(path: Path, mend: str) -> None:
+    if not path.exists() or is_empty(path):
+        return
+    with path.open("rb") as file:
+        if file.read(len(SQLITE)) != SQLITE:
+            raise Corruption(f"{path} is damaged", why="it is not an SQLite file", mend=mend)
