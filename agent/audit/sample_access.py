@@ -44,18 +44,37 @@ class AccessReport:
 
     def add(self, entry: AuditEntry) -> bool:
         """Count an entry if it is about samples, and return whether it is."""
-        if not ((command := command_in(entry)) and (found := _SUBJECT.fullmatch(command["command"]))):
+        command = command_in(entry)
+        if not command:
             return False
-        dataset, action, detail = found.groups("")
-        key = entry.sequence if action == "forgot" else (entry.at_ms // _DAY_MS, command["by"], action, dataset)
-        first = {"at": command["at"], "by": command["by"], "action": action, "dataset": dataset, "entries": 0}
-        row = self.rows.setdefault(key, first)
-        row.update(last_at=command["at"], entries=row["entries"] + 1, detail="" if row["entries"] else detail)
-        if action == "forgot" and (step := _ERASURE.fullmatch(detail)):
-            row.update(erasure=step[1], completed_at=None)
-            for other in self.rows.values() if step[2] == COMPLETED else ():
-                if other.get("erasure") == step[1]:
-                    other["completed_at"] = row["at"]
+        subject = _SUBJECT.fullmatch(command["command"])
+        if not subject:
+            return False
+        dataset, action, detail = subject.groups("")
+
+        day = entry.at_ms // _DAY_MS
+        key = entry.sequence if action == "forgot" else (day, command["by"], action, dataset)
+        new_row = {"at": command["at"], "by": command["by"], "action": action, "dataset": dataset, "entries": 0}
+        row = self.rows.setdefault(key, new_row)
+        row["entries"] += 1
+        row["last_at"] = command["at"]
+        row["detail"] = detail if row["entries"] == 1 else ""
+        if action == "forgot":
+            self._follow_erasure(row, detail)
         if len(self.rows) > ROWS_MAX:
-            del self.rows[next(iter(self.rows))]
+            oldest = next(iter(self.rows))
+            del self.rows[oldest]
         return True
+
+    def _follow_erasure(self, row: dict[str, Any], detail: str) -> None:
+        """Name the erasure of which the row is a step. The last step marks all of its rows as completed."""
+        step = _ERASURE.fullmatch(detail)
+        if not step:
+            return
+        erasure_id, outcome = step.groups()
+        row["erasure"] = erasure_id
+        row["completed_at"] = None
+        if outcome == COMPLETED:
+            for other in self.rows.values():
+                if other.get("erasure") == erasure_id:
+                    other["completed_at"] = row["at"]

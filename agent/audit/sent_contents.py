@@ -5,7 +5,7 @@ Rule: every entry with another receiver than the site itself is in exactly one r
 
 from typing import Any, Final
 
-from agent.audit.hash_chain import AuditEntry
+from agent.audit.hash_chain import AuditEntry, Decision
 from agent.foundation.countries import folded
 from agent.foundation.ids import SiteId, short
 
@@ -34,20 +34,18 @@ class SentContents:
 
     def add(self, entry: AuditEntry, kind: str) -> None:
         """Count an entry that ``EgressReport`` lists as ``kind``."""
-        decision, at = entry.decision, entry.at_ms / 1000
-        if kind == "forward":
-            content, of = "requests", decision.detail.partition(" trace ")[0]
-        elif kind in ("events", "statistics"):
-            content, of = kind, decision.detail.partition(" of ")[2]
-        elif kind == "other":
-            content, of = kind, decision.detail
-        else:  # earlier releases have recorded no content
-            content, of = decision.content if decision.content in _WORDS else "files", decision.detail
-        key = (decision.receiver, decision.name or short(decision.receiver), folded(decision.place), content)
-        if (*key, of) not in self._rows and len(self._rows) >= ROWS_MAX:
-            of = ""
-        row = self._rows.setdefault((*key, of), {"entries": 0, "bytes": 0, "first_at": at})
-        row.update(entries=row["entries"] + 1, bytes=row["bytes"] + decision.bytes, last_at=at)
+        decision = entry.decision
+        at = entry.at_ms / 1000
+        content, owner = _identify_content(decision, kind)
+        receiver_name = decision.name or short(decision.receiver)
+        receiver = (decision.receiver, receiver_name, folded(decision.place))
+        key = (*receiver, content, owner)
+        if key not in self._rows and len(self._rows) >= ROWS_MAX:
+            key = (*receiver, content, "")
+        row = self._rows.setdefault(key, {"entries": 0, "bytes": 0, "first_at": at})
+        row["entries"] += 1
+        row["bytes"] += decision.bytes
+        row["last_at"] = at
 
     def rows(self, site: SiteId) -> list[dict[str, Any]]:
         """Return what has left ``site``, by receiver.
@@ -62,3 +60,16 @@ class SentContents:
             if receiver != site
         ]
         return sorted(rows, key=lambda row: (row["jurisdiction"], row["name"]))
+
+
+def _identify_content(decision: Decision, kind: str) -> tuple[str, str]:
+    """Return what has left, as a key of ``_WORDS``, and the job, model, stream or data set that it belongs to."""
+    if kind == "forward":
+        return "requests", decision.detail.partition(" trace ")[0]
+    if kind in ("events", "statistics"):
+        return kind, decision.detail.partition(" of ")[2]
+    if kind == "other":
+        return kind, decision.detail
+    if decision.content in _WORDS:
+        return decision.content, decision.detail
+    return "files", decision.detail  # earlier releases have recorded no content

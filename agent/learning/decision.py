@@ -92,7 +92,9 @@ def _gain_bounds(metric: str, evidence: Evidence) -> tuple[float, float]:
         rarest = max(by_class(slopes, "hits").values(), default=0)
         return loss if is_error(metric) else max(min(1, loss), min(UNSEEN_SHARE_MAX, rarest))
 
-    squares, gains, counts = 0.0, defaultdict[str, float](float), Counter[str]()
+    squares = 0.0
+    gains = defaultdict[str, float](float)
+    counts = Counter[str]()
     for case, count in evidence.labelled.items():
         if case.is_disputed:
             step = evidence.weights[case] * term(case)
@@ -103,7 +105,8 @@ def _gain_bounds(metric: str, evidence: Evidence) -> tuple[float, float]:
     if len(gains) > 1:  # the cluster-robust variance, with Bell and McCaffrey's allowance for few and unequal groups
         shares = {group: count / evidence.disputes for group, count in counts.items()}
         squares = max(squares, sum((gains[group] - share * gain) ** 2 / (1 - share) for group, share in shares.items()))
-    disputes, errors = [case for case in evidence.rows if case.is_disputed], boundary(evidence.disputes)
+    disputes = [case for case in evidence.rows if case.is_disputed]
+    errors = boundary(evidence.disputes)
     return (
         gain - errors * math.sqrt(squares + unseen(disputes) ** 2),
         gain + errors * math.sqrt(squares + unseen(case.swapped for case in disputes) ** 2),
@@ -112,15 +115,31 @@ def _gain_bounds(metric: str, evidence: Evidence) -> tuple[float, float]:
 
 def _slopes(metric: str, evidence: Evidence) -> Totals:
     """Return the gain by a unit of each total. Taken midway between the versions, the terms add up to it exactly."""
-    slopes, (before, _) = defaultdict[str, float](float), evidence.totals
-    for above, below in ratios(metric, before):
-        sides = [(totals[above], sum(totals[key] for key in below) / len(below)) for totals in evidence.totals]
-        if divisor := sum(size for _, size in sides) / 2:
-            slopes[above] += (-1 if is_error(metric) else 1) / divisor
-            for key in below:
-                slopes[key] -= sum(amount / size for amount, size in sides if size) / 2 / divisor / len(below)
-    if metric in ("balanced_accuracy", "f1") and "pictures" not in before:
-        for name in {name for case in evidence.rows for name in case.classes}:
+    slopes = defaultdict[str, float](float)
+    served, candidate = evidence.totals
+    sign = -1 if is_error(metric) else 1
+    for numerator_key, divisor_keys in ratios(metric, served):
+        served_ratio, served_divisor = _compute_ratio(served, numerator_key, divisor_keys)
+        candidate_ratio, candidate_divisor = _compute_ratio(candidate, numerator_key, divisor_keys)
+        ratio = (served_ratio + candidate_ratio) / 2
+        divisor = (served_divisor + candidate_divisor) / 2
+        if divisor:
+            slopes[numerator_key] += sign / divisor
+            for key in divisor_keys:
+                slopes[key] -= ratio / divisor / len(divisor_keys)
+
+    if metric in ("balanced_accuracy", "f1") and "pictures" not in served:
+        classes = {name for case in evidence.rows for name in case.classes}
+        for name in classes:
             if not evidence.is_absent(name):
                 slopes.setdefault(f"hits:{name}", 1.0)  # a class's first label decides its whole ratio
     return slopes
+
+
+def _compute_ratio(totals: Totals, numerator_key: str, divisor_keys: Collection[str]) -> tuple[float, float]:
+    """Return a ratio and its divisor; zeros if there is nothing to divide by."""
+    numerator = totals[numerator_key]
+    divisor = sum(totals[key] for key in divisor_keys) / len(divisor_keys)
+    if not divisor:
+        return 0.0, 0.0
+    return numerator / divisor, divisor

@@ -57,25 +57,35 @@ class FeedbackCounts:
         starts = self._starts
         if not starts or (at > starts[-1] and max(self._count(starts[-1], "answers"), len(answers)) >= PERIOD_ROWS):
             starts.append(at)
-            self._periods[at], self._verdicts, self._unconfirmed = _joined([]), None, None
+            self._periods[at] = _joined([])
+            self._verdicts = None
+            self._unconfirmed = None
         if len(starts) > PERIODS_MAX:
             sizes = [self._count(start, "answers") for start in starts]
             place = min(range(PERIODS_MAX * 7 // 8), key=lambda place: sizes[place] + sizes[place + 1])
             pair = starts[place], starts.pop(place + 1)
             self._periods[pair[0]] = _joined([self._periods.pop(start) for start in pair])
             self._changed.update(pair)
-        self._periods[start := self._start_of(at)]["answers"].update(map(_bin, answers))
+        start = self._start_of(at)
+        self._periods[start]["answers"].update(map(_bin, answers))
         self._changed.add(start)
 
     def labelled(self, answer: Label | None, label: Label, at: float, weight: float = 1) -> None:
         """Count feedback on an answer. A negative weight takes it back."""
         if not self._starts:
             return
-        self._task = "class" if isinstance(label, str) else "boxes" if isinstance(label, list) else "value"
+        if isinstance(label, str):
+            self._task = "class"
+        elif isinstance(label, list):
+            self._task = "boxes"
+        else:
+            self._task = "value"
         bins = {"fed_back": _bin(answer), "labels": _bin(label)}
-        if math.isfinite(size := error(answer, label)):
-            bins["errors"] = _bin(size)
-        period = self._periods[start := self._start_of(at)]
+        error_size = error(answer, label)
+        if math.isfinite(error_size):
+            bins["errors"] = _bin(error_size)
+        start = self._start_of(at)
+        period = self._periods[start]
         for name, key in bins.items():
             period[name] += Counter({key: weight})
         self._changed.add(start)
@@ -84,20 +94,23 @@ class FeedbackCounts:
     def settled(self, outcome: Outcome, at: float, count: int = 1) -> None:
         """Count a request whose time for reports is up. A negative count takes it back."""
         if self._starts:
-            self._periods[start := self._start_of(at)]["outcomes"] += Counter({int(outcome): count})
+            start = self._start_of(at)
+            self._periods[start]["outcomes"] += Counter({int(outcome): count})
             self._changed.add(start)
             self._unconfirmed = None
 
     def expire(self, before: float) -> None:
         """Drop the periods that have ended by this time."""
         while self._starts and [*self._starts, math.inf][1] <= before:
-            self._changed.add(start := self._starts.pop(0))
+            start = self._starts.pop(0)
+            self._changed.add(start)
             del self._periods[start]
             self._verdicts = self._unconfirmed = None
 
     def unsaved(self) -> dict[float, dict[str, Any]]:
         """Return the periods that have changed since the last call, as JSON; a dropped one is empty."""
-        changed, self._changed = self._changed, set()
+        changed = self._changed
+        self._changed = set()
         return {at: {name: [*bins.items()] for name, bins in self._periods.get(at, {}).items()} for at in changed}
 
     def bias_at(self, at: float) -> str:
@@ -153,7 +166,8 @@ class FeedbackCounts:
 
     def _groups(self, starts: Iterable[float], size: float) -> list[list[float]]:
         """A short rest of a large group would escape that group's verdict, so it stays in it."""
-        groups, labels = list[list[float]](), math.inf
+        groups = list[list[float]]()
+        labels = math.inf
         for start in starts:
             if labels >= size:
                 groups.append([])
@@ -167,7 +181,8 @@ class FeedbackCounts:
     def _has_one_class(self, *, is_ever_complete: bool) -> bool:
         """Looks at all periods, because the reported requests may come in runs that fill periods of their own."""
         total = _joined(self._periods.values())
-        labels, rows = total["labels"].total(), total["answers"].total()
+        labels = total["labels"].total()
+        rows = total["answers"].total()
         if not total["errors"] or not PERIOD_ROWS / 2 <= labels < COMPLETE * rows:
             return False
         ((name, count),) = total["labels"].most_common(1)
@@ -176,27 +191,49 @@ class FeedbackCounts:
         return count == labels >= GROUP_LABELS[1] and not is_ever_complete  # a rare class takes time to appear
 
     def _judge(self, group: Sequence[float], complete: set[float]) -> str:
-        total, expected, partial = _joined(self._periods[start] for start in group), dict[int, float](), 0.0
+        """Say how the feedback of a group of periods is one-sided; empty if it is not."""
+        total = _joined(self._periods[start] for start in group)
+        expected: dict[int, float] = {}
+        labels_in_partial_periods = 0.0
         for start in group:
-            answers = self._periods[start]["fed_back" if start in complete else "answers"]
-            coverage = self._count(start, "fed_back") / answers.total()
-            expected |= {key: expected.get(key, 0) + coverage * count for key, count in answers.items()}
-            partial += self._count(start, "fed_back") * (coverage < COMPLETE)
-        labels, keys = total["fed_back"].total(), sorted({*expected, *total["fed_back"]})
-        if 2 * partial > labels and self._lacks_confirmations(total["errors"]):
+            histogram = "fed_back" if start in complete else "answers"
+            answers = self._periods[start][histogram]
+            labels = self._count(start, "fed_back")
+            coverage = labels / answers.total()
+            for key, count in answers.items():
+                expected[key] = expected.get(key, 0) + coverage * count
+            if coverage < COMPLETE:
+                labels_in_partial_periods += labels
+
+        is_mostly_partial = 2 * labels_in_partial_periods > total["fed_back"].total()
+        if is_mostly_partial and self._lacks_confirmations(total["errors"]):
             return CORRECTIONS
-        shares = [[counts.get(key, 0) / labels for key in keys] for counts in (total["fed_back"], expected)]
-        for found, due in zip(*(shares if self._task == "class" else map(accumulate, shares)), strict=True):
-            low, high = sorted((found * (1 - due), due * (1 - found)))
-            if high > ODDS_MAX * low and labels * _divergence(found, due) > EVIDENCE + math.log(len(keys)):
-                return SOME_ANSWERS
+        if self._favours_some_answers(total["fed_back"], expected):
+            return SOME_ANSWERS
         return ""
+
+    def _favours_some_answers(self, fed_back: Counter[int], expected: Mapping[int, float]) -> bool:
+        """Compare the histogram of the answers that got feedback with what even feedback would give."""
+        labels = fed_back.total()
+        keys = sorted({*expected, *fed_back})
+        found_shares = [fed_back[key] / labels for key in keys]
+        due_shares = [expected.get(key, 0) / labels for key in keys]
+        if self._task != "class":  # the bins have an order
+            found_shares = list(accumulate(found_shares))
+            due_shares = list(accumulate(due_shares))
+        for found, due in zip(found_shares, due_shares, strict=True):
+            low, high = sorted((found * (1 - due), due * (1 - found)))
+            is_large = high > ODDS_MAX * low
+            if is_large and labels * _divergence(found, due) > EVIDENCE + math.log(len(keys)):
+                return True
+        return False
 
     def _lacks_confirmations(self, errors: Counter[int]) -> bool:
         """A class or a scene is confirmed by no error, and a number by at most half the median error."""
         if not (count := errors.total()):
             return False
-        near, keys = 0, sorted(errors)
+        near = 0
+        keys = sorted(errors)
         if self._task == "value":
             median = keys[bisect_right([*accumulate(errors[key] for key in keys)], count / 2)]
             near = max(0, median - (_bin(2.0) - _bin(1.0)))

@@ -26,7 +26,11 @@ ERROR_MAX: Final = 1e50
 
 def metric_for(task: Task, named: str = "") -> str | None:
     """Return the metric that the user has named, or the default; None if it does not fit this kind of labels."""
-    return METRICS[task][0] if not named else named if named in METRICS[task] else None
+    if not named:
+        return METRICS[task][0]
+    if named in METRICS[task]:
+        return named
+    return None
 
 
 def is_error(metric: str) -> bool:
@@ -38,12 +42,15 @@ def totals_of(answer: Label | None, label: Label, weight: float = 1.0) -> Totals
     """Return what one sample adds. An answer of another kind misses a class or box, and adds nothing for a number."""
     totals: Totals = defaultdict(float)
     if isinstance(label, str):
-        labels, answers, missed = [label], [answer] if isinstance(answer, str) else [], [label] * (answer != label)
+        labels = [label]
+        answers = [answer] if isinstance(answer, str) else []
+        missed = [label] * (answer != label)
     elif isinstance(label, list):
         boxes = answer if isinstance(answer, list) else []
-        labels, answers, missed = (
-            [box["label"] for box in some] for some in (label, boxes, unmatched(boxes, label)[1])
-        )
+        _, missed_boxes = unmatched(boxes, label)
+        labels = [box["label"] for box in label]
+        answers = [box["label"] for box in boxes]
+        missed = [box["label"] for box in missed_boxes]
         totals["pictures"] = weight
     elif isinstance(answer, int | float):
         error = min(abs(answer - label), ERROR_MAX)
@@ -97,9 +104,14 @@ def ratios(metric: str, totals: Totals) -> list[Ratio]:
 
 def value(metric: str, totals: Totals) -> float | None:
     """Return the metric; None if there is nothing to compute it from."""
-    shares = [
-        totals.get(above, 0) / divisor
-        for above, below in ratios(metric, totals)
-        if (divisor := fmean(totals.get(key, 0) for key in below))
-    ]
-    return None if not shares else math.sqrt(fmean(shares)) if metric == "rmse" else fmean(shares)
+    shares = []
+    for numerator_key, divisor_keys in ratios(metric, totals):
+        divisor = fmean(totals.get(key, 0) for key in divisor_keys)
+        if divisor:
+            shares.append(totals.get(numerator_key, 0) / divisor)
+    if not shares:
+        return None
+    mean = fmean(shares)
+    if metric == "rmse":
+        return math.sqrt(mean)
+    return mean

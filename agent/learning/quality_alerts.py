@@ -69,40 +69,75 @@ def settled(periods: Mapping[int, Totals], due_s: float) -> dict[int, Totals]:
 
 def falls(metric: str, periods: Mapping[int, Totals], raised: Collection[str] = ()) -> Iterator[Alert]:
     """Yield what has fallen. ``periods`` are in order, by their Unix times; ``raised`` names the last test's alerts."""
+    series = _tally_periods(metric, periods)
+    for name, by_time in series.items():
+        times = list(by_time)
+        tallies = list(by_time.values())
+        is_much_worse = partial(_is_much_worse, metric, name, times)
+        # A mean over classes can fall far while the hits fall little, so its size is judged afterwards.
+        is_mean = not name and metric in {"balanced_accuracy", "f1"}
+        matters = _is_lower if is_mean else is_much_worse
+        starts = range(max(1, len(times) - FALL_PERIODS_MAX), len(times))
+        start = change_in(tallies, starts, matters, _limit(name, series, raised))
+        if not start:
+            continue
+
+        reference = slice(max(0, start - REFERENCE_MAX), start)
+        kind: Literal["metric", "recall"]
+        if name:
+            kind = "recall"
+            before = pooled(tallies[reference]).mean
+            now = pooled(tallies[start:]).mean
+        else:
+            kind = "metric"
+            before = _measure(metric, periods, times[reference])
+            now = _measure(metric, periods, times[start:])
+        if is_much_worse(start, before, now):
+            yield Alert(kind=kind, name=name, since_s=times[start], before=before, now=now)
+
+
+def _tally_periods(metric: str, periods: Mapping[int, Totals]) -> dict[str, dict[int, Tally]]:
+    """Return each class's recent tallies by time. Those of the metric have the empty name."""
     series = defaultdict[str, dict[int, Tally]](dict)
-    for at, totals in [*periods.items()][-FALL_PERIODS_MAX - REFERENCE_MAX :]:
-        if (overall := _overall(metric, totals)).cases:
+    recent = list(periods.items())[-FALL_PERIODS_MAX - REFERENCE_MAX :]
+    for at, totals in recent:
+        overall = _overall(metric, totals)
+        if overall.cases:
             series[""][at] = overall
         for name, labels in by_class(totals).items():
             series[name][at] = Tally(labels, totals.get(f"hits:{name}", 0))
+    return series
 
-    def is_worse(name: str, times: list[int], start: int, before: float, now: float) -> bool:
-        kept = RECALL_KEPT if name else ERROR_KEPT if is_error(metric) else METRIC_KEPT
-        kept = kept if times[start] - times[0] >= WEEK * DAY_S else COLLAPSED
-        return before < kept * now if is_error(metric) else now < kept * before
 
-    for name, by_time in series.items():
-        times, tallies = [*by_time], [*by_time.values()]
-        # A mean over classes can fall far while the hits fall little, so its size is judged afterwards.
-        is_mean = not name and metric in {"balanced_accuracy", "f1"}
-        matters = (lambda _, before, now: now < before) if is_mean else partial(is_worse, name, times)
-        starts = range(max(1, len(times) - FALL_PERIODS_MAX), len(times))
-        if start := change_in(tallies, starts, matters, _limit(name, series, raised)):
-            before, now = (
-                pooled(tallies[part]).mean if name else value(metric, added(periods[at] for at in times[part])) or 0.0
-                for part in (slice(max(0, start - REFERENCE_MAX), start), slice(start, None))
-            )
-            if is_worse(name, times, start, before, now):
-                yield Alert(
-                    kind="recall" if name else "metric", name=name, since_s=times[start], before=before, now=now
-                )
+def _measure(metric: str, periods: Mapping[int, Totals], times: list[int]) -> float:
+    totals = added(periods[at] for at in times)
+    return value(metric, totals) or 0.0
+
+
+def _is_lower(_start: int, before: float, now: float, /) -> bool:
+    return now < before
+
+
+def _is_much_worse(metric: str, name: str, times: list[int], start: int, before: float, now: float) -> bool:
+    if times[start] - times[0] < WEEK * DAY_S:
+        kept_share = COLLAPSED
+    elif name:
+        kept_share = RECALL_KEPT
+    elif is_error(metric):
+        kept_share = ERROR_KEPT
+    else:
+        kept_share = METRIC_KEPT
+    if is_error(metric):
+        return before < kept_share * now
+    return now < kept_share * before
 
 
 def shares(days: Mapping[int, Totals]) -> dict[str, list[Tally]]:
     """Return each class's answers on each day. Numbers are grouped into the quarters of all these days."""
     whole = added(days.values())
     groups = {f"answers:{name}": name for name in by_class(whole, "answers")}
-    numbers, below = by_class(whole, "numbers"), 0.0
+    numbers = by_class(whole, "numbers")
+    below = 0.0
     for number in sorted(numbers, key=float):
         groups[f"numbers:{number}"] = QUARTERS[int(len(QUARTERS) * (below + numbers[number] / 2) / whole["all"])]
         below += numbers[number]
@@ -118,10 +153,12 @@ def shares(days: Mapping[int, Totals]) -> dict[str, list[Tally]]:
 
 def moves(days: Mapping[int, Totals], raised: Collection[str] = ()) -> Iterator[Alert]:
     """Yield the shares that have moved. ``days`` are complete; otherwise as for ``falls``."""
-    series, starts = shares(days), range(max(WEEK, len(days) - SHARE_DAYS_MAX), len(days))
+    series = shares(days)
+    starts = range(max(WEEK, len(days) - SHARE_DAYS_MAX), len(days))
     for name, tallies in series.items():
         if start := change_in(tallies, starts, partial(_has_moved, tallies), _limit(name, series, raised)):
-            before, now = pooled(tallies[:start]).mean, pooled(tallies[start:]).mean
+            before = pooled(tallies[:start]).mean
+            now = pooled(tallies[start:]).mean
             yield Alert(kind="share", name=name, since_s=[*days][start], before=before, now=now)
 
 

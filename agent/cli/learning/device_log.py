@@ -79,7 +79,8 @@ class LogFormat(NamedTuple):
 
     def period(self, cells: Mapping[str, str]) -> tuple[float, float]:
         """Return the start and end of a line, whose days and times of day may have separate columns."""
-        start, end = cells["start"], cells["end"] or cells.get("end_day")
+        start = cells["start"]
+        end = cells["end"] or cells.get("end_day")
         if not end:
             raise UsageError("it has no end", mend="give today's date if it still lasts, or the start for a moment")
         if _CLOCK.match(start):
@@ -111,6 +112,23 @@ class _Period(NamedTuple):
     label: str
 
 
+def _choose_columns(form: LogFormat, label_column: str) -> tuple[dict[str, Sequence[str]], dict[str, str]]:
+    """Return the accepted headings and the needed columns, as ``read_rows`` takes them."""
+    headings: dict[str, Sequence[str]] = {**_HEADINGS, "label": ("label", heading(label_column))}
+    required = ["device", "start"]
+    for column in headings:
+        given = getattr(form, column)
+        if given:
+            headings[column] = [heading(given)]
+            required.append(column)
+    needed = {column: f"--{column.replace('_', '-')} COLUMN" for column in required}
+    # An end under an unknown heading must not be overlooked: silence would call the failure itself normal.
+    needed["end"] = "--end COLUMN (that of the start if the log has only moments or days)"
+    if not form.all_as:
+        needed["label"] = "--label COLUMN or --all-as LABEL"
+    return headings, needed
+
+
 class DeviceLog:
     """Raises ``UsageError`` for whatever is unclear, with its line."""
 
@@ -121,16 +139,12 @@ class DeviceLog:
             raise UsageError("--label and --all-as exclude each other", mend="give one of them")
         if form.time_format and not re.search("%[YyGxc]", form.time_format):
             raise UsageError("--time-format has no year", mend="describe the date, such as %d/%m/%Y")
-        self._path, self._form, self._now = path, form, now
+        self._path = path
+        self._form = form
+        self._now = now
         self._periods: dict[str, list[_Period]] = {}
         """Of each device, in the order of their ends."""
-        usual = {**_HEADINGS, "label": ("label", heading(label_column))}
-        headings = {key: [heading(name)] if (name := getattr(form, key)) else usual[key] for key in usual}
-        named = ("device", "start", *(key for key in usual if getattr(form, key)))
-        needed = {key: f"--{key.replace('_', '-')} COLUMN" for key in named}
-        # An end under an unknown heading must not be overlooked: silence would call the failure itself normal.
-        needed["end"] = "--end COLUMN (that of the start if the log has only moments or days)"
-        needed |= {} if form.all_as else {"label": "--label COLUMN or --all-as LABEL"}
+        headings, needed = _choose_columns(form, label_column)
         for line, cells in read_rows(text, path, headings, needed, has_comments=False):
             try:
                 period = self._period(line, cells, form.all_as or cells["label"])

@@ -2,7 +2,7 @@
 
 import json
 import re
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from pathlib import Path
 from typing import Any, NamedTuple
 
@@ -23,64 +23,144 @@ class Line(NamedTuple):
     label: str
 
 
+class _Target(NamedTuple):
+    """What a line labels."""
+
+    key: str
+    """A request id, or a cell of the key column."""
+    row: str
+    """The number of a row within its request; empty if the line names none."""
+
+
 class LabelTable:
     """Raises ``UsageError`` for whatever is unclear, with its line."""
 
     def __init__(self, text: str, path: Path, key: str, label_names: Sequence[str], classes: Sequence[str]) -> None:
-        self._path, self._has_key = path, bool(key)
-        self._lines: dict[tuple[str, str], Line] = {}
-        self.unlabelled = self.unknown = 0
-        key_name, label_name = key or "id", label_names[0]
-        headings = {} if key else {"row": ["row"]}
-        headings |= {key_name: [heading(key)] if key else [*_ID_HEADINGS], label_name: [*map(heading, label_names)]}
-        missing = MISSING - {name.lower() for name in classes if name} - (set() if classes else {"none"})
-        options = {key_name: "--key COLUMN", label_name: "--label COLUMN"}
-        for number, cells in read_rows(text, path, headings, options, has_comments=False):
-            line, place = Line(number, cells[label_name]), (_key(cells[key_name]), "" if key else cells.get("row", ""))
-            if _ROUNDED.fullmatch(place[0]):
-                raise self._error(line, f"a spreadsheet has rounded the key to {place[0]}", "format the column as text")
-            if line.label.lower() in missing:
-                self.unlabelled += 1
-            elif not place[0]:
-                self.unknown += 1
-            elif (first := self._lines.setdefault((place[0], _key(place[1])), line)).label != line.label:
+        self._path = path
+        self._has_key = bool(key)
+        self._lines: dict[_Target, Line] = {}
+        self.unlabelled = 0
+        self.unknown = 0
+
+        missing_labels = _list_missing_labels(classes)
+        for target, line in _read_lines(text, path, key, label_names):
+            self._add_line(target, line, missing_labels)
+
+        self._unclear_marks = ","
+        if text.count(";") > len(self._lines):  # where semicolons separate cells, a point usually separates thousands
+            self._unclear_marks = ".,"
+
+    def _add_line(self, target: _Target, line: Line, missing_labels: set[str]) -> None:
+        if _ROUNDED.fullmatch(target.key):
+            raise self._error(line, f"a spreadsheet has rounded the key to {target.key}", "format the column as text")
+        if line.label.lower() in missing_labels:
+            self.unlabelled += 1
+        elif not target.key:
+            self.unknown += 1
+        else:
+            first = self._lines.setdefault(target, line)
+            if first.label != line.label:
                 raise self._error(line, f"line {first.number} has another label for it", "keep one, or add `row`")
-        # Where semicolons separate cells, a point usually separates thousands.
-        self._unclear = ".," if text.count(";") > len(self._lines) else ","
 
     def joined(self, rows: Iterable[Sequence[Any]], task: Task) -> list[list[Any]]:
         """Return the labelled ones of the site's rows, as ``agent.workers.learning.sample_routes`` has both."""
-        found: dict[Line, set[tuple[Any, ...]]] = {}
-        for keys, count, *address in rows:
-            places = [(_key(plain_cell(key)), row) for key in keys for row in (str(address[-1]), "")]
-            if (place := next(filter(self._lines.__contains__, places), None)) is None:
-                continue
-            line = self._lines[place]
-            if count > 1 and not (self._has_key or place[1]):
-                raise self._error(line, f"the request had {count} rows", "add a column `row`, from 0, or give --key")
-            found.setdefault(line, set()).add(tuple(address))
-            if len({other[-2:] for other in found[line]}) > 1:  # a request that was sent again has the same digest
-                raise self._error(line, f"different rows have {place[0]!r:.80}", "use an id or key that names one row")
-        self.unknown += len(self._lines) - len(found)
-        marks = {mark for line in found if not _THOUSANDS.fullmatch(line.label) for mark in ".," if mark in line.label}
-        return sorted([*row, line.number, self._label(line, task, marks)] for line in found for row in found[line])
+        matches = self._match_rows(rows)
+        self.unknown += len(self._lines) - len(matches)
+        decimal_marks = _find_decimal_marks(matches)
+        labelled: list[list[Any]] = []
+        for line, addresses in matches.items():
+            label = self._parse_label(line, task, decimal_marks)
+            labelled.extend([*address, line.number, label] for address in addresses)
+        return sorted(labelled)
 
-    def _label(self, line: Line, task: Task, marks: set[str]) -> Any:
-        """``marks`` are the decimal marks that other lines prove."""
+    def _match_rows(self, rows: Iterable[Sequence[Any]]) -> dict[Line, set[tuple[Any, ...]]]:
+        """Return the addresses of each line's rows. An address ends with the request's digest and the row's number."""
+        matches: dict[Line, set[tuple[Any, ...]]] = {}
+        for keys, count, *address in rows:
+            target = self._find_target(keys, row_number=address[-1])
+            if target is None:
+                continue
+            line = self._lines[target]
+            if count > 1 and not (self._has_key or target.row):
+                raise self._error(line, f"the request had {count} rows", "add a column `row`, from 0, or give --key")
+            addresses = matches.setdefault(line, set())
+            addresses.add(tuple(address))
+            distinct_rows = {other[-2:] for other in addresses}  # a request that was sent again has the same digest
+            if len(distinct_rows) > 1:
+                mend = "use an id or key that names one row"
+                raise self._error(line, f"different rows have {target.key!r:.80}", mend)
+        return matches
+
+    def _find_target(self, keys: Iterable[str], row_number: int) -> _Target | None:
+        """A line that names the row comes before one that names only its key."""
+        for cell in keys:
+            key = _key(plain_cell(cell))
+            for target in (_Target(key, str(row_number)), _Target(key, "")):
+                if target in self._lines:
+                    return target
+        return None
+
+    def _parse_label(self, line: Line, task: Task, decimal_marks: set[str]) -> Any:
         if task == "class":
             return line.label
-        if _THOUSANDS.fullmatch(line.label) and marks != {mark := line.label[-4]} and (marks or mark in self._unclear):
+        if self._may_mean_thousands(line.label, decimal_marks):
             raise self._error(line, f"{line.label} may mean thousands", "leave out the mark, or add a fourth decimal")
         try:
-            label = json.loads(line.label) if task == "boxes" else float(plain(line.label).replace(",", "."))
+            label = json.loads(line.label) if task == "boxes" else _parse_number(line.label)
             json.dumps(label, allow_nan=False)
         except (ValueError, RecursionError):
             mend = "write boxes as JSON, as in feedback" if task == "boxes" else "write a plain number such as 1234.5"
             raise self._error(line, f"{line.label!r:.60} is no label", mend) from None
         return label
 
+    def _may_mean_thousands(self, label: str, decimal_marks: set[str]) -> bool:
+        if not _THOUSANDS.fullmatch(label):
+            return False
+        mark = label[-4]
+        if decimal_marks:
+            return decimal_marks != {mark}
+        return mark in self._unclear_marks
+
     def _error(self, line: Line, what: str, mend: str) -> UsageError:
         return UsageError(f"{self._path} line {line.number}: {what}", mend=mend)
+
+
+def _read_lines(text: str, path: Path, key: str, label_names: Sequence[str]) -> Iterator[tuple[_Target, Line]]:
+    """Without a ``key`` column, a line names a request and perhaps one of its rows."""
+    if key:
+        key_column = key
+        headings = {key_column: [heading(key)]}
+    else:
+        key_column = "id"
+        headings = {"row": ["row"], key_column: list(_ID_HEADINGS)}
+    label_column = label_names[0]
+    headings[label_column] = [heading(name) for name in label_names]
+    options = {key_column: "--key COLUMN", label_column: "--label COLUMN"}
+
+    for number, cells in read_rows(text, path, headings, options, has_comments=False):
+        row = "" if key else cells.get("row", "")
+        target = _Target(_key(cells[key_column]), _key(row))
+        yield target, Line(number, cells[label_column])
+
+
+def _list_missing_labels(classes: Sequence[str]) -> set[str]:
+    """Return the words that stand for no label. While the classes are not known, ``none`` may be one of them."""
+    if not classes:
+        return set(MISSING) - {"none"}
+    return set(MISSING) - {name.lower() for name in classes if name}
+
+
+def _find_decimal_marks(lines: Iterable[Line]) -> set[str]:
+    """Return the marks in those labels in which they cannot separate thousands."""
+    marks: set[str] = set()
+    for line in lines:
+        if not _THOUSANDS.fullmatch(line.label):
+            marks.update(mark for mark in ".," if mark in line.label)
+    return marks
+
+
+def _parse_number(cell: str) -> float:
+    return float(plain(cell).replace(",", "."))
 
 
 def _key(cell: str) -> str:

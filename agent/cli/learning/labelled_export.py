@@ -19,33 +19,59 @@ def write_export(
     folder: Path, dataset: Mapping[str, Any], samples: Sequence[Json], wanted: str, picture_of: Callable[[str], bytes]
 ) -> int:
     """Fill a new folder, and return the number of its samples. ``wanted``: the format; empty: the usual one."""
-    has_pictures = any(sample["file"] for sample in samples)
-    formats = ("coco", "yolo") if dataset["task"] == "boxes" else ("folders",) if has_pictures else ("csv", "jsonl")
-    if (chosen := wanted or formats[0]) not in formats and samples:
+    formats = _list_formats(dataset["task"], samples)
+    chosen = wanted or formats[0]
+    if samples and chosen not in formats:
         raise UsageError(f"these samples cannot be written as {chosen}", mend=f"choose {' or '.join(formats)}")
     if chosen in ("coco", "yolo"):
         _require_listed(dataset["classes"], samples)
+
     folder.mkdir(0o700, parents=True)
-    written = []
+    exported = []
     for sample in samples:
         with suppress(NotFound):  # it has given way to a newer one
             if sample["file"]:
                 parent = str(sample["label"]) if chosen == "folders" else "images"
                 _write(folder, f"{parent}/{sample['file']}", picture_of(sample["id"]))
-            written.append(sample)
-    files = {}
-    if chosen in ("coco", "yolo"):
-        files = (_coco if chosen == "coco" else _yolo)(written, dataset["classes"])
-    elif chosen != "folders":
-        files = {f"labelled.{chosen}": _table(written, dataset["label_column"], chosen)}
-    for name, text in (files | {"provenance.log": "".join(map(_provenance, written))}).items():
+            exported.append(sample)
+
+    files = _format_labels(dataset, exported, chosen)
+    files["provenance.log"] = "".join(map(_provenance, exported))
+    for name, text in files.items():
         _write(folder, name, text.encode())
-    return len(written)
+    return len(exported)
+
+
+def _list_formats(task: str, samples: Sequence[Json]) -> Sequence[str]:
+    """Return the formats that can hold these samples, the usual one first."""
+    if task == "boxes":
+        return ("coco", "yolo")
+    if any(sample["file"] for sample in samples):
+        return ("folders",)
+    return ("csv", "jsonl")
+
+
+def _format_labels(dataset: Mapping[str, Any], samples: Sequence[Json], chosen: str) -> dict[str, str]:
+    """Return the text of each file with labels, by its name."""
+    if chosen == "coco":
+        return _coco(samples, dataset["classes"])
+    if chosen == "yolo":
+        return _yolo(samples, dataset["classes"])
+    if chosen == "folders":  # their names are the labels
+        return {}
+    rows = [_make_row(sample, dataset["label_column"]) for sample in samples]
+    if chosen == "jsonl":
+        return {"labelled.jsonl": "".join(json.dumps(row) + "\n" for row in rows)}
+    return {f"labelled.{chosen}": _format_csv(rows)}
 
 
 def _require_listed(listed: Sequence[str], samples: Sequence[Json]) -> None:
     """The numbers of classes must not depend on the samples, so that the exports of several sites can be joined."""
-    if unlisted := sorted({box["label"] for sample in samples for box in sample["label"]} - {*listed}):
+    used: set[str] = set()
+    for sample in samples:
+        used.update(box["label"] for box in sample["label"])
+    unlisted = sorted(used.difference(listed))
+    if unlisted:
         raise UsageError(
             f"these classes have no number: {', '.join(unlisted):.400}",
             why="they are not in the list of classes" if listed else "neither the model nor the data set lists classes",
@@ -66,31 +92,41 @@ def _provenance(sample: Json) -> str:
     return json.dumps(told | {"at": datetime.fromtimestamp(sample["at"], UTC).isoformat()}) + "\n"
 
 
-def _table(samples: Sequence[Json], label_column: str, chosen: str) -> str:
-    rows = [
-        {column_name(name): cell for name, cell in (*sample["cells"].items(), (label_column, sample["label"]))}
-        for sample in samples
-    ]
-    if chosen == "jsonl":
-        return "".join(json.dumps(row) + "\n" for row in rows)
-    columns = [*dict.fromkeys(name for row in rows for name in row)]
-    lines = [
-        [json.dumps(cell) if isinstance(cell, list | dict) else cell for cell in map(row.get, columns)] for row in rows
-    ]
+def _make_row(sample: Json, label_column: str) -> Json:
+    row = {column_name(name): cell for name, cell in sample["cells"].items()}
+    row[column_name(label_column)] = sample["label"]
+    return row
+
+
+def _format_csv(rows: Sequence[Json]) -> str:
+    columns = list(dict.fromkeys(chain.from_iterable(rows)))
+    lines = []
+    for row in rows:
+        cells = [_flatten_cell(row.get(column)) for column in columns]
+        lines.append(cells)
     text = csv_text(columns, lines, "\r\n")
-    if text.count("'") > sum(str(cell).count("'") for cell in chain(columns, *lines)):
+    own_apostrophes = sum(str(cell).count("'") for cell in chain(columns, *lines))
+    if text.count("'") > own_apostrophes:
         print("note: texts that look like formulas got an apostrophe; --format jsonl changes nothing", file=sys.stderr)
     return text
 
 
+def _flatten_cell(cell: Any) -> Any:
+    if isinstance(cell, list | dict):
+        return json.dumps(cell)
+    return cell
+
+
 def _coco(samples: Sequence[Json], classes: Sequence[str]) -> dict[str, str]:
-    images, annotations = list[Json](), list[Json]()
+    images = list[Json]()
+    annotations = list[Json]()
     for number, sample in enumerate(samples, 1):
         size = {"width": sample["width"], "height": sample["height"]}
         images.append({"id": number, "file_name": f"images/{sample['file']}", **size})
         for box in sample["label"]:
             left, top, right, bottom = box["box"]
-            width, height = round(right - left, 2), round(bottom - top, 2)
+            width = round(right - left, 2)
+            height = round(bottom - top, 2)
             ids = {"id": len(annotations) + 1, "image_id": number, "category_id": classes.index(box["label"]) + 1}
             annotations.append({**ids, "bbox": [left, top, width, height], "area": width * height, "iscrowd": 0})
     categories = [{"id": number + 1, "name": name} for number, name in enumerate(classes)]
@@ -102,7 +138,8 @@ def _yolo(samples: Sequence[Json], classes: Sequence[str]) -> dict[str, str]:
     # Ultralytics demands `val`; its own small data sets also name one folder twice.
     files = {"data.yaml": f"train: images\nval: images\nnames: {json.dumps([*classes], ensure_ascii=False)}\n"}
     for sample in samples:
-        lines, sizes = [], (sample["width"], sample["height"]) * 2
+        lines = []
+        sizes = (sample["width"], sample["height"]) * 2
         for box in sample["label"]:
             left, top, right, bottom = (edge / size for edge, size in zip(box["box"], sizes, strict=True))
             shares = ((left + right) / 2, (top + bottom) / 2, right - left, bottom - top)

@@ -81,21 +81,26 @@ def release(args: argparse.Namespace) -> int:
 
 
 def _print_forgotten(args: argparse.Namespace, done: Mapping[str, Any], *, has_matched: bool) -> None:
-    verb, count = "Would forget" if args.dry_run else "Forgot", done["forgotten"]
+    verb = "Would forget" if args.dry_run else "Forgot"
+    count = done["forgotten"]
     if count is None:
         print(f"{verb} all samples of {args.dataset}.")
     elif has_matched:
-        print(f"{verb} {count} of {count + done['left']} samples of {args.dataset}, {done['labelled']} with a label.")
+        total = count + done["left"]
+        print(f"{verb} {count} of {total} samples of {args.dataset}, {done['labelled']} with a label.")
     elif not done.get("own_data", {}).get("is_all_data"):
         print(f"Nothing matched: no sample or waiting request of {args.dataset} meets the conditions.")
-    if waiting := done.get("waiting") or done.get("in_memory"):
+    waiting = done.get("waiting") or done.get("in_memory")
+    if waiting:
         print(f"{verb} {waiting} rows that wait for feedback.")
     for name, copies in done.get("forgotten_elsewhere", {}).items():
         print(f"{verb} {copies} rows in data set {name} too.")
-    if events := done.get("events"):
+    events = done.get("events")
+    if events:
         print(f"{verb} {events} events of streams, of which {done['undelivered_events']} had not reached their sink.")
     if "not_reached" in done:  # else the agent is of an older release
-        print(f"{'Would empty' if args.dry_run else 'Emptied'} the logs of models, and of the jobs on these samples.")
+        verb = "Would empty" if args.dry_run else "Emptied"
+        print(f"{verb} the logs of models, and of the jobs on these samples.")
 
 
 def _print_own_data(own: Mapping[str, Any]) -> None:
@@ -124,16 +129,23 @@ def _print_earlier_uses(ledger: Json, published: Mapping[str, str]) -> None:
 
 
 def _print_left(args: argparse.Namespace, done: Mapping[str, Any]) -> None:
-    if count := done.get("unsearchable"):
+    rows = done.get("unsearchable")
+    if rows:
         lacking = f"the column {args.where[0]}" if args.where else "the key of a person"
-        print(f"NOT COMPLETE: {count} rows lack {lacking}, so they cannot be searched.")
+        print(f"NOT COMPLETE: {rows} rows lack {lacking}, so they cannot be searched.")
         print("  Forget them by --request, or all of them by adding --unsearchable.")
-    if count := done.get("unclear_events"):
-        print(f"NOT COMPLETE: {count} events of streams have this number in a text, where it may mean something else.")
+    events = done.get("unclear_events")
+    if events:
+        print(f"NOT COMPLETE: {events} events of streams have this number in a text, where it may mean something else.")
         print("  Forget those of a source by adding --source NAME --unsearchable.")
-    if own := done.get("own_data"):
-        _print_own_data(own)
-    if (ledger := done.get("ledger")) and (ledger["accounts"] or ledger["is_in_doubt"]):
+    if done.get("own_data"):
+        _print_own_data(done["own_data"])
+    ledger = done.get("ledger")
+    if ledger and (ledger["accounts"] or ledger["is_in_doubt"]):
         _print_earlier_uses(ledger, done["published"])
-    copies = [f"{count} such rows in data set {name}" for name, count in done.get("left_elsewhere", {}).items()]
-    print("This does not reach:", *copies, *done.get("not_reached", ["trained models"]), sep="\n  - ")
+
+    print("This does not reach:")
+    for dataset, count in done.get("left_elsewhere", {}).items():
+        print(f"  - {count} such rows in data set {dataset}")
+    for place in done.get("not_reached", ["trained models"]):
+        print(f"  - {place}")

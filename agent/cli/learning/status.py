@@ -64,29 +64,24 @@ def status(args: argparse.Namespace) -> int:
 
 def _print_quality(rows: list[Json], key: str, shown: slice) -> None:
     """Print the figures by version or over time. Older sites and those with a privacy floor send none."""
-    lines = [
-        (
-            row["site"],
-            row["dataset"],
-            figures["version"] if key == "versions" else utc(figures["at"], with_seconds=bool(figures["at"] % 60)),
-            f"{figures['labels']}{_source(figures)}",
-            f"{row['quality']['metric']} {_figure(figures['value'])}",
-            abridged([f"{name} {recall:.0%}" for name, recall in figures["recalls"].items()], CLASSES_SHOWN),
-        )
-        for row in rows
-        for figures in (row.get("quality") or {}).get(key, ())[shown]
-    ]
+    is_by_version = key == "versions"
+    lines = []
+    for row in rows:
+        quality = row.get("quality") or {}
+        for figures in quality.get(key, ())[shown]:
+            if is_by_version:
+                subject = figures["version"]
+            else:
+                has_seconds = figures["at"] % 60 != 0
+                subject = utc(figures["at"], with_seconds=has_seconds)
+            labels = f"{figures['labels']}{_source(figures)}"
+            metric = f"{quality['metric']} {_figure(figures['value'])}"
+            recalls = [f"{name} {recall:.0%}" for name, recall in figures["recalls"].items()]
+            lines.append((row["site"], row["dataset"], subject, labels, metric, abridged(recalls, CLASSES_SHOWN)))
     if lines:
         print()
-        columns = (
-            "site",
-            "data set",
-            "version" if key == "versions" else "requests from",
-            "labels",
-            "metric",
-            "recall",
-        )
-        print_table(columns, lines, nothing="")
+        heading = "version" if is_by_version else "requests from"
+        print_table(("site", "data set", heading, "labels", "metric", "recall"), lines, nothing="")
 
 
 def _comparison_cells(comparison: Json) -> tuple[object, ...]:

@@ -6,6 +6,7 @@ import re
 from collections.abc import Iterator, Mapping, Sequence
 from itertools import islice
 from pathlib import Path
+from typing import NamedTuple
 from unicodedata import normalize
 
 from agent.foundation.errors import UsageError
@@ -14,6 +15,14 @@ from agent.foundation.text_file_encoding import INVISIBLE
 SEPARATORS = ",;\t|"
 TITLE_ROWS_MAX = 50
 _WITHOUT_INVISIBLE = dict.fromkeys(map(ord, INVISIBLE))
+
+
+class _Layout(NamedTuple):
+    columns: Mapping[str, int]
+    """The place of each known column."""
+    separator: str
+    title_rows: int
+    """How many rows with text stand above the headings."""
 
 
 def read_rows(
@@ -29,20 +38,10 @@ def read_rows(
     ``accepted`` has each column's headings, the preferred first. ``needed`` has the columns that must be there, each
     with the option that helps if it is not.
     """
-    candidates = [
-        (_columns(cells, accepted), separator, at)
-        for separator in SEPARATORS
-        for at, (_, cells) in enumerate(islice(_records(text, separator, path), TITLE_ROWS_MAX))
-    ]
-    columns, separator, at = max(candidates, key=lambda one: len(one[0]), default=({}, "", 0))
-    if missing := [one for one in needed if one not in columns]:
-        options = [needed[column] for column in missing if needed[column]]
-        raise UsageError(
-            f"{path} has no column {', '.join(missing)}",
-            why=f"found: {', '.join(columns) or 'none that is known'}",
-            mend="put the headings into the first row" + (f", or give {', '.join(options)}" if options else ""),
-        )
-    table = islice(_records(text, separator, path), at, None)
+    layout = _find_layout(text, path, accepted)
+    _require_columns(path, layout.columns, needed)
+    records = _records(text, layout.separator, path)
+    table = islice(records, layout.title_rows, None)
     _, headings = next(table)
     for line, cells in table:
         if any(cells[len(headings) :]):
@@ -54,9 +53,35 @@ def read_rows(
             raise UsageError(
                 f"{path} has a cell that runs over other rows, up to line {line}", mend="close its quotation mark"
             )
-        known = {one: cells[place] if place < len(cells) else "" for one, place in columns.items()}
-        if any(known.values()) and cells != headings and not (has_comments and cells[0].startswith("#")):
+        is_comment = has_comments and cells[0].startswith("#")
+        if is_comment or cells == headings:
+            continue
+        padded = cells + [""] * (len(headings) - len(cells))
+        known = {column: padded[place] for column, place in layout.columns.items()}
+        if any(known.values()):
             yield line, known
+
+
+def _find_layout(text: str, path: Path, accepted: Mapping[str, Sequence[str]]) -> _Layout:
+    """Choose the separator and the row of headings that give the most known columns."""
+    layouts = []
+    for separator in SEPARATORS:
+        first_rows = islice(_records(text, separator, path), TITLE_ROWS_MAX)
+        for title_rows, (_, cells) in enumerate(first_rows):
+            layouts.append(_Layout(_columns(cells, accepted), separator, title_rows))
+    return max(layouts, key=lambda layout: len(layout.columns), default=_Layout({}, "", 0))
+
+
+def _require_columns(path: Path, columns: Mapping[str, int], needed: Mapping[str, str]) -> None:
+    missing = [column for column in needed if column not in columns]
+    if not missing:
+        return
+    mend = "put the headings into the first row"
+    options = [needed[column] for column in missing if needed[column]]
+    if options:
+        mend += f", or give {', '.join(options)}"
+    found = ", ".join(columns) or "none that is known"
+    raise UsageError(f"{path} has no column {', '.join(missing)}", why=f"found: {found}", mend=mend)
 
 
 def _records(text: str, separator: str, path: Path) -> Iterator[tuple[int, list[str]]]:

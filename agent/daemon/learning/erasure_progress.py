@@ -22,15 +22,25 @@ class ErasureProgress:
 
     def __init__(self, state_dir: Path, dataset: str, conditions: Mapping[str, Any]) -> None:
         """Read what earlier commands have left open, which blocks."""
-        self._file, self._conditions, self._is_person = OpenErasures(state_dir), conditions, "person" in conditions
-        person = dataset, compared_key(str(conditions.get("person", "")))
-        earlier = self._file.find(person) if self._is_person else None
+        self._file = OpenErasures(state_dir)
+        self._conditions = conditions
+        self._is_person = "person" in conditions
+        self._recorded_obstacle = ""
+
+        key = compared_key(str(conditions.get("person", "")))
+        person = (dataset, key)
+        earlier = None
+        if self._is_person:
+            earlier = self._file.find(person)
+        self._was_open = earlier is not None
         entry = earlier or OpenErasure(os.urandom(4).hex(), os.urandom(16).hex())
-        further = sorted(item for item in conditions.items() if item[0] not in ("person", "unsearchable"))
+
+        further = sorted((name, value) for name, value in conditions.items() if name not in ("person", "unsearchable"))
         self._scope = entry.hashed(further) if further else ""
-        scope = "" if earlier and earlier.scope != self._scope else self._scope
-        self._entry = entry._replace(person=entry.hashed(person), scope=scope)
-        self._was_open, self._recorded_obstacle = earlier is not None, ""
+        open_scope = self._scope
+        if earlier and earlier.scope != self._scope:  # only a command without further conditions covers both
+            open_scope = ""
+        self._entry = entry._replace(person=entry.hashed(person), scope=open_scope)
 
     async def begin(self, found: Json, *, is_trial: bool) -> str:
         """Return what the audit entry says before anything is deleted."""
@@ -39,7 +49,8 @@ class ErasureProgress:
             detail += f", and {found['waiting']} that wait for feedback"
         self._entry = self._entry._replace(was_found=self._was_found(found))
         if self._is_person and (obstacle := _obstacle(found)):
-            detail, self._recorded_obstacle = f"{detail}; NOT COMPLETE, {obstacle}", obstacle
+            detail = f"{detail}; NOT COMPLETE, {obstacle}"
+            self._recorded_obstacle = obstacle
             return detail if is_trial else await self._store(detail, is_open=True)
         return detail
 
@@ -57,11 +68,16 @@ class ErasureProgress:
         if not self._is_person:
             return ""
         self._entry = self._entry._replace(was_found=self._was_found(done))
-        if obstacle := _obstacle(done):
+        obstacle = _obstacle(done)
+        if obstacle:
             detail = await self._store(f"NOT COMPLETE, {obstacle}", is_open=True)
-            return "" if obstacle == self._recorded_obstacle else detail
+            if obstacle == self._recorded_obstacle:
+                return ""
+            return detail
         not_found = "" if self._entry.was_found else "NOT FOUND, nothing has this key"
-        return await self._store(not_found or COMPLETED, is_open=False) if self._can_close else not_found
+        if self._can_close:
+            return await self._store(not_found or COMPLETED, is_open=False)
+        return not_found
 
     def result(self, done: Json) -> Json:
         """Add ``was_found`` (now, or by the command that began it) and ``erasure`` (its id in the audit log)."""
@@ -85,8 +101,13 @@ class ErasureProgress:
 
 
 def _obstacle(found: Json) -> str:
-    if (own := found.get("own_data")) and (own["rows"] or not own["is_complete"]):
-        return f"{own['rows'] or 'perhaps some'} rows stay in the data set's path"
-    if count := found.get("unsearchable"):
-        return f"{count} rows cannot be searched"
-    return f"{count} events may name the person" if (count := found.get("unclear_events")) else ""
+    """Say what keeps the erasure from being complete; empty if nothing does."""
+    own_data = found.get("own_data")
+    if own_data and (own_data["rows"] or not own_data["is_complete"]):
+        count = own_data["rows"] or "perhaps some"
+        return f"{count} rows stay in the data set's path"
+    if found.get("unsearchable"):
+        return f"{found['unsearchable']} rows cannot be searched"
+    if found.get("unclear_events"):
+        return f"{found['unclear_events']} events may name the person"
+    return ""

@@ -8,6 +8,7 @@ import asyncio
 import re
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
+from functools import partial
 from typing import Any, Final
 
 from agent.bundles.cell_values import ClassNumbers
@@ -43,6 +44,10 @@ class _Found:
     def rows(self) -> list[Sample]:
         return [*self.kept, *self.waiting, *self.recent.values()]
 
+    def count_stored(self) -> int:
+        """A row that is kept and also waits for feedback counts once."""
+        return len({_place(row) for row in self.kept + self.waiting})
+
 
 class Forgetting:
     """One order to forget."""
@@ -50,7 +55,9 @@ class Forgetting:
     def __init__(self, collector: Collector, recent: RecentRequests, conditions: Mapping[str, Any]) -> None:
         if not conditions.keys() - {"unsearchable"}:
             raise UsageError("no samples are named", mend="give a condition such as --before DATE, or --all")
-        self._collector, self._recent, self._conditions = collector, recent, conditions
+        self._collector = collector
+        self._recent = recent
+        self._conditions = conditions
         self._field = column_name(collector.terms.person)
         self._persons: list[set[str]] = []
         self._where: tuple[str, ClassNumbers] | None = None
@@ -72,52 +79,102 @@ class Forgetting:
 
     async def run(self, collectors: Collection[Collector], *, is_trial: bool) -> dict[str, Any]:
         """Return the counts, and ``affects_jobs``: for each changed data set, whether jobs' copy has shrunk."""
+        own = await self._search_own_dataset()
+        others = await self._search_other_datasets(collectors)
+        to_forget = {self._collector: own}
+        if self._is_for_all_datasets:
+            to_forget |= others
+
+        report = self._count_matches(to_forget) | self._count_copies(others)
+        report["affects_jobs"] = {}
+        if not is_trial:
+            report["affects_jobs"] = await self._forget(to_forget)
+        return report
+
+    @property
+    def _is_for_all_datasets(self) -> bool:
+        return bool(self._persons) or "request" in self._conditions
+
+    async def _search_own_dataset(self) -> _Found:
+        """Also note the places and requests of the rows, by which their copies in other data sets are found."""
         collector = self._collector
         self._places = {_place(row) for row in collector.store.samples() if self._meets(row)}
-        own = await self._search(collector, lambda row: _place(row) in self._places or self._meets(row))
-        self._places = {*map(_place, own.rows)}
-        self._requests = {(row.application, name) for row in own.rows for name in _ids(row)}
-        is_everywhere = bool(self._persons) or "request" in self._conditions
-        others = {
-            other: await self._search(other, lambda row, other=other: self._meets_in(other, row))
-            for other in collectors
-            if other is not collector
-        }
-        counts = {other.name: len({*map(_place, [*found.kept, *found.waiting])}) for other, found in others.items()}
-        searched = {collector: own} | (others if is_everywhere else {})
-        done: dict[str, Any] = {
+        found = await self._search(collector, lambda row: _place(row) in self._places or self._meets(row))
+        self._places = {_place(row) for row in found.rows}
+        self._requests = set()
+        for row in found.rows:
+            self._requests.update((row.application, request_id) for request_id in _ids(row))
+        return found
+
+    async def _search_other_datasets(self, collectors: Collection[Collector]) -> dict[Collector, _Found]:
+        found = {}
+        for other in collectors:
+            if other is not self._collector:
+                found[other] = await self._search(other, partial(self._meets_in, other))
+        return found
+
+    def _count_matches(self, to_forget: Mapping[Collector, _Found]) -> dict[str, Any]:
+        own = to_forget[self._collector]
+        counts = {
             "forgotten": len(own.kept),
             "labelled": sum(row.label is not None for row in own.kept),
-            "left": collector.store.count - len(own.kept),
-            **({"waiting": len(own.waiting)} if collector.waiting else {}),
-            "in_memory": len({row for found in searched.values() for row in found.recent}),
-            "unsearchable": len({place for found in searched.values() for place in found.unsearchable}),
-            "forgotten_elsewhere": {name: count for name, count in counts.items() if count and is_everywhere},
-            "left_elsewhere": {name: count for name, count in counts.items() if count and not is_everywhere},
-            "affects_jobs": {},
+            "left": self._collector.store.count - len(own.kept),
         }
-        if not is_trial:
-            self._recent.forget({row for found in searched.values() for row in found.recent})
-            origins = {row.origin for found in searched.values() for row in found.rows}
-            for target, found in searched.items():
-                if found.rows or self._is_related(target):
-                    done["affects_jobs"][target.name] = await self._delete(target, found, origins)
-        return done
+        if self._collector.waiting:
+            counts["waiting"] = len(own.waiting)
+        counts["in_memory"] = len(_collect_recent(to_forget.values()))
+        unsearchable = set()
+        for found in to_forget.values():
+            unsearchable |= found.unsearchable
+        counts["unsearchable"] = len(unsearchable)
+        return counts
+
+    def _count_copies(self, others: Mapping[Collector, _Found]) -> dict[str, Any]:
+        copies = {}
+        for collector, found in others.items():
+            count = found.count_stored()
+            if count:
+                copies[collector.name] = count
+        if self._is_for_all_datasets:
+            return {"forgotten_elsewhere": copies, "left_elsewhere": {}}
+        return {"forgotten_elsewhere": {}, "left_elsewhere": copies}
+
+    async def _forget(self, to_forget: Mapping[Collector, _Found]) -> dict[str, bool]:
+        """Delete the rows from memory and from disk, and return ``affects_jobs``."""
+        self._recent.forget(_collect_recent(to_forget.values()))
+        origins: set[str] = set()
+        for found in to_forget.values():
+            origins.update(row.origin for row in found.rows)
+        affects_jobs = {}
+        for collector, found in to_forget.items():
+            if found.rows or self._is_related(collector):
+                affects_jobs[collector.name] = await self._delete(collector, found, origins)
+        return affects_jobs
 
     def _meets(self, row: Sample) -> bool | None:
         """None if the row lacks the column that would tell."""
-        if not all(_TESTS[key](row, wanted) for key, wanted in self._conditions.items() if key in _TESTS):
-            return False
-        keys = {*map(compared_key, row.persons(self._field))} if self._persons else None
-        outside = row.keys.header or row.keys.device  # a device may be named after the person who wears it
-        header = compared_key(outside) if self._persons and outside else None
-        verdicts = [header in wanted or (not keys.isdisjoint(wanted) if keys else None) for wanted in self._persons]
-        if self._where:  # compared as classes are, so that 7 finds 7.0
-            cells = row.cells_of(self._where[0])
-            verdicts.append(any(self._where[1].number(str(cell)) >= 0 for cell in cells) if cells else None)
+        for condition, wanted in self._conditions.items():
+            if condition in _TESTS and not _TESTS[condition](row, wanted):
+                return False
+        verdicts = [self._is_about(row, persons) for persons in self._persons]
+        if self._where:
+            column, values = self._where
+            verdicts.append(_has_value(row, column, values))
         if False in verdicts:
             return False
-        return True if all(verdicts) or self._conditions.get("unsearchable") else None
+        if all(verdicts) or self._conditions.get("unsearchable"):
+            return True
+        return None
+
+    def _is_about(self, row: Sample, persons: set[str]) -> bool | None:
+        """Whether the row is about one of these persons; None if it lacks the key that would tell."""
+        keys = {compared_key(key) for key in row.persons(self._field)}
+        sender = row.keys.header or row.keys.device  # a device may be named after the person who wears it
+        if sender and compared_key(sender) in persons:
+            return True
+        if not keys:
+            return None
+        return not keys.isdisjoint(persons)
 
     def _is_related(self, other: Collector) -> bool:
         """Whether the conditions mean the same there. Another application may use the same ids."""
@@ -155,7 +212,8 @@ class Forgetting:
         return found
 
     async def _delete(self, collector: Collector, found: _Found, origins: set[str]) -> bool:
-        is_by_cell, places = bool(self._persons or self._where), {*map(_place, found.rows)}
+        is_by_cell = bool(self._persons or self._where)
+        places = {*map(_place, found.rows)}
         if self._conditions == {"all": True}:
             collector.forget_counts()
         try:
@@ -166,6 +224,21 @@ class Forgetting:
             if waiting := collector.waiting:
                 await asyncio.to_thread(waiting.forget, found.waiting, origins, is_by_cell=is_by_cell)
                 await asyncio.to_thread(waiting.compact)
+
+
+def _has_value(row: Sample, column: str, values: ClassNumbers) -> bool | None:
+    """None if the row lacks the column. Cells are compared as classes are, so that 7 finds 7.0."""
+    cells = row.cells_of(column)
+    if not cells:
+        return None
+    return any(values.number(str(cell)) >= 0 for cell in cells)
+
+
+def _collect_recent(searches: Iterable[_Found]) -> set[Observation]:
+    recent: set[Observation] = set()
+    for found in searches:
+        recent.update(found.recent)
+    return recent
 
 
 def _place(row: Sample) -> tuple[str, int]:

@@ -102,17 +102,41 @@ def read_observations(
 
 def _persons(request: TappedRequest, rows: _Rows) -> list[tuple[tuple[str, str], ...]]:
     """A row's own key counts first. Without one, it may be about anybody whom the request names."""
-    found = [tuple(person for person in request.persons if not person[0])] * len(rows)
+    in_header = tuple((field, key) for field, key in request.persons if not field)
+    persons: list[tuple[tuple[str, str], ...]] = [in_header] * len(rows)
     for field in request.person_fields:
-        keys = keys_in(request.body, request.content_type, request.header_bytes, field)
-        cells = (given.items() if isinstance(given, dict) else () for given, _, _ in rows)
-        own = [next((written_key(cell) for name, cell in row if column_name(name) == field), "") for row in cells]
-        if len(keys) == len(rows):  # as it was sent: a version may round it, or make a class of it
-            own = keys
-        shared = [] if any(own) else sorted({*(keys or (key for name, key in request.persons if name == field))} - {""})
-        others = tuple((field, key) for key in shared if len(shared) <= PERSONS_MAX)
-        found = [before + (((field, key),) if key else others) for before, key in zip(found, own, strict=True)]
-    return found
+        sent_keys = keys_in(request.body, request.content_type, request.header_bytes, field)
+        row_keys = [_find_key(given, field) for given, _, _ in rows]
+        if len(sent_keys) == len(rows):  # as it was sent: a version may round it, or make a class of it
+            row_keys = sent_keys
+        if any(row_keys):
+            for row, key in enumerate(row_keys):
+                if key:
+                    persons[row] += ((field, key),)
+        else:
+            shared = _list_named_persons(request, field, sent_keys)
+            persons = [of_row + shared for of_row in persons]
+    return persons
+
+
+def _find_key(given: Input, field: str) -> str:
+    """Return the key of a person in a row's cells; empty if it has none."""
+    if isinstance(given, dict):
+        for name, cell in given.items():
+            if column_name(name) == field:
+                return written_key(cell)
+    return ""
+
+
+def _list_named_persons(request: TappedRequest, field: str, sent_keys: Sequence[str]) -> tuple[tuple[str, str], ...]:
+    """Return everybody whom the request names in this field; nobody if they are too many."""
+    keys = set(sent_keys)
+    if not keys:
+        keys = {key for name, key in request.persons if name == field}
+    keys.discard("")
+    if len(keys) > PERSONS_MAX:
+        return ()
+    return tuple((field, key) for key in sorted(keys))
 
 
 def _check_kind(request: TappedRequest, signature: Signature) -> None:

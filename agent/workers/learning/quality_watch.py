@@ -21,7 +21,8 @@ from agent.wire.internal.learning_messages import Watched
 from agent.workers.learning.collector import Collector
 from agent.workers.learning.observations import Observation
 
-DAYS_MAX, SHARE_DAYS = 365, 42
+DAYS_MAX = 365
+SHARE_DAYS = 42
 STORED_TOTALS_MAX: Final = 50_000
 """Of evicted samples: about 1 MiB, which is a year of 45 classes. The oldest days give way."""
 CLASSES_MAX, KEY_CHARS_MAX = 2000, 208
@@ -47,7 +48,8 @@ class QualityWatch:
     """Its methods raise the errors of the data set's store."""
 
     def __init__(self, collector: Collector) -> None:
-        self._collector, self._store = collector, collector.store
+        self._collector = collector
+        self._store = collector.store
         self._load()
         collector.on_evict = self._keep_totals
         collector.on_forget.append(self._forget)
@@ -67,13 +69,17 @@ class QualityWatch:
         """Those that have fallen come first, and then the weakest."""
         self._counted: object = None
         self._saved: float | None = None
-        self._metric, self._today, self._has_feedback, self._counted_at = "", 0, False, -math.inf
+        self._metric = ""
+        self._today = 0
+        self._has_feedback = False
+        self._counted_at = -math.inf
         self._open_until = 0.0
         """When the newest period stops waiting for labels."""
 
     def observe(self, seen: Sequence[Observation]) -> None:
         """Count the answers to one request."""
-        at, source = seen[0].at, seen[0].request.source
+        at = seen[0].at
+        source = seen[0].request.source
         if source:
             if self._frames.get(source) == at // FRAME_EVERY_S:
                 return
@@ -86,14 +92,19 @@ class QualityWatch:
 
     def follow(self, watched: Watched, now_s: float) -> None:
         """Bring the figures and the alerts up to date, if that is due."""
-        collector, today = self._collector, _start(now_s, DAY_S)
+        collector = self._collector
+        today = _start(now_s, DAY_S)
         if collector.task != self._task:  # classes and numbers do not add up
-            self._task, self._evicted, self._answers = collector.task, {}, {}
+            self._task = collector.task
+            self._evicted = {}
+            self._answers = {}
         called = " ".join(key for key in watched.serving.split() if key.partition(":")[0] != collector.terms.model)
         if watched.serving and called != self._called_at(now_s):
-            self._called, self._saved = [*self._called[-DAYS_MAX:], (now_s, called)], None
+            self._called = [*self._called[-DAYS_MAX:], (now_s, called)]
+            self._saved = None
         if today != self._today:
-            self._today, self._frames = today, {}
+            self._today = today
+            self._frames = {}
             self._answers = dict(sorted(day for day in self._answers.items() if day[0] <= today)[-SHARE_DAYS:])
             self._moves = [*moves(self._whole_days(), {alert["name"] for alert in self._moves})]
         if (turn := now_s // SAVE_EVERY_S) != self._saved:
@@ -103,7 +114,8 @@ class QualityWatch:
         state = (collector.revision, metric, turn, now_s < self._open_until)
         if state != self._counted and abs(now_s - self._counted_at) >= self._store.count / SAMPLES_PER_S:
             self._count(metric, now_s)
-            self._counted, self._counted_at = (*state[:-1], now_s < self._open_until), now_s
+            self._counted = (*state[:-1], now_s < self._open_until)
+            self._counted_at = now_s
 
     def status(self) -> dict[str, Any]:
         """Return the latest versions' figures, the newest first, and the alerts."""
@@ -123,7 +135,9 @@ class QualityWatch:
 
     def details(self) -> dict[str, Any]:
         """Return the status with the figures over time, and with ``all_classes``: its versions with every recall."""
-        days, status, moved = self._whole_days(), self.status(), {alert["name"] for alert in self._moves}
+        days = self._whole_days()
+        status = self.status()
+        moved = {alert["name"] for alert in self._moves}
         series = shares(days)
         names = sorted(series, key=lambda name: (name not in moved, -pooled(series[name]).total))[:CLASSES_SHOWN]
         return status | {
@@ -134,36 +148,71 @@ class QualityWatch:
         }
 
     def _count(self, metric: str, now_s: float) -> None:
-        oldest, labelled = now_s - DAYS_MAX * DAY_S, self._collector.counted()
-        counted = [(replace(sample, cells=None), weight) for sample, weight in labelled if sample.at >= oldest]
-        self._has_feedback = any(sample.reason == "feedback" for sample, _ in counted)
-        times = [sample.at for sample, _ in counted] + [cell.at for cell in self._evicted] or [now_s]
-        shown_s = next((step for step in PERIODS_S if max(times) - min(times) < step * POINTS_SHOWN), PERIODS_S[-1])
-        period_s = min(shown_s, DAY_S)
-        latest = {(cell.version, cell.is_model_labelled): float(cell.at) for cell in sorted(self._evicted)}
-        cells = _grouped([*self._evicted.items(), *_grouped(self._cells(counted, period_s)).items()])
-        for sample, _ in counted:
-            key = self._version(sample), sample.labeller == "model"
-            latest[key] = max(sample.at, latest.get(key, 0))
-        for by_model, raised in self._falls.items():
+        """Compute the alerts, the versions' figures and the history anew from the labelled samples."""
+        oldest = now_s - DAYS_MAX * DAY_S
+        labelled = self._collector.counted()
+        weighted = [(replace(sample, cells=None), weight) for sample, weight in labelled if sample.at >= oldest]
+        samples = [sample for sample, _ in weighted]
+        self._has_feedback = any(sample.reason == "feedback" for sample in samples)
+
+        times = [sample.at for sample in samples] + [cell.at for cell in self._evicted]
+        first_at = min(times, default=now_s)
+        last_at = max(times, default=now_s)
+        history_step_s = _choose_history_step_s(last_at - first_at)
+        period_s = min(history_step_s, DAY_S)
+        kept_cells = _grouped(self._cells(weighted, period_s))
+        cells = _grouped([*self._evicted.items(), *kept_cells.items()])
+
+        self._update_falls(metric, cells, samples, complete_until=now_s - period_s)
+        self._open_until = last_at + period_s + _usual_delay(samples)
+        self._versions = self._summarize_versions(metric, cells, samples)
+        self._metric = metric
+        self._classes = self._rank_classes()
+        self._history = self._build_history(metric, cells, history_step_s)
+
+    def _update_falls(
+        self, metric: str, cells: dict[_Cell, Totals], samples: list[Sample], complete_until: float
+    ) -> None:
+        """Test a model's labels apart from all others. Periods that began by ``complete_until`` are over."""
+        for by_model, alerts in self._falls.items():
             periods = _grouped((cell.at, part) for cell, part in cells.items() if cell.is_model_labelled == by_model)
-            delay_s = _usual_delay(sample for sample, _ in counted if (sample.labeller == "model") == by_model)
-            raised[:] = falls(metric, settled(periods, now_s - period_s - delay_s), {alert["name"] for alert in raised})
-        self._open_until = max(times) + period_s + _usual_delay(sample for sample, _ in counted)
-        versions = _grouped((cell[1:], totals) for cell, totals in cells.items())
-        self._metric, self._versions = (
-            metric,
-            [
-                {"version": key[0], "until_s": int(latest[key]), **_figures(metric, versions[key], key[1])}
-                for key in sorted(versions, key=lambda key: -latest[key])[:VERSIONS_SHOWN]
-            ],
-        )
-        fallen = {alert["name"] for raised in self._falls.values() for alert in raised}
-        newest = {name: recall for row in reversed(self._versions) for name, recall in row["recalls"].items()}
-        self._classes = sorted(newest, key=lambda name: (name not in fallen, newest[name], name))
-        points = _grouped(((_start(cell.at, shown_s), cell.is_model_labelled), part) for cell, part in cells.items())
-        history = [{"at": key[0], **_figures(metric, points[key], key[1])} for key in sorted(points)]
-        self._history = _with_classes(history[-2 * POINTS_SHOWN :], self._classes[:CLASSES_SHOWN])
+            delay_s = _usual_delay(sample for sample in samples if (sample.labeller == "model") == by_model)
+            periods = settled(periods, complete_until - delay_s)
+            raised = {alert["name"] for alert in alerts}
+            alerts[:] = falls(metric, periods, raised)
+
+    def _summarize_versions(
+        self, metric: str, cells: dict[_Cell, Totals], samples: list[Sample]
+    ) -> list[dict[str, Any]]:
+        """Return the figures of the versions that have answered last, the newest first."""
+        last_at = {(cell.version, cell.is_model_labelled): float(cell.at) for cell in sorted(self._evicted)}
+        for sample in samples:
+            key = (self._version(sample), sample.labeller == "model")
+            last_at[key] = max(sample.at, last_at.get(key, 0))
+        totals = _grouped(((cell.version, cell.is_model_labelled), part) for cell, part in cells.items())
+        newest_first = sorted(totals, key=lambda key: -last_at[key])
+        rows = []
+        for version, by_model in newest_first[:VERSIONS_SHOWN]:
+            figures = _figures(metric, totals[version, by_model], by_model)
+            rows.append({"version": version, "until_s": int(last_at[version, by_model]), **figures})
+        return rows
+
+    def _rank_classes(self) -> list[str]:
+        fallen: set[str] = set()
+        for alerts in self._falls.values():
+            fallen.update(alert["name"] for alert in alerts)
+        newest_recalls: dict[str, float] = {}
+        for version in reversed(self._versions):
+            newest_recalls |= version["recalls"]
+        return sorted(newest_recalls, key=lambda name: (name not in fallen, newest_recalls[name], name))
+
+    def _build_history(self, metric: str, cells: dict[_Cell, Totals], step_s: int) -> list[dict[str, Any]]:
+        points = _grouped(((_start(cell.at, step_s), cell.is_model_labelled), part) for cell, part in cells.items())
+        history = []
+        for at, by_model in sorted(points):
+            figures = _figures(metric, points[at, by_model], by_model)
+            history.append({"at": at, **figures})
+        return _with_classes(history[-2 * POINTS_SHOWN :], self._classes[:CLASSES_SHOWN])
 
     def _cells(self, counted: Iterable[tuple[Sample, float]], period_s: int) -> Iterator[tuple[_Cell, Totals]]:
         for sample, weight in counted:
@@ -199,7 +248,8 @@ class QualityWatch:
             self._load()
 
     def _save(self, now_s: float) -> None:
-        oldest, room = now_s - DAY_S * (1 + min(DAYS_MAX, self._collector.terms.labelled_days)), STORED_TOTALS_MAX
+        oldest = now_s - DAY_S * (1 + min(DAYS_MAX, self._collector.terms.labelled_days))
+        room = STORED_TOTALS_MAX
         for cell in sorted(self._evicted, reverse=True):
             room -= len(self._evicted[cell])
             if room < 0 or cell.at < oldest:
@@ -212,6 +262,14 @@ class QualityWatch:
 
 def _start(at: float, period_s: int) -> int:
     return int(at // period_s) * period_s
+
+
+def _choose_history_step_s(span_s: float) -> int:
+    """Return the shortest period with which the history's points cover this span."""
+    for step_s in PERIODS_S:
+        if span_s < step_s * POINTS_SHOWN:
+            return step_s
+    return PERIODS_S[-1]
 
 
 def _usual_delay(samples: Iterable[Sample]) -> float:
