@@ -12,31 +12,57 @@ _VERDICT: Final = re.compile(r"(?i)(^|_)(label|class|state|status|decision|verdi
 
 def decision_of(answer: Any, score_min: float = 0.0) -> Any:
     """Return a value that is equal for answers with the same decision. ``score_min`` decides about bare scores."""
-    parts = list(answer.values()) if isinstance(answer, dict) else answer
-    if not isinstance(parts, list):
-        return answer >= score_min if score_min and isinstance(answer, float) else answer
-    if _are_probabilities(parts):
-        best = parts.index(max(parts))
-        return {"best": list(answer)[best] if isinstance(answer, dict) else best}
+    if isinstance(answer, dict):
+        return _reduce_object(answer, score_min)
     if isinstance(answer, list):
-        has_verdict = any(isinstance(part, bool) for part in parts) or [*map(type, parts)] == [str, float]
-        return [decision_of(part, score_min) for part in parts if not (has_verdict and isinstance(part, float))]
-    has_verdict = any(
-        _types(part) == {bool} or (_VERDICT.search(key) and _types(part) in ({str}, {int}))
-        for key, part in answer.items()
-    )
-    scores = {key for key, part in answer.items() if _SCORE.search(key) and _types(part) <= {float, int, type(None)}}
+        return _reduce_list(answer, score_min)
+    if score_min and isinstance(answer, float):
+        return answer >= score_min
+    return answer
+
+
+def _reduce_list(parts: list[Any], score_min: float) -> Any:
+    if _are_probabilities(parts):
+        return {"best": parts.index(max(parts))}
+    types = [type(part) for part in parts]
+    has_verdict = bool in types or types == [str, float]
     if has_verdict:
-        scores |= {key for key, part in answer.items() if _types(part) == {float} and _EVIDENCE.search(key)}
-    elif score_min or scores == answer.keys():
-        scores = set()
-    else:  # a confidence is that of another part, but a score may be the result itself
-        scores = {key for key in scores if "score" not in key.lower()}
-    return {
-        key: decision_of(part, score_min if len(answer) == 1 or _SCORE.search(key) else 0.0)
-        for key, part in answer.items()
-        if key not in scores
-    }
+        parts = [part for part in parts if not isinstance(part, float)]
+    return [decision_of(part, score_min) for part in parts]
+
+
+def _reduce_object(answer: dict[str, Any], score_min: float) -> dict[str, Any]:
+    if _are_probabilities(list(answer.values())):
+        return {"best": max(answer, key=lambda name: answer[name])}
+    ignored = _find_ignored_scores(answer, score_min)
+    decision = {}
+    for key, part in answer.items():
+        if key in ignored:
+            continue
+        if len(answer) == 1 or _SCORE.search(key):
+            decision[key] = decision_of(part, score_min)
+        else:
+            decision[key] = decision_of(part)
+    return decision
+
+
+def _find_ignored_scores(answer: dict[str, Any], score_min: float) -> set[str]:
+    """Return the keys of the scores that are no part of the decision."""
+    scores = {key for key, part in answer.items() if _SCORE.search(key) and _types(part) <= {float, int, type(None)}}
+    if any(_is_verdict(key, part) for key, part in answer.items()):
+        evidence = {key for key, part in answer.items() if _types(part) == {float} and _EVIDENCE.search(key)}
+        return scores | evidence
+    if score_min or scores == answer.keys():
+        return set()
+    # A confidence is that of another part, but a score may be the result itself.
+    return {key for key in scores if "score" not in key.lower()}
+
+
+def _is_verdict(key: str, part: Any) -> bool:
+    types = _types(part)
+    if types == {bool}:
+        return True
+    return bool(_VERDICT.search(key)) and types in ({str}, {int})
 
 
 def _are_probabilities(parts: list[Any]) -> bool:

@@ -23,16 +23,30 @@ def possible_starts(file_time: str, name: str, metadata: str, time_zone: str, no
 
     There are two in the hour that the end of summer time repeats.
     """
-    names = [name.rpartition("/")[2], name] if file_time == "auto" else []
-    for text in [] if file_time == "changed" else [*names, metadata]:
-        if found := _STAMP.search(text):
-            with suppress(ValueError):
-                stated = datetime.fromisoformat("{}-{}-{}T{}:{}:{}{}{}".format(*found.groups("")))
-                zone = stated.tzinfo or (ZoneInfo(time_zone) if time_zone else None)
-                meanings = (stated.replace(tzinfo=zone, fold=fold).timestamp() for fold in (0, 1))
-                if starts := {at for at in meanings if EARLIEST < at < now + AHEAD_S_MAX}:
-                    return starts
+    if file_time == "changed":
+        return set()
+    texts = [metadata]
+    if file_time == "auto":
+        base_name = name.rpartition("/")[2]
+        texts = [base_name, name, metadata]
+    for text in texts:
+        with suppress(ValueError):
+            times = _read_stamp(text, time_zone)
+            starts = {at for at in times if EARLIEST < at < now + AHEAD_S_MAX}
+            if starts:
+                return starts
     return set()
+
+
+def _read_stamp(text: str, time_zone: str) -> list[float]:
+    """Return the Unix times that a text's first time stamp can mean; raise ``ValueError`` for an impossible one."""
+    stamp = _STAMP.search(text)
+    if not stamp:
+        return []
+    stated = datetime.fromisoformat("{}-{}-{}T{}:{}:{}{}{}".format(*stamp.groups("")))
+    if stated.tzinfo is None and time_zone:
+        stated = stated.replace(tzinfo=ZoneInfo(time_zone))
+    return [stated.replace(fold=fold).timestamp() for fold in (0, 1)]
 
 
 def has_stamp(name: str) -> bool:

@@ -36,11 +36,24 @@ def border_beyond(box: Sequence[float], foot: complex, line: complex, aspect: fl
     If the box is only near that border, return ``foot``: some detectors lose an object as soon as it is cut off.
     """
     left, top, right, bottom = box
-    if abs(line.imag) >= abs(line.real):
-        room, border = min(left, aspect - right), complex(0 if left < aspect - right else aspect, foot.imag)
+    is_vertical = abs(line.imag) >= abs(line.real)
+    if is_vertical:
+        room_right = aspect - right
+        room = min(left, room_right)
+        border_x = 0 if left < room_right else aspect
+        border = complex(border_x, foot.imag)
+    elif bottom <= _FEET_MAX:
+        room = top
+        border = complex(foot.real, 0)
     else:
-        room, border = (top, complex(foot.real, 0)) if bottom <= _FEET_MAX else (1 - bottom, complex(foot.real, 1))
-    return border if room <= margin else foot if room <= _STEP_MARGINS * margin else None
+        room = 1 - bottom
+        border = complex(foot.real, 1)
+
+    if room <= margin:
+        return border
+    if room <= _STEP_MARGINS * margin:
+        return foot
+    return None
 
 
 @dataclass(slots=True)

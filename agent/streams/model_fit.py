@@ -6,7 +6,7 @@ from typing import Final
 
 from agent.foundation.errors import UsageError
 from agent.serving.model_signature import Signature
-from agent.serving.named.model_names import names_of
+from agent.serving.named.model_names import ModelNames, names_of
 from agent.serving.onnx.ultralytics_signature import picture_signature
 from agent.streams.answers import Result, class_names
 from agent.wire.documents.stream import LABEL_CHARS_MAX, LABELS_MAX, Stream
@@ -26,7 +26,8 @@ class Misfit(UsageError):
 
 def check_fit(stream: Stream, signature: Signature) -> str:
     """Return a warning if the model lacks some of the stream's classes; raise ``Misfit`` if nothing could count."""
-    model, names = f"{signature.name}:{signature.version}", names_of(signature)
+    model = f"{signature.name}:{signature.version}"
+    names = names_of(signature)
     task = dict((picture_signature(signature) or signature).notes).get("task", "")
     predicted = names.prediction.classes if names and names.prediction and not names.entries else ()
     if stream.events == "tracks" and (predicted or task.endswith("classification")):
@@ -48,15 +49,25 @@ def check_fit(stream: Stream, signature: Signature) -> str:
 
 def listed_classes(stream: Stream, signature: Signature) -> Collection[str]:
     """Return the classes that the stream can get from the model; none if the metadata does not tell."""
-    if (names := names_of(signature)) is None:
-        notes = tuple(("labels" if key == "box_labels" else key, text) for key, text in signature.notes)
-        return () if stream.answer_field else class_names(notes).values()
+    names = names_of(signature)
+    if names is not None:
+        return _list_named_classes(names, stream.answer_field)
+    if stream.answer_field:
+        return ()
+    notes = tuple(("labels" if key == "box_labels" else key, text) for key, text in signature.notes)
+    return class_names(notes).values()
+
+
+def _list_named_classes(names: ModelNames, answer_field: str) -> Collection[str]:
     if names.template:
         return ()
     if names.entries:
-        chosen = [entry for entry in names.entries if stream.answer_field in ("", ".".join(entry.path))]
-        return chosen[0].classes if len(chosen) == 1 else ()
-    return names.prediction.classes if names.prediction else ()
+        chosen = [entry for entry in names.entries if answer_field in ("", ".".join(entry.path))]
+        if len(chosen) == 1:
+            return chosen[0].classes
+    elif names.prediction:
+        return names.prediction.classes
+    return ()
 
 
 class SeenClasses:
@@ -64,8 +75,10 @@ class SeenClasses:
 
     def __init__(self, wanted: Collection[str], now: float) -> None:
         self.names: set[str] = set()
-        self._wanted, self._began_at = wanted, now
-        self._suspect_answers, self._is_confirmed = 0, not wanted
+        self._wanted = wanted
+        self._began_at = now
+        self._suspect_answers = 0
+        self._is_confirmed = not wanted
 
     def add(self, result: Result) -> None:
         """Take an answer."""

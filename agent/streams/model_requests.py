@@ -62,17 +62,36 @@ class ModelRequest:
 
 def frame_fit(signature: Signature) -> Fit:
     """Return what a model needs of a frame, as far as its metadata says."""
-    notes = dict(signature.notes)
-    if picture_signature(signature) and (size := _SIZE.fullmatch(notes["imgsz"])):
-        return Fit("cover" if notes["task"] == "classify" else "within", int(size[2]), int(size[1]))
-    if signature.platform == PYTHON and (size := _SIZE.fullmatch(notes.get("image_size", ""))):
-        return Fit("cover", int(size[2]), int(size[1]))
+    noted = _read_noted_fit(signature)
+    if noted is not None:
+        return noted
     with suppress(UsageError):  # ``frame_request`` reports it
-        if len(required := _required(signature)) == 1:
+        required = _required(signature)
+        if len(required) == 1:
             (height, width, _), is_planar, _ = _pixel_layout(signature, required[0])
             is_fixed = FREE not in (width, height) and 0 < width * height <= PIXELS_MAX
-            return Fit("stretch", width, height, is_planar) if is_fixed else Fit(is_planar=is_planar)
+            if is_fixed:
+                return Fit("stretch", width, height, is_planar)
+            return Fit(is_planar=is_planar)
     return Fit()
+
+
+def _read_noted_fit(signature: Signature) -> Fit | None:
+    """Return the size in the notes of a model that takes whole pictures."""
+    notes = dict(signature.notes)
+    if picture_signature(signature):
+        size = _SIZE.fullmatch(notes["imgsz"])
+        if size:
+            height, width = map(int, size.groups())
+            if notes["task"] == "classify":
+                return Fit("cover", width, height)
+            return Fit("within", width, height)
+    if signature.platform == PYTHON:
+        size = _SIZE.fullmatch(notes.get("image_size", ""))
+        if size:
+            height, width = map(int, size.groups())
+            return Fit("cover", width, height)
+    return None
 
 
 def frame_request(

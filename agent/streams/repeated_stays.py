@@ -64,15 +64,21 @@ class RepeatedStays:
         return news
 
     def _begin(self, recording: Recording, seen: Sequence[Track], at: float) -> None:
-        before, self._recording = self._recording, recording
-        ended_at = before.began_at + before.duration_s if before else at
+        previous = self._recording
+        self._recording = recording
+        ended_at = at
+        if previous:
+            ended_at = previous.began_at + previous.duration_s
+        follows_gap = at - ended_at > SEAM_S
         for track in seen:
-            if zones := {name for name, zone in track.zones.items() if zone.is_in}:
-                if at - ended_at > SEAM_S:
-                    self._stays.append(_Stay(ended_at, at, track.last.box, zones))
-            elif stay := self._stay_from(at, track.last.box):
-                self._stays.remove(stay)
-                self._repeats[track] = stay
+            zones = {name for name, zone in track.zones.items() if zone.is_in}
+            if not zones:
+                stay = self._stay_from(at, track.last.box)
+                if stay:
+                    self._stays.remove(stay)
+                    self._repeats[track] = stay
+            elif follows_gap:
+                self._stays.append(_Stay(ended_at, at, track.last.box, zones))
 
     def _stay_from(self, at: float, box: Box) -> _Stay | None:
         beginning = (stay for stay in self._stays if abs(at - stay.since) <= SEAM_S)

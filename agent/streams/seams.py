@@ -60,23 +60,40 @@ class Seams:
         self._stretches: deque[_Stretch] = deque(maxlen=STRETCHES_MAX)
         self._current: _Stretch | None = None
         self._recording: Recording | None = None
-        self._frames, self._tracked_at = 0, 0.0
+        self._frames = 0
+        self._tracked_at = 0.0
 
     def add(self, recording: Recording, look: Look, tracked_at: float, *, is_repeated: bool) -> None:
         """Note a frame of a video, with its time on the clock of the tracks."""
         stretch = self._current
-        if not stretch or (recording != self._recording and pause_s(stretch.ended_at, look.at, recording.duration_s)):
-            self._stretches.append(stretch := _Stretch(look.at))
+        if stretch is None or self._follows_gap(stretch, recording, look):
+            stretch = _Stretch(began_at=look.at)
+            self._stretches.append(stretch)
+        self._current = stretch
+        self._recording = recording
         self._frames += 1
-        counted = [event for event in look.events if "line" in event or self._frames > FIRST_FRAMES]
-        look = look._replace(events=counted, step_s=tracked_at - self._tracked_at)
-        self._current, self._recording, self._tracked_at = stretch, recording, tracked_at
+
+        step_s = tracked_at - self._tracked_at
+        self._tracked_at = tracked_at
+        counted_events = [event for event in look.events if self._is_counted(event)]
+        look = look._replace(events=counted_events, step_s=step_s)
+
         stretch.ended_at = recording.began_at + recording.duration_s
         stretch.tail.append(look)
         if len(stretch.head) < EDGE_FRAMES:
             stretch.head.append(look)
             if is_repeated:  # what its first reading has counted is not known
                 stretch.began_at = -math.inf
+
+    def _follows_gap(self, stretch: _Stretch, recording: Recording, look: Look) -> bool:
+        """Whether the frame begins a video that does not continue the stretch."""
+        if recording == self._recording:
+            return False
+        return pause_s(stretch.ended_at, look.at, recording.duration_s) > 0
+
+    def _is_counted(self, event: Event) -> bool:
+        """In a stream's first frames, the totals count only crossings of lines."""
+        return "line" in event or self._frames > FIRST_FRAMES
 
     def close(self, machine: Tracks) -> list[Correction]:
         """Join the video that has just ended to its neighbours."""
@@ -90,23 +107,39 @@ class Seams:
         return corrections
 
     def _join(self, earlier: _Stretch, later: _Stretch, machine: Tracks) -> Iterator[Correction]:
-        seam_at, again, now = earlier.tail[-1].at, replace(machine), 0.0
+        seam_at = earlier.tail[-1].at
+        fresh_machine = replace(machine)
         # Whoever stood still was followed across the gap, whose time the late videos count too.
         yield from _stays_before(later.head[0], -1, seam_at)
-        later.head[0] = later.head[0]._replace(step_s=max(earlier.ended_at - seam_at, 0.0))
-        for look in earlier.tail:
-            again.step(look.result, now := now + look.step_s, look.size)
-        true = []
-        for look in later.head:
-            events = again.step(look.result, now := now + look.step_s, look.size)
-            true.append(look._replace(events=events, occupied_zones=again.occupied_zones()))
-        yield from _stays_before(true[0], 1, seam_at)
-        yield from (Correction(event, 1, seam_at) for event in _only_in(true, later.head))
-        yield from (Correction(event, -1, seam_at) for event in _only_in(later.head, true))
-        later.began_at, later.head = earlier.began_at, (earlier.head + true)[:EDGE_FRAMES]
-        if len(true) < EDGE_FRAMES:
-            later.tail = deque([*earlier.tail, *true], EDGE_FRAMES)
+        step_s = max(earlier.ended_at - seam_at, 0.0)
+        later.head[0] = later.head[0]._replace(step_s=step_s)
+
+        true_head = _track_again(fresh_machine, earlier, later)
+        yield from _stays_before(true_head[0], 1, seam_at)
+        for missed in _only_in(true_head, later.head):
+            yield Correction(missed, 1, seam_at)
+        for surplus in _only_in(later.head, true_head):
+            yield Correction(surplus, -1, seam_at)
+
+        later.began_at = earlier.began_at
+        later.head = (earlier.head + true_head)[:EDGE_FRAMES]
+        if len(true_head) < EDGE_FRAMES:
+            later.tail = deque([*earlier.tail, *true_head], EDGE_FRAMES)
         self._stretches.remove(earlier)
+
+
+def _track_again(machine: Tracks, earlier: _Stretch, later: _Stretch) -> list[Look]:
+    """Return the frames after a seam, with the events that they would have had without it."""
+    now = 0.0
+    for look in earlier.tail:
+        now += look.step_s
+        machine.step(look.result, now, look.size)
+    head = []
+    for look in later.head:
+        now += look.step_s
+        events = machine.step(look.result, now, look.size)
+        head.append(look._replace(events=events, occupied_zones=machine.occupied_zones()))
+    return head
 
 
 def _adjoin(earlier: _Stretch, later: _Stretch) -> bool:

@@ -93,7 +93,8 @@ class _Latest:
     def is_clock_set_back(self, older: Row) -> bool:
         """Note a reading with an earlier time than this one."""
         arrived_at, own_time = self.late_since = self.late_since or (older.arrived_at, older.own_time)
-        waited_s, advanced_s = older.arrived_at - arrived_at, older.own_time - own_time
+        waited_s = older.arrived_at - arrived_at
+        advanced_s = older.own_time - own_time
         if waited_s < CLOCK_RESET_S or not advanced_s:  # a clock may show only minutes
             return False
         self.late_since = older.arrived_at, older.own_time
@@ -114,7 +115,8 @@ class Outcome:
 
 def wildcard_levels(pattern: str, topic: str) -> list[str] | None:
     """Return the levels that the wildcards stand for; None unless it covers the topic, or other pattern."""
-    wanted, levels = re.sub(r"^\$(share/[^/]+|queue)/", "", pattern).split("/"), topic.split("/")
+    wanted = re.sub(r"^\$(share/[^/]+|queue)/", "", pattern).split("/")
+    levels = topic.split("/")
     rest: list[str] = []
     if wanted[-1] == "#":
         wanted.pop()
@@ -160,15 +162,14 @@ class RowMapper:
     """The mapping of one source. ``settings`` are ``SourceSpec.mapping``, and ``topic`` is that of its address."""
 
     def __init__(self, source: str, topic: str, settings: Mapping[str, Any]) -> None:
-        self._source, self._topic = source, topic
-        self._device, self._time, self._zone, self._batch = (
-            settings.get(key, "") for key in ("device", "time", "time_zone", "rows")
-        )
+        self._source = source
+        self._topic = topic
+        self._device = settings.get("device", "")
+        self._time = settings.get("time", "")
+        self._zone = settings.get("time_zone", "")
+        self._batch = settings.get("rows", "")
         self._stale_after_s = settings.get("stale_after_s", math.inf)
-        self._fields = {
-            name: SensorField(**{"topic": topic} | (given if isinstance(given, dict) else {"path": given}))
-            for name, given in settings.get("fields", {}).items()
-        }
+        self._fields = {name: _read_field(given, topic) for name, given in settings.get("fields", {}).items()}
         patterns = sorted({entry.topic for entry in self._fields.values()}) or [topic]
         self._is_joined = len(patterns) > 1
         self.topics = _without_overlaps(patterns)
@@ -224,24 +225,39 @@ class RowMapper:
         return rows
 
     def _parts(self, topic: str, message: dict[str, Any], now: float, wall_s: float) -> list[Row]:
-        by_device = {} if self._fields else {self._device_of(topic, [], message): message}
+        """Return what one message says about each device."""
+        by_device = {}
+        if not self._fields:
+            device = self._device_of(topic, [], message)
+            by_device[device] = message
         needs_time = not self._is_joined
         for name, entry in self._fields.items():
             levels = wildcard_levels(entry.topic, topic)
-            if levels is not None and (value := entry.read(message)) is not ABSENT:
-                device = self._device_of(topic, levels, message)
-                is_in_payload = device != _UNKNOWN and self._device and self._level is None
-                by_device.setdefault(_SHARED if name in self._shared and not is_in_payload else device, {})[name] = (
-                    value
-                )
-                needs_time |= entry.topic == self._topic
-        own_time, problem = 0.0, ""
-        if self._time and ((written := value_at(message, self._time)) is not ABSENT or needs_time):
-            try:
-                own_time = unix_time(written, self._zone, wall_s)
-            except ValueError as error:
-                problem = str(error)
-        return [Row(values, topic, key, now, own_time, problem) for key, values in by_device.items()]
+            if levels is None:
+                continue
+            value = entry.read(message)
+            if value is ABSENT:
+                continue
+            device = self._device_of(topic, levels, message)
+            is_in_payload = device != _UNKNOWN and self._device and self._level is None
+            if name in self._shared and not is_in_payload:
+                device = _SHARED
+            by_device.setdefault(device, {})[name] = value
+            needs_time |= entry.topic == self._topic
+        own_time, problem = self._read_time(message, wall_s, is_needed=needs_time)
+        return [Row(values, topic, device, now, own_time, problem) for device, values in by_device.items()]
+
+    def _read_time(self, message: dict[str, Any], wall_s: float, *, is_needed: bool) -> tuple[float, str]:
+        """Return ``Row.own_time`` and ``Row.clock_problem``."""
+        if not self._time:
+            return 0.0, ""
+        stamp = value_at(message, self._time)
+        if stamp is ABSENT and not is_needed:
+            return 0.0, ""
+        try:
+            return unix_time(stamp, self._zone, wall_s), ""
+        except ValueError as error:
+            return 0.0, str(error)
 
     def _device_of(self, topic: str, levels: list[str], message: dict[str, Any]) -> str:
         if not self._device:
@@ -276,7 +292,8 @@ class RowMapper:
             self._latest.put(part.device, known, sum({id(kept): kept.size for kept in known.values()}.values()))
 
     def _join(self, part: Row, checksum: int) -> list[Row]:
-        rows, device = [], part.device
+        rows = []
+        device = part.device
         self._first_at = min(self._first_at, part.arrived_at)
         if (row := self._open.get(device)) and self._begins_next_row(part, row):
             rows.append(self._close(device))
@@ -285,7 +302,8 @@ class RowMapper:
             return [part]
         row = self._open.setdefault(device, Row({}, part.topic, device, part.arrived_at))
         row.values |= part.values
-        row.own_time, row.clock_problem = max(row.own_time, part.own_time), row.clock_problem or part.clock_problem
+        row.own_time = max(row.own_time, part.own_time)
+        row.clock_problem = row.clock_problem or part.clock_problem
         if row.values.keys() | (self._latest.get(_SHARED) or {}) >= self._fields.keys():
             rows.append(self._close(device))
         return rows
@@ -312,6 +330,12 @@ class RowMapper:
         is_new = row.arrived_at - self._first_at < min(EARLY_S, self._stale_after_s)
         row.is_early = is_new and len(row.values) < len(self._fields)
         return row
+
+
+def _read_field(setting: str | dict[str, Any], default_topic: str) -> SensorField:
+    if isinstance(setting, dict):
+        return SensorField(**{"topic": default_topic, **setting})
+    return SensorField(path=setting, topic=default_topic)
 
 
 def _as_object(value: Any) -> dict[str, Any]:

@@ -5,7 +5,7 @@ begins at 0 every day and never falls below 0, and the exits of a finished day a
 """
 
 from bisect import bisect_right
-from collections.abc import Iterator, Sequence
+from collections.abc import Collection, Iterator, Sequence
 from datetime import UTC, date, datetime, time, timedelta, tzinfo
 from itertools import accumulate, islice, takewhile
 from typing import Any, Final, NamedTuple
@@ -30,6 +30,18 @@ class Door(NamedTuple):
     totals: Totals
     added_at: float
     removed_at: float
+
+
+class _Balance(NamedTuple):
+    """How well the entries and exits of one day match."""
+
+    entered: int
+    exited: int
+    exit_weight: float
+    """Scales the exits of a finished day to its entries."""
+    unmatched: float
+    """Exits from an empty place. Each leaves a later entry without an exit, as if somebody stayed all day."""
+    is_balanced: bool
 
 
 class _Level(NamedTuple):
@@ -103,7 +115,7 @@ def figures(
         row: dict[str, Any] = dict.fromkeys(FIGURES)
         if seen_s > 0 or any(quarter.entered or quarter.exited for quarter in quarters):
             known_s = end - start if kind == "line" else seen_s
-            row |= _counted(kind, quarters, [levels[at] for at in starts if at in levels], known_s)
+            row |= _sum_up(kind, quarters, [levels[at] for at in starts if at in levels], known_s)
         if gaps and gaps[-1][1] == end and kind == "zone":
             row["occupancy"] = None
         longest = sorted(sorted(gaps, key=lambda gap: gap[0] - gap[1])[:GAPS_MAX])
@@ -111,50 +123,92 @@ def figures(
         yield row | {"seen_s": round(seen_s), "blind_s": round(blind_s), "gaps": listed}
 
 
-def _counted(kind: str, quarters: Sequence[Quarter], levels: Sequence[_Level], known_s: float) -> dict[str, Any]:
-    entered, exited = sum(quarter.entered for quarter in quarters), sum(quarter.exited for quarter in quarters)
-    row: dict[str, Any] = {"in": entered, "out": exited, "occupancy": round(levels[-1].occupancy) if levels else None}
-    if all(level.spent_s is not None for level in levels):
-        spent_s = sum(level.spent_s or 0.0 for level in levels)
-        row |= {"spent_s": round(spent_s, 1), "occupancy_mean": round(spent_s / known_s, 2) if known_s > 0 else None}
-        if kind == "line" and entered:  # Little's law
-            row["stay_s"] = round(spent_s / entered, 1)
-        elif kind == "zone" and exited > 0 and (stays_s := sum(quarter.exited_s for quarter in quarters)) >= 0:
-            row["stay_s"] = round(stays_s / exited, 1)  # a seam's correction may come before the stay's end
+def _sum_up(kind: str, quarters: Sequence[Quarter], levels: Sequence[_Level], known_s: float) -> dict[str, Any]:
+    """Return those of a span's ``FIGURES`` that are known."""
+    entered = sum(quarter.entered for quarter in quarters)
+    exited = sum(quarter.exited for quarter in quarters)
+    row: dict[str, Any] = {"in": entered, "out": exited}
+    if levels:
+        row["occupancy"] = round(levels[-1].occupancy)
+    if any(level.spent_s is None for level in levels):
+        return row
+
+    spent_s = sum(level.spent_s or 0.0 for level in levels)
+    row["spent_s"] = round(spent_s, 1)
+    if known_s > 0:
+        row["occupancy_mean"] = round(spent_s / known_s, 2)
+    if kind == "line" and entered:  # Little's law
+        row["stay_s"] = round(spent_s / entered, 1)
+    elif kind == "zone" and exited > 0:
+        stays_s = sum(quarter.exited_s for quarter in quarters)
+        if stays_s >= 0:  # a seam's correction may come before the stay's end
+            row["stay_s"] = round(stays_s / exited, 1)
     return row
+
+
+def _balance_day(quarters: Collection[Quarter], *, is_over: bool) -> _Balance:
+    entered = sum(quarter.entered for quarter in quarters)
+    exited = sum(quarter.exited for quarter in quarters)
+    drift_max = DRIFT_MAX * entered
+    sums_match = abs(entered - exited) <= drift_max
+    exit_weight = 1.0
+    if is_over and sums_match and exited:
+        exit_weight = entered / exited
+    net_exits = (exit_weight * quarter.exited - quarter.entered for quarter in quarters)
+    unmatched = max(accumulate(net_exits, initial=0.0))
+    is_balanced = sums_match and unmatched <= drift_max
+    return _Balance(entered, exited, exit_weight, unmatched, is_balanced)
 
 
 def _line_levels(
     totals: Totals, start: int, end: int, now: float, *, has_other_doors: bool
 ) -> Iterator[tuple[int, _Level]]:
+    """Yield the occupancy behind a line and the time spent there, for each quarter hour of one day."""
     empty = Quarter()
     quarters = {at: totals.quarters.get(at, empty) for at in range(start, end, QUARTER_S) if at <= now}
-    entered = sum(quarter.entered for quarter in quarters.values())
-    exited = sum(quarter.exited for quarter in quarters.values())
-    is_over, is_balanced = end <= now, abs(entered - exited) <= DRIFT_MAX * entered
-    weight, occupancy = entered / exited if is_over and is_balanced and exited else 1.0, 0.0
-    # Each exit from an empty place leaves a later entry without an exit, as if somebody stayed until the day's end.
-    unmatched = max(accumulate((weight * part.exited - part.entered for part in quarters.values()), initial=0.0))
-    is_balanced &= unmatched <= DRIFT_MAX * entered
-    exits_left = exited
+    is_over = end <= now
+    day = _balance_day(quarters.values(), is_over=is_over)
+    is_time_known = day.is_balanced
     # Those who have not come out yet are still inside, unless they may have left by another door or during a gap.
-    are_inside = not is_over and entered > exited
-    is_known, blind_s = not has_other_doors if are_inside else is_balanced, 0.0
+    are_inside = not is_over and day.entered > day.exited
+    if are_inside:
+        is_time_known = not has_other_doors
+
+    occupancy = 0.0
+    blind_s = 0.0
+    exits_left = day.exited
     for at, quarter in quarters.items():
-        before, quarter_end = occupancy, min(at + QUARTER_S, now)
-        spent_s = occupancy * QUARTER_S + quarter.entered_s - weight * quarter.exited_s
-        occupancy += quarter.entered - weight * quarter.exited
-        spent_s -= occupancy * max(0.0, at + QUARTER_S - now)
-        occupancy, exits_left = max(0.0, occupancy), exits_left - quarter.exited
-        if is_over and is_balanced and entered:
-            occupancy = min(occupancy, weight * exits_left * entered / (entered - unmatched))
-        for since, until in _gaps(totals, at, quarter_end) if is_known and (before or occupancy) else ():
-            if round(before if since == at else occupancy):
-                blind_s += until - since
-                # The time since the last frame may only await its video.
-                hides_exits = are_inside and totals.seen and until < totals.seen[-1][1]
-                is_known &= blind_s < (MISSED_EXITS_S if hides_exits else QUARTER_S)
-        yield at, _Level(occupancy, max(0.0, spent_s) if is_known else None)
+        occupancy_before = occupancy
+        spent_s = occupancy * QUARTER_S + quarter.entered_s - day.exit_weight * quarter.exited_s
+        occupancy += quarter.entered - day.exit_weight * quarter.exited
+        future_s = max(0.0, at + QUARTER_S - now)
+        spent_s -= occupancy * future_s
+        occupancy = max(0.0, occupancy)
+        exits_left -= quarter.exited
+        if is_over and day.is_balanced and day.entered:
+            yet_to_leave = day.exit_weight * exits_left * day.entered / (day.entered - day.unmatched)
+            occupancy = min(occupancy, yet_to_leave)
+
+        if is_time_known and (occupancy_before or occupancy):
+            quarter_end = min(at + QUARTER_S, now)
+            for since, until in _gaps(totals, at, quarter_end):
+                occupancy_in_gap = occupancy_before if since == at else occupancy
+                if round(occupancy_in_gap):
+                    blind_s += until - since
+                    is_time_known &= blind_s < _choose_blind_limit_s(totals, until, are_inside=are_inside)
+        if is_time_known:
+            yield at, _Level(occupancy, max(0.0, spent_s))
+        else:
+            yield at, _Level(occupancy, None)
+
+
+def _choose_blind_limit_s(totals: Totals, gap_end: float, *, are_inside: bool) -> float:
+    """Return the blind time from which the time spent is unknown."""
+    if are_inside and totals.seen:
+        _, last_frame_at = totals.seen[-1]
+        if gap_end < last_frame_at:  # the time since the last frame may only await its video
+            return MISSED_EXITS_S
+    return QUARTER_S
 
 
 def _gaps(totals: Totals, start: float, end: float) -> list[tuple[float, float]]:

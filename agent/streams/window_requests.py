@@ -49,14 +49,30 @@ class Binding:
         if self.type in ("", READINGS) or value is None:
             return None if is_gap(value) else value
         if isinstance(value, list):
-            items = [*map(self._typed, value)]
-            return items if self.takes_gaps or None not in items else None
-        if self.type == "str":
-            return value if isinstance(value, str) else orjson.dumps(value).decode()
-        if (number := number_of(value)) is None or abs(number) > FLOAT32_MAX:
+            items = [self._typed(item) for item in value]
+            if self.takes_gaps or None not in items:
+                return items
             return None
-        exact = bool(number) if self.type == "bool" else int(number) if self.type == "int" else number
-        return exact if exact == number else number if self.lists else None  # Python checks no list's items
+        if self.type != "str":
+            return self._convert_number(value)
+        if isinstance(value, str):
+            return value
+        return orjson.dumps(value).decode()
+
+    def _convert_number(self, value: Any) -> float | None:
+        number = number_of(value)
+        if number is None or abs(number) > FLOAT32_MAX:
+            return None
+        converted = number
+        if self.type == "bool":
+            converted = bool(number)
+        elif self.type == "int":
+            converted = int(number)
+        if converted == number:
+            return converted
+        if self.lists:  # Python checks no list's items
+            return number
+        return None
 
 
 def only_fields(reading: dict[str, Any], fields: Sequence[str]) -> dict[str, Any]:
@@ -71,7 +87,8 @@ def bindings(signature: Signature, keys: Collection[str], fields: Sequence[str])
     Raises:
         UsageError: they do not fit the model.
     """
-    keys, inputs = fields or keys, _inputs(signature)
+    keys = fields or keys
+    inputs = _inputs(signature)
     required = [binding for binding in inputs if not binding.is_optional]
     matched = {binding.name: key for binding in inputs if (key := _key_for(binding.name, keys))}
     if (names := names_of(signature)) and names.argument and (key := _key_for(names.argument, keys)):
@@ -105,7 +122,9 @@ def _inputs(signature: Signature) -> list[Binding]:
             Binding(column.name, (), _COLUMN_TYPES.get(column.type, ""), fits_column(column, None), column=column)
             for column in names.columns
         ]
-    kinds, annotations, inputs = kinds_of(signature), value_types_of(signature), []
+    kinds = kinds_of(signature)
+    annotations = value_types_of(signature)
+    inputs = []
     for spec in signature.inputs:
         written = annotations.get(spec.name, "")
         by_kind = {"tensor": _TENSOR_TYPES.get(spec.datatype.name, "int"), "json": written.rstrip("?[]")}
@@ -133,25 +152,43 @@ def window_request(signature: Signature, rows: Sequence[dict[str, Any]], fields:
     """
     rows = [only_fields(row, fields) for row in rows]
     bound = bindings(signature, rows[-1], fields)
-    if (names := names_of(signature)) is not None and names.columns:
-        knows, used = RowReader(names).knows, {binding.fields[0] for binding in bound}
-        cells = [
-            {name: value for name, value in row.items() if name not in used and knows(name)}
-            | {binding.name: _values(binding, row)[0] for binding in bound}
-            for row in rows
-        ]
-        return ModelRequest(signature, [orjson.dumps(cells if rows[1:] else cells[0])], content_type=JSON, scale=None)
-    kinds, specs = kinds_of(signature).inputs, {spec.name: spec for spec in signature.inputs}
-    given: dict[str, Any] = {}
+    names = names_of(signature)
+    if names is not None and names.columns:
+        records = _fill_columns(RowReader(names), bound, rows)
+        content = records if len(records) > 1 else records[0]
+        return ModelRequest(signature, [orjson.dumps(content)], content_type=JSON, scale=None)
+    inputs = _fill_inputs(signature, bound, rows)
+    body, json_bytes = infer_request(orjson.dumps(inputs), JSON, signature)
+    return ModelRequest(signature, [body[json_bytes:]], body[:json_bytes], scale=None)
+
+
+def _fill_columns(reader: RowReader, bound: Sequence[Binding], rows: Sequence[dict[str, Any]]) -> list[dict[str, Any]]:
+    """Return a record for each reading. A field without a binding is passed on if the model knows its name."""
+    bound_fields = {binding.fields[0] for binding in bound}
+    records = []
+    for row in rows:
+        record = {name: value for name, value in row.items() if name not in bound_fields and reader.knows(name)}
+        for binding in bound:
+            record[binding.name] = _values(binding, row)[0]
+        records.append(record)
+    return records
+
+
+def _fill_inputs(signature: Signature, bound: Sequence[Binding], rows: Sequence[dict[str, Any]]) -> dict[str, Any]:
+    """Return the value of each input. An optional one is left out unless every reading has its field."""
+    kinds = kinds_of(signature).inputs
+    specs = {spec.name: spec for spec in signature.inputs}
+    inputs: dict[str, Any] = {}
     for binding in bound:
         if binding.type == READINGS:
-            given[binding.name] = rows
+            inputs[binding.name] = rows
         elif not binding.is_optional or all(binding.fields[0] in row for row in rows):
             table = [_values(binding, row) for row in rows]
-            is_tensor = kinds[binding.name] == "tensor"
-            given[binding.name] = _tensor(signature, specs[binding.name], table) if is_tensor else _json(binding, table)
-    body, json_bytes = infer_request(orjson.dumps(given), JSON, signature)
-    return ModelRequest(signature, [body[json_bytes:]], body[:json_bytes], scale=None)
+            if kinds[binding.name] == "tensor":
+                inputs[binding.name] = _tensor(signature, specs[binding.name], table)
+            else:
+                inputs[binding.name] = _json(binding, table)
+    return inputs
 
 
 def model_row(signature: Signature, row: dict[str, Any], fields: Sequence[str]) -> dict[str, Any]:

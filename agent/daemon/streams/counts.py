@@ -15,7 +15,7 @@ from agent.config.settings import SiteSettings
 from agent.daemon.api.derived import RECIPIENT, Derived
 from agent.daemon.api.json_bodies import Json
 from agent.daemon.core.findings import Finding, for_each
-from agent.drivers.database.totals_store import existing_totals
+from agent.drivers.database.totals_store import TotalsStore, existing_totals
 from agent.drivers.telemetry.prometheus_format import metric_family
 from agent.foundation.errors import StoreFault, UsageError
 from agent.foundation.toml_reading import LengthLimit, keys_of, listed, read_table
@@ -64,15 +64,17 @@ class Counts:
     async def metrics(self) -> str:
         """Return Prometheus text. A figure that is not known has no sample."""
         try:
-            rows = [row.told() for row in (await self.answer({}))["rows"]]
+            answer = await self.answer({})
+            rows = [row.told() for row in answer["rows"]]
         except StoreFault:  # the stream worker reports it
             return ""
-        labelled = {",".join(f'{key}="{row[key]}"' for key in Series._fields): row for row in rows}
-        return "".join(
-            metric_family(name, "gauge", text, samples)
-            for name, text, key in _METRICS
-            if (samples := {labels: row[key] for labels, row in labelled.items() if row[key] is not None})
-        )
+        by_labels = {_format_labels(row): row for row in rows}
+        families = []
+        for name, description, key in _METRICS:
+            samples = {labels: row[key] for labels, row in by_labels.items() if row[key] is not None}
+            if samples:
+                families.append(metric_family(name, "gauge", description, samples))
+        return "".join(families)
 
     def findings(self) -> Iterator[Finding]:
         """Yield the warnings about lines and zones, which follow from the settings alone."""
@@ -86,48 +88,81 @@ class Counts:
         return ZoneInfo(name) if (name := self.settings.maintenance.time_zone) else None
 
     def _answer(self, query: _Query) -> Json:
-        current = {
-            Series(*run, kind, name)
-            for run, part in self.counting.items()
-            for kind, names in (("line", part.lines), ("zone", part.zones))
-            for name in names
-        }
+        current = self._list_current_series()
         with existing_totals(self.settings.totals_path) as store:
-            stored = store.residencies()
-            origins = {
-                series: [
-                    Origin("source", series.source, label)
-                    for label in (self._source(series).residency, *stored.get(series, ()))
-                ]
-                for series in sorted({*current, *stored})
-                if query.stream in ("", series.stream)
-            }
+            origins = self._find_origins(store, current, query.stream)
             groups, withheld = _told_groups(origins, query.sum)
-            wanted = periods(*self._range(query), query.by, self._zone)
-            spans, rows = [*islice(wanted, max(1, ROWS_MAX // max(1, len(groups))))], []
-            for group, members in groups.items() if spans else ():
-                start, end = spans[0][0] - DAY_S_MAX, spans[-1][1] + DAY_S_MAX
-                doors = []
-                for series in members:
-                    part = store.read(series, start, end)
-                    removed_at = end if series in current else part.seen[-1][1] if part.seen else start
-                    doors.append(Door(part, self._added_at(store.first_seen_at(series), query.by), removed_at))
-                totals = summed(doors, start, end) if len(doors) > 1 else doors[0].totals
-                days = self._days(start, end, self._source(members[0]).empty_at_hour)
-                of_group = [origin for series in members for origin in origins[series]]
-                lines = {series for series in current if (series.stream, series.kind) == (group.stream, "line")}
-                has_other_doors = group in lines and len(lines) > 1  # a sum names all doors of its place
-                found = figures(group.kind, totals, spans, days, self.now, has_other_doors=has_other_doors)
-                for (at, _), row in zip(spans, found, strict=True):
-                    if row["in"] is not None or not current.isdisjoint(members):
-                        rows.append(Derived({**group._asdict(), "start": self._text(at), **row}, of_group))
+            start, end = self._range(query)
+            remaining_spans = periods(start, end, query.by, self._zone)
+            spans_max = max(1, ROWS_MAX // max(1, len(groups)))
+            spans = list(islice(remaining_spans, spans_max))
+            rows = []
+            for group, members in groups.items():
+                group_origins = [origin for series in members for origin in origins[series]]
+                group_rows = self._read_rows(store, group, members, current, spans, query.by)
+                rows += [Derived(row, group_origins) for row in group_rows]
+        later_starts = (self._text(at) for at, _ in remaining_spans)
         return {
             "time_zone": self.settings.maintenance.time_zone or local(self.now, None).tzname(),
             "rows": rows,
             "withheld": withheld,
-            "notes": [*dict.fromkeys(self._notes(query))],
-            "next": next((self._text(at) for at, _ in wanted), None) if groups else None,
+            "notes": list(dict.fromkeys(self._notes(query))),
+            "next": next(later_starts, None) if groups else None,
         }
+
+    def _list_current_series(self) -> set[Series]:
+        current: set[Series] = set()
+        for (stream, source), part in self.counting.items():
+            current.update(Series(stream, source, "line", name) for name in part.lines)
+            current.update(Series(stream, source, "zone", name) for name in part.zones)
+        return current
+
+    def _find_origins(self, store: TotalsStore, current: set[Series], stream: str) -> dict[Series, list[Origin]]:
+        """Return the series of one stream or of all, each with its source's present and former residency labels."""
+        stored = store.residencies()
+        origins = {}
+        for series in sorted({*current, *stored}):
+            if stream in ("", series.stream):
+                labels = [self._source(series).residency, *stored.get(series, ())]
+                origins[series] = [Origin("source", series.source, label) for label in labels]
+        return origins
+
+    def _read_rows(
+        self,
+        store: TotalsStore,
+        group: Series,
+        members: list[Series],
+        current: set[Series],
+        spans: list[tuple[int, int]],
+        by: str,
+    ) -> Iterator[Json]:
+        """Yield a row for each span. A group that is no longer counted has rows only where it has figures."""
+        if not spans:
+            return
+        start = spans[0][0] - DAY_S_MAX
+        end = spans[-1][1] + DAY_S_MAX
+        doors = [self._read_door(store, series, start, end, by, is_current=series in current) for series in members]
+        totals = summed(doors, start, end) if len(doors) > 1 else doors[0].totals
+        days = self._days(start, end, self._source(members[0]).empty_at_hour)
+        lines = {series for series in current if series.stream == group.stream and series.kind == "line"}
+        has_other_doors = group in lines and len(lines) > 1  # a sum names all doors of its place
+        is_current = not current.isdisjoint(members)
+        rows = figures(group.kind, totals, spans, days, self.now, has_other_doors=has_other_doors)
+        for (at, _), row in zip(spans, rows, strict=True):
+            if is_current or row["in"] is not None:
+                yield {**group._asdict(), "start": self._text(at), **row}
+
+    def _read_door(
+        self, store: TotalsStore, series: Series, start: int, end: int, by: str, *, is_current: bool
+    ) -> Door:
+        totals = store.read(series, start, end)
+        added_at = self._added_at(store.first_seen_at(series), by)
+        if is_current:
+            return Door(totals, added_at, removed_at=end)
+        if not totals.seen:
+            return Door(totals, added_at, removed_at=start)
+        _, last_seen_at = totals.seen[-1]
+        return Door(totals, added_at, removed_at=last_seen_at)
 
     def _added_at(self, first_seen_at: float | None, by: str) -> float:
         """Return the start of the period in which a line was first seen, or of today if it never was."""
@@ -147,7 +182,8 @@ class Counts:
         return [*pairwise(day_start(date.fromordinal(day), self._zone, hour) for day in range(first, last + 1))]
 
     def _range(self, query: _Query) -> tuple[int, float]:
-        zone, today = self._zone, local(self.now, self._zone).date()
+        zone = self._zone
+        today = local(self.now, self._zone).date()
         named = {"": str(today), "today": str(today), "yesterday": str(today - timedelta(1))}
         try:
             since, until = (
@@ -177,6 +213,10 @@ class Counts:
             for name in sorted(part.lines.keys() - part.inside.keys()):
                 side = inside_of(part.lines[name], None)
                 yield f"source {source}: inside.{name} is not set, so going {side} over that line counts as in"
+
+
+def _format_labels(row: Json) -> str:
+    return ",".join(f'{key}="{row[key]}"' for key in Series._fields)
 
 
 def _told_groups(origins: Mapping[Series, list[Origin]], pattern: str) -> tuple[dict[Series, list[Series]], list[str]]:
