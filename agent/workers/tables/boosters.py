@@ -34,44 +34,75 @@ _STATE: Final = "give --categories COLUMN=A,B,C for each column of pandas' type 
 def of_xgboost(graph: Graph, table: Table, booster: Any, role: str = "") -> Scores:
     """Add the booster to the graph; ``role``: ``regressor`` or ``classifier``, if that is known."""
     learner = json.loads(booster.save_raw("json"))["learner"]
-    objective, sizes, boosting = (
-        learner["objective"]["name"],
-        learner["learner_model_param"],
-        learner["gradient_booster"],
-    )
+    objective = learner["objective"]["name"]
+    parameters = learner["learner_model_param"]
+    boosting = learner["gradient_booster"]
     model = boosting.get("gbtree", boosting)["model"]
     if "trees" not in model or any(int(tree["tree_param"]["size_leaf_vector"]) > 1 for tree in model["trees"]):
         raise UsageError("XGBoost's gblinear and multi_output_tree are not supported")
-    rounds = int(booster.attr("best_iteration") or booster.num_boosted_rounds() - 1) + 1
-    if rounds < booster.num_boosted_rounds():
-        graph.remarks.append(f"it ends at the best iteration, after {rounds} of {booster.num_boosted_rounds()} rounds")
-    is_coded = [kind == "c" for kind in booster.feature_types or ()]
-    stored = model.get("cats", {}).get("enc") or [{}] * len(is_coded)
-    raw = [at for at, is_so in enumerate(is_coded) if is_so and table.features[at].is_raw]
-    table = _coded(graph, table, {at: _xgboost_categories(table, at, stored[at]) for at in raw}, takes_unseen=False)
-    link, width = _LINKS.get(objective, "Identity"), max(int(sizes["num_class"]), int(sizes["num_target"]))
-    base = np.broadcast_to(np.array(json.loads(sizes["base_score"]), np.float32), width).astype(float)
+
+    all_rounds = booster.num_boosted_rounds()
+    last_round = int(booster.attr("best_iteration") or all_rounds - 1)
+    rounds = last_round + 1
+    if rounds < all_rounds:
+        graph.remarks.append(f"it ends at the best iteration, after {rounds} of {all_rounds} rounds")
+
+    table = _code_for_xgboost(graph, table, booster, model)
+    link = _LINKS.get(objective, "Identity")
+    width = max(int(parameters["num_class"]), int(parameters["num_target"]))
+    offsets = _read_base_margins(parameters["base_score"], link, width)
     weights = boosting.get("weight_drop") or [1] * len(model["trees"])
-    trees = map(_xgboost_tree, model["trees"][: model["iteration_indptr"][rounds]], model["tree_info"], weights)
-    offsets = logit(base) if link == "Sigmoid" else np.log(base) if link == "Exp" else base
-    scores = graph.add(link, sum_of_trees(graph, table, trees, [*offsets]))
+    tree_count = model["iteration_indptr"][rounds]
+    trees = map(_xgboost_tree, model["trees"][:tree_count], model["tree_info"], weights)
+    scores = graph.add(link, sum_of_trees(graph, table, trees, offsets))
     if objective == "binary:hinge":
         scores = graph.cast(graph.add("Greater", scores, 0.0))
-    role = role or json.loads(booster.attr("scikit_learn") or "{}").get("_estimator_type")
+
+    if not role:
+        wrapper = json.loads(booster.attr("scikit_learn") or "{}")
+        role = wrapper.get("_estimator_type")
     is_binary = objective in ("binary:logistic", "binary:hinge") and width == 1 and role != "regressor"
+    if is_binary:
+        scores = both_classes(graph, scores)
+    is_classifier = is_binary or link == "Softmax"
+    return Scores(scores, is_classifier, partial(_run_xgboost, booster, objective, rounds))
 
-    def original(frame: Any) -> Any:
-        from xgboost import DMatrix  # noqa: PLC0415 - models of LightGBM do not need it
 
-        rows, is_label = DMatrix(frame, enable_categorical=True), objective == "multi:softmax"
-        found = booster.predict(rows, iteration_range=(0, rounds), output_margin=is_label, validate_features=False)
-        return softmax(found, axis=1) if is_label else found
+def _run_xgboost(booster: Any, objective: str, rounds: int, frame: Any) -> Any:
+    from xgboost import DMatrix  # noqa: PLC0415 - models of LightGBM do not need it
 
-    return Scores(both_classes(graph, scores) if is_binary else scores, is_binary or link == "Softmax", original)
+    rows = DMatrix(frame, enable_categorical=True)
+    predict = partial(booster.predict, rows, iteration_range=(0, rounds), validate_features=False)
+    if objective == "multi:softmax":  # it would answer with the class alone
+        return softmax(predict(output_margin=True), axis=1)
+    return predict(output_margin=False)
+
+
+def _read_base_margins(base_score: str, link: str, width: int) -> list[float]:
+    """Return what is added to the trees of each output, before the link function."""
+    stored = np.array(json.loads(base_score), np.float32)
+    scores = np.broadcast_to(stored, width).astype(float)
+    if link == "Sigmoid":
+        return list(logit(scores))
+    if link == "Exp":
+        return list(np.log(scores))
+    return list(scores)
+
+
+def _code_for_xgboost(graph: Graph, table: Table, booster: Any, model: Mapping[str, Any]) -> Table:
+    """Replace the categories of the input's columns by their codes."""
+    feature_types = booster.feature_types or ()
+    stored = model.get("cats", {}).get("enc") or [{}] * len(feature_types)
+    categories = {}
+    for at, feature_type in enumerate(feature_types):
+        if feature_type == "c" and table.features[at].is_raw:
+            categories[at] = _xgboost_categories(table, at, stored[at])
+    return _coded(graph, table, categories, takes_unseen=False)
 
 
 def _xgboost_categories(table: Table, at: int, stored: Mapping[str, Any]) -> Any:
-    column, values = table.features[at].column, stored.get("values", ())
+    column = table.features[at].column
+    values = stored.get("values", ())
     assert column is not None, "it is a column of the input"
     if values and "offsets" not in stored:
         return np.array(values, _INTEGERS[stored["type"]])
@@ -88,8 +119,11 @@ def _xgboost_tree(tree: Mapping[str, Any], output: int, weight: float) -> Tree:
     members = {node: tree["categories"][start : start + size] for node, start, size in spans}
 
     def read(node: int) -> Node:
-        left, right, feature = tree["left_children"][node], tree["right_children"][node], tree["split_indices"][node]
-        value, is_missing_left = tree["split_conditions"][node], tree["default_left"][node]
+        left = tree["left_children"][node]
+        right = tree["right_children"][node]
+        feature = tree["split_indices"][node]
+        value = tree["split_conditions"][node]
+        is_missing_left = tree["default_left"][node]
         if left < 0:
             return {output: weight * value}
         if node in members:
@@ -101,38 +135,64 @@ def _xgboost_tree(tree: Mapping[str, Any], output: int, weight: float) -> Tree:
 
 def of_lightgbm(graph: Graph, table: Table, booster: Any) -> Scores:
     """Add the booster to the graph, up to its best iteration."""
-    model, text = booster.dump_model(), booster.model_to_string(num_iteration=1)
+    model = booster.dump_model()
+    text = booster.model_to_string(num_iteration=1)
     if "\nis_linear=1" in text:
         raise UsageError("LightGBM's linear_tree is not supported")
     codes = [model["feature_infos"].get(name, {}).get("values") for name in model["feature_names"]]
-    table = _coded(graph, table, _lightgbm_categories(table, booster, text, codes), takes_unseen=True)
-    cells = graph.add("Abs", table.tensor)
-    is_zero, is_coded = graph.add("LessOrEqual", cells, _ZERO), np.array([*map(bool, codes)])
-    whole = graph.add("Mul", graph.add("Floor", cells), graph.add("Sign", table.tensor))
-    zero = np.where(~is_coded & ("[zero_as_missing: 1]" in text), np.nan, 0.0)
-    cells = graph.add("Where", is_coded, whole, table.tensor) if is_coded.any() else table.tensor
-    table = Table(graph.add("Where", is_zero, zero, cells), table.features)
+    categories = _lightgbm_categories(table, booster, text, codes)
+    table = _coded(graph, table, categories, takes_unseen=True)
+    table = _round_for_lightgbm(graph, table, codes, is_zero_missing="[zero_as_missing: 1]" in text)
+
     objective, *options = model.get("objective", "custom").split()
     width = model["num_tree_per_iteration"]
-    weight = next((float(option.partition(":")[2]) for option in options if option.startswith("sigmoid:")), 1.0)
-    weight *= width / len(model["tree_info"]) if model["average_output"] else 1
-    trees = (
-        (tree["tree_structure"], partial(_lightgbm_node, at % width, weight))
-        for at, tree in enumerate(model["tree_info"])
-    )
-    scores = graph.add(_LINKS.get(objective, "Identity"), sum_of_trees(graph, table, trees, [0] * width))
+    weight = _read_sigmoid_slope(options)
+    if model["average_output"]:
+        weight *= width / len(model["tree_info"])
+    trees = []
+    for at, tree in enumerate(model["tree_info"]):
+        read_node = partial(_lightgbm_node, at % width, weight)
+        trees.append((tree["tree_structure"], read_node))
+
+    link = _LINKS.get(objective, "Identity")
+    scores = graph.add(link, sum_of_trees(graph, table, trees, [0] * width))
     if "sqrt" in options:
         scores = graph.add("Mul", scores, graph.add("Abs", scores))
     if objective == "cross_entropy_lambda":
-        scores = graph.add("Log", graph.add("Add", graph.add("Exp", scores), 1.0))
-    scores = both_classes(graph, scores) if objective == "binary" else scores
+        scores = graph.add("Exp", scores)
+        scores = graph.add("Add", scores, 1.0)
+        scores = graph.add("Log", scores)
+    if objective == "binary":
+        scores = both_classes(graph, scores)
+    is_classifier = objective.startswith(("binary", "multiclass"))
+    return Scores(scores, is_classifier, partial(_run_lightgbm, booster))
 
-    def original(frame: Any) -> Any:
-        if not booster.pandas_categorical:  # it was fitted with codes
-            frame = frame.apply(lambda cells: cells.cat.codes if cells.dtype == "category" else cells)
-        return booster.predict(frame)
 
-    return Scores(scores, objective.startswith(("binary", "multiclass")), original)
+def _run_lightgbm(booster: Any, frame: Any) -> Any:
+    if not booster.pandas_categorical:  # it was fitted with codes
+        frame = frame.apply(lambda cells: cells.cat.codes if cells.dtype == "category" else cells)
+    return booster.predict(frame)
+
+
+def _round_for_lightgbm(graph: Graph, table: Table, codes: Sequence[Any], *, is_zero_missing: bool) -> Table:
+    """Read cells as LightGBM does: codes lose their fractions, and tiny numbers are zero."""
+    is_coded = np.array([bool(values) for values in codes])
+    cells = table.tensor
+    sizes = graph.add("Abs", cells)
+    is_zero = graph.add("LessOrEqual", sizes, _ZERO)
+    truncated = graph.add("Mul", graph.add("Floor", sizes), graph.add("Sign", cells))
+    if is_coded.any():
+        cells = graph.add("Where", is_coded, truncated, cells)
+    zeros = np.where(~is_coded & is_zero_missing, np.nan, 0.0)
+    cells = graph.add("Where", is_zero, zeros, cells)
+    return Table(cells, table.features)
+
+
+def _read_sigmoid_slope(options: Sequence[str]) -> float:
+    for option in options:
+        if option.startswith("sigmoid:"):
+            return float(option.removeprefix("sigmoid:"))
+    return 1.0
 
 
 def _lightgbm_categories(table: Table, booster: Any, text: str, codes: Sequence[Any]) -> dict[int, Any]:
@@ -156,7 +216,8 @@ def _lightgbm_node(output: int, weight: float, node: Mapping[str, Any]) -> Node:
         return {output: weight * node["leaf_value"]}
     test = node["threshold"]
     if node["decision_type"] == "==":
-        test, is_missing_left = [*map(int, str(test).split("||"))], False
+        test = [*map(int, str(test).split("||"))]
+        is_missing_left = False
     else:  # if no value was missing in the training data, a missing one counts as 0
         is_missing_left = test >= 0 if node["missing_type"] == "None" else node["default_left"]
     return Split(node["split_feature"], test, is_missing_left, node["left_child"], node["right_child"])
@@ -166,7 +227,8 @@ def _coded(graph: Graph, table: Table, categories: Mapping[int, Any], *, takes_u
     """Replace the categories of these columns by their codes, and missing and unseen ones by NaN."""
     if not categories:
         return table
-    parts, places = [table], [*range(len(table.features))]
+    parts = [table]
+    places = [*range(len(table.features))]
     for at, values in categories.items():
         named = named_categories(values, getattr(table.features[at].column, "name", str(at)))
         if not takes_unseen:

@@ -8,7 +8,7 @@ import numpy as np
 import pandas as pd
 
 from agent.foundation.errors import UsageError
-from agent.serving.named.model_names import ModelNames
+from agent.serving.named.model_names import ModelNames, Term
 from agent.serving.named.rows import Row, RowReader
 from agent.serving.named.text_steps import prepared_text
 from agent.workers.tables.columns import TableColumn, frame_of
@@ -65,50 +65,92 @@ class Original:
 
 def compare(original: Original, content: bytes, names: ModelNames, random: np.random.Generator) -> str:
     """Return a line on how well the two agree; raise ``UsageError`` if any row gets another answer."""
-    columns, reader = original.columns, RowReader(names)
-    count = max(ROWS, *(len(column.categories) for column in columns))
-    rows = [*zip(*(_cells(column, count, random) for column in columns), strict=True)]
-    rows = [row for row, is_accepted in zip(rows, original.accepts(rows), strict=True) if is_accepted]
-    if len(rows) < ROWS_MIN:
-        raise UsageError("it cannot be compared", why=f"the original answers only {len(rows)} of {count} made-up rows")
-    rows += _close_calls(original, rows) if original.scores.is_classifier else []
-    records = [
-        {column.name: None if pd.isna(cell) else cell for column, cell in zip(columns, row, strict=True)}
-        for row in rows
-    ]
-    theirs, (ours, *more) = original.answers(rows), outputs_of(content, names, [*map(reader.read, records)])
-    chosen = ours if original.scores.chosen else ours.argmax(axis=1)
-    if original.scores.chosen:
-        ours = np.stack(more, axis=1) if more else np.eye(theirs.shape[1])[chosen]
-    size = 1 if original.scores.is_classifier else abs(theirs) + np.median(abs(theirs), axis=0) + np.finfo(float).eps
-    differences = (abs(ours - theirs) / size).max(axis=1)
+    reader = RowReader(names)
+    rows = _make_up_rows(original, random)
+    records = [_make_record(original.columns, row) for row in rows]
+    theirs = original.answers(rows)
+    outputs = outputs_of(content, names, [reader.read(record) for record in records])
+    ours, our_classes = _read_answers(outputs, original.scores, width=theirs.shape[1])
+
+    differences = _measure_differences(ours, theirs, original.scores)
     is_right = differences <= DIFFERENCE_MAX
     if original.scores.is_classifier:  # rounding may decide between classes that are equally probable
-        every = np.arange(len(rows))
-        is_right &= abs(theirs[every, chosen] - theirs[every, original.classes(rows)]) <= DIFFERENCE_MAX
+        every_row = np.arange(len(rows))
+        of_our_class = theirs[every_row, our_classes]
+        of_their_class = theirs[every_row, original.classes(rows)]
+        is_right &= abs(of_our_class - of_their_class) <= DIFFERENCE_MAX
     if not is_right.all():
-        at = is_right.argmin()
+        wrong = is_right.argmin()
         raise UsageError(
             f"it would answer {(~is_right).sum()} of {len(rows)} made-up rows differently from the original",
-            why=f"it gives {ours[at][:5]} instead of {theirs[at][:5]} for {records[at]!s:.200}",
+            why=f"it gives {ours[wrong][:5]} instead of {theirs[wrong][:5]} for {records[wrong]!s:.200}",
         )
     return f"it answers {len(rows)} made-up rows as the original does, within {differences.max():.0e}"
 
 
+def _make_up_rows(original: Original, random: np.random.Generator) -> list[Any]:
+    """Return rows that the original answers; raise ``UsageError`` if there are too few."""
+    category_counts = [len(column.categories) for column in original.columns]
+    count = max(ROWS, *category_counts)
+    cells_by_column = [_cells(column, count, random) for column in original.columns]
+    rows = list(zip(*cells_by_column, strict=True))
+    rows = [row for row, is_accepted in zip(rows, original.accepts(rows), strict=True) if is_accepted]
+    if len(rows) < ROWS_MIN:
+        raise UsageError("it cannot be compared", why=f"the original answers only {len(rows)} of {count} made-up rows")
+    if original.scores.is_classifier:
+        rows += _close_calls(original, rows)
+    return rows
+
+
+def _make_record(columns: Sequence[TableColumn], row: Sequence[Any]) -> dict[str, Any]:
+    """Return a row as a request has it."""
+    record = {}
+    for column, cell in zip(columns, row, strict=True):
+        record[column.name] = None if pd.isna(cell) else cell
+    return record
+
+
+def _read_answers(outputs: Sequence[Any], scores: Scores, width: int) -> tuple[Any, Any]:
+    """Return the converted model's outputs in the forms of ``Original.answers`` and ``Original.classes``."""
+    if not scores.chosen:
+        answers = outputs[0]
+        return answers, answers.argmax(axis=1)
+    classes, *probabilities = outputs
+    if probabilities:
+        return np.stack(probabilities, axis=1), classes
+    return np.eye(width)[classes], classes
+
+
+def _measure_differences(ours: Any, theirs: Any, scores: Scores) -> Any:
+    """Return each row's largest difference: absolute for probabilities, and relative for values."""
+    differences = abs(ours - theirs)
+    if not scores.is_classifier:
+        usual_size = np.median(abs(theirs), axis=0)
+        differences /= abs(theirs) + usual_size + np.finfo(float).eps
+    return differences.max(axis=1)
+
+
 def outputs_of(content: bytes, names: ModelNames, rows: Sequence[Row]) -> list[Any]:
     """Run the converted model, on as many rows at once as a request may have."""
-    inputs = {
-        name: np.array([[prepared_text(str(row[terms[0].column]), terms[0].text_steps)] for row in rows], object)
-        if terms[0].text_steps
-        else np.array([[term.value(row) for term in terms] for row in rows], float)
-        for name, terms in names.terms.items()
-    }
-    session, most = session_of(content), names.rows_max or len(rows)
-    runs = (
-        session.run(None, {name: tensor[start : start + most] for name, tensor in inputs.items()})
-        for start in range(0, len(rows), most)
-    )
-    return [*map(np.concatenate, zip(*runs, strict=True))]
+    inputs = {name: _build_input(terms, rows) for name, terms in names.terms.items()}
+    session = session_of(content)
+    batch_size = names.rows_max or len(rows)
+    results = []
+    for start in range(0, len(rows), batch_size):
+        batch = {name: tensor[start : start + batch_size] for name, tensor in inputs.items()}
+        results.append(session.run(None, batch))
+    return [np.concatenate(parts) for parts in zip(*results, strict=True)]
+
+
+def _build_input(terms: Sequence[Term], rows: Sequence[Row]) -> Any:
+    """Return one input of the model: a column of texts, or a table of numbers."""
+    first = terms[0]
+    if first.text_steps:
+        texts = [str(row[first.column]) for row in rows]
+        prepared = [[prepared_text(text, first.text_steps)] for text in texts]
+        return np.array(prepared, object)
+    numbers = [[term.value(row) for term in terms] for row in rows]
+    return np.array(numbers, float)
 
 
 def _text(words: Sequence[str], random: np.random.Generator) -> str:
@@ -119,8 +161,10 @@ def _text(words: Sequence[str], random: np.random.Generator) -> str:
 
 def _close_calls(original: Original, rows: Sequence[Any]) -> list[Any]:
     """Find rows between those of different classes, since a wrong formula also gives 0 and 1 for clear cases."""
-    answers, found = original.answers(rows), list[Any]()
-    classes, cells = answers.argmax(axis=1), np.array(rows, object)
+    answers = original.answers(rows)
+    found = list[Any]()
+    classes = answers.argmax(axis=1)
+    cells = np.array(rows, object)
     if (answers.max(axis=1) < CERTAIN).sum() >= ROWS_MIN or (classes == classes[0]).all():
         return []
     numbers = [column.is_number for column in original.columns]
@@ -133,7 +177,8 @@ def _close_calls(original: Original, rows: Sequence[Any]) -> list[Any]:
         if len(found) >= ROWS_MIN:
             break
         is_near = answers.argmax(axis=1) == classes[0]
-        near[is_near], far[~is_near] = middle[is_near], middle[~is_near]
+        near[is_near] = middle[is_near]
+        far[~is_near] = middle[~is_near]
     return found
 
 

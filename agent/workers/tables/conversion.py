@@ -59,7 +59,8 @@ def convert(
     """
     with warnings.catch_warnings(action="ignore"):  # the libraries warn of the unseen categories that we try
         labels, found = _columns(model, columns, categories or {})
-        graph, table = Graph(), Table(INPUT, [Feature(column, is_raw=True) for column in found])
+        graph = Graph()
+        table = Table(INPUT, [Feature(column, is_raw=True) for column in found])
         scores = scores_of(graph, table, model, lambda: frame_of(found, [_usual_row(found)], labels))
         for column in found:
             column.keep_as_number()
@@ -95,26 +96,40 @@ def _columns(
 ) -> tuple[Sequence[str] | None, list[TableColumn]]:
     """Return the model's own names, if it has any, and its columns."""
     if hasattr(model, "num_features"):  # XGBoost
-        labels, count = model.feature_names, model.num_features()
+        labels = model.feature_names
+        count = model.num_features()
     elif hasattr(model, "num_feature"):  # LightGBM
-        labels, count = model.feature_name(), model.num_feature()
+        labels = model.feature_name()
+        count = model.num_feature()
     elif reads_texts(model):
-        labels, count, given = None, 1, given or ["text"]
+        labels = None
+        count = 1
+        given = given or ["text"]
     elif hasattr(model, "n_features_in_"):
-        labels, count = getattr(model, "feature_names_in_", None), model.n_features_in_
+        labels = getattr(model, "feature_names_in_", None)
+        count = model.n_features_in_
     else:
         raise UsageError(f"this {type(model).__name__} is not a model that was fitted to a table")
-    names = _renamed("columns", [f"x{at}" for at in range(count)] if labels is None else [*map(str, labels)], given)
-    if len({*map(column_name, names)} - {""}) < count:
+
+    own_names = [f"x{at}" for at in range(count)]
+    if labels is not None:
+        own_names = [str(label) for label in labels]
+    names = _renamed("columns", own_names, given)
+    distinct_names = {column_name(name) for name in names} - {""}
+    if len(distinct_names) < count:
         raise UsageError("columns have no name, or differ only in case or blanks", mend="rename them with --columns")
     columns = [TableColumn(name) for name in names]
     for name, stated in categories.items():
-        if not (same := [column for column in columns if _spelling(column.name) == _spelling(name)]):
-            raise UsageError(
-                f"there is no column {name!r}", mend=f"give --categories one of {listed_columns([*names])}"
-            )
-        same[0].stated = stated
+        _find_column(columns, name).stated = stated
     return labels, columns
+
+
+def _find_column(columns: Sequence[TableColumn], name: str) -> TableColumn:
+    for column in columns:
+        if _spelling(column.name) == _spelling(name):
+            return column
+    known = listed_columns([column.name for column in columns])
+    raise UsageError(f"there is no column {name!r}", mend=f"give --categories one of {known}")
 
 
 def _spelling(name: str) -> str:
@@ -122,7 +137,8 @@ def _spelling(name: str) -> str:
 
 
 def _renamed(what: str, own: Sequence[str], given: Sequence[str]) -> Sequence[str]:
-    names, places = given or own, {name: at for at, name in enumerate(own)}
+    names = given or own
+    places = {name: at for at, name in enumerate(own)}
     mend = f"give --{what} a name for each, in this order: {','.join(own):.200}" if own else f"leave out --{what}"
     if not len(own) == len(names) == len({*names}):
         raise UsageError(f"the model has {len(own)} {what}, but there are {len({*names})} different names", mend=mend)

@@ -7,7 +7,7 @@ from collections.abc import Sequence
 from contextlib import suppress
 from copy import copy
 from dataclasses import replace
-from functools import reduce
+from functools import partial, reduce
 from typing import Any, Final
 
 import numpy as np
@@ -142,22 +142,31 @@ def applied(graph: Graph, table: Table, function: Any) -> Table:
 
 
 def _side_by_side(graph: Graph, table: Table, step: Any) -> Table:
-    parts, is_union = [], isinstance(step, FeatureUnion)
-    for name, inner, *_ in step.transformer_list if is_union else step.transformers_:
-        # The public attributes have the columns in any of six forms.
-        places = range(len(table.features)) if is_union else step._transformer_to_input_indices[name]  # noqa: SLF001
-        if inner != "drop" and len(places):
-            part = transformed(graph, graph.select(table, places), steps_of(inner))
-            if (weight := (step.transformer_weights or {}).get(name)) is not None:
-                part = Table(graph.add("Mul", part.read(), float(weight)), [Feature()] * len(part.features))
-            parts.append(part)
+    is_union = isinstance(step, FeatureUnion)
+    transformers = step.transformer_list if is_union else step.transformers_
+    weights = step.transformer_weights or {}
+    parts = []
+    for name, transformer, *_ in transformers:
+        places = range(len(table.features))
+        if not is_union:  # the public attributes have the columns in any of six forms
+            places = step._transformer_to_input_indices[name]  # noqa: SLF001
+        if transformer == "drop" or len(places) == 0:
+            continue
+        part = transformed(graph, graph.select(table, places), steps_of(transformer))
+        weight = weights.get(name)
+        if weight is not None:
+            tensor = graph.add("Mul", part.read(), float(weight))
+            part = Table(tensor, [Feature()] * len(part.features))
+        parts.append(part)
     return graph.join(parts)
 
 
 def _imputed(graph: Graph, table: Table, step: Any) -> Table:
     if any(isinstance(value, str) for value in step.statistics_):
         raise UsageError("a SimpleImputer of texts is supported only directly before their encoder")
-    cells, values, missing = table.read(), step.statistics_.astype(float), step.missing_values
+    cells = table.read()
+    values = step.statistics_.astype(float)
+    missing = step.missing_values
     is_missing = graph.add("IsNaN", cells) if pd.isna(missing) else graph.add("Equal", cells, float(missing))
     for feature, value in zip(table.features, values, strict=True):
         feature.mark([value] if pd.isna(missing) else [value, missing])
@@ -171,55 +180,89 @@ def _imputed(graph: Graph, table: Table, step: Any) -> Table:
 
 def _scaled(graph: Graph, table: Table, step: Any) -> Table:
     """Use scikit-learn's own order of operations, since the last bit can decide a tree's branch."""
-    zeros = np.zeros(len(table.features))
-    scale = zeros + (1 if step.scale_ is None else step.scale_)
+    scale = _fill_features(table, step.scale_, default=1)
     if isinstance(step, preprocessing.MinMaxScaler):
-        tensor = graph.add("Add", graph.add("Mul", table.read(), scale), zeros + step.min_)
-        tensor = graph.add("Clip", tensor, *map(float, step.feature_range)) if step.clip else tensor
-        center, scale = -step.min_ / scale, 1 / scale
+        tensor = graph.add("Mul", table.read(), scale)
+        tensor = graph.add("Add", tensor, _fill_features(table, step.min_))
+        if step.clip:
+            low, high = step.feature_range
+            tensor = graph.add("Clip", tensor, float(low), float(high))
+        center = -step.min_ / scale
+        scale = 1 / scale
     else:
-        center = step.mean_ if getattr(step, "with_mean", False) else getattr(step, "center_", None)
-        center = zeros + (0 if center is None else center)
-        tensor = graph.add("Div", graph.add("Sub", table.read(), center), scale)
-    features = [
-        Feature(feature.column, scale=feature.scale * factor, offset=feature.scale * shift + feature.offset)
-        for feature, factor, shift in zip(table.features, scale, center, strict=True)
-    ]
-    for feature in features:
-        feature.mark((-1, 0, 0.5, 1))
+        attribute = "mean_" if getattr(step, "with_mean", False) else "center_"
+        center = _fill_features(table, getattr(step, attribute, None))
+        tensor = graph.add("Sub", table.read(), center)
+        tensor = graph.add("Div", tensor, scale)
+
+    features = []
+    for feature, factor, shift in zip(table.features, scale, center, strict=True):
+        offset = feature.scale * shift + feature.offset
+        scaled = Feature(feature.column, scale=feature.scale * factor, offset=offset)
+        scaled.mark((-1, 0, 0.5, 1))
+        features.append(scaled)
     return Table(tensor, features)
+
+
+def _fill_features(table: Table, parameter: Any, default: float = 0) -> Any:
+    """Return a scaler's parameter as a float64 for each feature. One that is switched off is None."""
+    if parameter is None:
+        parameter = default
+    return np.zeros(len(table.features)) + parameter
 
 
 def _encoded(graph: Graph, table: Table, steps: Sequence[Any]) -> Table:
     """Record what an encoder makes of each category, so that all its options hold without being written again."""
-    known, missing = steps[-1].categories_[: len(table.features)], getattr(steps[0], "missing_values", np.nan)
-    named = [
-        named_categories(
-            [*values, *([] if pd.isna(missing) or missing in [*values] else [missing])],
-            getattr(feature.column, "name", "a computed column"),
-            missing if pd.isna(missing) else np.nan,
-        )
-        for feature, values in zip(table.features, known, strict=True)
-    ]
+    known = steps[-1].categories_[: len(table.features)]
+    missing = getattr(steps[0], "missing_values", np.nan)
+    named = [_name_categories(feature, values, missing) for feature, values in zip(table.features, known, strict=True)]
     dtypes = [float if are_numbers(categories) else object for categories in named]
+    encode = partial(_run_encoder, steps, known, dtypes)
 
-    def encode(at: int, cells: Sequence[Any]) -> Any:
-        columns = [cells if place == at else [values[0]] * len(cells) for place, values in enumerate(known)]
-        frame = pd.DataFrame({place: pd.Series(column, dtype=dtypes[place]) for place, column in enumerate(columns)})
-        found = run_steps(steps, frame.set_axis(getattr(steps[0], "feature_names_in_", frame.columns), axis=1))
-        return np.asarray(found.toarray() if issparse(found) else found, float)
-
-    parts, places, usual = [], list[int](), encode(0, known[0][:1])[0]
-    is_free = np.ones(len(usual), bool)
-    for at, categories in enumerate(named):
-        rows = dict(zip(categories, encode(at, known[at]), strict=False))
-        for name in [*categories][len(rows) :]:
+    usual_outputs = encode(0, known[0][:1])[0]
+    is_unclaimed = np.ones(len(usual_outputs), bool)
+    parts = []
+    output_places: list[int] = []
+    for column, categories in enumerate(named):
+        outputs = dict(zip(categories, encode(column, known[column]), strict=False))
+        unseen_names = list(categories)[len(outputs) :]
+        for name in unseen_names:
             with suppress(ValueError, TypeError):  # then requests with such a cell are refused too
-                rows[name] = encode(at, [categories[name]])[0]
-        matrix = np.array([*rows.values()])
-        is_own = ~np.isclose(matrix, usual, 0, 0, equal_nan=True).all(axis=0)
-        is_own = is_own if at < len(named) - 1 else is_free.copy()  # the last also takes the constant outputs
-        is_free &= ~is_own
-        places += np.flatnonzero(is_own).tolist()
-        parts.append(graph.look_up(table, at, {name: categories[name] for name in rows}, dtypes[at], matrix[:, is_own]))
-    return graph.select(graph.join([part for part in parts if part.features]), np.argsort(places).tolist())
+                outputs[name] = encode(column, [categories[name]])[0]
+        matrix = np.array(list(outputs.values()))
+
+        # An output belongs to the column whose categories change it.
+        is_own = ~np.isclose(matrix, usual_outputs, rtol=0, atol=0, equal_nan=True).all(axis=0)
+        if column == len(named) - 1:  # the last also takes the constant outputs
+            is_own = is_unclaimed.copy()
+        is_unclaimed &= ~is_own
+        output_places += np.flatnonzero(is_own).tolist()
+        accepted = {name: categories[name] for name in outputs}
+        parts.append(graph.look_up(table, column, accepted, dtypes[column], matrix[:, is_own]))
+
+    joined = graph.join([part for part in parts if part.features])
+    return graph.select(joined, np.argsort(output_places).tolist())
+
+
+def _name_categories(feature: Feature, values: Any, missing: Any) -> dict[str, Any]:
+    """An imputer's mark for missing cells, such as ``?``, is one more category."""
+    categories = list(values)
+    column_name = getattr(feature.column, "name", "a computed column")
+    if pd.isna(missing):
+        return named_categories(categories, column_name, missing)
+    if missing not in categories:
+        categories.append(missing)
+    return named_categories(categories, column_name, np.nan)
+
+
+def _run_encoder(steps: Sequence[Any], known: Any, dtypes: Sequence[type], column: int, cells: Sequence[Any]) -> Any:
+    """Encode rows that have these cells in one column, and the first known category in all others."""
+    columns: list[Sequence[Any]] = [[values[0]] * len(cells) for values in known]
+    columns[column] = cells
+    series = {place: pd.Series(values, dtype=dtypes[place]) for place, values in enumerate(columns)}
+    frame = pd.DataFrame(series)
+    headings = getattr(steps[0], "feature_names_in_", frame.columns)
+    encoded = run_steps(steps, frame.set_axis(headings, axis=1))
+    if issparse(encoded):
+        encoded = encoded.toarray()
+    return np.asarray(encoded, float)
