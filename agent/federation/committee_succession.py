@@ -26,7 +26,8 @@ from agent.wire.mesh_calls import Accept, Ballot, Buried, Read, ReadReply, Reply
 
 SETTLE_S = 10.0
 """Time to hear of sites that have joined since the backup, and of an old machine that still runs."""
-POLL_MIN_S, POLL_MAX_S = 3.0, 300.0
+POLL_MIN_S = 3.0
+POLL_MAX_S = 300.0
 POLL_SHARE = 0.1
 """The pause between two polls as a share of the wait so far."""
 RECONNECT_S = 60.0
@@ -49,7 +50,10 @@ class Succession:
     ) -> None:
         """``adopt`` takes a committed value that makes a recovery needless."""
         self._job, self._me, self._outbox, self._context = env
-        self._register, self._change, self._standby, self._adopt = register, change, standby, adopt
+        self._register = register
+        self._change = change
+        self._standby = standby
+        self._adopt = adopt
         self._since = self._poll_at = self._first_read_at = NEVER
         self._answers: dict[SiteId, ReadReply] = {}
         self._asking: set[SiteId] = set()
@@ -60,7 +64,8 @@ class Succession:
 
     def _is_successor(self, site: SiteId) -> bool:
         """A site that has supported none was away, and has to believe whom it can reach."""
-        state, members = self._standby.state, self._register.members
+        state = self._standby.state
+        members = self._register.members
         is_vacant = self.is_needed and members != (self._me,)
         return is_vacant and (members != (state.lost,) or state.successor in (site, self._me))
 
@@ -74,33 +79,38 @@ class Succession:
         """The committee has a majority, through which a restored site can get its vote back."""
         self._first_read_at = min(self._first_read_at, now)
         if self._since != NEVER:
-            self._since, self._answers, self._change.trouble = NEVER, {}, ""
+            self._since = NEVER
+            self._answers = {}
+            self._change.trouble = ""
         if self._register.may_rejoin and now >= self._first_read_at + SETTLE_S:
             self._register.rejoin(now)
 
     def read_failed(self, now: float) -> None:
         """Begin to poll if the register is lost."""
         if self.is_needed and self._since == NEVER:
-            self._since, self._poll_at = now, now + SETTLE_S
+            self._since = now
+            self._poll_at = now + SETTLE_S
 
     def order(self, members: tuple[SiteId, ...], now: float) -> None:
         """Recover at ``members`` from what the living sites have, as an operator wants it."""
-        self._ordered, self._since, self._poll_at = members, min(self._since, now), now
+        self._ordered = members
+        self._since = min(self._since, now)
+        self._poll_at = now
 
     def answer(self, sender: SiteId, lost: SiteId, reply: ReadReply) -> ReadReply:
         """Add to ``reply`` what a site must know that wants to take over from ``lost``."""
-        state, is_gone = self._standby.state, self._context.is_gone
+        state = self._standby.state
+        is_gone = self._context.is_gone
         is_free = state.lost != lost or state.successor is None or is_gone(state.successor)
         is_vacant = self._register.members == (lost,) and is_gone(lost)
         if is_free and is_vacant and self._context.may_hold(self._job, sender):
-            self._standby.store(state := replace(state, lost=lost, successor=sender))
+            state = replace(state, lost=lost, successor=sender)
+            self._standby.store(state)
         copy = self._standby.copy
-        return replace(
-            reply,
-            copy=None if copy is None else encode_value(copy),
-            successor=state.successor if state.lost == lost else None,
-            is_witness=self._first_read_at != NEVER,
-        )
+        encoded_copy = None if copy is None else encode_value(copy)
+        successor = state.successor if state.lost == lost else None
+        is_witness = self._first_read_at != NEVER
+        return replace(reply, copy=encoded_copy, successor=successor, is_witness=is_witness)
 
     def introduce(self, sender: SiteId, reply: ReadReply) -> ReadReply:
         """Tell a site of an older release that this site has succeeded; it has asked because no member answers it.
@@ -127,10 +137,14 @@ class Succession:
             return
         if not self.is_needed:
             self._since = self._poll_at = NEVER
-            self._answers, self._ordered, self._change.trouble = {}, (), ""
+            self._answers = {}
+            self._ordered = ()
+            self._change.trouble = ""
             return
         self._poll_at = now + min(max(POLL_MIN_S, POLL_SHARE * (now - self._since)), POLL_MAX_S)
-        (lost,), seats, alive = self._register.members, seats_of(self._job, self._context), self._context.alive()
+        (lost,) = self._register.members
+        seats = seats_of(self._job, self._context)
+        alive = self._context.alive()
         self._change.cancel_retry()  # it would wait for the lost member for ever
         if not self._change.is_idle or not (self._ordered or lost == self._me or self._is_candidate(lost, seats)):
             return
@@ -141,7 +155,8 @@ class Succession:
         self._answered(lost, self._me, self.answer(self._me, lost, self._register.remembered()), now)
 
     def _is_candidate(self, lost: SiteId, seats: list[Seat]) -> bool:
-        state, alive = self._standby.state, self._context.alive()
+        state = self._standby.state
+        alive = self._context.alive()
         if state.lost == lost and state.successor is not None and not self._context.is_gone(state.successor):
             return state.successor == self._me
         voters = [seat for seat in seats if not seat.is_outdated]
@@ -155,7 +170,8 @@ class Succession:
         elif reply is not None:
             self._answers[site] = reply if isinstance(reply, ReadReply) else ReadReply(None, None)
         if not self._asking and self.is_needed and self._register.members == (lost,):
-            ordered, self._ordered = self._ordered, ()
+            ordered = self._ordered
+            self._ordered = ()
             try:
                 self._decide(ordered, now)
             except Malformed as error:
@@ -194,7 +210,8 @@ class Succession:
     def _recover(
         self, newest: JobValue, values: list[JobValue], absent: set[SiteId], ordered: tuple[SiteId, ...], now: float
     ) -> None:
-        answers, waited_s = self._answers, now - self._since
+        answers = self._answers
+        waited_s = now - self._since
         others = [reply for site, reply in answers.items() if site != self._me]
         # A site that knows no other may have a backup from before they joined.
         has_heard_all = bool(ordered) or (bool(others) and (not absent or waited_s >= ABSENT_S))

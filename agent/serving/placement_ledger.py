@@ -76,8 +76,11 @@ class PlacementLedger:
             copies_min: the copies that each model of the shared workers needs.
             kept_s: how long a model keeps further copies after it has last needed them.
         """
-        self._has_gpus, self._workers, self.training = bool(gpus), workers, frozenset(training)
-        self._copies_min, self._kept_s = copies_min, kept_s
+        self._has_gpus = bool(gpus)
+        self._workers = workers
+        self.training = frozenset(training)
+        self._copies_min = copies_min
+        self._kept_s = kept_s
         self._devices = {name: _Device() for name in gpus or workers}
         self._models: defaultdict[bytes, _Model] = defaultdict(_Model)
         self._starting: dict[int, float] = {}
@@ -129,14 +132,17 @@ class PlacementLedger:
         """Take what a load has shown."""
         if self._has_gpus and at.device != OVERFLOW:
             model = self._models[key]
-            model.is_off_gpu, model.lacked_bytes = not is_on_gpu, 0
+            model.is_off_gpu = not is_on_gpu
+            model.lacked_bytes = 0
             if is_on_gpu and gpu_bytes:
                 model.measured_bytes = min(gpu_bytes, model.measured_bytes or gpu_bytes)
 
     def lacked_room(self, key: bytes, at: Place, free_bytes: int) -> None:
         """Note that a model has not fitted into this much. Each further try has clearly more."""
-        model, step = self._models[key], round(RESERVE_SHARE * self.reading(at.device).total_bytes)
-        model.is_off_gpu, model.lacked_bytes = False, max(free_bytes, model.lacked_bytes) + step
+        model = self._models[key]
+        step = round(RESERVE_SHARE * self.reading(at.device).total_bytes)
+        model.is_off_gpu = False
+        model.lacked_bytes = max(free_bytes, model.lacked_bytes) + step
 
     def dropped(self, key: bytes, at: Place, now: float) -> None:
         """Note that a copy is being unloaded."""
@@ -156,11 +162,23 @@ class PlacementLedger:
         """Adjust the needed copies. ``demand``: each model's unanswered requests, and whether some have to wait."""
         self.used(demand, now)
         for holding in holdings:
-            model, copies = self._models[holding.key], len(holding.copies)
+            model = self._models[holding.key]
+            copies = len(holding.copies)
             requests, is_waiting = demand.get(holding.key, (0, False))
-            model.waited_s = max(0, model.waited_s + (1 if is_waiting and not holding.loading else -1))
-            if model.waited_s >= (GPU_BUSY_S if self._has_gpus else CPU_BUSY_S):
-                model.needed, model.waited_s = max(model.needed, copies + (1 if self._has_gpus else copies)), 0
+            if is_waiting and not holding.loading:
+                model.waited_s += 1
+            else:
+                model.waited_s = max(0, model.waited_s - 1)
+
+            if self._has_gpus:
+                busy_s = GPU_BUSY_S
+                copies_if_busy = copies + 1
+            else:
+                busy_s = CPU_BUSY_S
+                copies_if_busy = 2 * copies
+            if model.waited_s >= busy_s:
+                model.needed = max(model.needed, copies_if_busy)
+                model.waited_s = 0
             if is_waiting or requests >= max(2, copies):
                 model.needed_at = now
             elif now - model.needed_at >= self._kept_s:
@@ -202,7 +220,8 @@ class PlacementLedger:
         return replace(state, needed=model.needed if may_spread else 1, desired=1)
 
     def _device_states(self, holdings: Sequence[Holding], now: float) -> dict[str, DeviceState]:
-        held, pending = Counter[str](), Counter[str]()
+        held = Counter[str]()
+        pending = Counter[str]()
         starting = {self._workers[index] for index in self.expected_workers(now)}
         changing = set(starting)
         for holding in holdings:
@@ -220,9 +239,11 @@ class PlacementLedger:
         largest = max(self.reading(name).total_bytes for name in self._devices)
         if self._has_gpus and not largest and any(self._devices[name].reading is None for name in starting):
             changing.update(self._devices)  # the GPU that works may be the last to start
-        avoided, states = self.training | self.warm, {}
+        avoided = self.training | self.warm
+        states = {}
         for name, device in self._devices.items():
-            reading, is_short = device.reading or GpuReading(largest, largest), now < device.short_until
+            reading = device.reading or GpuReading(largest, largest)
+            is_short = now < device.short_until
             free = reading.total_bytes - held[name]
             # A reading is current only while a process runs there.
             if reading.total_bytes and name not in starting and (name in self._workers or held[name]):

@@ -212,9 +212,15 @@ def _metrics(job: Job, metrics: Metrics) -> dict[str, float]:
 
 def newest_unreliable(machine: JobMachine) -> list[str]:
     """Return which of the metrics in ``newest`` noise alone may explain."""
-    rounds, final = machine.history.rounds, machine.value.final if machine.value else None
-    last = rounds[max(rounds)].round_metrics if rounds else None
-    return unreliable(machine.job, dict(final.all_metrics if final else last.metrics if last else ()))
+    rounds = machine.history.rounds
+    metrics: dict[str, float] = {}
+    if machine.value and machine.value.final:
+        metrics = dict(machine.value.final.all_metrics)
+    elif rounds:
+        last_round = rounds[max(rounds)]
+        if last_round.round_metrics:
+            metrics = dict(last_round.round_metrics.metrics)
+    return unreliable(machine.job, metrics)
 
 
 def unreliable(job: Job, metrics: dict[str, float]) -> list[str]:

@@ -66,7 +66,10 @@ class Placer:
         to_gateway: ToGateway,
         spawn: Callable[..., "asyncio.Task[object]"],
     ) -> None:
-        self._plan, self._groups, self._to_gateway, self._spawn = plan, groups, to_gateway, spawn
+        self._plan = plan
+        self._groups = groups
+        self._to_gateway = to_gateway
+        self._spawn = spawn
         self.ledger = PlacementLedger(
             plan.gpus,
             [plan.device_of(index) for index in range(len(plan.devices))],
@@ -77,7 +80,9 @@ class Placer:
         self._demand: dict[bytes, tuple[int, bool]] = {}
         self._movable = MovableModels()
         self._free_before_load: dict[str, int] = {}
-        self._is_on, self._is_due, self._rests_until = plan.places_models, False, 0.0
+        self._is_on = plan.places_models
+        self._is_due = False
+        self._rests_until = 0.0
 
     async def run(self) -> None:
         """Follow the demand until ``stop``."""
@@ -100,7 +105,8 @@ class Placer:
 
     def gateway_started(self) -> None:
         """Tell a new gateway which models it may wait for."""
-        self._movable, self._demand = MovableModels(), {}
+        self._movable = MovableModels()
+        self._demand = {}
         self.changed()
 
     def take_traffic(self, traffic: Traffic) -> None:
@@ -115,7 +121,8 @@ class Placer:
 
     def take_heat(self, warm: frozenset[str], hot: frozenset[str]) -> None:
         """Take the GPUs that should get no more models, and those that should lose theirs."""
-        self.ledger.warm, self.ledger.hot = warm, hot
+        self.ledger.warm = warm
+        self.ledger.hot = hot
 
     def allowed(self, version: ModelVersion, places: Iterable[Place], *, is_new: bool) -> list[Place]:
         """Return those of ``places`` that a model may use, and its places for the case that none has room."""
@@ -130,10 +137,12 @@ class Placer:
     def lacks_room(self, at: Place, report: ModelLoaded | ModelRefused) -> bool:
         """Learn from the result of a load; True if the GPU was too full, so that the copy must be given up."""
         if isinstance(report, ModelRefused):
-            cause, device = report.reason, Device.UNKNOWN
+            cause = report.reason
+            device = Device.UNKNOWN
         else:
             ready = model_ready([report])
-            cause, device = ready.fallback, ready.device
+            cause = ready.fallback
+            device = ready.device
         if GPU_IS_FULL.search(cause) and self.ledger.reading(at.device).total_bytes:
             _log.info("a model does not fit GPU %s, and is placed again: %s", at.device, cause)
             self.ledger.lacked_room(report.key, at, self._free_before_load.get(at.device, 0))
@@ -144,23 +153,25 @@ class Placer:
 
     def rows(self) -> list[dict[str, Any]]:
         """Each GPU, as ``gpus`` in ``AdminStatus.status``."""
-        ledger = self.ledger
         holdings = sorted(self._holdings(), key=lambda holding: holding.label)
-        return [
-            {
-                "gpu": gpu,
-                "total_bytes": ledger.reading(gpu).total_bytes,
-                "free_bytes": ledger.reading(gpu).free_bytes,
-                "trains": gpu in self._plan.training_gpus,
-                "is_hot": gpu in ledger.hot,
-                "models": [
-                    {"model": holding.label, "bytes": size}
-                    for holding in holdings
-                    if any(at.device == gpu for at in holding.copies) and (size := ledger.size_bytes(holding))
-                ],
-            }
-            for gpu in self._plan.gpus
-        ]
+        return [self._describe_gpu(gpu, holdings) for gpu in self._plan.gpus]
+
+    def _describe_gpu(self, gpu: str, holdings: Iterable[Holding]) -> dict[str, Any]:
+        reading = self.ledger.reading(gpu)
+        models = []
+        for holding in holdings:
+            if any(place.device == gpu for place in holding.copies):
+                size_bytes = self.ledger.size_bytes(holding)
+                if size_bytes:
+                    models.append({"model": holding.label, "bytes": size_bytes})
+        return {
+            "gpu": gpu,
+            "total_bytes": reading.total_bytes,
+            "free_bytes": reading.free_bytes,
+            "trains": gpu in self._plan.training_gpus,
+            "is_hot": gpu in self.ledger.hot,
+            "models": models,
+        }
 
     def without_copy(self) -> set[bytes]:
         """The keys of the models that have been loaded, and have since given up their last copy."""
@@ -171,7 +182,8 @@ class Placer:
 
     async def _decide(self) -> None:
         await asyncio.sleep(self._rests_until - monotonic_s())
-        self._is_due, began = False, monotonic_s()
+        self._is_due = False
+        began = monotonic_s()
         if not self._is_on:
             return
         found = [(holding, group) for group in self._groups() for holding in group.holdings()]

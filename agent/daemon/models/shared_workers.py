@@ -166,21 +166,19 @@ class SharedWorkers:
         """As ``PlacedGroup.holdings``."""
         if not self._plan.places_models:
             return
-        pool, expected = self._pool, self._placer.ledger.expected_workers(monotonic_s())
+        pool = self._pool
+        expected = self._placer.ledger.expected_workers(monotonic_s())
         for key, source in self._sources.items():
-            version, loaders, is_new = source.version, pool.loaders(key), not pool.is_served(key)
+            version = source.version
+            loaders = pool.loaders(key)
+            is_new = not pool.is_served(key)
             workers = () if key in self._site.unloads else pool.candidates(key, expected)
-            yield Holding(
-                key,
-                f"{version.name}:{version.version}",
-                version.bytes,
-                self._placer.allowed(
-                    version, (Place(self._plan.device_of(index), index) for index in workers), is_new=is_new
-                ),
-                [self._place(index, key) for index in pool.holders(key) if index not in loaders],
-                [self._place(index, key) for index in loaders],
-                is_new,
-            )
+            candidates = (Place(self._plan.device_of(index), index) for index in workers)
+            places = self._placer.allowed(version, candidates, is_new=is_new)
+            copies = [self._place(index, key) for index in pool.holders(key) if index not in loaders]
+            loading = [self._place(index, key) for index in loaders]
+            label = f"{version.name}:{version.version}"
+            yield Holding(key, label, version.bytes, places, copies, loading, is_new)
 
     def add_copy(self, key: bytes, at: Place) -> None:
         """As ``PlacedGroup.add_copy``."""

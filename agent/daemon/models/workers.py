@@ -244,17 +244,21 @@ class Workers:
             self._start_worker(group, None)
 
     def _launch(self, group: DedicatedWorkers, at: Place | None) -> Launch:
-        plan, version = self._plan, group.source.version
+        plan = self._plan
+        version = group.source.version
         launch = plan.set_apart() if group.is_set_apart else plan.dedicated(version)
         if at is None:
             return launch
-        if at.device == OVERFLOW and isinstance(given := launch.settings, OnnxSettings | LanguageSettings):
+        settings = launch.settings
+        if at.device == OVERFLOW and isinstance(settings, OnnxSettings | LanguageSettings):
             # A CUDA context alone would take memory of a GPU.
-            return replace(launch, settings=replace(given, device=replace(given.device, providers=())))
+            cpu_only = replace(settings.device, providers=())
+            return replace(launch, settings=replace(settings, device=cpu_only))
         gpus = plan.gpus_for(version) if at.device == OVERFLOW else (at.device,)
-        return (
-            launch if gpus == plan.gpus else replace(launch, environment={**launch.environment, DEVICE: ",".join(gpus)})
-        )
+        if gpus == plan.gpus:
+            return launch
+        environment = {**launch.environment, DEVICE: ",".join(gpus)}
+        return replace(launch, environment=environment)
 
     def _start_worker(self, group: DedicatedWorkers, at: Place | None) -> None:
         """Start one more worker, unless the site or the group is stopping: nobody would end it."""

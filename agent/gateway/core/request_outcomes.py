@@ -218,7 +218,7 @@ class RequestRecorder:
         entries: dict[SiteId | None, asyncio.Future[None]] = {}
         """By relay; there are several only if the way changes after the first entry."""
 
-        def written(relay: SiteId | None) -> asyncio.Future[None]:
+        def write_entry(relay: SiteId | None) -> asyncio.Future[None]:
             if relay not in entries:
                 entry = self._audit.forward(request.id, request.model, receiver, label, len(request.body), trace, relay)
                 entries[relay] = asyncio.ensure_future(entry)
@@ -242,4 +242,4 @@ class RequestRecorder:
         with Measurement(record) as outcome:
             if request.trace is not None:
                 outcome.trace = request.trace.passed_on(os.urandom(SPAN_BYTES))
-            yield Forward(written, outcome)
+            yield Forward(write_entry, outcome)

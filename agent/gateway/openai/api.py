@@ -82,7 +82,8 @@ _JsonResponder = Callable[
 def openai_routes(gateway: Gateway) -> list[Route]:
     """Return the routes below ``/v1``, and the other paths at which clients expect some of them."""
     api = OpenAiApi(gateway)
-    get, post = partial(api.route, "GET"), partial(api.route, "POST")
+    get = partial(api.route, "GET")
+    post = partial(api.route, "POST")
 
     def translated(path: str, entry: Schema) -> Route:
         return post(f"/v1{path}", partial(api.translate, path), RUN_MODEL, entry)
@@ -100,10 +101,9 @@ def openai_routes(gateway: Gateway) -> list[Route]:
         post("/v1/embeddings", api.embed, RUN_MODEL, document.EMBEDDINGS),
         post("/v1/rerank", api.rerank, RUN_MODEL, document.RERANK),
         post("/v2/rerank", api.rerank, RUN_MODEL, document.RERANK),  # Cohere's clients
-        *(
-            post(f"{base}/ask/v1/chat/completions", api.complete, RUN_MODEL, document.CHAT)  # Hugging Face's client
-            for base in ("/v2/models/{model}", "/v2/models/{model}/versions/{version}")
-        ),
+        # Hugging Face's client uses the next two.
+        post("/v2/models/{model}/ask/v1/chat/completions", api.complete, RUN_MODEL, document.CHAT),
+        post("/v2/models/{model}/versions/{version}/ask/v1/chat/completions", api.complete, RUN_MODEL, document.CHAT),
         post("/v1/audio/transcriptions", api.transcribe, RUN_MODEL, document.TRANSCRIPTIONS),
         post("/v1/audio/translations", api.transcribe, RUN_MODEL, document.TRANSLATIONS),
         api.route("*", "/v1/{path:.*}", api.unknown, _ANY_TOKEN, Undocumented("it only explains a wrong path")),

@@ -36,7 +36,8 @@ async def try_versions(
     has_stand_in = request.is_default and request.model.name in state.view.stand_ins
     if not (has_stand_in and state.eligibility(request.routing).removed):
         return await attempt(request)
-    fallback, may_repeat = _Fallback(state, request), request.idempotency_key is None
+    fallback = _Fallback(state, request)
+    may_repeat = request.idempotency_key is None
     first = replace(request, is_default=False, on_answer=fallback.note_answer)
     try:
         response = await (fallback.watch(attempt(first)) if may_repeat else attempt(first))
@@ -54,7 +55,8 @@ class _Fallback:
     """Decides when one request changes to the stand-in."""
 
     def __init__(self, state: SiteState, request: InferenceRequest) -> None:
-        self._state, self._request = state, request
+        self._state = state
+        self._request = request
         self._has_answered = self._is_given_up = False
         self._timer: asyncio.TimerHandle | None = None
 
@@ -66,7 +68,8 @@ class _Fallback:
 
     async def watch(self, attempt: Awaitable[_Response]) -> _Response:
         """Await the default version, but raise ``DeadlineExceeded`` if the stand-in should take over."""
-        view, request = self._state.view, self._request
+        view = self._state.view
+        request = self._request
         left_s = request.deadline - monotonic_s()
         kept_s = max(STAND_IN_SHARE * left_s, 2 * view.local[view.stand_ins[request.model.name]].service_us / 1e6)
         limit = asyncio.timeout(None)
@@ -83,23 +86,39 @@ class _Fallback:
                 self._timer.cancel()
 
     def _look(self, limit: asyncio.Timeout, give_up_at: float) -> None:
+        """End the wait for the default version if the stand-in should take over; otherwise look again soon."""
         if self._has_answered:
             return
-        router, routing, now_s = self._state.router, self._request.routing, monotonic_s()
-        is_late, loop = now_s >= give_up_at, asyncio.get_running_loop()
+        router = self._state.router
+        routing = self._request.routing
+        now_s = monotonic_s()
+        is_late = now_s >= give_up_at
+        loop = asyncio.get_running_loop()
         if self._ready() is None or (not is_late and router.with_stand_in(routing, now_s) is routing):
-            pause_s = LOOK_S if is_late else min(LOOK_S, give_up_at - now_s + 0.001)
+            pause_s = LOOK_S
+            if not is_late:
+                pause_s = min(LOOK_S, give_up_at - now_s + 0.001)
             self._timer = loop.call_later(pause_s, self._look, limit, give_up_at)
             return
-        # A health check spares further requests the wait.
-        if is_late and (found := router.candidates(routing, {}, now_s)) and (remote := found[0][0].remote):
-            router.checks.connect_failed(remote, now_s)
+        if is_late:
+            self._report_silent_site(now_s)
         self._is_given_up = True
         limit.reschedule(loop.time())
 
+    def _report_silent_site(self, now_s: float) -> None:
+        """A health check of the router's first choice spares further requests the wait."""
+        router = self._state.router
+        candidates = router.candidates(self._request.routing, {}, now_s)
+        if not candidates:
+            return
+        first_choice = candidates[0][0]
+        if first_choice.remote:
+            router.checks.connect_failed(first_choice.remote, now_s)
+
     async def switch(self, text_until: float) -> bool:
         """Make it a request for the stand-in, once that is loaded; False if it cannot answer."""
-        state, request = self._state, self._request
+        state = self._state
+        request = self._request
         if self._has_answered:  # the stand-in begins anew
             request.deadline = extended_deadline(request.deadline, text_until, monotonic_s())
         while (routing := self._ready()) is None:

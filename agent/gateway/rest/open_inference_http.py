@@ -381,10 +381,14 @@ class Endpoints:
         asked.priority = priority_of(headers, None, b"")
         content_type = headers.get(CONTENT_TYPE, "")
         ignored = self._inference.tap.person_fields
-        if translation := translate(body, content_type, headers.get(USER_AGENT, ""), signature, ignored):
-            body, content_type = translation.body, translation.content_type
+        translation = translate(body, content_type, headers.get(USER_AGENT, ""), signature, ignored)
+        if translation:
+            body = translation.body
+            content_type = translation.content_type
+
         plain = None
-        if (question := read_question(body, content_type, signature, ignored)) is not None:
+        question = read_question(body, content_type, signature, ignored)
+        if question is not None:
             answered, plain = await self._named.answer(question, asked, body, content_type)
             if plain and not translation:
                 plain = question.add_own_keys(plain)
@@ -392,7 +396,8 @@ class Endpoints:
         else:
             signature = signature_for_body(signature, body, content_type)
             asked.body, json_bytes = infer_request(body, content_type, signature, ignored)
-            asked.header, asked.original = str(json_bytes), (body, content_type, signature)
+            asked.header = str(json_bytes)
+            asked.original = (body, content_type, signature)
             if translation and translation.is_stream:
                 return await self._stream(request, asked, _translated_events(signature, translation), outcome)
             if translation and asked.model.kind.takes_text:
@@ -409,7 +414,8 @@ class Endpoints:
         if answered.status == OK:
             plain = plain or plain_response(answered.body, answered.json_bytes, signature, headers.get(ACCEPT, ""))
             plain = translation.response(plain) if translation else plain
-            response.body, response.headers[CONTENT_TYPE] = plain.body, plain.content_type
+            response.body = plain.body
+            response.headers[CONTENT_TYPE] = plain.content_type
             response.headers.popall(HEADER_NAME, None)
         return response
 

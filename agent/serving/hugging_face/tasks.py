@@ -146,20 +146,29 @@ def _for_inputs(inputs: Any, options: dict[str, Any], signature: Signature, body
 
 
 def _for_columns(inputs: Any, options: dict[str, Any], names: ModelNames, body: bytes) -> Translation:
-    if unknown := options.keys() - {"top_k"}:
+    unknown = options.keys() - {"top_k"}
+    if unknown:
         raise UsageError(f"{min(unknown)!r:.80} is not supported for this model", mend="leave it out")
     if isinstance(inputs, dict):
-        table = inputs["data"] if isinstance(inputs.get("data"), dict) else inputs
-        return Translation(write_json(_rows(table, names), like=b"NaN"), _predictions)
-    top_k, column = options.get("top_k"), names.columns[0]
+        table = inputs
+        if isinstance(inputs.get("data"), dict):
+            table = inputs["data"]
+        rows = _rows(table, names)
+        return Translation(write_json(rows, like=b"NaN"), _predictions)
+
+    top_k = options.get("top_k")
+    column = names.columns[0]
     if top_k is not None and (type(top_k) is not int or top_k < 1):
         raise UsageError("top_k is not a whole number from 1", why=f"given {top_k!r:.40}")
     is_list = isinstance(inputs, list)
-    rows = _rows({column.name: inputs if is_list else [inputs]}, names)
+    cells = inputs if is_list else [inputs]
+    rows = _rows({column.name: cells}, names)
 
     def convert(answers: Any) -> Any:
         labels = [_best_classes(answer, top_k) for answer in answers]
-        return labels if is_list or column.type == TEXT else labels[0]
+        if is_list or column.type == TEXT:
+            return labels
+        return labels[0]
 
     return Translation(write_json(rows, like=body), convert)
 

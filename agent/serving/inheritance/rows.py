@@ -93,15 +93,23 @@ def _fields(form: Any, path: Path, own: dict[Path, str]) -> Iterator[tuple[Path,
 
 
 def _own_fields(names: ModelNames) -> Iterator[tuple[Path, str]]:
+    """Yield the path and the meaning of each field in the model's own answer."""
     targets = {(column.name,) for column, _ in names.unused}
     if names.prediction is not None:
-        yield from (((term.column,), NUMBER) for term in names.prediction.values)
-        yield from _classified(()) if names.prediction.classes else ()
+        for term in names.prediction.values:
+            yield (term.column,), NUMBER
+        if names.prediction.classes:
+            yield from _classified(())
     for entry in names.entries:
         if entry.is_probabilities:
-            yield from _classified(entry.path if len(names.entries) > 1 else ())
+            parent = entry.path if len(names.entries) > 1 else ()
+            yield from _classified(parent)
+        elif entry.classes:
+            yield entry.path, CLASS
+        elif entry.path in targets:
+            yield entry.path, NUMBER
         else:
-            yield entry.path, CLASS if entry.classes else NUMBER if entry.path in targets else UNKNOWN
+            yield entry.path, UNKNOWN
 
 
 def _classified(path: Path) -> list[tuple[Path, str]]:

@@ -73,16 +73,30 @@ def _source(output: Tensor, contract: Contract, names: ModelNames) -> Source:
 
 
 def _offered(names: ModelNames) -> list[Source]:
-    if (prediction := names.prediction) is None:
-        targets = {(column.name,) for column, _ in names.unused}
-        return [
-            Source(at, PROBABILITIES if entry.is_probabilities else CLASS if entry.classes else NUMBER, entry.classes)
-            for at, entry in enumerate(names.entries)
-            if entry.classes or entry.path in targets
-        ]
+    prediction = names.prediction
+    if prediction is None:
+        return _list_entry_sources(names)
     if prediction.classes:
-        return [Source(prediction.output, LOGITS if prediction.is_logits else PROBABILITIES, prediction.classes)]
+        meaning = LOGITS if prediction.is_logits else PROBABILITIES
+        return [Source(prediction.output, meaning, prediction.classes)]
     return [Source(prediction.output, NUMBER, (), term.scale, term.offset) for term in prediction.values]
+
+
+def _list_entry_sources(names: ModelNames) -> list[Source]:
+    """Return the entries of an answer that have classes, or are named after a column that the model predicts."""
+    targets = {(column.name,) for column, _ in names.unused}
+    sources = []
+    for output, entry in enumerate(names.entries):
+        if not entry.classes and entry.path not in targets:
+            continue
+        if entry.is_probabilities:
+            meaning = PROBABILITIES
+        elif entry.classes:
+            meaning = CLASS
+        else:
+            meaning = NUMBER
+        sources.append(Source(output, meaning, entry.classes))
+    return sources
 
 
 def _fits(source: Source, output: Tensor, contract: Contract) -> bool:

@@ -78,11 +78,14 @@ class RowReader:
 
     def unread(self, given: Mapping[str, Any]) -> dict[str, Any]:
         """Return the cells that only the replaced version has read. A data set goes on collecting them."""
-        cells = {
-            written if name == column_name(written) else name: value
-            for written, value in given.items()
-            if self._is_unread(name := self._own_name(written))
-        }
+        cells = {}
+        for spelling, value in given.items():
+            name = self._own_name(spelling)
+            if not self._is_unread(name):
+                continue
+            if name == column_name(spelling):
+                name = spelling
+            cells[name] = value
         return {name: text_of(value) if isinstance(value, bytes) else value for name, value in cells.items()}
 
     def read(self, given: Mapping[str, Any]) -> Row:

@@ -25,14 +25,18 @@ def require_good_rows(code: JobCode, model: nn.Module, table: ColumnTable, batch
     """
 
     def fault(rows: range) -> str:
-        some = table.take(rows)
-        some.is_training = table.is_training
+        part = table.take(rows)
+        part.is_training = table.is_training
         try:
             with code.reported(is_logged=False), torch.no_grad():
-                data = load(some) if (load := code.function("load")) else some
-                return "" if _has_finite_loss(code, model.eval(), data, batch, table.count) else NOT_FINITE
+                load = code.function("load")
+                data = load(part) if load else part
+                if _has_finite_loss(code, model.eval(), data, batch, table.count):
+                    return ""
         except AttemptFailed as error:
-            return f"{error.what}: {error.why}" if error.why else NOT_FINITE
+            if error.why:
+                return f"{error.what}: {error.why}"
+        return NOT_FINITE
 
     rows = range(table.count)
     if not fault(rows):
@@ -44,7 +48,8 @@ def require_good_rows(code: JobCode, model: nn.Module, table: ColumnTable, batch
 
 
 def _has_finite_loss(code: JobCode, model: nn.Module, data: object, batch: int, table_rows: int) -> bool:
-    own_evaluate, counts = code.function("evaluate"), None
+    own_evaluate = code.function("evaluate")
+    counts = None
     if not code.function("train") or not (own_evaluate or code.function("predict")):
         counts = evaluate(model, data, batch)[1]
     else:

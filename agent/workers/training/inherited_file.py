@@ -42,7 +42,8 @@ def published_parts(content: bytes, names: ModelNames, contract: Contract) -> li
 def unwrapped(content: bytes) -> bytes:
     """Take those operators off again, as the graph's ``doc_string`` says."""
     model = onnx.load_from_string(content)
-    graph, kept = model.graph, orjson.loads(model.graph.doc_string)
+    graph = model.graph
+    kept = orjson.loads(model.graph.doc_string)
     ends = onnx.GraphProto.FromString(bytes.fromhex(kept["ends"]))
     nodes = [
         *(helper.make_node("Identity", [end.name], [PREFIX + end.name]) for end in ends.input),
@@ -58,15 +59,19 @@ class _Wrapper:
     """Builds the graph. Its methods take and return the names of tensors."""
 
     def __init__(self, content: bytes, names: ModelNames, contract: Contract) -> None:
-        self._sources, self._names, self._contract = sources_of(contract, names), names, contract
-        self._model, self._nodes = onnx.load_from_string(content), list[onnx.NodeProto]()
+        self._sources = sources_of(contract, names)
+        self._names = names
+        self._contract = contract
+        self._model = onnx.load_from_string(content)
+        self._nodes = list[onnx.NodeProto]()
         own = (name for source in self._sources for name in source.classes)
         self._classes = [*dict.fromkeys((*contract.classes, *own))]
         """New classes come last, so that the others keep their places."""
 
     def file(self) -> bytes:
         """Return the whole model; raises ``UsageError`` if an output has another size than the served one."""
-        graph, contract = self._model.graph, self._contract
+        graph = self._model.graph
+        contract = self._contract
         ends = onnx.GraphProto(input=graph.input, output=graph.output)
         compose.add_prefix_graph(graph, PREFIX, inplace=True)
         tables = [self._table(tensor.name, len(tensor.columns), TensorProto.DOUBLE) for tensor in contract.inputs]
@@ -99,7 +104,9 @@ class _Wrapper:
         return self._add("Where", [bool(term.column) for term in terms], values, offsets)
 
     def _output(self, tensor: Tensor, source: Source, end: onnx.ValueInfoProto) -> onnx.ValueInfoProto:
-        width, row_shape, shape = int(np.prod(_row_sizes(end))), tensor.row_shape, tensor.shape
+        width = int(np.prod(_row_sizes(end)))
+        row_shape = tensor.row_shape
+        shape = tensor.shape
         if source.meaning in (CLASS, NUMBER) or not source.classes:
             if width != np.prod(row_shape):
                 raise UsageError(f"predict gives {width} numbers a row for {tensor.name!r}, which has {row_shape}")
@@ -120,19 +127,36 @@ class _Wrapper:
 
     def _of_classes(self, values: str, width: int, tensor: Tensor, source: Source) -> str:
         if source.meaning == LOGITS:
-            values = self._add("Sigmoid" if width == 1 else "Softmax", values)
+            activation = "Sigmoid" if width == 1 else "Softmax"
+            values = self._add(activation, values)
         if width == 1 and source.meaning != CLASS:
-            values = self._add("Concat", self._add("Sub", np.float32(1), values), values, axis=1)
+            complement = self._add("Sub", np.float32(1), values)
+            values = self._add("Concat", complement, values, axis=1)
         if tensor.meaning in (CLASS, CLASS_INDEX):
-            best = values if source.meaning == CLASS else self._add("ArgMax", values, axis=1)
-            written: Any = str if tensor.datatype == "BYTES" else whole_number
-            table = [*map(written if tensor.meaning == CLASS else self._classes.index, source.classes)]
-            return self._add("Gather", table, self._add("Cast", best, to=TensorProto.INT64))
+            return self._add_best_class(values, tensor, source)
+
         wanted = self._classes[1:] if tensor.meaning == SHARE else self._classes
-        values = self._add("Gather", values, [*map(source.classes.index, wanted)], axis=1)
+        columns = [source.classes.index(name) for name in wanted]
+        values = self._add("Gather", values, columns, axis=1)
         if tensor.meaning == LOGITS:
-            return self._add("Log", self._add("Max", values, np.float32(PROBABILITY_MIN)))
+            values = self._add("Max", values, np.float32(PROBABILITY_MIN))
+            values = self._add("Log", values)
         return values
+
+    def _add_best_class(self, values: str, tensor: Tensor, source: Source) -> str:
+        """Give the most probable class as the tensor has it: by its index, as a text or as a number."""
+        best = values
+        if source.meaning != CLASS:
+            best = self._add("ArgMax", values, axis=1)
+        spellings: list[Any]
+        if tensor.meaning == CLASS_INDEX:
+            spellings = [self._classes.index(name) for name in source.classes]
+        elif tensor.datatype == "BYTES":
+            spellings = [str(name) for name in source.classes]
+        else:
+            spellings = [whole_number(name) for name in source.classes]
+        best = self._add("Cast", best, to=TensorProto.INT64)
+        return self._add("Gather", spellings, best)
 
     def _table(self, values: str, width: int, element: int) -> str:
         return self._add("Reshape", self._add("Cast", values, to=element), [-1, width])
@@ -161,7 +185,14 @@ def _element(tensor: Tensor) -> int:
 
 
 def _declared(tensor: Tensor, shape: Sequence[int] | None) -> onnx.ValueInfoProto:
-    sizes: list[int | str | None] = [
-        size if size != FREE else None if at else "n" for at, size in enumerate(shape or ())
-    ]
-    return helper.make_tensor_value_info(tensor.name, _element(tensor), None if shape is None else sizes)
+    if shape is None:
+        return helper.make_tensor_value_info(tensor.name, _element(tensor), None)
+    sizes: list[int | str | None] = []
+    for axis, size in enumerate(shape):
+        if size != FREE:
+            sizes.append(size)
+        elif axis == 0:
+            sizes.append("n")
+        else:
+            sizes.append(None)
+    return helper.make_tensor_value_info(tensor.name, _element(tensor), sizes)
