@@ -229,26 +229,37 @@ class Collector:
 
     def described(self, seen: Observation, reason: Reason = "feedback") -> Sample:
         """Return the sample for an observation, without its picture."""
-        request, field = seen.request, column_name(self.terms.person)
-        in_header = [key for name, key in seen.persons if not name]
-        persons = [key for name, key in seen.persons if name == field] or in_header
-        reading = request.device, request.measured_at
+        request = seen.request
         return Sample(
-            f"s{os.urandom(8).hex()}",
-            seen.at,
-            reason,
-            request.version,
-            request.application,
-            request.id,
-            seen.body_id,
-            seen.row,
-            seen.rows,
-            request.source,
-            seen.digest,
+            id=f"s{os.urandom(8).hex()}",
+            at=seen.at,
+            reason=reason,
+            version=request.version,
+            application=request.application,
+            request=request.id,
+            body_id=seen.body_id,
+            row=seen.row,
+            rows=seen.rows,
+            source=request.source,
+            digest=seen.digest,
             cells=None if isinstance(seen.input, Picture) else seen.input,
             answer=label_of(seen.result, self.classes),
-            keys=Keys(persons or (), field if persons else "", request.ids, next(iter(in_header), ""), *reading),
+            keys=self._collect_keys(seen),
             derives_from=request.origins,
+        )
+
+    def _collect_keys(self, seen: Observation) -> Keys:
+        field = column_name(self.terms.person)
+        in_header = [key for name, key in seen.persons if not name]
+        in_field = [key for name, key in seen.persons if name == field]
+        persons = in_field or in_header
+        return Keys(
+            persons=persons or (),
+            field=field if persons else "",
+            ids=seen.request.ids,
+            header=next(iter(in_header), ""),
+            device=seen.request.device,
+            measured_at=seen.request.measured_at,
         )
 
     async def prepared(self, seen: Observation, reason: Reason, weight: float = 1.0) -> Draft:

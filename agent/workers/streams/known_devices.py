@@ -54,13 +54,14 @@ class KnownDevices:
         """Write the file if a device has come, gone or changed its state; raises ``StoreFault``."""
         async with self._saving:
             now, offset_s = monotonic_s(), wall_s() - monotonic_s()
-            states = {key: alive for key, devices in self._devices.items() if (alive := devices.alive(now))}
+            states = {}
+            for key, devices in self._devices.items():
+                alive = devices.alive(now)
+                if alive:
+                    states[key] = alive
             if states == self._saved:
                 return
-            times = {
-                key: {name: None if alive[name] else self._devices[key].heard_at[name] + offset_s for name in alive}
-                for key, alive in states.items()
-            }
+            times = {key: _date_silences(self._devices[key], alive, offset_s) for key, alive in states.items()}
             try:
                 await asyncio.to_thread(self._write, times)
             except OSError as error:
@@ -86,6 +87,15 @@ def _decode(content: bytes) -> dict[str, Devices]:
             devices.heard(name, monotonic_s() - silent_s)
         by_source[key] = devices
     return by_source
+
+
+def _date_silences(devices: Devices, alive: dict[str, bool], offset_s: float) -> dict[str, float | None]:
+    """Return the Unix time of each silent device's last reading, and None for the others."""
+    times: dict[str, float | None] = dict.fromkeys(alive)
+    for name, is_alive in alive.items():
+        if not is_alive:
+            times[name] = devices.heard_at[name] + offset_s
+    return times
 
 
 def _key_of(spec: SourceSpec) -> str:
