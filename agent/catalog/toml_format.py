@@ -36,7 +36,16 @@ from typing import Annotated, Any, get_args, get_type_hints
 from agent.catalog.settings_documents import packed_values, values_of
 from agent.foundation.errors import ConfigError, Malformed
 from agent.foundation.ids import Digest
-from agent.foundation.toml_reading import Keys, LengthLimit, Problem, counted, keys_of, listed, parse_toml, read_table
+from agent.foundation.toml_reading import (
+    Keys,
+    LengthLimit,
+    Problem,
+    format_problem_count,
+    keys_of,
+    listed,
+    parse_toml,
+    read_table,
+)
 from agent.wire.catalog_documents import Body, FleetSettings, Job, Key, ModelVersion, Privacy, Rollout
 from agent.wire.documents.file_tables import IS_NAME_OR_EMPTY, SettingsRolloutTable, SettingsTable
 from agent.wire.documents.kinds import KINDS, DocumentKind, key_of, kind_of
@@ -114,7 +123,7 @@ def read_named(text: str, source: str, check: CheckSettings) -> tuple[str, dict[
     file, problems = read_table(keys_of(_FILE), _FILE, given)
     problems += _problems_of_sections(sections, check)
     if file is None or problems:
-        raise ConfigError(f"{source} has {counted(problems)}", why=listed(problems, text))
+        raise ConfigError(f"{source} has {format_problem_count(problems)}", why=listed(problems, text))
     bodies: list[Body] = []
     for kind in _TABLES.values():
         for name, table in getattr(file, kind.name).items():

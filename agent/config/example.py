@@ -48,14 +48,14 @@ def example(table: type[Any] = SiteSettings) -> str:
             continue
         if name.endswith(ANY):
             table_name = str(declared.example)
-        text, keys = described(part)
+        text, keys = describe_section(part)
         lines += ["", *_comment(text), f"#[{name.replace(ANY, table_name)}]" if ANY in name else f"[{name}]"]
         for key in keys:
             lines += [*_comment(key.text), f"#{key.name} = {key.value}"]
     return "\n".join(lines) + "\n"
 
 
-def described(part: type[Any]) -> tuple[str, list[DescribedKey]]:
+def describe_section(part: type[Any]) -> tuple[str, list[DescribedKey]]:
     """Return the text of a section, and its own keys.
 
     Raises:

@@ -6,7 +6,7 @@
 from typing import Any
 
 from agent.config.declarations import ANY, entries
-from agent.config.example import described, print_or_write
+from agent.config.example import describe_section, print_or_write
 from agent.config.live_settings import is_live
 from agent.foundation.setting_declaration import ANY_ADMIN, DELEGATED, FILE_ONLY, AtLeast, declaration_of
 from agent.foundation.toml_reading import Between, keys_of
@@ -95,7 +95,7 @@ def reference() -> str:
 
 
 def _section(name: str, part: type[Any]) -> str:
-    text, keys = described(part)
+    text, keys = describe_section(part)
     lines = [f"## [{name}]", "", text, "", "| key | default | meaning |", "|---|---|---|"]
     for key in keys:
         declared = keys_of(part)[key.name]

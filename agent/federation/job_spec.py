@@ -38,7 +38,7 @@ from agent.foundation.toml_reading import (
     Matches,
     Problem,
     Rule,
-    counted,
+    format_problem_count,
     keys_of,
     listed,
     read_table,
@@ -378,7 +378,9 @@ def parse_job_spec(raw: Mapping[str, Any], text: str = "") -> JobSpec:
         problems += _problems_of_repeat(spec)
     if spec is None or problems:
         raise UsageError(
-            f"the job has {counted(problems)}", why=listed(problems, text), mend="correct them and submit the job again"
+            f"the job has {format_problem_count(problems)}",
+            why=listed(problems, text),
+            mend="correct them and submit the job again",
         )
     if spec.evaluate_only:
         spec = replace(spec, **_WITHOUT_TRAINING)

@@ -1027,7 +1027,7 @@ class JobMachine:
     def _rows_counted(self, event: RowsCounted, now: float) -> None:
         if event.text:
             self.participant.trouble, self.participant.trouble_summary = event.text, event.reason
-        self._evaluator.row_counter.counted(event, now)
+        self._evaluator.row_counter.report_count(event, now)
 
     def _let_fetch(self, sender: SiteId, message: mesh_calls.LetFetch) -> mesh_calls.Reply:
         if self.value is None or self.value.aggregator != sender:

@@ -183,7 +183,7 @@ def read_toml(kind: type[T], text: str, source: str, check: Callable[[T], Iterab
     if read is not None and check is not None:
         problems.extend(check(read))
     if read is None or problems:
-        raise ConfigError(f"{source} has {counted(problems)}", why=listed(problems, text))
+        raise ConfigError(f"{source} has {format_problem_count(problems)}", why=listed(problems, text))
     return read
 
 
@@ -358,7 +358,7 @@ def _plain(expected: Any, given: object) -> object:
         raise _WrongType(f"is {given!r}; it must be {' or '.join(map(repr, arguments))}")
     if origin is tuple:
         if not isinstance(given, list):
-            raise _WrongType(f'is {_described(given)}; it must be a list, for example ["a", "b"]')
+            raise _WrongType(f'is {_describe_value(given)}; it must be a list, for example ["a", "b"]')
         return tuple(_plain(arguments[0], element) for element in given)
     if expected is Path:
         text = str(_plain(str, given))
@@ -373,10 +373,10 @@ def _plain(expected: Any, given: object) -> object:
     if isinstance(given, expected) and (expected is bool or not isinstance(given, bool)):
         return given
     names = {str: "text in quotes", int: "a whole number", float: "a number", bool: "true or false", dict: "a section"}
-    raise _WrongType(f"is {_described(given)}; it must be {names[expected]}")
+    raise _WrongType(f"is {_describe_value(given)}; it must be {names[expected]}")
 
 
-def _described(given: object) -> str:
+def _describe_value(given: object) -> str:
     """Describe the value that the operator wrote, for an error message."""
     match given:
         case bool():
@@ -397,7 +397,7 @@ def _dotted(path: KeyPath) -> str:
     return ".".join(path) or "the file"
 
 
-def counted(problems: Sequence[Problem]) -> str:
+def format_problem_count(problems: Sequence[Problem]) -> str:
     """``1 problem``, ``2 problems``."""
     return f"{len(problems)} problem{'' if len(problems) == 1 else 's'}"
 

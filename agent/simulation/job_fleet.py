@@ -429,9 +429,9 @@ class Fleet:
         if self.rng.random() < 0.01:  # noqa: PLR2004 - flash that cleans up
             commit_s += 0.5
         at = self.network.now + commit_s
-        self.network.call_at(at, self.when_running, site, boot, self._written, site, boot, lists)
+        self.network.call_at(at, self.when_running, site, boot, self._finish_write, site, boot, lists)
 
-    def _written(self, site: JobSite, boot: int, lists: list[list[JobEffect]]) -> None:
+    def _finish_write(self, site: JobSite, boot: int, lists: list[list[JobEffect]]) -> None:
         everything = [effect for effects in lists for effect in effects]
         self._make_durable(site, everything)
         for effects in lists:

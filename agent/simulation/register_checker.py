@@ -36,7 +36,7 @@ class Ledger:
     roster: CommitteeRoster | None = omitted(None)
 
 
-def written(ledger: Ledger) -> bytes:
+def encode_ledger(ledger: Ledger) -> bytes:
     """Encode the ledger as a register value."""
     return pack(ledger)
 

@@ -42,9 +42,9 @@ from agent.simulation.register_checker import (
     Kind,
     Ledger,
     OperationHistory,
+    encode_ledger,
     read,
     violations,
-    written,
 )
 from agent.wire.mesh_calls import Accept, Prepare
 
@@ -67,10 +67,10 @@ def change_of(operation: ClientOperation) -> Change:
         operations = (*ledger.operations, operation.id)
         if operation.kind == "claim":
             claimed = replace(ledger, epoch=ledger.epoch + 1, holder=operation.site)
-            return written(replace(claimed, operations=operations))
+            return encode_ledger(replace(claimed, operations=operations))
         if operation.epoch != ledger.epoch:
             return Refusal(f"the epoch is {ledger.epoch}", value)
-        return written(replace(ledger, round=ledger.round + 1, operations=operations))
+        return encode_ledger(replace(ledger, round=ledger.round + 1, operations=operations))
 
     return change
 
@@ -97,7 +97,7 @@ def swap_of(operation: ClientOperation, present: CommitteeRoster, gone: SiteId, 
         else:
             after = replaced(roster, gone, by)
         operations = (*ledger.operations, operation.id)
-        return written(replace(ledger, operations=operations, roster=after))
+        return encode_ledger(replace(ledger, operations=operations, roster=after))
 
     return change
 

@@ -73,7 +73,7 @@ class EventMachine(ABC):
         """Return the middle of the lower edge, kept within zones and lines that reach the picture's border."""
         return complex(min(max((box[0] + box[2]) / 2, _INSET), self._aspect - _INSET), min(box[3], 1 - _INSET))
 
-    def _described(self, one: Detection) -> Event:
+    def _describe_detection(self, one: Detection) -> Event:
         box = [round(min(max(side, 0.0), 1.0), 4) for side in scaled(one.box, 1 / self._aspect, 1)]
         return {"class": one.label, "score": round(one.score, 3), "box": box}
 
@@ -82,7 +82,7 @@ class EventMachine(ABC):
         objects, zones = [], self._points(self.zones)
         for one in result.only((), self.score_min or SCORE_MIN).detections or ():
             inside = [name for name, corners in zones.items() if is_inside(self._foot(one.box), corners)]
-            objects.append(self._described(one) | ({"zones": inside} if zones else {}))
+            objects.append(self._describe_detection(one) | ({"zones": inside} if zones else {}))
         return objects
 
     def _is_unsure(self, result: Result) -> bool:
@@ -229,7 +229,7 @@ class Tracks(EventMachine):
         return self._event("crossed", track, line=line, direction=direction, way="in" if is_in else "out")
 
     def _event(self, kind: str, track: Track, **more: object) -> Event:
-        return {"event": kind, **more, "track": track.id, **self._described(track.last), "class": track.label}
+        return {"event": kind, **more, "track": track.id, **self._describe_detection(track.last), "class": track.label}
 
     def _left(self, track: Track, since: float, **more: object) -> Event:
         return self._event("left", track, **more, seconds=round(track.seen_at - since, 1))

@@ -113,7 +113,7 @@ def frame_request(
     names, required = names_of(signature), _required(signature)
     if names is not None and names.columns:
         if [one.type for one in names.columns] != [IMAGE]:
-            raise _no_frames(signature, RowReader(names).described())
+            raise _no_frames(signature, RowReader(names).describe_columns())
         return ModelRequest(signature, _ppm(pixels), content_type=PPM)
     kind = kinds_of(signature).inputs[required[0].name] if len(required) == 1 else None
     if kind == "tensor":

@@ -212,10 +212,10 @@ def summary_for_others(error: AttemptFailed, bundle: CodeBundle, words: Words) -
     """Return what other sites may know about an error of the job's own code: its type and line."""
     if error.fault is None:
         return error.summary if error.summary in SUMMARIES else "the job's code failed"
-    return _described(error.fault, bundle, words)
+    return _describe_fault(error.fault, bundle, words)
 
 
-def _described(fault: CodeFault, bundle: CodeBundle, words: Words) -> str:
+def _describe_fault(fault: CodeFault, bundle: CodeBundle, words: Words) -> str:
     builtin = getattr(builtins, fault.kind, None)
     is_known = isinstance(builtin, type) and issubclass(builtin, BaseException)
     text = fault.kind if is_known or fault.kind in words else "Exception"

@@ -309,7 +309,7 @@ def test_counting_who_arrived_while_the_mean_was_made_is_caught(monkeypatch: pyt
     original = Aggregator._secure_round
 
     def secure_round(self: Aggregator, *arguments) -> None:
-        self._counted = self._cohort.counted(
+        self._counted = self._cohort.list_updates(
             place for place, entry in sorted(self.entries.items()) if entry.state == "fetched"
         )
         original(self, *arguments)
@@ -518,7 +518,7 @@ def test_a_region_that_goes_on_without_writing_down_what_was_told_is_caught(monk
         late = open_round - offer.round
         return late if 0 < late <= staleness_max else None
 
-    monkeypatch.setattr(RegionDelegate, "_counted", counted)
+    monkeypatch.setattr(RegionDelegate, "_find_last_counted_round", counted)
     monkeypatch.setattr(cohort_module, "region_late_by", late_by)
     assert first_violations(REGIONS, saying="counts, too", seeds=range(1, 1001))
 

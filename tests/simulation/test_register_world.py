@@ -14,7 +14,7 @@ from agent.election.committee_reconfiguration import Parts as Sets
 from agent.election.proposer import Decided, NoQuorum, OutcomeUnknown, Proposer, Refusal
 from agent.election.reader import Reader
 from agent.election.unique_ballots import PROPOSER_BYTES
-from agent.simulation.register_checker import ClientOperation, Ledger, read, written
+from agent.simulation.register_checker import ClientOperation, Ledger, encode_ledger, read
 from agent.simulation.register_world import RegisterScenario, RegisterUnderTest, add_arguments, change_of, run, simulate
 from agent.wire.mesh_calls import Accepted, Ballot, Conflict, Promise, ReadReply
 from tests.effort import portion
@@ -197,10 +197,10 @@ def without_operation_ids(operation: ClientOperation):
         ledger = Ledger(0, 0, 0, ()) if value is None else read(value)
         operations = (*ledger.operations, operation.id)
         if operation.kind == "claim":
-            return written(Ledger(ledger.epoch + 1, operation.site, ledger.round, operations))
+            return encode_ledger(Ledger(ledger.epoch + 1, operation.site, ledger.round, operations))
         if operation.epoch != ledger.epoch:
             return Refusal("", value)
-        return written(Ledger(ledger.epoch, ledger.holder, ledger.round + 1, operations))
+        return encode_ledger(Ledger(ledger.epoch, ledger.holder, ledger.round + 1, operations))
 
     return change
 
@@ -213,8 +213,8 @@ def without_fence(operation: ClientOperation):
             return value
         operations = (*ledger.operations, operation.id)
         if operation.kind == "claim":
-            return written(Ledger(ledger.epoch + 1, operation.site, ledger.round, operations))
-        return written(Ledger(ledger.epoch, ledger.holder, ledger.round + 1, operations))
+            return encode_ledger(Ledger(ledger.epoch + 1, operation.site, ledger.round, operations))
+        return encode_ledger(Ledger(ledger.epoch, ledger.holder, ledger.round + 1, operations))
 
     return change
 

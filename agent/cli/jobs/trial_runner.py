@@ -206,7 +206,7 @@ class JobTrial:
         )
         self.update_bytes = updates[0].update.stat().st_size
         for site in self.cohort(number):
-            trainers.gate.counted(self._jobs[site], number)
+            trainers.gate.carry_rounding_error(self._jobs[site], number)
         weighted = [WeightedUpdate(one.update, one.samples) for one in updates]
         averaging = trainers.aggregation.aggregate(self._jobs[0], number, weighted, base, start.carried)
         return await self._at(0, averaging)

@@ -118,7 +118,7 @@ def get(args: argparse.Namespace) -> int:
     if args.name and not rows:
         raise NotFound(f"there is no {args.kind} {args.name!r}", mend="atoll get shows all")
     if args.json:
-        print_json({"documents": [_described(row, body) for row, body in rows]})
+        print_json({"documents": [_describe_document(row, body) for row, body in rows]})
         return 0
     texts = []
     for row, body in rows:
@@ -139,7 +139,8 @@ def history(args: argparse.Namespace) -> int:
         print_json(
             {
                 "history": [
-                    {**_described(row, body), "changes": changes(former, body)} for (row, body), (_, former) in pairs
+                    {**_describe_document(row, body), "changes": changes(former, body)}
+                    for (row, body), (_, former) in pairs
                 ]
             }
         )
@@ -481,7 +482,7 @@ def _signer(row: dict[str, Any]) -> str:
     return f"{clean(row['author_name'])} ({key})" if "author_name" in row else key
 
 
-def _described(row: dict[str, Any], body: Body) -> dict[str, Any]:
+def _describe_document(row: dict[str, Any], body: Body) -> dict[str, Any]:
     plain = {name: list(v) if isinstance(v, tuple) else v for name, v in table_of(body).items()}
     author: dict[str, Any] = {key: row[key] for key in ("author", "author_name") if key in row}
     return {"kind": row["kind"], "name": row["name"], "stamp": _stamp(row), **author, "content": plain}

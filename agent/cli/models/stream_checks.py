@@ -25,7 +25,7 @@ def check_streams(client: AdminClient, bodies: Sequence[Body]) -> None:
     """Raise ``UsageError`` if a stream among these documents cannot work with its model."""
 
     @cache
-    def described(model: str, source: str) -> Json:
+    def fetch_model_details(model: str, source: str) -> Json:
         with suppress(NotFound):  # an older agent
             return client.get("/1/stream-model", model=model, source=source)
         return {}
@@ -33,7 +33,7 @@ def check_streams(client: AdminClient, bodies: Sequence[Body]) -> None:
     deployed = {body.model: f"{body.model}:{body.version}" for body in bodies if isinstance(body, Deployment)}
     cases = []
     for stream in (body for body in bodies if isinstance(body, Stream) and body.is_active):
-        found = described(model := deployed.get(stream.model, stream.model), stream.source)
+        found = fetch_model_details(model := deployed.get(stream.model, stream.model), stream.source)
         if found.get("metadata"):
             cases.append((stream, found["metadata"], found["has_frames"]))
         else:

@@ -192,7 +192,7 @@ class EffectRunner:
             case job.Train():
                 self._run(self._train(effect))
             case job.CarryRemainder(the_job, round_):
-                self._trainers.gate.counted(the_job, round_)
+                self._trainers.gate.carry_rounding_error(the_job, round_)
             case job.Evaluate():
                 self._run(self._evaluate(effect))
             case job.Check():

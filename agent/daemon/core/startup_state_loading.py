@@ -242,7 +242,7 @@ def _jobs(rows: dict[str, list[Row]], blobs: BlobStore, held: frozenset[Digest])
     for name in sorted({*values, *registers, *updates, *firsts, *recovery}):
         value = _decoded([values[name]] if name in values else [], _value)
         last = value[0] if value else None
-        counted = read_back(rounds.get(name, {}), last, partial(_counted, name, blobs))
+        counted = read_back(rounds.get(name, {}), last, partial(_read_contributions, name, blobs))
         register = registers.get(name)
         found[JobId(name)] = Restored(
             last,
@@ -274,7 +274,7 @@ def read_small_blob(digest: Digest, blobs: BlobStore) -> bytes:
     return b"".join(blobs.read_chunk(digest, index) for index in chunks)
 
 
-def _counted(job: str, blobs: BlobStore, digest: Digest) -> Contributions | None:
+def _read_contributions(job: str, blobs: BlobStore, digest: Digest) -> Contributions | None:
     try:
         return unpack(Contributions, read_small_blob(digest, blobs))
     except AtollError as error:

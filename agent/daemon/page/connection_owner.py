@@ -31,8 +31,8 @@ def browser_address(transport: asyncio.BaseTransport, tables: Path = TABLES) -> 
     for _ in range(READS_MAX if ip_address(browser[0]).is_loopback else 1):
         user = ""
         if all(host.startswith(IPV4_IN_IPV6) for host, _ in ends):
-            user = _user(tables / "tcp", [_written(host[-4:], port) for host, port in ends])
-        if user := user or _user(tables / "tcp6", [_written(host, port) for host, port in ends]):
+            user = _user(tables / "tcp", [_format_endpoint(host[-4:], port) for host, port in ends])
+        if user := user or _user(tables / "tcp6", [_format_endpoint(host, port) for host, port in ends]):
             return f"{browser[0]} user {user}"
     return str(browser[0])
 
@@ -57,7 +57,7 @@ def _packed(host: str) -> bytes:
     return IPV4_IN_IPV6 + address.packed if isinstance(address, IPv4Address) else address.packed
 
 
-def _written(packed: bytes, port: int) -> str:
+def _format_endpoint(packed: bytes, port: int) -> str:
     """An end of a connection as the kernel prints it: words of 32 bits in the machine's byte order."""
     words = [packed[at : at + 4] for at in range(0, len(packed), 4)]
     return f"{''.join(f'{int.from_bytes(one, sys.byteorder):08X}' for one in words)}:{port:04X}"

@@ -37,7 +37,7 @@ class BlobQuota:
     def used_bytes(self) -> int:
         """Size of all blobs, complete and partial."""
         with self._lock:
-            return sum(self._counted().values())
+            return sum(self._load_sizes().values())
 
     def take(self, name: str, needed_bytes: int) -> None:
         """Reserve ``needed_bytes`` in total for a file; if refused, its former size stays reserved.
@@ -46,7 +46,7 @@ class BlobQuota:
             StoreFault: the quota is used up; the text says by how much.
         """
         with self._lock:
-            sizes = self._counted()
+            sizes = self._load_sizes()
             used = sum(sizes.values())
             grows = needed_bytes - sizes.get(name, 0)
             fits = not self.bytes_max or grows <= 0 or used + grows <= self.bytes_max
@@ -65,14 +65,14 @@ class BlobQuota:
     def move(self, name: str, to: str) -> None:
         """Record that the file ``name`` was renamed to ``to``, replacing it."""
         with self._lock:
-            sizes = self._counted()
+            sizes = self._load_sizes()
             if (size := sizes.pop(name, None)) is not None:
                 sizes[to] = size
 
     def release(self, name: str) -> None:
         """Record that a file was deleted."""
         with self._lock:
-            self._counted().pop(name, None)
+            self._load_sizes().pop(name, None)
 
     def is_disk_full(self) -> bool:
         """Whether less than the reserve is free, so that nothing can be stored."""
@@ -106,7 +106,7 @@ class BlobQuota:
         )
         return "".join(metric_family(name, "gauge", text, {"": count}) for name, text, count in metrics)
 
-    def _counted(self) -> dict[str, int]:
+    def _load_sizes(self) -> dict[str, int]:
         if self._sizes is None:
             self._sizes = {}
             for folder in self._folders:

@@ -111,7 +111,7 @@ class TotalsStore:
                 for quarter, blind_s in by_quarter(max(since, start), min(until, end)):
                     database.execute(unspend, (occupied.count(number) * blind_s, number, quarter))
 
-    def counted(self, stream: str, source: str, recording: Recording) -> tuple[float, list[tuple[float, float]]]:
+    def read_progress(self, stream: str, source: str, recording: Recording) -> tuple[float, list[tuple[float, float]]]:
         """Return up to which second a recording is counted, and the spans of its seconds that others have covered."""
         terms = {"stream": stream, "source": source, **recording._asdict()}
         of_run = "FROM recordings WHERE stream = :stream AND source = :source"

@@ -89,9 +89,9 @@ class MeshTraffic:
         # Reading ends when no message is left. After ENOBUFS some were lost, and the rest is read next time.
         with contextlib.suppress(OSError):
             while True:
-                self._ended = _total([self._ended, *self._counted(_receive(self._events), is_open=False)])
+                self._ended = _total([self._ended, *self._count_bytes(_receive(self._events), is_open=False)])
         with contextlib.suppress(OSError):  # no descriptor is left
-            found = _total([self._ended, self._gossip(), *self._counted(self._open(), is_open=True)])
+            found = _total([self._ended, self._gossip(), *self._count_bytes(self._open(), is_open=True)])
             # The kernel reports a closed connection a moment late, so never let the totals fall.
             self._latest = TrafficBytes(*map(max, found, self._latest))
         return self._latest
@@ -129,7 +129,7 @@ class MeshTraffic:
             return None
         return targets
 
-    def _counted(self, messages: Iterator[bytes], *, is_open: bool) -> Iterator[TrafficBytes]:
+    def _count_bytes(self, messages: Iterator[bytes], *, is_open: bool) -> Iterator[TrafficBytes]:
         own_descriptors = cache(self._own_descriptors)
         for message in list(messages):  # all of them first, so that none is newer than the descriptors
             here, there = message[_HEADER.size + 8 :][:16], message[_HEADER.size + 24 :][:16]

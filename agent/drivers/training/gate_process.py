@@ -63,7 +63,7 @@ class Gate:
                 await asyncio.to_thread(move_into_place, left, folder / f"{REMAINDER}-{round_}")
         return update
 
-    def counted(self, job: Job, round_: int) -> None:
+    def carry_rounding_error(self, job: Job, round_: int) -> None:
         """Carry the rounding error of a counted update into the next update.
 
         That of a missed update is never carried.

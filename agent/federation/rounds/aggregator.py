@@ -739,12 +739,12 @@ class Aggregator:
     def _average(self, sites: tuple[SiteId, ...], now: float) -> None:
         self._waiting_for = ""
         if self._job.is_masked:
-            offered = self._cohort.counted(sites)
+            offered = self._cohort.list_updates(sites)
             keys = [one.offer.key for one in offered if one.offer.key is not None]
             data = self._cohort.data_check(self._value.round + 1, offered)
             self.sum.open(self._value, keys, now, self.left_out, data)
             return
-        self._counted = self._all_counted = self._cohort.counted(sites)
+        self._counted = self._all_counted = self._cohort.list_updates(sites)
         if self._job.evaluate_only:
             assert self._value.parameters is not None, "a round has parameters to start from"
             self._secure_round(self._value.parameters, None, self._outbox.operation(), now)

@@ -51,7 +51,7 @@ class RowCounter:
         else:
             earlier(Declined("a later call waits for the count"), now)
 
-    def counted(self, event: RowsCounted, now: float) -> None:
+    def report_count(self, event: RowsCounted, now: float) -> None:
         """Answer the call that waits."""
         then, self._then = self._then, None
         if then is not None:

@@ -214,7 +214,7 @@ class RegionDelegate:
             self._tell_of_giving_up(value, value.round - region.above.round, now)
         if region is None or region.above is None or not region.alone or not self._is_here:
             return
-        counted = self._counted(region, value)
+        counted = self._find_last_counted_round(region, value)
         if counted is None:
             self._update_offer.retry(now)
         elif (offer := self._due(region, value, counted)) is not None:
@@ -266,14 +266,14 @@ class RegionDelegate:
         if not self.speaks or self._update_offer.is_over:
             return
         region, value = self._region, self._value
-        counted = None if region is None or value is None else self._counted(region, value)
+        counted = None if region is None or value is None else self._find_last_counted_round(region, value)
         news = FromWhole(value, counted or 0, self._silent_since, self._sources())
         if news != self._last_news:
             self._last_news = news
             self._outbox.emit(Tell(self._region_job, news))
 
     # --- offers ----------------------------------------------------------------------------------
-    def _counted(self, region: JobValue, value: JobValue) -> int | None:
+    def _find_last_counted_round(self, region: JobValue, value: JobValue) -> int | None:
         """The region's last round that is counted; None if this site lacks rounds that may have counted one."""
         above = region.above
         if above is None:

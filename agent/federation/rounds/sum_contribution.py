@@ -118,7 +118,7 @@ class SumContribution:
         ``gave_up_on``: see ``NoticeReply``.
         """
         self.gave_up_on = gave_up_on
-        self._count = ParticipantCount(env, gave_up_on, self._counted)
+        self._count = ParticipantCount(env, gave_up_on, self._resume_waiting_calls)
         self._uncounted: list[tuple[SiteId, MaskWanted, Then]] = []
         """Calls that wait for the count."""
         self._job, self._me, self._outbox, self._context = env
@@ -233,7 +233,7 @@ class SumContribution:
         else:
             self._release(call, then, now)
 
-    def _counted(self, now: float) -> None:
+    def _resume_waiting_calls(self, now: float) -> None:
         calls, self._uncounted = self._uncounted, []
         for sender, call, then in calls:
             self.called(sender, call, then, now)

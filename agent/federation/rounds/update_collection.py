@@ -647,7 +647,7 @@ class Cohort:
             return alive
         return {self._regions.get(self._context.region(site), site) for site in alive}
 
-    def counted(self, places: Iterable[SiteId]) -> tuple[CountedUpdate, ...]:
+    def list_updates(self, places: Iterable[SiteId]) -> tuple[CountedUpdate, ...]:
         """The updates of these sites and regions, as they are now."""
         entries = (self.entries[place] for place in places)
         return tuple(

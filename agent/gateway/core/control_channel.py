@@ -221,7 +221,7 @@ class ControlChannel:
                         self._journal.chained(message.journaled)
                 case Audited():
                     self._is_journal_used = not message.error
-                    self._written(message.call, message.error)
+                    self._finish_entry(message.call, message.error)
                 case DialEnded():
                     self._dial_ended(message, _sockets(descriptors))
                 case Adopt():
@@ -389,7 +389,7 @@ class ControlChannel:
             number = self._journal.append(self._journal_entry(message), partial(self._journaled, call))
             message = entry(call=call, journaled=number)
         self._channel.post(FROM_GATEWAY.pack(message))
-        limit = loop.call_later(AUDIT_TIMEOUT_S, self._written, call, None)
+        limit = loop.call_later(AUDIT_TIMEOUT_S, self._finish_entry, call, None)
         self._entries[call] = _AuditWrite(written, what, limit)
         return written
 
@@ -400,9 +400,9 @@ class ControlChannel:
     def _journaled(self, call: int, error: str) -> None:
         if error:
             self._is_journal_used = False
-        self._written(call, error)
+        self._finish_entry(call, error)
 
-    def _written(self, call: int, error: str | None) -> None:
+    def _finish_entry(self, call: int, error: str | None) -> None:
         """Finish an entry: ``error`` is empty if it is on disk, and None if it was not written in time."""
         entry = self._entries.pop(call, None)
         if entry is None:

@@ -124,7 +124,7 @@ class Shutdown:
             return False
         return True
 
-    def counted(self) -> Middleware:
+    def count_requests(self) -> Middleware:
         """Return middleware that counts HTTP requests; health checks are answered until the end."""
 
         @web.middleware

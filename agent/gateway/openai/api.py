@@ -179,7 +179,7 @@ class OpenAiApi:
                                 None if one.kind.takes_text else asking.create_task(self._is_listed(one, request_id))
                             )
                             allowed.append((one, asked))
-        found = (_described(request, one) for one, asked in allowed if asked is None or asked.result())
+        found = (_describe_model(request, one) for one, asked in allowed if asked is None or asked.result())
         start = b'"has_more":false' if _is_anthropic(request) else b'"object":"list"'
         return await json_list(in_turns(found), b'{%b,"data":' % start, b"}")
 
@@ -201,7 +201,7 @@ class OpenAiApi:
         if self._state.view.versions(name):
             found = resolve(self._state.view, name, version or None)
             if await self._is_listed(found, read_request_id(request.headers)):
-                return json_response(_described(request, found))
+                return json_response(_describe_model(request, found))
         raise _no_model(name)
 
     async def embed(self, request: web.Request, client: Client) -> web.StreamResponse:
@@ -428,7 +428,7 @@ def _is_anthropic(request: web.Request) -> bool:
     return VERSION_HEADER in request.headers
 
 
-def _described(request: web.Request, model: KnownModel) -> dict[str, Any]:
+def _describe_model(request: web.Request, model: KnownModel) -> dict[str, Any]:
     if _is_anthropic(request):
         named = {"id": model.name, "type": "model", "display_name": model.name}
         return {**named, "created_at": "1970-01-01T00:00:00Z"}

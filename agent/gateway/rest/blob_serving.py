@@ -185,10 +185,10 @@ class BlobEndpoints:
         if (entry := self._entries.get(key)) is None:
             writing = self._control.blob(digest, site, label, manifest.bytes, relay)
             entry = self._entries[key] = asyncio.create_task(writing)
-            entry.add_done_callback(partial(self._written, key))
+            entry.add_done_callback(partial(self._finish_entry, key))
         await asyncio.shield(entry)
 
-    def _written(self, key: _Reading, entry: "asyncio.Task[None]") -> None:
+    def _finish_entry(self, key: _Reading, entry: "asyncio.Task[None]") -> None:
         del self._entries[key]
         if not entry.cancelled():
             entry.exception()  # all callers may be gone: asyncio need not log the exception then

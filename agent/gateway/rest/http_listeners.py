@@ -197,7 +197,7 @@ async def _build_application(
     """Return the web application's runner, a factory for its connections, and their limits."""
     connections = ConnectionLimits()
     application = web.Application(
-        middlewares=[connections.middleware(), errors_as_json, shutdown.counted(), check_caller]
+        middlewares=[connections.middleware(), errors_as_json, shutdown.count_requests(), check_caller]
     )
     application.on_response_prepare.extend((shutdown.close_after, let_page_read, *on_response))
     application.add_routes(

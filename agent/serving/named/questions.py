@@ -352,7 +352,9 @@ class _Body:
             return value
         if self._only or not self._names.columns:
             return {self._only: value}
-        raise UsageError("a row is not a JSON object with the names of columns", why=RowReader(self._names).described())
+        raise UsageError(
+            "a row is not a JSON object with the names of columns", why=RowReader(self._names).describe_columns()
+        )
 
     def _of_form(self, fields: Sequence[FormField]) -> dict[str, Any] | list[dict[str, Any]] | None:
         row = {one.name: one.content for one in fields}

@@ -106,7 +106,7 @@ class RowReader:
                 similar = get_close_matches(name[: 2 * SHOWN_CHARS], self._columns, 1)
                 raise UsageError(
                     f"unknown column {written!r:.80}",
-                    why=self.described(),
+                    why=self.describe_columns(),
                     mend=f"did you mean {similar[0]!r}?" if similar else "leave it out",
                 )
         if len(row) < len(self._columns):
@@ -114,7 +114,7 @@ class RowReader:
             are_nullable = all(one.may_be_missing for one in missing)
             raise UsageError(
                 f"missing column{'s' * (len(missing) > 1)} {_listed([one.name for one in missing])}",
-                why=self.described(),
+                why=self.describe_columns(),
                 mend="send null for a value that is not known" if are_nullable else "",
             )
         return row
@@ -135,7 +135,7 @@ class RowReader:
                         row[written] = row[written].replace(b",", b".")
         return rows
 
-    def described(self) -> str:
+    def describe_columns(self) -> str:
         """Say which columns the model takes."""
         return f"the model takes {_listed([*self._columns])}"
 

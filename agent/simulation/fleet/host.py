@@ -203,9 +203,9 @@ class Process:
         effects, self._unwritten = [one for some in self._unwritten for one in some], []
         needs_disk = any(isinstance(one, job.Persist | job.StoreBytes) for one in effects)
         takes_s = self._plan.commit_s * self._rng.uniform(0.5, 1.5) * needs_disk
-        self.later(takes_s, self._written, effects)
+        self.later(takes_s, self._finish_write, effects)
 
-    def _written(self, effects: list[SiteEffect]) -> None:
+    def _finish_write(self, effects: list[SiteEffect]) -> None:
         results: list[SiteEvent] = []
         for effect in effects:
             if not isinstance(effect, job.Persist):

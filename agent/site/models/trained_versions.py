@@ -132,12 +132,12 @@ class DeployedCatalog:
 
     def deployment(self, model: str) -> Deployment | None:
         """The deployment of one model."""
-        written = self._written(model)
+        written = self._read_deployment(model)
         return None if written is None else self._continued(written)
 
     def is_from_job(self, deployment: Deployment) -> bool:
         """Whether a job, and no admin, has chosen the version of this deployment."""
-        written = self._written(deployment.model)
+        written = self._read_deployment(deployment.model)
         return written is not None and written.version != deployment.version
 
     def start_of(self, deployment: Deployment, ready: Container[bytes]) -> str:
@@ -148,7 +148,7 @@ class DeployedCatalog:
         """
         assert deployment.rollout is not None
         model, start = deployment.model, deployment.rollout.previous
-        written = self._written(model)
+        written = self._read_deployment(model)
         if written is None or written.rollout is None or written.version != start or model_key(model, start) in ready:
             return start
         former = self.model(model, written.rollout.previous)
@@ -163,7 +163,7 @@ class DeployedCatalog:
 
     def is_taken_back(self, version: ModelVersion) -> bool:
         """Whether an admin has retired a version, or has rolled the deployment back to one from before it."""
-        signed, written = self._catalog.model(version.name, version.version), self._written(version.name)
+        signed, written = self._catalog.model(version.name, version.version), self._read_deployment(version.name)
         if signed is None or written is None:
             return False
         is_later = self._published_ms(signed.name, signed.version) > self._published_ms(written.model, written.version)
@@ -175,7 +175,7 @@ class DeployedCatalog:
 
         A deployment that is switched off still holds back the jobs that were submitted before that.
         """
-        written = self._written(version.name)
+        written = self._read_deployment(version.name)
         if not (written and written.rollout and version.published_ms):
             return False
         off_ms = stamp_of(self._catalog, Key("deployment", version.name)).wall_ms
@@ -188,7 +188,7 @@ class DeployedCatalog:
         known = self.model(model, version)
         return (known and known.published_ms) or stamp_of(self._catalog, Key("model", f"{model}:{version}")).wall_ms
 
-    def _written(self, model: str) -> Deployment | None:
+    def _read_deployment(self, model: str) -> Deployment | None:
         entry = self._catalog.get(Key("deployment", model))
         return entry.body if entry is not None and isinstance(entry.body, Deployment) else None
 

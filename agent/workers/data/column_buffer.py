@@ -105,14 +105,14 @@ def _packed(cells: Sequence[Cell]) -> Part:
     try:
         joined = END.join(cast("Sequence[str]", cells))
     except TypeError:  # numbers among texts, as SQLite and JSON allow, or very long ones
-        joined = END.join(cell if isinstance(cell, str) else written(cell) for cell in cells)
+        joined = END.join(cell if isinstance(cell, str) else format_number(cell) for cell in cells)
     if joined.count(END) >= len(cells):  # fixed-width exports leave such characters
-        texts = (cell if isinstance(cell, str) else written(cell) for cell in cells)
+        texts = (cell if isinstance(cell, str) else format_number(cell) for cell in cells)
         joined = END.join(text.replace(END, "") for text in texts)
     return joined
 
 
-def written(number: float | None) -> str:
+def format_number(number: float | None) -> str:
     """Write a number among texts so that it has one meaning: 1.234 could be 1234, 1.2340 could not."""
     if number is None or isnan(number):
         return ""

@@ -39,7 +39,7 @@ from agent.bundles.column_kinds import (
     TIMES,
     column_name,
 )
-from agent.workers.data.column_buffer import END, EXACT_MAX, Cells, Part, written
+from agent.workers.data.column_buffer import END, EXACT_MAX, Cells, Part, format_number
 from agent.workers.data.column_caveats import are_merged, differ_in_zeros, may_be_serial_dates
 from agent.workers.data.column_table import ColumnUnclear
 from agent.workers.data.errors import DatasetUnreadable
@@ -232,7 +232,7 @@ def _as_text(column: _Source) -> Typed:
 def _as_written(part: Part) -> list[str]:
     if isinstance(part, str):
         return _text(part).split(END)
-    return [repr(one) if one % 1 > 0 else written(one) for one in part.tolist()]
+    return [repr(one) if one % 1 > 0 else format_number(one) for one in part.tolist()]
 
 
 def _as_numbers(column: _Source, readings: Sequence[Reading], time_column: str) -> Typed:
@@ -391,7 +391,7 @@ def _check_misfits(column: _Source) -> None:
 
 def _text(part: Part) -> str:
     if not isinstance(part, str):
-        return END.join(map(written, part.tolist()))
+        return END.join(map(format_number, part.tolist()))
     return composed(part)
 
 

@@ -167,7 +167,7 @@ class Collector:
         is_biased = self._counts.is_unconfirmed_at if sample.is_settled else self._counts.bias_at
         return 0.0 if sample.label is None or (is_judged and is_biased(sample.at)) else sample.weight
 
-    def counted(self) -> Iterator[tuple[Sample, float]]:
+    def weigh_labelled(self) -> Iterator[tuple[Sample, float]]:
         """Yield the samples whose labels count, with their weights, in the order of labelling."""
         labelled = () if self.awaits_release else self.store.labelled()
         return ((sample, weight) for sample in labelled if (weight := self.weight(sample)))
@@ -432,7 +432,7 @@ class Collector:
             return
         labels = (origin.residency for origin in self.store.origins())
         stricter = {label for label in labels if not stays_within(terms.residency, label, self._groups)}
-        for sample, _ in self.counted():
+        for sample, _ in self.weigh_labelled():
             if label := next((origin.residency for origin in sample.derives_from if origin.residency in stricter), ()):
                 self.problems["residency"] = (
                     f"{begin}, which must stay in {', '.join(label)}; give the data set a `residency` within that,"

@@ -150,7 +150,7 @@ class QualityWatch:
     def _count(self, metric: str, now_s: float) -> None:
         """Compute the alerts, the versions' figures and the history anew from the labelled samples."""
         oldest = now_s - DAYS_MAX * DAY_S
-        labelled = self._collector.counted()
+        labelled = self._collector.weigh_labelled()
         weighted = [(replace(sample, cells=None), weight) for sample, weight in labelled if sample.at >= oldest]
         samples = [sample for sample, _ in weighted]
         self._has_feedback = any(sample.reason == "feedback" for sample in samples)

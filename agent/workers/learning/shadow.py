@@ -192,7 +192,7 @@ class Shadow:
 
     def _read_labels(self, now_s: float) -> None:
         found: dict[int, tuple[Sample, float]] = {}
-        for sample, weight in self._collector.counted():
+        for sample, weight in self._collector.weigh_labelled():
             # What another pair of versions disputed says little about the disputes of this pair.
             is_fair = sample.reason != "disputed" or sample.id in self._picked or sample.labeller == "application"
             is_spared = sample.keys.device and sample.at <= self._collector.thinned_until

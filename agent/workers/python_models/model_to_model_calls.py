@@ -130,7 +130,7 @@ class ModelCallClient:
         missing = specs.keys() - inputs.keys() - called.kinds.optional
         if missing or (unknown := inputs.keys() - specs.keys()):
             wrong = f"lacks {min(missing)!r}" if missing else f"has no input {min(unknown)!r}"
-            takes = ", ".join(_described(one) for one in specs.values())
+            takes = ", ".join(_describe_tensor(one) for one in specs.values())
             raise TypeError(f"model {name!r} {wrong}; it takes {takes or 'nothing'}")
         described, parts = [], []
         for key, value in inputs.items():
@@ -292,7 +292,7 @@ class _Link:
             self._waiting[ring.number] = ring
 
 
-def _described(spec: TensorSpec) -> str:
+def _describe_tensor(spec: TensorSpec) -> str:
     return f"{spec.name} ({spec.datatype.name} {list(spec.shape)})"
 
 

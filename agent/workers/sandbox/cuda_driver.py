@@ -39,13 +39,13 @@ def cuda_started(runtime: str, number: int = 0) -> Iterator[None]:
     except Unsupported:
         raise
     except Exception as error:
-        gpu = _described(driver, number)
+        gpu = _describe_gpu(driver, number)
         if _NO_KERNELS.search(str(error)):
             raise Unsupported(f"this build of {runtime} has no kernels for {gpu}") from error
         raise RuntimeError(f"on {gpu}: {error}") from error
 
 
-def _described(driver: ctypes.CDLL, number: int) -> str:
+def _describe_gpu(driver: ctypes.CDLL, number: int) -> str:
     device, major, minor = ctypes.c_int(), ctypes.c_int(), ctypes.c_int()
     if driver.cuDeviceGet(ctypes.byref(device), number):
         return f"GPU {number}, which the driver does not have"

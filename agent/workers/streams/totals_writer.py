@@ -114,7 +114,7 @@ class TotalsWriter:
         counting, done_s, covered = self._runs[run], -math.inf, []
         if recording:
             with suppress(StoreFault):  # the next save reports it
-                done_s, spans = await self._in_thread(self._store.counted, *run, recording)
+                done_s, spans = await self._in_thread(self._store.read_progress, *run, recording)
                 # Consecutive videos seem to overlap a little, because their names are not exact.
                 seam_s = min(SEAM_S, recording.duration_s / 2)
                 covered = [

@@ -48,7 +48,7 @@ class TableColumn:
             self.landmarks += (float(value) for name, value in self.categories.items() if name not in ("", OTHERS))
             self.categories, self.dtype = {}, float
 
-    def described(self) -> Column:
+    def describe(self) -> Column:
         """Return it for the model's note."""
         if self.words:
             if self.categories:

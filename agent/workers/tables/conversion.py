@@ -151,7 +151,7 @@ def _renamed(what: str, own: Sequence[str], given: Sequence[str]) -> Sequence[st
 def _names(
     columns: Sequence[TableColumn], scores: Scores, classes: tuple[str, ...], target: str, width: int
 ) -> ModelNames:
-    read = tuple(column.described() for column in columns if column.is_read)
+    read = tuple(column.describe() for column in columns if column.is_read)
     if target in (column.name for column in read):
         raise UsageError(f"the model reads {target!r}", mend="give --target the column that it predicts")
     names = ModelNames(

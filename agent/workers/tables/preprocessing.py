@@ -26,7 +26,7 @@ from sklearn.utils import check_array
 from agent.foundation.errors import UsageError
 from agent.workers.tables.columns import are_numbers, named_categories
 from agent.workers.tables.graph import ML, OPSETS, Feature, Graph, Table, session_of
-from agent.workers.tables.vectorizers import counted, weighted
+from agent.workers.tables.vectorizers import add_word_counts, weighted
 
 _ENCODERS: Final = (preprocessing.OneHotEncoder, preprocessing.OrdinalEncoder, preprocessing.TargetEncoder)
 _FUNCTIONS: Final[dict[Any, str]] = {np.log: "Log", np.log1p: "Log", np.exp: "Exp", np.expm1: "Exp", np.sqrt: "Sqrt"}
@@ -83,7 +83,7 @@ def transformed(graph: Graph, table: Table, steps: Sequence[Any]) -> Table:
 
 def _step(graph: Graph, table: Table, step: Any) -> Table:  # noqa: PLR0911 - one for each kind of step
     if isinstance(step, CountVectorizer | TfidfTransformer):
-        table = counted(graph, table, step) if isinstance(step, CountVectorizer) else table
+        table = add_word_counts(graph, table, step) if isinstance(step, CountVectorizer) else table
         return weighted(graph, table, step) if isinstance(step, TfidfVectorizer | TfidfTransformer) else table
     if isinstance(step, ColumnTransformer | FeatureUnion):
         return _side_by_side(graph, table, step)

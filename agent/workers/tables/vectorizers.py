@@ -19,7 +19,7 @@ _PADDED_WORD_MIN: Final = 3
 """char_wb counts a word that is shorter than all n-grams as a whole. No word is shorter than this with its blanks."""
 
 
-def counted(graph: Graph, table: Table, step: Any) -> Table:
+def add_word_counts(graph: Graph, table: Table, step: Any) -> Table:
     """Add a ``CountVectorizer``, or the counting of a ``TfidfVectorizer``."""
     name, column = type(step).__name__, table.features[0].column
     if column is None or not table.features[0].is_raw or step.input != "content":

@@ -18,7 +18,7 @@ from agent.training.code_report_filter import NO_EXAMPLE, NOT_SERVED
 from agent.training.trainer_messages import AttemptFailed, Written
 from agent.workers.data.samples import first_inputs
 from agent.workers.training.answers.comparison import quietly
-from agent.workers.training.answers.predict_export import described, export_with_predict
+from agent.workers.training.answers.predict_export import describe_predict, export_with_predict
 from agent.workers.training.answers.verdict import CLASSIFIER_NOTE
 from agent.workers.training.default_loop import scaled
 from agent.workers.training.export import Inputs, call, export_checked, named_inputs
@@ -62,7 +62,7 @@ class Exporter:
         contract = read_contract(contract_text)
         if self.bundle.has_predict:
             anew = partial(as_served, self.bundle, self.source)
-            names, inputs = self.described()
+            names, inputs = self.describe_predict()
             # Samples have their columns in another order than the table that the served version was trained on.
             places = {name: at for at, name in enumerate(contract.columns)}
             columns = tuple(sorted(names.columns, key=lambda column: places.get(column.name, len(places))))
@@ -108,14 +108,14 @@ class Exporter:
         write_published(model, kind, file, {CLASSIFIER_NOTE: names.written()})
         return Written(answers=NAMES if is_named else _form(names))
 
-    def described(self) -> tuple[ModelNames, Inputs]:
+    def describe_predict(self) -> tuple[ModelNames, Inputs]:
         """As the function of this name, for code with ``predict``."""
         try:
             sample = self.sample(self.input_shape())
         except Unproven as error:
             raise AttemptFailed(NOT_SERVED, why=str(error), summary=NOT_SERVED) from None
         with self.code.reported():
-            return described(self.model, self.code.predict, self.bundle, sample, self.digest)
+            return describe_predict(self.model, self.code.predict, self.bundle, sample, self.digest)
 
     def input_shape(self) -> Sequence[int]:
         """Return the shape of the first input in the code's ``example``; empty without one."""

@@ -358,7 +358,7 @@ class Trainer:
                 self._require_minimum(map(count_samples, self._loaded))
         self._code = code
         model = self._initial_for_privacy() if job.privacy.epsilon else self._initial()[0]
-        reply = self._described(model)
+        reply = self._describe_model(model)
         if job.code and job.publish and not (job.publish_as or reply.kind):
             self._try_input(model)
         if self._unused:
@@ -407,7 +407,7 @@ class Trainer:
         write_shard(table.take(rows), self._place(file))
         return PrepareReply(len(rows), 0)
 
-    def _described(self, model: nn.Module) -> LoadReply:
+    def _describe_model(self, model: nn.Module) -> LoadReply:
         """Tell what kind of model it is; fail now if the job could not publish it in the end."""
         job, bundle = self._prepared_job(), self._bundle
         has_folder = bool(bundle and bundle.has_base_folder) and transformers_model(model) is not None
@@ -420,7 +420,7 @@ class Trainer:
         """Fail before the first round if the export will have no input that the model takes."""
         has_rows = self._kept is not None and not self._prepared_job().privacy.epsilon
         if self._has_predict and has_rows:
-            self._exporter(model).described()
+            self._exporter(model).describe_predict()
         elif not self._has_predict and (has_rows or self._loaded_code().function("example")):
             self._exporter(model).try_example()
 

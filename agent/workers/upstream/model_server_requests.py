@@ -297,7 +297,7 @@ class ServerRequests:
             one.is_native = is_native
             if response.status != OK:
                 error = response.read(ERROR_BYTES_MAX)
-                if is_count and (counted := _counted(error)):
+                if is_count and (counted := _report_prompt_length(error)):
                     with one.writing:
                         self._write(one, counted)
                 else:
@@ -394,7 +394,7 @@ def _is_over(work: Work) -> bool:
     return work.is_over
 
 
-def _counted(error: bytes) -> bytes:
+def _report_prompt_length(error: bytes) -> bytes:
     """Return a chat completion with the prompt's length, from llama.cpp's error for a prompt that is too long.
 
     The result is empty for other errors.

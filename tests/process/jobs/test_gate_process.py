@@ -33,7 +33,7 @@ async def test_only_the_gates_file_leaves_and_only_counted_remainders_are_carrie
         assert len(alone) < 0.15 * base.stat().st_size
         await update(1)
         assert await update(2) == alone, "the first round has missed its update"
-        trainers.gate.counted(job, 1)
+        trainers.gate.carry_rounding_error(job, 1)
         assert await update(2) != alone
         for round_ in (3, 4):
             await update(round_)

@@ -9,9 +9,9 @@ from agent.simulation.register_checker import (
     ClientOperation,
     Ledger,
     OperationHistory,
+    encode_ledger,
     read,
     violations,
-    written,
 )
 
 
@@ -51,8 +51,8 @@ def test_a_history_of_one_register_is_good() -> None:
 
 def test_a_ledger_survives_its_encoding() -> None:
     ledger = Ledger(3, 2, 1, tuple(range(1, OPERATIONS_MAX + 1)))
-    assert read(written(ledger)) == ledger
-    assert len(written(ledger)) < 4096
+    assert read(encode_ledger(ledger)) == ledger
+    assert len(encode_ledger(ledger)) < 4096
 
 
 @pytest.mark.parametrize(

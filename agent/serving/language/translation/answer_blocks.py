@@ -240,7 +240,7 @@ def _usage(usage: Mapping[str, Any]) -> Usage:
 
 
 def _logprob(entry: Mapping[str, Any]) -> Json:
-    def described(one: Mapping[str, Any]) -> Json:
+    def describe_token(one: Mapping[str, Any]) -> Json:
         return {"token": one["token"], "logprob": one["logprob"], "bytes": one.get("bytes") or []}
 
-    return described(entry) | {"top_logprobs": [*map(described, entry.get("top_logprobs") or ())]}
+    return describe_token(entry) | {"top_logprobs": [*map(describe_token, entry.get("top_logprobs") or ())]}

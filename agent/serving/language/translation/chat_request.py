@@ -36,7 +36,7 @@ class _Message:
     calls: list[Json] = field(default_factory=list)
     call_id: str = ""
 
-    def written(self) -> Json:
+    def build_message(self) -> Json:
         found: Json = {"role": self.role, "content": self.parts}
         if all(one["type"] == "text" for one in self.parts):  # not every server takes a list
             between = {"assistant": "", "system": "\n\n"}.get(self.role, "\n")
@@ -86,7 +86,7 @@ class Conversation:
 
     def messages(self) -> list[Json]:
         """Return the messages of the chat completion."""
-        return [one.written() for one in self._messages]
+        return [one.build_message() for one in self._messages]
 
     def _message(self, role: str) -> _Message:
         if not self._messages or self._messages[-1].role != role:

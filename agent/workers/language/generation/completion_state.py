@@ -131,7 +131,7 @@ class Completion:
             if self._request.echoes:  # harnesses drop the last entry, as that of the answer
                 self._note_probability(token, scores)
         else:
-            self._write(self._written(token))
+            self._write(self._spell_token(token))
             self._note_probability(token, scores)
             if self._text.is_stopped:
                 self.finish = "stop"
@@ -148,7 +148,7 @@ class Completion:
             biased = [*language.thinking.end_tokens[:1], *language.limits.eos]
         elif part == "beginning" and self._request.sampling.logit_bias:
             best = int(scores.argmax())
-            is_tag = self._written(best) == language.thinking.begin
+            is_tag = self._spell_token(best) == language.thinking.begin
             if is_tag and best not in dict(self._request.sampling.logit_bias):
                 biased = []
         return self._sampler.draw(scores, biased)
@@ -160,7 +160,7 @@ class Completion:
         part, eos = self._thinking.part, self._language.limits.eos
         while True:
             token, then = self._draw(scores), replace(self._thinking)
-            then.add(written := self._written(token))
+            then.add(written := self._spell_token(token))
             if part != "thoughts" or then.part != "answer":
                 break
             # The token reaches from the end tag into the answer, past its grammar.
@@ -191,10 +191,10 @@ class Completion:
         sequence.rewind(len(self.prompt))
         return True
 
-    def _written(self, token: int) -> bytes:
+    def _spell_token(self, token: int) -> bytes:
         """Return the bytes of a token; a special token has bytes only if it marks thoughts or calls."""
         vocabulary, thinking = self._language.vocabulary, self._thinking
-        found = vocabulary.written(token)
+        found = vocabulary.spell(token)
         is_tag = (thinking.part, found) in (("beginning", thinking.begin), ("thoughts", thinking.end))
         is_call = self._calls is not None and self._is_answering
         return found if is_tag or is_call else vocabulary.content(token)

@@ -19,7 +19,7 @@ class PromptEcho:
     def __init__(self, vocabulary: Vocabulary, request: TextRequest, prompt: list[int]) -> None:
         """``prompt``: the request's tokens."""
         self._vocabulary, self._request, self._prompt = vocabulary, request, prompt
-        self._shares = [*map(vocabulary.written, prompt)]
+        self._shares = [*map(vocabulary.spell, prompt)]
         """The bytes that each token has in ``text``."""
         if isinstance(request.prompt, str):
             self.text = request.prompt
@@ -29,7 +29,7 @@ class PromptEcho:
         self.start, self.logprobs = prompt, list[dict[str, Any]]()
         if request.logprobs is not None:
             self.start = prompt[:1]
-            first = vocabulary.written(prompt[0]).decode("utf-8", "replace")
+            first = vocabulary.spell(prompt[0]).decode("utf-8", "replace")
             self._note({"token": first, "logprob": None, "top_logprobs": []})
 
     def take(self, sequence: TokenSequence, scores: Scores) -> bool:
@@ -48,14 +48,14 @@ class PromptEcho:
 def described_token(vocabulary: Vocabulary, request: TextRequest, token: int, scores: Scores) -> dict[str, Any]:
     """Return the log probability of a token, and the log probabilities of the most probable tokens."""
     logarithms = log_probabilities(scores)
-    name = vocabulary.written if request.echoes else vocabulary.content
+    name = vocabulary.spell if request.echoes else vocabulary.content
 
-    def described(one: int) -> dict[str, Any]:
+    def describe_token(one: int) -> dict[str, Any]:
         text, content = name(one).decode("utf-8", "replace"), vocabulary.content(one)
         return {"token": text, "logprob": float(logarithms[one]), "bytes": [*content]}
 
     best = most_probable(logarithms, request.logprobs or 0)
-    return described(token) | {"top_logprobs": [*map(described, best)]}
+    return describe_token(token) | {"top_logprobs": [*map(describe_token, best)]}
 
 
 def _within(tokens: Sequence[bytes], text: bytes) -> list[bytes]:

@@ -151,7 +151,7 @@ class LanguageRequests:
         kind = SeveralCompletions if request.choices > 1 else Completion
         completion = kind(self._language, request, self._context)
         if (last := max(completion.prompt)) >= self._generation.vocabulary:
-            text = self._language.vocabulary.written(last).decode("utf-8", "replace")
+            text = self._language.vocabulary.spell(last).decode("utf-8", "replace")
             completion.close()
             if not text:
                 raise UsageError(

@@ -149,7 +149,7 @@ class Language:
         self._roles = {*ROLES, *re.findall(r"""(?<=['"])\w+(?=['"])""", template + for_tools)}
         """Some templates name roles of their own, such as ``ipython``."""
         self.thinking = self._thinking(template)
-        ends = [self.vocabulary.written(one).decode(errors="replace") for one in self.limits.eos]
+        ends = [self.vocabulary.spell(one).decode(errors="replace") for one in self.limits.eos]
         ends.append(self.limits.special.get("eos_token", ""))
         self.call_format = format_of(self._render, ends)
         """How the model writes calls; None if the template knows no functions."""
@@ -204,7 +204,7 @@ class Language:
             return False
         begin, end = self.thinking.begin, self.thinking.end
         begun = request.messages[-1]["content"].encode().lstrip() if request.continues else b""
-        last = b"".join(map(self.vocabulary.written, prompt[-TAG_TOKENS_MAX:]))
+        last = b"".join(map(self.vocabulary.spell, prompt[-TAG_TOKENS_MAX:]))
         return last.rstrip().endswith(begin) or (begun.startswith(begin) and end not in begun)
 
     def form_for(self, request: TextRequest) -> CallFormat:

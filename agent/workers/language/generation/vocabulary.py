@@ -35,9 +35,9 @@ class Vocabulary:
 
     def content(self, token: int) -> bytes:
         """Return the bytes of a token, which may be a part of a character; none of a special token."""
-        return b"" if token in self.special else self.written(token)
+        return b"" if token in self.special else self.spell(token)
 
-    def written(self, token: int) -> bytes:
+    def spell(self, token: int) -> bytes:
         """Return the bytes of a token, also of a special one; none if only the model has the token."""
         return self.tokens[token] if token < len(self.tokens) else b""
 

@@ -30,7 +30,7 @@ INPUT: Final = "table_rows"
 """The only input of a file with ``predict`` inside: a row of cells, where a class is its number."""
 
 
-def described(
+def describe_predict(
     model: nn.Module, predict: Callable[..., Any], bundle: CodeBundle, sample: Sample, digest: bytes
 ) -> tuple[ModelNames, Inputs]:
     """Return the note for a ``predict`` that runs as code, and what it gives the model. Raises what the code does.
@@ -68,7 +68,7 @@ def described(
 def export_with_predict(
     model: nn.Module, names: ModelNames, inputs: Inputs, imported_anew: Callable[[], AbstractContextManager[JobCode]]
 ) -> tuple[Exported, ModelNames]:
-    """Return the file and its note; ``names`` and ``inputs``: as ``described``.
+    """Return the file and its note; ``names`` and ``inputs``: as ``describe_predict``.
 
     The function is traced from a new import, which has seen no row, so that the file holds nothing that was fitted to a
     site's data.

@@ -62,7 +62,7 @@ def count_rows(
         return None
     rows = counted_rows(samples.table)
     pairs = (pair for at in range(0, len(rows), ROWS_AT_ONCE) for pair in samples.of(rows[at : at + ROWS_AT_ONCE]))
-    return _counted((partial(answer, *pair) for pair in pairs), classes, state)
+    return _count_answers((partial(answer, *pair) for pair in pairs), classes, state)
 
 
 def count_predicted_rows(
@@ -87,10 +87,10 @@ def count_predicted_rows(
         answer(first)
     state.restore()
     answers = (partial(answer, table.row(row)) for row in counted_rows(table))
-    return _counted(answers, len(entry.classes), state)
+    return _count_answers(answers, len(entry.classes), state)
 
 
-def _counted(answers: Iterable[Callable[[], Answer]], classes: int, state: SavedState) -> MetricCounts | None:
+def _count_answers(answers: Iterable[Callable[[], Answer]], classes: int, state: SavedState) -> MetricCounts | None:
     rows = []
     for answer in answers:
         with suppress(*ROW_ERRORS):

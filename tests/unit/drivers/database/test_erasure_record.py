@@ -71,6 +71,6 @@ async def test_samples_are_locked_if_an_erasure_may_be_unknown(tmp_path, mishap)
         assert restore(tmp_path) == {"d": None}
         collector = started(tmp_path).collector
     await Teacher(collector, models := AsyncMock()).label_next()
-    assert written(collector) == [*collector.counted()] == models.mock_calls == []
+    assert written(collector) == [*collector.weigh_labelled()] == models.mock_calls == []
     collector.release()
     assert len(written(collector)) == 2

@@ -21,13 +21,13 @@ HERE = ""
 @pytest.fixture(autouse=True)
 def only_these_connections(monkeypatch, request):
     """Hide the brief connections of other tests, which would count."""
-    counted = MeshTraffic._counted
+    counted = MeshTraffic._count_bytes
     monkeypatch.setitem(globals(), "HERE", f"127.0.8.{zlib.crc32(request.node.name.encode()) % 250 + 1}")
 
     def of_this_test(self, messages, **options):
         return counted(self, (message for message in messages if socket.inet_aton(HERE) in message[24:56]), **options)
 
-    monkeypatch.setattr(MeshTraffic, "_counted", of_this_test)
+    monkeypatch.setattr(MeshTraffic, "_count_bytes", of_this_test)
 
 
 @pytest.fixture

@@ -36,7 +36,7 @@ class Rounds:
 
     def commit(self) -> DataCheck:
         number = len(self.contents) + 1
-        check = self.cohort.data_check(number, self.cohort.counted(self.cohort.status().fetched))
+        check = self.cohort.data_check(number, self.cohort.list_updates(self.cohort.status().fetched))
         self.contents[number] = SimpleNamespace(data=check)
         self.cohort.open(2.0)
         return check

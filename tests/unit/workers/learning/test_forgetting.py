@@ -174,4 +174,4 @@ async def test_samples_that_only_measure_the_model_reach_no_job_and_cause_no_not
     for trains in (False, True, False):
         site.collector.configure(replace(site.collector.terms, train_on_samples=trains), (), ())
         assert (bool(written(site.collector)), bool(site.collector.problems)) == (trains, trains)
-        assert len([*site.collector.counted()]) == 2
+        assert len([*site.collector.weigh_labelled()]) == 2
