@@ -64,7 +64,8 @@ def plan(record: AppliedFile, wanted: Entries, present: Entries, needed: Mapping
 
 def plan_without_name(wanted: Entries, present: Entries) -> Pruning:
     """Take the entries of a file without a name out of all records, because they may have moved to it."""
-    moved, found = {*map(_key_hash, wanted)}, Pruning()
+    moved = {*map(_key_hash, wanted)}
+    found = Pruning()
     for record in _records(present):
         if (entries := tuple(entry for entry in record.entries if entry.key not in moved)) != record.entries:
             found.records.append(replace(record, entries=entries))
@@ -81,7 +82,8 @@ def is_same_file(record: AppliedFile, path: str, wanted: Entries) -> bool:
     """Whether the file at ``path`` is the record's, and no other file with the same name."""
     if path == record.path:
         return True
-    old, new = PurePosixPath(record.path), PurePosixPath(path)
+    old = PurePosixPath(record.path)
+    new = PurePosixPath(path)
     # Without Git, only the entries tell another checkout from another file.
     may_be_same = "-" in (path, record.path) or (old.name == new.name and (old.is_absolute() or new.is_absolute()))
     return may_be_same and not {*map(_key_hash, wanted)}.isdisjoint(entry.key for entry in record.entries)

@@ -49,7 +49,8 @@ class Commands:
         order = {"words": [*command.split(), *map(str, arguments)], "options": options, "key": self.key}
         environment = without_python_settings() | ({"TMPDIR": scratch} if scratch else {})
         environment.pop("FORCE_COLOR", None)  # Jupyter sets it, and colour codes would end up in errors
-        progress, unfinished = Progress(is_quiet=self.is_quiet), b""
+        progress = Progress(is_quiet=self.is_quiet)
+        unfinished = b""
 
         def show(piece: bytes) -> None:
             nonlocal unfinished
@@ -62,7 +63,8 @@ class Commands:
                     warn(line)
 
         with closing(progress):  # no time limit: commands have their own, and a trial may train for days
-            program, given = module_command("agent.cli.command_for_client"), json.dumps(order, default=_plain).encode()
+            program = module_command("agent.cli.command_for_client")
+            given = json.dumps(order, default=_plain).encode()
             done = run_process(program, math.inf, watch=show, stdin=given, env=environment)
         if done.failure:
             mend = "check whether it has taken effect, then try again"
@@ -83,5 +85,6 @@ def _failure(command: str, code: int, result: Any, notes: str) -> CommandFailed:
     found = (result.get("problems") or result.get("missing")) if isinstance(result, dict) else None
     why = "; ".join(map(str, found)) if isinstance(found, list) else str(found or notes.strip() or result)
     error = CommandFailed(f"`atoll {command}` ended with exit code {code}", why=why[:REASON_CHARS_MAX])
-    error.exit_code, error.result = code, result
+    error.exit_code = code
+    error.result = result
     return error

@@ -35,7 +35,9 @@ class Job:
     """A job in the cluster, from ``Client.submit`` or ``Client.job``. It goes on when this program ends."""
 
     def __init__(self, job_id: str, admin: AdminClient, commands: Commands) -> None:
-        self.id, self._admin, self._commands = job_id, admin, commands
+        self.id = job_id
+        self._admin = admin
+        self._commands = commands
 
     def __repr__(self) -> str:
         """Name the job."""

@@ -31,7 +31,9 @@ class ModelCalls:
     """The requests of one call of the client."""
 
     def __init__(self, site: argparse.Namespace, model: str, residency: str | Iterable[str] = ()) -> None:
-        self._site, self._model, self._endpoint = site, quote(model, safe=":"), endpoint_of(site)
+        self._site = site
+        self._model = quote(model, safe=":")
+        self._endpoint = endpoint_of(site)
         labels = residency if isinstance(residency, str) else ",".join(residency)
         self._headers = {"Atoll-Residency": labels} if labels else {}
 
@@ -65,7 +67,8 @@ class ModelCalls:
         """Send each label, and return the number of rows that the site has labelled."""
         path = model_path(self._model.partition(":")[0], "feedback")
         given = [(request_id(request), label) for request, label in labels.items() if not is_missing(label)]
-        labelled, unknown = 0, []
+        labelled = 0
+        unknown = []
         for request, label in given:
             try:
                 labelled += self._send(path, *body_of({"id": request, **_label_field(label)}), {})["labelled"]

@@ -14,9 +14,12 @@ class Progress:
     """A progress bar on standard output: one line in a terminal or notebook, and a line for each change in a log."""
 
     def __init__(self, *, is_quiet: bool) -> None:
-        self._is_quiet, self._shown = is_quiet, ""
+        self._is_quiet = is_quiet
+        self._shown = ""
         self._redraws = "ipykernel" in sys.modules or sys.stdout.isatty()
-        self._reason, self._reason_at, self._explained = "", 0.0, ""
+        self._reason = ""
+        self._reason_at = 0.0
+        self._explained = ""
 
     def show(self, done: float, total: int, text: str) -> None:
         """Draw the bar for ``done`` of ``total`` rounds."""
@@ -29,7 +32,8 @@ class Progress:
     def explain(self, reason: str, now: float) -> None:
         """Print why the bar stands still if that reason lasts, but not again when only its numbers change."""
         if (kind := re.sub(r"\d+", "", reason)) != self._reason:
-            self._reason, self._reason_at = kind, now
+            self._reason = kind
+            self._reason_at = now
         if kind not in ("", self._explained) and now - self._reason_at >= LASTING_S:
             self._explained = kind
             self.say(clean(reason))

@@ -8,7 +8,8 @@ from agent.config.sections.streams import SourcePart
 from agent.streams.line_sides import SIDES, Points, inner_side
 
 _MIDDLE = 0.5 + 0.5j
-_ENDS, _CORNERS_MIN = 2, 3
+_ENDS = 2
+_CORNERS_MIN = 3
 
 
 def reframed(shapes: Mapping[str, Any], rotate: int, crop: Sequence[float], source: SourcePart) -> dict[str, Any]:
@@ -25,7 +26,8 @@ def reframed(shapes: Mapping[str, Any], rotate: int, crop: Sequence[float], sour
         cut = {name: _within_picture([moved(*point) for point in points]) for name, points in shapes[kind].items()}
         return {name: points for name, points in cut.items() if len(points) >= points_min}
 
-    lines, sides = visible("lines", _ENDS), {}
+    lines = visible("lines", _ENDS)
+    sides = {}
     for name, line in lines.items():
         sides[name] = _side_name(line, inner_side(shapes["lines"][name], shapes["inside"].get(name)))
     return {"lines": lines, "zones": visible("zones", _CORNERS_MIN), "inside": sides}

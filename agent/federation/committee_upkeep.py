@@ -30,7 +30,8 @@ class CommitteeUpkeep:
 
     def __init__(self, env: JobEnv, register: Register, change: CommitteeChange, now: float) -> None:
         self._job, self._me, self._outbox, self._context = env
-        self._register, self._change = register, change
+        self._register = register
+        self._change = change
         self._long_at = now if self._job.repeat else now + LONG_JOB_S
         self._absent_since: dict[SiteId, float] = {}
         self._unfit_until: dict[SiteId, float] = {}
@@ -52,14 +53,17 @@ class CommitteeUpkeep:
         if now < self._look_at:
             return
         self._look_at = NEVER
-        members, alive = self._register.members, self._context.alive()
+        members = self._register.members
+        alive = self._context.alive()
         self._absent_since = {site: self._absent_since.get(site, now) for site in members if site not in alive}
         if value is None or not is_aggregator or (wanted := self._wanted(value, now)) == members:
             self._planned = ()
             return
         newcomers = set(wanted) - set(members)
         if wanted != self._planned:
-            self._planned, self._due_at, self._can_vote = wanted, now + STEADY_S, {self._me}
+            self._planned = wanted
+            self._due_at = now + STEADY_S
+            self._can_vote = {self._me}
             for site in sorted(newcomers - {self._me}):
                 self._outbox.ask(site, Read(self._job.id), READ_TIMEOUT_S, partial(self._answered, site))
         if now < self._due_at:
@@ -76,7 +80,8 @@ class CommitteeUpkeep:
             self._unfit_until[site] = now + UNFIT_S
 
     def _wanted(self, value: JobValue, now: float) -> tuple[SiteId, ...]:
-        members, context = self._register.members, self._context
+        members = self._register.members
+        context = self._context
         self._unfit_until = {site: until for site, until in self._unfit_until.items() if until > now}
         unfit = {*self._unfit_until, *([self._me] if self._register.barred_because else [])}
         staying = {site for site in members if now - self._absent_since.get(site, now) < LOST_S}

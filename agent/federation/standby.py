@@ -67,13 +67,15 @@ class Standby:
 
     def follow(self, value: JobValue) -> None:
         """Copy the committed ``value`` if this site is a standby."""
-        members, alive = self._register.members, self._context.alive()
+        members = self._register.members
+        alive = self._context.alive()
         if len(members) > 1:
             self.end()
             return
         seats = [seat for seat in seats_of(self._job, self._context) if seat.site not in members]
         standbys = choose_standbys(self._job.id, seats, alive)
-        self.sites, self._newest = tuple(seat.site for seat in standbys), value
+        self.sites = tuple(seat.site for seat in standbys)
+        self._newest = value
         if self._me in members:
             for site in (seat.site for seat in standbys if seat.is_outdated and value.blobs):  # they fetch if asked
                 keep = Keep(self._job.id, tuple(sorted(value.blobs)))
@@ -109,7 +111,8 @@ class Standby:
                 self.follow(self._newest)
 
     def _keep_only(self, copy: JobValue | None) -> None:
-        dropped, self._fetching = (self.state.copy, self._fetching), None
+        dropped = (self.state.copy, self._fetching)
+        self._fetching = None
         if copy != self.state.copy:
             self.store(replace(self.state, copy=copy))
         for value in filter(None, dropped):  # the history and published models have their own lifetimes

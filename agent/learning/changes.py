@@ -64,7 +64,8 @@ def change_in(
         matters: whether a change at an index, from one mean to another, is worth an alert.
         limit: the least surprise.
     """
-    since, found = [*accumulate(reversed(series), Tally.plus)][::-1], []
+    since = [*accumulate(reversed(series), Tally.plus)][::-1]
+    found = []
     cases, totals, squares = zip(*series, strict=True)
     for start in starts:
         reference = slice(max(0, start - REFERENCE_MAX), start)

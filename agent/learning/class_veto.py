@@ -51,7 +51,8 @@ class _Tally:
 
     def add(self, before: float, after: float, count: int, weight: float = 1.0, square: float = 1.0) -> None:
         if before or after:
-            lost, won = max(0, before - after), max(0, after - before)
+            lost = max(0, before - after)
+            won = max(0, after - before)
             self.kept += count * weight * min(before, after)
             self.lost += count * weight * lost
             self.won += count * weight * won
@@ -103,7 +104,8 @@ def objections(evidence: Evidence, declared: Collection[str]) -> Iterator[Object
 
 
 def _check_recall(evidence: Evidence, name: str, counts: _Class, classes: int) -> Iterator[Objection]:
-    answers, hits = counts.answers, counts.hits
+    answers = counts.answers
+    hits = counts.hits
     if classes <= CLASSES_FEW and hits.won <= hits.lost:
         answers = replace(answers, won=0)  # they may all be wrong, as when two classes are swapped
     rows_needed = ROWS_ENOUGH if answers.lost else ROWS_ENOUGH // 4
@@ -122,11 +124,13 @@ def _guessed_share(evidence: Evidence, name: str) -> float:
     A version that gives a class to a third of all inputs has a recall of a third without knowing anything. So a guessed
     class, most of whose answers are wrong, has its rate of false alarms taken off its recall, as in Youden's index.
     """
-    served, hits = evidence.known[0], evidence.known[0][f"hits:{name}"]
+    served = evidence.known[0]
+    hits = evidence.known[0][f"hits:{name}"]
     false, still_false = (totals[f"answers:{name}"] - totals[f"hits:{name}"] for totals in evidence.known)
     if "pictures" in served or not 0 < hits < false or still_false >= false:
         return 0.0
-    recall, others = hits / served[f"labels:{name}"], served["labels"] - served[f"labels:{name}"]
+    recall = hits / served[f"labels:{name}"]
+    others = served["labels"] - served[f"labels:{name}"]
     if false / others <= max(GUESSED_RATE_MIN, GUESSED_SHARE_MIN * recall):
         return 0.0
     return min(1, (false - still_false) / others / recall)
@@ -155,21 +159,25 @@ class _Precision(NamedTuple):
         """Return Wilson's bound, so many standard errors above or below the precision."""
         if not self.answers:
             return float(errors > 0)
-        share, step = min(1, self.hits / self.answers), errors**2 * self.squares / self.answers**2
+        share = min(1, self.hits / self.answers)
+        step = errors**2 * self.squares / self.answers**2
         width = math.sqrt(step * share * (1 - share) + step**2 / 4)
         return (share + step / 2 + math.copysign(width, errors)) / (1 + step)
 
 
 def _count_classes(evidence: Evidence, declared: Collection[str]) -> dict[str, _Class]:
-    classes, known = defaultdict(_Class, {name: _Class() for name in declared}), evidence.known[0]
+    classes = defaultdict(_Class, {name: _Class() for name in declared})
+    known = evidence.known[0]
     for case, count in evidence.rows.items():
         before, after = case.totals
         for name in case.classes:
             classes[name].answers.add(before.get(f"answers:{name}", 0), after.get(f"answers:{name}", 0), count)
     for case, count in evidence.labelled.items():
-        (before, after), weight = case.totals, evidence.weights[case]
+        (before, after) = case.totals
+        weight = evidence.weights[case]
         for name in case.classes:
-            counts, square = classes[name], weight**2
+            counts = classes[name]
+            square = weight**2
             if case.stratum and weight > 1:  # the traffic has counted these, so only their share of hits is uncertain
                 square -= weight * (weight - 1) * known[f"hits:{name}"] / (known[f"answers:{name}"] + weight)
             counts.hits.add(before.get(f"hits:{name}", 0), after.get(f"hits:{name}", 0), count, weight, square)

@@ -30,7 +30,8 @@ def _differences(served: Result, candidate: Result) -> Iterator[str]:
         yield f"its answers cannot be compared: {candidate.problem}"
     if None not in (label_of(served), label_of(candidate)) and task_of(served) != task_of(candidate):
         yield f"it answers with {_TASKS[task_of(candidate)]} instead of {_TASKS[task_of(served)]}"
-    old, new = served.label or "", candidate.label or ""
+    old = served.label or ""
+    new = candidate.label or ""
     if old != new and old.casefold() == new.casefold() and served.number is None:
         yield "it writes a class in another letter case"
 

@@ -90,7 +90,8 @@ class Evidence:
     """
 
     def __init__(self, labelled: Iterable[Case], traffic: Iterable[Case], others: Iterable[Case] = ()) -> None:
-        self.labelled, self.rows = Counter(labelled), Counter(traffic)
+        self.labelled = Counter(labelled)
+        self.rows = Counter(traffic)
         sizes, counts, weights = (defaultdict[str | None, float](float) for _ in range(3))
         for case, count in self.rows.items():
             sizes[case.stratum] += count
@@ -99,7 +100,8 @@ class Evidence:
             weights[case.stratum] += count * case.weight
         # One more case in each stratum stands for its unlabelled part, so that a single label does not define it.
         rows_each = {stratum: (sizes[stratum] + 1) / (counts[stratum] + 1) for stratum in (None, *sizes, *counts)}
-        self.disputes, self.dispute_weight = int(counts[None]), rows_each[None]
+        self.disputes = int(counts[None])
+        self.dispute_weight = rows_each[None]
         self.weights = {
             case: rows_each[case.stratum] * case.weight * counts[case.stratum] / weights[case.stratum]
             for case in self.labelled

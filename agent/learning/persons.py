@@ -89,9 +89,11 @@ def _of_json(value: Any, field: str, *, is_named: bool = False) -> Iterator[Any]
 
 
 def _of_tensors(body: bytes, header_bytes: int | None, field: str) -> Iterator[Any]:
-    header, end = _parsed(body[:header_bytes]), header_bytes or 0
+    header = _parsed(body[:header_bytes])
+    end = header_bytes or 0
     for tensor in header["inputs"]:
-        start, end = end, end + (tensor.get("parameters") or {}).get("binary_data_size", 0)
+        start = end
+        end = end + (tensor.get("parameters") or {}).get("binary_data_size", 0)
         if column_name(tensor["name"]) != field:
             continue
         if "data" in tensor:

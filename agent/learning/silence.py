@@ -38,7 +38,8 @@ def unconfirmed(periods: Sequence[Counter[int]]) -> list[bool]:
     """Tell for each period whether its flags lack reports. Each is judged with as many before it as that takes."""
     verdicts = [False] * len(periods)
     for size in FLAGS_JUDGED:
-        window, first = Counter[int](), 0
+        window = Counter[int]()
+        first = 0
         for end, period in enumerate(periods, 1):
             window.update(period)
             while _flags(window) - _flags(periods[first]) >= size:

@@ -68,7 +68,8 @@ class _Reported:
     def own_wait_ms(self, in_flight: int, now_s: float) -> float:
         """Return how long a new request waits behind this sender's others."""
         ends = sorted(end for end in self.long_ends if end > now_s)
-        short, free = max(in_flight - len(ends), 0), self.runners - len(ends)
+        short = max(in_flight - len(ends), 0)
+        free = self.runners - len(ends)
         if free > 0:
             return max(short - free + 1, 0) * self.quickest_us / free / 1000
         return (ends[-self.runners] - now_s) * 1000 + short * self.quickest_us / 1000
@@ -109,16 +110,20 @@ class RemoteRunTimes:
             known.patience_s = FORGET_S
         elif now_s >= known.forget_at:
             known.patience_s = min(2 * known.patience_s, FORGET_S_MAX)
-        known.runners, known.gossiped_us, known.answered_at = runners, gossiped_us, now_s
+        known.runners = runners
+        known.gossiped_us = gossiped_us
+        known.answered_at = now_s
         known.forget_at = now_s + max(known.patience_s, FORGET_RUNS * delay_us / 1e6)
 
     def sized(self, size: int, site: Eligibility, in_flight: int, now_s: float) -> Eligibility:
         """Return the site with its times for a request of this size class. Needs a report of any site."""
-        widest, gossiped_us = self._widest, site.service_us or SERVICE_US_UNKNOWN
+        widest = self._widest
+        gossiped_us = site.service_us or SERVICE_US_UNKNOWN
         if (known := self.sites.get(site.site)) is None:
             run_us = gossiped_us * interpolate(widest.times_us, size) / widest.quickest_us
             return site.with_times(run_us, gossiped_us, in_flight * gossiped_us / 1000)
-        times_us, quickest_us = known.times_us, known.quickest_us
+        times_us = known.times_us
+        quickest_us = known.quickest_us
         if size in times_us:
             run_us = times_us[size]
         else:
@@ -129,7 +134,8 @@ class RemoteRunTimes:
             quickest_us = min(known.best_us, site.service_us or inf)
             run_us *= quickest_us / known.quickest_us
         if now_s < known.stalled_until and known.stalled_us > quickest_us:
-            run_us, quickest_us = run_us * known.stalled_us / quickest_us, known.stalled_us
+            run_us = run_us * known.stalled_us / quickest_us
+            quickest_us = known.stalled_us
         if now_s < known.answered_at + GOSSIP_DELAY_S or site.service_us < known.gossiped_us:
             known.gossiped_us = site.service_us
         elif site.service_us > known.gossiped_us:  # it has become slower since, or requests wait there
@@ -138,7 +144,8 @@ class RemoteRunTimes:
 
     def abandoned(self, site: Eligibility, waited_ms: float, now_s: float) -> None:
         """Note that the sender has stopped waiting for a site that came from ``sized``."""
-        known, waited_ms = self.sites.get(site.site), waited_ms - site.own_wait_ms
+        known = self.sites.get(site.site)
+        waited_ms = waited_ms - site.own_wait_ms
         if known is None or not site.quickest_us or waited_ms <= OUTLIER_FACTOR * expected(site, 0).idle_ms:
             return
         if now_s - known.abandoned_at >= FORGET_S:
@@ -182,10 +189,12 @@ class RemoteRunTimes:
     def choose_trial(self, chosen: Eligibility, others: Iterable[Eligibility], now_s: float) -> Eligibility | None:
         """Return a site that may be better than ``chosen`` although it looks worse; all come from ``sized``."""
         chosen_ms = expected(chosen, 0).idle_ms
-        recovered, doubted = [], []
+        recovered = []
+        doubted = []
         for site in others:
             assert site.remote is not None
-            known, rtt_ms = self.sites.get(site.site), site.remote.rtt_ms
+            known = self.sites.get(site.site)
+            rtt_ms = site.remote.rtt_ms
             last_at = max(self._tried_at.get(site.site, -inf), -inf if known is None else known.answered_at)
             if now_s - last_at < SITE_TRIAL_PAUSE_S:
                 continue

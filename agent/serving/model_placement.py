@@ -90,7 +90,8 @@ class _Planner:
     """The state of one call of ``place``, which each move updates."""
 
     def __init__(self, devices: Mapping[str, DeviceState], models: Sequence[ModelState]) -> None:
-        self._devices, self._models = dict(devices), [model for model in models if not model.is_loading]
+        self._devices = dict(devices)
+        self._models = [model for model in models if not model.is_loading]
         is_any_known = any(device.total_bytes for device in devices.values())
         # If only some GPUs report their memory, the others do not work.
         self._usable = {
@@ -189,7 +190,8 @@ class _Planner:
         self, name: str, wanted_bytes: int, *, may_evict: bool, kept: ModelState | None = None
     ) -> tuple[list[tuple[ModelState, Place]], bool]:
         """Return the copies to drop so that this much of a device is free, and whether they are enough."""
-        device, victims = self._devices[name], list[tuple[ModelState, Place]]()
+        device = self._devices[name]
+        victims = list[tuple[ModelState, Place]]()
         missing = wanted_bytes - device.free_bytes if device.total_bytes else 0
         # First the copies that no request needs, then those of busy models, then the last ones of idle models.
         for step in range(3 if may_evict else 1):

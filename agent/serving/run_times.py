@@ -70,7 +70,8 @@ class RunTimes:
         """The least typical time: now, when a request last ran alone, and ever."""
         self._outliers: list[float] = []
         """The ratios to the typical times of the latest runs, if all were too slow or all too fast."""
-        self._runs, self._ran_at = 0, 0.0
+        self._runs = 0
+        self._ran_at = 0.0
 
     def expected_us(self, size: int) -> tuple[int, float]:
         """Return the mean run time for a size class, and the mean deviation from it."""
@@ -94,7 +95,8 @@ class RunTimes:
         """Record a run."""
         typical_us = self.typical_us
         if (average := self._averages.get(size)) is None:
-            self._averages[size], typical_us[size] = _Average(run_us, now_s), run_us
+            self._averages[size] = _Average(run_us, now_s)
+            typical_us[size] = run_us
         else:
             ratio = run_us / typical_us[size]
             average.deviation_us += SMOOTHING * (abs(run_us - average.mean_us) - average.deviation_us)
@@ -111,7 +113,8 @@ class RunTimes:
                 self._add_outlier(size, ratio)
             average.measured_at = now_s
         self._quickest_us = quickest_us = min(typical_us.values())
-        self._runs, self._ran_at = self._runs + 1, now_s
+        self._runs = self._runs + 1
+        self._ran_at = now_s
         if is_alone or self._runs == 1:
             self._alone_us = quickest_us
         # The first runs may all be cold starts or long lists, so the assumed time counts until there are several.

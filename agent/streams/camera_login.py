@@ -24,8 +24,10 @@ class CameraLogin:
 
     def __init__(self, user: bytes, password: bytes, client_nonce: str) -> None:
         # Headers are Latin-1, which carries any bytes unchanged.
-        self._user, self._password = user.decode("latin-1"), password.decode("latin-1")
-        self._client_nonce, self._uses = client_nonce, 0
+        self._user = user.decode("latin-1")
+        self._password = password.decode("latin-1")
+        self._client_nonce = client_nonce
+        self._uses = 0
         self._challenge: dict[str, str] = {}
         self.offered: set[str] = set()
         """The digest algorithms and other schemes that the camera has named, in lower case."""
@@ -48,7 +50,8 @@ class CameraLogin:
             return False
         if (kind := next((kind for kind in _STRONGEST_FIRST if kind in by_kind), None)) is None:
             raise SourceError(UNKNOWN_LOGIN)
-        self._challenge, self._uses = by_kind[kind], 0
+        self._challenge = by_kind[kind]
+        self._uses = 0
         return True
 
     def headers(self, method: str, target: str) -> dict[str, str]:
@@ -62,7 +65,8 @@ class CameraLogin:
         def digest(*parts: str) -> str:
             return hashlib.new(_HASHES[kind], ":".join(parts).encode("latin-1")).hexdigest()
 
-        realm, nonce = challenge.get("realm", ""), challenge.get("nonce", "")
+        realm = challenge.get("realm", "")
+        nonce = challenge.get("nonce", "")
         secret = digest(self._user, realm, self._password)
         if challenge.get("algorithm", "").lower().endswith("-sess"):
             secret = digest(secret, nonce, self._client_nonce)

@@ -36,7 +36,8 @@ class CountingRate:
         self._outcomes: deque[tuple[float, float]] = deque(maxlen=OBJECTS_JUDGED)
         """When an object was judged, and that time between frames; 0 if it was followed."""
         self._intervals: deque[float] = deque(maxlen=7)
-        self._last_at, self._had_motion = 0.0, False
+        self._last_at = 0.0
+        self._had_motion = False
 
     @property
     def interval_s(self) -> float:
@@ -52,7 +53,8 @@ class CountingRate:
 
     def step(self, tracks: Sequence[Track], now: float, *, has_motion: bool = True) -> None:
         """Take the tracks after a frame."""
-        interval_s, present = now - self._last_at, set(tracks)
+        interval_s = now - self._last_at
+        present = set(tracks)
         if self._had_motion:
             self._intervals.append(interval_s)
         born = [track for track in tracks if track.hits == 1 and not track.misses]
@@ -66,7 +68,8 @@ class CountingRate:
                 if track.id or track in self._missed:
                     self._outcomes.append((now, self._missed.pop(track, 0.0)))
         self._young |= {track: track.last.box for track in born}
-        self._last_at, self._had_motion = now, has_motion
+        self._last_at = now
+        self._had_motion = has_motion
 
 
 def _is_too_fast(track: Track, first: Box, born: Sequence[Track], interval_s: float) -> bool:

@@ -21,7 +21,8 @@ class Devices:
 
     def configure(self, silent_after_s: float, expected: Collection[str], now: float) -> None:
         """Apply changed settings. A silent device stays silent."""
-        self._silent_after_s, self._is_fixed = silent_after_s, bool(expected)
+        self._silent_after_s = silent_after_s
+        self._is_fixed = bool(expected)
         if expected:
             self.heard_at = {device: self.heard_at.get(device, now) for device in expected}
 

@@ -121,7 +121,8 @@ def _unclear() -> UsageError:
 def _of_scores(scores: list[float], labels: Mapping[int, str]) -> Result:
     if any(map(math.isnan, scores)):
         return Result()
-    best, confidence = scores.index(max(scores)), None
+    best = scores.index(max(scores))
+    confidence = None
     with suppress(UsageError):  # an infinite score
         confidence = read_answer([scores], labels, may_have_boxes=False).confidence
     return Result(None, labels.get(best, str(best)), confidence, scores, number=best)

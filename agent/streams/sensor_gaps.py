@@ -23,7 +23,8 @@ class LeftOut(UsageError):
 
     def __init__(self, name: str, reading: dict[str, Any]) -> None:
         if name in reading:
-            what, mend = f"field {name!r} is {orjson.dumps(reading[name]).decode():.60}", "check the sensor"
+            what = f"field {name!r} is {orjson.dumps(reading[name]).decode():.60}"
+            mend = "check the sensor"
             super().__init__(what, why="the model cannot take that", mend=mend)
         else:
             super().__init__(f"a reading has no field {name!r}", mend="check the sensor, `fields` and the topic")
@@ -43,10 +44,12 @@ class GapFiller:
 
     def __init__(self, stream_fields: Sequence[str], mapping: Mapping[str, Any], window: int = 1) -> None:
         self._window = window
-        source_fields, stale_after_s = [*mapping.get("fields", ())], mapping.get("stale_after_s", math.inf)
+        source_fields = [*mapping.get("fields", ())]
+        stale_after_s = mapping.get("stale_after_s", math.inf)
         # A table has no order, so only the stream can choose several fields for one input.
         self.fields = stream_fields or (source_fields if len(source_fields) == 1 else ())
-        self._source_fields, self._stale_after_s = source_fields, stale_after_s
+        self._source_fields = source_fields
+        self._stale_after_s = stale_after_s
         self._devices: DeviceTable[_Device] = DeviceTable()
         self._seen: set[str] = set()
         """The model's fields that any device has sent. Another one is probably misspelt, and so is no gap."""
@@ -60,7 +63,8 @@ class GapFiller:
             LeftOut: it has no value, or a gap that cannot be filled.
             UsageError: the fields do not fit the model.
         """
-        given, device = only_fields(reading, self.fields), self._devices.get(key) or _Device()
+        given = only_fields(reading, self.fields)
+        device = self._devices.get(key) or _Device()
         bound = bindings(signature, {*given, *device.last, *self._source_fields}, self.fields)
         needed = {name: binding for binding in bound for name in binding.fields or self._source_fields}
         fresh = {name for name, binding in needed.items() if binding.converted(given.get(name)) is not None}
@@ -78,7 +82,8 @@ class GapFiller:
                 needed[name] = replace(needed[name], takes_gaps=True)
         self._devices.put(key, device, len(orjson.dumps(device)))
         recent = {name: value for name, (value, then) in device.last.items() if abs(at - then) <= self._stale_after_s}
-        row, to_fill = dict(given), [name for name in gaps if name not in omitted]
+        row = dict(given)
+        to_fill = [name for name in gaps if name not in omitted]
         lacking = [name for name in to_fill if not self._fill(row, name, needed[name], recent.get(name))]
         if is_early:
             lacking += [name for name in to_fill if name not in given]

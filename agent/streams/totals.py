@@ -95,12 +95,14 @@ class Tally:
 
     def take(self) -> dict[Series, Totals]:
         """Return what has been added since the last call."""
-        taken, self._unsaved = self._unsaved, defaultdict(Totals)
+        taken = self._unsaved
+        self._unsaved = defaultdict(Totals)
         return taken
 
     def see(self, machine: "Tracks", at: float, step_s: float, *, can_count: bool, is_repeated: bool) -> None:
         """Note a frame of this Unix time, which was due at most ``step_s`` after the one before."""
-        before, self._counted_at = self._counted_at, at if can_count else -math.inf
+        before = self._counted_at
+        self._counted_at = at if can_count else -math.inf
         if is_repeated or not (can_count and 0 < at - before <= step_s + PAUSE_S_MAX):
             self._spent_from = at
         else:
@@ -131,9 +133,12 @@ class Tally:
     def count(self, machine: "Tracks", events: Sequence["Event"], at: float, *, is_repeated: bool = False) -> None:
         """Add a frame's events, and the time spent in zones, unless an earlier reading of the frame has added them."""
         if machine is not self._machine:
-            self._machine, self._seen_at, self._frames = machine, {}, 0
+            self._machine = machine
+            self._seen_at = {}
+            self._frames = 0
         self._frames += 1
-        tracks, before = [track for track in machine.tracker.tracks if track.id], self._seen_at
+        tracks = [track for track in machine.tracker.tracks if track.id]
+        before = self._seen_at
         self._seen_at = {track.id: before.get(track.id, at) if track.misses else at for track in tracks}
         if is_repeated:
             return
@@ -143,7 +148,8 @@ class Tally:
             quarters = self._of("zone", zone).quarters
             states = {track.id: track.zones[zone] for track in tracks if zone in track.zones}
             latest = quarters[quarter_of(at)]
-            latest.present, latest.present_at = sum(state.is_in for state in states.values()), at
+            latest.present = sum(state.is_in for state in states.values())
+            latest.present_at = at
             for track in states.keys() & before.keys():
                 if states[track].is_on and 0 < self._seen_at[track] - before[track] <= HIDDEN_S_MAX:
                     self._add_spent(zone, before[track], at)
@@ -158,7 +164,8 @@ class Tally:
         kind = "line" if "line" in event else "zone"
         if kind not in event:
             return
-        quarter, rest_s = self._of(kind, event[kind]).quarters[quarter_of(at)], quarter_of(at) + QUARTER_S - at
+        quarter = self._of(kind, event[kind]).quarters[quarter_of(at)]
+        rest_s = quarter_of(at) + QUARTER_S - at
         match event.get("way", event["event"]):
             case "in":
                 quarter.entered += change

@@ -20,9 +20,12 @@ def zone_request(signature: Signature, pixels: NDArray[np.uint8], corners: Seque
     from PIL import Image, ImageDraw  # noqa: PLC0415 - sites with only sensors need no Pillow
 
     height, width, _ = pixels.shape
-    across, down = [x * width for x, _ in corners], [y * height for _, y in corners]
-    left, top = min(int(min(across)), width - 1), min(int(min(down)), height - 1)
-    right, bottom = max(math.ceil(max(across)), left + 1), max(math.ceil(max(down)), top + 1)
+    across = [x * width for x, _ in corners]
+    down = [y * height for _, y in corners]
+    left = min(int(min(across)), width - 1)
+    top = min(int(min(down)), height - 1)
+    right = max(math.ceil(max(across)), left + 1)
+    bottom = max(math.ceil(max(down)), top + 1)
     picture = Image.fromarray(pixels[top:bottom, left:right].copy())
     outside = Image.new("1", picture.size, 1)
     ImageDraw.Draw(outside).polygon([(x - left, y - top) for x, y in zip(across, down, strict=True)], 0)

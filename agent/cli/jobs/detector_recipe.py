@@ -41,7 +41,8 @@ def detector_base(spec: JobSpec, folder: Path) -> Iterator[Path]:
     Raises:
         UsageError: it is no detector that sites can serve, or this machine lacks a package.
     """
-    what, mend = f"{spec.base} cannot be the base of a detector", "name an RT-DETR, D-FINE, DETR or YOLOS"
+    what = f"{spec.base} cannot be the base of a detector"
+    mend = "name an RT-DETR, D-FINE, DETR or YOLOS"
     if "object-detection" not in fitting_tasks(folder):
         raise UsageError(what, why="it has no config.json with an architecture like ...ForObjectDetection", mend=mend)
     require_converter(folder, (*PACKAGES, "PIL"))

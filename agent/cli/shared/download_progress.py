@@ -17,8 +17,11 @@ class PushProgress:
     """Tells of the downloads while a push waits for them."""
 
     def __init__(self, client: AdminClient, version: ModelVersion, *, is_quiet: bool) -> None:
-        self._client, self._version, self._is_quiet = client, version, is_quiet
-        self._shown, self._asked_at = "", time.monotonic()
+        self._client = client
+        self._version = version
+        self._is_quiet = is_quiet
+        self._shown = ""
+        self._asked_at = time.monotonic()
         self._rows: list[Json] = []
 
     def line(self) -> str:
@@ -38,7 +41,8 @@ class PushProgress:
             self._rows = _downloads(self._client, "model", self._version.name, self._version.version)
             if (line := self.line()) not in ("", self._shown) and not (self._is_quiet or is_last):
                 print(line, file=sys.stderr)
-            self._shown, self._asked_at = line, time.monotonic()
+            self._shown = line
+            self._asked_at = time.monotonic()
 
 
 def progress_by_site(client: AdminClient, kind: str, name: str, version: str) -> dict[str, str]:
@@ -56,6 +60,8 @@ def _downloads(client: AdminClient, kind: str, name: str, version: str) -> list[
 
 def progress_of(row: Json) -> str:
     """Describe a row of ``/1/downloads``. The size of a job's model may be unknown."""
-    done, total, hours = row["bytes"], row["total_bytes"], clean(row["waits_for_hours"])
+    done = row["bytes"]
+    total = row["total_bytes"]
+    hours = clean(row["waits_for_hours"])
     text = f"{size(done)} of {size(total)} ({100 * done // total} %)" if total else size(done)
     return f"{text}, paused until its hours {hours}" if row["waits_for_hours"] else text

@@ -129,6 +129,7 @@ def _is_typing_error(typed: str, name: str) -> bool:
     With another first letter, it is more likely another word: ``brain``, ``preload``.
     """
     same = len(commonprefix([typed, name]))  # noqa: RUF071 - words, not paths
-    typed, name = typed[same:], name[same:]
+    typed = typed[same:]
+    name = name[same:]
     is_swapped = typed == name[:2][::-1] + name[2:]
     return is_swapped or (same > 0 and (typed[1:] in (name, name[1:]) or typed == name[1:]))

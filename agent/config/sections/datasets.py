@@ -148,7 +148,8 @@ class DatasetPart:
 
     def local_data(self) -> LocalData:
         """Return what a trainer reads."""
-        has_floor, needs_approval = self.privacy.is_set, self.code == "approved"
+        has_floor = self.privacy.is_set
+        needs_approval = self.code == "approved"
         minimum = Minimum(
             self.privacy.rows_min, self.privacy.persons_min, self.person if self.privacy.persons_min else ""
         )

@@ -19,7 +19,8 @@ async def affected_model(core: Core, change: Change, model: str) -> str:
     if change.affects(model):
         return model
     versions = [item.version for item in core.site.site_models.items.values() if item.version.kind.needs_approval]
-    seen, callers = {model}, {model}
+    seen = {model}
+    callers = {model}
     while codes := {code.manifest for code in versions if callers & {code.name, f"{code.name}:{code.version}"}}:
         callers = await asyncio.to_thread(_called_by, core, codes) - seen
         if lost := sorted(filter(change.affects, callers)):

@@ -37,8 +37,12 @@ class OnDemandWorker:
         spawn: Callable[[Coroutine[Any, Any, None]], object],
     ) -> None:
         """``clean_up`` is called whenever no worker is wanted and none runs any more, also at the start."""
-        self._name, self._module, self._callbacks = name, module, callbacks
-        self._demand, self._clean_up, self._spawn = demand, clean_up, spawn
+        self._name = name
+        self._module = module
+        self._callbacks = callbacks
+        self._demand = demand
+        self._clean_up = clean_up
+        self._spawn = spawn
         self.process: ChildProcess | None = None
         self._changed = asyncio.Event()
         self._is_closed = False

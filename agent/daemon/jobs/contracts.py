@@ -33,7 +33,8 @@ async def answer_contract(core: Core, request: web.Request) -> web.Response:
 
 
 async def _served(core: Core, spec: JobSpec) -> Json:
-    site, dataset = core.site, core.settings.datasets.get(spec.dataset)
+    site = core.site
+    dataset = core.settings.datasets.get(spec.dataset)
     deployments = [known for known in site.catalog.of_kind(Deployment) if known.model == spec.publish]
     is_compared = any(known.is_active and known.rollout and known.rollout.better_on for known in deployments)
     is_collected = dataset is not None and dataset.collect == spec.publish
@@ -60,7 +61,8 @@ async def find_contract(
 ) -> Json:
     """Ask the served version. Keys: metadata, contract, and problem if that is incomplete."""
     found: Json = {}
-    answers, refusal = list[Any](), ""
+    answers = list[Any]()
+    refusal = ""
     try:
         async with asyncio.timeout(WITHIN_S):
             metadata = await _metadata(client, model, callers)
@@ -91,7 +93,10 @@ async def _metadata(client: GatewayClient, model: str, callers: Sequence[Caller]
 
 async def _answers(client: GatewayClient, version: str, caller: Caller, probe: Probe) -> tuple[list[Any], str]:
     """Return the answers, and the last refusal."""
-    answers, refusal, booleans, patterns = [], "", set[str](), [*PATTERNS]
+    answers = []
+    refusal = ""
+    booleans = set[str]()
+    patterns = [*PATTERNS]
     while patterns:
         body = probe.request(pattern := patterns.pop(0), booleans)
         try:

@@ -50,7 +50,8 @@ class DeployImpact:
 
     def changes(self) -> dict[SiteId, Change]:
         """Return the change at each site that would lack a model. A usual new version affects none."""
-        site, changes = self._site, {}
+        site = self._site
+        changes = {}
         for identity in (site.identity, *filter(None, map(site.identities.get, site.swim.members()))):
             lost = {model for model, names in self._losing.items() if identity.claims.name in names}
             lost |= self._lost_everywhere | {
@@ -76,7 +77,8 @@ class DeployImpact:
             return True
         if (deployment := deployments.get(name)) is None or deployment.replicas:
             return False
-        place, groups = place_of(identity.claims), self._site.trust.groups
+        place = place_of(identity.claims)
+        groups = self._site.trust.groups
         deployed = (version for version in versions if version.version == deployment.version)
         return any(selects(deployment, version.residency, place, groups) for version in deployed)
 

@@ -30,7 +30,8 @@ class ModelHoldings:
     """Answers for this site or any member."""
 
     def __init__(self, site: Site, mesh: MeshClient) -> None:
-        self._site, self._mesh = site, mesh
+        self._site = site
+        self._mesh = mesh
 
     def finders(self) -> dict[HoldingKind, Finder]:
         """For ``Feature.holdings``."""
@@ -58,7 +59,9 @@ class ModelHoldings:
 
     async def _only_copies(self, target: SiteId, _: Change) -> list[str]:
         """The versions whose files no other site has, unless ``target`` says that it lacks them too."""
-        site, versions, living = self._site, self._not_served_elsewhere(target), self._living(target)
+        site = self._site
+        versions = self._not_served_elsewhere(target)
+        living = self._living(target)
         member = site.swim.members().get(target)
         if target != site.me and member is None:
             versions = [one for one in versions if one.origin == target]

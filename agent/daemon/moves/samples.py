@@ -25,7 +25,8 @@ def plan_samples(
     settings: SiteSettings, place: str, groups: Sequence[Group], deleted: Collection[str]
 ) -> tuple[list[str], list[str]]:
     """Return what the move waits for, and which samples it deletes besides the data sets that are ``deleted``."""
-    waits_for, deletes = set[str](), set[str]()
+    waits_for = set[str]()
+    deletes = set[str]()
     for name, folder in _stores(settings):
         if name in deleted:
             continue

@@ -78,7 +78,8 @@ class SnapshotExpiry:
     """Sweeps at the start, after each change of the settings, and regularly at a site that has had snapshots."""
 
     def __init__(self, core: Core) -> None:
-        self._core, self._changed = core, asyncio.Event()
+        self._core = core
+        self._changed = asyncio.Event()
         self._failures: list[str] = []
 
     def follow(self, _: object) -> None:

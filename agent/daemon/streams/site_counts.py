@@ -27,7 +27,9 @@ class SiteCounts:
     """The question, route, check and metrics of the totals."""
 
     def __init__(self, core: Core, shapes: DrawnShapes) -> None:
-        self._core, self._shapes, self._metrics = core, shapes, ""
+        self._core = core
+        self._shapes = shapes
+        self._metrics = ""
 
     async def question(self, arguments: Mapping[str, Any], _: str = "") -> Json:
         """Return this site's totals."""
@@ -35,7 +37,8 @@ class SiteCounts:
 
     async def sites(self, request: web.Request) -> web.Response:
         """Check a query, and name the sites to ask. Those that are off have totals too, and must not go unnoticed."""
-        site, own = self._core.site, (await self.question(request.query))["site"]
+        site = self._core.site
+        own = (await self.question(request.query))["site"]
         members = {name_of(site, member) for member in site.swim.members() if not site.identities.is_gone(member)}
         away = {identity.claims.name for identity, _ in self._core.away()}
         return answer({"site": own, "fleet": sorted({own} | members | away)})

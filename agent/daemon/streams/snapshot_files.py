@@ -62,7 +62,8 @@ def _is_fresh(settings: SiteSettings, stored_at: float, unix_s: float) -> bool:
 
 def sweep_snapshots(settings: SiteSettings, unix_s: float) -> None:
     """Delete the snapshots that lack consent, have expired or exceed the limit; raises ``OSError``."""
-    allowed, files = {_folder(settings, source) for source in settings.sources}, []
+    allowed = {_folder(settings, source) for source in settings.sources}
+    files = []
     for path in settings.snapshots_dir.glob("*/*"):
         with suppress(FileNotFoundError):
             status = path.stat()

@@ -58,7 +58,8 @@ class ErasureRecord:
 
     def apply(self, restored: SampleStore) -> int | None:
         """Delete what may have been erased since a backup, and return how many; None if the record cannot tell."""
-        content, (history, erasures) = self._read(), restored.fact(_FACT) or ("", 0)
+        content = self._read()
+        (history, erasures) = restored.fact(_FACT) or ("", 0)
         if content is None or content.history != history or content.erasures < erasures:
             return None
         if content.erasures == erasures:

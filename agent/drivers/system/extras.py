@@ -94,7 +94,8 @@ class Installation:
         return f"{lack}run `make install EXTRAS={extra}` in a checkout of Atoll, and use its .venv/bin/atoll"
 
     def _command(self, extra: Extra) -> tuple[str, ...]:
-        make, pip = ("make", "-C", str(self.source)), (self.python, "-m", "pip", "install")
+        make = ("make", "-C", str(self.source))
+        pip = (self.python, "-m", "pip", "install")
         if extra == "demo":  # it also needs a model and data, which pip does not bring
             return (*make, "demo") if self.kind in ("make", "checkout") else ()
         if self.kind == "make":

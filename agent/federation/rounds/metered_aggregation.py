@@ -24,7 +24,8 @@ class HandOver:
     def __init__(self, env: JobEnv) -> None:
         self._env = env
         self._asked_at: dict[SiteId, float] = {}
-        self._again_at, self._pause_s = 0.0, HAND_OVER_S
+        self._again_at = 0.0
+        self._pause_s = HAND_OVER_S
 
     def consider(self, epoch: int, now: float) -> None:
         """Ask the next site if that is due."""
@@ -33,5 +34,6 @@ class HandOver:
         site = min(sites, key=lambda site: self._asked_at.get(site, -1.0))
         if site in self._asked_at:
             self._pause_s = min(2 * self._pause_s, HAND_OVER_MAX_S)
-        self._asked_at[site], self._again_at = now, now + self._pause_s
+        self._asked_at[site] = now
+        self._again_at = now + self._pause_s
         self._env.outbox.ask(site, TakeOver(self._env.job.id, epoch), ASK_TIMEOUT_S, lambda _reply, _now: None)

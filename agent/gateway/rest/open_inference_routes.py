@@ -15,7 +15,8 @@ from agent.gateway.rest.routes import Ports, Route
 _PORTS = Ports.APPLICATIONS | Ports.SITES
 _get_counters = partial(Route, "GET", ports=Ports.APPLICATIONS)
 """Counters tell when data came, so other sites must ask the control process, which knows the origins."""
-_get, _post = partial(Route, "GET", ports=_PORTS), partial(Route, "POST", ports=_PORTS)
+_get = partial(Route, "GET", ports=_PORTS)
+_post = partial(Route, "POST", ports=_PORTS)
 
 
 def open_inference_routes(gateway: Gateway) -> list[Route]:

@@ -36,7 +36,8 @@ class Tensor:
     @property
     def columns(self) -> list[str]:
         """The columns in which a data set collects an input."""
-        width, name = prod(self.row_shape), column_name(self.name)
+        width = prod(self.row_shape)
+        name = column_name(self.name)
         return [f"{name}_{at}" for at in range(width)] if width > 1 else [name]
 
 

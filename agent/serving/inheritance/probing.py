@@ -37,7 +37,9 @@ class Probe:
 
     def __init__(self, signature: Signature, classes: Mapping[str, Sequence[str]]) -> None:
         """Raise ``UsageError`` if no trained model can take the version's requests."""
-        self._signature, kinds, names = signature, kinds_of(signature), names_of(signature)
+        self._signature = signature
+        kinds = kinds_of(signature)
+        names = names_of(signature)
         listed = {column_name(name): tuple(some) for name, some in classes.items()}
         self.columns: Sequence[Column] = ()
         """What each request has, unless it has tensors."""
@@ -87,7 +89,8 @@ class Probe:
             return replace(known, optional=(ANY_COLUMN,)) if takes_object else known
         if known.inputs:
             return self._with_outputs(answers)
-        form, names = self._form(answers, "", is_only=True), names_of(self._signature)
+        form = self._form(answers, "", is_only=True)
+        names = names_of(self._signature)
         is_text = names.answers_text if names else [*kinds_of(self._signature).outputs.values()] == ["text"]
         return replace(known, form=AS_TEXT if is_text and form == meanings.CLASS else form)
 
@@ -104,7 +107,8 @@ class Probe:
         }
 
     def _meaning(self, values: Sequence[Any], key: str, *, may_be_class: bool) -> str:
-        types, numbers = {*map(type, values)}, {*map(whole_number, self._classes)}
+        types = {*map(type, values)}
+        numbers = {*map(whole_number, self._classes)}
         if types == {str} and {*values} <= {*self._classes}:
             return meanings.CLASS
         if may_be_class and types == {bool} and numbers == {0, 1}:

@@ -19,10 +19,12 @@ def inherited_names(contract: Contract, names: ModelNames) -> tuple[ModelNames, 
     """Return the note with all that it can inherit, and each remaining difference with its remedy."""
     if not names.columns:
         return names, [f"it takes only tensors, because {names.tensors_only}; define predict"]
-    read, differences = [column.name for column in names.columns], []
+    read = [column.name for column in names.columns]
+    differences = []
     is_single = contract.is_python and len(contract.arguments) == len(read) == 1
     if is_single and (names.columns[0].type == IMAGE or read == contract.columns):
-        names, read = replace(names, argument=contract.arguments[0]), contract.columns
+        names = replace(names, argument=contract.arguments[0])
+        read = contract.columns
     if (new := [name for name in read if name not in contract.arguments]) and ANY_COLUMN not in contract.optional:
         differences.append(f"it needs {listed_columns(new)}, which requests may lack; train without that")
     known = {*read, *(column.name for column, _ in names.unused)}

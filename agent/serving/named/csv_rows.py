@@ -42,7 +42,8 @@ def read_csv(body: bytes) -> list[dict[str, bytes]]:
     separator = max(",;\t", key=re.sub(r'"[^"]*"', "", text.partition("\n")[0]).count)
     if text.count("\n") > LINES_MAX or text.count(separator) > CELLS_MAX:
         raise _too_large()
-    lines, rows = csv.reader(io.StringIO(text.rstrip("\n")), delimiter=separator, strict=True), []
+    lines = csv.reader(io.StringIO(text.rstrip("\n")), delimiter=separator, strict=True)
+    rows = []
     try:
         header = next(lines, [])
         if len({*header}) < len(header):

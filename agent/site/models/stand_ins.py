@@ -30,7 +30,8 @@ class StandIns:
         """``memory_bytes``: of this machine; 0 if unknown."""
         self._stored = {version.name: version for version in stored}
         self._last_served = dict(self._stored)
-        self._models, self._memory_bytes = models, memory_bytes
+        self._models = models
+        self._memory_bytes = memory_bytes
         self._retry_at: dict[bytes, float] = {}
         """When to load a version again that did not fit beside its stand-in; ``NEVER`` once that has been done."""
         self._awaited: dict[bytes, ModelVersion] = {}
@@ -97,7 +98,8 @@ class StandIns:
 
     def take_writes(self) -> list[Write]:
         """Return the rows that have changed."""
-        before, self._stored = self._stored, dict(self._last_served)
+        before = self._stored
+        self._stored = dict(self._last_served)
         writes: list[Write] = [Delete("meta", (LAST_SERVED_KEY + name,)) for name in before if name not in self._stored]
         for name, version in self._stored.items():
             if before.get(name) != version:

@@ -23,7 +23,8 @@ def search(path: str, query: str, column: str, key: str) -> dict[str, object]:
     except GroupColumnUnsuitable:
         return {"rows": None, "is_complete": False}
     key = compared_key(key.strip())
-    rows, parts = persons.count(key), _parts(key)
+    rows = persons.count(key)
+    parts = _parts(key)
     # Finding nothing counts as proof of an erasure, so MRN8 must not pass while the table has MRN-008.
     if not rows and parts and (similar := sum(_parts(person) == parts for person in persons if person)):
         return {"rows": 0, "is_complete": False, "similar": similar}

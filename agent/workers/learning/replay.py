@@ -38,7 +38,8 @@ async def replay(
             return await models.replay(given, pins, terms.answer_field, terms.classes)
         return [await models.ask(terms.model, given, pins, terms.answer_field, terms.classes)]
 
-    served, results = await ask(old), None
+    served = await ask(old)
+    results = None
     with suppress(AtollError):  # a worker that happens to restart must not cost the candidate its chance
         results = await ask(new)
     try:

@@ -22,7 +22,8 @@ class Reserve:
     """The reserve of one data set."""
 
     def __init__(self, collector: Collector) -> None:
-        self._collector, self._store = collector, collector.store
+        self._collector = collector
+        self._store = collector.store
         self._needed_s: float | None = None
 
     def follow(self, undecided: int, now_s: float, *, is_comparing: bool) -> None:
@@ -44,7 +45,9 @@ class Reserve:
             self._store.release("surplus")
 
     def _beyond(self, share: float) -> list[str]:
-        terms, held, total = self._collector.terms, self._store.held(RESERVE), 0
+        terms = self._collector.terms
+        held = self._store.held(RESERVE)
+        total = 0
         for count, size in enumerate(held.values()):
             total += size
             if count >= share * terms.samples_max or total > share * (terms.disk_mib << 20):

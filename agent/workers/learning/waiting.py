@@ -69,7 +69,9 @@ class RecentRequests:
         """Remove rows, also from the requests that the other rows of their batches have."""
         self.remove(rows)
         emptied = {id(row.request): row.request.emptied() for row in rows}
-        kept, self._rows, self._by_id = self._rows, OrderedDict(), {}
+        kept = self._rows
+        self._rows = OrderedDict()
+        self._by_id = {}
         for old, size in kept.items():
             row = replace(old, request=emptied[id(old.request)]) if id(old.request) in emptied else old
             self._rows[row] = size
@@ -98,14 +100,17 @@ def wait_on_disk(collector: Collector, drafts: Sequence[Draft]) -> None:
 
 def settle(collector: Collector, unix_s: float) -> bool:
     """End the wait of the rows whose time is up, and return whether there may be more."""
-    terms, due = collector.terms, []
+    terms = collector.terms
+    due = []
     collector.problems.pop("silence", None)
     if (waiting := collector.waiting) is None:
         with suppress(FileNotFoundError):
             shutil.rmtree(collector.store.folder / WAITING)
         return False
     wait_on_disk(collector, [])  # the limit may have been lowered
-    silence, size, days = None, 0, terms.feedback_days
+    silence = None
+    size = 0
+    days = terms.feedback_days
     try:
         for row in waiting.oldest(unix_s, 1) if terms.silence else ():
             silence = silent_label(collector, row)

@@ -71,7 +71,8 @@ def _compare_elements(found: Array, expected: Array) -> str:
     finite = np.isfinite(expected)
     if not np.array_equal(np.isfinite(found), finite):
         return "is not finite where the CPU's is"
-    found, expected = found[finite].astype(np.float64), expected[finite].astype(np.float64)
+    found = found[finite].astype(np.float64)
+    expected = expected[finite].astype(np.float64)
     distances = np.abs(found - expected)
     if not (wrong := np.sum(distances > _tolerance(expected))):
         return ""
@@ -81,7 +82,8 @@ def _compare_elements(found: Array, expected: Array) -> str:
 
 
 def _compare_lists(found: Sequence[Array], expected: Sequence[Array]) -> str:
-    ours, theirs = np.hstack(found), np.hstack(expected)
+    ours = np.hstack(found)
+    theirs = np.hstack(expected)
     if ours.shape == theirs.shape == (len(theirs), 1) and (theirs % 1).any():  # only its place says what a score is for
         return _compare_elements(ours, theirs)
     tolerances: list[float] = []
@@ -89,7 +91,9 @@ def _compare_lists(found: Sequence[Array], expected: Sequence[Array]) -> str:
         width = output.shape[1]
         tolerances += map(_tolerance, output.T) if width <= FIELDS_MAX else [_tolerance(output)] * width
     step = 1 + len(tolerances) // FIELDS_MAX**2  # a row may have the mask of a whole picture
-    ours, theirs, allowed = ours[:, ::step], theirs[:, ::step], np.array(tolerances[::step])
+    ours = ours[:, ::step]
+    theirs = theirs[:, ::step]
+    allowed = np.array(tolerances[::step])
     is_falling = (np.diff(theirs, axis=0) <= 0).all(axis=0) & (theirs[:1] > theirs[-1:]).any(axis=0)
     scores = np.flatnonzero(is_falling & (theirs % 1).any(axis=0))
     has_scores = len(scores) == 1 and len(ours) == len(theirs)

@@ -79,7 +79,8 @@ class CudaContext:
         return bool(idle)
 
     def _read(self) -> GpuReading:
-        free, total = ctypes.c_size_t(), ctypes.c_size_t()
+        free = ctypes.c_size_t()
+        total = ctypes.c_size_t()
         if cuda_libraries.runtime().cudaMemGetInfo(ctypes.byref(free), ctypes.byref(total)):
             end_if_broken()
         return GpuReading(free.value, total.value, self.shortages) if self.has_own_memory else GpuReading()

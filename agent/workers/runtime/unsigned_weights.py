@@ -75,7 +75,8 @@ def overflows() -> bool:
 
 class _Rewriter:
     def __init__(self, *, is_for_cpu: bool, may_copy: bool) -> None:
-        self._is_for_cpu, self._may_copy = is_for_cpu, may_copy
+        self._is_for_cpu = is_for_cpu
+        self._may_copy = may_copy
         self._signed: set[str] = set()
         self._constants: set[str] = set()
         self._stored: dict[str, Any] = {}

@@ -27,7 +27,8 @@ class KnownDevices:
     """The devices of all sources. The file has, by source and device, the Unix time of a silent one's last reading."""
 
     def __init__(self, path: Path) -> None:
-        self._path, self._saving = path, asyncio.Lock()
+        self._path = path
+        self._saving = asyncio.Lock()
         self._devices: dict[str, Devices] = {}
         self._saved: dict[str, dict[str, bool]] | None = None
         try:
@@ -37,7 +38,8 @@ class KnownDevices:
 
     def follow(self, specs: Iterable[SourceSpec]) -> dict[str, Devices]:
         """Return the devices of these sources by the source's name, and forget all others."""
-        now, by_key = monotonic_s(), {_key_of(spec): spec for spec in specs}
+        now = monotonic_s()
+        by_key = {_key_of(spec): spec for spec in specs}
         self._devices = {key: self._devices.get(key) or Devices(math.inf, (), now) for key in by_key}
         for key, spec in by_key.items():
             self._devices[key].configure(spec.silent_after_s, spec.expected_devices, now)
@@ -53,7 +55,8 @@ class KnownDevices:
     async def save(self) -> None:
         """Write the file if a device has come, gone or changed its state; raises ``StoreFault``."""
         async with self._saving:
-            now, offset_s = monotonic_s(), wall_s() - monotonic_s()
+            now = monotonic_s()
+            offset_s = wall_s() - monotonic_s()
             states = {}
             for key, devices in self._devices.items():
                 alive = devices.alive(now)
@@ -65,7 +68,8 @@ class KnownDevices:
             try:
                 await asyncio.to_thread(self._write, times)
             except OSError as error:
-                what, mend = "the list of devices cannot be written", "check the disk of state_dir"
+                what = "the list of devices cannot be written"
+                mend = "check the disk of state_dir"
                 raise StoreFault(what, why=str(error), mend=mend) from error
             self._saved = states
 

@@ -17,7 +17,8 @@ class PersonSearch:
     """``field`` is the data set's ``person``, and ``conditions`` are those of ``atoll dataset forget``."""
 
     def __init__(self, keys: Sequence[str], field: str, conditions: Mapping[str, Any]) -> None:
-        self._field, self._conditions = column_name(field), conditions
+        self._field = column_name(field)
+        self._conditions = conditions
         self._keys = {compared_key(key) for key in keys if written_key(key)}
         self._words = {key: re.compile(rf"(?<![^\W_])0*{re.escape(key)}(?![^\W_])") for key in self._keys}
 

@@ -42,7 +42,8 @@ class Pictures:
     """Serves all runs of the worker, which keeps ``settings`` up to date."""
 
     def __init__(self, settings: SiteSettings, delivery: Delivery) -> None:
-        self.settings, self._delivery = settings, delivery
+        self.settings = settings
+        self._delivery = delivery
         self._has_failed = False
 
     async def keep_snapshots(self, stream: str, frame: Frame, events: Sequence[Event]) -> None:
@@ -110,7 +111,8 @@ async def current_picture(
     newest: Frame, analysed: tuple[Frame, Result, Stream] | None, size: PreviewSize
 ) -> dict[str, Any]:
     """Return the frame that was analysed last, its time, and its boxes in shares of the picture."""
-    frame, boxes = newest, []
+    frame = newest
+    boxes = []
     if analysed and newest.arrived_at - analysed[0].arrived_at < STALE_S:
         frame, result, stream = analysed
         height, width = frame.pixels.shape[:2]

@@ -41,17 +41,23 @@ class _FreezeCheck:
     def __init__(self) -> None:
         self._encodings: deque[tuple[NDArray[np.int16], float]] = deque(maxlen=ENCODINGS_MAX)
         """Each with the watched time at which it first appeared; the one seen last is at the end."""
-        self._objects, self._sampled_at, self._watched_s, self._frozen_until = 0, 0.0, 0.0, 0.0
+        self._objects = 0
+        self._sampled_at = 0.0
+        self._watched_s = 0.0
+        self._frozen_until = 0.0
 
     def is_frozen(self, sample: NDArray[np.int16], objects: int, at: float) -> bool:
         self._watched_s += min(at - self._sampled_at, LOOK_EVERY_S)
         if not (self._encodings and objects == self._objects and _look_alike(sample, self._encodings[-1][0])):
             self._encodings.clear()
             self._frozen_until = self._watched_s
-        self._objects, self._sampled_at, first_seen = objects, at, self._watched_s
+        self._objects = objects
+        self._sampled_at = at
+        first_seen = self._watched_s
         for place, (earlier, since) in enumerate(self._encodings):
             if _nearly_all(sample == earlier):
-                sample, first_seen = earlier, since
+                sample = earlier
+                first_seen = since
                 del self._encodings[place]
                 break
         self._encodings.append((sample, first_seen))
@@ -64,9 +70,11 @@ class RunChecks:
     """The checks of one stream on one source."""
 
     def __init__(self) -> None:
-        self._rate, self._has_lines = CountingRate(), False
+        self._rate = CountingRate()
+        self._has_lines = False
         self._checked: tuple[Stream, Signature] | None = None
-        self._warning, self._classes = "", SeenClasses((), 0.0)
+        self._warning = ""
+        self._classes = SeenClasses((), 0.0)
         self._black_since: float | None = None
         self._freeze = _FreezeCheck()
         self._watched: deque[tuple[float, float]] = deque(maxlen=int(FROZEN_S / LOOK_EVERY_S) + 1)
@@ -77,7 +85,8 @@ class RunChecks:
     def require_fit(self, stream: Stream, signature: Signature) -> None:
         """Check each new version of the stream or the model; raises ``Misfit``."""
         if self._checked != (stream, signature):
-            self._warning, self._checked = check_fit(stream, signature), (stream, signature)
+            self._warning = check_fit(stream, signature)
+            self._checked = (stream, signature)
             self._classes = SeenClasses(() if listed_classes(stream, signature) else stream.classes, monotonic_s())
 
     def add(self, item: Frame | Reading, result: Result, machine: EventMachine) -> None:
@@ -104,7 +113,8 @@ class RunChecks:
         return spans
 
     def _picture_fault(self, frame: Frame, result: Result) -> str:
-        watched, at = self._watched, frame.happened_at
+        watched = self._watched
+        at = frame.happened_at
         goes_on = watched and abs(at - watched[-1][1]) <= 2 * LOOK_EVERY_S
         watched.append((min(watched.pop()[0], at) if goes_on else at, at))
         sample = frame.pixels[::16, ::16].astype(np.int16)

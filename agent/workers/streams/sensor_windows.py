@@ -38,7 +38,8 @@ class SensorWindows:
     """The windows of one stream and source."""
 
     def __init__(self, stream: Stream, spec: SourceSpec) -> None:
-        self._stream, self._spec = stream, spec
+        self._stream = stream
+        self._spec = spec
         self.gaps = GapFiller(stream.fields, spec.mapping, stream.window)
         self.windows = Windows(stream.window, stream.every)
         self._faults: DeviceTable[_Fault] = DeviceTable()
@@ -65,7 +66,8 @@ class SensorWindows:
             self._note(key, now, "uses the time of arrival for readings", f"{key}: {reading.clock_problem}")
         elif empty := self.gaps.empty_fields(key):
             self._note(key, now, _NEVER_HAD, f"{key} sends no {', '.join(empty)}; check the sensor and `fields`")
-        lost, rows = self.windows.lost, self.windows.add(row, key)
+        lost = self.windows.lost
+        rows = self.windows.add(row, key)
         if self.windows.lost > lost:
             self._lost_at = now
         return rows
@@ -95,7 +97,8 @@ class SensorWindows:
 
     def problems(self, now: float) -> Iterator[StreamProblem]:
         """Yield the latest fault of each kind. Healthy devices do not hide a faulty one."""
-        stream, source = self._stream.name, self._spec.name
+        stream = self._stream.name
+        source = self._spec.name
         recent = {fault.what: fault.why for fault in self._recent_faults(now)}
         for what, why in recent.items():
             evidence = f"stream {stream} {what} from {source}"

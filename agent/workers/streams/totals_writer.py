@@ -46,7 +46,9 @@ class TotalsWriter:
     """Creates its file with the first frame of a stream that has a line or zone."""
 
     def __init__(self, path: Path) -> None:
-        self._path, self._store, self._thread = path, TotalsStore(path), ThreadPoolExecutor(1)
+        self._path = path
+        self._store = TotalsStore(path)
+        self._thread = ThreadPoolExecutor(1)
         self._runs: dict[tuple[str, str], _Counting] = {}
         self._unsaved: deque[Batch] = deque(maxlen=UNSAVED_MAX)
         self._problem: StreamProblem | None = None
@@ -73,7 +75,9 @@ class TotalsWriter:
             counting = self._runs[run] = _Counting(Tally(*run))
         if frame.recording != counting.recording:
             await self._begin(run, frame.recording)
-        at, is_repeated, is_due = frame.happened_at, False, False
+        at = frame.happened_at
+        is_repeated = False
+        is_due = False
         if frame.recording:
             second = at - frame.recording.began_at
             is_repeated = second <= counting.done_s + _ROUNDING_S if counting.done_s >= 0 else frame.is_repeated
@@ -111,7 +115,9 @@ class TotalsWriter:
 
     async def _begin(self, run: tuple[str, str], recording: Recording | None) -> None:
         await self.save(run)
-        counting, done_s, covered = self._runs[run], -math.inf, []
+        counting = self._runs[run]
+        done_s = -math.inf
+        covered = []
         if recording:
             with suppress(StoreFault):  # the next save reports it
                 done_s, spans = await self._in_thread(self._store.read_progress, *run, recording)
@@ -120,7 +126,9 @@ class TotalsWriter:
                 covered = [
                     (since, until) for since, until in spans if min(until, recording.duration_s - since) > seam_s
                 ]
-        counting.recording, counting.done_s, counting.covered = recording, done_s, covered
+        counting.recording = recording
+        counting.done_s = done_s
+        counting.covered = covered
 
     async def run(self) -> None:
         """Save until cancelled, and then once more."""

@@ -46,7 +46,8 @@ class TableColumn:
         """Take plain numbers if one step computes with what another encodes; a class would lose an unseen value."""
         if self.is_read_as_number and are_numbers(self.categories) and self.categories.keys() & {"", OTHERS}:
             self.landmarks += (float(value) for name, value in self.categories.items() if name not in ("", OTHERS))
-            self.categories, self.dtype = {}, float
+            self.categories = {}
+            self.dtype = float
 
     def describe(self) -> Column:
         """Return it for the model's note."""

@@ -36,7 +36,8 @@ def sum_of_trees(graph: Graph, table: Table, trees: Iterable[Tree], offsets: Seq
     nodes: list[tuple[Any, ...]] = []
     leaves: list[tuple[int, int, int, float]] = []
     for tree, (root, read) in enumerate(trees):
-        waiting, count = [(0, root)], 1
+        waiting = [(0, root)]
+        count = 1
         while waiting:
             number, given = waiting.pop()
             if not isinstance(node := read(given), Split):

@@ -34,7 +34,8 @@ _FORESTS: Final = (
 def scores_of(graph: Graph, table: Table, model: Any, example: Callable[[], Any]) -> Scores:
     """Add a whole model to the graph; ``example`` gives a row for it, once the categories are known."""
     *steps, last = steps_of(model)
-    table, library = transformed(graph, table, steps), type(last).__module__.partition(".")[0]
+    table = transformed(graph, table, steps)
+    library = type(last).__module__.partition(".")[0]
     if type(last).__name__ == "Booster":
         return of_xgboost(graph, table, last) if library == "xgboost" else of_lightgbm(graph, table, last)
     if library == "lightgbm":
@@ -109,7 +110,8 @@ def _calibrated(graph: Graph, scores: str, calibrators: list[Any]) -> str:
                 )
             )
             continue
-        knots, heights = calibrator.X_thresholds_.astype(float), calibrator.y_thresholds_.astype(float)
+        knots = calibrator.X_thresholds_.astype(float)
+        heights = calibrator.y_thresholds_.astype(float)
         ramps = graph.add("Clip", graph.add("Div", graph.add("Sub", score, knots[:-1]), np.diff(knots)), 0.0, 1.0)
         parts.append(graph.add("Add", graph.add("MatMul", ramps, np.diff(heights)[:, None]), heights[0]))
     if len(parts) == 1:

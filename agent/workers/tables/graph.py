@@ -15,7 +15,8 @@ from agent.foundation.errors import UsageError
 from agent.serving.named.model_names import Term
 from agent.workers.tables.columns import TableColumn, codes_of
 
-INPUT, ML = "features", "ai.onnx.ml"
+INPUT = "features"
+ML = "ai.onnx.ml"
 IR_VERSION: Final = 10
 OPSETS: Final = {"": 21, ML: 4, "com.microsoft": 1}
 
@@ -104,11 +105,14 @@ class Graph:
 
     def look_up(self, table: Table, at: int, categories: dict[str, Any], dtype: Any, rows: Any) -> Table:
         """Replace each category of a column by its row of ``rows``. Other values make the run fail."""
-        feature, names = table.features[at], [*categories]
+        feature = table.features[at]
+        names = [*categories]
         if feature.is_raw and (column := feature.column) is not None:
             if column.categories and [*column.categories] != names:
                 raise UsageError(f"two steps accept different categories of {column.name!r}")
-            column.categories, column.dtype, column.is_read = categories, dtype, True
+            column.categories = categories
+            column.dtype = dtype
+            column.is_read = True
         missing, unseen = (names.index(name) if name in categories else len(names) for name in ("", OTHERS))
         cells = self.add("Gather", table.tensor, at, axis=1)
         places = self.add(
@@ -163,5 +167,6 @@ class Graph:
 def session_of(content: bytes) -> Any:
     """Load a model into ONNX Runtime."""
     options = onnxruntime.SessionOptions()
-    options.intra_op_num_threads, options.log_severity_level = 1, 4
+    options.intra_op_num_threads = 1
+    options.log_severity_level = 4
     return onnxruntime.InferenceSession(content, options, providers=["CPUExecutionProvider"])

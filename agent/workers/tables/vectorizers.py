@@ -21,7 +21,8 @@ _PADDED_WORD_MIN: Final = 3
 
 def add_word_counts(graph: Graph, table: Table, step: Any) -> Table:
     """Add a ``CountVectorizer``, or the counting of a ``TfidfVectorizer``."""
-    name, column = type(step).__name__, table.features[0].column
+    name = type(step).__name__
+    column = table.features[0].column
     if column is None or not table.features[0].is_raw or step.input != "content":
         raise UsageError(f"a {name} must be the first step that reads its column of texts")
     if any(map(callable, (step.analyzer, step.tokenizer, step.preprocessor, step.strip_accents))):
@@ -30,7 +31,8 @@ def add_word_counts(graph: Graph, table: Table, step: Any) -> Table:
         raise UsageError(f"the ngram_range of char_wb must begin at {_PADDED_WORD_MIN} or lower")
     vocabulary = step.get_feature_names_out()
     column.words += [*vocabulary, *sorted(step.get_stop_words() or ())]
-    column.dtype, column.is_read = object, True
+    column.dtype = object
+    column.is_read = True
     texts = graph.text_input(
         column, (*filter(None, (step.lowercase and "lowercase", step.strip_accents, step.analyzer)),)
     )
@@ -73,7 +75,8 @@ def _tokens(row: Graph, step: Any) -> str:
 
 
 def _ngrams(row: Graph, tokens: str, step: Any) -> str:
-    (shortest, longest), by_length = step.ngram_range, [tokens]
+    (shortest, longest) = step.ngram_range
+    by_length = [tokens]
     following = row.add("StringConcat", np.array(" ", object), tokens) if step.analyzer == "word" else tokens
     for length in range(1, longest):
         ends = row.add("Slice", following, [length], [np.iinfo(np.int64).max])

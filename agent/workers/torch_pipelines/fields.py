@@ -114,7 +114,8 @@ def as_json(value: Any) -> Any:
 
 def as_wav(sound: Mapping[str, Any]) -> bytes:
     """Return a WAV file with 16 bits for ``audio`` and its ``sampling_rate``."""
-    channels, file = np.atleast_2d(sound["audio"]), io.BytesIO()
+    channels = np.atleast_2d(sound["audio"])
+    file = io.BytesIO()
     with wave.open(file, "wb") as written:
         written.setparams((len(channels), 2, sound["sampling_rate"], 0, "NONE", ""))
         written.writeframes((channels.T.clip(-1, 1) * 32767).round().astype("<i2").tobytes())

@@ -35,7 +35,9 @@ class TorchPipeline(Pipeline):
         """``defaults``: values for the fields that a request leaves out; raises ``UsageError`` if they are wrong."""
         labels = [str(label) for _, label in sorted((pipeline.model.config.id2label or {}).items())]
         super().__init__({SETTINGS: json.dumps({"task": task, "labels": labels})}, [])
-        self._task, self._pipeline, self._lock = TORCH_TASKS[task], pipeline, threading.Lock()
+        self._task = TORCH_TASKS[task]
+        self._pipeline = pipeline
+        self._lock = threading.Lock()
         self._inputs = self._task.inputs.split()
         self._fields = [*self._inputs, *self._task.options.split()]
         if unknown := defaults.keys() - self._fields[1:]:

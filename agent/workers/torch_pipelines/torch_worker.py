@@ -45,7 +45,8 @@ class TorchWorker(PipelineWorker):
     def __init__(self, control: ControlChannel, settings: LanguageSettings, folder: Path, gpu_fault: str) -> None:
         """``folder``: for the model's small files. ``gpu_fault``: why the GPU does not work, if it does not."""
         super().__init__(control, settings)
-        self._folder, self._gpu_fault = folder, gpu_fault
+        self._folder = folder
+        self._gpu_fault = gpu_fault
 
     def _load(self, message: LoadModel, descriptors: list[int]) -> tuple[PipelineRequests, ModelLoaded]:
         try:
@@ -66,7 +67,8 @@ class TorchWorker(PipelineWorker):
         manifest = Source.from_message(message, descriptors).read(SETTINGS_BYTES_MAX)
         weights = descriptors[1:-2] if message.accuracy_min else descriptors[1:]
         pipeline = loading.load_pipeline(manifest, weights, Path(tempfile.mkdtemp(dir=self._folder)))
-        provider, fault = CPU_PROVIDER, ""
+        provider = CPU_PROVIDER
+        fault = ""
         if CUDA_PROVIDER in message.providers:
             fault = self._gpu_fault or pipeline.move_to(GPU, self._settings.gpu_memory_bytes)
             provider = CPU_PROVIDER if fault else CUDA_PROVIDER

@@ -15,7 +15,8 @@ from agent.workers.pipelines.export.original import Unsupported
 
 def add_classes(model: Any, added: Sequence[str]) -> None:
     """Append classes to a detector that is about to be saved. Its own keep their numbers and their weights."""
-    config, count = model.config, model.config.num_labels
+    config = model.config
+    count = model.config.num_labels
     config.id2label = {**config.id2label, **dict(enumerate(added, count))}
     config.label2id = {name: number for number, name in config.id2label.items()}
     # A new model gives only the shapes, because it may tie heads that differ in this one.

@@ -29,7 +29,8 @@ def compare_reduced(pipeline: Pipeline, photos: Sequence[Path]) -> str:
     for photo in photos:
         content = photo.read_bytes()
         try:
-            full, reduced = read_value("image", content, photo.name), pipeline.read_image(content, photo.name)
+            full = read_value("image", content, photo.name)
+            reduced = pipeline.read_image(content, photo.name)
             if reduced.size != full.size:
                 answers.append((pipeline.answer(full, **options), pipeline.answer(reduced, **options)))
         except UsageError as error:
@@ -63,7 +64,8 @@ def _same_objects(answers: Sequence[tuple[Answer, Answer]]) -> str:
             if (best := max(overlaps, default=0)) >= OVERLAP_MIN:
                 del unmatched[overlaps.index(best)]
                 kept += 1
-        total, added = total + len(full), added + len(unmatched)
+        total = total + len(full)
+        added = added + len(unmatched)
     return f"{kept} of {total} objects are found again, and {added} are new"
 
 

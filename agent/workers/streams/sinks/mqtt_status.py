@@ -37,10 +37,12 @@ class StatusTopics:
     """What one connection has published."""
 
     def __init__(self, topic: str, site: str) -> None:
-        self.topic, self._site = topic.replace("{site}", site), site
+        self.topic = topic.replace("{site}", site)
+        self._site = site
         self.will = self.topic, orjson.dumps({"site": site, "alive": False})
         self._alive = orjson.dumps({"site": site, "alive": True, "at": round(wall_s(), 3)})
-        self._is_announced, self.received = False, 0
+        self._is_announced = False
+        self.received = 0
         self._sent: dict[tuple[str, str], SourceStatus] = {}
         self._left_over: set[tuple[str, str]] = set()
         """The runs whose status the broker has retained from earlier connections."""
@@ -56,13 +58,15 @@ class StatusTopics:
             self._sent = {run: status for run, status in self._sent.items() if self._topic_of(run) != message.topic}
         if message.retain and len(self._left_over) < LEFT_OVER_MAX:
             with suppress(ValueError, LookupError, TypeError):
-                told, (stream, source) = orjson.loads(message.payload), message.topic.split("/")[-2:]
+                told = orjson.loads(message.payload)
+                (stream, source) = message.topic.split("/")[-2:]
                 if (told["site"], told["stream"]) == (self._site, stream):
                     self._left_over.add((stream, source))
 
     def changes(self, statuses: Statuses, sink: str) -> Statuses:
         """Return what the broker has yet to get. Runs of other sinks are left alone, as those may share the broker."""
-        ended, self._left_over = self._left_over - statuses.keys(), set()
+        ended = self._left_over - statuses.keys()
+        self._left_over = set()
         wanted = dict.fromkeys([*self._sent, *ended], STOPPED)
         wanted |= {key: status for key, status in statuses.items() if status.sink == sink}
         return {key: status for key, status in wanted.items() if self._sent.get(key) != status}
@@ -83,7 +87,8 @@ class StatusTopics:
         """Delete all that the broker retains for the site."""
         session.publish([(topic, b"") for topic in (*map(self._topic_of, self._sent), self.topic)], retain=True)
         while self._left_over:  # the broker sends each once, and more may arrive meanwhile
-            runs, self._left_over = self._left_over, set()
+            runs = self._left_over
+            self._left_over = set()
             session.publish([(self._topic_of(run), b"") for run in runs], retain=True)
 
     def subscribe(self, session: MqttSession) -> None:

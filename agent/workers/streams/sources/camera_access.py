@@ -41,7 +41,8 @@ class CameraAccess:
         self.address = parts._replace(netloc=parts.netloc.rpartition("@")[2])
         user, password = (unquote_to_bytes(part or "") for part in (parts.username, parts.password))
         self.login = CameraLogin(user, password, os.urandom(8).hex())
-        self._request, self._may_be_pinned = request, bool(request.ca_file)
+        self._request = request
+        self._may_be_pinned = bool(request.ca_file)
 
     def connect(self, address: SplitResult) -> socket.socket:
         """Return a connection on which nothing has been sent; raises ``OSError`` or ``SourceError``."""
@@ -69,7 +70,8 @@ class CameraAccess:
     @cached_property
     def _pinning(self) -> ssl.SSLContext:
         context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
-        context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
+        context.check_hostname = False
+        context.verify_mode = ssl.CERT_NONE
         context.minimum_version = ssl.TLSVersion.MINIMUM_SUPPORTED
         context.set_ciphers("HIGH:!aNULL:@SECLEVEL=0")  # old cameras have TLS 1.0, which FFmpeg accepts too
         return context

@@ -8,7 +8,9 @@ import av
 
 from agent.workers.streams.sources.messages import RECORDED_CHARS_MAX, FileFacts
 
-_EXIF, _TAKEN, _ZONE = 0x8769, 0x9003, 0x9011
+_EXIF = 0x8769
+_TAKEN = 0x9003
+_ZONE = 0x9011
 _PICTURES: Final = ("JPEG", "PNG", "WEBP", "TIFF")
 PROBED_BYTES_MAX: Final = 128 << 20
 """Reading a larger file from a network drive may look like a hang, so its header is believed if it has a length."""
@@ -34,7 +36,8 @@ def probe_video(file: BinaryIO, options: dict[str, str], step_s_max: float) -> F
         stream, recorded = video.streams.video[0], video.metadata.get("creation_time", "")[:RECORDED_CHARS_MAX]
         if (video.size or 0) > PROBED_BYTES_MAX and video.duration:
             return FileFacts(video.duration / av.time_base, recorded)
-        usual_s, unit_s = min(1 / float(stream.guessed_rate or 25), step_s_max), float(stream.time_base or 0)
+        usual_s = min(1 / float(stream.guessed_rate or 25), step_s_max)
+        unit_s = float(stream.time_base or 0)
         stamps = sorted((packet.pts or 0) * unit_s for packet in video.demux(stream) if packet.size)
         steps = (later - earlier for earlier, later in itertools.pairwise(stamps))
         return FileFacts(usual_s + sum(step_s if 0 < step_s <= step_s_max else usual_s for step_s in steps), recorded)

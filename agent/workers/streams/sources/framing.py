@@ -37,7 +37,8 @@ class Picture:
             graph.vpush(frame)
             frame = graph.vpull()
         across, down = (1.0, pixel_aspect) if turns % 2 else (pixel_aspect, 1.0)
-        self._frame, self._width_max = frame, framing.width_max
+        self._frame = frame
+        self._width_max = framing.width_max
         self._size = frame.width * across, frame.height * down
         self._patches: NDArray[Any] | None = None
 
@@ -53,7 +54,8 @@ class Picture:
 
     def write(self, memory: memoryview, size: Size, *, is_planar: bool) -> None:
         """Write the picture in RGB."""
-        frame, (width, height) = self._frame, size
+        frame = self._frame
+        (width, height) = size
         if size != (frame.width, frame.height) and frame.format.name in ("yuv420p", "yuvj420p"):
             frame = _converted(frame, size, frame.format.name)  # two steps take half the time of one
         if not is_planar:

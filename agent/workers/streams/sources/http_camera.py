@@ -19,7 +19,8 @@ REQUESTS_MAX: Final = 10
 START_BYTES: Final = 512
 """FFmpeg must get the first boundary of MJPEG in its first read, because it then seeks back."""
 _FAULTS: Final = {400: faults.NO_STREAM, 401: faults.LOGIN, 403: faults.LOGIN, 404: faults.NO_STREAM}
-_FLV_VIDEO, _FLV_TAG_BYTES = 9, 11
+_FLV_VIDEO = 9
+_FLV_TAG_BYTES = 11
 _FLV_CODECS: Final[dict[int | bytes, str]] = {7: "h264", 12: "hevc", b"avc1": "h264", b"hvc1": "hevc"}
 
 
@@ -52,12 +53,15 @@ class HttpCamera:
 
     def __init__(self, request: Connect) -> None:
         self._access = CameraAccess(request)
-        self._connection, self._server = HTTPConnection(""), ("", "")
+        self._connection = HTTPConnection("")
+        self._server = ("", "")
         self._cookies: dict[str, str] = {}
 
     def get(self) -> Body:
         """Request the camera's address; raises ``SourceError``, ``OSError`` or ``HTTPException``."""
-        address, has_logged_in, status = self._access.address, False, 0
+        address = self._access.address
+        has_logged_in = False
+        status = 0
         for _ in range(REQUESTS_MAX):
             response = self._request(address)
             if (status := response.status) < HTTPStatus.MULTIPLE_CHOICES:
@@ -65,7 +69,8 @@ class HttpCamera:
             response.close()
             self.close()
             if response.status < HTTPStatus.BAD_REQUEST and (location := response.getheader("Location")):
-                address, has_logged_in = urlsplit(urljoin(address.geturl(), location)), False
+                address = urlsplit(urljoin(address.geturl(), location))
+                has_logged_in = False
                 if address.scheme not in ("http", "https"):
                     raise SourceError(faults.NO_VIDEO)
             elif not has_logged_in and self._access.login.challenge(response.headers.get_all("WWW-Authenticate", [])):
@@ -98,7 +103,8 @@ class HttpCamera:
     def _request(self, address: SplitResult) -> HTTPResponse:
         if self._connection.sock is None or self._server != address[:2]:
             self.close()
-            self._connection.sock, self._server = self._access.connect(address), address[:2]
+            self._connection.sock = self._access.connect(address)
+            self._server = address[:2]
         target = quote((address.path or "/") + (address.query and f"?{address.query}"), punctuation)
         headers = {"Host": address.netloc, "User-Agent": "Atoll", "Accept": "*/*"}
         # A redirection must not take the login to another host, or out of TLS.

@@ -57,8 +57,11 @@ class Playback:
         self, progress: Progress, recording: Recording, previous: Frame | None, save: Callable[[Progress], None] | None
     ) -> None:
         self._progress = self._saved = progress
-        self._recording, duration_s = recording, recording.duration_s
-        self._save, self._saved_at, self._counted_s = save, monotonic_s(), progress.done_s
+        self._recording = recording
+        duration_s = recording.duration_s
+        self._save = save
+        self._saved_at = monotonic_s()
+        self._counted_s = progress.done_s
         has_tracks = previous and abs(previous.happened_at - progress.began_at - progress.done_s) < _ROUNDING_S
         self._skipped_s = progress.done_s - (0.0 if has_tracks else REPEATED_S)
         first_s = max(self._skipped_s, 0.0)
@@ -75,7 +78,8 @@ class Playback:
         """Return the frame with its time of recording; None if it is not needed again."""
         if (second := frame.at - self.start_at) <= self._skipped_s + _ROUNDING_S:
             return None
-        began_at, is_repeated = self._progress.began_at, second <= self._counted_s + _ROUNDING_S
+        began_at = self._progress.began_at
+        is_repeated = second <= self._counted_s + _ROUNDING_S
         return replace(frame, happened_at=began_at + second, is_repeated=is_repeated, recording=self._recording)
 
     async def analysed(self, frame: Frame, *, has_events: bool) -> None:
@@ -88,5 +92,6 @@ class Playback:
     async def save(self) -> None:
         """Store the progress."""
         if self._save and self._progress != self._saved:
-            self._saved, self._saved_at = self._progress, monotonic_s()
+            self._saved = self._progress
+            self._saved_at = monotonic_s()
             await asyncio.to_thread(self._save, self._progress)

@@ -46,8 +46,11 @@ class _Relay(threading.Thread):
         self, access: CameraAccess, camera: socket.socket, listener: socket.socket, *, has_md5_failed: bool
     ) -> None:
         super().__init__(daemon=True)
-        self._login, self._camera, self._listener = access.login, camera, listener
-        self._has_md5_failed, self._numbers = has_md5_failed, itertools.count(1)
+        self._login = access.login
+        self._camera = camera
+        self._listener = listener
+        self._has_md5_failed = has_md5_failed
+        self._numbers = itertools.count(1)
         self.url = f"rtsp://127.0.0.1:{listener.getsockname()[1]}/{os.urandom(16).hex()}"
         self.camera_url = f"{access.address.scheme}://{access.address.netloc}"
         self.error: SourceError | None = None
@@ -67,7 +70,8 @@ class _Relay(threading.Thread):
             self.error = error
 
     def _pass_on(self, player: socket.socket) -> None:
-        unread, request = {player: bytearray(), self._camera: bytearray()}, b""
+        unread = {player: bytearray(), self._camera: bytearray()}
+        request = b""
         while True:
             for sender in select.select([*unread], [], [])[0]:
                 for message in _messages(sender, unread[sender]):

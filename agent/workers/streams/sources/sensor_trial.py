@@ -40,7 +40,8 @@ async def _stream_rows(spec: SourceSpec, readings: Sequence[Reading], stream: di
             answer = await asyncio.wait_for(client.metadata(stream["model"], caller), METADATA_S_MAX)
     except (AtollError, TimeoutError) as error:
         return found | {"problem": str(error) or "the model does not answer"}
-    signature, gaps = signature_of_metadata(answer.body), GapFiller(stream["fields"], spec.mapping, stream["window"])
+    signature = signature_of_metadata(answer.body)
+    gaps = GapFiller(stream["fields"], spec.mapping, stream["window"])
     return found | {"rows": [_about(reading) | _model_values(signature, gaps, reading) for reading in readings]}
 
 

@@ -24,7 +24,8 @@ _POLL_S: Final = 0.5
 class _Connection:
     def __init__(self, broker: Broker, topics: Sequence[str]) -> None:
         self.listeners: list[tuple[Callable[[MQTTMessage], None], Callable[[], None]]] = []
-        self.is_subscribed, self.must_stop = False, threading.Event()
+        self.is_subscribed = False
+        self.must_stop = threading.Event()
         self.latest: DeviceTable[MQTTMessage] = DeviceTable()
         """Of each topic. A stream that starts later gets them as retained messages, which the broker sends once."""
         self._loop = asyncio.get_running_loop()
@@ -69,7 +70,8 @@ async def subscribe(
     files = (Path(file) if file else None for file in (spec.ca_file, spec.certificate_file, spec.key_file))
     ca_file, certificate_file, key_file = files
     broker = Broker(url, spec.user, password_of(spec), ca_file, certificate_file, key_file, spec.client_id)
-    key, listener = (spec.name, replace(broker, password=""), spec.password_file, *topics), (on_message, on_subscribed)
+    key = (spec.name, replace(broker, password=""), spec.password_file, *topics)
+    listener = (on_message, on_subscribed)
     if (connection := _connections.get(key)) is None or connection.ended.done():
         connection = _connections[key] = _Connection(broker, topics)
     connection.listeners.append(listener)

@@ -119,7 +119,8 @@ def _loss(detector: Any, frames: Frames, index: int) -> Any:
         target[key] = torch.cat([target[key], values])
     height, width = image.shape[1:]
     starts, ends = (target["boxes"].float() / torch.tensor([width, height] * 2)).clamp(0, 1).tensor_split(2, 1)
-    boxes, has_area = torch.hstack([(starts + ends) / 2, ends - starts]), (ends > starts).all(1)
+    boxes = torch.hstack([(starts + ends) / 2, ends - starts])
+    has_area = (ends > starts).all(1)
     device = detector.device
     labels = {"boxes": boxes[has_area].to(device), "class_labels": target["labels"][has_area].to(device)}
     return detector(pixel_values=frames.pixels(image).to(device), labels=[labels]).loss
@@ -128,7 +129,8 @@ def _loss(detector: Any, frames: Frames, index: int) -> Any:
 def evaluate(detector: Any, frames: Frames) -> dict[str, float]:
     """Return COCO's metrics for the labelled classes; none if no frame has a box."""
     detector.to(_device())
-    truths, answers = [], []
+    truths = []
+    answers = []
     for index in range(len(frames)):
         image, target = frames[index]
         found = frames.detect(detector, image, 0.0)
@@ -150,7 +152,8 @@ def _as_coco(frames: list[Boxes], classes: set[int]) -> Any:
         columns = frame["boxes"], frame["labels"], frame.get("scores", torch.ones(len(frame["labels"])))
         for (left, top, right, bottom), label, score in zip(*(column.tolist() for column in columns), strict=True):
             if label in classes:
-                width, height = right - left, bottom - top
+                width = right - left
+                height = bottom - top
                 ids = {"id": len(annotations) + 1, "image_id": index, "category_id": label}  # 0 means "no match"
                 box = {"bbox": [left, top, width, height], "area": width * height, "score": score, "iscrowd": 0}
                 annotations.append(ids | box)
