@@ -7,10 +7,12 @@
     ├── UsageError         the caller (CLI, application, local API): wrong input
     │   ├── NotFound       ... names something that is not there
     │   ├── Refused        ... is understood and not allowed (policy, residency, authority)
+    │   │   ├── TooOld     ... by a site whose release cannot do it
+    │   │   └── Withheld   ... because a residency or a privacy floor keeps the answer at its site
     │   └── Busy           ... may try again later (``retry_after_s``)
     ├── RemoteFault        a peer misbehaved or is gone: counted, dropped, never crashes us
     │   ├── Malformed      ... sent bytes that do not decode
-    │   └── Unreachable    ... did not answer
+    │   └── Unreachable    ... did not answer; ``NotUnderstood``: because it cannot decode the call
     ├── OutcomeUnknown     a change may or may not have happened; a retry must be idempotent
     ├── Corruption         stored bytes are not what they should be: quarantine
     └── StoreFault         this site's disk refused (full, read-only, broken); ``is_fatal``: restart
@@ -22,6 +24,9 @@ Each message says what happened, why, and how to mend it.
 
 class AtollError(Exception):
     """Base of all errors that Atoll raises on purpose."""
+
+    code = ""
+    """Names the class in the admin API, where the HTTP status does not."""
 
     def __init__(self, what: str, *, why: str = "", mend: str = "") -> None:
         """Compose the message: ``what``, then ``why``, then how to ``mend`` it."""
@@ -43,6 +48,18 @@ class NotFound(UsageError):
 
 class Refused(UsageError):
     """The request is understood and not allowed."""
+
+
+class TooOld(Refused):
+    """The release of the site that was asked cannot do that."""
+
+    code = "too_old"
+
+
+class Withheld(Refused):
+    """A residency or a privacy floor keeps the answer from the asker."""
+
+    code = "withheld"
 
 
 class Busy(UsageError):
@@ -69,6 +86,10 @@ class Unreachable(RemoteFault):
         """``cause``: one of ``agent.site.unreachable_reason_codes``, where it is known."""
         super().__init__(what, why=why, mend=mend)
         self.cause = cause
+
+
+class NotUnderstood(Unreachable):
+    """A peer could not decode the call."""
 
 
 class OutcomeUnknown(AtollError):

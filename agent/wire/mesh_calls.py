@@ -228,6 +228,8 @@ class Declined:
     """The call was understood and not carried out."""
 
     reason: Annotated[str, AtMost(400)]
+    is_withheld: bool = omitted(False)
+    """A residency or a privacy floor forbids the answer to ``SiteAsked``. Releases before 0.5 never set it."""
 
 
 # --- the register (CASPaxos) ---------------------------------------------------------------------
@@ -742,7 +744,7 @@ class AdminProof:
 
 @dataclass(frozen=True, slots=True)
 class SiteAsked:
-    """Asks the receiver one of the questions of ``agent.daemon.core.site_questions``."""
+    """Asks the receiver one of the questions of ``agent.wire.questions``."""
 
     question: Name
     arguments: Annotated[bytes, AtMost(QUESTION_BYTES_MAX)]

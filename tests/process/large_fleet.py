@@ -74,6 +74,7 @@ class LargeFleet:
             homes=SimpleNamespace(homes=(), guests=(), guest_hosts={}),
             register=lambda *_, **__: None,
             ask=self._ask,
+            list_offline=list,
             obstacles=lambda only: obstacles(site, None, self._world.now, only),
         )
         self.members = AdminMembers(site, AdminNetwork(site, stub), None, list, stub.obstacles)

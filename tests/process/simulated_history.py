@@ -3,7 +3,6 @@
 import base64
 from typing import Any
 
-import orjson
 from aiohttp import web
 
 from agent.daemon.history.site_history import read_selection
@@ -17,10 +16,10 @@ from agent.wire.messagepack_codec import pack
 def history_routes(rows: list[dict[str, Any]]) -> list[web.RouteDef]:
     """``rows``: the sites."""
 
-    async def ask(name: str, _: str, arguments: bytes) -> dict[str, str]:
+    async def ask(name, _, arguments) -> dict[str, str]:
         if any(one["name"] == name and one["status"] == "dead" for one in rows):
             raise Unreachable(name, why="the other sites do not hear it")
-        (period, model), now = read_selection(orjson.loads(arguments)), wall_s()
+        (period, model), now = read_selection(arguments), wall_s()
         s, ms = period.step_s, 1000 * period.step_s
         own = Requests(0, 0, 20, (s,)) if model else Requests(s, 0, 20, (6 * s, 2 * s, 0, s))
         point = Point(own, Requests(0, 0, 12, (s,)), ms, ms, ms // 4, ms // 9, 900 * s, 4000 * s, 41.0, 52.5)

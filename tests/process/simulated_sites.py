@@ -178,7 +178,7 @@ class SimulatedSites:
                 self.release = body
         return [{"kind": "release", "name": "atoll", "accepted": True, "reason": ""}] * len(documents)
 
-    async def ask(
+    async def relay(
         self, name: str, question: str, arguments: bytes = b"{}", proof: AdminProof | None = None
     ) -> dict[str, Any]:
         """Answer an admin, who proves to be one as at a real site."""

@@ -18,7 +18,7 @@ def run() -> int:
     add, application = Core.add, PageServer._application
 
     def note_feature(core, feature):
-        questions.extend({*feature.questions, *feature.member_questions} - {*feature.audited})
+        questions.extend(answer.question.name for answer in feature.questions if not answer.question.is_audited)
         return add(core, feature)
 
     def note_routes(server, routes):

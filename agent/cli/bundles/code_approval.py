@@ -11,7 +11,7 @@ from typing import Any
 
 from agent.cli.shared.catalog_document_submission import admin_key_path, load_signer, submit_bodies
 from agent.cli.shared.config_lookup import admin_client
-from agent.cli.shared.output import ROWS_MAX, abridged, clean, print_json, print_table, size
+from agent.cli.shared.output import ROWS_MAX, abridged, clean, print_json, print_table, print_unanswered, size
 from agent.foundation.errors import UsageError
 from agent.foundation.ids import Digest
 from agent.identity.reviews import id_of, review
@@ -184,4 +184,5 @@ def _sign(args: argparse.Namespace, *, is_approved: bool) -> int:
         if sites:
             names = abridged([clean(one["site"]) for one in sites], ROWS_MAX)
             print(f"it does not count at these sites, whose operators {why}: {names}")
+    print_unanswered(before, "it is not known whether it counts at")
     return 0

@@ -63,6 +63,7 @@ def accept(args: argparse.Namespace) -> int:
     """Clear the alarms that witnesses have raised about a restored site's log."""
     from agent.audit.witnesses import choose  # noqa: PLC0415 - cryptography, which other verbs need not wait for
     from agent.cli.shared.site_questions import SiteAsker  # noqa: PLC0415 - as above
+    from agent.wire.questions import ACCEPT_AUDIT_LOG  # noqa: PLC0415
 
     client = admin_client(args)
     wanted = args.site or client.get("/1/status")["name"]
@@ -79,7 +80,7 @@ def accept(args: argparse.Namespace) -> int:
     for witness in choose(site, others, WITNESSES_ASKED):
         name = members[witness]["name"]
         try:
-            answer = SiteAsker(args, name).ask("accept-audit-log", site=site.hex())
+            answer = SiteAsker(args, name).ask(ACCEPT_AUDIT_LOG, ACCEPT_AUDIT_LOG.arguments(site=site.hex()))
             accepted += [name] if answer["was_alarm"] else []
         except ConfigError:
             raise  # there is no admin key

@@ -7,11 +7,11 @@ from agent.cli.shared.config_lookup import admin_client, effective_settings
 from agent.cli.shared.output import clean, print_json, print_table
 from agent.config.sections.site import HardwarePart
 from agent.drivers.hardware.detect import judge_facts, read_machine
-from agent.foundation.errors import AtollError
 from agent.hardware.facts import source_of
 from agent.hardware.fleet_drift import UNPROFILED, differences, read_report
 from agent.hardware.machine_type_profiles import GENERIC
 from agent.hardware.runtime_settings import Hardware
+from agent.wire.questions import NOTHING, REPORT
 
 SHOWN_CHARS_MAX = 100
 """Lists such as CPU flags are cut; ``--json`` has them whole."""
@@ -62,14 +62,10 @@ def _drift(args: argparse.Namespace, found: Hardware) -> int:
 def _fleet(args: argparse.Namespace) -> int:
     client = admin_client(args)
     names = [str(one["name"]) for one in client.get("/1/members")["members"]]
-    answers = client.ask_sites(names, "report")
-    sites = [
-        read_report(name, answer.get("hardware"))
-        for name, answer in answers.items()
-        if not isinstance(answer, AtollError)
-    ]
+    found = client.ask_fleet(names, REPORT, NOTHING)
+    sites = [read_report(name, answer.get("hardware")) for name, answer in found.answers.items()]
     notes = differences(sites)
-    problems = {name: str(one) for name, one in answers.items() if isinstance(one, AtollError)}
+    problems = found.describe_failures()
     if args.json:
         rows = [
             {
@@ -81,7 +77,7 @@ def _fleet(args: argparse.Namespace) -> int:
             }
             for one in sites
         ]
-        print_json({"sites": rows, "silent": problems})
+        print_json({"sites": rows, "silent": problems, "unanswered": found.list_unanswered()})
         return 0
     columns = sorted({name for one in sites for name in one.versions})
     print_table(

@@ -13,6 +13,8 @@ from agent.cli.shared.site_questions import SiteAsker
 from agent.drivers.system.clock import wall_s
 from agent.foundation.errors import AtollError, Busy, OutcomeUnknown, Unreachable
 from agent.training.origin_policy import OPERATOR, WITHHELD
+from agent.wire.question_types import Log
+from agent.wire.questions import LOG
 
 FOLLOW_S = 1.0
 """Pause between two questions for newer records."""
@@ -26,7 +28,7 @@ def logs(args: argparse.Namespace) -> int:
     since = wall_s() - args.since if args.since else 0.0
     asker = SiteAsker(args, args.site)
     try:
-        answer = asker.ask("log", lines=args.lines, since=since)
+        answer = asker.ask(LOG, LOG.arguments(lines=args.lines, since=since))
     except Unreachable as error:
         if args.site is not None or args.follow:
             raise
@@ -41,7 +43,7 @@ def logs(args: argparse.Namespace) -> int:
     while args.follow:
         time.sleep(FOLLOW_S)
         try:
-            answer = asker.ask("log", lines=FOLLOWED_MAX, after=answer["after"])
+            answer = asker.ask(LOG, LOG.arguments(lines=FOLLOWED_MAX, after=answer["after"]))
         except (Busy, OutcomeUnknown, Unreachable) as error:
             if str(error) != last_error:
                 print(f"atoll: {error}; trying again", file=sys.stderr)
@@ -53,7 +55,7 @@ def logs(args: argparse.Namespace) -> int:
     return 0
 
 
-def _read_here(args: argparse.Namespace, since: float, error: AtollError) -> dict[str, Any]:
+def _read_here(args: argparse.Namespace, since: float, error: AtollError) -> Log:
     """The records of this site, whose agent does not run, from the file."""
     from agent.drivers.telemetry.recent_log import read_recent  # noqa: PLC0415 - for this case
 

@@ -21,8 +21,9 @@ def status(args: argparse.Namespace) -> int:
         answer = admin_client(args).get("/1/status")
     else:
         from agent.cli.shared.site_questions import SiteAsker  # noqa: PLC0415 - cryptography, for other sites
+        from agent.wire.questions import NOTHING, STATUS  # noqa: PLC0415
 
-        answer = SiteAsker(args, args.site).ask("status")
+        answer = SiteAsker(args, args.site).ask(STATUS, NOTHING)
     if args.json:
         print_json(answer)
     else:

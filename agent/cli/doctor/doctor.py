@@ -132,8 +132,10 @@ def _closed_folder(folder: Path) -> Finding | None:
 def _of_other_site(args: argparse.Namespace) -> list[Finding]:
     """The findings of another site's agent; only a doctor that runs there checks its machine."""
     from agent.cli.shared.site_questions import SiteAsker  # noqa: PLC0415 - a package may be missing
+    from agent.wire.questions import DOCTOR, NOTHING  # noqa: PLC0415
 
-    return read_findings(SiteAsker(args, args.site).ask("doctor"))
+    checks = SiteAsker(args, args.site).ask(DOCTOR, NOTHING)
+    return read_findings({**checks})
 
 
 def _agent(args: argparse.Namespace, query: str) -> tuple[list[Finding], bool]:

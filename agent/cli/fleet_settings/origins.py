@@ -12,11 +12,12 @@ from agent.config.layers import DEFAULT
 from agent.config.origins import with_origins
 from agent.config.stored_documents import read_layers
 from agent.foundation.errors import Unreachable
+from agent.wire.questions import NOTHING, SETTINGS_ORIGINS
 
 
 def show(args: argparse.Namespace) -> int:
     """Print the settings of this site or another."""
-    found = _here(args) if args.site is None else SiteAsker(args, args.site).ask("settings-origins")
+    found = _here(args) if args.site is None else SiteAsker(args, args.site).ask(SETTINGS_ORIGINS, NOTHING)
     if args.changed:
         found["settings"] = [row for row in found["settings"] if row["origin"] != DEFAULT]
     if args.json:

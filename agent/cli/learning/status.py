@@ -6,8 +6,10 @@ from collections.abc import Iterator
 from agent.cli.shared.client import Json
 from agent.cli.shared.config_lookup import admin_client
 from agent.cli.shared.output import abridged, clean, print_json, print_table, utc
-from agent.foundation.errors import AtollError
+from agent.foundation.fleet_answers import FleetAnswers
 from agent.training.origin_policy import WITHHELD
+from agent.wire.question_types import LearningReport
+from agent.wire.questions import LEARNING
 
 PERIODS_SHOWN, CLASSES_SHOWN = 14, 10
 """``--json`` has the others."""
@@ -16,16 +18,19 @@ PERIODS_SHOWN, CLASSES_SHOWN = 14, 10
 def status(args: argparse.Namespace) -> int:
     """Print a row for each collecting data set, its quality and its comparisons; of a fleet, only the latest."""
     client = admin_client(args)
-    sites, silent = [client.get("/1/own-learning?history=*")], {}
+    sites = [client.get("/1/own-learning?history=*")]
+    found = FleetAnswers[LearningReport]()
+    expected: list[str] = []
     if args.fleet:
-        names = {one["name"] for one in client.get("/1/members")["members"] if one["status"] != "left"}
-        others = sorted(names - {sites[0]["site"]})
-        answers = client.ask_sites(others, "learning") if others else {}
-        sites += [one | {"site": name} for name, one in answers.items() if not isinstance(one, AtollError)]
-        silent = {name: str(one) for name, one in answers.items() if isinstance(one, AtollError)}
+        members = client.get("/1/members")["members"]
+        names = {member["name"] for member in members}
+        expected = sorted(member["name"] for member in members if member["status"] != "left")
+        found = client.ask_fleet(sorted(names - {sites[0]["site"]}), LEARNING, LEARNING.arguments())
+        sites += [{**report, "site": name} for name, report in found.answers.items()]
+    silent = found.select(expected).describe_failures()
     rows = [{"site": site["site"], **row} for site in sites for row in site["datasets"] if _concerns(row, args.model)]
     if args.json:
-        print_json({"datasets": rows, "silent": silent})
+        print_json({"datasets": rows, "silent": silent, "unanswered": found.list_unanswered()})
         return 0
     nothing = f"No data set collects{f' for {clean(args.model)}' if args.model else ''}. See docs/train/learning.md."
     if unreported := sites[0].get("unreported"):
@@ -57,7 +62,7 @@ def status(args: argparse.Namespace) -> int:
     for site, comparison in compared:
         if why := comparison.get("reason") or comparison["obstacle"]:
             notes.append((site, f"{comparison['model']}:{comparison['version']}: {why}"))
-    for site, note in (*notes, *silent.items()):
+    for site, note in (*notes, *found.describe_failures().items()):
         print(clean(f"{site}: {note}"))
     return 0
 

@@ -4,7 +4,7 @@ import argparse
 
 from agent.cli.shared.config_lookup import admin_client
 from agent.cli.shared.download_progress import progress_of
-from agent.cli.shared.output import ROWS_MAX, abridged, print_json, print_table
+from agent.cli.shared.output import ROWS_MAX, print_json, print_table, print_unanswered
 from agent.foundation.errors import NotFound
 
 
@@ -30,7 +30,14 @@ def status(args: argparse.Namespace) -> int:
             rows.append({"model": ":".join(key), "site": site, "state": state, "reason": reason, "download": download})
     rows.sort(key=lambda row: row["state"] == "ready")
     if args.json:
-        print_json({"sites": rows, "silent": found["silent"], "not_asked": found["not_asked"]})
+        print_json(
+            {
+                "sites": rows,
+                "silent": found["silent"],
+                "not_asked": found["not_asked"],
+                "unanswered": found.get("unanswered"),
+            }
+        )
         return 0
     print_table(
         ("model", "site", "state", "download", "why"),
@@ -48,8 +55,7 @@ def status(args: argparse.Namespace) -> int:
     )
     if len(rows) > ROWS_MAX:
         print(f"--json lists all {len(rows)} rows")
-    if found["silent"]:
-        print(f"no progress is known of {abridged(found['silent'], ROWS_MAX)}: no answer, or an older release")
-    if found["not_asked"]:
-        print(f"{found['not_asked']} more sites were not asked for their progress")
+    print_unanswered(found, "no progress is known of")
+    if "unanswered" not in found and (found["silent"] or found["not_asked"]):  # the agent here is older
+        print(f"no progress is known of {len(found['silent']) + found['not_asked']} sites")
     return 0

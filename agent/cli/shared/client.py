@@ -11,7 +11,7 @@ import socket
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
-from typing import Any, BinaryIO
+from typing import TYPE_CHECKING, Any, BinaryIO
 from urllib.parse import quote, urlencode
 
 from agent.foundation.errors import (
@@ -21,9 +21,15 @@ from agent.foundation.errors import (
     NotFound,
     OutcomeUnknown,
     Refused,
+    TooOld,
     Unreachable,
     UsageError,
+    Withheld,
 )
+
+if TYPE_CHECKING:
+    from agent.foundation.fleet_answers import FleetAnswers
+    from agent.wire.questions import Answer, Arguments, Question
 
 Json = dict[str, Any]
 
@@ -93,17 +99,22 @@ class AdminClient:
                 if line != b"\n":
                     yield _decoded(line)
 
-    def ask_sites(self, names: list[str], question: str, **arguments: object) -> dict[str, Json | AtollError]:
+    def ask_fleet(
+        self, names: list[str], question: "Question[Arguments, Answer]", arguments: "Arguments"
+    ) -> "FleetAnswers[Answer]":
         """The answer of each site to a question that every member may ask, or why it gave none."""
+        from agent.foundation.fleet_answers import FleetAnswers  # noqa: PLC0415 - most commands need no dataclasses
+
         body = json.dumps({"sites": names, "arguments": arguments}).encode()
-        found: dict[str, Json | AtollError] = {}
-        with self._response("POST", f"/1/questions/{question}", STREAM_TIMEOUT_S, body, is_read=True) as response:
+        found: FleetAnswers[Answer] = FleetAnswers()
+        with self._response("POST", f"/1/questions/{question.name}", STREAM_TIMEOUT_S, body, is_read=True) as response:
             while line := response.readline(LINE_BYTES_MAX):
-                one = _decoded(line)
-                found[one["site"]] = _error(one["status"], one) if "error" in one else one["answer"]
-            if not found.keys() >= set(names):
+                row = _decoded(line)
+                found.add(row["site"], _error(row["status"], row) if "error" in row else row["answer"])
+            found = found.select(names)
+            if found.not_asked:
                 raise http.client.HTTPException("it went away before all sites had answered")
-        return {name: found[name] for name in names}
+        return found
 
     def _request(
         self, method: str, path: str, timeout_s: float, body: bytes | BinaryIO | None = None, size: int | None = None
@@ -206,6 +217,9 @@ def _error(status: int, value: Json) -> AtollError:
     error = value.get("error")
     fields = error if isinstance(error, dict) else {"what": str(error)}
     what, why, mend = (str(fields.get(key, "")) for key in ("what", "why", "mend"))
+    for kind in (TooOld, Withheld):
+        if fields.get("code") == kind.code:
+            return kind(what, why=why, mend=mend)
     return _KINDS.get(status, AtollError)(what, why=why, mend=mend)
 
 

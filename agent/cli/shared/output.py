@@ -7,7 +7,7 @@ terminal or hide a line.
 import json
 import re
 import sys
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from datetime import UTC, datetime
 from itertools import compress
 from typing import Any
@@ -119,6 +119,12 @@ def abridged(names: Sequence[str], shown_max: int) -> str:
     """The first names, and how many more there are: ``a, b and 3 more``."""
     shown = ", ".join(map(clean, names[:shown_max]))
     return f"{shown} and {len(names) - shown_max} more" if len(names) > shown_max else shown
+
+
+def print_unanswered(answer: Mapping[str, Any], lack: str) -> None:
+    """Name the sites that an answer lacks, after words like ``no ledger from``. Agents before 0.5 name none."""
+    for group in answer.get("unanswered", ()):
+        print(f"{lack} {abridged(group['sites'], ROWS_MAX)}: {clean(group['why'])}")
 
 
 def utc(unix_s: float, *, with_seconds: bool = False) -> str:

@@ -3,7 +3,7 @@
 from collections.abc import Iterator, Sequence
 
 from agent.cli.shared.client import Json
-from agent.cli.shared.output import clean, print_table, utc
+from agent.cli.shared.output import clean, print_table, print_unanswered, utc
 
 
 def print_ledgers(ledgers: Sequence[Json]) -> None:
@@ -89,6 +89,7 @@ def print_accounts_of_job(privacy: Json | None) -> None:
     ]
     columns = ("sent by", "updates", "evaluations", "epsilon", "data set's budget", "room for")
     print_table(columns, rows, nothing="No site with the data set has told of its ledger.")
+    print_unanswered(privacy, "INCOMPLETE: no ledger from")
     if rows and privacy["epsilon"] and privacy["unit"] == "site":
         print("These epsilons are for one row or person, which costs more than the job's epsilon for a whole site.")
 

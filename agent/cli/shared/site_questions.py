@@ -2,26 +2,19 @@
 
 import argparse
 import json
-from typing import Any
+from typing import Any, cast
 
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 
 from agent.cli.shared.catalog_document_submission import load_signer
 from agent.cli.shared.client import AdminClient
 from agent.cli.shared.config_lookup import admin_client
-from agent.foundation.errors import AtollError
 from agent.foundation.ids import SiteId
 from agent.identity.admin_challenges import sign_question
+from agent.wire.questions import CHALLENGE, Answer, Arguments, Question
 
 HERE = "-"
 """Means this site in paths of the admin API."""
-_OLDER = ("it runs an older version", "does not know the question")
-"""Parts of the errors that a site gives if its release knows no questions at all, or not this question."""
-
-
-def is_too_old(error: AtollError) -> bool:
-    """Whether a site has declined a question because its release does not know it."""
-    return any(words in str(error) for words in _OLDER)
 
 
 class SiteAsker:
@@ -34,23 +27,24 @@ class SiteAsker:
         self._client: AdminClient = admin_client(args)
         self._key: Ed25519PrivateKey | None = None
 
-    def ask(self, question: str, **arguments: Any) -> dict[str, Any]:
+    def ask(self, question: Question[Arguments, Answer], arguments: Arguments) -> Answer:
         """The site's answer.
 
         Raises:
             ConfigError: it is another site, and there is no admin key here.
+            TooOld: its release does not know the question.
             AtollError: that site or this one does not answer, or declines.
         """
         text = json.dumps(arguments)
         body: dict[str, Any] = {"arguments": text}
-        found = self._client.post(f"{self._path}/challenge")
+        found = self._client.post(f"{self._path}/{CHALLENGE.name}")
         if found["challenge"]:
             self._key = self._key or load_signer(self._args)
             site, challenge = (bytes.fromhex(found[key]) for key in ("site", "challenge"))
-            proof = sign_question(self._key, self._name, SiteId(site), question, challenge, text.encode())
+            proof = sign_question(self._key, self._name, SiteId(site), question.name, challenge, text.encode())
             body["proof"] = {
                 "author": proof.author.hex(),
                 "challenge": proof.challenge.hex(),
                 "signature": proof.signature.hex(),
             }
-        return self._client.post(f"{self._path}/{question}", body)
+        return cast("Answer", self._client.post(f"{self._path}/{question.name}", body))

@@ -4,7 +4,7 @@ from collections import Counter
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any
 
-from agent.cli.shared.output import ROWS_MAX, abridged, clean, print_table, span
+from agent.cli.shared.output import ROWS_MAX, abridged, clean, print_table, print_unanswered, span
 
 LATE_SHOWN_MAX = 10
 _TROUBLED = ("failed", "alone", "refuses")
@@ -26,6 +26,7 @@ def print_progress(
     print(f"  this site: {here['stage']}{why}")
     if late:
         print(f"  late, no longer waited for: {abridged(late, LATE_SHOWN_MAX)}; `atoll status SITE` says why")
+    print_unanswered(rollout, "  no details from")
     waves = list(enumerate(rollout["waves"], start=1))
     sites = [(number, site) for number, wave in waves for site in wave]
     if len(sites) > ROWS_MAX:

@@ -47,8 +47,9 @@ def renew(args: argparse.Namespace) -> int:
         answer = admin_client(args).post("/1/renew")
     else:
         from agent.cli.shared.site_questions import SiteAsker  # noqa: PLC0415 - loads cryptography
+        from agent.wire.questions import NOTHING, RENEW  # noqa: PLC0415
 
-        answer = SiteAsker(args, args.site).ask("renew")
+        answer = SiteAsker(args, args.site).ask(RENEW, NOTHING)
         if answer["renewed_by"] == "this site itself":
             answer["renewed_by"] = args.site
     if args.json:
@@ -77,8 +78,10 @@ def _set_draining(args: argparse.Namespace, *, draining: bool) -> int:
         answer = admin_client(args).post("/1/draining", {"draining": draining})
     else:
         from agent.cli.shared.site_questions import SiteAsker  # noqa: PLC0415 - cryptography, for other sites
+        from agent.wire.questions import DRAIN, NOTHING, UNDRAIN  # noqa: PLC0415
 
-        answer = SiteAsker(args, args.site).ask("drain" if draining else "undrain")
+        told = SiteAsker(args, args.site).ask(DRAIN if draining else UNDRAIN, NOTHING)
+        answer = dict(told)
     if args.json:
         print_json(answer)
     else:

@@ -6,9 +6,10 @@ from typing import Any
 
 from agent.cli.shared.config_lookup import admin_client
 from agent.cli.shared.output import clean, print_json
-from agent.cli.shared.site_questions import HERE, SiteAsker, is_too_old
+from agent.cli.shared.site_questions import HERE, SiteAsker
 from agent.drivers.system.clock import monotonic_s
-from agent.foundation.errors import AtollError, Refused, Unreachable
+from agent.foundation.errors import AtollError, NotFound, Refused, TooOld, Unreachable
+from agent.wire.questions import NOTHING, RELOAD, REPORT, RESTART, Answer, Arguments, Question
 
 LOOK_S = 0.5
 LOADING_S_MAX = 20.0
@@ -17,7 +18,7 @@ LOADING_S_MAX = 20.0
 
 def reload(args: argparse.Namespace) -> int:
     """Have a site read its settings again, and print what it has applied and what needs a restart."""
-    answer = _ask(args, "reload")
+    answer = _ask(args, RELOAD, NOTHING)
     if args.json:
         print_json(answer)
         return 0
@@ -34,7 +35,7 @@ def reload(args: argparse.Namespace) -> int:
 def restart(args: argparse.Namespace) -> int:
     """Restart a site, and wait until it is back."""
     began = monotonic_s()
-    former = _ask(args, "restart", force=args.force, now=args.now)["boot_epoch"]
+    former = _ask(args, RESTART, RESTART.arguments(force=args.force, now=args.now))["boot_epoch"]
     report = _wait_until_back(args, former)
     took_s = monotonic_s() - began
     if args.json:
@@ -44,16 +45,18 @@ def restart(args: argparse.Namespace) -> int:
     return 0
 
 
-def _ask(args: argparse.Namespace, question: str, **arguments: Any) -> dict[str, Any]:
+def _ask(args: argparse.Namespace, question: Question[Arguments, Answer], arguments: Arguments) -> Answer:
     try:
-        return SiteAsker(args, args.site).ask(question, **arguments)
+        return SiteAsker(args, args.site).ask(question, arguments)
     except AtollError as error:
-        if not is_too_old(error):
+        # The agent here may be older than this command, and then does not find the question.
+        is_unknown_here = isinstance(error, NotFound) and not args.site
+        if not (isinstance(error, TooOld) or is_unknown_here):
             if error.what.endswith("declines to answer"):
-                raise Refused(f"{args.site} does not {question}", why=error.why) from None
+                raise Refused(f"{args.site} does not {question.name}", why=error.why) from None
             raise
         raise Refused(
-            f"{args.site or 'the agent'} cannot {question} on request",
+            f"{args.site or 'the agent'} cannot {question.name} on request",
             why="it runs an older version of Atoll",
             mend="upgrade it, or run `systemctl restart atoll` there",
         ) from None
@@ -66,7 +69,7 @@ def _wait_until_back(args: argparse.Namespace, former: int) -> dict[str, Any]:
     while monotonic_s() < until:
         time.sleep(LOOK_S)
         try:
-            report = client.post(f"/1/sites/{args.site or HERE}/report")
+            report = client.post(f"/1/sites/{args.site or HERE}/{REPORT.name}")
         except AtollError as error:
             why = error.why or error.what
             continue

@@ -12,7 +12,9 @@ from agent.cli.shared.config_lookup import admin_client
 from agent.cli.shared.csv_tables import csv_text
 from agent.cli.shared.output import clean, print_json, print_table
 from agent.foundation.errors import AtollError
+from agent.foundation.fleet_answers import FleetAnswers
 from agent.streams.total_periods import FIGURES
+from agent.wire.questions import COUNTS
 
 COLUMNS: Final = ("site", "stream", "source", "kind", "name", "day", "start", *FIGURES, "seen_s", "blind_s", "state")
 PAGES_MAX: Final = 2000
@@ -21,9 +23,11 @@ PAGES_MAX: Final = 2000
 
 def show_counts(args: argparse.Namespace) -> int:
     """Print the totals. Return 1 if a site has not answered, so that no script takes a part for the whole."""
-    sites, silent = _ask(args)
+    found = _ask(args)
+    sites = list(found.answers.values())
+    silent = found.describe_failures()
     if args.json:
-        print_json({"sites": sites, "silent": silent})
+        print_json({"sites": sites, "silent": silent, "unanswered": found.list_unanswered()})
         return int(bool(silent))
     rows = [*count_rows(sites, silent)]
     if args.csv:
@@ -40,26 +44,27 @@ def show_counts(args: argparse.Namespace) -> int:
     return int(bool(silent))
 
 
-def _ask(args: argparse.Namespace) -> tuple[list[Json], dict[str, str]]:
+def _ask(args: argparse.Namespace) -> FleetAnswers[Json]:
     """Return the whole answer of each site, and why the others have given none."""
     client = admin_client(args)
     query = {"stream": args.name, "by": args.by, "until": args.until, "sum": args.sum}
     known = client.get("/1/counting-sites", since=args.since, **query)
     names = known["fleet"] if args.fleet else [known["site"]]
     sites: dict[str, Json] = {}
-    silent, waiting = dict[str, str](), {args.since: names}
+    failures: dict[str, AtollError] = {}
+    waiting = {args.since: names}
     for _ in range(PAGES_MAX):
         asked, waiting = waiting, defaultdict(list)
         for since, group in asked.items():
-            for name, answer in client.ask_sites(group, "counts", since=since, **query).items():
-                if isinstance(answer, AtollError):
-                    silent[name] = str(answer)
-                    continue
+            page = client.ask_fleet(group, COUNTS, {"since": since, **query})
+            failures |= page.failures
+            for name, answer in page.answers.items():
                 if following := answer.pop("next"):
                     waiting[following].append(name)
                 sites.setdefault(name, answer | {"site": name, "rows": []})["rows"] += answer["rows"]
-    silent |= {name: "it has too many rows; ask for fewer days" for group in waiting.values() for name in group}
-    return [site for name, site in sites.items() if name not in silent], silent
+    for group in waiting.values():
+        failures |= dict.fromkeys(group, AtollError("it has too many rows", mend="ask for fewer days"))
+    return FleetAnswers({name: site for name, site in sites.items() if name not in failures}, failures)
 
 
 def count_rows(sites: Sequence[Json], silent: Iterable[str]) -> Iterator[Json]:

@@ -6,22 +6,27 @@ from collections.abc import Sequence
 from agent.cli.shared.client import Json
 from agent.cli.shared.config_lookup import admin_client
 from agent.cli.shared.output import clean, print_json, print_table
-from agent.foundation.errors import AtollError
+from agent.foundation.fleet_answers import FleetAnswers
+from agent.wire.question_types import SiteStreams
+from agent.wire.questions import STREAMS
 
 
 def list_streams(args: argparse.Namespace) -> int:
     """Print a row for each stream and source, then the sinks, and what is wrong."""
     client = admin_client(args)
-    silent: dict[str, str] = {}
+    found = FleetAnswers[SiteStreams]()
+    expected: list[str] = []
     if args.fleet:
-        names = sorted(one["name"] for one in client.get("/1/members")["members"] if one["status"] != "left")
-        answers = client.ask_sites(names, "streams", takes_null=True)
-        sites = [one | {"site": name} for name, one in answers.items() if not isinstance(one, AtollError)]
-        silent = {name: str(one) for name, one in answers.items() if isinstance(one, AtollError)}
+        members = client.get("/1/members")["members"]
+        names = sorted({member["name"] for member in members})
+        expected = sorted(member["name"] for member in members if member["status"] != "left")
+        found = client.ask_fleet(names, STREAMS, STREAMS.arguments(takes_null=True))
+        sites: list[Json] = [{**answer, "site": name} for name, answer in found.answers.items()]
     else:
         sites = [client.get("/1/own-streams")]
     if args.json:
-        print_json({"sites": sites, "silent": silent})
+        silent = found.select(expected).describe_failures()
+        print_json({"sites": sites, "silent": silent, "unanswered": found.list_unanswered()})
         return 0
     _print_tables(sites)
     matched = {row["stream"] for site in sites for row in site["streams"]}
@@ -35,7 +40,7 @@ def list_streams(args: argparse.Namespace) -> int:
         where = "at any site that answered" if args.fleet else "at this site"
         unmatched = ((name, pattern) for name, pattern in site["unmatched"].items() if name not in matched)
         notes += [f"stream {name} does not run: no [sources.{pattern}] {where}" for name, pattern in unmatched]
-    for note in dict.fromkeys([*notes, *(f"{name}: {why}" for name, why in silent.items())]):
+    for note in dict.fromkeys([*notes, *(f"{name}: {why}" for name, why in found.failures.items())]):
         print(clean(note))
     return 0
 

@@ -12,14 +12,14 @@ from agent.cli.shared.client import AdminClient, Json
 from agent.cli.shared.config_lookup import admin_client
 from agent.cli.shared.output import clean, print_json
 from agent.cli.shared.removal_warnings import warn_first
-from agent.cli.shared.site_questions import SiteAsker, is_too_old
+from agent.cli.shared.site_questions import SiteAsker
 from agent.cli.trust.log_changes import find_issuer
 from agent.cli.trust.log_files import from_agent
 from agent.drivers.system.clock import monotonic_s
-from agent.foundation.errors import AtollError, Refused
+from agent.foundation.errors import AtollError, Refused, TooOld
 from agent.wire.documents.retired_issuer import ID_DIGITS, RETIREMENT, RetiredIssuer
+from agent.wire.questions import COPY_ADMISSIONS, NOTHING, RENEW, SYNC_CERTIFICATES
 
-SYNC = "sync-certificates"
 PAUSE_S, PAUSE_S_MAX = 1.0, 10.0
 AT_ONCE_MAX = 8
 """Sites that are asked at the same time, so that the remaining issuers are not flooded."""
@@ -60,7 +60,7 @@ def hand_over(args: argparse.Namespace, client: AdminClient, issuer: Json, plan:
     _publish(args, client, issuer, is_retired=True)
     plan |= _move_sites(args, client, issuer)
     for other in plan["issuers"] if client.get("/1/enrolment")["keys"] else ():
-        if why := _ask(args, other, "copy-admissions"):
+        if why := _copy_admissions(args, other, issuer["name"]):
             text = f"{other} may not know how many machines {issuer['name']} has enrolled: {why}"
             plan["warnings"].append(text)
             print(f"atoll: WARNING: {clean(text)}", file=sys.stderr)
@@ -146,26 +146,28 @@ def _repeat(client: AdminClient, sites: list[str], attempt: Callable[[str], str]
 
 def _renew(args: argparse.Namespace, issuer: Json, site: str) -> str:
     asker = SiteAsker(args, site)
-    asker.ask("renew")
-    return "it has not heard of the retirement yet" if asker.ask(SYNC)["issuer"] == issuer["id"] else ""
+    asker.ask(RENEW, NOTHING)
+    synced = asker.ask(SYNC_CERTIFICATES, NOTHING)
+    return "it has not heard of the retirement yet" if synced["issuer"] == issuer["id"] else ""
 
 
 def _sync(args: argparse.Namespace, issuer: Json, site: str) -> str:
     try:
-        count = SiteAsker(args, site).ask(SYNC)["members"].get(issuer["id"])
-    except Refused as error:
-        if is_too_old(error):
-            return ""
-        raise
+        count = SiteAsker(args, site).ask(SYNC_CERTIFICATES, NOTHING)["members"].get(issuer["id"])
+    except TooOld:
+        return ""
     return f"it has not seen the new certificates of {count} sites yet" if count else ""
 
 
-def _ask(args: argparse.Namespace, site: str, question: str) -> str:
-    """Return why the site did not do it; empty if it did."""
+def _copy_admissions(args: argparse.Namespace, site: str, retired: str) -> str:
+    """Return why the site has not copied the admissions of the retired issuer; empty if it has."""
     try:
-        SiteAsker(args, site).ask(question)
+        copied = SiteAsker(args, site).ask(COPY_ADMISSIONS, NOTHING)
     except AtollError as error:
         return str(error)
+    for group in copied.get("unanswered", ()):
+        if retired in group["sites"]:
+            return f"no answer from {retired}: {group['why']}"
     return ""
 
 

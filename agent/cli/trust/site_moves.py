@@ -13,6 +13,7 @@ from agent.cli.shared.output import clean, print_json
 from agent.drivers.system.clock import monotonic_s
 from agent.foundation.errors import AtollError, NotFound, Refused, UsageError
 from agent.wire.documents.site_move import MOVE, SiteMove, move_name
+from agent.wire.questions import REPORT, SITE_MOVE
 
 LOOK_S = 0.5
 LOADING_S_MAX = 20.0
@@ -90,9 +91,9 @@ def _wait(client: AdminClient, site: str, order: SiteMove, timeout_s: float) -> 
                 break
             former = [one["before"]["name"] for one in client.get("/1/moves")["moves"] if one["site"] == site]
             path = f"/1/sites/{former[0] if former else order.site_name}"
-            told = client.post(f"{path}/{MOVE}")
+            told = client.post(f"{path}/{SITE_MOVE.name}")
             reasons = told["waits_for"] or ["it has not restarted yet"]
-            if not former and told["moves"] == order.number and _is_serving(client.post(f"{path}/report")):
+            if not former and told["moves"] == order.number and _is_serving(client.post(f"{path}/{REPORT.name}")):
                 return []
         except AtollError as error:
             reasons = [str(error)]

@@ -26,6 +26,7 @@ from agent.foundation.errors import AtollError, Refused, UsageError
 from agent.identity.certificates import RootKey, key_id
 from agent.identity.trust_log_entries import RemoveIssuer
 from agent.identity.trust_log_signing import sign_entry, sign_revocation
+from agent.wire.questions import DRAIN, NOTHING, PRIVACY_SUCCESSION, UNDRAIN
 
 
 def retire(args: argparse.Namespace) -> int:
@@ -90,7 +91,8 @@ def _settle_budgets(args: argparse.Namespace, site: str, successor: str | None) 
     """This comes before the revocation, which would make other budgets wait for the answer."""
     if not (successor or args.no_successor):
         return {}
-    spent = SiteAsker(args, successor).ask("privacy-succession", site=site, is_successor=bool(successor))["spent"]
+    wanted = PRIVACY_SUCCESSION.arguments(site=site, is_successor=bool(successor))
+    spent = SiteAsker(args, successor).ask(PRIVACY_SUCCESSION, wanted)["spent"]
     amounts = ", ".join(f"epsilon {epsilon} of {dataset}" for dataset, epsilon in spent.items())
     if amounts:
         print(clean(f"{successor or 'no site'} inherits {amounts}"), file=sys.stderr)
@@ -114,7 +116,7 @@ def _drain(args: argparse.Namespace, known: VerifiedTrustLog, site: str, *, chec
     if name is None:
         return  # it is no member, and its name may be another machine's by now
     with contextlib.suppress(AtollError):  # a site that is off has no requests
-        SiteAsker(args, name).ask("drain")
+        SiteAsker(args, name).ask(DRAIN, NOTHING)
         if not args.json:
             print(f"{clean(name)} is drained; its requests get {args.grace:g} s to finish", file=sys.stderr)
         time.sleep(args.grace)
@@ -123,7 +125,7 @@ def _drain(args: argparse.Namespace, known: VerifiedTrustLog, site: str, *, chec
             _require_dispensable(clean(name), holdings_of(admin_client(args), "retire", site=site))
         except Refused:
             with contextlib.suppress(AtollError):
-                SiteAsker(args, name).ask("undrain")
+                SiteAsker(args, name).ask(UNDRAIN, NOTHING)
             raise
 
 

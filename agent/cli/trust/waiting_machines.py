@@ -12,6 +12,7 @@ from agent.cli.trust.enrolment_keys import warn_of_issuers
 from agent.cli.trust.site_table import read_serials
 from agent.drivers.system.clock import wall_s
 from agent.foundation.errors import AtollError, NotFound, Unreachable, UsageError
+from agent.wire.questions import ACCEPT, NOTHING, REJECT, WAITING
 
 ID_DIGITS = 12
 NAMED_MAX = 5
@@ -67,7 +68,7 @@ def accept(args: argparse.Namespace) -> int:
 def reject(args: argparse.Namespace) -> int:
     """Take a machine off the list."""
     row = _find(_waiting(args), args.machine)
-    done = SiteAsker(args, row["issuer"]).ask("reject", machine=row["machine"])
+    done = SiteAsker(args, row["issuer"]).ask(REJECT, REJECT.arguments(machine=row["machine"]))
     if args.json:
         print_json(done)
     else:
@@ -76,10 +77,11 @@ def reject(args: argparse.Namespace) -> int:
 
 
 def _accept(args: argparse.Namespace, row: Row, name: str | None) -> Row:
-    done = SiteAsker(args, row["issuer"]).ask("accept", machine=row["machine"], name=name, replace=args.replace)
+    choice = ACCEPT.arguments(machine=row["machine"], name=name, replace=args.replace)
+    done = SiteAsker(args, row["issuer"]).ask(ACCEPT, choice)
     if not args.json:
         print(f"{clean(row['machine'][:ID_DIGITS])} joins as {clean(done['name'])} when it next asks")
-    return done
+    return dict(done)
 
 
 def _accept_many(args: argparse.Namespace, names: dict[str, str]) -> int:
@@ -108,7 +110,9 @@ def _waiting(args: argparse.Namespace) -> list[Row]:
     warn_of_issuers(cluster)
     if not (issuers := [one["name"] for one in cluster["issuers"] if not one["problem"]]):
         raise Unreachable("no issuer answers", mend="atoll trust lists them")
-    rows = [row | {"issuer": name} for name in issuers for row in SiteAsker(args, name).ask("waiting")["machines"]]
+    rows = [
+        row | {"issuer": name} for name in issuers for row in SiteAsker(args, name).ask(WAITING, NOTHING)["machines"]
+    ]
     latest = {row["machine"]: row for row in sorted(rows, key=lambda one: one["heard"])}
     return sorted(latest.values(), key=lambda one: one["since"])
 

@@ -20,7 +20,7 @@ from aiohttp import web
 
 from agent.config.sections.monitoring import AlertsPart
 from agent.daemon.alerts.delivery import as_event, as_json, channels, failed, receiver, send
-from agent.daemon.api.derived import Question, itemized, no_data
+from agent.daemon.api.derived import Answerer, answer_with
 from agent.daemon.api.json_bodies import Json, answer
 from agent.daemon.core.findings import Finding, Reader, problem_if
 from agent.daemon.core.site_names import name_of
@@ -39,16 +39,13 @@ from agent.site.site import Site
 from agent.wire.limits import QUESTION_BYTES_MAX
 from agent.wire.messagepack_codec import AtMost, pack, unpack
 from agent.wire.origin import Origin
+from agent.wire.question_types import Nothing, OpenAlerts, SentAlerts
+from agent.wire.questions import ALERTS, STILL_WRONG, TELL_OPERATOR
 
 EVERY_S: Final = 10.0
 """Between two looks at what is wrong."""
 STORED_BYTES_MAX: Final = 64 << 20
 """All that ``_Stored`` may hold; usually it has some hundred bytes."""
-QUESTION: Final = "alerts"
-TELL: Final = "tell-operator"
-"""Question with a message of a site without ``[alerts]``."""
-CONFIRM: Final = "still-wrong"
-"""The question with which a site without ``[alerts]`` sends its open alerts to the site that delivers them."""
 ANOTHER: Final = "site"
 """Channel through another site."""
 RELAYED_MAX, RELAYED_WITHIN_S = 30, 3600.0
@@ -138,13 +135,13 @@ class Alerting:
         stored = await read_meta(store, KEY) or b""
         return cls(settings, site, store, questions, causes, stored, proxy)
 
-    def questions(self) -> dict[str, Question]:
+    def questions(self) -> list[Answerer]:
         """What members may ask this site; it declines unless it sends alerts."""
-        return {
-            QUESTION: itemized(self._answer_exchange),
-            TELL: no_data(self._relay),
-            CONFIRM: itemized(self._answer_confirmation),
-        }
+        return [
+            answer_with(ALERTS, self._answer_exchange),
+            answer_with(TELL_OPERATOR, self._relay),
+            answer_with(STILL_WRONG, self._answer_confirmation),
+        ]
 
     def _require_sender(self) -> None:
         if not self._is_sender:
@@ -211,17 +208,18 @@ class Alerting:
 
     async def _exchange(self, others: Sequence[SiteId]) -> None:
         """Learn what the next sites have told of others, and let them know what this one has."""
-        ours = json.dumps({"told": self._alerts.shared()}).encode()
+        ours: SentAlerts = {"told": self._alerts.shared()}
         for site in others[:NEXT_SITES]:
             identity = self._site.identities.get(site)
             if identity is None:
                 continue
             try:
-                self._learn(await self._questions.ask(identity.claims.name, QUESTION, ours))
+                theirs = await self._questions.ask(identity.claims.name, ALERTS, ours)
+                self._learn(theirs)
             except AtollError as error:
                 _log.info("%s does not report which alerts it has sent: %s", identity.claims.name, error)
 
-    async def _answer_exchange(self, arguments: Mapping[str, Any], _: str) -> Json:
+    async def _answer_exchange(self, arguments: Mapping[str, Any], _: str) -> SentAlerts:
         self._require_sender()
         self._learn(arguments)
         await self._save()
@@ -342,15 +340,15 @@ class Alerting:
             await self._confirm_to(site, lasting)
 
     async def _confirm_to(self, site: SiteId, lasting: Sequence[Alert]) -> None:
-        body = ""
+        body: OpenAlerts = {"alerts": ""}
         for count in range(min(len(lasting), CAUSES_SHOWN), 0, -1):  # as many as fit
-            body = json.dumps({"alerts": pack(_StillWrong(tuple(lasting[:count]))).hex()})
-            if len(body) <= QUESTION_BYTES_MAX:
+            body = {"alerts": pack(_StillWrong(tuple(lasting[:count]))).hex()}
+            if len(json.dumps(body)) <= QUESTION_BYTES_MAX:
                 break
         with contextlib.suppress(AtollError):  # sites of earlier releases do not know the question
-            await self._questions.ask(name_of(self._site, site), CONFIRM, body.encode())
+            await self._questions.ask(name_of(self._site, site), STILL_WRONG, body)
 
-    async def _answer_confirmation(self, arguments: Mapping[str, Any], by: str) -> Json:
+    async def _answer_confirmation(self, arguments: Mapping[str, Any], by: str) -> Nothing:
         self._require_sender()
         given, now_s = unpack(_StillWrong, _from_hex(arguments.get("alerts"))).alerts, wall_s()
         alerts = [
@@ -377,14 +375,15 @@ class Alerting:
             _log.warning("an alert is dropped, as no site that sends alerts may get it: %s", message.title)
             return {"is_delivered": True}
         message = replace(message, causes=tuple(replace(cause, origins=()) for cause in message.causes))
-        body = json.dumps({"message": pack(message).hex()}).encode()
         try:
-            await self._questions.ask(name_of(self._site, site), TELL, body)
+            await self._questions.ask(
+                name_of(self._site, site), TELL_OPERATOR, TELL_OPERATOR.arguments(message=pack(message).hex())
+            )
         except AtollError as error:
             return failed(str(error))
         return {"is_delivered": True}
 
-    async def _relay(self, arguments: Mapping[str, Any], by: str) -> Json:
+    async def _relay(self, arguments: Mapping[str, Any], by: str) -> Nothing:
         self._require_sender()
         now, recent = monotonic_s(), self._relayed.setdefault(by, deque(maxlen=RELAYED_MAX))
         if len(recent) == RELAYED_MAX and now - recent[0] < RELAYED_WITHIN_S:

@@ -15,7 +15,7 @@ async def wire_alerts(core: Core, sensors: MachineSensors) -> Feature:
     alerting = await Alerting.open(core.settings.alerts, core.site, core.store, core.questions, causes.find, proxy)
     return Feature(
         routes=alerting.routes(),
-        member_questions=alerting.questions(),
+        questions=alerting.questions(),
         slow_checks=[no_data(lambda: [alerting.check(), *alerting.check_reach(core.live_origins())])],
         tasks=[alerting.run],
         reconfigure=[lambda settings: alerting.reconfigure(settings.alerts)],

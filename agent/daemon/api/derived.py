@@ -1,6 +1,6 @@
 """How outlets and parts of answers say what they derive from, and the recipient for whom an answer is encoded."""
 
-from collections.abc import Awaitable, Callable, Iterable, Iterator, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from contextvars import ContextVar
 from functools import partial
@@ -10,6 +10,7 @@ import orjson
 
 from agent.training.origin_policy import ANYONE, Detail, Recipient
 from agent.wire.origin import Origin
+from agent.wire.questions import Answer, Question
 
 RECIPIENT: ContextVar[Recipient] = ContextVar("recipient", default=ANYONE)
 """Who gets the answer that is being made. The server that took the request sets it, never a feature."""
@@ -32,7 +33,30 @@ class Outlet(partial[T]):
         return self.is_itemized or RECIPIENT.get().may_get(self.origins(), self.detail)
 
 
-Question: TypeAlias = Outlet[Awaitable[dict[str, Any]]]
+class Answerer(Outlet[Awaitable[Mapping[str, Any]]]):
+    """The function that answers a question at this site; ``answer_with`` makes it."""
+
+    question: Question[Any, Any]
+
+
+def answer_with(
+    question: Question[Any, Answer],
+    function: Callable[[Mapping[str, Any], str], Awaitable[Answer]],
+    origins: Origins | None = None,
+) -> Answerer:
+    """Bind a question to its function, which gets the unchecked arguments and, for the log, who asks.
+
+    ``origins``: of the answer, if the question derives from ``figures`` or ``load``.
+    """
+    needs_origins = question.derives_from in ("figures", "load")
+    if needs_origins != (origins is not None):
+        raise TypeError(f"{question.name} derives from {question.derives_from}; give origins for figures and load only")
+    answerer = Answerer(function)
+    answerer.question = question
+    answerer.origins = origins or NO_DATA
+    answerer.detail = "load" if question.derives_from == "load" else "figures"
+    answerer.is_itemized = question.derives_from == "itemized"
+    return answerer
 
 
 def figures_of(origins: Origins, function: Callable[..., T], detail: Detail = "figures") -> Outlet[T]:

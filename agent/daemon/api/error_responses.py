@@ -31,7 +31,10 @@ def late_failure(error: AtollError) -> Json:
 
 def error_body(error: AtollError) -> Json:
     """The JSON body for ``error``."""
-    return {"error": {"what": error.what, "why": error.why, "mend": error.mend}}
+    fields = {"what": error.what, "why": error.why, "mend": error.mend}
+    if error.code:
+        fields["code"] = error.code
+    return {"error": fields}
 
 
 def _status_of(error: AtollError) -> int:

@@ -52,6 +52,6 @@ def read_digest(given: object) -> Digest:
     return Digest(read_hex(given, ID_BYTES, "digest"))
 
 
-def answer(value: Json, status: int = 200) -> web.Response:
+def answer(value: Mapping[str, Any], status: int = 200) -> web.Response:
     """The answer with a JSON body."""
     return web.Response(body=encode(value), status=status, content_type="application/json")

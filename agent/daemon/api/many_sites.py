@@ -2,23 +2,87 @@
 
 import asyncio
 import logging
+import zlib
 from collections.abc import AsyncIterable, AsyncIterator, Awaitable, Callable, Iterable
+from contextlib import suppress
 from typing import TypeVar
 
-from agent.foundation.errors import AtollError
+from agent.daemon.api.site_listing import LISTED_MAX
+from agent.foundation.errors import AtollError, Unreachable
+from agent.foundation.fleet_answers import FleetAnswers
 
 T = TypeVar("T")
+AT_ONCE = 16
+"""200 sites answer within a second, and this one still has time for others."""
 
 _log = logging.getLogger("atoll.questions")
 
 
-async def ask_sites(
+async def ask_fleet(
+    names: Iterable[str],
+    ask: Callable[[str], Awaitable[T]],
+    *,
+    offline: Iterable[str] = (),
+    wait_s: float | None = None,
+    sites_max: int | None = LISTED_MAX,
+    at_once: int = AT_ONCE,
+) -> FleetAnswers[T]:
+    """Ask the sites, and account for each of them.
+
+    Args:
+        names: all sites that are meant, the most important first. Do not shorten the list: give ``sites_max``.
+        ask: returns one site's answer, or raises why there is none.
+        offline: further sites that are meant. They count as silent without being called.
+        wait_s: limit for all sites together. Those whose turn has not come by then count as not asked.
+        sites_max: the others count as not asked.
+        at_once: sites that are asked at the same time.
+    """
+    meant = list(dict.fromkeys(names))
+    away = sorted(set(offline).difference(meant))
+    found = FleetAnswers[T]()
+    under_way: set[str] = set()
+
+    async def begin(name: str) -> T:
+        under_way.add(name)
+        return await ask(name)
+
+    async def note(name: str, outcome: T | AtollError) -> None:
+        under_way.remove(name)
+        found.add(name, outcome)
+
+    with suppress(TimeoutError):
+        async with asyncio.timeout(wait_s):
+            await ask_each(meant[:sites_max], begin, note, at_once)
+    for name in under_way:
+        found.add(name, Unreachable(f"{name} does not answer", why=f"no answer within {wait_s:g} s"))
+    for name in away:
+        found.add(name, Unreachable(f"{name} does not answer", why="it is offline"))
+    return found.select(meant + away)
+
+
+async def answer_within(wait_s: float, asking: Awaitable[T]) -> T:
+    """Return one site's answer, or raise ``Unreachable`` if it takes longer."""
+    try:
+        async with asyncio.timeout(wait_s):
+            return await asking
+    except TimeoutError:
+        raise Unreachable("the site does not answer", why=f"no answer within {wait_s:g} s") from None
+
+
+def sort_for_sample(names: Iterable[str]) -> list[str]:
+    """Order sites so that the first ones are a fair sample of a large fleet, and the same each time."""
+    return sorted(names, key=lambda name: zlib.crc32(name.encode()))
+
+
+async def ask_each(
     names: Iterable[str] | AsyncIterable[str],
     ask: Callable[[str], Awaitable[T]],
     heard: Callable[[str, T | AtollError], Awaitable[None]],
     at_once: int,
 ) -> None:
     """Ask each site, and pass its answer to ``heard`` as it arrives; for a site that gives none, the reason.
+
+    This is the loop of ``ask_fleet``. Call it directly only to pass every outcome on without keeping any.
 
     A site counts towards ``at_once`` until ``heard`` returns, so a slow reader slows the asking and answers do not pile
     up. Cancelling this cancels the questions under way.

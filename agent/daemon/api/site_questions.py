@@ -7,7 +7,7 @@ POST    /1/questions/{question}     ``{"sites": [names], "arguments": {...}, "pr
                                     ``{"site", "answer"}``, or ``{"site", "error", "status"}``
 ======  ==========================  ==============================================================
 
-``-`` is this site, which needs no proof, nor do the questions ``report`` and ``challenge``. For the others an admin
+``-`` is this site, which needs no proof, nor do the questions that every member may ask. For the others an admin
 signs a challenge: ``proof`` is ``{"author", "challenge", "signature"}`` in hexadecimal, and ``arguments`` then is the
 very text that was signed (``agent.identity.admin_challenges.signed_text``).
 """
@@ -21,7 +21,7 @@ from aiohttp import web
 from agent.daemon.api.error_responses import late_failure
 from agent.daemon.api.http_server import ended_at_stop
 from agent.daemon.api.json_bodies import Json, answer, read_object
-from agent.daemon.api.many_sites import ask_sites
+from agent.daemon.api.many_sites import ask_each
 from agent.daemon.api.roles import PageRoute
 from agent.foundation.errors import AtollError, UsageError
 from agent.foundation.valid_name_patterns import NAME
@@ -39,7 +39,7 @@ _PROOF = {"author": 32, "challenge": 16, "signature": 64}
 class SiteQuestionOperations(Protocol):
     """What the daemon implements."""
 
-    async def ask(self, name: str, question: str, arguments: bytes = b"{}", proof: AdminProof | None = None) -> Json:
+    async def relay(self, name: str, question: str, arguments: bytes = b"{}", proof: AdminProof | None = None) -> Json:
         """The answer of the site ``name``."""
         ...
 
@@ -55,7 +55,7 @@ def routes(operations: SiteQuestionOperations) -> list[web.RouteDef]:
         arguments = _arguments(body.get("arguments", {}))
         given = body.get("proof")
         proof = None if given is None else _proof(given)
-        return answer(await operations.ask(name, question, arguments, proof))
+        return answer(await operations.relay(name, question, arguments, proof))
 
     async def ask_many(request: web.Request) -> web.StreamResponse:
         if not NAME.fullmatch(question := request.match_info["question"]):
@@ -66,7 +66,7 @@ def routes(operations: SiteQuestionOperations) -> list[web.RouteDef]:
             raise UsageError("proofs: expected an object with a proof for each name")
         proofs = {name: _proof(one) for name, one in given.items()}
         return await stream_answers(
-            request, body.get("sites"), lambda name: operations.ask(name, question, arguments, proofs.get(name))
+            request, body.get("sites"), lambda name: operations.relay(name, question, arguments, proofs.get(name))
         )
 
     return [
@@ -103,7 +103,7 @@ async def stream_answers(
     try:
         await response.prepare(request)
         with ended_at_stop(request):
-            await ask_sites(dict.fromkeys(sites), line_of, write, ASKED_AT_ONCE_MAX)
+            await ask_each(dict.fromkeys(sites), line_of, write, ASKED_AT_ONCE_MAX)
         await response.write_eof()
     except* ConnectionError:
         pass  # the reader is gone, so the other sites are not asked

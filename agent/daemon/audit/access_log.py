@@ -26,6 +26,7 @@ from agent.site.site import Site
 from agent.training.origin_policy import WITHHELD
 from agent.wire.limits import QUESTION_BYTES_MAX
 from agent.wire.origin import Origin
+from agent.wire.questions import Answer, Arguments, Question
 
 PERSON_CHARS_MAX = 110
 """Leaves room in an entry for the name of their site."""
@@ -63,13 +64,18 @@ class AccessLog:
         return name, "" if site == self._site.identity.claims.name else site
 
     async def ask_for(
-        self, requester: Requester, questions: SiteQuestions, site: str, question: str, arguments: Json
-    ) -> Json:
+        self,
+        requester: Requester,
+        questions: SiteQuestions,
+        site: str,
+        question: Question[Arguments, Answer],
+        arguments: Arguments,
+    ) -> Answer:
         """Ask another site in the name of a person, whose role the route has checked."""
         if len(encoded := orjson.dumps(arguments)) > QUESTION_BYTES_MAX:
             why = f"it has {len(encoded):,} bytes, and the limit is {QUESTION_BYTES_MAX:,}"
             raise UsageError(f"this is too large to send to {site:.80}", why=why, mend="use fewer boxes or corners")
-        return await questions.ask(site, question, encoded, person=self._title(requester)[:PERSON_CHARS_MAX])
+        return await questions.ask(site, question, arguments, person=self._title(requester)[:PERSON_CHARS_MAX])
 
     def admit(self, settings: SiteSettings, key: Literal["sources", "datasets"], name: str | None) -> Requester:
         """Return for whom another site asks, or raise ``Refused`` without consent. ``name`` None: only for a list."""

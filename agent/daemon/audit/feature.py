@@ -6,7 +6,7 @@ from functools import partial
 
 from agent.audit.admin_commands import command_decision, recovery_decision
 from agent.config.holding_kinds import AUDIT_LOG
-from agent.daemon.api.derived import no_data, open_to_members
+from agent.daemon.api.derived import answer_with, no_data
 from agent.daemon.api.roles import View
 from agent.daemon.audit.egress import AdminEgressAudit, described
 from agent.daemon.audit.routes import routes
@@ -19,6 +19,7 @@ from agent.drivers.database.deferred_audit_entries import write_deferred
 from agent.drivers.system.clock import wall_s
 from agent.drivers.system.keystore import SiteKeys
 from agent.foundation.ids import SiteId
+from agent.wire.questions import ACCEPT_AUDIT_LOG, DATA_FLOWS
 
 VIEWS = [View("flows", "Data flows", "flows.js", "viewer", position=70, group="Security")]
 
@@ -46,10 +47,9 @@ async def wire_audit(core: Core, keys: Callable[[], SiteKeys]) -> AuditFeature:
     egress = AdminEgressAudit(site, log, witnessing, keys)
 
     def record(question: str, admin: str, sender: SiteId) -> None:
-        if any(question in feature.audited for feature in core.features):
-            log.note(command_decision(question, admin, sender), int(wall_s() * 1000))
+        log.note(command_decision(question, admin, sender), int(wall_s() * 1000))
 
-    core.questions.on_admin_answered = record
+    core.questions.on_audited = record
     core.effect_runner.on_recovery = lambda recovered: log.note(
         recovery_decision(recovered.job, recovered.round, site.me), int(wall_s() * 1000)
     )
@@ -61,9 +61,7 @@ async def wire_audit(core: Core, keys: Callable[[], SiteKeys]) -> AuditFeature:
         holdings={AUDIT_LOG: always},
         views=VIEWS,
         routes=routes(egress),
-        # The log is about what has left the site, and admins anywhere must be able to check that.
-        questions={"data-flows": open_to_members(egress.answer), "accept-audit-log": no_data(witnessing.accept)},
-        audited=["accept-audit-log"],
+        questions=[answer_with(DATA_FLOWS, egress.answer), answer_with(ACCEPT_AUDIT_LOG, witnessing.accept)],
         calls=[witnessing.wrap],
         checks=[no_data(lambda: for_each("audit-log", "problem", witnessing.reasons(), remedy))],
         tasks=[partial(write_deferred, core.settings.identity_dir, log), witnessing.run],

@@ -8,7 +8,6 @@ from typing import Any
 
 from agent.audit.hash_chain import START
 from agent.audit.witnesses import RECEIPTS, TELL_EVERY_S, WITNESSED, Witness, check_receipt, choose, sign_head
-from agent.daemon.api.json_bodies import Json
 from agent.daemon.core.site_names import name_of
 from agent.drivers.database.audit_log import AuditLog
 from agent.drivers.database.sqlite_utils_light_import import Database
@@ -24,6 +23,7 @@ from agent.site.site import Site
 from agent.wire.audit_witness_messages import Receipt, Testimony
 from agent.wire.mesh_calls import Call, Declined, ReceiptKnown, ReceiptWanted, Reply, Testify, Witnessed
 from agent.wire.messagepack_codec import pack, unpack
+from agent.wire.question_types import AlarmEnded
 
 CALL_TIMEOUT_S = 5.0
 ASKED_MAX = 64
@@ -90,7 +90,7 @@ class AuditWitnessing:
 
         return handle
 
-    async def accept(self, arguments: Mapping[str, Any], by: str) -> Json:
+    async def accept(self, arguments: Mapping[str, Any], by: str) -> AlarmEnded:
         """End the alarm about the log of ``site`` for an admin; ``was_alarm``: whether there was one."""
         site = arguments.get("site")
         try:

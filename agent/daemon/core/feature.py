@@ -4,14 +4,14 @@ import asyncio
 import logging
 
 from agent.daemon.api import site_questions
-from agent.daemon.api.derived import itemized, no_data, open_to_members
+from agent.daemon.api.derived import answer_with, no_data, open_to_members
 from agent.daemon.core.feature_interface import Core, Feature
-from agent.daemon.core.holdings import QUESTION
 from agent.daemon.core.reachability import clock_check
 from agent.daemon.core.state_machine_driver import Driver
 from agent.drivers.system.clock import monotonic_s, wall_s
 from agent.drivers.system.garbage_collection import keep_collecting_garbage
 from agent.site.site_events_and_effects import WallClock
+from agent.wire.questions import HOLDINGS
 
 WALL_CHECK_S = 1.0
 """How often the difference between the monotonic and the wall clock is measured."""
@@ -24,7 +24,7 @@ def wire_core(core: Core) -> Feature:
     """The core's own routes, tasks and metrics."""
     return Feature(
         routes=[*site_questions.routes(core.questions), *core.holdings.routes()],
-        member_questions={QUESTION: itemized(core.holdings.answer)},
+        questions=[answer_with(HOLDINGS, core.holdings.answer)],
         checks=[no_data(lambda: [clock_check(core.site)])],
         tasks=[lambda: _follow_clocks(core.driver), core.lifecycle.watchdog, keep_collecting_garbage],
         metrics=[open_to_members(core.driver.lag.render)],

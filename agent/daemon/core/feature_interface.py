@@ -16,7 +16,7 @@ from agent.config.announced_addresses import Location
 from agent.config.data_origins import live_origins
 from agent.config.holding_kinds import HoldingKind
 from agent.config.settings import SiteSettings
-from agent.daemon.api.derived import NO_DATA, RECIPIENT, Origins, Outlet, Question, declared
+from agent.daemon.api.derived import NO_DATA, RECIPIENT, Answerer, Origins, Outlet, declared
 from agent.daemon.api.json_bodies import Json
 from agent.daemon.api.roles import View
 from agent.daemon.core.addresses import Addresses
@@ -74,12 +74,8 @@ class Feature:
     """The feature's routes of the admin API. The web UI also serves each ``PageRoute`` among them."""
     views: Sequence[View] = ()
     """The feature's views in the web UI."""
-    questions: Mapping[str, Question] = field(default_factory=dict)
-    """What admins may ask from other sites, by name."""
-    audited: Sequence[str] = ()
-    """Those of the ``questions`` that change something; the audit log records which admin has asked them."""
-    member_questions: Mapping[str, Question] = field(default_factory=dict)
-    """What every member may ask."""
+    questions: Sequence[Answerer] = ()
+    """The questions of other sites that the feature answers, each made with ``answer_with``."""
     calls: Sequence[Callable[[Handle], Handle]] = ()
     """Each function wraps a handler: it answers some calls of other sites, and passes the rest to that handler."""
     checks: Sequence[Outlet[Iterable[Finding]]] = ()
@@ -104,8 +100,7 @@ class Feature:
 
     def __post_init__(self) -> None:
         """Refuse an outlet that does not say what it derives from."""
-        questions = (*self.questions.values(), *self.member_questions.values())
-        for outlet in (*questions, *self.checks, *self.slow_checks, *self.metrics, self.status):
+        for outlet in (*self.questions, *self.checks, *self.slow_checks, *self.metrics, self.status):
             if outlet is not None:
                 declared(outlet)
 
@@ -161,10 +156,8 @@ class Core:
     def add(self, feature: F) -> F:
         """Answer the feature's questions and calls from now on, and keep its routes, tasks and checks for later."""
         self.features.append(feature)
-        for name, answer in feature.questions.items():
-            self.questions.register(name, guarded(answer))
-        for name, answer in feature.member_questions.items():
-            self.questions.register(name, guarded(answer), is_for_members=True)
+        for answerer in feature.questions:
+            self.questions.register(answerer.question, guarded(answerer))
         self.holdings.register(feature.holdings)
         self.effect_runner.on_documents += feature.documents.items()
         for wrap in feature.calls:

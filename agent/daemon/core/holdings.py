@@ -2,10 +2,9 @@
 
 import asyncio
 from collections.abc import Awaitable, Callable, Iterable, Mapping
-from dataclasses import asdict, dataclass, field
+from dataclasses import dataclass, field
 from typing import Any, NamedTuple, get_args
 
-import orjson
 from aiohttp import web
 
 from agent.config.holding_kinds import KINDS, HoldingKind, Operation, unknown_row
@@ -14,11 +13,12 @@ from agent.daemon.api.json_bodies import Json, answer
 from agent.daemon.api.roles import PageRoute
 from agent.daemon.core.site_names import name_of
 from agent.daemon.core.site_questions import HERE, SiteQuestions
-from agent.foundation.errors import AtollError, Refused, UsageError
+from agent.foundation.errors import AtollError, Refused, TooOld, UsageError
 from agent.foundation.ids import SiteId
 from agent.site.site import Site
+from agent.wire.question_types import HoldingsWanted, SiteHoldings
+from agent.wire.questions import HOLDINGS
 
-QUESTION = "holdings"
 ASKING_S_MAX = 8.0
 """Enough for a site behind NAT to connect, and less than a command waits for its agent."""
 
@@ -101,24 +101,31 @@ class Holdings:
     async def _ask(self, site: SiteId, change: Change, timeout_s: float) -> list[Json]:
         if site == self._site.me:
             return await self._rows(site, change, is_known_to_members=False)
+        wanted: HoldingsWanted = {
+            "operation": change.operation,
+            "lost_models": change.lost_models,
+            "stream_models": dict(change.stream_models),
+        }
         why = "it does not answer"
         try:
             async with asyncio.timeout(timeout_s):
-                told = await self._questions.ask(name_of(self._site, site), QUESTION, orjson.dumps(asdict(change)))
+                told = await self._questions.ask(name_of(self._site, site), HOLDINGS, wanted)
             if told["site"] == site.hex():  # its name may be another machine's by now
                 return [
                     {key: str(row[key]) for key in ("kind", "action", "text")} | {"names": [*map(str, row["names"])]}
                     for row in told["holdings"]
                 ]
-        except Refused:
-            why = "it runs an older version of Atoll, or declines to answer"
+        except TooOld:
+            why = "it runs an older version of Atoll"
             if change.operation == "drain":
                 why += " (before 0.4.0, a drained site does not answer its own streams and applications either)"
+        except Refused as error:
+            why = f"it declines to answer: {error.why}"
         except (AtollError, TimeoutError, KeyError, TypeError):
             pass
         return [unknown_row(change.operation, why)]
 
-    async def answer(self, arguments: Mapping[str, Any], _: str) -> Json:
+    async def answer(self, arguments: Mapping[str, Any], _: str) -> SiteHoldings:
         """Tell another site what only this one knows; ``arguments``: a ``Change``."""
         lost, streams = arguments.get("lost_models", []), arguments.get("stream_models", {})
         if not (isinstance(lost, list) and isinstance(streams, dict)):

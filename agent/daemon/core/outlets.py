@@ -11,7 +11,7 @@ from agent.daemon.api.roles import PageRoute
 from agent.daemon.core.findings import Finding
 from agent.daemon.core.site_questions import recipient_at
 from agent.drivers.mesh.server import Handle
-from agent.foundation.errors import Refused
+from agent.foundation.errors import Withheld
 from agent.foundation.ids import JobId, SiteId
 from agent.site.site import Site
 from agent.training.origin_policy import ANYONE, PAGE_ADMIN, VIEWER, WITHHELD, Recipient, job_origins, may_be_in
@@ -46,7 +46,7 @@ def guarded(outlet: Outlet[Awaitable[T]]) -> Callable[..., Awaitable[T]]:
 
     async def answer(*arguments: Any) -> T:
         if not outlet.is_told():
-            raise Refused(f"the answer is {WITHHELD}", mend="run the command at that site")
+            raise Withheld(f"the answer is {WITHHELD}", mend="run the command at that site")
         return await outlet(*arguments)
 
     return answer

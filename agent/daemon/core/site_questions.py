@@ -1,15 +1,15 @@
 """Questions that sites ask each other for operators, such as ``report``, ``log`` and ``drain``.
 
-A question has a name, and takes and gives a JSON object. Every member may ask for ``report`` and ``challenge``.
-All others need an admin's proof for this site and this moment (``agent.identity.admin_challenges``), so that one
-stolen site can neither read nor stop the others. At its own site the operator needs none.
+``agent.wire.questions`` declares them. Those for admins need an admin's proof for this site and this moment
+(``agent.identity.admin_challenges``), so that one stolen site can neither read nor stop the others. At its own site the
+operator needs none.
 """
 
 import logging
 import os
 from collections.abc import Awaitable, Callable, Iterable, Mapping
 from dataclasses import dataclass
-from typing import Any
+from typing import Any, cast
 
 import orjson
 
@@ -17,10 +17,21 @@ from agent.daemon.api.derived import answering, encode
 from agent.daemon.api.json_bodies import Json
 from agent.daemon.api.requester import REMOTE_REQUESTER, Requester
 from agent.daemon.core.remote_admin import REMOTE_ADMIN
+from agent.daemon.core.site_names import living_names
 from agent.drivers.mesh.client import MeshClient
 from agent.drivers.mesh.server import Handle
 from agent.drivers.system.clock import monotonic_s
-from agent.foundation.errors import AtollError, NotFound, Refused, Unreachable, UsageError
+from agent.foundation.errors import (
+    AtollError,
+    Malformed,
+    NotFound,
+    NotUnderstood,
+    Refused,
+    TooOld,
+    Unreachable,
+    UsageError,
+    Withheld,
+)
 from agent.foundation.ids import SiteId, short
 from agent.identity.admin_challenges import CHALLENGE_BYTES, Challenges
 from agent.identity.admin_names import admin_title
@@ -28,30 +39,30 @@ from agent.membership.member import Member
 from agent.membership.roster import LOST
 from agent.site.site import Site
 from agent.training.origin_policy import ANYONE, Recipient
+from agent.wire.capability_levels import supports
 from agent.wire.limits import ANSWER_BYTES_MAX
 from agent.wire.mesh_calls import AdminProof, Call, Declined, Reply, SiteAnswered, SiteAsked
+from agent.wire.question_types import has_type
+from agent.wire.questions import CHALLENGE, QUESTIONS, Answer, Arguments, Question
 
-CHALLENGE = "challenge"
 HERE = "-"
 """No site can have this name."""
 TIMEOUT_S = 15.0
 UNDER_WAY_MAX = 32
 """Questions that are answered at the same time. Most take milliseconds; a site that is declined asks again."""
 REASON_CHARS_MAX = 400
-_OLDER = "unknown message tag"
-"""The error with which sites of earlier releases answer any question."""
 _UPGRADE = "upgrade that site"
 
 _log = logging.getLogger("atoll.questions")
 
-QuestionHandler = Callable[[Mapping[str, Any], str], Awaitable[Json]]
+QuestionHandler = Callable[[Mapping[str, Any], str], Awaitable[Mapping[str, Any]]]
 """Gets the arguments, and who asks, for the log."""
 
 
 @dataclass(frozen=True, slots=True)
-class _Question:
+class _Registered:
+    question: Question[Any, Any]
     answer: QuestionHandler
-    is_for_members: bool
 
 
 class SiteQuestions:
@@ -61,17 +72,17 @@ class SiteQuestions:
         """``away``: names of sites that are no members now because their certificates have expired."""
         self._site, self._mesh, self._away = site, mesh, away
         self._challenges = Challenges(site.me, site.identity.claims.name)
-        self._questions: dict[str, _Question] = {}
-        self.on_admin_answered: Callable[[str, str, SiteId], None] = lambda *_: None
+        self._questions: dict[str, _Registered] = {}
+        self.on_audited: Callable[[str, str, SiteId], None] = lambda *_: None
         """Gets the question, the admin and the admin's site; set by the feature ``audit``."""
         self._under_way = 0
         self._by_name: dict[str, list[SiteId]] = {}
         self._named = 0
         """Number of members when ``_by_name`` was made; the web UI asks many sites a second."""
 
-    def register(self, name: str, answer: QuestionHandler, *, is_for_members: bool = False) -> None:
-        """Answer the question ``name``; from other sites only admins may ask it, unless ``is_for_members``."""
-        self._questions[name] = _Question(answer, is_for_members)
+    def register(self, question: Question[Any, Any], answer: QuestionHandler) -> None:
+        """Answer the question from now on."""
+        self._questions[question.name] = _Registered(question, answer)
 
     # --- questions of others ---------------------------------------------------------------------
     def wrap(self, others: Handle) -> Handle:
@@ -87,7 +98,7 @@ class SiteQuestions:
                 with answering(recipient_at(self._site, sender)):
                     body = encode(await self._answered(sender, message))
             except AtollError as error:
-                return Declined(str(error)[:REASON_CHARS_MAX])
+                return Declined(str(error)[:REASON_CHARS_MAX], is_withheld=isinstance(error, Withheld))
             finally:
                 self._under_way -= 1
             if len(body) > ANSWER_BYTES_MAX:
@@ -96,28 +107,29 @@ class SiteQuestions:
 
         return handle
 
-    async def _answered(self, sender: SiteId, asked: SiteAsked) -> Json:
+    async def _answered(self, sender: SiteId, asked: SiteAsked) -> Mapping[str, Any]:
         now = monotonic_s()
-        if asked.question == CHALLENGE:
+        if asked.question == CHALLENGE.name:
             challenge = os.urandom(CHALLENGE_BYTES)
             self._challenges.issue(sender, challenge, now)
             return {"site": self._site.me.hex(), "challenge": challenge.hex()}
-        question = self._known(asked.question)
-        if question.is_for_members:
+        known = self._known(asked.question)
+        if known.question.askers == "members":
             person = "".join(filter(str.isprintable, asked.person))
             before = REMOTE_REQUESTER.set(Requester(person, is_admin=False, site=sender) if person else None)
             try:
-                return await question.answer(_object(asked.arguments), short(sender))
+                return await known.answer(_object(asked.arguments), short(sender))
             finally:
                 REMOTE_REQUESTER.reset(before)
         self._challenges.check(sender, asked, self._site.trust.admins(), now)
         assert asked.proof is not None, "checked"
         admin = admin_title(asked.proof.author, self._site.trust.admin_names())
-        answer = await question.answer(_object(asked.arguments), f"{admin} at site {short(sender)}")
-        self.on_admin_answered(asked.question, admin, sender)
+        answer = await known.answer(_object(asked.arguments), f"{admin} at site {short(sender)}")
+        if known.question.is_audited:
+            self.on_audited(asked.question, admin, sender)
         return answer
 
-    def _known(self, name: str) -> _Question:
+    def _known(self, name: str) -> _Registered:
         found = self._questions.get(name)
         if found is None:
             known = ", ".join(sorted(self._questions))
@@ -128,48 +140,78 @@ class SiteQuestions:
 
     # --- questions to others ---------------------------------------------------------------------
     async def ask(
+        self, name: str, question: Question[Arguments, Answer], arguments: Arguments, person: str = ""
+    ) -> Answer:
+        """Ask the site ``name`` a question that every member may ask; ``person``: see ``SiteAsked``.
+
+        Raises:
+            Malformed: the answer does not have the declared type.
+            AtollError: as ``relay``.
+        """
+        answer = await self.relay(name, question.name, orjson.dumps(arguments), person=person)
+        if not has_type(answer, question.answer):
+            raise Malformed(f"{name} gives no valid answer to {question.name}", why="its answer cannot be read")
+        return cast("Answer", answer)
+
+    async def relay(
         self, name: str, question: str, arguments: bytes = b"{}", proof: AdminProof | None = None, person: str = ""
     ) -> Json:
-        """Ask the site ``name``; ``HERE`` is this one, as is its own name.
+        """Pass a question to the site ``name`` in the very bytes that may be signed. ``HERE`` is this site.
 
         Raises:
             NotFound: there is no such site.
             Unreachable: it does not answer now.
-            Refused: it declines, or is older than the question.
+            TooOld: its release does not know the question.
+            Withheld: this site may not get the answer.
+            Refused: it declines for another reason.
         """
         if name in (HERE, self._site.identity.claims.name):
-            if question == CHALLENGE:
+            if question == CHALLENGE.name:
                 return {"site": self._site.me.hex(), "challenge": ""}  # no proof is needed
             return _object(encode(await self._ask_here(question, _object(arguments))))
         member = self.member(name)
         if member.state in LOST:
             has_left = member.state == "left"
             raise _offline(name, "it was stopped" if has_left else "the other sites do not hear it")
+        # A command of a later release may ask a question that is not declared here.
+        if question in QUESTIONS and not supports(member.record, QUESTIONS[question].needs):
+            raise _too_old(name)
         message = SiteAsked(question, arguments, proof, person)
         try:
             _, reply = await self._mesh.call(member.site, member.record.endpoint, message, TIMEOUT_S)
+        except NotUnderstood:  # early 0.1 knows no questions, and its record does not show that
+            raise _too_old(name) from None
         except Unreachable as error:
-            if _OLDER in error.why:
-                why = "it runs an older version of Atoll"
-                raise Refused(f"{name} cannot answer that", why=why, mend=_UPGRADE) from None
             raise _offline(name, error.why or error.what) from None
         if isinstance(reply, SiteAnswered):
             return _object(reply.body)
+        if isinstance(reply, Declined) and reply.is_withheld:
+            raise Withheld(f"{name} declines to answer", why=reply.reason)
         why = reply.reason if isinstance(reply, Declined) else "its answer is of another kind"
         raise Refused(f"{name} declines to answer", why=why)
 
-    async def _ask_here(self, question: str, arguments: Json) -> Json:
+    async def _ask_here(self, question: str, arguments: Json) -> Mapping[str, Any]:
         known, admin = self._known(question), REMOTE_ADMIN.get()
         if admin is None:
             return await known.answer(arguments, "the operator")
         names = self._site.trust.admin_names()
         by = admin_title(admin.key_id, names) if admin.key_id else f"the account {admin.account!a:.80}"
         answer = await known.answer(arguments, f"{by} in the web UI")
-        self.on_admin_answered(question, by, self._site.me)
+        if known.question.is_audited:
+            self.on_audited(question, by, self._site.me)
         return answer
 
+    def list_offline(self) -> list[str]:
+        """Return the names of the other sites that ``living_names`` leaves out."""
+        site = self._site
+        members = site.swim.members().values()
+        identities = (site.identities.get(member.site) for member in members if member.state != "alive")
+        names = {identity.claims.name for identity in identities if identity is not None}
+        names.update(self._away())
+        return sorted(names - {site.identity.claims.name, *living_names(site)})
+
     def member(self, name: str) -> Member:
-        """Return the member of this name; raises as ``ask``."""
+        """Return the member of this name; raises as ``relay``."""
         site, members = self._site, self._site.swim.members()
         known = self._by_name.get(name, [])
         is_current = all(
@@ -192,6 +234,10 @@ def recipient_at(site: Site, other: SiteId) -> Recipient:
     """Return another site as a recipient, in the jurisdiction that its certificate names."""
     identity = site.identities.get(other)
     return ANYONE if identity is None else Recipient("elsewhere", identity.claims.jurisdiction, site.identities.groups)
+
+
+def _too_old(name: str) -> TooOld:
+    return TooOld(f"{name} cannot answer that", why="it runs an older version of Atoll", mend=_UPGRADE)
 
 
 def _offline(name: str, why: str) -> Unreachable:

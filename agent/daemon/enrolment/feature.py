@@ -2,9 +2,6 @@
 
 from dataclasses import dataclass
 
-import orjson
-
-from agent.daemon.api.json_bodies import Json
 from agent.daemon.api.roles import View
 from agent.daemon.core.feature_interface import Core, Feature
 from agent.daemon.enrolment import overview
@@ -26,9 +23,6 @@ class EnrolmentFeature(Feature):
 async def wire_enrolment(core: Core, joining: JoinServer, state: CopiedState) -> EnrolmentFeature:
     """Call it before the site's machine starts: a copy must not send anything."""
 
-    async def ask(name: str, question: str, arguments: Json) -> Json:
-        return await core.questions.ask(name, question, orjson.dumps(arguments))
-
     async def enrol_if_copy() -> None:
         await core.effect_runner.has_left.wait()
         known = map(core.site.state_sync.introduction, core.site.swim.members())
@@ -37,14 +31,12 @@ async def wire_enrolment(core: Core, joining: JoinServer, state: CopiedState) ->
 
     if state.is_copy:
         core.effect_runner.perform(MeshLeft(core.site.duplicates.stay_out()))
-    issuer = EnrolmentIssuer(core.site, joining, core.store, ask)
+    issuer = EnrolmentIssuer(core.site, joining, core.store, core.questions)
     await issuer.load()
     return EnrolmentFeature(
         views=VIEWS,
-        routes=overview.routes(core.site, issuer, ask),
+        routes=overview.routes(core.site, issuer, core.questions),
         questions=issuer.questions(),
-        audited=["accept", "reject"],
-        member_questions=issuer.member_questions(),
         tasks=[issuer.keep_copying, enrol_if_copy],
         issuer=issuer,
     )

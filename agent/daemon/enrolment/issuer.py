@@ -8,15 +8,17 @@ able to join during an outage.
 import asyncio
 import logging
 import os
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import Mapping
 from contextlib import suppress
 from dataclasses import asdict, replace
+from itertools import chain
 from typing import Any
 
-from agent.daemon.api.derived import Question, no_data
-from agent.daemon.api.json_bodies import Json, read_hex
+from agent.daemon.api.derived import Answerer, answer_with
+from agent.daemon.api.json_bodies import read_hex
+from agent.daemon.api.many_sites import answer_within, ask_fleet
 from agent.daemon.core.remote_admin import require_key_to_replace
-from agent.daemon.core.site_questions import CHALLENGE
+from agent.daemon.core.site_questions import SiteQuestions
 from agent.daemon.core.store_queries import read_rows
 from agent.daemon.trust.join_server import JoinServer
 from agent.daemon.trust.retired_issuers import retired_issuers
@@ -24,7 +26,8 @@ from agent.drivers.database.store import Store
 from agent.drivers.mesh.routes import JOIN_BODY_BYTES_MAX
 from agent.drivers.system.clock import wall, wall_s
 from agent.foundation.database_write_requests import Put
-from agent.foundation.errors import AtollError, Malformed, Refused, Unreachable, UsageError
+from agent.foundation.errors import Malformed, Refused, Unreachable, UsageError
+from agent.foundation.fleet_answers import Unanswered
 from agent.foundation.ids import ID_BYTES, SiteId, short
 from agent.identity.certificates import EXPIRED_GRACE, Identity, verify_passport
 from agent.identity.enrolment.admissions import Admission, Admissions, Terms, keys_in_force
@@ -36,10 +39,18 @@ from agent.site.site import Site
 from agent.wire.catalog_documents import EnrolmentKey
 from agent.wire.documents.kinds import key_of
 from agent.wire.messagepack_codec import pack, unpack
+from agent.wire.question_types import (
+    AdmissionsCopied,
+    AdmissionsPage,
+    AdmissionsWanted,
+    KeyUses,
+    MachineDecided,
+    Machines,
+)
+from agent.wire.questions import ACCEPT, ADMISSIONS, CHALLENGE, COPY_ADMISSIONS, ENROLLED, NOTHING, REJECT, WAITING
 
 ROWS = "enrolled "
 """Prefix of the keys under which the table ``meta`` stores admissions."""
-ADMISSIONS = "admissions"
 PAGE = 2000
 """Admissions in one answer, of about 300 bytes each."""
 PAGES_MAX = 50
@@ -50,15 +61,15 @@ COPY_EVERY_S = 60.0
 
 _log = logging.getLogger("atoll.joining")
 
-Ask = Callable[[str, str, Json], Awaitable[Json]]
-"""Asks the site of this name a question that every member may ask."""
-
 
 class EnrolmentIssuer:
     """Enrols machines. At a site that is not an issuer, it only tells them where the issuers are."""
 
-    def __init__(self, site: Site, joining: JoinServer, store: Store, ask: Ask) -> None:
-        self._site, self._joining, self._store, self._ask = site, joining, store, ask
+    def __init__(self, site: Site, joining: JoinServer, store: Store, questions: SiteQuestions) -> None:
+        self._site = site
+        self._joining = joining
+        self._store = store
+        self._questions = questions
         self._admissions, self._waiting = Admissions(), WaitingMachines()
         self._lock = asyncio.Lock()
         self._under_way: list[Admission] = []
@@ -67,7 +78,7 @@ class EnrolmentIssuer:
 
         When it changes, other issuers know that positions in ``Admissions.in_order`` are new.
         """
-        self._copied: dict[str, Json] = {}
+        self._copied: dict[str, AdmissionsWanted] = {}
         """How far each other issuer's admissions were copied."""
 
     async def load(self) -> None:
@@ -197,7 +208,7 @@ class EnrolmentIssuer:
             return True
         present = self._site.identities.known(original.site) or original  # the copy may be older than a rename
         try:
-            answer = await self._ask(present.claims.name, CHALLENGE, {})
+            answer = await self._questions.ask(present.claims.name, CHALLENGE, NOTHING)
         except Unreachable:
             return False
         return answer.get("site") == original.site.hex()
@@ -217,7 +228,7 @@ class EnrolmentIssuer:
             self._admissions.check(wanted, terms, self._holders(wanted))
             self._under_way = [wanted]
             try:
-                elsewhere = await self._copy_admissions()
+                elsewhere, _ = await self._copy_admissions()
                 self._admissions.check(wanted, terms, self._holders(wanted), elsewhere)
                 await self._record([wanted])
             finally:
@@ -248,33 +259,32 @@ class EnrolmentIssuer:
                 async with self._lock:
                     await self._copy_admissions()
 
-    async def _copy_admissions(self) -> list[Admission]:
-        """Store the admissions of the issuers that answer; return the admissions that they are still deciding."""
+    async def _copy_admissions(self) -> tuple[list[Admission], list[Unanswered]]:
+        """Store the other issuers' admissions. Return those that they are still deciding, and who has not answered."""
         others = [name for site, name in self.issuers(with_retired=True).items() if site != self._site.me]
-        under_way = []
-        for made, deciding in await asyncio.gather(*map(self._admissions_of, others)):
-            if news := [replace(one, is_own=False) for one in made if self._admissions.is_news(one)]:
-                await self._record(news)
-            under_way += deciding
-        return under_way
+        made: dict[str, list[Admission]] = {name: [] for name in others}
+        under_way: dict[str, list[Admission]] = {}
 
-    async def _admissions_of(self, name: str) -> tuple[list[Admission], list[Admission]]:
-        made: list[Admission] = []
-        deciding: list[Admission] = []
-        try:
+        async def read_pages(name: str) -> None:
             for _ in range(PAGES_MAX):
-                async with asyncio.timeout(ASK_S):
-                    answer = await self._ask(name, ADMISSIONS, self._copied.get(name, {}))
-                page, deciding = _unpacked(answer, "made"), _unpacked(answer, "under_way")
-                made += page
-                self._copied[name] = {"run": answer.get("run"), "after": answer.get("after")}
+                answer = await answer_within(ASK_S, self._questions.ask(name, ADMISSIONS, self._copied.get(name, {})))
+                page = _unpack_admissions(answer["made"])
+                under_way[name] = _unpack_admissions(answer["under_way"])
+                made[name] += page
+                self._copied[name] = {"run": answer["run"], "after": answer["after"]}
                 if len(page) < PAGE:
                     break
-        except (AtollError, TimeoutError) as error:
-            _log.debug("the issuer %s does not tell its admissions: %s", name, error)
-        return made, deciding
 
-    async def _tell_admissions(self, arguments: Mapping[str, Any], _: str) -> Json:
+        found = await ask_fleet(others, read_pages, sites_max=None)
+        for name, error in found.failures.items():
+            _log.debug("the issuer %s does not tell its admissions: %s", name, error)
+        for admissions in made.values():
+            news = [replace(admission, is_own=False) for admission in admissions if self._admissions.is_news(admission)]
+            if news:
+                await self._record(news)
+        return list(chain.from_iterable(under_way.values())), found.list_unanswered()
+
+    async def _tell_admissions(self, arguments: Mapping[str, Any], _: str) -> AdmissionsPage:
         after = arguments.get("after")
         if arguments.get("run") != self._run or type(after) is not int or after < 0:
             after = 0
@@ -286,31 +296,29 @@ class EnrolmentIssuer:
             "under_way": [pack(one).hex() for one in self._under_way],
         }
 
-    async def _tell_counts(self, _: Mapping[str, Any], by: str) -> Json:  # noqa: ARG002 - the same for all
+    async def _tell_counts(self, _: Mapping[str, Any], by: str) -> KeyUses:  # noqa: ARG002 - the same for all
         keys = self.enrolment_keys()
         return {"used": {key.name: self._admissions.used[key.public_key] for key in keys}}
 
     # --- admins ----------------------------------------------------------------------------------
-    def member_questions(self) -> dict[str, Question]:
-        """What every member may ask."""
-        return {ADMISSIONS: no_data(self._tell_admissions), "enrolled": no_data(self._tell_counts)}
+    def questions(self) -> list[Answerer]:
+        """The questions that this module answers."""
+        return [
+            answer_with(ADMISSIONS, self._tell_admissions),
+            answer_with(ENROLLED, self._tell_counts),
+            answer_with(WAITING, self._list),
+            answer_with(ACCEPT, self._accept),
+            answer_with(REJECT, self._reject),
+            answer_with(COPY_ADMISSIONS, self._copy_now),
+        ]
 
-    def questions(self) -> dict[str, Question]:
-        """The questions for admins only, because with a serial number a thief of the key could pose as that machine."""
-        return {
-            "waiting": no_data(self._list),
-            "accept": no_data(self._accept),
-            "reject": no_data(self._reject),
-            "copy-admissions": no_data(self._copy_now),
-        }
-
-    async def _copy_now(self, _: Mapping[str, Any], by: str) -> Json:  # noqa: ARG002 - the same for all
+    async def _copy_now(self, _: Mapping[str, Any], by: str) -> AdmissionsCopied:  # noqa: ARG002 - the same for all
         """Copy the admissions before a retired issuer is switched off, so that they still count against the limits."""
         async with self._lock:
-            await self._copy_admissions()
-        return {}
+            _under_way, unanswered = await self._copy_admissions()
+        return {"unanswered": unanswered}
 
-    async def _list(self, _: Mapping[str, Any], by: str) -> Json:  # noqa: ARG002 - the same for all
+    async def _list(self, _: Mapping[str, Any], by: str) -> Machines:  # noqa: ARG002 - the same for all
         rows = [
             {
                 "machine": site.hex(),
@@ -330,7 +338,7 @@ class EnrolmentIssuer:
         ]
         return {"machines": rows}
 
-    async def _accept(self, arguments: Mapping[str, Any], by: str) -> Json:
+    async def _accept(self, arguments: Mapping[str, Any], by: str) -> MachineDecided:
         """Accept ``machine``, optionally with ``name`` and ``replace``; answers with the new site's ``name``."""
         if replaces := arguments.get("replace") is True:
             require_key_to_replace()
@@ -344,15 +352,15 @@ class EnrolmentIssuer:
         _log.info("machine %s (%s) is accepted as %s by %s", short(machine), terms.title, name, by)
         return {"machine": machine.hex(), "name": name}
 
-    async def _reject(self, arguments: Mapping[str, Any], by: str) -> Json:
+    async def _reject(self, arguments: Mapping[str, Any], by: str) -> MachineDecided:
         machine = SiteId(read_hex(arguments.get("machine"), ID_BYTES, "machine"))
         self._waiting.get(machine, wall_s()).is_rejected = True
         _log.info("machine %s is rejected by %s", short(machine), by)
         return {"machine": machine.hex()}
 
 
-def _unpacked(answer: Json, key: str) -> list[Admission]:
+def _unpack_admissions(texts: list[str]) -> list[Admission]:
     try:
-        return [unpack(Admission, bytes.fromhex(one)) for one in answer[key][:PAGE]]
-    except (KeyError, TypeError, ValueError):
+        return [unpack(Admission, bytes.fromhex(text)) for text in texts[:PAGE]]
+    except ValueError:
         raise Malformed("the answer holds no admissions") from None

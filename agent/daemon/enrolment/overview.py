@@ -1,29 +1,29 @@
 """``GET /1/enrolment``: the cluster's enrolment keys and issuers. It holds no secret."""
 
-import asyncio
-
 from aiohttp import web
 
 from agent.daemon.api.json_bodies import Json, answer
-from agent.daemon.api.many_sites import answer_of
+from agent.daemon.api.many_sites import ask_fleet
 from agent.daemon.api.roles import PageRoute
-from agent.daemon.enrolment.issuer import Ask, EnrolmentIssuer
+from agent.daemon.core.site_questions import SiteQuestions
+from agent.daemon.enrolment.issuer import EnrolmentIssuer
 from agent.daemon.trust.join_server import living_records
 from agent.drivers.system.clock import wall_s
-from agent.foundation.errors import AtollError
 from agent.identity.jurisdiction_parsing import zones_of
 from agent.membership.member_addresses import is_hidden
 from agent.site.site import Site
 from agent.wire.catalog_documents import EnrolmentKey
+from agent.wire.questions import ENROLLED, NOTHING
 
 
-def routes(site: Site, issuer: EnrolmentIssuer, ask: Ask) -> list[web.RouteDef]:
+def routes(site: Site, issuer: EnrolmentIssuer, questions: SiteQuestions) -> list[web.RouteDef]:
     """Routes of this module, for ``AdminServer.start``."""
 
     async def show(_: web.Request) -> web.Response:
         names = sorted(issuer.issuers(with_retired=True).values())
-        answers = await asyncio.gather(*(answer_of(name, lambda one: ask(one, "enrolled", {})) for name in names))
-        counts = [one.get("used") for one in answers if not isinstance(one, AtollError)]
+        found = await ask_fleet(names, lambda name: questions.ask(name, ENROLLED, NOTHING), sites_max=None)
+        counts = [told["used"] for told in found.answers.values()]
+        problems = found.describe_failures()
         trust, working, running = site.trust, issuer.issuers(), issuer.running_sites()
         hidden = {working.get(key) for key, record in living_records(site).items() if is_hidden(record)}
         return answer(
@@ -33,14 +33,11 @@ def routes(site: Site, issuer: EnrolmentIssuer, ask: Ask) -> list[web.RouteDef]:
                 "jurisdictions": trust.jurisdictions,
                 "zones": zones_of(trust.jurisdictions, trust.groups),
                 "issuers": [
-                    {
-                        "name": name,
-                        "problem": str(one) if isinstance(one, AtollError) else "",
-                        "is_hidden": name in hidden,
-                    }
-                    for name, one in zip(names, answers, strict=True)
+                    {"name": name, "problem": problems.get(name, ""), "is_hidden": name in hidden}
+                    for name in names
                     if name in working.values()
                 ],
+                "unanswered": found.list_unanswered(),
                 "keys": [
                     _row(key, counts, running, has_admin=issuer.has_admin(key)) for key in issuer.enrolment_keys()
                 ],
@@ -50,9 +47,10 @@ def routes(site: Site, issuer: EnrolmentIssuer, ask: Ask) -> list[web.RouteDef]:
     return [PageRoute("admin", web.get("/1/enrolment", show))]
 
 
-def _row(key: EnrolmentKey, counts: list[object], running: dict[tuple[str, int], str], *, has_admin: bool) -> Json:
-    told = (one.get(key.name) for one in counts if isinstance(one, dict))
-    used = max((one for one in told if type(one) is int), default=None)
+def _row(
+    key: EnrolmentKey, counts: list[dict[str, int]], running: dict[tuple[str, int], str], *, has_admin: bool
+) -> Json:
+    used = max((count[key.name] for count in counts if key.name in count), default=None)
     reached_at = sorted({running[one] for one in key.addresses if one in running})
     if not key.is_active:
         state = "revoked"

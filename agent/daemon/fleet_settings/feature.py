@@ -1,15 +1,16 @@
 """Wires the settings from the catalog."""
 
 from agent.config.stored_documents import StoredDocuments
-from agent.daemon.api.derived import no_data
+from agent.daemon.api.derived import answer_with, no_data
 from agent.daemon.api.roles import View
 from agent.daemon.core.feature_interface import Core, Feature
 from agent.daemon.core.findings import for_each
 from agent.daemon.fleet_settings.health import SiteHealth
-from agent.daemon.fleet_settings.status import LABELS_QUESTION, AdminSettings
+from agent.daemon.fleet_settings.status import AdminSettings
 from agent.daemon.fleet_settings.trials import SettingsTrials
 from agent.daemon.models.serving_supervisor import GatewayProcess
 from agent.wire.catalog_documents import FleetSettings
+from agent.wire.questions import SETTINGS_LABELS, SETTINGS_ORIGINS, SETTINGS_REASONS
 
 VIEWS = [View("settings", "Settings", "fleet_settings.js", position=75)]
 
@@ -25,8 +26,11 @@ def wire_fleet_settings(core: Core, stored: StoredDocuments, inference: GatewayP
     return Feature(
         views=VIEWS,
         routes=admin.routes(),
-        questions={"settings-origins": no_data(admin.origins)},
-        member_questions={"settings-reasons": no_data(admin.own_reasons), LABELS_QUESTION: no_data(admin.own_labels)},
+        questions=[
+            answer_with(SETTINGS_ORIGINS, admin.origins),
+            answer_with(SETTINGS_REASONS, admin.own_reasons),
+            answer_with(SETTINGS_LABELS, admin.own_labels),
+        ],
         documents={FleetSettings: trials.protect},
         checks=[no_data(lambda: for_each("fleet-settings", "advice", admin.reasons(), remedy))],
         tasks=[trials.run],

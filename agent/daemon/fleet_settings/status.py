@@ -1,6 +1,5 @@
 """Shows the operator where each setting comes from, and how far each document has come."""
 
-import asyncio
 from collections.abc import Mapping
 from contextlib import suppress
 from typing import Any
@@ -19,14 +18,14 @@ from agent.catalog.settings_documents import (
 )
 from agent.config.layers import overridden
 from agent.daemon.api.json_bodies import Json, answer
-from agent.daemon.api.many_sites import ask_sites
+from agent.daemon.api.many_sites import ask_fleet
 from agent.daemon.api.roles import PageRoute
 from agent.daemon.api.site_listing import LISTED_MAX, by_attention, shortened
 from agent.daemon.core.feature_interface import Core
 from agent.daemon.core.site_names import NAMED_MAX
 from agent.daemon.core.wave_report import own_progress, wave_report
 from agent.daemon.fleet_settings.trials import SettingsTrials, stage_word
-from agent.foundation.errors import AtollError, Malformed
+from agent.foundation.errors import Malformed
 from agent.foundation.secret_redaction import redacted
 from agent.identity.admin_names import admin_title
 from agent.upgrades.settings_rollout import SiteView, order_of, peers_of
@@ -35,10 +34,11 @@ from agent.wire.capability_levels import Capability, supports
 from agent.wire.catalog_documents import FleetSettings
 from agent.wire.limits import SETTINGS_PER_SITE_MAX
 from agent.wire.membership_records import RolloutProgress, Stage
+from agent.wire.question_types import SettingsReasons, SiteLabels
+from agent.wire.questions import NOTHING, SETTINGS_LABELS, SETTINGS_REASONS
 
 ASKED_MAX = 16
 """Most sites that are asked for their reasons, all at once; further sites usually have the same reasons."""
-LABELS_QUESTION = "settings-labels"
 LABELS_ASKED_MAX, LABELS_ASK_S = 64, 3.0
 """Sites that are asked for their labels, all at once, and for how long: a person is waiting."""
 _TROUBLED = ("failed", "alone", "refuses")
@@ -67,7 +67,7 @@ class AdminSettings:
             found.append(f"settings of the catalog: {self._trials.trouble}")
         return found
 
-    async def own_reasons(self, _: Mapping[str, Any], by: str) -> Json:  # noqa: ARG002 - the same for all
+    async def own_reasons(self, _: Mapping[str, Any], by: str) -> SettingsReasons:  # noqa: ARG002 - the same for all
         """Answer with ``reasons``: why this site is at its stage of each rollout, by the document's name."""
         machine, layers, found = self._trials.machine, self._trials.layers(), {}
         for one in machine.state.outcomes:
@@ -76,7 +76,7 @@ class AdminSettings:
             found[one.name] = redacted(one.reason or waiting or trying or overridden(layers, one.name))
         return {"reasons": found}
 
-    async def own_labels(self, _: Mapping[str, Any], by: str) -> Json:  # noqa: ARG002 - the same for all
+    async def own_labels(self, _: Mapping[str, Any], by: str) -> SiteLabels:  # noqa: ARG002 - the same for all
         """Answer with ``labels``: the labels in this site's own file."""
         return {"labels": list(self._trials.view().labels)}
 
@@ -174,29 +174,27 @@ class AdminSettings:
         told |= await self._labels_of([name for name in asked if name not in told])
         answers = [one for name in chosen if (one := told.get(name)) is not None]
         if names := unmatched(body.labels, labels.union(*answers)):
-            silent = len(chosen) - len(answers)
-            doubt = f"; the labels of {silent} of {len(chosen)} sites are not known here"
-            found.append(f"no selected site has the label {names}{doubt if silent else ''}")
+            unknown = sorted(name for name in chosen if told.get(name) is None)
+            warning = f"no selected site has the label {names}"
+            if unknown:
+                warning += f"; the labels of {len(unknown)} of {len(chosen)} sites are not known here"
+                warning += f": {', '.join(unknown[:NAMED_MAX])}"
+            if len(unknown) > NAMED_MAX:
+                warning += " and others"
+            found.append(warning)
         return found
 
     async def _labels_of(self, names: list[str]) -> dict[str, list[str] | None]:
         """The labels of each site; None if it does not answer in time."""
-        found: dict[str, list[str] | None] = dict.fromkeys(names)
 
-        async def ask(name: str) -> Json:
-            return await self._core.questions.ask(name, LABELS_QUESTION)
+        async def ask(name: str) -> list[str]:
+            return (await self._core.questions.ask(name, SETTINGS_LABELS, NOTHING))["labels"]
 
-        async def heard(name: str, told: Json | AtollError) -> None:
-            if isinstance(told, dict) and isinstance(labels := told.get("labels"), list):
-                found[name] = [one for one in labels if isinstance(one, str)]
-
-        with suppress(TimeoutError):
-            async with asyncio.timeout(LABELS_ASK_S):
-                await ask_sites(names, ask, heard, LABELS_ASKED_MAX)
-        return found
+        found = await ask_fleet(names, ask, wait_s=LABELS_ASK_S, at_once=LABELS_ASKED_MAX)
+        return {name: found.answers.get(name) for name in names}
 
     async def _add_reasons(self, rollouts: list[Json]) -> None:
-        """Add each site's own reason for its stage to the rows.
+        """Add each site's own reason for its stage to the rows, and ``unanswered`` to each rollout.
 
         Sites that have failed or refuse are asked first, with the sites whose turn is next; then sites that may
         override a key.
@@ -208,18 +206,17 @@ class AdminSettings:
             wanted += [(0, one["name"], row) for row in rows if row["stage"] == "waiting"][:1]
             wanted += [(_TOLD.index("refuses"), one["name"], row) for row in rows if row.get("waits_for_window")]
         wanted.sort(key=lambda one: one[0])
-        names = list(dict.fromkeys(row["name"] for _, _, row in wanted))[:ASKED_MAX]
 
-        async def ask(name: str) -> Json:
-            return await self._core.questions.ask(name, "settings-reasons")
+        async def ask(name: str) -> dict[str, str]:
+            return (await self._core.questions.ask(name, SETTINGS_REASONS, NOTHING))["reasons"]
 
-        async def heard(name: str, told: Json | AtollError) -> None:
-            reasons = told.get("reasons") if isinstance(told, dict) else None
-            for _, document, row in wanted:
-                if row["name"] == name and isinstance(reasons, dict):
-                    row["reason"] = str(reasons.get(document, ""))
-
-        await ask_sites(names, ask, heard, ASKED_MAX)
+        found = await ask_fleet([row["name"] for _, _, row in wanted], ask, sites_max=ASKED_MAX)
+        for _, document, row in wanted:
+            if row["name"] in found.answers:
+                row["reason"] = found.answers[row["name"]].get(document, "")
+        for rollout in rollouts:
+            names = [row["name"] for _, document, row in wanted if document == rollout["name"]]
+            rollout["unanswered"] = found.select(names).list_unanswered()
 
     def routes(self) -> list[web.RouteDef]:
         """Routes of the admin API, for ``AdminServer.start``."""

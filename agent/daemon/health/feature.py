@@ -2,7 +2,7 @@
 
 from dataclasses import dataclass
 
-from agent.daemon.api.derived import itemized, no_data, open_to_members
+from agent.daemon.api.derived import answer_with, no_data, open_to_members
 from agent.daemon.core.feature_interface import Core, Feature
 from agent.daemon.health import limit_usage
 from agent.daemon.health.commands import AdminCommands
@@ -14,6 +14,7 @@ from agent.daemon.health.site_report import SiteReport
 from agent.daemon.health.status import AdminStatus
 from agent.daemon.models.feature import ModelsFeature
 from agent.drivers.database.audit_log import AuditLog
+from agent.wire.questions import REPORT
 
 
 @dataclass(kw_only=True, eq=False, repr=False)
@@ -33,9 +34,7 @@ def wire_health(core: Core, audit: AuditLog, models: ModelsFeature) -> HealthFea
     restarting = ReloadAndRestart(site, core.reloading, core.lifecycle)
     return HealthFeature(
         routes=[*status.routes(), *commands.routes(), *doctor.routes()],
-        questions={**asked.questions(), **restarting.questions()},
-        audited=["drain", "undrain", "reload", "restart"],
-        member_questions={"report": itemized(report.answer)},
+        questions=[*asked.questions(), *restarting.questions(), answer_with(REPORT, report.answer)],
         checks=[no_data(restarting.checks)],
         slow_checks=[no_data(lambda: limit_usage.checks(limit_usage.uses(site, audit, models.applications.here)))],
         metrics=[open_to_members(lambda: render_site(site, settings.state_dir))],

@@ -3,11 +3,9 @@
 import asyncio
 import logging
 from collections.abc import Iterator, Mapping
-from dataclasses import asdict
 from typing import Any
 
-from agent.daemon.api.derived import Question, no_data
-from agent.daemon.api.json_bodies import Json
+from agent.daemon.api.derived import Answerer, answer_with
 from agent.daemon.core.findings import Finding, Reader
 from agent.daemon.core.lifecycle import Lifecycle
 from agent.daemon.core.reloading import Reloading
@@ -17,6 +15,8 @@ from agent.daemon.health.commands import STOP_GRACE_S
 from agent.drivers.system.clock import wall_s
 from agent.foundation.errors import Busy, ConfigError, Refused, UsageError
 from agent.site.site import Site
+from agent.wire.question_types import Reloaded, Restarting
+from agent.wire.questions import RELOAD, RESTART
 
 _log = logging.getLogger("atoll.questions")
 
@@ -35,11 +35,11 @@ class ReloadAndRestart:
         if self._site.settings.maintenance.windows:
             yield Finding("maintenance", "ok", self._why_outside_window() or "a maintenance window is open", "")
 
-    def questions(self) -> dict[str, Question]:
-        """The questions of this module, by name."""
-        return {"reload": no_data(self._reload), "restart": no_data(self._restart)}
+    def questions(self) -> list[Answerer]:
+        """The questions that this module answers."""
+        return [answer_with(RELOAD, self._reload), answer_with(RESTART, self._restart)]
 
-    async def _reload(self, _: Mapping[str, Any], by: str) -> Json:
+    async def _reload(self, _: Mapping[str, Any], by: str) -> Reloaded:
         """Reload the settings; answers with ``applied`` and ``needs_restart``, as in ``Outcome``."""
         _log.info("the settings are read again for %s", by)
         try:
@@ -48,9 +48,9 @@ class ReloadAndRestart:
             raise _refusal("the settings stay as they were", error) from None
         waiting = waiting_for_restart(outcome.needs_restart)
         self._lifecycle.notifier.status(waiting or "the settings are in effect")
-        return asdict(outcome)
+        return {"applied": outcome.applied, "needs_restart": outcome.needs_restart}
 
-    async def _restart(self, arguments: Mapping[str, Any], by: str) -> Json:
+    async def _restart(self, arguments: Mapping[str, Any], by: str) -> Restarting:
         """Restart, optionally with ``force`` or ``now``; answers with this run's ``boot_epoch``, and then stops."""
         is_forced = arguments.get("force", False)
         if not isinstance(is_forced, bool):

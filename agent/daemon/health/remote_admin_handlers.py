@@ -8,7 +8,7 @@ from typing import Any
 
 from agent.config.settings import SiteSettings
 from agent.config.shown_settings import shown_settings
-from agent.daemon.api.derived import RECIPIENT, Origins, Question, itemized, no_data
+from agent.daemon.api.derived import RECIPIENT, Answerer, Origins, answer_with
 from agent.daemon.api.json_bodies import Json
 from agent.daemon.core.state_machine_driver import Driver
 from agent.daemon.health.doctor import AdminDoctor
@@ -17,6 +17,8 @@ from agent.drivers.telemetry.recent_log import READ_MAX, read_recent, withheld_u
 from agent.foundation.errors import UsageError
 from agent.site.site_events_and_effects import DrainRequested
 from agent.wire.limits import ANSWER_BYTES_MAX
+from agent.wire.question_types import Checks, Draining, Log, Settings
+from agent.wire.questions import DOCTOR, DRAIN, LOG, SETTINGS, STATUS, UNDRAIN
 
 LINES = 100
 """Number of log records if the question names none."""
@@ -40,24 +42,24 @@ class AdminQuestions:
         """Show these settings from now on."""
         self._settings = settings
 
-    def questions(self) -> dict[str, Question]:
-        """The questions of this module, by name."""
-        return {
-            "status": itemized(self._show_status),
-            "doctor": itemized(self._run_checks),
-            "log": itemized(self._read_log),
-            "settings": no_data(self._show_settings),
-            "drain": no_data(partial(self._drain, is_draining=True)),
-            "undrain": no_data(partial(self._drain, is_draining=False)),
-        }
+    def questions(self) -> list[Answerer]:
+        """The questions that this module answers."""
+        return [
+            answer_with(STATUS, self._show_status),
+            answer_with(DOCTOR, self._run_checks),
+            answer_with(LOG, self._read_log),
+            answer_with(SETTINGS, self._show_settings),
+            answer_with(DRAIN, partial(self._drain, is_draining=True)),
+            answer_with(UNDRAIN, partial(self._drain, is_draining=False)),
+        ]
 
     async def _show_status(self, _: Mapping[str, Any], by: str) -> Json:  # noqa: ARG002 - the same for all
         return await self._status.status()
 
-    async def _run_checks(self, _: Mapping[str, Any], by: str) -> Json:  # noqa: ARG002 - the same for all
+    async def _run_checks(self, _: Mapping[str, Any], by: str) -> Checks:  # noqa: ARG002 - the same for all
         return {"checks": await self._doctor.doctor()}
 
-    async def _read_log(self, arguments: Mapping[str, Any], _: str) -> Json:
+    async def _read_log(self, arguments: Mapping[str, Any], _: str) -> Log:
         """``lines``, ``since`` (Unix seconds) and ``after`` -> ``records``, and ``after`` for newer ones."""
         lines = arguments.get("lines", LINES)
         since, after = arguments.get("since", 0.0), arguments.get("after", "")
@@ -78,10 +80,10 @@ class AdminQuestions:
         until = await asyncio.to_thread(withheld_until, self._settings.recent_log, RECIPIENT.get(), self._origins())
         return {"records": records, "after": mark, "is_withheld": until > since}
 
-    async def _show_settings(self, _: Mapping[str, Any], by: str) -> Json:  # noqa: ARG002 - the same for all
+    async def _show_settings(self, _: Mapping[str, Any], by: str) -> Settings:  # noqa: ARG002 - the same for all
         return {"settings": shown_settings(self._settings)}
 
-    async def _drain(self, _: Mapping[str, Any], by: str, *, is_draining: bool) -> Json:
+    async def _drain(self, _: Mapping[str, Any], by: str, *, is_draining: bool) -> Draining:
         _log.info("%s by %s", "drained" if is_draining else "undrained", by)
         self._driver.feed(DrainRequested(is_draining))
         return {"draining": is_draining}

@@ -4,18 +4,19 @@ import asyncio
 from contextlib import suppress
 
 from agent.config.holding_kinds import HISTORY
-from agent.daemon.api.derived import itemized, no_data
+from agent.daemon.api.derived import answer_with, no_data
 from agent.daemon.api.roles import View
 from agent.daemon.core.feature_interface import Core, Feature
 from agent.daemon.core.holdings import always
 from agent.daemon.hardware.machine_sensors import MachineSensors
 from agent.daemon.history.machine_readings import Reading, read_machine
-from agent.daemon.history.site_history import QUESTION, SiteHistory
+from agent.daemon.history.site_history import SiteHistory
 from agent.daemon.mesh.monthly_traffic import MonthlyTraffic
 from agent.daemon.models.serving_supervisor import GatewayProcess
 from agent.drivers.database.history_file import HistoryFile
 from agent.drivers.system.clock import wall_s
 from agent.drivers.telemetry.recent_log import keep_origins
+from agent.wire import questions
 from agent.wire.gateway_control_messages import RequestsEnded
 
 VIEWS = [View("history", "History", "history.js", "viewer", position=30)]
@@ -50,7 +51,7 @@ def wire_history(core: Core, inference: GatewayProcess, traffic: MonthlyTraffic,
     return Feature(
         holdings={HISTORY: always},
         views=VIEWS,
-        member_questions={QUESTION: itemized(history.answer)},
+        questions=[answer_with(questions.HISTORY, history.answer)],
         checks=[no_data(lambda: [history.check()])],
         tasks=[lambda: history.follow_machine(read), history.keep_writing, keep_log_origins],
         reconfigure=[lambda _: may_have_changed.set()],

@@ -20,9 +20,9 @@ from agent.training.origin_policy import ANYONE
 from agent.wire.gateway_control_messages import RequestsEnded
 from agent.wire.history_points import NO_POINT, NO_REQUESTS, WHOLE_SITE, Curve, Point
 from agent.wire.messagepack_codec import pack
+from agent.wire.question_types import History
 
 T = TypeVar("T")
-QUESTION = "history"
 READ_EVERY_S = 15.0
 WRITE_EVERY_S = 300.0
 """Writing rarely spares SD cards. If the agent is killed, up to this much history is lost."""
@@ -129,7 +129,7 @@ class SiteHistory:
         except TimeoutError:
             _log.warning("the disk is slow; the last minutes of the history may be lost")
 
-    async def answer(self, arguments: Mapping[str, Any], by: str) -> Json:  # noqa: ARG002 - all may know
+    async def answer(self, arguments: Mapping[str, Any], by: str) -> History:  # noqa: ARG002 - all may know
         """The ``Curve`` of a ``period`` and a ``model``, packed and in base64."""
         period, model = read_selection(arguments)
         if len(self._waiting) >= WAITING_MAX:
@@ -137,7 +137,7 @@ class SiteHistory:
         now, unwritten = self._now(), {at: {**one} for at, one in self._unwritten.items()}
         recipient, origins = RECIPIENT.get(), {*self._origins()}
 
-        def read() -> Json:
+        def read() -> History:
             points = self._file.read(period, model, now, unwritten)
             is_withheld = not recipient.may_get(origins.union(*(point.origins for point in points.values())), "load")
             # All steps lose their requests, since gaps would tell when there were some.

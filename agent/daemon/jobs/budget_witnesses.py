@@ -18,6 +18,7 @@ import orjson
 
 from agent.config.sections.datasets import DATASETS_MAX
 from agent.daemon.api.json_bodies import Json
+from agent.daemon.api.many_sites import answer_within, ask_fleet
 from agent.daemon.core.findings import Finding, Reader, for_each
 from agent.daemon.core.privacy_ledgers import PrivacyLedgers, Spendings
 from agent.daemon.core.site_names import name_of
@@ -26,15 +27,15 @@ from agent.daemon.core.store_queries import read_rows
 from agent.drivers.database.store import Store
 from agent.drivers.system.clock import wall_s
 from agent.foundation.database_write_requests import Put
-from agent.foundation.errors import AtollError, NotFound, Refused, StoreFault, Unreachable, UsageError
+from agent.foundation.errors import NotFound, Refused, StoreFault, Unreachable, UsageError
 from agent.foundation.ids import SiteId, short
 from agent.identity.claims import is_name
 from agent.site.site import Site
 from agent.wire.capability_levels import Capability, supports
 from agent.wire.catalog_documents import EPSILON_MAX
+from agent.wire.question_types import SettledSpending, SpendingNote
+from agent.wire.questions import PRIVACY_SPENDING
 
-SPENDING_QUESTION = "privacy-spending"
-SUCCESSION_QUESTION = "privacy-succession"
 NOTE_KEY = "privacy_spending "
 """Start of the key of the ``meta`` row with a site's note, as JSON; the site's id follows."""
 SPENT_MAX = 100 * EPSILON_MAX
@@ -113,22 +114,30 @@ class BudgetWitnesses:
         ledgers.has_joined_again |= site.trust.has_revoked(site.identity.claims.names)
         state = spent, settled, site.identity.claims.name, site.trust.revoked()
         latest = dict([*settled.items()][-SETTLED_TOLD_MAX:])
-        message = {"site": site.me.hex(), "spent": spent, "settled": latest, "about": about, **self._own_times(spent)}
+        times = self._own_times(spent)
+        message: SpendingNote = {
+            "site": site.me.hex(),
+            "spent": spent,
+            "settled": latest,
+            "about": about,
+            "began": times["began"],
+            "rose": times["rose"],
+        }
         answers: dict[SiteId, Json] = {}
 
-        async def tell(witness: SiteId) -> None:
-            with suppress(AtollError, TimeoutError):
-                if witness == site.me:  # it may be the only witness of the site that it replaces
-                    answers[witness] = await self._hear(witness, site.identity.claims.names, message)
-                else:
-                    async with asyncio.timeout(ASK_S):
-                        name, arguments = name_of(site, witness), orjson.dumps(message)
-                        answers[witness] = await self._questions.ask(name, SPENDING_QUESTION, arguments)
-                self._told[witness] = state
+        async def tell(witness_id: str) -> None:
+            witness = SiteId(bytes.fromhex(witness_id))
+            if witness == site.me:  # it may be the only witness of the site that it replaces
+                answers[witness] = await self._hear(witness, site.identity.claims.names, message)
+            else:
+                asking = self._questions.ask(name_of(site, witness), PRIVACY_SPENDING, message)
+                answers[witness] = await answer_within(ASK_S, asking)
+            self._told[witness] = state
 
         self._told = {witness: self._told.get(witness) for witness in (site.me, *self._witnesses())}
         if is_forced or any(told != state for told in self._told.values()):
-            await asyncio.gather(*map(tell, self._told))  # all, since only one may know that a spending is settled
+            # All are asked, since only one may know that a spending is settled. ``_is_enough`` judges their silence.
+            await ask_fleet([witness.hex() for witness in self._told], tell)
             await self._learn([*spent], [*answers.values()])
             ledgers.lacks_witness &= not self._is_enough(answers)
         return answers
@@ -181,7 +190,7 @@ class BudgetWitnesses:
         await self._ledgers.inherit(dataset, chosen, is_for_person=is_for_person)
         await self._tell()
 
-    async def settle(self, arguments: Mapping[str, Any], _: str) -> Json:
+    async def settle(self, arguments: Mapping[str, Any], _: str) -> SettledSpending:
         """Account for the spendings of ``site``: this one ``is_successor``, or else nobody is."""
         if not isinstance(site := arguments.get("site"), str) or type(arguments.get("is_successor")) is not bool:
             raise UsageError("expected site, and is_successor as true or false")

@@ -9,10 +9,7 @@ POST    /1/reviews             ``{"digest", "key": id, "approved": bool}`` -> ``
 
 import asyncio
 import base64
-import contextlib
-import heapq
 import re
-import zlib
 from collections.abc import Iterator, Mapping
 from typing import Any, NamedTuple
 
@@ -20,28 +17,29 @@ from aiohttp import web
 
 from agent.daemon.api.derived import no_data
 from agent.daemon.api.json_bodies import Json, answer, read_digest, read_hex, read_object
-from agent.daemon.api.many_sites import ask_sites
+from agent.daemon.api.many_sites import ask_fleet, sort_for_sample
 from agent.daemon.api.roles import PageRoute
 from agent.daemon.api.site_listing import LISTED_MAX
 from agent.daemon.core.site_names import living_names
 from agent.daemon.core.site_questions import SiteQuestions
 from agent.daemon.jobs.code_approval import AdminCode, checked_digest
 from agent.drivers.system.clock import monotonic_s
-from agent.foundation.errors import AtollError, NotFound, UsageError
+from agent.foundation.errors import NotFound, UsageError
+from agent.foundation.fleet_answers import FleetAnswers
 from agent.foundation.ids import ID_BYTES, Digest
 from agent.identity.reviews import id_of, review
 from agent.site.code_permission import SHOWN_CHARS
 from agent.site.site import Site
 from agent.wire.catalog_documents import Job, Key, ModelVersion, Review, Reviewer
 from agent.wire.documents.kinds import BODIES
+from agent.wire.question_types import WaitingCode
+from agent.wire.questions import CODE_WAITING, NOTHING
 
-QUESTION = "code-waiting"
 DIGESTS_MAX = 100
 """Most digests in a site's answer; nobody has more code to review at once."""
 NAMES_MAX = 8
 """Reviewers in a site's answer, for each digest."""
 NAME_CHARS_MAX = 64
-ASKED_AT_ONCE = 16
 WAIT_S = 5.0
 """A person is waiting; a site that answers later is shown the next time."""
 FRESH_S = 5.0
@@ -68,11 +66,12 @@ class AdminReviews:
 
     def __init__(self, site: Site, code: AdminCode, questions: SiteQuestions) -> None:
         self._site, self._code, self._questions = site, code, questions
-        self._asking: asyncio.Task[dict[str, dict[str, Json] | None]] | None = None
+        self._asking: asyncio.Task[FleetAnswers[dict[str, Json]]] | None = None
         self._asked_at = 0.0
+        self._sample: list[str] = []
 
     # --- who waits -------------------------------------------------------------------------------
-    async def answer(self, _: Mapping[str, Any], by: str) -> Json:  # noqa: ARG002 - `job show` tells every member as much
+    async def answer(self, _: Mapping[str, Any], by: str) -> WaitingCode:  # noqa: ARG002 - `job show` tells every member as much
         """The code that only lacks approval here, by digest.
 
         Keys of each: refused (by the operator), missing (number of signatures; 0: the site has no reviewers), reviewers
@@ -96,28 +95,25 @@ class AdminReviews:
             }
         return {"waiting": waiting}
 
-    async def _waiting(self) -> dict[str, dict[str, Json] | None]:
-        """The answer of each site that was asked, by name; None if it gave none."""
+    async def _waiting(self) -> FleetAnswers[dict[str, Json]]:
+        """The recent answers of the other sites, and the present one of this site."""
         is_old = monotonic_s() - self._asked_at >= FRESH_S
         if self._asking is None or (is_old and self._asking.done()):
             self._asked_at = monotonic_s()
             self._asking = asyncio.create_task(self._ask_all(), name="sites that wait for code")
         found = await asyncio.shield(self._asking)
-        return {**found, self._site.identity.claims.name: _checked(await self.answer({}, ""))}
-
-    async def _ask_all(self) -> dict[str, dict[str, Json] | None]:
-        """Ask the sites which code they wait for. In a large fleet, always the same sample of sites is asked."""
-        names = heapq.nsmallest(LISTED_MAX, living_names(self._site), key=lambda one: zlib.crc32(one.encode()))
-        found: dict[str, dict[str, Json] | None] = dict.fromkeys(names)
-
-        async def heard(name: str, reply: Json | AtollError) -> None:
-            if not isinstance(reply, AtollError):
-                found[name] = _checked(reply)
-
-        with contextlib.suppress(TimeoutError):
-            async with asyncio.timeout(WAIT_S):
-                await ask_sites(names, lambda name: self._questions.ask(name, QUESTION), heard, ASKED_AT_ONCE)
+        found.add(self._site.identity.claims.name, _checked(await self.answer({}, "")))
         return found
+
+    async def _ask_all(self) -> FleetAnswers[dict[str, Json]]:
+        """Ask the sites which code they wait for. In a large fleet, always the same sample of sites is asked."""
+
+        async def ask(name: str) -> dict[str, Json]:
+            return _checked(await self._questions.ask(name, CODE_WAITING, NOTHING))
+
+        names = sort_for_sample(living_names(self._site))
+        self._sample = names[:LISTED_MAX]
+        return await ask_fleet(names, ask, offline=self._questions.list_offline(), wait_s=WAIT_S)
 
     # --- what a reviewer sees --------------------------------------------------------------------
     async def overview(self) -> Json:
@@ -129,7 +125,7 @@ class AdminReviews:
         by_site = await self._waiting()
         rows = [row for row in self._code.code() if row["jobs"] or row["models"]]
         for row in rows:
-            row["waiting"] = sum(row["digest"] in one for one in by_site.values() if one)
+            row["waiting"] = sum(row["digest"] in one for one in by_site.answers.values())
             row["at"] = self._first_stamp_ms(row) / 1000
         rows.sort(key=lambda row: (not row["waiting"], -row["at"]))
         return {"code": rows[:LISTED_MAX], **self._coverage(by_site)}
@@ -142,7 +138,7 @@ class AdminReviews:
         """
         digest = self._code.find(given)
         by_site, text = await self._waiting(), digest.hex()
-        waiting = [{"site": name, **one[text]} for name, one in sorted(by_site.items()) if one and text in one]
+        waiting = [{"site": name, **one[text]} for name, one in sorted(by_site.answers.items()) if text in one]
         return {
             **self._code.row(digest),
             "waiting": waiting,
@@ -150,11 +146,16 @@ class AdminReviews:
             **self._coverage(by_site),
         }
 
-    def _coverage(self, by_site: Mapping[str, object]) -> Json:
-        """Keys: asked and living (numbers of sites), silent [names of those that gave no answer]."""
-        silent = sorted(name for name, one in by_site.items() if one is None)
+    def _coverage(self, by_site: FleetAnswers[dict[str, Json]]) -> Json:
+        """Keys: asked and living (numbers of sites), silent [those asked in vain], unanswered (``FleetAnswers``)."""
+        silent = sorted(name for name in self._sample if name not in by_site.answers)
         living = 1 + len(living_names(self._site))
-        return {"asked": len(by_site), "living": living, "silent": silent}
+        return {
+            "asked": 1 + len(self._sample),
+            "living": living,
+            "silent": silent,
+            "unanswered": by_site.list_unanswered(),
+        }
 
     def _first_stamp_ms(self, row: Json) -> int:
         keys = [Key("job", one["id"]) for one in row["jobs"]]
@@ -267,10 +268,10 @@ def _drafted(body: Review) -> Json:
     return {"bodies": [base64.b64encode(BODIES.pack(body)).decode()]}
 
 
-def _checked(reply: Json) -> dict[str, Json]:
+def _checked(reply: WaitingCode) -> dict[str, Json]:
     """Keep only what ``AdminReviews.answer`` may say: another site can answer anything."""
-    given, found = reply.get("waiting"), {}
-    for digest, one in [*given.items()][:DIGESTS_MAX] if isinstance(given, dict) else ():
+    found = {}
+    for digest, one in [*reply["waiting"].items()][:DIGESTS_MAX]:
         match one:
             case {"refused": bool(refused), "missing": int(missing), "reviewers": list(names)}:
                 shown = [str(name)[:NAME_CHARS_MAX] for name in names[:NAMES_MAX]]

@@ -9,22 +9,22 @@ from aiohttp import web
 from agent.config.data_origins import dataset_origin
 from agent.config.holding_kinds import BUDGETS, TRAINING, VOTES, HoldingKind
 from agent.config.settings import SiteSettings
-from agent.daemon.api.derived import itemized, no_data, open_to_members
+from agent.daemon.api.derived import answer_with, itemized, open_to_members
 from agent.daemon.api.json_bodies import Json
 from agent.daemon.api.roles import View
 from agent.daemon.core.feature_interface import Core, Feature
 from agent.daemon.core.findings import Finding, Reader, for_each, problem_if
 from agent.daemon.core.holdings import Finder
 from agent.daemon.jobs import result_routes
-from agent.daemon.jobs.budget_witnesses import SPENDING_QUESTION, SUCCESSION_QUESTION, BudgetWitnesses
+from agent.daemon.jobs.budget_witnesses import BudgetWitnesses
 from agent.daemon.jobs.code_approval import AdminCode
-from agent.daemon.jobs.code_reviews import QUESTION, AdminReviews
+from agent.daemon.jobs.code_reviews import AdminReviews
 from agent.daemon.jobs.committees import AdminCommittees
 from agent.daemon.jobs.election import barred_members
 from agent.daemon.jobs.inclusion_audit import AdminInclusionAudit
 from agent.daemon.jobs.jobs import AdminJobs
 from agent.daemon.jobs.output import AdminJobLog
-from agent.daemon.jobs.privacy_report import ACCOUNT_QUESTION, AdminPrivacy
+from agent.daemon.jobs.privacy_report import AdminPrivacy
 from agent.daemon.jobs.results import AdminJobResults
 from agent.daemon.jobs.review_log import ReviewLog
 from agent.daemon.jobs.statistics_collection import AdminStatistics
@@ -33,6 +33,8 @@ from agent.daemon.jobs.trainer_settings import limit_trainers
 from agent.drivers.database.audit_log import AuditLog
 from agent.federation.job_state_machine import JobMachine
 from agent.wire.origin import Origin
+from agent.wire.question_types import DatasetNames
+from agent.wire.questions import CODE_WAITING, DATASET_NAMES, PRIVACY_ACCOUNT, PRIVACY_SPENDING, PRIVACY_SUCCESSION
 
 JOBS_AGE_S = 10.0
 """A site that does not follow a job reads it at most this often, because monitoring may poll every site."""
@@ -79,7 +81,7 @@ async def wire_jobs(core: Core, audit: AuditLog) -> JobsFeature:
     async def status() -> Json:
         return {"jobs": await jobs.jobs(JOBS_AGE_S)}
 
-    async def dataset_names(arguments: object, by: str) -> Json:  # noqa: ARG001 - all members may know
+    async def dataset_names(arguments: object, by: str) -> DatasetNames:  # noqa: ARG001 - all members may know
         return {"names": sorted(datasets)}
 
     def origins() -> list[Origin]:
@@ -100,14 +102,13 @@ async def wire_jobs(core: Core, audit: AuditLog) -> JobsFeature:
             *statistics.routes(),
             *privacy.routes(),
         ],
-        questions={SUCCESSION_QUESTION: open_to_members(witnesses.settle)},
-        audited=[SUCCESSION_QUESTION],
-        member_questions={
-            QUESTION: no_data(reviews.answer),
-            ACCOUNT_QUESTION: open_to_members(privacy.answer),
-            SPENDING_QUESTION: open_to_members(witnesses.answer),
-            "dataset-names": no_data(dataset_names),
-        },
+        questions=[
+            answer_with(CODE_WAITING, reviews.answer),
+            answer_with(DATASET_NAMES, dataset_names),
+            answer_with(PRIVACY_ACCOUNT, privacy.answer),
+            answer_with(PRIVACY_SPENDING, witnesses.answer),
+            answer_with(PRIVACY_SUCCESSION, witnesses.settle),
+        ],
         checks=[itemized(partial(_checks, core), origins)],
         slow_checks=[open_to_members(lambda: [privacy.check(), *witnesses.check()])],
         status=itemized(status),

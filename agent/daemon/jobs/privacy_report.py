@@ -9,20 +9,16 @@ Every member may ask a site for one job's account and that data set's budget. Th
 of rows.
 """
 
-import asyncio
 from collections.abc import Container, Mapping
-from contextlib import suppress
 from dataclasses import asdict
-from itertools import islice
 from math import ceil
 from typing import Any, cast
 
-import orjson
 from aiohttp import web
 
 from agent.daemon.api.derived import open_to_members
 from agent.daemon.api.json_bodies import Json, answer, read_object
-from agent.daemon.api.many_sites import ask_sites
+from agent.daemon.api.many_sites import ask_fleet
 from agent.daemon.api.roles import PageRoute
 from agent.daemon.core.findings import Finding, Reader
 from agent.daemon.core.privacy_ledgers import PrivacyLedgers
@@ -31,15 +27,17 @@ from agent.daemon.core.site_questions import SiteQuestions
 from agent.daemon.jobs.budget_witnesses import SPENT_MAX, BudgetWitnesses
 from agent.drivers.system.clock import monotonic_s
 from agent.federation.job_state_machine import JobMachine
-from agent.foundation.errors import AtollError, NotFound, UsageError
+from agent.foundation.errors import NotFound, UsageError
+from agent.foundation.fleet_answers import FleetAnswers
 from agent.foundation.ids import SiteId
 from agent.site.site import Site
 from agent.training.budget.accountant import add, epsilon_of
 from agent.training.budget.ledger import Account, Ledger, protection_of
 from agent.training.budget.plan import epsilon_max
 from agent.wire.catalog_documents import Job
+from agent.wire.question_types import JobAccount
+from agent.wire.questions import PRIVACY_ACCOUNT
 
-ACCOUNT_QUESTION = "privacy-account"
 ASKED_MAX = 64
 """Sites that are asked about a job, all at once: a screen has no room for more."""
 ASK_S = 2.0
@@ -59,7 +57,7 @@ class AdminPrivacy:
     ) -> None:
         """Keeps the answers about one job only."""
         self._site, self._ledgers, self._questions, self._witnesses = site, ledgers, questions, witnesses
-        self._last: tuple[object, float, list[Json]] = (None, 0.0, [])
+        self._last: tuple[object, float, FleetAnswers[JobAccount]] = (None, 0.0, FleetAnswers())
 
     def ledgers(self) -> list[Json]:
         """Each data set's ledger.
@@ -103,7 +101,7 @@ class AdminPrivacy:
             return Finding("privacy-ledgers", "problem", evidence, mend, readers=~Reader.STATUS)
         return Finding("privacy-ledgers", "ok", "no budget waits for a confirmation")
 
-    async def answer(self, arguments: Mapping[str, Any], _: str) -> Json:
+    async def answer(self, arguments: Mapping[str, Any], _: str) -> JobAccount:
         """The budget of ``dataset`` and the account of ``job``; empty if the data set is not known here."""
         dataset = str(arguments.get("dataset"))
         if dataset not in self._ledgers.names():
@@ -115,28 +113,34 @@ class AdminPrivacy:
         account = Account("", "", 0.0, 0.0, updates, evaluations, spent=spent, is_exact=is_exact)
         known = _budget(ledger) | _account(account, ledger)
         known["unit"] = ledger.unit_of(cycles) if any(spent) else None
-        return {key: known[key] for key in (*_NUMBERS, *_UNITS, "is_in_doubt")}
+        return cast("JobAccount", {key: known[key] for key in JobAccount.__annotations__})
 
     async def of_job(self, machine: JobMachine) -> Json:
         """What ``atoll job show`` says.
 
-        Keys: those of ``[privacy]``, protection, and sites [{name, updates, evaluations, epsilon, unit, and of the data
-        set epsilon_total, spent, spent_unit, room, is_in_doubt}]. Only for a protected job are other sites asked.
+        Keys: those of ``[privacy]``, protection, sites [{name, updates, evaluations, epsilon, unit, and of the data
+        set epsilon_total, spent, spent_unit, room, is_in_doubt}], and unanswered (see ``FleetAnswers``).
+        Only for a protected job are other sites asked.
         """
         job, value = machine.job, machine.value
         progress = job.id, value and (value.round, value.state)
-        about, asked_at, sites = self._last
+        about, asked_at, accounts = self._last
         if about != progress or monotonic_s() - asked_at >= FRESH_S:
             last = machine.history.content(value.round if value else 0)
-            sites = await self._sites(job, {one.site for one in last.entries} if last else ())
+            accounts = await self._ask_accounts(job, {one.site for one in last.entries} if last else ())
             if job.privacy.epsilon or job.privacy.secure_sum:
-                self._last = progress, monotonic_s(), sites
+                self._last = progress, monotonic_s(), accounts
         keys = {key: one for key, one in asdict(job.privacy).items() if key != "rounds"}
         each = " in each cycle" if job.repeat and job.privacy.epsilon else ""
-        return {**keys, "protection": protection_of(job.privacy) + each, "sites": sites}
+        return {
+            **keys,
+            "protection": protection_of(job.privacy) + each,
+            "sites": _list_accounts(accounts),
+            "unanswered": accounts.list_unanswered(),
+        }
 
     async def warning(self, job: Job) -> str:
-        """For the author of a new job: the sites whose budget it may exceed; empty if none is known.
+        """For the author of a new job: the sites whose budget it may exceed, and those whose budget is unknown.
 
         The room is an estimate: the exact cost depends on a site's rows and on the kind of noise.
         """
@@ -144,42 +148,43 @@ class AdminPrivacy:
             return ""
         if job.privacy.unit == "site":  # budgets are those of a record
             wanted = epsilon_max(job, job.privacy.delta)
+        accounts = await self._ask_accounts(job)
         short = [
             one["name"] + (" (not confirmed)" if one["is_in_doubt"] else f" (room for about {one['room']:.2f})")
-            for one in await self._sites(job)
+            for one in _list_accounts(accounts)
             if one["is_in_doubt"] or (one["room"] is not None and one["room"] < round(wanted, 2))
         ]
-        more = f" and {len(short) - NAMED_MAX} more" if len(short) > NAMED_MAX else ""
-        where = f"{', '.join(short[:NAMED_MAX])}{more}"
         unit = "person" if job.privacy.group_column else "record"
         what = f"the job costs a {unit} epsilon {wanted:.2f}, and data set '{job.dataset}' may lack the budget"
-        return f"{what} at {where}; a site takes part only if the exact cost fits" if short else ""
+        warnings = []
+        if short:
+            warnings.append(f"{what} at {_abridge(short)}; a site takes part only if the exact cost fits")
+        for group in accounts.list_unanswered():
+            where = _abridge(group["sites"])
+            warnings.append(f"the budget at {where} is not known ({group['why']})")
+        return "; ".join(warnings)
 
-    async def _sites(self, job: Job, first: Container[SiteId] = ()) -> list[Json]:
-        """The answers of the living sites that have the job's data set; in a large fleet, ``first`` are preferred."""
-        site, found = self._site, []
-        is_protected = job.privacy.epsilon or job.privacy.secure_sum
-        members = site.swim.members().values() if is_protected else ()
-        alive = (one.site for one in members if one.state == "alive")
-        ranked = sorted(alive, key=lambda one: one not in first)
-        others = (name_of(site, one) for one in ranked if site.site_jobs.may_hold(job, one))
-        arguments = orjson.dumps({"dataset": job.dataset, "job": job.id})
+    async def _ask_accounts(self, job: Job, first: Container[SiteId] = ()) -> FleetAnswers[JobAccount]:
+        """Ask the sites that may have the job's data set; in a large fleet, ``first`` are preferred."""
+        site = self._site
+        names = [name_of(site, site.me)]
+        offline: set[str] = set()
+        if job.privacy.epsilon or job.privacy.secure_sum:
+            offline.update(self._questions.list_offline())
+            for member in sorted(site.swim.members().values(), key=lambda member: member.site not in first):
+                name = name_of(site, member.site)
+                # A site of the last round has an account, even if it has moved or was downgraded since.
+                if member.site not in first and not site.site_jobs.may_hold(job, member.site):
+                    offline.discard(name)
+                elif member.state == "alive":
+                    names.append(name)
 
-        async def ask(name: str) -> Json:
-            with suppress(TimeoutError):
-                async with asyncio.timeout(ASK_S):
-                    return await self._questions.ask(name, ACCOUNT_QUESTION, arguments)
-            return {}
+        async def ask(name: str) -> JobAccount:
+            return await self._questions.ask(
+                name, PRIVACY_ACCOUNT, PRIVACY_ACCOUNT.arguments(dataset=job.dataset, job=job.id)
+            )
 
-        async def heard(name: str, told: Json | AtollError) -> None:
-            if isinstance(told, dict) and told:
-                numbers = {key: _number(told.get(key)) for key in _NUMBERS}
-                # Older sites name no unit.
-                units = {key: "person" if told.get(key) == "person" else "record" for key in _UNITS}
-                found.append({"name": name, **numbers, **units, "is_in_doubt": told.get("is_in_doubt") is True})
-
-        await ask_sites([name_of(site, site.me), *islice(others, ASKED_MAX - 1)], ask, heard, ASKED_MAX)
-        return sorted(found, key=lambda one: one["name"])
+        return await ask_fleet(names, ask, offline=offline, wait_s=ASK_S, sites_max=ASKED_MAX, at_once=ASKED_MAX)
 
     def routes(self) -> list[web.RouteDef]:
         """Routes of the admin API, for ``AdminServer.start``."""
@@ -215,6 +220,25 @@ class AdminPrivacy:
             PageRoute("viewer", web.get("/1/privacy", open_to_members(ledgers))),
             web.post("/1/privacy/confirm", confirm),
         ]
+
+
+def _list_accounts(accounts: FleetAnswers[JobAccount]) -> list[Json]:
+    """Return a row for each site that has the data set."""
+    rows: list[Json] = []
+    for name, told in sorted(accounts.answers.items()):
+        if told:
+            numbers = {key: _number(told.get(key)) for key in _NUMBERS}
+            # Older sites name no unit.
+            units = {key: "person" if told.get(key) == "person" else "record" for key in _UNITS}
+            rows.append({"name": name, **numbers, **units, "is_in_doubt": told.get("is_in_doubt") is True})
+    return rows
+
+
+def _abridge(names: list[str]) -> str:
+    shown = ", ".join(names[:NAMED_MAX])
+    if len(names) > NAMED_MAX:
+        return f"{shown} and {len(names) - NAMED_MAX} more"
+    return shown
 
 
 def _cost(job: Job, delta: float) -> float:

@@ -17,13 +17,13 @@ from aiohttp import web
 
 from agent.bundles.column_kinds import listed_columns
 from agent.daemon.api.json_bodies import Json, read_hex, read_object
-from agent.daemon.api.many_sites import ask_sites
+from agent.daemon.api.many_sites import ask_fleet
 from agent.daemon.api.response_keepalive import answer_slowly
 from agent.daemon.api.roles import PageRoute
 from agent.daemon.jobs.statistics_contribution import WAIT_S, StatisticsContribution
 from agent.drivers.mesh.client import MeshClient
 from agent.drivers.training.dataset_sums_process import READ_S_MAX
-from agent.foundation.errors import AtollError, Busy, Malformed, Refused, Unreachable, UsageError
+from agent.foundation.errors import Busy, Malformed, Refused, TooOld, Unreachable, UsageError
 from agent.foundation.ids import ID_BYTES, SiteId
 from agent.identity.certificates import Identity
 from agent.membership.roster import LOST
@@ -32,6 +32,7 @@ from agent.training.data_statistics.masked_sums import CohortTotal, check_offer
 from agent.training.data_statistics.request import StatisticsRequest
 from agent.training.data_statistics.sums import ADDED_COLUMNS_MAX, Totals
 from agent.training.secure_sums.masks import added
+from agent.wire.capability_levels import Capability, supports
 from agent.wire.catalog_documents import SUM_SITES_MAX
 from agent.wire.mesh_calls import Declined, Reply
 from agent.wire.residency_matching import is_within
@@ -46,8 +47,6 @@ CALL_S = WAIT_S + 35.0
 SITE_S_MAX = READ_S_MAX + CALL_S
 AGAIN_S = 0.5
 """Pause before a site that still reads is asked again."""
-_OLDER = "unknown message tag"
-"""The error with which sites of earlier releases answer the call."""
 
 
 class AdminStatistics:
@@ -127,7 +126,6 @@ class AdminStatistics:
     ) -> tuple[list[StatisticsOffer], dict[SiteId, str]]:
         """Have the sites read their data; also return why some are left out."""
         offers: list[StatisticsOffer] = []
-        left_out: dict[SiteId, str] = {}
         columns: set[tuple[str, str]] = set()
         known: dict[object, StatisticsOffer] = {}
 
@@ -142,12 +140,8 @@ class AdminStatistics:
             like = known.setdefault((offer.names, offer.key.columns), offer)
             offers.append(replace(offer, names=like.names, shapes=like.shapes))
 
-        async def heard(name: str, error: AtollError | None) -> None:
-            if error is not None:
-                left_out[_site(name)] = str(error)
-
-        await ask_sites([one.hex() for one in sites], ask, heard, SITES_AT_ONCE_MAX)
-        return offers, left_out
+        found = await ask_fleet([one.hex() for one in sites], ask, sites_max=None, at_once=SITES_AT_ONCE_MAX)
+        return offers, {_site(name): why for name, why in found.describe_failures().items()}
 
     async def _total(self, request: str, cohort: Sequence[StatisticsOffer], names: Mapping[SiteId, str]) -> CohortTotal:
         """Run the secure sums of one cohort.
@@ -156,7 +150,7 @@ class AdminStatistics:
             AtollError: a site has dropped out, or the sums are wrong.
         """
         total = await asyncio.to_thread(CohortTotal, request, cohort)
-        row, failed = b"", list[str]()
+        row = b""
 
         async def ask(name: str) -> None:
             nonlocal row
@@ -168,13 +162,12 @@ class AdminStatistics:
                 raise Malformed("its answer is of another kind")
             row = added(row, reply.row)
 
-        async def heard(name: str, error: AtollError | None) -> None:
-            if error is not None:
-                failed.append(f"{names[_site(name)]}: {error}")
-
         while total.wanted is not None:
             row = bytes(total.row_bytes)
-            await ask_sites([one.key.site.hex() for one in cohort], ask, heard, SITES_AT_ONCE_MAX)
+            found = await ask_fleet(
+                [one.key.site.hex() for one in cohort], ask, sites_max=None, at_once=SITES_AT_ONCE_MAX
+            )
+            failed = [f"{names[_site(name)]}: {error}" for name, error in found.failures.items()]
             if failed:
                 raise Busy("a site has dropped out of the secure sum", why=min(failed), mend="ask again")
             await asyncio.to_thread(total.open, row)
@@ -214,11 +207,11 @@ class AdminStatistics:
         member = self._site.swim.members().get(site)
         if member is None or member.state in LOST:
             raise Unreachable("it is offline")
+        if not supports(member.record, Capability.STATISTICS):
+            raise TooOld("it runs an older version of Atoll", mend="upgrade it")
         try:
             return (await self._mesh.call(site, member.record.endpoint, wanted, CALL_S))[1]
         except Unreachable as error:
-            if _OLDER in error.why:
-                raise Refused("it runs an older version of Atoll", mend="upgrade it") from None
             raise Unreachable("it does not answer", why=error.why or error.what) from None
 
 

@@ -25,10 +25,11 @@ from agent.daemon.core.feature_interface import Core
 from agent.daemon.learning.comparisons import sample_origins
 from agent.daemon.learning.supervisor import LearningSupervisor
 from agent.foundation.errors import AtollError, Busy, NotFound, Refused, StoreFault, UsageError
+from agent.wire.internal.learning_routes import SampleRoute
 from agent.wire.origin import Origin
+from agent.wire.questions import SAMPLES
 
 LABEL_VIEW = View("label", "Label", "label.js", "labeller", position=45, group="Train")
-SAMPLES_QUESTION = "samples"
 SENT_BYTES_MAX = 16 << 10
 """Of a list for another site, beyond its first sample: a minute's work, so that little leaves that nobody looks at."""
 _COUNTS_FOR_LABELLERS = ("model", "samples", "labelled", "model_labelled")
@@ -36,26 +37,32 @@ _HIDDEN_FROM_LABELLERS = ("request", "body_id", "keys")
 
 
 class AdminSamples:
-    """``agent.workers.learning.sample_routes`` describes the routes."""
+    """Serves each ``SampleRoute``."""
 
     def __init__(self, core: Core, supervisor: LearningSupervisor, access: AccessLog) -> None:
         self._core, self._supervisor, self._access = core, supervisor, access
 
     def routes(self) -> list[web.RouteDef]:
         """Return them, and ``GET /1/samples`` with the counts of each data set."""
-        return [
+        handlers = {
+            SampleRoute.LIST: self._list,
+            SampleRoute.PICTURE: self._picture,
+            SampleRoute.LABELS: self._label_anywhere,
+            SampleRoute.KEYS: self._read,
+            SampleRoute.FEEDBACK: self._label,
+            SampleRoute.READINGS: self._read,
+            SampleRoute.SETTLE: self._settle,
+            SampleRoute.FORGET: self._forget,
+            SampleRoute.RELEASE: self._release,
+        }
+        routes = [
             PageRoute("labeller", web.get("/1/samples", self._counts)),
-            PageRoute("labeller", web.get("/1/samples/{name}", self._list)),
-            PageRoute("labeller", web.get("/1/samples/{name}/pictures/{id}", self._picture)),
-            PageRoute("labeller", web.post("/1/samples/{name}/labels", self._label_anywhere)),
-            PageRoute("admin", web.post("/1/samples/{name}/forget", self._forget)),
-            web.get("/1/samples/{name}/keys", self._read),
-            web.post("/1/samples/{name}/feedback", self._label),
-            web.get("/1/samples/{name}/readings", self._read),
-            web.post("/1/samples/{name}/settle", self._settle),
             web.post("/1/samples/{name}/access", self._record_copy),
-            web.post("/1/samples/{name}/release", self._release),
         ]
+        for declared in SampleRoute:
+            route = web.route(declared.method, declared.path, handlers[declared])
+            routes.append(PageRoute(declared.role, route) if declared.role else route)
+        return routes
 
     async def answer_site(self, arguments: Mapping[str, Any], _: str) -> Json:
         """Answer another site's web UI, which gets no more than a labeller does."""
@@ -69,17 +76,20 @@ class AdminSamples:
         self._require_collecting(name)
         if name not in status["datasets"]:  # the origins of its samples are not known yet
             raise Busy("the data set is not open", mend="try again")
-        path, origins = f"/1/samples/{name}", [*sample_origins(self._core, status, name)]
+        origins = [*sample_origins(self._core, status, name)]
         access.require_within(requester, origins)
         match arguments:
             case {"labels": labels}:
-                return await self._store_labels(requester, name, f"{path}/labels", {"labels": labels})
+                path = SampleRoute.LABELS.path.format(name=name)
+                return await self._store_labels(requester, name, path, {"labels": labels})
             case {"picture": str(sample)} if sample.replace("-", "").isalnum():
                 size = "small" if settings.membership.link == "metered" else "large"
-                jpeg, _ = await self._supervisor.exchange("GET", f"{path}/pictures/{sample}?preview={size}", b"")
+                path = SampleRoute.PICTURE.path.format(name=name, id=sample)
+                jpeg, _ = await self._supervisor.exchange("GET", f"{path}?preview={size}", b"")
                 await access.record_read(requester, name, "viewed")
                 content: Json = {"jpeg": b64encode(jpeg).decode()}
             case {"labeller": str(labeller), "skip": str(skip)}:
+                path = SampleRoute.LIST.path.format(name=name)
                 content = await self._listed(
                     requester, name, f"{path}?{urlencode({'labeller': labeller, 'skip': skip})}"
                 )
@@ -108,7 +118,7 @@ class AdminSamples:
         if not site:
             return None
         requester, arguments = await self._requester(request), arguments | {"dataset": name}
-        return await self._access.ask_for(requester, self._core.questions, site, SAMPLES_QUESTION, arguments)
+        return await self._access.ask_for(requester, self._core.questions, site, SAMPLES, arguments)
 
     def _counts_of(self, name: str) -> Json:
         return {key: self._supervisor.status["datasets"][name][key] for key in _COUNTS_FOR_LABELLERS}
@@ -116,7 +126,7 @@ class AdminSamples:
     async def _counts(self, request: web.Request) -> web.Response:
         requester, datasets = await requester_of(request), self._supervisor.status["datasets"]
         if site := self._access.locate(requester.dataset or f"@{request.query.get('site', '')}")[1]:
-            found = await self._access.ask_for(requester, self._core.questions, site, SAMPLES_QUESTION, {})
+            found = await self._access.ask_for(requester, self._core.questions, site, SAMPLES, {})
             datasets = {f"{name}@{site}": counts for name, counts in found.items()}
         elif not requester.is_admin:
             datasets = {name: self._counts_of(name) for name in datasets}

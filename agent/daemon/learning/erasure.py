@@ -21,6 +21,7 @@ from agent.foundation.errors import AtollError, UsageError
 from agent.identity.claims import is_name
 from agent.site.site_events_and_effects import Reconfigured
 from agent.wire.catalog_documents import Job
+from agent.wire.internal.learning_routes import SampleRoute
 
 TAP_S = 0.2
 """The gateway gathers answered requests for a quarter of this before the worker gets them."""
@@ -120,7 +121,7 @@ class Erasure:
         return [*values] if column_name(column) == self._field(name) else []
 
     async def _ask_worker(self, name: str, body: Mapping[str, Any]) -> Json:
-        done: Json = await self._supervisor.call("POST", f"/1/samples/{name}/forget", body)
+        done: Json = await self._supervisor.call("POST", SampleRoute.FORGET.path.format(name=name), body)
         # Also if nothing has matched: logs and jobs can have a request that was never kept, or has expired.
         if changed := done.pop("affects_jobs"):
             is_person = bool(self._keys(name, body))

@@ -3,17 +3,17 @@
 from collections.abc import Iterator
 from functools import partial
 
-from agent.daemon.api.derived import figures_of, itemized, no_data
+from agent.daemon.api.derived import answer_with, figures_of, itemized, no_data
 from agent.daemon.audit.access_log import AccessLog
 from agent.daemon.core.feature_interface import Core, Feature
 from agent.daemon.core.findings import Finding, for_each
-from agent.daemon.learning.admin_samples import LABEL_VIEW, SAMPLES_QUESTION, AdminSamples
+from agent.daemon.learning.admin_samples import LABEL_VIEW, AdminSamples
 from agent.daemon.learning.comparisons import is_verdict_public
 from agent.daemon.learning.holdings import learning_holdings
-from agent.daemon.learning.overview import QUESTION, VIEW, LearningOverview
+from agent.daemon.learning.overview import VIEW, LearningOverview
 from agent.daemon.learning.supervisor import LearningSupervisor
-from agent.daemon.models.rollout_status import VERDICTS_QUESTION
 from agent.drivers.database.audit_log import AuditLog
+from agent.wire.questions import LEARNING, SAMPLES, VERDICTS
 
 
 def wire_learning(core: Core, audit: AuditLog) -> Feature:
@@ -29,11 +29,11 @@ def wire_learning(core: Core, audit: AuditLog) -> Feature:
         routes=[*samples.routes(), *overview.routes()],
         holdings=learning_holdings(core, supervisor),
         views=[VIEW, LABEL_VIEW],
-        member_questions={
-            QUESTION: itemized(overview.answer),
-            VERDICTS_QUESTION: itemized(overview.verdicts),
-            SAMPLES_QUESTION: itemized(samples.answer_site),
-        },
+        questions=[
+            answer_with(LEARNING, overview.answer),
+            answer_with(VERDICTS, overview.verdicts),
+            answer_with(SAMPLES, samples.answer_site),
+        ],
         metrics=[itemized(overview.metrics, overview.origins)],
         checks=[
             no_data(supervisor.worker.checks),

@@ -4,17 +4,15 @@ Every member may ask. Where the origins of the samples forbid more, it learns on
 residency verdicts.
 """
 
-import asyncio
 from collections.abc import Iterator, Mapping
 from contextlib import suppress
 from typing import Any
 
-import orjson
 from aiohttp import web
 
 from agent.daemon.api.derived import Derived, itemized
 from agent.daemon.api.json_bodies import Json, answer
-from agent.daemon.api.many_sites import ask_sites
+from agent.daemon.api.many_sites import ask_fleet
 from agent.daemon.api.roles import PageRoute, View
 from agent.daemon.api.site_listing import LISTED_MAX
 from agent.daemon.core.feature_interface import Core
@@ -26,12 +24,13 @@ from agent.daemon.models.rollout_status import OUTSIDE_WAVES
 from agent.drivers.telemetry.prometheus_format import metric_family
 from agent.foundation.errors import AtollError
 from agent.wire.internal.learning_messages import QUARTERS
+from agent.wire.internal.learning_routes import DRIFT_PATH
 from agent.wire.membership_records import Comparison
 from agent.wire.origin import Origin
+from agent.wire.question_types import LearningReport
+from agent.wire.questions import LEARNING
 
-QUESTION = "learning"
 VIEW = View("learning", "Learning", "learning.js", "viewer", position=52, group="Train")
-ASKED_AT_ONCE = 16
 WAIT_S = 5.0
 """An operator is waiting; a site that answers later is shown the next time."""
 _VERDICTS = {Comparison.RUNNING: "comparing", Comparison.BETTER: "better", Comparison.NOT_BETTER: "not better"}
@@ -54,7 +53,7 @@ class LearningOverview:
             report = await self._report(request.query.get("history"), may_ask_all=True)
             collecting = {name for name, dataset in self._core.settings.datasets.items() if dataset.collect}
             unreported = sorted(collecting - self._worker.status["datasets"].keys())
-            return answer({"site": self._core.site.identity.claims.name, "unreported": unreported} | report)
+            return answer({"site": self._core.site.identity.claims.name, "unreported": unreported, **report})
 
         return [
             web.get("/1/own-learning", own),
@@ -62,7 +61,7 @@ class LearningOverview:
             PageRoute("admin", web.get("/1/admin-learning", self._of_sites)),
         ]
 
-    async def answer(self, arguments: Mapping[str, Any], by: str) -> Json:  # noqa: ARG002 - all members may know
+    async def answer(self, arguments: Mapping[str, Any], by: str) -> LearningReport:  # noqa: ARG002 - all members may know
         """Answer another site."""
         return await self._report(arguments.get("history"))
 
@@ -114,13 +113,13 @@ class LearningOverview:
     def _origins_of(self, name: str) -> tuple[Origin, ...]:
         return sample_origins(self._core, self._worker.status, name)
 
-    async def _report(self, history: object, *, may_ask_all: bool = False) -> Json:
+    async def _report(self, history: object, *, may_ask_all: bool = False) -> LearningReport:
         rows, versions = [], serving(self._core)
         for name, status in self._worker.status["datasets"].items():
             row, origins = shown(status, has_figures=True), self._origins_of(name)
             if row["drift"] and (history == name or (may_ask_all and history == "*")):
                 with suppress(AtollError):  # the last status is still worth showing while the worker restarts
-                    details = await self._worker.call("GET", f"/drift/{name}")
+                    details = await self._worker.call("GET", DRIFT_PATH.format(name=name))
                     row |= {"drift": row["drift"] | {"history": details["history"]}, "quality": details["quality"]}
             if quality := row["quality"]:
                 numbered = shown_quality(quality, is_here=False)
@@ -136,25 +135,29 @@ class LearningOverview:
         return {"datasets": rows}
 
     async def _of_sites(self, request: web.Request) -> web.Response:
-        own, query = self._core.site.identity.claims.name, request.query
-        names = [own, *sorted(living_names(self._core.site))]
-        names = [one for one in names if query.get("find", "") in one and query.get("site", one) == one]
-        asked, history, found = names[:LISTED_MAX], query.get("history", ""), dict[str, Json]()
+        own = self._core.site.identity.claims.name
+        query = request.query
+        history = query.get("history", "")
 
-        async def ask(name: str) -> Json:
+        def is_meant(name: str) -> bool:
+            return query.get("find", "") in name and query.get("site", name) == name
+
+        async def ask(name: str) -> LearningReport:
             if name == own:
                 return await self._report(history)
-            return await self._core.questions.ask(name, QUESTION, orjson.dumps({"history": history}))
+            return await self._core.questions.ask(name, LEARNING, LEARNING.arguments(history=history))
 
-        async def heard(name: str, reply: Json | AtollError) -> None:
-            if not isinstance(reply, AtollError) and isinstance(reply.get("datasets"), list):
-                found[name] = {"site": name, "datasets": reply["datasets"]}
-
-        with suppress(TimeoutError):
-            async with asyncio.timeout(WAIT_S):
-                await ask_sites(asked, ask, heard, ASKED_AT_ONCE)
-        sites, silent = [found[one] for one in asked if one in found], [one for one in asked if one not in found]
-        return answer({"sites": sites, "silent": silent, "unasked": len(names) - len(asked)})
+        names = [name for name in (own, *sorted(living_names(self._core.site))) if is_meant(name)]
+        offline = filter(is_meant, self._core.questions.list_offline())
+        found = await ask_fleet(names, ask, offline=offline, wait_s=WAIT_S)
+        return answer(
+            {
+                "sites": [{"site": name, "datasets": report["datasets"]} for name, report in found.answers.items()],
+                "silent": [name for name in names[:LISTED_MAX] if name not in found.answers],
+                "unasked": len(names[LISTED_MAX:]),
+                "unanswered": found.list_unanswered(),
+            }
+        )
 
 
 def shown(status: Json, *, has_figures: bool) -> Json:

@@ -5,31 +5,25 @@ failures, and nothing about their content.
 """
 
 import asyncio
-import contextlib
-import heapq
-import zlib
 from collections.abc import Collection, Mapping
 from typing import Any
 
-import orjson
-
 from agent.catalog.rollout_gates import RequestCounts
 from agent.daemon.api.json_bodies import Json
-from agent.daemon.api.many_sites import ask_sites
+from agent.daemon.api.many_sites import ask_fleet, sort_for_sample
 from agent.daemon.api.site_listing import LISTED_MAX
 from agent.daemon.core.site_names import living_names
 from agent.daemon.core.site_questions import SiteQuestions
 from agent.daemon.models.recent_requests import SAMPLE_S, SAMPLES, RecentModelRequests
 from agent.drivers.system.clock import monotonic_s
-from agent.foundation.errors import AtollError
+from agent.foundation.fleet_answers import FleetAnswers
 from agent.site.site import Site
 from agent.wire.gateway_control_messages import model_key
+from agent.wire.question_types import ModelRequests, ModelWanted
+from agent.wire.questions import MODEL_REQUESTS
 
-QUESTION = "model-requests"
 MODELS_TOLD_MAX = 200
 """Most models in an answer about all of them, the most recently used first: about 12 KB."""
-ASKED_AT_ONCE = 16
-"""200 sites answer within a second, and this one still has time for others."""
 WAIT_S = 3.0
 """An operator is waiting; a site that answers later is shown the next time."""
 _SUMS = ("requests", "errors", "p99_ms")
@@ -44,9 +38,9 @@ class ClusterModelRequests:
     def __init__(self, site: Site, questions: SiteQuestions, recent: RecentModelRequests) -> None:
         """``recent``: this site's own."""
         self._site, self._questions, self._recent = site, questions, recent
-        self._kept: dict[str, tuple[float, asyncio.Task[dict[str, Json]]]] = {}
+        self._kept: dict[str, tuple[float, asyncio.Task[FleetAnswers[Json]]]] = {}
 
-    async def answer(self, arguments: Mapping[str, Any], by: str) -> Json:  # noqa: ARG002 - all may know
+    async def answer(self, arguments: Mapping[str, Any], by: str) -> ModelRequests:  # noqa: ARG002 - all may know
         """This site's figures of the versions of one ``model``, with each sample, or else the sums of all."""
         name, now = arguments.get("model"), monotonic_s()
         versions = {model_key(*one): one for one in self._site.versions.all_versions() if name in (None, one[0])}
@@ -61,13 +55,10 @@ class ClusterModelRequests:
 
     def asked(self) -> list[str]:
         """The other sites that are asked about all models: of a large fleet a sample, the same each time."""
-        return heapq.nsmallest(LISTED_MAX, living_names(self._site), key=lambda one: zlib.crc32(one.encode()))
+        return sort_for_sample(living_names(self._site))[:LISTED_MAX]
 
-    def _alive(self, sites: Collection[str]) -> list[str]:
-        return [name for name in living_names(self._site) if name in sites]
-
-    async def by_site(self, model: str = "", sites: Collection[str] | None = None) -> dict[str, Json]:
-        """The answers of ``sites``, or else of this one and those of ``asked``, by name; silent sites are left out."""
+    async def by_site(self, model: str = "", sites: Collection[str] | None = None) -> FleetAnswers[Json]:
+        """The answers of ``sites``, or else of this one and those of ``asked``."""
         now = monotonic_s()
         for known, (asked_at, _) in tuple(self._kept.items()):
             if now - asked_at >= SAMPLE_S or len(self._kept) > KEPT_MAX:
@@ -78,25 +69,20 @@ class ClusterModelRequests:
             self._kept[key] = now, asking
         return await asyncio.shield(self._kept[key][1])
 
-    async def _ask_all(self, model: str, sites: Collection[str] | None) -> dict[str, Json]:
-        own = self._site.identity.claims.name
-        arguments = orjson.dumps({"model": model} if model else {})
-        names = [own, *(self.asked() if sites is None else self._alive(sites))]
-        found: dict[str, Json] = {}
+    async def _ask_all(self, model: str, sites: Collection[str] | None) -> FleetAnswers[Json]:
+        names = [self._site.identity.claims.name, *sort_for_sample(living_names(self._site))]
+        if sites is None:
+            offline = self._questions.list_offline()
+        else:
+            names = [name for name in names if name in sites]
+            offline = [name for name in sites if name not in names]
+        arguments: ModelWanted = {"model": model} if model else {}
 
-        async def heard(name: str, reply: Json | AtollError) -> None:
-            if not isinstance(reply, AtollError):  # else an older version, or out of reach
-                found[name] = checked(reply.get("models"))
+        async def ask(name: str) -> Json:
+            reply = await self._questions.ask(name, MODEL_REQUESTS, arguments)
+            return checked(reply["models"])
 
-        with contextlib.suppress(TimeoutError):
-            async with asyncio.timeout(WAIT_S):
-                await ask_sites(
-                    [name for name in names if sites is None or name in sites],
-                    lambda name: self._questions.ask(name, QUESTION, arguments),
-                    heard,
-                    ASKED_AT_ONCE,
-                )
-        return found
+        return await ask_fleet(names, ask, offline=offline, wait_s=WAIT_S, sites_max=1 + LISTED_MAX)
 
 
 def checked(reply: object) -> dict[str, Json]:

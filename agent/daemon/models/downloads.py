@@ -14,22 +14,24 @@ from aiohttp import web
 from agent.catalog.deployment_site_matching import place_of, selects
 from agent.daemon.api.derived import no_data
 from agent.daemon.api.json_bodies import Json, answer
-from agent.daemon.api.many_sites import ask_sites
+from agent.daemon.api.many_sites import ask_fleet
 from agent.daemon.api.roles import PageRoute
 from agent.daemon.api.site_listing import LISTED_MAX
 from agent.daemon.core.site_names import living_names
 from agent.daemon.core.site_questions import SiteQuestions
-from agent.daemon.models.cluster_request_stats import ASKED_AT_ONCE, MODELS_TOLD_MAX, WAIT_S
+from agent.daemon.models.cluster_request_stats import MODELS_TOLD_MAX, WAIT_S
 from agent.drivers.blobs.blob_store import BlobStore
 from agent.drivers.system.clock import monotonic_s
 from agent.foundation.errors import AtollError
+from agent.foundation.fleet_answers import FleetAnswers
 from agent.foundation.ids import Digest
 from agent.site.site import Site
 from agent.wire.catalog_documents import Deployment, Key
 from agent.wire.gateway_control_messages import model_key
 from agent.wire.limits import CHUNK_BYTES
+from agent.wire.question_types import SiteDownloads
+from agent.wire.questions import DOWNLOADS, NOTHING
 
-DOWNLOADS_QUESTION = "downloads"
 FRESH_S, SITES_PER_S = 2.0, 20
 """Answers are used again for this time, or for longer if there are many, since a page reads them every second."""
 _TYPES = {"kind": str, "name": str, "version": str, "bytes": int, "total_bytes": int, "waits_for_hours": str}
@@ -40,12 +42,11 @@ class Downloads:
 
     def __init__(self, site: Site, blobs: BlobStore, questions: SiteQuestions) -> None:
         self._site, self._blobs, self._questions = site, blobs, questions
-        self._heard: dict[str, list[Json] | None] = {}
-        """The downloads of each site that was asked; None without an answer."""
+        self._heard = FleetAnswers[list[Json]]()
         self._fresh_until = 0.0
         self._asking = asyncio.Lock()
 
-    async def answer(self, _: Mapping[str, Any], by: str) -> Json:  # noqa: ARG002 - the same for all
+    async def answer(self, _: Mapping[str, Any], by: str) -> SiteDownloads:  # noqa: ARG002 - the same for all
         """Answer with ``downloads``, which have the keys of ``_TYPES``; ``waits_for_hours`` is empty unless paused.
 
         A paused model also has ``resumes_in_s``.
@@ -69,19 +70,25 @@ class Downloads:
         return {"downloads": rows}
 
     async def of_fleet(self, kind: str, name: str) -> Json:
-        """Keys: downloads (as in ``answer``, with site), silent [site names], not_asked (number of sites)."""
+        """Keys: downloads (as in ``answer``, with site), silent [site names], not_asked (number of sites).
+
+        ``unanswered`` names all of these and the offline sites; see ``FleetAnswers``.
+        """
         sites = [self._site.identity.claims.name, *living_names(self._site)]
         if len(sites) > LISTED_MAX:
             lacking = self._lacking(name)
             sites.sort(key=lambda site: site not in lacking)
         asked = sites[:LISTED_MAX]
+        offline = self._questions.list_offline()
         async with self._asking:
-            await self._ask(asked)
-        rows = [row for site in asked for row in self._heard[site] or () if row["kind"] == kind]
+            await self._ask(asked, offline)
+        found = self._heard.select(sites + offline)
+        rows = [row for downloads in found.answers.values() for row in downloads if row["kind"] == kind]
         return {
             "downloads": sorted((row for row in rows if name in ("", row["name"])), key=itemgetter("site")),
-            "silent": [site for site in asked if self._heard[site] is None],
+            "silent": [site for site in asked if site not in found.answers],
             "not_asked": len(sites) - len(asked),
+            "unanswered": found.list_unanswered(),
         }
 
     def _lacking(self, model: str) -> set[str]:
@@ -97,23 +104,25 @@ class Downloads:
         places = (place_of(identity.claims) for identity in others if identity)
         return {place.name for place in places if selects(deployment, (), place, site.identities.groups)}
 
-    async def _ask(self, sites: list[str]) -> None:
-        if monotonic_s() >= self._fresh_until:
-            self._heard, self._fresh_until = {}, monotonic_s() + max(FRESH_S, len(sites) / SITES_PER_S)
-        unheard = [site for site in sites if site not in self._heard]
-        self._heard |= dict.fromkeys(unheard)
+    async def _ask(self, sites: list[str], offline: list[str]) -> None:
+        """Add to ``_heard`` the sites that have not been tried lately."""
+        began_at = monotonic_s()
+        if began_at >= self._fresh_until:
+            self._heard = FleetAnswers()
+            self._fresh_until = began_at + max(FRESH_S, len(sites) / SITES_PER_S)
+        tried = {*self._heard.answers, *self._heard.failures, *self._heard.not_asked}
 
-        async def heard(site: str, reply: Json | AtollError) -> None:
-            if isinstance(reply, dict) and isinstance(rows := reply.get("downloads"), list):
-                self._heard[site] = [row | {"site": site} for row in rows[: MODELS_TOLD_MAX + 1] if _is_download(row)]
+        async def ask(site: str) -> list[Json]:
+            reply = await self._questions.ask(site, DOWNLOADS, NOTHING)
+            return [row | {"site": site} for row in reply["downloads"][: MODELS_TOLD_MAX + 1] if _is_download(row)]
 
-        try:
-            async with asyncio.timeout(WAIT_S):
-                await ask_sites(
-                    unheard, lambda site: self._questions.ask(site, DOWNLOADS_QUESTION), heard, ASKED_AT_ONCE
-                )
-        except TimeoutError:
-            self._fresh_until += WAIT_S  # otherwise each caller in the queue would wait for the silent site again
+        untried = [site for site in sites if site not in tried]
+        found = await ask_fleet(untried, ask, offline=set(offline) - tried, wait_s=WAIT_S)
+        self._heard.answers |= found.answers
+        self._heard.failures |= found.failures
+        self._heard.not_asked += found.not_asked
+        # Otherwise each caller in the queue would wait for a silent site again.
+        self._fresh_until += monotonic_s() - began_at
 
     def routes(self) -> list[web.RouteDef]:
         """Routes of the admin API, for ``AdminServer.start``."""

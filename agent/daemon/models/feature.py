@@ -6,7 +6,7 @@ import logging
 from dataclasses import dataclass, replace
 
 from agent.config.settings import SiteSettings
-from agent.daemon.api.derived import figures_of, no_data, open_to_members
+from agent.daemon.api.derived import answer_with, no_data, open_to_members
 from agent.daemon.api.json_bodies import Json
 from agent.daemon.api.roles import View
 from agent.daemon.core.feature_interface import Core, Feature
@@ -15,20 +15,21 @@ from agent.daemon.core.lifecycle import Lifecycle
 from agent.daemon.core.listen_checks import host_port
 from agent.daemon.models import health
 from agent.daemon.models.application_tokens import AdminApplications
-from agent.daemon.models.cluster_request_stats import QUESTION, ClusterModelRequests
-from agent.daemon.models.downloads import DOWNLOADS_QUESTION, Downloads
+from agent.daemon.models.cluster_request_stats import ClusterModelRequests
+from agent.daemon.models.downloads import Downloads
 from agent.daemon.models.gateway_settings import gateway_settings
 from agent.daemon.models.holdings import ModelHoldings
 from agent.daemon.models.idempotency_key_store import IdempotencyKeys
 from agent.daemon.models.loading import AdminModels
 from agent.daemon.models.publish_preflight import AdminPublishing
-from agent.daemon.models.rollout_status import REASONS_QUESTION, AdminRollouts
+from agent.daemon.models.rollout_status import AdminRollouts
 from agent.daemon.models.serving_supervisor import GatewayProcess
 from agent.daemon.models.worker_plan import WorkerPlan, worker_plan
 from agent.drivers.database.audit_log import AuditLog
 from agent.drivers.system.clock import monotonic_s
 from agent.site.gateway_view_changes import ViewChanges
 from agent.wire.gateway_settings import GatewaySettings
+from agent.wire.questions import DOWNLOADS, MODEL_REQUESTS, ROLLOUT_REASONS
 
 VIEWS = [View("models", "Models", "models.js", "viewer", position=20, group="Serve")]
 
@@ -105,11 +106,11 @@ async def wire_models(core: Core, audit: AuditLog, connections: GatewayConnectio
         holdings=ModelHoldings(site, core.mesh).finders(),
         views=VIEWS,
         routes=[*rollouts.routes(core.questions), *(route for part in with_routes for route in part.routes())],
-        member_questions={
-            DOWNLOADS_QUESTION: no_data(downloads.answer),
-            REASONS_QUESTION: open_to_members(rollouts.reasons),
-            QUESTION: figures_of(core.input_origins, requests.answer, "load"),
-        },
+        questions=[
+            answer_with(DOWNLOADS, downloads.answer),
+            answer_with(ROLLOUT_REASONS, rollouts.reasons),
+            answer_with(MODEL_REQUESTS, requests.answer, core.input_origins),
+        ],
         checks=[
             no_data(lambda: [tokens.check(), health.process_check("gateway", inference.gateway, monotonic_s())]),
             no_data(lambda: health.worker_checks(inference.workers, monotonic_s())),

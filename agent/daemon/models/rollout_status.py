@@ -1,9 +1,9 @@
 """Shows rollouts to the operator and as metrics."""
 
 import asyncio
-from collections.abc import Mapping
-from contextlib import suppress
+from collections.abc import Callable, Mapping
 from dataclasses import fields
+from itertools import chain
 
 from aiohttp import web
 
@@ -11,22 +11,21 @@ from agent.catalog.rollout import GONE_BACK, has_ended_elsewhere
 from agent.catalog.rollout_gates import NO_COUNTS, RequestCounts
 from agent.daemon.api.derived import open_to_members
 from agent.daemon.api.json_bodies import Json, answer
-from agent.daemon.api.many_sites import ask_sites
+from agent.daemon.api.many_sites import ask_fleet
 from agent.daemon.api.roles import PageRoute
 from agent.daemon.core.site_questions import SiteQuestions
 from agent.daemon.core.wave_report import own_progress, wave_report
 from agent.drivers.telemetry.prometheus_format import metric_family
-from agent.foundation.errors import AtollError
 from agent.site.site import Site
 from agent.wire.catalog_documents import Deployment
 from agent.wire.documents.file_tables import RolloutTable
 from agent.wire.gateway_control_messages import model_key
 from agent.wire.membership_records import Comparison, RolloutProgress, Stage
+from agent.wire.question_types import Nothing
+from agent.wire.questions import NOTHING, ROLLOUT_REASONS, VERDICTS, Answer, Question
 
 METRICS_MAX = 32
 """Rollouts with a metric of their own, because the message to the gateway is bounded."""
-VERDICTS_QUESTION = "verdicts"
-REASONS_QUESTION = "rollout-reasons"
 MAY_BE_STUCK = ("unable", "trying", "comparing", "withheld")
 ASKED_AT_ONCE, ASKING_S_MAX = 32, 5.0
 """An operator is waiting; the stage of a site that answers later stays ``withheld``."""
@@ -51,7 +50,7 @@ class AdminRollouts:
         running = self._site.site_blobs.rollouts.running()
         return [self._row(one) for one in running if model in ("", one.model)]
 
-    async def reasons(self, _arguments: Mapping[str, object], _by: str) -> Json:
+    async def reasons(self, _arguments: Mapping[str, object], _by: str) -> dict[str, str]:
         """Tell another site why this one cannot try each ``MODEL:VERSION``."""
         rollouts, found = self._site.site_blobs.rollouts, {}
         for deployment in rollouts.running():
@@ -115,38 +114,46 @@ class AdminRollouts:
 
 async def add_verdicts(rollouts: list[Json], questions: SiteQuestions) -> None:
     """Replace each stage ``withheld`` by what that site tells this one, which depends on the samples' residency."""
-    withheld: dict[str, dict[str, Json]] = {}
-    for rollout in rollouts:
-        for site in (site for wave in rollout["waves"] for site in wave if site["stage"] == "withheld"):
-            if site["presence"] != "away":
-                withheld.setdefault(site["name"], {})[f"{rollout['model']}:{rollout['version']}"] = site
-
-    async def heard(name: str, stages: Json | AtollError) -> None:
-        for version, site in withheld[name].items():
-            if isinstance(stages, dict) and stages.get(version) in OUTSIDE_WAVES.values():
-                site["stage"] = stages[version]
-
-    with suppress(TimeoutError):
-        async with asyncio.timeout(ASKING_S_MAX):
-            await ask_sites(withheld, lambda name: questions.ask(name, VERDICTS_QUESTION, b"{}"), heard, ASKED_AT_ONCE)
+    for site, stage in await _ask_about(rollouts, questions, VERDICTS, lambda site: site["stage"] == "withheld"):
+        if stage in OUTSIDE_WAVES.values():
+            site["stage"] = stage
 
 
 async def add_reasons(rollouts: list[Json], questions: SiteQuestions) -> None:
-    """Add ``reason`` to the other sites that cannot try a version. Those of earlier releases do not tell it."""
-    stuck: dict[str, dict[str, Json]] = {}
-    for rollout in rollouts:
-        for site in (site for wave in rollout["waves"] for site in wave if site["stage"] in MAY_BE_STUCK):
-            if site["presence"] not in ("away", "this site"):
-                stuck.setdefault(site["name"], {})[f"{rollout['model']}:{rollout['version']}"] = site
+    """Add ``reason`` to the other sites that cannot try a version."""
 
-    async def heard(name: str, reasons: Json | AtollError) -> None:
-        for version, site in stuck[name].items():
-            if isinstance(reasons, dict) and reasons.get(version):
-                site["reason"] = str(reasons[version])
+    def may_be_stuck(site: Json) -> bool:
+        return site["stage"] in MAY_BE_STUCK and site["presence"] != "this site"
 
-    with suppress(TimeoutError):
-        async with asyncio.timeout(ASKING_S_MAX):
-            await ask_sites(stuck, lambda name: questions.ask(name, REASONS_QUESTION, b"{}"), heard, ASKED_AT_ONCE)
+    for site, reason in await _ask_about(rollouts, questions, ROLLOUT_REASONS, may_be_stuck):
+        if reason:
+            site["reason"] = reason
+
+
+async def _ask_about(
+    rollouts: list[Json],
+    questions: SiteQuestions,
+    question: Question[Nothing, Answer],
+    is_meant: Callable[[Json], bool],
+) -> list[tuple[Json, object]]:
+    """Return each site's row in a rollout with what it says of that version. The others join ``unanswered``."""
+    meant = [[site for site in chain(*rollout["waves"]) if is_meant(site)] for rollout in rollouts]
+    found = await ask_fleet(
+        [site["name"] for site in chain(*meant) if site["presence"] != "away"],
+        lambda name: questions.ask(name, question, NOTHING),
+        offline=[site["name"] for site in chain(*meant) if site["presence"] == "away"],
+        wait_s=ASKING_S_MAX,
+        sites_max=None,
+        at_once=ASKED_AT_ONCE,
+    )
+    told = []
+    for rollout, sites in zip(rollouts, meant, strict=True):
+        version = f"{rollout['model']}:{rollout['version']}"
+        told += [(site, found.answers[site["name"]].get(version)) for site in sites if site["name"] in found.answers]
+        unanswered = rollout.setdefault("unanswered", [])
+        named = {name for group in unanswered for name in group["sites"]}
+        unanswered += found.select([site["name"] for site in sites if site["name"] not in named]).list_unanswered()
+    return told
 
 
 def _compared(of: RolloutProgress) -> Json:

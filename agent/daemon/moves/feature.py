@@ -2,7 +2,7 @@
 
 from aiohttp import web
 
-from agent.daemon.api.derived import itemized
+from agent.daemon.api.derived import answer_with, itemized
 from agent.daemon.api.json_bodies import answer, read_object
 from agent.daemon.api.roles import PageRoute
 from agent.daemon.core.feature_interface import Core, Feature
@@ -10,7 +10,8 @@ from agent.daemon.moves.own_move import OwnMove
 from agent.daemon.trust.feature import TrustFeature
 from agent.drivers.database.audit_log import AuditLog
 from agent.identity.site_moves import PLACE
-from agent.wire.documents.site_move import MOVE, SiteMove
+from agent.wire.documents.site_move import SiteMove
+from agent.wire.questions import SITE_MOVE
 
 
 def wire_moves(core: Core, trust: TrustFeature, audit: AuditLog) -> Feature:
@@ -38,7 +39,7 @@ def wire_moves(core: Core, trust: TrustFeature, audit: AuditLog) -> Feature:
             PageRoute("admin", web.get("/1/moves", pending)),
             web.post("/1/moves/consent", consent),  # not in the web UI, where admins of other sites sign in
         ],
-        member_questions={MOVE: itemized(own.answer)},
+        questions=[answer_with(SITE_MOVE, own.answer)],
         documents={SiteMove: own.wake},
         reconfigure=[own.wake],
         checks=[itemized(own.checks, core.live_origins)],

@@ -32,6 +32,7 @@ from agent.identity.jurisdiction_parsing import parse_jurisdiction, zones_of
 from agent.identity.site_moves import PLACE, is_pending, moved, name_clash
 from agent.wire.catalog_documents import Key
 from agent.wire.documents.site_move import MOVE, SiteMove, move_name
+from agent.wire.question_types import MoveEffects
 from agent.wire.residency_matching import is_within
 
 CONSENT_FILE = "move-consent"
@@ -203,7 +204,7 @@ class OwnMove:
         self._core.lifecycle.restart()
 
     # --- for the operator ------------------------------------------------------------------------
-    async def answer(self, arguments: Mapping[str, Any], _: str) -> Json:
+    async def answer(self, arguments: Mapping[str, Any], _: str) -> MoveEffects:
         """Answer the question ``move``: about the pending move, or about one to ``region`` and ``jurisdiction``."""
         claims = self._claims
         if not arguments:

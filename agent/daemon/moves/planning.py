@@ -5,8 +5,6 @@ from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import replace
 from typing import Any
 
-import orjson
-
 from agent.catalog.deployment_site_matching import place_of, selects
 from agent.catalog.settings_documents import selects_place
 from agent.daemon.api.json_bodies import Json
@@ -14,7 +12,7 @@ from agent.daemon.core.feature_interface import Core
 from agent.daemon.core.holdings import Change
 from agent.daemon.moves.border import forbidden_versions, is_crossed, what_stays
 from agent.daemon.moves.former_names import users_of
-from agent.foundation.errors import Busy, NotFound, Refused, Unreachable, UsageError
+from agent.foundation.errors import Busy, NotFound, Refused, TooOld, Unreachable, UsageError
 from agent.identity.certificates import Identity
 from agent.identity.claims import Claims, check_place
 from agent.identity.jurisdiction_parsing import parse_jurisdiction, zones_of
@@ -24,6 +22,8 @@ from agent.wire.catalog_documents import Deployment, FleetSettings
 from agent.wire.documents.kinds import BODIES
 from agent.wire.documents.site_move import MOVE, SiteMove, move_name
 from agent.wire.limits import ALIASES_MAX
+from agent.wire.question_types import MoveWanted
+from agent.wire.questions import SITE_MOVE
 from agent.wire.residency_matching import is_within
 
 
@@ -165,22 +165,22 @@ def _settings_notes(site: Site, before: Claims, after: Claims) -> Iterator[str]:
 async def _ask(core: Core, before: Claims, after: Claims, *, is_urgent: bool) -> Json:
     """Return ``deletes`` and ``waits_for`` as the site tells them, or as far as the catalog does if it is off."""
     place = after.jurisdiction
-    arguments = orjson.dumps({"region": after.region, "jurisdiction": place, "now": is_urgent})
+    arguments: MoveWanted = {"region": after.region, "jurisdiction": place, "now": is_urgent}
     try:
-        told = await core.questions.ask(before.name, MOVE, arguments)
+        told = await core.questions.ask(before.name, SITE_MOVE, arguments)
     except (Unreachable, NotFound):
-        told = {"waits_for": ["it does not answer now"]}
+        known = {"waits_for": ["it does not answer now"]}
         if is_crossed(before, after):
-            told["waits_for"].append(f"it must consent, and have no data set or source that may not be in {place}")
-            told["deletes"] = [
+            known["waits_for"].append(f"it must consent, and have no data set or source that may not be in {place}")
+            known["deletes"] = [
                 f"model {name}, if it has that"
                 for name, one in forbidden_versions(core.site, place).items()
                 if is_within(before.jurisdiction, one.residency, core.site.trust.groups)
             ] + [f"any samples, events, logs and files of jobs that may not be in {place}; only it can list them"]
+        return known
     except Refused as error:
-        is_older = "older version" in error.why or "does not know the question" in error.why
-        why, mend = ("it runs an older version of Atoll", "upgrade it first") if is_older else (error.why, "")
-        raise Refused(f"{before.name} cannot be renamed or moved", why=why, mend=mend) from None
-    if isinstance(moves := told.get("moves"), int) and moves > before.moves:
+        mend = "upgrade it first" if isinstance(error, TooOld) else ""
+        raise Refused(f"{before.name} cannot be renamed or moved", why=error.why, mend=mend) from None
+    if told["moves"] > before.moves:
         raise Busy(f"{before.name} has just moved, and its new certificate is not known here yet", mend="try again")
-    return {key: [*map(str, some)] for key in ("deletes", "waits_for") if isinstance(some := told.get(key), list)}
+    return {"deletes": list(told.get("deletes", ())), "waits_for": list(told["waits_for"])}

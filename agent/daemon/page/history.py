@@ -5,13 +5,12 @@ GET     /data/history   ``?period=hour|day|month&site=S&model=M``; without ``sit
 ======  ==============  =========================================================================================
 
 The answer has the keys of ``Curves.result``, and: site_count (that were meant), asked, missing [{name, why}], sites and
-models (names to choose from). While the first answers are still coming, it has only asked and answered.
+models (names to choose from), unanswered (see ``FleetAnswers``). While the first answers are still coming, it has only
+asked and answered.
 """
 
 import asyncio
 import base64
-import heapq
-import zlib
 from collections.abc import Awaitable, Callable, Collection
 from dataclasses import dataclass, field
 
@@ -20,18 +19,20 @@ from aiohttp import web
 
 from agent.daemon.api.derived import itemized
 from agent.daemon.api.json_bodies import Json, answer
-from agent.daemon.api.many_sites import ask_sites
+from agent.daemon.api.many_sites import answer_within, ask_fleet, sort_for_sample
 from agent.daemon.api.roles import PageRoute
 from agent.daemon.api.site_listing import LISTED_MAX
 from agent.daemon.history.curves import Curves
-from agent.daemon.history.site_history import QUESTION, read_selection
+from agent.daemon.history.site_history import read_selection
 from agent.daemon.page.loop_share import PAUSE
 from agent.daemon.page.shared_answers import FOLLOWED_S
 from agent.drivers.database.history_file import Period
 from agent.drivers.system.clock import monotonic_s, thread_cpu_s, wall_s
-from agent.foundation.errors import AtollError, Busy, Malformed, NotFound, Refused, Unreachable
+from agent.foundation.errors import AtollError, Busy, Malformed, NotFound, TooOld, Unreachable
 from agent.wire.history_points import Curve
 from agent.wire.messagepack_codec import unpack
+from agent.wire.question_types import History, HistoryWanted
+from agent.wire.questions import HISTORY, Question
 
 ASKED_AT_ONCE = 8
 ANSWER_S = 8.0
@@ -48,10 +49,8 @@ KEPT_MAX = 16
 CURVE_BYTES_MAX = 256 << 10
 """Above the longest real answer; a longer one would only take the loop's time."""
 OLDER = "it runs an older version of Atoll, which keeps no history"
-_OLDER_SIGNS = ("older version", "does not know the question")
-"""Parts of the errors with which sites of older releases refuse this question."""
 
-Ask = Callable[[str, str, bytes], Awaitable[Json]]
+Ask = Callable[[str, Question[HistoryWanted, History], HistoryWanted], Awaitable[History]]
 """See ``SiteQuestions.ask``."""
 Names = Callable[[], Collection[str]]
 
@@ -86,7 +85,7 @@ class PageHistory:
             names = self._sites()
             if site and site not in names:
                 raise NotFound(f"no site is called {site!r:.80}", mend="atoll members lists them")
-            arguments = orjson.dumps({"period": request.query.get("period", "hour"), "model": model})
+            arguments: HistoryWanted = {"period": request.query.get("period", "hour"), "model": model}
             kept.asking = asyncio.create_task(self._collect(kept, period, site, names, arguments))
             await asyncio.wait([kept.asking], timeout=WAIT_S)
         if not kept.body:
@@ -105,36 +104,28 @@ class PageHistory:
         return kept
 
     async def _collect(
-        self, kept: _Selection, period: Period, site: str, names: Collection[str], arguments: bytes
+        self, kept: _Selection, period: Period, site: str, names: Collection[str], arguments: HistoryWanted
     ) -> None:
-        # Of a large fleet a sample, the same each time.
-        meant = [site] if site else names
-        asked = heapq.nsmallest(LISTED_MAX, meant, key=lambda one: zlib.crc32(one.encode()))
-        curves, missing = Curves(period, wall_s()), dict[str, str]()
+        meant = [site] if site else sort_for_sample(names)
+        asked = meant[:LISTED_MAX]
+        curves = Curves(period, wall_s())
         kept.progress = {"asked": len(asked), "answered": 0}
 
-        async def ask(name: str) -> tuple[Json, float]:
+        async def add_curve(name: str) -> None:
             try:
-                async with asyncio.timeout(ANSWER_S):
-                    return await self._ask(name, QUESTION, arguments), wall_s()
-            except TimeoutError:
-                raise Unreachable(name, why=f"no answer within {ANSWER_S:g} s") from None
-
-        async def heard(name: str, reply: tuple[Json, float] | AtollError) -> None:
-            if isinstance(reply, AtollError):
-                missing[name] = _why(reply)
-            else:
-                async with self._computing:
-                    began_s = thread_cpu_s()
-                    try:
-                        curves.add(name, _curve(reply[0]), reply[1], is_withheld=bool(reply[0].get("is_withheld")))
-                    except Malformed:
-                        missing[name] = "its answer cannot be read"
+                reply = await answer_within(ANSWER_S, self._ask(name, HISTORY, arguments))
+            finally:
+                kept.progress["answered"] += 1
+            heard_at = wall_s()
+            async with self._computing:
+                began_s = thread_cpu_s()
+                try:
+                    curves.add(name, _curve(reply), heard_at, is_withheld=reply.get("is_withheld", False))
+                finally:
                     await asyncio.sleep(PAUSE * (thread_cpu_s() - began_s))
-            kept.progress["answered"] += 1
 
         try:
-            await ask_sites(asked, ask, heard, ASKED_AT_ONCE)
+            found = await ask_fleet(meant, add_curve, at_once=ASKED_AT_ONCE)
         finally:
             kept.asking = None
         kept.body = orjson.dumps(
@@ -144,14 +135,15 @@ class PageHistory:
                 "asked": len(asked),
                 "sites": sorted(names),
                 "models": sorted(self._models()),
-                "missing": [{"name": name, "why": why} for name, why in sorted(missing.items())],
+                "missing": [{"name": name, "why": _why(error)} for name, error in sorted(found.failures.items())],
+                "unanswered": found.list_unanswered(),
             }
         )
         fresh_s = min(period.step_s / 6 if site else period.step_s, FRESH_S_MAX)
-        kept.fresh_until = monotonic_s() + (fresh_s if len(missing) < len(asked) else RETRY_S)
+        kept.fresh_until = monotonic_s() + (fresh_s if found.answers else RETRY_S)
 
 
-def _curve(reply: Json) -> Curve:
+def _curve(reply: History) -> Curve:
     try:
         return unpack(Curve, base64.b64decode(reply["curve"]), CURVE_BYTES_MAX)
     except (KeyError, TypeError, ValueError):
@@ -161,6 +153,8 @@ def _curve(reply: Json) -> Curve:
 def _why(error: AtollError) -> str:
     if isinstance(error, Unreachable):
         return f"it is offline: {error.why}"
-    if isinstance(error, Refused) and any(sign in error.why for sign in _OLDER_SIGNS):
+    if isinstance(error, Malformed):
+        return "its answer cannot be read"
+    if isinstance(error, TooOld):
         return OLDER
     return error.why or error.what

@@ -157,7 +157,7 @@ class PageModels:
         """See ``ModelViews.requests``."""
         by_site = await self._requests.by_site()
         total: dict[str, Json] = {}
-        for models in by_site.values():
+        for models in by_site.answers.values():
             for model, figures in models.items():
                 known = total.setdefault(model, dict.fromkeys(_FIGURES, 0))
                 known["requests"] += figures["requests"]
@@ -167,8 +167,9 @@ class PageModels:
         return {
             "window_s": SAMPLE_S * SAMPLES,
             "models": total,
-            "silent": sorted(set(asked) - by_site.keys()),
+            "silent": sorted(set(asked) - by_site.answers.keys()),
             "asked": len(asked) + 1,
+            "unanswered": by_site.list_unanswered(),
         }
 
     async def model(self, name: str, find: str = "") -> Json:
@@ -185,8 +186,8 @@ class PageModels:
             row["sites"] = [place for place in row["sites"] if place["name"] in serving]
             key = f"{name}:{row['version']}"
             for place in row["sites"]:
-                place["figures"] = by_site.get(place["name"], {}).get(key)
-                place["is_silent"] = place["name"] not in by_site
+                place["figures"] = by_site.answers.get(place["name"], {}).get(key)
+                place["is_silent"] = place["name"] not in by_site.answers
         rollouts = [
             shortened(one, islice((site for site in by_attention(one) if find in site), LISTED_MAX))
             for one in self._rollouts.rollouts(name)
@@ -196,6 +197,7 @@ class PageModels:
             "sample_s": SAMPLE_S,
             "versions": rows,
             "rollout": rollouts[0] if rollouts else None,
+            "unanswered": by_site.list_unanswered(),
         }
 
     # --- rollouts --------------------------------------------------------------------------------

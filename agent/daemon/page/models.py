@@ -40,7 +40,7 @@ class ModelViews(Protocol):
         """Requests in the last minutes, of all sites together, or of a sample of a large fleet.
 
         Keys: window_s, asked (number of sites), silent [site name], models {"name:version": {requests, errors, p99_ms
-        (of the slowest site)}}.
+        (of the slowest site)}}, unanswered (see ``FleetAnswers``).
         """
         ...
 
@@ -50,7 +50,7 @@ class ModelViews(Protocol):
         Keys: window_s, sample_s, versions (as in ``AdminModels.models``; each of their sites also has figures
         {requests, errors, p99_ms, requests_by_sample, p99_ms_by_sample} or None, and is_silent), rollout (as in
         ``/1/rollouts`` and ``site_listing.shortened``, or None). Each version also has states {state: number of all its
-        sites}.
+        sites}. ``unanswered`` is as in ``requests``.
 
         Raises:
             NotFound: there is no such model.

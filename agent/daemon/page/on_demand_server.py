@@ -29,6 +29,7 @@ from agent.foundation.ids import SiteId
 from agent.membership.coordinates import Coordinate
 from agent.site.site import Site
 from agent.wire.messagepack_codec import pack, unpack
+from agent.wire.questions import NOTHING, REPORT
 
 if TYPE_CHECKING:
     from agent.daemon.page.access import PageAuthentication
@@ -224,7 +225,7 @@ class AdminPage:
         from agent.daemon.page import sites, upgrade_drafts, upgrades  # noqa: PLC0415 - loaded by now
 
         if self._reports is None:
-            self._reports = sites.SiteReports(lambda name: self._questions.ask(name, "report"))
+            self._reports = sites.SiteReports(lambda name: self._questions.ask(name, REPORT, NOTHING))
         views = sites.SiteViews(
             self._members, self._coordinates, self._reports, lambda: self._settings.page.places_by_name
         )

@@ -23,8 +23,7 @@ from agent.foundation.ids import SiteId
 from agent.identity.admin_challenges import sign_question
 from agent.identity.certificates import key_id
 from agent.training.data_statistics.request import signed_text
-
-CHALLENGE = "challenge"
+from agent.wire.questions import CHALLENGE
 
 
 def routes(operations: SiteQuestionOperations, admin_key: Path) -> list[web.RouteDef]:
@@ -37,12 +36,12 @@ def routes(operations: SiteQuestionOperations, admin_key: Path) -> list[web.Rout
         arguments = text.encode()
 
         async def ask_signed(name: str) -> Json:
-            found = await operations.ask(name, CHALLENGE)
+            found = await operations.relay(name, CHALLENGE.name)
             site, challenge = (bytes.fromhex(found[part]) for part in ("site", "challenge"))
             proof = None
             if challenge:
                 proof = sign_question(key, name, SiteId(site), question, challenge, arguments)
-            return await operations.ask(name, question, arguments, proof)
+            return await operations.relay(name, question, arguments, proof)
 
         return ask_signed
 

@@ -23,7 +23,7 @@ from aiohttp import web
 
 from agent.daemon.api.derived import itemized, no_data
 from agent.daemon.api.json_bodies import Json, answer
-from agent.daemon.api.many_sites import answer_of, ask_sites
+from agent.daemon.api.many_sites import answer_of, ask_each
 from agent.daemon.api.roles import PageRoute
 from agent.daemon.api.site_listing import LISTED_MAX, SiteFilter, by_region
 from agent.drivers.system.clock import wall_s
@@ -101,7 +101,7 @@ class SiteReports:
 
     async def _ask_in_turn(self) -> None:
         while self._watched:  # again, if somebody has looked while the last answers came in
-            await ask_sites(self._due(), self._ask, self._note, ASKED_AT_ONCE_MAX)
+            await ask_each(self._due(), self._ask, self._note, ASKED_AT_ONCE_MAX)
         self._asking = None
 
     async def _due(self) -> AsyncIterator[str]:

@@ -6,8 +6,8 @@ from typing import Any
 from aiohttp import web
 
 from agent.config.drawn_shapes import DrawnShapes
-from agent.daemon.api.derived import figures_of, itemized, no_data
-from agent.daemon.api.json_bodies import Json, answer
+from agent.daemon.api.derived import answer_with, figures_of, itemized, no_data
+from agent.daemon.api.json_bodies import answer
 from agent.daemon.api.roles import PageRoute
 from agent.daemon.audit.access_log import AccessLog
 from agent.daemon.core.feature_interface import Core, Feature
@@ -18,6 +18,8 @@ from agent.daemon.streams.status import StreamStatus
 from agent.daemon.streams.supervisor import StreamSupervisor
 from agent.drivers.database.audit_log import AuditLog
 from agent.wire.documents.stream import Stream
+from agent.wire.question_types import SiteStreams
+from agent.wire.questions import COUNTS, STREAMS
 
 
 def wire_streams(core: Core, audit: AuditLog) -> Feature:
@@ -31,13 +33,19 @@ def wire_streams(core: Core, audit: AuditLog) -> Feature:
     counts = SiteCounts(core, shapes)
     core.lifecycle.close_later(worker.close)
 
-    async def listing(arguments: Mapping[str, Any], _: str = "") -> Json:
+    async def listing(arguments: Mapping[str, Any], _: str = "") -> SiteStreams:
         streams = core.site.catalog.of_kind(Stream)
         unmatched = {
             one.name: one.source for one in streams if one.is_active and not any(map(one.reads, core.settings.sources))
         }
         rows = status.listing(takes_null=bool(arguments.get("takes_null")))
-        return {"site": core.site.identity.claims.name, **rows, "unmatched": unmatched}
+        return {
+            "site": core.site.identity.claims.name,
+            "streams": rows["streams"],
+            "sinks": rows["sinks"],
+            "dropped": rows["dropped"],
+            "unmatched": unmatched,
+        }
 
     async def show(_: web.Request) -> web.Response:
         return answer(await listing({"takes_null": True}))
@@ -57,7 +65,7 @@ def wire_streams(core: Core, audit: AuditLog) -> Feature:
             web.get("/1/stream-model", describe_model),
             web.get("/1/counting-sites", counts.sites),
         ],
-        member_questions={**page.questions(), "streams": itemized(listing), "counts": itemized(counts.question)},
+        questions=[*page.questions(), answer_with(STREAMS, listing), answer_with(COUNTS, counts.question)],
         checks=[
             no_data(expiry.checks),
             no_data(worker.checks),

@@ -10,25 +10,24 @@ POST       /1/sources/{name}/snapshot  {stream, event}: {jpeg}
 GET, POST  /1/sources/{name}/shapes    {lines, zones, inside}; the answer has those of the settings as ``configured``
 =========  ==========================  ============================================================================
 
-The first three also have ``missing`` and ``metered`` (names of sites), ``site_count`` and ``asked``. The others are for
-admins, and a POST takes ``NAME@SITE`` too. A GET would be shared among browsers, and repeated every second.
+The first three also have ``missing`` and ``metered`` (names of sites), ``site_count``, ``asked`` and ``unanswered``
+(see ``FleetAnswers``). The others are for admins, and a POST takes ``NAME@SITE`` too. A GET would be shared among
+browsers, and repeated every second.
 """
 
-import asyncio
 import math
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from dataclasses import dataclass, field
 from functools import cached_property, partial
-from typing import TYPE_CHECKING, Any, Final, TypeAlias
+from typing import TYPE_CHECKING, Final, TypeAlias
 
-import orjson
 from aiohttp import web
 
 from agent.config.drawn_shapes import DrawnShapes
-from agent.daemon.api.derived import Question, itemized
+from agent.daemon.api.derived import Answerer, answer_with, itemized
 from agent.daemon.api.json_bodies import Json, answer, read_object
-from agent.daemon.api.many_sites import ask_sites
+from agent.daemon.api.many_sites import answer_within, ask_fleet
 from agent.daemon.api.requester import requester_of
 from agent.daemon.api.roles import PageRoute, View
 from agent.daemon.api.site_listing import LISTED_MAX
@@ -36,7 +35,9 @@ from agent.daemon.audit.access_log import AccessLog
 from agent.daemon.core.feature_interface import Core
 from agent.daemon.core.site_names import name_of
 from agent.drivers.system.clock import monotonic_s
-from agent.foundation.errors import AtollError, Unreachable
+from agent.foundation.errors import AtollError
+from agent.wire.question_types import EventsWanted
+from agent.wire.questions import COUNTS, LATEST_EVENTS, SOURCE, STREAMS, Answer, Arguments, Question
 
 if TYPE_CHECKING:
     from agent.daemon.streams.source_access import SourceAccess
@@ -58,7 +59,6 @@ ROWS_MAX: Final = 20_000
 """Totals in one answer, about 5 MB: a month of three lines at each listed site. Twice as many are kept."""
 RECENT_POINTS: Final = 20
 """Of a stream's history, for the small curve in the table of all sites."""
-_SOURCE, _LATEST = "source", "latest-events"
 
 
 @dataclass(slots=True)
@@ -101,12 +101,12 @@ class PageStreams:
             PageRoute("admin", web.post("/1/sources/{name}/snapshot", partial(self._act, "snapshot"))),
         ]
 
-    def questions(self) -> dict[str, Question]:
+    def questions(self) -> list[Answerer]:
         """What the web UI of other sites asks this one."""
-        return {
-            _SOURCE: itemized(lambda arguments, _: self._sources.answer_site(arguments)),
-            _LATEST: itemized(lambda arguments, _: self._sources.event_figures(arguments)),
-        }
+        return [
+            answer_with(SOURCE, lambda arguments, _: self._sources.answer_site(arguments)),
+            answer_with(LATEST_EVENTS, lambda arguments, _: self._sources.event_figures(arguments)),
+        ]
 
     async def _list(self, kind: str, read: _Reader, request: web.Request) -> web.Response:
         known = ("site", "stream", "source", "by", "since", "until", "sum")
@@ -127,7 +127,6 @@ class PageStreams:
         known = {name_of(site, one) for one in site.swim.members()} | {one.claims.name for one, _ in self._core.away()}
         names = [listing.query["site"]] if "site" in listing.query else [own, *sorted(known - {own})]
         asked = names[:LISTED_MAX]
-        content: Json = {kind: [], "missing": [], "site_count": len(names), "asked": len(asked)}
         listing.metered = {name: kept for name, kept in listing.metered.items() if monotonic_s() < kept[0]}
         listing.row_count = sum(len(part.get("rows", ())) for _, parts in listing.metered.values() for part in parts)
 
@@ -139,14 +138,15 @@ class PageStreams:
                 listing.metered[name] = monotonic_s() + METERED_FRESH_S, rows
             return rows
 
-        async def heard(name: str, rows: list[Json] | AtollError) -> None:
-            if isinstance(rows, AtollError):
-                content["missing"].append(name)
-            else:
-                content[kind].extend(rows)
-
-        await ask_sites(asked, ask, heard, ASKED_AT_ONCE)
-        listing.content = content | {"metered": sorted(listing.metered)}
+        found = await ask_fleet(names, ask, at_once=ASKED_AT_ONCE)
+        listing.content = {
+            kind: [row for rows in found.answers.values() for row in rows],
+            "missing": list(found.failures),
+            "site_count": len(names),
+            "asked": len(asked),
+            "metered": sorted(listing.metered),
+            "unanswered": found.list_unanswered(),
+        }
         fresh_s = FRESH_S + FRESH_S_PER_SITE * len(asked) + FRESH_S_PER_ROW * listing.row_count
         listing.fresh_until = monotonic_s() + fresh_s
 
@@ -156,15 +156,11 @@ class PageStreams:
                 return True
         return self._core.settings.membership.link == "metered"
 
-    async def _ask(self, site: str, question: str, arguments: Mapping[str, Any]) -> Json:
-        try:
-            async with asyncio.timeout(ANSWER_S):
-                return await self._core.questions.ask(site, question, orjson.dumps(arguments))
-        except TimeoutError:
-            raise Unreachable(site) from None
+    async def _ask(self, site: str, question: Question[Arguments, Answer], arguments: Arguments) -> Answer:
+        return await answer_within(ANSWER_S, self._core.questions.ask(site, question, arguments))
 
     async def _streams(self, site: str, listing: _Listing) -> list[Json]:
-        reply = await self._ask(site, "streams", {"takes_null": True})
+        reply = await self._ask(site, STREAMS, STREAMS.arguments(takes_null=True))
         sinks, first = {row["sink"]: row for row in reply["sinks"]}, 0 if "site" in listing.query else -RECENT_POINTS
         common = {"site": site, "dropped": reply["dropped"]}
         return [
@@ -176,7 +172,7 @@ class PageStreams:
         arguments = {key: value for key, value in listing.query.items() if key not in ("site", "source")}
         rows: list[Json] = []
         while listing.row_count < ROWS_MAX:
-            reply = await self._ask(site, "counts", arguments)
+            reply = await self._ask(site, COUNTS, arguments)
             rows += reply["rows"]
             listing.row_count += len(reply["rows"]) or 1
             if not reply["next"]:
@@ -185,7 +181,9 @@ class PageStreams:
         return [{"site": site, "rows": [], "withheld": [], "notes": [], "is_left_out": True}]
 
     async def _latest(self, site: str, listing: _Listing) -> list[Json]:
-        return [await self._ask(site, _LATEST, listing.query)]
+        wanted: EventsWanted = {"source": listing.query.get("source", ""), "stream": listing.query.get("stream", "")}
+        reply = await self._ask(site, LATEST_EVENTS, wanted)
+        return [dict(reply)]
 
     async def _show_shapes(self, request: web.Request) -> web.Response:
         return answer(self._sources.shapes(request.match_info["name"]))
@@ -200,4 +198,5 @@ class PageStreams:
         if not site:
             return answer(await self._sources.act(requester, name, arguments))
         arguments["is_metered"] = self._is_metered(site)
-        return answer(await self._access.ask_for(requester, self._core.questions, site, _SOURCE, arguments))
+        content = await self._access.ask_for(requester, self._core.questions, site, SOURCE, arguments)
+        return answer(content)

@@ -20,6 +20,7 @@ from agent.foundation.errors import NotFound, UsageError
 from agent.streams.line_sides import inside_of, shape_warnings
 from agent.streams.total_periods import local
 from agent.wire.origin import Origin
+from agent.wire.question_types import LatestEvents
 
 WORKER_S: Final = 5.0
 """Less than other sites wait for the answer."""
@@ -62,12 +63,15 @@ class SourceAccess:
         await self._access.record_read(requester, f"source {name}", "viewed")
         return content
 
-    async def event_figures(self, arguments: Mapping[str, Any]) -> Json:
+    async def event_figures(self, arguments: Mapping[str, Any]) -> LatestEvents:
         """Return when the latest events were, and of which kind."""
         origin = self._origin(str(arguments.get("source", "")))
         events = await self._events(origin.name, {"stream": arguments.get("stream")}, _FIGURES)
-        figures = {"events": events, "utc_offset_s": self._utc_offset_s()}
-        return {"source": origin.name} | {key: Derived(value, [origin]) for key, value in figures.items()}
+        return {
+            "source": origin.name,
+            "events": Derived(events, [origin]),
+            "utc_offset_s": Derived(self._utc_offset_s(), [origin]),
+        }
 
     def _utc_offset_s(self) -> float:
         zone = self._core.settings.maintenance.time_zone

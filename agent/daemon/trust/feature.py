@@ -6,7 +6,7 @@ from functools import partial
 from random import SystemRandom
 
 from agent.config.proxy_settings import proxy_of
-from agent.daemon.api.derived import no_data
+from agent.daemon.api.derived import answer_with, no_data
 from agent.daemon.api.json_bodies import Json
 from agent.daemon.api.roles import View
 from agent.daemon.core.feature_interface import Core, Feature
@@ -23,6 +23,7 @@ from agent.identity.certificates import key_id
 from agent.identity.expired_certificate_instructions import join_commands
 from agent.wire.documents.site_move import SiteMove
 from agent.wire.mesh_calls import Introduction
+from agent.wire.questions import RENEW, SYNC_CERTIFICATES, TOKEN
 
 VIEWS = [View("people", "People and keys", "people.js", position=95, group="Security")]
 
@@ -89,12 +90,11 @@ def wire_trust(core: Core, book: Sequence[Introduction]) -> TrustFeature:
         holdings=dependent_sites(site),
         views=VIEWS,
         routes=[*joining.routes(), *renewing.routes(), *admin.routes(), *people.routes(core)],
-        questions={
-            "token": no_data(joining.token_for_admin),
-            "renew": no_data(renewing.renew_for_admin),
-            "sync-certificates": no_data(partial(sync_certificates, driver)),
-        },
-        audited=["token", "renew"],
+        questions=[
+            answer_with(TOKEN, joining.token_for_admin),
+            answer_with(RENEW, renewing.renew_for_admin),
+            answer_with(SYNC_CERTIFICATES, partial(sync_certificates, driver)),
+        ],
         calls=[issuing.wrap],
         checks=[no_data(certificate_checks), no_data(admin.checks)],
         slow_checks=[

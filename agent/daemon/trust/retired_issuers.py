@@ -4,13 +4,13 @@ from collections import Counter
 from collections.abc import Mapping
 from typing import Any
 
-from agent.daemon.api.json_bodies import Json
 from agent.daemon.core.state_machine_driver import Driver
 from agent.foundation.ids import SiteId
 from agent.membership.roster import LOST
 from agent.site.site import Site
 from agent.site.site_events_and_effects import SyncRequested
 from agent.wire.documents.retired_issuer import ID_DIGITS, RetiredIssuer
+from agent.wire.question_types import KnownIssuers
 
 SYNCS_MAX = 2
 """All sites choose the same issuers, at which the certificates meet; the second is for sites that miss the first."""
@@ -24,7 +24,7 @@ def retired_issuers(site: Site) -> frozenset[bytes]:
     return retired if len(retired) < len(issuers) else frozenset()
 
 
-async def sync_certificates(driver: Driver, _: Mapping[str, Any], by: str) -> Json:  # noqa: ARG001 - the same for all
+async def sync_certificates(driver: Driver, _: Mapping[str, Any], by: str) -> KnownIssuers:  # noqa: ARG001 - the same for all
     """Begin to exchange certificates with the working issuers; regular syncs take minutes to spread them.
 
     Answers with this site's ``issuer``, and ``members``: how many running members it knows with each issuer.

@@ -18,7 +18,7 @@ from agent.drivers.network.splice import HEARTBEAT_S
 from agent.drivers.system.clock import wall
 from agent.drivers.system.cpu_starvation import patient_timeout
 from agent.drivers.system.keystore import SiteKeys
-from agent.foundation.errors import AtollError, Malformed, NotFound, Unreachable
+from agent.foundation.errors import AtollError, Malformed, NotFound, NotUnderstood, Unreachable
 from agent.foundation.ids import Digest, SiteId, short
 from agent.site.unreachable_reason_codes import NO_ANSWER, UnreachableReason
 from agent.wire.limits import CHUNK_BYTES, MESH_BODY_BYTES_MAX
@@ -156,9 +156,8 @@ class MeshClient:
             text = body[:300].decode("utf-8", "replace")
             if status == HTTPStatus.FORBIDDEN:
                 self._note_refusal(where, text)
-            raise Unreachable(
-                f"{_who(site, endpoint)} refused the call", why=text, cause=cause_of_refusal(status, text)
-            )
+            kind = NotUnderstood if status == HTTPStatus.BAD_REQUEST else Unreachable
+            raise kind(f"{_who(site, endpoint)} refused the call", why=text, cause=cause_of_refusal(status, text))
         self.refusals.pop(where, None)
         return answering, REPLIES.unpack(body, MESH_BODY_BYTES_MAX)
 

@@ -22,6 +22,7 @@ from agent.serving.plain_output_conversion import JSON, plain_response
 from agent.serving.shared_memory_doorbell import NOT_RUN
 from agent.wire.internal.calls import Caller
 from agent.wire.internal.learning_messages import PERSONS_MAX, TAPPED_BYTES_MAX, TappedRequest, TappedRequests
+from agent.wire.internal.learning_routes import FEEDBACK_PATH, REQUESTS_PATH
 from agent.wire.messagepack_codec import pack
 from agent.wire.origin import Origin
 
@@ -144,7 +145,7 @@ class Tap:
             )
         await asyncio.shield(self._send())  # the request itself may still be waiting
         query = urlencode({"model": model, "application": application})
-        return (await self._client.exchange("POST", f"/feedback?{query}", body))[0]
+        return (await self._client.exchange("POST", f"{FEEDBACK_PATH}?{query}", body))[0]
 
     async def run(self) -> None:
         """Send what is offered, until cancelled."""
@@ -161,4 +162,4 @@ class Tap:
             self._has_waiting.clear()
             if waiting:
                 with suppress(AtollError):  # the control process reports a worker that is down
-                    await self._client.exchange("POST", "/requests", pack(TappedRequests(tuple(waiting))))
+                    await self._client.exchange("POST", REQUESTS_PATH, pack(TappedRequests(tuple(waiting))))

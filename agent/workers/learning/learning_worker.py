@@ -32,6 +32,7 @@ from agent.wire.internal.learning_messages import (
     TappedRequest,
     TappedRequests,
 )
+from agent.wire.internal.learning_routes import DRIFT_PATH, FEEDBACK_PATH, REQUESTS_PATH
 from agent.wire.messagepack_codec import unpack
 from agent.workers.learning.collector import Collector
 from agent.workers.learning.feedback import take_feedback
@@ -91,9 +92,9 @@ class LearningWorker:
     def routes(self) -> list[web.RouteDef]:
         """Return what the gateway and the control process may ask."""
         routes = [
-            web.post("/requests", self._requests),
-            web.post("/feedback", self._feedback),
-            web.get("/drift/{name}", self._drift),
+            web.post(REQUESTS_PATH, self._requests),
+            web.post(FEEDBACK_PATH, self._feedback),
+            web.get(DRIFT_PATH, self._drift),
             *SampleRoutes(self.collectors, self._recent).routes(),
         ]
         return [_in_turn(route, self._turn) for route in routes]

@@ -1,20 +1,4 @@
-"""What the site's operator does with samples; the control process passes these requests on.
-
-======  ============================  ===========================================================================
-GET     /1/samples/NAME               ``?labeller=L&skip=N``: some samples; by default those without a label
-                                      ``?labelled_after=NEXT``: all labelled samples, page by page from 0
-GET     /1/samples/NAME/pictures/ID   a sample's picture; ``?preview=small`` or ``large``: as a JPEG for another site
-POST    /1/samples/NAME/labels        ``{"labels": {ID: LABEL}}`` from a person, or with ``"is_import"`` from a tool
-GET     /1/samples/NAME/keys          ``?column=C&after=NEXT``: rows as ``[KEYS, ROWS, *ADDRESS]``; by default the
-                                      keys are request ids. An address is application, request, digest and row
-POST    /1/samples/NAME/feedback      ``{"labels": [[*ADDRESS, LINE, LABEL]]}`` from a table, in order
-GET     /1/samples/NAME/readings      ``?after=NEXT``: what a log may label, as ``[DEVICE, TIME, ID, *ADDRESS]``; only
-                                      readings that wait have an id
-POST    /1/samples/NAME/settle        ``{"ids": [ID]}``: these get no more reports, and become samples now
-POST    /1/samples/NAME/forget        the conditions of ``atoll dataset forget``
-POST    /1/samples/NAME/release       unlocks restored samples; until then only ``forget`` works
-======  ============================  ===========================================================================
-"""
+"""What the site's operator does with samples; the control process passes these requests on."""
 
 import asyncio
 from collections.abc import Mapping
@@ -32,6 +16,7 @@ from agent.foundation.errors import Busy, NotFound, UsageError
 from agent.learning.labels import Label, Labeller
 from agent.streams.answers import scaled
 from agent.streams.previews import LARGE, SMALL, preview
+from agent.wire.internal.learning_routes import SampleRoute
 from agent.workers.learning.collector import Collector
 from agent.workers.learning.feedback import checked_feedback, copies_of, store_feedback
 from agent.workers.learning.forgetting import CONDITIONS, Forgetting
@@ -44,24 +29,25 @@ KEYS_MAX: Final = 10_000
 
 
 class SampleRoutes:
-    """The routes above."""
+    """Serves each ``SampleRoute``."""
 
     def __init__(self, collectors: Mapping[str, Collector], recent: RecentRequests) -> None:
         self._collectors, self._recent = collectors, recent
 
     def routes(self) -> list[web.RouteDef]:
         """Return them."""
-        return [
-            web.get("/1/samples/{name}", self._list),
-            web.get("/1/samples/{name}/pictures/{id}", self._picture),
-            web.post("/1/samples/{name}/labels", self._label),
-            web.get("/1/samples/{name}/keys", self._keys),
-            web.post("/1/samples/{name}/feedback", self._feedback),
-            web.get("/1/samples/{name}/readings", self._readings),
-            web.post("/1/samples/{name}/settle", self._settle),
-            web.post("/1/samples/{name}/forget", self._forget),
-            web.post("/1/samples/{name}/release", self._release),
-        ]
+        handlers = {
+            SampleRoute.LIST: self._list,
+            SampleRoute.PICTURE: self._picture,
+            SampleRoute.LABELS: self._label,
+            SampleRoute.KEYS: self._keys,
+            SampleRoute.FEEDBACK: self._feedback,
+            SampleRoute.READINGS: self._readings,
+            SampleRoute.SETTLE: self._settle,
+            SampleRoute.FORGET: self._forget,
+            SampleRoute.RELEASE: self._release,
+        }
+        return [web.route(route.method, route.path, handlers[route]) for route in SampleRoute]
 
     def _collector(self, request: web.Request, *, may_be_locked: bool = False) -> Collector:
         if (found := self._collectors.get(request.match_info["name"])) is None:

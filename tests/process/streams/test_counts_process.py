@@ -17,6 +17,7 @@ from daemon_cluster import that_met, wait_for
 from stream_sites import apply_stream, push_code, row_of, table, wait_for_row
 
 from agent.client import Client
+from agent.wire.questions import COUNTS
 
 pytestmark = [pytest.mark.process, pytest.mark.system, pytest.mark.timeout(900)]
 
@@ -109,7 +110,8 @@ class Chain:
             (shop.folder / name).rename(shop.folder / "clips" / name)
 
     def rows(self, shop, name, by="day"):
-        found = shop.admin.ask_sites([shop.name], "counts", since=self.days[1], until=self.days[3], by=by)[shop.name]
+        wanted = {"since": self.days[1], "until": self.days[3], "by": by}
+        found = shop.admin.ask_fleet([shop.name], COUNTS, wanted).answers[shop.name]
         return [row for row in found["rows"] if row["name"] == name]
 
     def wait_until_seen(self, shop, seen_s):

@@ -18,6 +18,7 @@ from released_sites import released_program
 from agent.drivers.system import keystore
 from agent.drivers.system.machine_file import LastMachine, write_last_machine
 from agent.identity.enrolment.requests import PrivateEnrolmentKey, decode_key, encode_key
+from agent.wire.questions import ACCEPT
 
 pytestmark = [pytest.mark.process, pytest.mark.timeout(400)]
 PLACE = ("--region", "south", "--tier", "edge", "--jurisdiction", "fr")
@@ -121,7 +122,7 @@ def test_a_machine_gets_nothing_until_an_admin_names_it(sites, machines):
     assert {path.name for path in first.identity_dir.iterdir()} == {"site.key", "gossip.key"}
 
     assert "no admin key" in refusal(rome, "enrol", "accept", ids[0])
-    unsigned = rome.admin.ask_sites(["paris"], "accept")["paris"]
+    unsigned = rome.admin.ask_fleet(["paris"], ACCEPT, {}).failures["paris"]
     assert "only admins" in str(unsigned)
     assert "2 machines call themselves" in refusal(berlin, "enrol", "accept", "SN?[2J2")
     assert "the form shop-*" in refusal(berlin, "enrol", "accept", ids[0], "--name", "rome")

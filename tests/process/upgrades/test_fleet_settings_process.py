@@ -103,7 +103,7 @@ def test_a_mistyped_site_or_label_is_named_when_it_is_applied_and_listed(sites):
     file.write_text(text)
     wanted = [
         "no site is named 'hubb' (did you mean 'hub'?)",
-        "no selected site has the label 'kiosk'; the labels of 1 of 2 sites are not known here",
+        "no selected site has the label 'kiosk'; the labels of 1 of 2 sites are not known here: old",
     ]
     told = hub.cli("apply", str(file))
     assert "settings typos is new" in told.stdout

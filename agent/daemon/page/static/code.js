@@ -2,7 +2,7 @@
 
 import { fromBase64 } from "./admin_key.js";
 import { changesIn, compared, hasInvisible, linesOf, listing, visible } from "./code_text.js";
-import { badge, bytes, choice, element, explanation, instant, mountItems, plural, setChildren, setFacts, setText, table } from "./elements.js";
+import { badge, bytes, choice, element, explanation, instant, mountItems, plural, setChildren, setFacts, setText, table, unansweredText } from "./elements.js";
 
 const SHORT = 12;
 const NAMED_MAX = 8;
@@ -21,9 +21,9 @@ function here(row) {
   return row.approved_at ? badge("good", "approved by the operator") : badge("off", "not approved");
 }
 
-function coverage({ asked, living, silent }) {
+function coverage({ asked, living, unanswered }) {
   const sample = asked < living ? `A sample of ${asked} of the ${plural(living, "site")} was asked. ` : "";
-  return sample + (silent.length ? `No answer from ${some(silent)}: out of reach, or an older version, which counts no signatures.` : "");
+  return sample + unansweredText({ unanswered });
 }
 
 function showAll(place, site) {

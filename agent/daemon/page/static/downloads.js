@@ -1,6 +1,6 @@
 // How far each site has downloaded a model, or the package of an upgrade.
 
-import { badge, bytes, element, plural, setText, table, withQuery } from "./elements.js";
+import { badge, bytes, element, setText, table, unansweredText, withQuery } from "./elements.js";
 
 const share = (row) => (row.total_bytes ? row.bytes / row.total_bytes : 0);
 
@@ -22,8 +22,7 @@ export function downloadsPanel(site, kind, name) {
     if (!answer) return;
     panel.hidden = !answer.downloads.length;
     rows.update(answer.downloads);
-    const missing = answer.silent.length + answer.not_asked;
-    setText(unknown, missing ? `No figures from ${plural(missing, "site")}.` : "");
+    setText(unknown, unansweredText(answer));
   });
   return { element: panel, stop };
 }

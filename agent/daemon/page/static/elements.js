@@ -91,6 +91,9 @@ export const plural = (count, word) => `${count.toLocaleString("en")} ${word}${c
 const NAMED_MAX = 8;
 export const someNames = (names) => names.slice(0, NAMED_MAX).join(", ") + (names.length > NAMED_MAX ? ` and ${names.length - NAMED_MAX} more` : "");
 
+/** Names the sites that an answer about the fleet lacks, and says why; empty if it lacks none. */
+export const unansweredText = ({ unanswered = [] }) => unanswered.map(({ sites, why }) => `No answer from ${someNames(sites)}: ${why}.`).join(" ");
+
 /** A state with its symbol: colour alone would not tell it to everyone. `kind`: good, warning, bad, off or unknown. */
 export function badge(kind, text) {
   return element("span", { class: `badge ${kind}` }, text);

@@ -1,7 +1,7 @@
 // Fleet settings: each document of the catalog, how far its waves are, and why a site waits, refuses or went back.
 
 import { openAction } from "./actions.js";
-import { badge, duration, element, explanation, mountItems, plural, searchField, setChildren, setFacts, setText, table, withQuery } from "./elements.js";
+import { badge, duration, element, explanation, mountItems, plural, searchField, setChildren, setFacts, setText, table, unansweredText, withQuery } from "./elements.js";
 import { changeButtons, stageBadge, waves } from "./rollouts.js";
 
 const PATH = "/1/settings/overview";
@@ -97,7 +97,8 @@ function showOne(place, site, name) {
     setFacts(facts, [["For", selection(one)], ["Priority", one.priority], ["Trial at each site", duration(one.observe_s)], ["Signed by", one.author]]);
     const rows = one.waves.flatMap((wave, index) => wave.map((row) => ({ ...row, wave: index + 1 })));
     sites.update(rows);
-    setText(listed, rows.length < count(one) ? `${rows.length} of ${plural(count(one), "site")}` : "");
+    const share = rows.length < count(one) ? `${rows.length} of ${plural(count(one), "site")}` : "";
+    setText(listed, [share, unansweredText(one)].filter(Boolean).join(". "));
   }
 
   function follow(find) {

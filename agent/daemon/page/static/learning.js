@@ -1,7 +1,7 @@
 // Learning: for each model and site its version, samples, labels, quality, comparisons and drift.
 // Older sites send no quality, and no metric of a comparison.
 
-import { badge, byName, element, explanation, instant, mountItems, number, percent, plural, searchField, setChildren, setFacts, setText, table, withQuery } from "./elements.js";
+import { badge, byName, element, explanation, instant, mountItems, number, percent, plural, searchField, setChildren, setFacts, setText, table, unansweredText, withQuery } from "./elements.js";
 import { lineChart } from "./plots.js";
 
 const READ_EVERY_MS = 10_000; // each reading asks the sites
@@ -144,11 +144,11 @@ function showAll(place, site) {
       { title: "Drift", value: (row) => row.drift?.level ?? -1, show: (row) => driftBadge(row.drift) },
     ],
   });
-  const reading = reader(site, query, note, (rows, { silent, unasked }) => {
+  const reading = reader(site, query, note, (rows, { unanswered, unasked }) => {
     list.update(rows);
     const notes = [
-      silent.length && `No answer from ${silent.join(", ")}.`,
-      unasked && `Not asked: ${plural(unasked, "more site")}. Search by name.`,
+      unansweredText({ unanswered }),
+      unasked && "Search by name.",
       rows.some((row) => row.samples === null) && WITHHELD,
     ];
     setText(note, notes.filter(Boolean).join(" "));

@@ -2,7 +2,7 @@
 
 import { deployment } from "./deploy.js";
 import { downloadsPanel } from "./downloads.js";
-import { badge, byName, bytes, choice, element, explanation, inPlace, mountItems, number, plural, searchField, setChildren, setText, table, withQuery } from "./elements.js";
+import { badge, byName, bytes, choice, element, explanation, inPlace, mountItems, number, plural, searchField, setChildren, setText, table, unansweredText, withQuery } from "./elements.js";
 import { trial } from "./model_trial.js";
 import { lineChart, sparkline } from "./plots.js";
 import { progress, rolloutPanel } from "./rollouts.js";
@@ -89,7 +89,7 @@ function showAll(place, site) {
     more.hidden = sorted.length <= count;
     setText(more, `Show ${Math.min(ROWS, sorted.length - count)} more of ${sorted.length}`);
     const total = [...models.values()].reduce((sum, one) => sum + one.figures.requests, 0) / asked.window_s;
-    const silent = asked.silent?.length ? `; no figures from ${plural(asked.silent.length, "site")}` : "";
+    const silent = asked.unanswered?.length ? `. ${unansweredText(asked)}` : "";
     const sample = told.unit === "site" ? "" : ` at a sample of ${plural(asked.asked ?? 0, "site")}`;
     setText(summary, `${plural(models.size, "model")}, ${plural(told.site_count, "site")}, ${rate(total)} requests/s${sample}${silent}`);
     nothing.hidden = rows.length > 0;

@@ -1,6 +1,6 @@
 // What has left a data set, under which protection, and how much of its budget remains.
 
-import { badge, element, instant, table } from "./elements.js";
+import { badge, element, instant, setText, table, unansweredText } from "./elements.js";
 import { shareBar } from "./plots.js";
 
 const epsilon = (value) => (value === null ? "no noise" : value.toFixed(2));
@@ -37,13 +37,15 @@ export function accountsPanel() {
       ...BUDGET,
     ],
   });
-  const panel = element("section", { class: "panel long job-accounts", hidden: true }, element("h3", {}, "What left each site"), sites.element);
+  const missing = element("p", { class: "hint" });
+  const panel = element("section", { class: "panel long job-accounts", hidden: true }, element("h3", {}, "What left each site"), sites.element, missing);
   return {
     element: panel,
     update(privacy) {
       hasNoise = privacy.epsilon > 0;
       panel.hidden = !hasNoise && !privacy.secure_sum;
       if (!panel.hidden) sites.update(privacy.sites);
+      setText(missing, unansweredText(privacy));
     },
   };
 }

@@ -1,7 +1,7 @@
 // Streams: each one at each site, and for one of them today's counts, its picture, its events and its curves.
 
 import { HOURS, METERED, countChart, gapsText, grouped, tiles, timeSpan, total } from "./count_charts.js";
-import { badge, choice, element, explanation, mountItems, number, plural, setChildren, setFacts, setText, someNames, table, withQuery } from "./elements.js";
+import { badge, choice, element, explanation, mountItems, number, plural, setChildren, setFacts, setText, someNames, table, unansweredText, withQuery } from "./elements.js";
 import { lineChart, sparkline } from "./plots.js";
 import { livePanels } from "./stream_live.js";
 
@@ -22,15 +22,14 @@ const isWithheld = (row) => row.state === "withheld";
 const WITHHELD = "A source with a residency shows its state and figures only at sites within it.";
 const recent = (row) => row.history.reduce((sum, point) => sum + point[3], 0);
 
-function summary({ streams, missing, metered, asked, site_count: count }) {
+function summary({ streams, unanswered, metered, asked, site_count: count }) {
   const distinct = (part) => new Set(streams.map((row) => row[part])).size;
-  const named = someNames(missing);
   return [
     `${plural(distinct("stream"), "stream")} at ${plural(distinct("site"), "site")}.`,
     asked < count && `Only ${asked} of ${count} sites are shown; atoll stream list --fleet asks all.`,
     streams.some(isWithheld) && WITHHELD,
     metered.length && `${METERED}: ${someNames(metered)}.`,
-    named && `Offline, or too old for streams: ${named}.`,
+    unansweredText({ unanswered }),
   ].filter(Boolean).join(" ");
 }
 

@@ -29,8 +29,8 @@ def test_the_witnesses_of_a_restored_site_accept_its_log(
         def __init__(self, _: Any, name: str) -> None:
             self.name = name
 
-        def ask(self, question: str, **arguments: Any) -> dict[str, Any]:
-            asked.append((self.name, question, arguments))
+        def ask(self, question, arguments) -> dict[str, Any]:
+            asked.append((self.name, question.name, arguments))
             if self.name == "rome":
                 raise Refused("rome cannot answer that", why="it runs an older version of Atoll")
             return {"was_alarm": self.name == "paris"}

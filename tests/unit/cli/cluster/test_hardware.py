@@ -5,6 +5,7 @@ import json
 from agent.cli.cluster import hardware
 from agent.cli.main import main
 from agent.foundation.errors import Unreachable
+from agent.foundation.fleet_answers import FleetAnswers
 
 
 def test_this_machine_is_shown_with_the_source_of_each_fact(capsys):
@@ -20,9 +21,12 @@ class Client:
     def get(self, _):
         return {"members": [{"name": name} for name in ("oslo", "rome", "bern", "lyon")]}
 
-    def ask_sites(self, names, question):
-        assert question == "report"
-        return {name: report(name) for name in names}
+    def ask_fleet(self, names, question, _arguments):
+        assert question.name == "report"
+        found = FleetAnswers()
+        for name in names:
+            found.add(name, report(name))
+        return found
 
 
 def report(name):

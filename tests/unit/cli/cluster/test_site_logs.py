@@ -23,8 +23,8 @@ def site(monkeypatch):
         def __init__(self, _args, site):
             self.asked.append(site)
 
-        def ask(self, question, **arguments):
-            self.asked.append((question, arguments))
+        def ask(self, question, arguments):
+            self.asked.append((question.name, arguments))
             if not self.answers:
                 raise KeyboardInterrupt
             answer = self.answers.pop(0)

@@ -63,15 +63,15 @@ class Mesh:
         )
 
     def questions(self, name: str) -> Any:
-        async def ask(other: str, question: str, arguments: bytes) -> Any:
+        async def ask(other, question, arguments) -> Any:
             if other in self.away or (other, question) not in self.answers:
                 raise Unreachable(f"{other} does not answer")
-            return await self.answers[other, question](json.loads(arguments), short(IDS[name]))
+            return await self.answers[other, question](json.loads(json.dumps(arguments)), short(IDS[name]))
 
         return SimpleNamespace(ask=ask)
 
     def add(self, name: str, site: Alerting) -> None:
-        self.answers |= {(name, question): answer for question, answer in site.questions().items()}
+        self.answers |= {(name, answer.question): answer for answer in site.questions()}
 
 
 @pytest.fixture
@@ -191,7 +191,7 @@ async def test_a_site_without_settings_tells_through_one_that_has_them(tmp_path,
     berlin = await Alerting.open(SETTINGS, mesh.site("berlin"), stores[1], mesh.questions("berlin"), nothing)
     mesh.add("berlin", berlin)
     with pytest.raises(Refused, match="sends no alerts"):
-        await paris.questions()[module.TELL]({}, "berlin")
+        await paris._relay({}, "berlin")
     mesh.sends = ("berlin",)
     running = module.asyncio.create_task(paris.run())
     await until(lambda: not (not waiting(berlin) or waiting(paris)))

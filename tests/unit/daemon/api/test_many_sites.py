@@ -2,8 +2,8 @@
 
 import asyncio
 
-from agent.daemon.api.many_sites import ask_sites
-from agent.foundation.errors import AtollError, Unreachable
+from agent.daemon.api.many_sites import ask_each, ask_fleet
+from agent.foundation.errors import AtollError, Refused, TooOld, Unreachable, Withheld
 
 NAMES = [f"s{number}" for number in range(20)]
 
@@ -28,7 +28,7 @@ async def test_a_silent_site_takes_one_place_and_cancelling_ends_its_question() 
     async def heard(name: str, found: str | AtollError) -> None:
         answers[name] = found
 
-    asking = asyncio.create_task(ask_sites(NAMES, ask, heard, 3))
+    asking = asyncio.create_task(ask_each(NAMES, ask, heard, 3))
     await settled()
     assert answers == {name: name.upper() for name in NAMES[1:]}
     assert (max(most), under_way) == (3, {"s0"})
@@ -46,7 +46,7 @@ async def test_a_slow_reader_holds_up_the_asking() -> None:
     async def heard(*_: object) -> None:
         await reads.wait()
 
-    asking = asyncio.create_task(ask_sites(NAMES, ask, heard, 3))
+    asking = asyncio.create_task(ask_each(NAMES, ask, heard, 3))
     await settled()
     assert asked == NAMES[:3]
     reads.set()
@@ -65,7 +65,36 @@ async def test_a_failure_or_a_defect_concerns_only_its_site(caplog) -> None:
     async def heard(name: str, found: int | AtollError) -> None:
         answers[name] = found
 
-    await ask_sites(NAMES[:3], ask, heard, 1)
+    await ask_each(NAMES[:3], ask, heard, 1)
     assert (answers["s0"], answers["s2"]) == (away, 2)
     assert "see the log" in answers["s1"].what
     assert "KeyError" in caplog.text
+
+
+def reasons_of(found):
+    return {site: group["reason"] for group in found.list_unanswered() for site in group["sites"]}
+
+
+async def test_every_site_has_an_answer_or_a_reason():
+    errors = {"old": TooOld("no"), "bound": Withheld("no"), "busy": Refused("no"), "cut": Unreachable("no")}
+
+    async def ask(name):
+        if name in errors:
+            raise errors[name]
+        return name.upper()
+
+    found = await ask_fleet(["well", "well", *errors, "surplus"], ask, offline=["off", "well"], sites_max=5)
+    assert found.answers == {"well": "WELL"}
+    assert reasons_of(found) == {
+        "old": "too_old",
+        "bound": "withheld",
+        "busy": "declined",
+        "cut": "silent",
+        "off": "silent",
+        "surplus": "not_asked",
+    }
+
+
+async def test_at_the_time_limit_called_sites_are_silent_and_the_others_not_asked():
+    found = await ask_fleet(NAMES[:3], lambda _: asyncio.Event().wait(), wait_s=0.05, at_once=2)
+    assert reasons_of(found) == {"s0": "silent", "s1": "silent", "s2": "not_asked"}

@@ -9,8 +9,10 @@ import pytest
 from agent.cli.shared.client import AdminClient
 from agent.daemon.api.http_server import AdminServer
 from agent.daemon.api.site_questions import ASKED_AT_ONCE_MAX, _arguments, _proof, routes
-from agent.foundation.errors import Refused, Unreachable, UsageError
+from agent.foundation.errors import TooOld, Unreachable, UsageError
+from agent.foundation.fleet_answers import FleetAnswers
 from agent.wire.mesh_calls import AdminProof
+from agent.wire.questions import REPORT
 
 PROOF = {"author": "aa" * 32, "challenge": "bb" * 16, "signature": "cc" * 64}
 
@@ -40,13 +42,13 @@ class Sites:
     def __init__(self):
         self.asked, self.hangs, self.go_on = [], asyncio.Event(), asyncio.Event()
 
-    async def ask(self, name, question, *_):
+    async def relay(self, name, question, *_):
         self.asked.append(name)
         if name.startswith("hangs"):
             self.hangs.set()
             await self.go_on.wait()
         if name == "older":
-            raise Refused("older cannot answer that", why="its version", mend="upgrade")
+            raise TooOld("older cannot answer that", why="its version", mend="upgrade")
         if name == "deep":
             return json.loads('{"a":' * 300 + "1" + "}" * 300)
         return {"name": name, "question": question, "text": "x" * (1 << 20) * (name == "long")}
@@ -63,14 +65,15 @@ async def served(tmp_path):
 
 async def test_each_site_has_its_answer_or_its_failure(served):
     names = ["older", "paris", "deep", "long", "paris"]
-    found = await asyncio.to_thread(served.client.ask_sites, names, "report")
-    assert list(found) == served.asked == names[:-1]
-    assert found["paris"] == {"name": "paris", "question": "report", "text": ""}
-    assert len(found["long"]["text"]) == 1 << 20
-    assert type(found["older"]) is Refused
-    assert (found["older"].why, found["older"].mend) == ("its version", "upgrade")
-    assert "cannot read its answer" in found["deep"].what
-    assert await asyncio.to_thread(served.client.ask_sites, [], "report") == {}
+    found = await asyncio.to_thread(served.client.ask_fleet, names, REPORT, {})
+    assert (list(found.answers), list(found.failures)) == (["paris", "long"], ["older", "deep"])
+    assert served.asked == names[:-1]
+    assert found.answers["paris"] == {"name": "paris", "question": "report", "text": ""}
+    assert len(found.answers["long"]["text"]) == 1 << 20
+    assert type(found.failures["older"]) is TooOld
+    assert (found.failures["older"].why, found.failures["older"].mend) == ("its version", "upgrade")
+    assert "cannot read its answer" in found.failures["deep"].what
+    assert await asyncio.to_thread(served.client.ask_fleet, [], REPORT, {}) == FleetAnswers()
 
 
 @pytest.mark.parametrize(
@@ -92,7 +95,7 @@ async def test_a_wrong_request_asks_no_site(served, body, told):
 
 
 async def test_answers_that_a_stop_cuts_off_are_an_error(served):
-    asking = asyncio.create_task(asyncio.to_thread(served.client.ask_sites, ["paris", "hangs"], "report"))
+    asking = asyncio.create_task(asyncio.to_thread(served.client.ask_fleet, ["paris", "hangs"], REPORT, {}))
     await served.hangs.wait()
     closing = asyncio.create_task(served.server.close())
     with pytest.raises(Unreachable, match="no agent answers"):

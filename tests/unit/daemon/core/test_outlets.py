@@ -1,5 +1,6 @@
 """An outlet that only names its origins gives nothing to those who may not get their figures."""
 
+from dataclasses import replace
 from types import SimpleNamespace
 from unittest.mock import AsyncMock, Mock
 
@@ -8,7 +9,7 @@ import pytest
 from aiohttp import web
 
 from agent.config.holding_kinds import LABELS
-from agent.daemon.api.derived import Derived, answering, encode, figures_of, no_data
+from agent.daemon.api.derived import Derived, answer_with, answering, encode, figures_of, no_data
 from agent.daemon.api.roles import PageRoute
 from agent.daemon.core.feature_interface import Core, Feature
 from agent.daemon.core.findings import Finding, Reader
@@ -18,6 +19,7 @@ from agent.foundation.errors import Refused
 from agent.training.origin_policy import OPERATOR
 from agent.wire.mesh_calls import SiteAnswered, SiteAsked
 from agent.wire.origin import Origin
+from agent.wire.questions import REPORT
 from tests.unit.daemon.core.test_site_questions import PARIS, made
 
 FLOOR = Origin("dataset", "visits", has_floor=True)
@@ -39,8 +41,7 @@ def of(origin, function):
 @pytest.mark.parametrize(
     "register",
     [
-        lambda new: Feature(questions={"old": no_data(dict), "new": new}),
-        lambda new: Feature(member_questions={"old": no_data(dict), "new": new}),
+        lambda new: Feature(questions=[no_data(dict), new]),
         lambda new: Feature(checks=[no_data(list), new]),
         lambda new: Feature(slow_checks=[new]),
         lambda new: Feature(metrics=[new]),
@@ -57,9 +58,14 @@ def test_each_outlet_must_say_what_it_derives_from(register):
 
 @pytest.mark.parametrize(("residency", "is_answered"), [("FR", True), ("IT", False)])
 async def test_the_askers_certificate_decides_whether_a_question_is_answered(residency, is_answered):
-    core = core_with(member_questions={"falls": of(Origin("source", "bed", (residency,)), AsyncMock(return_value={}))})
+    falls = replace(REPORT, name="falls", derives_from="figures")
+    handler = AsyncMock(return_value={})
+    with pytest.raises(TypeError, match="give origins"):
+        answer_with(falls, handler)
+    core = core_with(questions=[answer_with(falls, handler, lambda: [Origin("source", "bed", (residency,))])])
     reply = await core.questions.wrap(None)(PARIS, SiteAsked("falls", b'{"jurisdiction": "IT"}'))
     assert isinstance(reply, SiteAnswered) == is_answered
+    assert is_answered or reply.is_withheld
 
 
 def test_others_cannot_tell_whether_a_warning_is_on():

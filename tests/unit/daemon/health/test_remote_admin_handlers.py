@@ -20,7 +20,7 @@ def site(tmp_path):
     settings = parse(f'[site]\nstate_dir = "{tmp_path}"')
     operations = SimpleNamespace(status=AsyncMock(return_value={"state": "ready"}), doctor=AsyncMock(return_value=[]))
     answers = AdminQuestions(settings, SimpleNamespace(feed=feed), operations, operations, tuple).questions()
-    return SimpleNamespace(answers=answers, feed=feed)
+    return SimpleNamespace(answers={answer.question.name: answer for answer in answers}, feed=feed)
 
 
 async def test_the_log_is_cut_to_what_is_wanted(site):

@@ -37,7 +37,7 @@ class Machine:
 
     async def ask(self, name, _, arguments):
         witness = self.fleet.get(self.fleet.named(name)[-1]).witness
-        return orjson.loads(orjson.dumps(await witness.answer(orjson.loads(arguments), short(self.me))))
+        return orjson.loads(orjson.dumps(await witness.answer(orjson.loads(orjson.dumps(arguments)), short(self.me))))
 
     async def waits(self):
         await self.witness.ask_again()

@@ -22,7 +22,7 @@ def made(answers: dict | None = None, reviewers: dict | None = None):
         world.meet(world.add(), node)
     world.run(5)
 
-    async def ask(name: str, _: str) -> dict:
+    async def ask(name: str, *_) -> dict:
         if name not in (answers or {}):
             raise Refused("it is older")
         return answers[name]
@@ -36,7 +36,7 @@ def made(answers: dict | None = None, reviewers: dict | None = None):
 
     blobs = SimpleNamespace(is_held=lambda _: False)
     code = AdminCode(SimpleNamespace(site=node.site), None, blobs, None, None)
-    return AdminReviews(node.site, code, SimpleNamespace(ask=ask)), submit
+    return AdminReviews(node.site, code, SimpleNamespace(ask=ask, list_offline=list)), submit
 
 
 async def test_a_job_is_compared_with_the_last_signed_code_of_its_name() -> None:

@@ -3,7 +3,6 @@
 from dataclasses import replace
 from types import SimpleNamespace
 
-import orjson
 import pytest
 
 from agent.cli.shared.privacy_tables import print_accounts_of_job, print_ledgers
@@ -35,12 +34,15 @@ class Fleet:
         )
         self.privacy = AdminPrivacy(site, self.ledgers, self, None)
 
-    async def ask(self, name: str, _: str, arguments: bytes) -> dict:
+    def list_offline(self):
+        return ["stopped"]
+
+    async def ask(self, name, _, arguments) -> dict:
         self.asked.append(name)
         if name == "silent":
             raise Unreachable("it does not answer")
         if name in ("here", "clinic"):
-            return await self.privacy.answer(orjson.loads(arguments), "")
+            return await self.privacy.answer(arguments, "")
         return {"room": "\x1b[2J", "epsilon_total": 3, "spent": [1]} if name == "odd" else {}
 
 
@@ -68,8 +70,27 @@ async def test_a_job_shows_the_sites_of_its_last_round_and_asks_them_once(
     assert "\x1b" not in text
 
 
-async def test_an_author_is_warned_by_what_the_job_costs_a_record(fleet: Fleet) -> None:
+async def test_a_job_names_every_site_whose_ledger_is_missing(fleet, capsys):
+    machine = SimpleNamespace(job=job("a"), value=None, history=SimpleNamespace(content=lambda _: None))
+    shown = await fleet.privacy.of_job(machine)
+    print_accounts_of_job(shown)
+    assert "no ledger from silent: it does not answer" in capsys.readouterr().out
+    assert [(group["reason"], group["sites"]) for group in shown["unanswered"]] == [
+        ("silent", ["silent"]),
+        ("silent", ["stopped"]),
+        ("not_asked", sorted(set(NAMES) - set(fleet.asked))),
+    ]
+
+
+async def test_an_author_is_warned_of_unknown_budgets_only_if_there_are_some(fleet):
+    assert "the budget at silent is not known" in await fleet.privacy.warning(job("a", 5.0))
+    fleet.list_offline = list
+    fleet.privacy._site.site_jobs.may_hold = lambda _, site: site == "clinic"
     assert await fleet.privacy.warning(job("a", 5.0)) == ""
+
+
+async def test_an_author_is_warned_by_what_the_job_costs_a_record(fleet: Fleet) -> None:
+    assert "may lack" not in await fleet.privacy.warning(job("a", 5.0))
     told = await fleet.privacy.warning(job("a", 3.0, "site"))
     assert "epsilon 6.66, and data set 'd' may lack the budget at here (room for about 5.00)" in told
 

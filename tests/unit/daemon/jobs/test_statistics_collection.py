@@ -12,6 +12,7 @@ from agent.foundation.errors import Busy, Unreachable
 from agent.training.data_statistics.masked_sums import OwnSums
 from agent.training.data_statistics.request import StatisticsRequest
 from agent.training.data_statistics.sums import packed_moments
+from agent.wire.capability_levels import OWN_LEVEL
 from agent.wire.mesh_calls import Declined, Done
 from agent.wire.statistics_messages import ColumnSums, DataSums, MaskedSums, NoSumsYet, StatisticsWanted
 from tests.unit.training.data_statistics.played_signer import PlayedSigner
@@ -39,7 +40,7 @@ def own_sums(number: int, sums: DataSums | None = None, sites_min: int = 1) -> O
     return OwnSums(site, PlayedSigner(site), "", sums or sums_of(number), sites_min, site)
 
 
-async def collected(count: int, own: dict[int, OwnSums], first=lambda *_: None) -> dict:
+async def collected(count: int, own: dict[int, OwnSums], first=lambda *_: None, level=OWN_LEVEL) -> dict:
     """``first`` may answer in a site's place."""
 
     async def answer(site: bytes, wanted: object) -> object:
@@ -55,7 +56,7 @@ async def collected(count: int, own: dict[int, OwnSums], first=lambda *_: None) 
         return site, await answer(site, wanted)
 
     me, *others = map(identity, range(count))
-    member = SimpleNamespace(state="alive", record=SimpleNamespace(endpoint=None))
+    member = SimpleNamespace(state="alive", record=SimpleNamespace(endpoint=None, level=level, features=0))
     members = {one.site: member for one in others}
     identities = SimpleNamespace(get={one.site: one for one in others}.get, groups=())
     site = SimpleNamespace(
@@ -118,3 +119,8 @@ async def test_a_site_that_drops_out_of_a_sum_ends_the_request(level: int) -> No
 
     with pytest.raises(Busy, match="site-2: it does not answer"):
         await collected(4, {at: own_sums(at) for at in range(4)}, first)
+
+
+async def test_a_site_of_a_release_without_statistics_is_named_as_too_old():
+    found = await collected(2, {0: own_sums(0), 1: own_sums(1)}, level=0)
+    assert found["left_out"]["site-1"] == "it runs an older version of Atoll; upgrade it"

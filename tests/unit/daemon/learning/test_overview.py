@@ -10,6 +10,7 @@ from agent.config.read import parse
 from agent.daemon.api.derived import figures_of, itemized
 from agent.daemon.core.outlets import told_findings, told_metrics
 from agent.daemon.learning.overview import LearningOverview, shown, shown_quality
+from agent.foundation.fleet_answers import FleetAnswers
 from agent.training.origin_policy import ALERT_RECEIVER, OPERATOR, Recipient
 from tests.unit.workers.learning.test_quality_watch import Rig
 
@@ -71,7 +72,7 @@ def test_the_command_prints_a_new_and_an_older_site(status, monkeypatch, capsys)
     old = {key: new[key] for key in new.keys() - {"quality", "bias", "waiting"}} | {"comparisons": [OLD]}
     client = SimpleNamespace(
         get=lambda _: {"site": "new", "datasets": [new], "members": [{"name": "old", "status": "alive"}]},
-        ask_sites=lambda *_: {"old": {"datasets": [old]}},
+        ask_fleet=lambda *_: FleetAnswers({"old": {"datasets": [old]}}),
     )
     monkeypatch.setattr(command, "admin_client", lambda _: client)
     assert command.status(SimpleNamespace(fleet=True, json=False, model=None)) == 0

@@ -8,11 +8,12 @@ import pytest
 
 from agent.catalog.rollout_gates import BOUNDS_S, RequestCounts
 from agent.daemon.models import cluster_request_stats
-from agent.daemon.models.cluster_request_stats import QUESTION, ClusterModelRequests, checked
+from agent.daemon.models.cluster_request_stats import ClusterModelRequests, checked
 from agent.daemon.models.recent_requests import SAMPLES, RecentModelRequests
 from agent.drivers.system.clock import monotonic_s
 from agent.foundation.errors import Unreachable
 from agent.wire.gateway_control_messages import model_key
+from agent.wire.questions import MODEL_REQUESTS
 
 
 class Questions:
@@ -20,11 +21,14 @@ class Questions:
 
     def __init__(self, told: dict[str, Any]) -> None:
         self.told = told
-        self.asked: list[tuple[str, bytes]] = []
+        self.asked: list[tuple[str, dict]] = []
         self.own: Any = None
 
-    async def ask(self, name: str, question: str, arguments: bytes) -> Any:
-        assert question == QUESTION
+    def list_offline(self):
+        return ["stopped"]
+
+    async def ask(self, name, question, arguments) -> Any:
+        assert question is MODEL_REQUESTS
         self.asked.append((name, arguments))
         if name == "here":
             return await self.own({}, "")
@@ -63,10 +67,11 @@ async def test_all_living_sites_are_asked_once_for_all_viewers() -> None:
     figures = {"requests": 5, "errors": 1, "p99_ms": 2.5}
     requests, questions = made({"paris": {"models": {"m:1": figures}}}, "paris", "silent")
     found = await requests.by_site()
-    assert found.keys() == {"here", "paris"}
-    assert found["paris"] == {"m:1": figures}
-    assert found["here"]["m:1"]["requests"] == 30
-    assert 4 < found["here"]["m:1"]["p99_ms"] < 6
+    assert list(found.failures) == ["silent", "stopped"]
+    assert found.answers.keys() == {"here", "paris"}
+    assert found.answers["paris"] == {"m:1": figures}
+    assert found.answers["here"]["m:1"]["requests"] == 30
+    assert 4 < found.answers["here"]["m:1"]["p99_ms"] < 6
     assert await requests.by_site() == found
     assert len(questions.asked) == 3
 
@@ -74,13 +79,13 @@ async def test_all_living_sites_are_asked_once_for_all_viewers() -> None:
 async def test_a_site_that_hangs_is_left_out(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(cluster_request_stats, "WAIT_S", 0.2)
     requests, _ = made({"paris": {"models": {}}}, "hangs", "paris")
-    assert (await requests.by_site()).keys() == {"here", "paris"}
+    assert (await requests.by_site()).answers.keys() == {"here", "paris"}
 
 
 async def test_one_model_is_told_with_its_samples_by_the_sites_that_serve_it() -> None:
     requests, questions = made({}, "paris")
     await requests.by_site("m", {"here"})
-    assert questions.asked == [("here", b'{"model":"m"}')]
+    assert questions.asked == [("here", {"model": "m"})]
     told = await requests.answer({"model": "m"}, "")
     assert told["models"]["m:1"]["requests_by_sample"] == [0] * (SAMPLES - 1) + [30]
     assert (await requests.answer({"model": "n"}, ""))["models"] == {}

@@ -119,7 +119,9 @@ async def test_withheld_verdicts_are_asked_of_the_sites_that_are_there():
 
     presences = {"paris": "alive", "bound": "alive", "off": "away"}
     wave = [{"name": name, "presence": presence, "stage": "withheld"} for name, presence in presences.items()]
-    await add_verdicts([{"model": "m", "version": "2", "waves": [wave]}], SimpleNamespace(ask=ask))
+    rollout = {"model": "m", "version": "2", "waves": [wave]}
+    await add_verdicts([rollout], SimpleNamespace(ask=ask))
+    assert rollout["unanswered"] == [{"reason": "silent", "why": "it is offline", "sites": ["off"]}]
     assert [site["stage"] for site in wave] == ["declined", "withheld", "withheld"]
 
 

@@ -10,6 +10,7 @@ from agent.daemon.models.rollout_status import AdminRollouts
 from agent.daemon.page import model_views
 from agent.daemon.page.model_views import PageModels
 from agent.foundation.errors import NotFound, UsageError
+from agent.foundation.fleet_answers import FleetAnswers
 from agent.site.site_events_and_effects import BlobStored
 from agent.wire.catalog_documents import Body, Deployment, ModelVersion, Rollout
 from agent.wire.documents.kinds import BODIES
@@ -25,8 +26,8 @@ class Figures:
     def asked(self) -> list[str]:
         return ["site-2"]
 
-    async def by_site(self, *_: object) -> dict[str, Any]:
-        return self.told
+    async def by_site(self, *_: object) -> FleetAnswers:
+        return FleetAnswers(self.told)
 
 
 class Models:

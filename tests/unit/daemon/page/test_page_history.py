@@ -11,7 +11,7 @@ from agent.daemon.api.site_listing import LISTED_MAX
 from agent.daemon.page import history
 from agent.daemon.page.history import KEPT_MAX, OLDER, PageHistory
 from agent.drivers.system.clock import wall_s
-from agent.foundation.errors import Busy, NotFound, Refused, Unreachable
+from agent.foundation.errors import Busy, NotFound, TooOld, Unreachable
 from agent.wire.history_points import Curve, Point, Requests
 from agent.wire.messagepack_codec import pack
 
@@ -37,7 +37,7 @@ async def test_sites_without_figures_are_named_with_the_reason(monkeypatch: pyte
         "text": {"curve": "AAAA"},
         "silent": None,
         "away": Unreachable("away does not answer", why="it was stopped"),
-        "old": Refused("old declines", why="this version of Atoll does not know the question 'history'"),
+        "old": TooOld("old cannot answer that"),
     }
 
     async def ask(name: str, *_: object) -> dict:

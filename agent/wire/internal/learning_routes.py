@@ -1,0 +1,46 @@
+"""The learning worker's routes, declared once for the worker and for the processes that call it."""
+
+from enum import Enum
+from typing import Final, Literal
+
+REQUESTS_PATH: Final = "/requests"
+"""The gateway posts ``TappedRequests`` here."""
+FEEDBACK_PATH: Final = "/feedback"
+"""The gateway posts an application's labels here."""
+DRIFT_PATH: Final = "/drift/{name}"
+"""The control process gets the histories of a data set's drift and quality here."""
+
+
+class SampleRoute(Enum):
+    """A route of the admin API that the control process records and passes on. Neither starts without all of them."""
+
+    LIST = "GET", "", "labeller"
+    """``?labeller=L&skip=N``: some samples; by default those without a label.
+
+    ``?labelled_after=NEXT``: all labelled samples, page by page from 0.
+    """
+    PICTURE = "GET", "/pictures/{id}", "labeller"
+    """A sample's picture; ``?preview=small`` or ``large``: as a JPEG for another site."""
+    LABELS = "POST", "/labels", "labeller"
+    """``{"labels": {ID: LABEL}}`` from a person, or with ``"is_import"`` from a tool."""
+    KEYS = "GET", "/keys", None
+    """``?column=C&after=NEXT``: rows as ``[KEYS, ROWS, *ADDRESS]``; by default the keys are request ids.
+
+    An address is application, request, digest and row.
+    """
+    FEEDBACK = "POST", "/feedback", None
+    """``{"labels": [[*ADDRESS, LINE, LABEL]]}`` from a table, in order."""
+    READINGS = "GET", "/readings", None
+    """``?after=NEXT``: what a log may label, as ``[DEVICE, TIME, ID, *ADDRESS]``; only waiting readings have an id."""
+    SETTLE = "POST", "/settle", None
+    """``{"ids": [ID]}``: these get no more reports, and become samples now."""
+    FORGET = "POST", "/forget", "admin"
+    """Takes the conditions of ``atoll dataset forget``."""
+    RELEASE = "POST", "/release", None
+    """Unlocks restored samples; until then only ``FORGET`` works."""
+
+    def __init__(self, method: str, ending: str, role: Literal["labeller", "admin"] | None) -> None:
+        """``role``: the lowest that may use it in the web UI; None: only the admin socket serves it."""
+        self.method = method
+        self.path = "/1/samples/{name}" + ending
+        self.role = role

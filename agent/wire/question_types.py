@@ -1,0 +1,383 @@
+"""The JSON objects that the questions in ``agent.wire.questions`` take and give.
+
+Sites of all releases exchange them, so a key is never removed, and a later one is ``NotRequired``. A part that may be
+withheld has the type ``Any``.
+"""
+
+from collections.abc import Mapping, Sequence
+from types import UnionType
+from typing import Any, NotRequired, TypeAlias, TypedDict, get_args, get_origin, is_typeddict
+
+from agent.foundation.fleet_answers import Unanswered
+
+Json: TypeAlias = dict[str, Any]
+"""An object whose keys vary, or that is passed on unread. The function that makes it documents them."""
+
+
+class Nothing(TypedDict):
+    """No arguments, or an answer that only says that the site has acted."""
+
+
+class Challenge(TypedDict):
+    """What an admin must sign, in hexadecimal; empty at the asker's own site."""
+
+    site: str
+    challenge: str
+
+
+class Checks(TypedDict):
+    """The findings of ``atoll doctor``."""
+
+    checks: Sequence[Any]
+
+
+class LogWanted(TypedDict, total=False):
+    """``since`` is a Unix time, and ``after`` that of the last answer."""
+
+    lines: int
+    since: float
+    after: str
+
+
+class Log(TypedDict):
+    """Records of the site's recent log."""
+
+    records: list[Any]
+    after: str
+    is_withheld: NotRequired[bool]
+
+
+class Settings(TypedDict):
+    """The settings in effect, without secrets."""
+
+    settings: Any
+
+
+class Draining(TypedDict):
+    """Whether the site drains from now on."""
+
+    draining: bool
+
+
+class Reloaded(TypedDict):
+    """The keys of the settings that have changed."""
+
+    applied: Sequence[str]
+    needs_restart: Sequence[str]
+
+
+class RestartWanted(TypedDict, total=False):
+    """``now`` overrides the maintenance window, and ``force`` also that others need the site."""
+
+    force: bool
+    now: bool
+
+
+class Restarting(TypedDict):
+    """The run that is about to end."""
+
+    boot_epoch: int
+
+
+class HistoryWanted(TypedDict):
+    """An empty ``model`` means all models together."""
+
+    period: str
+    model: str
+
+
+class History(TypedDict):
+    """A packed ``history_points.Curve`` in base64."""
+
+    curve: str
+    is_withheld: NotRequired[bool]
+
+
+class HoldingsWanted(TypedDict):
+    """See ``agent.daemon.core.holdings.Change``."""
+
+    operation: str
+    lost_models: Sequence[str]
+    stream_models: dict[str, str]
+
+
+class SiteHoldings(TypedDict):
+    """The site's id, and rows of ``HoldingKind.row``."""
+
+    site: str
+    holdings: list[Json]
+
+
+class MoveWanted(TypedDict, total=False):
+    """Without arguments, the question is about the pending move."""
+
+    region: str
+    jurisdiction: str
+    now: bool
+
+
+class MoveEffects(TypedDict):
+    """``moves`` counts those that the site has made."""
+
+    moves: int
+    waits_for: Sequence[str]
+    deletes: NotRequired[Sequence[str]]
+
+
+class SentAlerts(TypedDict):
+    """What a site has told the operator about others."""
+
+    told: Json
+
+
+class AlertMessage(TypedDict):
+    """A packed message in hexadecimal."""
+
+    message: str
+
+
+class OpenAlerts(TypedDict):
+    """The packed alerts that still last, in hexadecimal."""
+
+    alerts: str
+
+
+class FlowsWanted(TypedDict):
+    """``since`` is a Unix time; the others select a receiver and a kind of data."""
+
+    since: float
+    site: NotRequired[str]
+    what: NotRequired[str]
+
+
+class AboutSite(TypedDict):
+    """The id of a site in hexadecimal."""
+
+    site: str
+
+
+class AlarmEnded(TypedDict):
+    """Whether the witness had objected to the audit log."""
+
+    was_alarm: bool
+
+
+class TokenWanted(TypedDict):
+    """What the new site's certificate will say."""
+
+    name: str
+    region: str
+    tier: str
+    jurisdiction: str
+    roles: NotRequired[list[str]]
+    ttl_s: NotRequired[float]
+    life_s: NotRequired[float]
+
+
+class KnownIssuers(TypedDict):
+    """The site's own issuer, and how many running members it knows with each issuer."""
+
+    issuer: str
+    members: dict[str, int]
+
+
+class AdmissionsWanted(TypedDict, total=False):
+    """Both come from the last answer."""
+
+    run: str
+    after: int
+
+
+class AdmissionsPage(TypedDict):
+    """Packed admissions in hexadecimal."""
+
+    run: str
+    after: int
+    made: list[str]
+    under_way: list[str]
+
+
+class AdmissionsCopied(TypedDict):
+    """The issuers whose admissions are missing. Releases before 0.5 do not tell."""
+
+    unanswered: NotRequired[list[Unanswered]]
+
+
+class KeyUses(TypedDict):
+    """The number of admitted machines by the name of the enrolment key."""
+
+    used: dict[str, int]
+
+
+class Machines(TypedDict):
+    """The machines that wait for an admin."""
+
+    machines: list[Json]
+
+
+class MachineChoice(TypedDict):
+    """The id of a waiting machine; only ``accept`` reads the others."""
+
+    machine: str
+    name: NotRequired[str | None]
+    replace: NotRequired[bool]
+
+
+class MachineDecided(TypedDict):
+    """An accepted machine has a ``name``."""
+
+    machine: str
+    name: NotRequired[str]
+
+
+class SettingsReasons(TypedDict):
+    """Why the site is at its stage of each rollout, by the document's name."""
+
+    reasons: dict[str, str]
+
+
+class SiteLabels(TypedDict):
+    """The labels in the site's own file."""
+
+    labels: list[str]
+
+
+class ModelWanted(TypedDict, total=False):
+    """Without a name, the question is about all models."""
+
+    model: str
+
+
+class ModelRequests(TypedDict):
+    """Figures by ``MODEL:VERSION``."""
+
+    models: Json
+
+
+class SiteDownloads(TypedDict):
+    """A row for each model or package that the site is fetching."""
+
+    downloads: list[Json]
+
+
+class WaitingCode(TypedDict):
+    """What the code with each digest still lacks."""
+
+    waiting: Json
+
+
+class DatasetNames(TypedDict):
+    """The site's data sets."""
+
+    names: list[str]
+
+
+class AccountWanted(TypedDict):
+    """A job's id, and the name of its data set."""
+
+    dataset: str
+    job: str
+
+
+class JobAccount(TypedDict, total=False):
+    """What a job has cost, and its data set's budget. It is empty at a site without the data set."""
+
+    updates: int
+    evaluations: int
+    epsilon: float | None
+    unit: str | None
+    epsilon_total: float | None
+    spent: float
+    spent_unit: str | None
+    room: float | None
+    is_in_doubt: bool
+
+
+class SpendingNote(TypedDict):
+    """See ``agent.daemon.jobs.budget_witnesses``."""
+
+    site: str
+    about: str
+    spent: Mapping[str, float]
+    settled: Mapping[str, float]
+    began: Mapping[str, float]
+    rose: Mapping[str, float]
+
+
+class SuccessionWanted(TypedDict):
+    """Whether the asked site has the data of ``site`` now."""
+
+    site: str
+    is_successor: bool
+
+
+class SettledSpending(TypedDict):
+    """Epsilon by data set."""
+
+    spent: dict[str, float]
+
+
+class LearningWanted(TypedDict, total=False):
+    """The data set whose history is wanted too."""
+
+    history: str
+
+
+class LearningReport(TypedDict):
+    """A row for each data set that collects."""
+
+    datasets: list[Any]
+
+
+class StreamsWanted(TypedDict):
+    """Whether the asker can read null in the place of a withheld figure."""
+
+    takes_null: bool
+
+
+class SiteStreams(TypedDict):
+    """``unmatched`` has the source of each stream that finds none at the site."""
+
+    site: str
+    streams: list[Any]
+    sinks: list[Any]
+    dropped: Any
+    unmatched: dict[str, str]
+
+
+class EventsWanted(TypedDict):
+    """Without a ``stream``, the question is about all that read the source."""
+
+    source: str
+    stream: NotRequired[str]
+
+
+class LatestEvents(TypedDict):
+    """The last two are None where they are withheld."""
+
+    source: str
+    events: Any
+    utc_offset_s: Any
+
+
+def has_type(value: object, kind: Any) -> bool:
+    """Whether decoded JSON has one of these types. It may have further keys, which a later release has added."""
+    if is_typeddict(kind):
+        return _has_keys(value, kind)
+    container = get_origin(kind)
+    parts = get_args(kind)
+    if container in (UnionType, NotRequired):
+        return any(has_type(value, part) for part in parts)
+    if container in (list, Sequence):
+        return isinstance(value, list) and all(has_type(item, parts[0]) for item in value)
+    if container in (dict, Mapping):
+        return isinstance(value, dict) and all(has_type(item, parts[1]) for item in value.values())
+    if kind is float:
+        return type(value) in (int, float)
+    return kind is Any or type(value) is kind
+
+
+def _has_keys(value: object, kind: Any) -> bool:
+    if not isinstance(value, dict) or not value.keys() >= kind.__required_keys__:
+        return False
+    return all(has_type(value[key], part) for key, part in kind.__annotations__.items() if key in value)

@@ -1,0 +1,119 @@
+"""Every question that sites ask each other with ``SiteAsked``, declared once for those who ask and who answer."""
+
+from collections.abc import Mapping
+from dataclasses import dataclass
+from typing import Any, Final, Generic, Literal, TypeVar
+
+from agent.wire import question_types as types
+from agent.wire.capability_levels import Capability
+
+Arguments = TypeVar("Arguments", bound=Mapping[str, Any])
+Answer = TypeVar("Answer", bound=Mapping[str, Any])
+
+
+@dataclass(frozen=True)
+class Question(Generic[Arguments, Answer]):
+    """A question takes a JSON object and gives one."""
+
+    name: str
+    arguments: type[Arguments]
+    answer: type[Answer]
+    askers: Literal["members", "admins"]
+    """Who may ask it from another site. An admin signs each question."""
+    derives_from: Literal["no data", "open to members", "itemized", "figures", "load"]
+    """See ``agent.daemon.api.derived``. With the last two, the whole answer is that detail of the feature's origins."""
+    needs: Capability
+    """A site without it is too old, and is not called."""
+    is_audited: bool = False
+    """It changes something, so the audit log records which admin has asked it."""
+
+
+NOTHING: Final = types.Nothing()
+"""The arguments of a question that takes none. Make others like ``LOG.arguments(lines=10)``, which mypy checks."""
+
+_SINCE_0_1: Final = Capability.BASE
+_SINCE_0_2: Final = Capability.QUESTIONS_OF_0_2
+_SINCE_0_3: Final = Capability.QUESTIONS_OF_0_3
+_SINCE_0_4: Final = Capability.QUESTIONS_OF_0_4
+
+# Health and operation
+CHALLENGE = Question("challenge", types.Nothing, types.Challenge, "members", "no data", _SINCE_0_1)
+REPORT = Question("report", types.Nothing, types.Json, "members", "itemized", _SINCE_0_1)
+STATUS = Question("status", types.Nothing, types.Json, "admins", "itemized", _SINCE_0_1)
+DOCTOR = Question("doctor", types.Nothing, types.Checks, "admins", "itemized", _SINCE_0_1)
+LOG = Question("log", types.LogWanted, types.Log, "admins", "itemized", _SINCE_0_1)
+DRAIN = Question("drain", types.Nothing, types.Draining, "admins", "no data", _SINCE_0_1, is_audited=True)
+UNDRAIN = Question("undrain", types.Nothing, types.Draining, "admins", "no data", _SINCE_0_1, is_audited=True)
+RELOAD = Question("reload", types.Nothing, types.Reloaded, "admins", "no data", _SINCE_0_2, is_audited=True)
+RESTART = Question("restart", types.RestartWanted, types.Restarting, "admins", "no data", _SINCE_0_2, is_audited=True)
+HISTORY = Question("history", types.HistoryWanted, types.History, "members", "itemized", _SINCE_0_2)
+SITE_MOVE = Question("move", types.MoveWanted, types.MoveEffects, "members", "itemized", _SINCE_0_3)
+HOLDINGS = Question("holdings", types.HoldingsWanted, types.SiteHoldings, "members", "itemized", _SINCE_0_4)
+
+# Settings
+SETTINGS = Question("settings", types.Nothing, types.Settings, "admins", "no data", _SINCE_0_1)
+SETTINGS_ORIGINS = Question("settings-origins", types.Nothing, types.Json, "admins", "no data", _SINCE_0_2)
+SETTINGS_REASONS = Question("settings-reasons", types.Nothing, types.SettingsReasons, "members", "no data", _SINCE_0_2)
+SETTINGS_LABELS = Question("settings-labels", types.Nothing, types.SiteLabels, "members", "no data", _SINCE_0_2)
+
+# Alerts. A site without [alerts] asks the last two of a site that delivers them.
+ALERTS = Question("alerts", types.SentAlerts, types.SentAlerts, "members", "itemized", _SINCE_0_1)
+TELL_OPERATOR = Question("tell-operator", types.AlertMessage, types.Nothing, "members", "no data", _SINCE_0_1)
+STILL_WRONG = Question("still-wrong", types.OpenAlerts, types.Nothing, "members", "itemized", _SINCE_0_2)
+
+# The audit log is about what has left the site, and admins anywhere must be able to check that.
+DATA_FLOWS = Question("data-flows", types.FlowsWanted, types.Json, "admins", "open to members", _SINCE_0_1)
+ACCEPT_AUDIT_LOG = Question(
+    "accept-audit-log", types.AboutSite, types.AlarmEnded, "admins", "no data", _SINCE_0_1, is_audited=True
+)
+
+# Certificates
+TOKEN = Question("token", types.TokenWanted, types.Json, "admins", "no data", _SINCE_0_2, is_audited=True)
+RENEW = Question("renew", types.Nothing, types.Json, "admins", "no data", _SINCE_0_3, is_audited=True)
+SYNC_CERTIFICATES = Question("sync-certificates", types.Nothing, types.KnownIssuers, "admins", "no data", _SINCE_0_3)
+
+# Enrolment. Only admins see waiting machines, because with a serial number a thief of the key could pose as one.
+ADMISSIONS = Question("admissions", types.AdmissionsWanted, types.AdmissionsPage, "members", "no data", _SINCE_0_2)
+ENROLLED = Question("enrolled", types.Nothing, types.KeyUses, "members", "no data", _SINCE_0_2)
+WAITING = Question("waiting", types.Nothing, types.Machines, "admins", "no data", _SINCE_0_2)
+ACCEPT = Question("accept", types.MachineChoice, types.MachineDecided, "admins", "no data", _SINCE_0_2, is_audited=True)
+REJECT = Question("reject", types.MachineChoice, types.MachineDecided, "admins", "no data", _SINCE_0_2, is_audited=True)
+COPY_ADMISSIONS = Question("copy-admissions", types.Nothing, types.AdmissionsCopied, "admins", "no data", _SINCE_0_3)
+
+# Models. The last two answer by MODEL:VERSION.
+MODEL_REQUESTS = Question("model-requests", types.ModelWanted, types.ModelRequests, "members", "load", _SINCE_0_1)
+DOWNLOADS = Question("downloads", types.Nothing, types.SiteDownloads, "members", "no data", _SINCE_0_4)
+ROLLOUT_REASONS = Question("rollout-reasons", types.Nothing, dict[str, str], "members", "open to members", _SINCE_0_4)
+VERDICTS = Question("verdicts", types.Nothing, types.Json, "members", "itemized", _SINCE_0_4)
+
+# Jobs
+CODE_WAITING = Question("code-waiting", types.Nothing, types.WaitingCode, "members", "no data", _SINCE_0_2)
+DATASET_NAMES = Question("dataset-names", types.Nothing, types.DatasetNames, "members", "no data", _SINCE_0_3)
+PRIVACY_ACCOUNT = Question(
+    "privacy-account", types.AccountWanted, types.JobAccount, "members", "open to members", _SINCE_0_2
+)
+PRIVACY_SPENDING = Question(
+    "privacy-spending", types.SpendingNote, types.Json, "members", "open to members", _SINCE_0_4
+)
+PRIVACY_SUCCESSION = Question(
+    "privacy-succession",
+    types.SuccessionWanted,
+    types.SettledSpending,
+    "admins",
+    "open to members",
+    _SINCE_0_4,
+    is_audited=True,
+)
+
+# Learning and streams. For samples and sources, the asked site's [remote_access] decides as well.
+LEARNING = Question("learning", types.LearningWanted, types.LearningReport, "members", "itemized", _SINCE_0_3)
+SAMPLES = Question("samples", types.Json, types.Json, "members", "itemized", _SINCE_0_4)
+STREAMS = Question("streams", types.StreamsWanted, types.SiteStreams, "members", "itemized", _SINCE_0_3)
+COUNTS = Question("counts", types.Json, types.Json, "members", "itemized", _SINCE_0_4)
+LATEST_EVENTS = Question("latest-events", types.EventsWanted, types.LatestEvents, "members", "itemized", _SINCE_0_4)
+SOURCE = Question("source", types.Json, types.Json, "members", "itemized", _SINCE_0_4)
+
+QUESTIONS: Final[Mapping[str, Question[Any, Any]]] = {
+    value.name: value for value in list(globals().values()) if isinstance(value, Question)
+}
+"""All of the above by name."""
