@@ -66,13 +66,13 @@ class AdminSamples:
 
     async def answer_site(self, arguments: Mapping[str, Any], _: str) -> Json:
         """Answer another site's web UI, which gets no more than a labeller does."""
-        settings, status, access = self._core.settings, self._supervisor.status, self._access
         if "dataset" not in arguments:
-            requester = access.admit(settings, "datasets", None)
-            names = [name for name in status["datasets"] if is_listed(name, settings.remote_access.datasets)]
-            allowed = (name for name in names if access.may_get(requester, sample_origins(self._core, status, name)))
-            return {name: self._counts_of(name) for name in allowed}
-        requester = access.admit(settings, "datasets", name := str(arguments["dataset"]))
+            return self._list_datasets_for_site()
+        settings = self._core.settings
+        status = self._supervisor.status
+        access = self._access
+        name = str(arguments["dataset"])
+        requester = access.admit(settings, "datasets", name)
         self._require_collecting(name)
         if name not in status["datasets"]:  # the origins of its samples are not known yet
             raise Busy("the data set is not open", mend="try again")
@@ -90,19 +90,34 @@ class AdminSamples:
                 content: Json = {"jpeg": b64encode(jpeg).decode()}
             case {"labeller": str(labeller), "skip": str(skip)}:
                 path = SampleRoute.LIST.path.format(name=name)
-                content = await self._listed(
-                    requester, name, f"{path}?{urlencode({'labeller': labeller, 'skip': skip})}"
-                )
-                if not (samples := content["samples"]):
+                query = urlencode({"labeller": labeller, "skip": skip})
+                content = await self._listed(requester, name, f"{path}?{query}")
+                samples = content["samples"]
+                if not samples:
                     return content
-                sizes = accumulate(len(orjson.dumps(sample)) for sample in samples[1:])
-                del samples[1 + sum(size <= SENT_BYTES_MAX for size in sizes) :]
-                # The worker's last report may be older than these samples.
-                origins += [origin for sample in samples for origin in self._origins_of(name, sample)]
+                running_bytes = accumulate(len(orjson.dumps(sample)) for sample in samples[1:])
+                sent_count = 1 + sum(total <= SENT_BYTES_MAX for total in running_bytes)
+                del samples[sent_count:]
+                for sent in samples:  # the worker's last report may be older than these samples
+                    origins += self._origins_of(name, sent)
             case _:
                 raise UsageError("expected labels, the id of a picture, or labeller and skip")
         await access.record_sending(requester, f"samples of {name}", origins, content)
         return content
+
+    def _list_datasets_for_site(self) -> Json:
+        """Return the counts of each data set whose samples the asking site may get."""
+        settings = self._core.settings
+        status = self._supervisor.status
+        requester = self._access.admit(settings, "datasets", None)
+        counts = {}
+        for name in status["datasets"]:
+            if not is_listed(name, settings.remote_access.datasets):
+                continue
+            origins = sample_origins(self._core, status, name)
+            if self._access.may_get(requester, origins):
+                counts[name] = self._counts_of(name)
+        return counts
 
     def _origins_of(self, name: str, sample: Json) -> list[Origin]:
         origins = [Origin(**fields | {"residency": tuple(fields["residency"])}) for fields in sample["derives_from"]]
