@@ -49,6 +49,8 @@ REST_FACTOR = 20
 REST_SAVED_S_MAX = 3600
 """Earlier rest counts, so that a verdict follows a burst of labels at once."""
 
+_log = logging.getLogger("atoll.learning")
+
 
 class LearningWorker:
     """The data sets that collect at this site."""
@@ -69,6 +71,7 @@ class LearningWorker:
         """Open and close data sets, and apply their terms."""
         if {one.model for one in self._settings.datasets} - {one.model for one in settings.datasets}:
             self._recent.drop(math.inf)
+        reported = self._unopened
         self._settings, self._unopened, self.models.outside = settings, {}, settings.outside
         for name in self.collectors.keys() - {one.name for one in settings.datasets}:
             self.collectors.pop(name).store.close()
@@ -82,6 +85,8 @@ class LearningWorker:
                     self.collectors[terms.name] = collector
                 except (OSError, sqlite3.Error) as error:
                     self._unopened[terms.name] = _disk_problem(terms.name, error)
+                    if terms.name not in reported:
+                        _log.error("a data set cannot be opened; see atoll doctor: %s", self._unopened[terms.name])
                     continue
                 self._teachers[terms.name] = Teacher(collector, self.models)
             collector.reserve_bytes = settings.reserve_bytes
