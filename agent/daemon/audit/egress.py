@@ -55,7 +55,7 @@ def receiver_of(site: Site, receiver: SiteId) -> Receiver | None:
     return Receiver(identity.claims.name, identity.claims.jurisdiction)
 
 
-def described(site: Site, decision: Decision) -> Decision:
+def complete_decision(site: Site, decision: Decision) -> Decision:
     """Add to a decision the receiver's identity, the relay's jurisdiction, and the model or job of a blob."""
     if decision.relay:
         decision = replace(decision, relay_place=_relay_place(site, decision))

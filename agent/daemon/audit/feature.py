@@ -8,7 +8,7 @@ from agent.audit.admin_commands import command_decision, recovery_decision
 from agent.config.holding_kinds import AUDIT_LOG
 from agent.daemon.api.derived import answer_with, no_data
 from agent.daemon.api.roles import View
-from agent.daemon.audit.egress import AdminEgressAudit, described
+from agent.daemon.audit.egress import AdminEgressAudit, complete_decision
 from agent.daemon.audit.routes import routes
 from agent.daemon.audit.witnessing import AuditWitnessing
 from agent.daemon.core.feature_interface import Core, Feature
@@ -40,7 +40,7 @@ async def wire_audit(core: Core, keys: Callable[[], SiteKeys]) -> AuditFeature:
         site=site.me,
         signer=core.signer,
         journal=core.settings.audit_journal,
-        describe=partial(described, site),
+        describe=partial(complete_decision, site),
     )
     core.lifecycle.close_later(log.close)
     witnessing = await AuditWitnessing.open(site, log, core.store, core.mesh, core.signer)

@@ -71,9 +71,9 @@ class AdminPrivacy:
         floor demands), spent_unit (what ``spent`` holds for), predecessor (while in doubt: who may have spent of the
         same data, in words; ``spent_max`` includes it), waits_for_witness. A unit is ``record`` or ``person``.
         """
-        return [self._described(self._ledgers.ledger(one)) for one in self._ledgers.names()]
+        return [self._describe_ledger(self._ledgers.ledger(one)) for one in self._ledgers.names()]
 
-    def _described(self, ledger: Ledger) -> Json:
+    def _describe_ledger(self, ledger: Ledger) -> Json:
         accounts = sorted(ledger.accounts.values(), key=lambda one: one.first_s)
         jobs = self._ledgers.cycles_with_epsilon(ledger.dataset) if ledger.is_in_doubt else []
         delta = ledger.floor.delta
@@ -214,7 +214,7 @@ class AdminPrivacy:
                 await self._witnesses.continue_ledger(dataset, str(former), is_for_person=unit == "person")
             else:
                 await self._ledgers.declare_other_data(dataset)
-            return answer(self._described(self._ledgers.ledger(dataset)))
+            return answer(self._describe_ledger(self._ledgers.ledger(dataset)))
 
         return [
             PageRoute("viewer", web.get("/1/privacy", open_to_members(ledgers))),

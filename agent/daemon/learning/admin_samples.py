@@ -245,7 +245,9 @@ class AdminSamples:
         stays = await erasure.what_stays(name, conditions)
         progress = await asyncio.to_thread(ErasureProgress, self._core.settings.state_dir, name, conditions)
         details = {name: await progress.begin(found | stays, is_trial=is_trial)}
-        details |= {other: progress.counted(count) for other, count in found.get("forgotten_elsewhere", {}).items()}
+        details |= {
+            other: progress.describe_count(count) for other, count in found.get("forgotten_elsewhere", {}).items()
+        }
 
         async def record() -> None:
             for dataset, detail in details.items():

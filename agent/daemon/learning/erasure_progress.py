@@ -44,7 +44,7 @@ class ErasureProgress:
 
     async def begin(self, found: Json, *, is_trial: bool) -> str:
         """Return what the audit entry says before anything is deleted."""
-        detail = self.counted(found["forgotten"])
+        detail = self.describe_count(found["forgotten"])
         if found.get("waiting"):
             detail += f", and {found['waiting']} that wait for feedback"
         self._entry = self._entry._replace(was_found=self._was_found(found))
@@ -54,7 +54,7 @@ class ErasureProgress:
             return detail if is_trial else await self._store(detail, is_open=True)
         return detail
 
-    def counted(self, samples: int | None) -> str:
+    def describe_count(self, samples: int | None) -> str:
         """Return a number of samples with the kinds of the conditions, but never their values."""
         return f"{'all' if samples is None else samples} by {', '.join(self._conditions)}"
 

@@ -227,7 +227,7 @@ class Collector:
             return None
         return next((one.id for one in self.add([Draft(replace(sample, held_for=held_for), file, request)])), None)
 
-    def described(self, seen: Observation, reason: Reason = "feedback") -> Sample:
+    def make_sample(self, seen: Observation, reason: Reason = "feedback") -> Sample:
         """Return the sample for an observation, without its picture."""
         request = seen.request
         return Sample(
@@ -264,7 +264,7 @@ class Collector:
 
     async def prepared(self, seen: Observation, reason: Reason, weight: float = 1.0) -> Draft:
         """Return all that is stored for an observation."""
-        sample, request = self.described(seen, reason), None if seen.request.source else seen.request
+        sample, request = self.make_sample(seen, reason), None if seen.request.source else seen.request
         record_bytes = RECORD_BYTES + sum(map(len, (*sample.keys.persons, *sample.keys.ids, sample.keys.device)))
         if not isinstance(seen.input, Picture):
             size = 2 * len(orjson.dumps(seen.input)) + record_bytes  # a labelled row is on the disk twice

@@ -207,7 +207,7 @@ class Forgetting:
         if waiting := collector.waiting:  # millions of rows may wait, and the supervisor expects answers meanwhile
             found.waiting = await asyncio.to_thread(chosen, waiting.samples())
         found.kept = chosen(collector.store.samples())
-        recent = ((seen, collector.described(seen)) for seen in self._recent.rows(collector.terms.model))
+        recent = ((seen, collector.make_sample(seen)) for seen in self._recent.rows(collector.terms.model))
         found.recent = {seen: row for seen, row in recent if chosen([row])}
         return found
 

@@ -108,7 +108,7 @@ class SampleRoutes:
         if (after := request.query.get("after", "")).isdecimal() and collector.waiting:
             rows, last = collector.waiting.page(int(after), KEYS_MAX)
         else:
-            rows = [*collector.store.samples(), *map(collector.described, self._recent.rows(collector.terms.model))]
+            rows = [*collector.store.samples(), *map(collector.make_sample, self._recent.rows(collector.terms.model))]
             last = 0 if collector.waiting else None
             if column:
                 _require_column(collector, rows, column)
@@ -169,7 +169,7 @@ class SampleRoutes:
         collector, is_trial = self._collector(request, may_be_locked=True), conditions.pop("is_trial", False)
         forgetting = Forgetting(collector, self._recent, conditions)
         if "where" in conditions:
-            recent = map(collector.described, self._recent.rows(collector.terms.model))
+            recent = map(collector.make_sample, self._recent.rows(collector.terms.model))
             _require_column(collector, [*collector.store.samples(), *recent], conditions["where"][0])
         return answer(await forgetting.run([*self._collectors.values()], is_trial=is_trial))
 

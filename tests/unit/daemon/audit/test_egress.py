@@ -9,7 +9,7 @@ import pytest
 from agent.audit.data_flows import Selection
 from agent.audit.hash_chain import AuditChain, Decision
 from agent.daemon.audit import egress
-from agent.daemon.audit.egress import AdminEgressAudit, described
+from agent.daemon.audit.egress import AdminEgressAudit, complete_decision
 from agent.foundation.errors import UsageError
 from agent.foundation.ids import Digest, JobId, SiteId
 from agent.wire.catalog_documents import ModelVersion
@@ -73,6 +73,6 @@ async def test_who_asks_again_pays_for_new_entries_only(monkeypatch: pytest.Monk
 
 @pytest.mark.parametrize(("digest", "owner"), [(MODEL, "m:1"), (UPDATE, "digits-1"), (UNKNOWN, "")])
 def test_a_blob_is_named_by_what_it_belongs_to(digest: Digest, owner: str) -> None:
-    found = described(site(), Decision("blob", digest.hex(), PARIS, (), 1))
+    found = complete_decision(site(), Decision("blob", digest.hex(), PARIS, (), 1))
     assert (found.detail, found.name) == (owner, "paris")
     assert found.content == {MODEL: "model", UPDATE: "update", UNKNOWN: ""}[digest]
