@@ -54,7 +54,8 @@ def _ask(args: argparse.Namespace) -> FleetAnswers[Json]:
     failures: dict[str, AtollError] = {}
     waiting = {args.since: names}
     for _ in range(PAGES_MAX):
-        asked, waiting = waiting, defaultdict(list)
+        asked = waiting
+        waiting = defaultdict(list)
         for since, group in asked.items():
             page = client.ask_fleet(group, COUNTS, {"since": since, **query})
             failures |= page.failures
@@ -82,6 +83,7 @@ def _cells(row: Json, by: str) -> list[object]:
     stay, blind = (
         None if row.get(key) is None else timedelta(seconds=round(row[key])) for key in ("stay_s", "blind_s")
     )
-    names, counts = ("site", "stream", "source", "name"), ("in", "out", "occupancy")
+    names = ("site", "stream", "source", "name")
+    counts = ("in", "out", "occupancy")
     gap = {"partial": blind, "complete": "", "blind": "throughout"}.get(row["state"], row["state"])
     return [*map(row.get, names), when, *map(row.get, counts), stay, gap]

@@ -62,7 +62,8 @@ def answer_with(
 def figures_of(origins: Origins, function: Callable[..., T], detail: Detail = "figures") -> Outlet[T]:
     """Declare that all of the result derives from all of ``origins``."""
     outlet = Outlet(function)
-    outlet.origins, outlet.detail = origins, detail
+    outlet.origins = origins
+    outlet.detail = detail
     return outlet
 
 
@@ -108,7 +109,10 @@ class Derived:
     def __init__(
         self, value: object, origins: Iterable[Origin], otherwise: object = None, detail: Detail = "figures"
     ) -> None:
-        self._value, self._origins, self._otherwise, self._detail = value, tuple(origins), otherwise, detail
+        self._value = value
+        self._origins = tuple(origins)
+        self._otherwise = otherwise
+        self._detail = detail
 
     def told(self) -> object:
         """Return what the present recipient gets."""

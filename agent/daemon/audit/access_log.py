@@ -38,7 +38,8 @@ class AccessLog:
     """Call it before data are given out or changed. It raises ``StoreFault`` or ``Busy`` if there is no record."""
 
     def __init__(self, site: Site, audit: AuditLog) -> None:
-        self._site, self._audit = site, audit
+        self._site = site
+        self._audit = audit
         self._read_at: dict[object, float] = {}
 
     async def record(self, requester: Requester, dataset: str, action: Action, detail: str = "") -> None:
@@ -81,7 +82,8 @@ class AccessLog:
         """Return for whom another site asks, or raise ``Refused`` without consent. ``name`` None: only for a list."""
         from agent.config.admitted_sites import admits  # noqa: PLC0415 - few sites are asked
 
-        consent, requester = settings.remote_access, REMOTE_REQUESTER.get()
+        consent = settings.remote_access
+        requester = REMOTE_REQUESTER.get()
         if requester is None or requester.site is None:
             raise Refused("this question must name a person", mend="use the views of the web UI")
         site = name_of(self._site, requester.site)

@@ -60,7 +60,8 @@ class Holdings:
     """The holdings of all features. Its answers are rows of ``HoldingKind.row``."""
 
     def __init__(self, site: Site, questions: SiteQuestions) -> None:
-        self._site, self._questions = site, questions
+        self._site = site
+        self._questions = questions
         self._finders: dict[HoldingKind, tuple[Finder, Origins]] = {}
 
     def register(self, finders: Mapping[HoldingKind, Finder]) -> None:
@@ -87,7 +88,8 @@ class Holdings:
         return [*(await found if isinstance(found, Awaitable) else found)]
 
     async def _rows(self, site: SiteId, change: Change, *, is_known_to_members: bool) -> list[Json]:
-        rows, operation = [], change.operation
+        rows = []
+        operation = change.operation
         for kind in KINDS.values():
             if kind.is_known_to_members != is_known_to_members or not kind.outcome(operation).text:
                 continue
@@ -127,11 +129,13 @@ class Holdings:
 
     async def answer(self, arguments: Mapping[str, Any], _: str) -> SiteHoldings:
         """Tell another site what only this one knows; ``arguments``: a ``Change``."""
-        lost, streams = arguments.get("lost_models", []), arguments.get("stream_models", {})
+        lost = arguments.get("lost_models", [])
+        streams = arguments.get("stream_models", {})
         if not (isinstance(lost, list) and isinstance(streams, dict)):
             raise UsageError("expected a list of models, and an object with the models of streams")
         streams = {name: str(model) for name, model in streams.items()}
-        change, me = Change(_operation(arguments), tuple(map(str, lost)), streams), self._site.me
+        change = Change(_operation(arguments), tuple(map(str, lost)), streams)
+        me = self._site.me
         return {"site": me.hex(), "holdings": await self._rows(me, change, is_known_to_members=False)}
 
     def routes(self) -> list[web.RouteDef]:
@@ -144,7 +148,8 @@ class Holdings:
 
         async def dependents(request: web.Request) -> web.Response:
             """The form that the commands of earlier releases read."""
-            kinds, site = [kind for kind in KINDS.values() if kind.is_known_to_members], self._target(request)
+            kinds = [kind for kind in KINDS.values() if kind.is_known_to_members]
+            site = self._target(request)
             return answer({kind.name: sorted(await self.find(kind, site, Change("retire"))) for kind in kinds})
 
         return [PageRoute("admin", web.get("/1/holdings", show)), web.get("/1/dependents", dependents)]

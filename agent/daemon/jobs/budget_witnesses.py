@@ -60,7 +60,10 @@ class BudgetWitnesses:
 
     def __init__(self, site: Site, store: Store, ledgers: PrivacyLedgers, questions: SiteQuestions) -> None:
         """The ledgers consult the witnesses from now on."""
-        self._site, self._store, self._ledgers, self._questions = site, store, ledgers, questions
+        self._site = site
+        self._store = store
+        self._ledgers = ledgers
+        self._questions = questions
         self._notes: dict[SiteId, Json] = {}
         """At most one for each site that an issuer has ever admitted."""
         self._told: dict[SiteId, object] = {}
@@ -94,7 +97,8 @@ class BudgetWitnesses:
 
     def _is_enough(self, answers: Mapping[SiteId, Json]) -> bool:
         """Whether another witness has answered, or none can know more than this site."""
-        site, members = self._site, self._site.swim.members()
+        site = self._site
+        members = self._site.swim.members()
         if answers.keys() - {site.me}:
             return True
         issuers = [issuer for issuer in site.identities.issuer_sites() if not site.identities.is_gone(issuer)]
@@ -105,8 +109,10 @@ class BudgetWitnesses:
 
     async def _tell(self, about: str = "", *, is_forced: bool = False) -> dict[SiteId, Json]:
         """Send this site's note, act on the answers, and return them. ``about``: a site whose spendings are wanted."""
-        site, ledgers = self._site, self._ledgers
-        spent, settled = ledgers.spent_by_dataset(), dict(self._notes.get(site.me, {}).get("settled", {}))
+        site = self._site
+        ledgers = self._ledgers
+        spent = ledgers.spent_by_dataset()
+        settled = dict(self._notes.get(site.me, {}).get("settled", {}))
         for succession in ledgers.successions.values():
             settled |= succession.inherited
         if not (spent or settled or about):
@@ -144,14 +150,16 @@ class BudgetWitnesses:
 
     def _own_times(self, spent: Mapping[str, float]) -> Json:
         """The Unix times at which each budget ``began`` and first ``rose``; 0 if an earlier release has used it."""
-        own, now_s = self._notes.get(self._site.me, {}), wall_s()
+        own = self._notes.get(self._site.me, {})
+        now_s = wall_s()
         began = {name: own.get("began", {}).get(name, 0 if spent[name] else now_s) for name in spent}
         rose = {name: own.get("rose", {}).get(name, now_s if began[name] else 0) for name in spent if spent[name]}
         return {"began": began, "rose": rose}
 
     async def _learn(self, datasets: Sequence[str], answers: Sequence[Json]) -> None:
         """A budget waits until the spending is settled or its machine is back; a witness's silence ends no wait."""
-        ledgers, names = self._ledgers, self._site.identity.claims.names
+        ledgers = self._ledgers
+        names = self._site.identity.claims.names
         settled = _highest([_settled(answer.get("settled")) for answer in answers])
         present = {_machine(site) for site in self._site.swim.members() if self._is_present(site)}
         continued = _spendings([answer.get("continued") for answer in answers])
@@ -194,7 +202,8 @@ class BudgetWitnesses:
         """Account for the spendings of ``site``: this one ``is_successor``, or else nobody is."""
         if not isinstance(site := arguments.get("site"), str) or type(arguments.get("is_successor")) is not bool:
             raise UsageError("expected site, and is_successor as true or false")
-        found, own = await self._spendings_of(site), self._ledgers.spent_by_dataset()
+        found = await self._spendings_of(site)
+        own = self._ledgers.spent_by_dataset()
         if arguments["is_successor"]:
             heirs = {key: key.partition("/")[2] for key in found}
             if len(found) == len(own) == 1:
@@ -227,7 +236,8 @@ class BudgetWitnesses:
 
     def _witnesses(self) -> list[SiteId]:
         """Issuers come first, because a new site knows them first. All sites choose alike."""
-        issuers, members = set(self._site.identities.issuer_sites()), self._site.swim.members().values()
+        issuers = set(self._site.identities.issuer_sites())
+        members = self._site.swim.members().values()
         able = (
             member.site for member in members if member.state == "alive" and supports(member.record, Capability.PERSONS)
         )
@@ -276,7 +286,8 @@ class BudgetWitnesses:
 
         That includes a ledger whose names another machine has taken, once that machine has confirmed as much.
         """
-        identities, taken = self._site.identities, {}
+        identities = self._site.identities
+        taken = {}
         for site, dataset, key, epsilon in self._entries():
             if identities.is_gone(site) and (name := self._notes[site]["names"][0]) not in names:
                 notes = (self._notes[heir] for heir in identities.named(name) if heir != site and heir in self._notes)
@@ -294,7 +305,8 @@ class BudgetWitnesses:
             return former == dataset and not is_used
         if other == self._site.me or self._is_present(other):
             return False
-        own, its = self._notes[asker], self._notes[other]
+        own = self._notes[asker]
+        its = self._notes[other]
         # What was there before the other spent anything was not set up to replace it.
         began = own["began"].get(dataset, 0) if former == dataset else min(own["began"].values(), default=0)
         is_later: bool = began > its.get("rose", {}).get(former, 0)

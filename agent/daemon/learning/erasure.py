@@ -33,7 +33,8 @@ class Erasure:
     """``agent.workers.learning.forgetting`` finds the rows."""
 
     def __init__(self, core: Core, supervisor: LearningSupervisor) -> None:
-        self._core, self._supervisor = core, supervisor
+        self._core = core
+        self._supervisor = supervisor
 
     def has_only_logs(self, name: str, conditions: Mapping[str, Any]) -> bool:
         """Whether a person is to be forgotten in a data set of files, or at a site that only answers requests."""
@@ -80,7 +81,8 @@ class Erasure:
 
     async def forget_events(self, name: str, conditions: Mapping[str, Any], *, is_trial: bool) -> Json:
         """Erase the events that name the person, and return their counts; nothing if no person is named."""
-        core, keys = self._core, self._keys(name, conditions)
+        core = self._core
+        keys = self._keys(name, conditions)
         is_about_events = keys and len(conditions.keys() - _OF_EVENTS) == 1
         if not (is_about_events and core.forget_events and core.settings.streams_dir.exists()):
             return {}
@@ -95,7 +97,8 @@ class Erasure:
         """
         if "person" not in conditions:
             return {}
-        settings, jobs = self._core.settings, self._core.site.catalog.of_kind(Job)
+        settings = self._core.settings
+        jobs = self._core.site.catalog.of_kind(Job)
         stays: dict[str, Any] = {"published": {job.id: job.publish for job in jobs if job.dataset == name}}
         part = settings.datasets.get(name)
         if not part or not part.person or part.path.is_relative_to(settings.samples_dir):
@@ -161,7 +164,8 @@ class Erasure:
                 yield f"other samples of the person in data set {other}: forget them there"
 
     def _not_reached(self, name: str) -> Iterator[str]:
-        settings, supervisor = self._core.settings, self._supervisor
+        settings = self._core.settings
+        supervisor = self._supervisor
         for folder in sorted(settings.samples_dir.glob("*/")):
             if folder.name != name and folder.name not in supervisor.status["datasets"]:
                 yield f"data set {folder.name}, which is not open: atoll dataset forget {folder.name} --all"

@@ -41,7 +41,9 @@ class Downloads:
     """Answers for this site, and collects the answers of the others."""
 
     def __init__(self, site: Site, blobs: BlobStore, questions: SiteQuestions) -> None:
-        self._site, self._blobs, self._questions = site, blobs, questions
+        self._site = site
+        self._blobs = blobs
+        self._questions = questions
         self._heard = FleetAnswers[list[Json]]()
         self._fresh_until = 0.0
         self._asking = asyncio.Lock()
@@ -51,7 +53,8 @@ class Downloads:
 
         A paused model also has ``resumes_in_s``.
         """
-        site, rows = self._site, []
+        site = self._site
+        rows = []
 
         async def add(kind: str, name: str, version: str, files: Iterable[Digest], total: int, *, waits: bool) -> None:
             done = await asyncio.to_thread(bytes_here, self._blobs, files)

@@ -33,7 +33,10 @@ class SourceAccess:
     """``agent.daemon.streams.page`` describes the actions."""
 
     def __init__(self, core: Core, shapes: DrawnShapes, access: AccessLog, on_drawn: Callable[[], None]) -> None:
-        self._core, self._shapes, self._access, self._on_drawn = core, shapes, access, on_drawn
+        self._core = core
+        self._shapes = shapes
+        self._access = access
+        self._on_drawn = on_drawn
         self._saving = asyncio.Lock()
 
     async def answer_site(self, arguments: Mapping[str, Any]) -> Json:
@@ -97,7 +100,8 @@ class SourceAccess:
 
     async def _save(self, requester: Requester, name: str, shapes: Json) -> Json:
         async with self._saving:
-            before, after = self.shapes(name), checked_shapes(shapes)
+            before = self.shapes(name)
+            after = checked_shapes(shapes)
             kinds = after.keys() & shapes.keys() | {"lines", "zones"}
             changed = {
                 key
@@ -111,7 +115,8 @@ class SourceAccess:
         return self.shapes(name)
 
     async def _current(self, name: str, arguments: Mapping[str, Any]) -> Json:
-        settings, is_metered = self._core.settings, bool(arguments.get("is_metered"))
+        settings = self._core.settings
+        is_metered = bool(arguments.get("is_metered"))
         return {
             "jpeg": None,
             **await self._ask_worker("frame", name, arguments),
@@ -131,7 +136,8 @@ class SourceAccess:
         """Return an empty object while the worker does not answer; the stream's state says why."""
         if not isinstance(event := arguments.get("event", 0), int) or not 0 <= event < 1 << 62:
             raise UsageError("event: expected the id of an event")
-        stream, is_small = str(arguments.get("stream") or ""), bool(arguments.get("is_metered"))
+        stream = str(arguments.get("stream") or "")
+        is_small = bool(arguments.get("is_metered"))
         order = {"source": source, "stream": stream, "event": event or None, "is_small": is_small}
         socket = UnixConnector(str(self._core.settings.streams_socket))
         try:
