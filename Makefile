@@ -2,23 +2,27 @@
 VENV := .venv
 BIN := $(VENV)/bin
 READY := $(VENV)/.ready
+READY_FOR_TEST := $(VENV)/.ready-for-test
 SOURCES := agent packaging
-# One more than cores, because some tests wait.
-WORKERS := $(shell expr $$(nproc) + 1)
-RUN_TIER := $(BIN)/python -m tests.cpu_time $(BIN)/python -m tests.run_tier
+RUNNER := $(BIN)/python -m tests.runner.run_tests
+RUN_TIER := $(BIN)/python -m tests.cpu_time $(RUNNER)
+SELECTION = $(if $(AREA),--area=$(AREA)) $(if $(filter-out 0,$(RESUME)),--resume)
 # Hundreds of processes start, and each would compile the program again without its cache.
 export PYTHONDONTWRITEBYTECODE :=
 
 .DEFAULT_GOAL := help
 .DELETE_ON_ERROR:
 .PHONY: help install install-streams venv mnist demo docs package check fast-tests lint test-setup test quick-tier system-packages
-.PHONY: as-root system-setup test-system test-released prove fuzz bench gpu format clean
+.PHONY: as-root system-setup ci-system test-times test-system test-released prove fuzz bench gpu format clean
 
 help: ## this list
 	@sed -n 's/^\([a-z%-]*\):.*## \(.*\)/  make \1\t\2/p' $(MAKEFILE_LIST)
 
 $(READY): pyproject.toml constraints.txt packaging/setup.sh
 	packaging/setup.sh
+
+$(READY_FOR_TEST): pyproject.toml constraints.txt packaging/setup.sh
+	packaging/setup.sh --test
 
 install: ## the agent alone, into .venv; EXTRAS=train,video adds extras
 	$(if $(filter command line,$(origin EXTRA)),$(error the variable is called EXTRAS))
@@ -50,17 +54,17 @@ package: system-packages $(READY) ## the Debian packages and the container image
 	$(BIN)/python packaging/container_image.py
 	$(BIN)/python packaging/container_image.py train
 
-format: $(READY) ## rewrite the sources in the project's format
+format: $(READY_FOR_TEST) ## rewrite the sources in the project's format
 	$(BIN)/ruff format .
 	$(BIN)/ruff check --fix .
 
-lint: $(READY) ## format, style, types and import rules
+lint: $(READY_FOR_TEST) ## format, style, types and import rules
 	$(BIN)/ruff format --check .
 	$(BIN)/ruff check .
 	$(BIN)/mypy $(SOURCES)
 	$(BIN)/lint-imports
 
-test-setup: $(READY) ## download all that `make test` needs, which then runs without a network
+test-setup: $(READY_FOR_TEST) ## download all that `make test` needs, which then runs without a network
 	$(BIN)/python -m tests.downloads quick
 	@$(BIN)/python -m compileall -q agent
 
@@ -69,32 +73,39 @@ check: test-setup ## lint, and the tests that take less than half a second each
 	@$(MAKE) --no-print-directory --jobs=2 lint fast-tests
 
 fast-tests:
-	$(BIN)/python -m pytest -p tests.forked_workers --forks=$(WORKERS) --tier=quick tests/unit tests/properties tests/tidy -m "not process and not slow"
+	$(RUNNER) check
 
 # Nothing is skipped: what a test needs and this machine lacks is a failure.
-test test-system prove: export ATOLL_REQUIRE_ALL = 1
+test ci-system test-system prove: export ATOLL_REQUIRE_ALL = 1
 
-test: test-setup ## lint, unit tests, light simulations and a real run of each main feature; needs no root
+test: test-setup ## lint, the light tests, and real sites that serve, train and stream; needs no root
 	@$(MAKE) --no-print-directory --jobs=2 lint quick-tier
 
 quick-tier:
 	$(RUN_TIER) quick
 
-system-setup: system-packages test-setup
+system-setup: system-packages $(READY) test-setup
 	$(BIN)/python -m tests.downloads system
 
 as-root:
 	@test "$$(id -u)" = 0 || { echo 'These tests make networks and boot containers: run them as root. `make test` needs no root.'; exit 1; }
 
-test-system: as-root system-setup ## all other tests, as root; AREA=mesh runs all tests of one area
-	$(RUN_TIER) $(if $(AREA),all --area=$(AREA),system)
+test-system: as-root system-setup ## all other tests, as root; AREA=mesh runs one area, RESUME=1 continues
+	$(RUN_TIER) system $(SELECTION)
 
-test-released: test-setup ## the last release's tests of requests, commands and the client, on today's program; or RELEASE=commit
+# For .ci/run, which gives END_AT in seconds since 1970.
+ci-system: as-root system-setup
+	$(RUN_TIER) ci --seconds=$$(($(END_AT) - $$(date +%s))) --base="$(BASE)"
+
+test-times: $(READY_FOR_TEST) ## record in tests/times.csv what each file took in the latest runs as root
+	$(RUNNER) record
+
+test-released: $(READY) test-setup ## the last release's tests of requests, commands and the client, on today's program; or RELEASE=commit
 	$(BIN)/python -m tests.released.run_released $(RELEASE)
 
 prove: export ATOLL_PROVE = 1
 prove: as-root system-setup ## both tiers with all further variants, cases, seeds and faults, as root
-	$(RUN_TIER) all
+	$(RUN_TIER) all $(SELECTION)
 
 # atheris is installed only here: it has no wheel for every machine that runs the tests.
 fuzz: $(READY) ## fuzz each parser for 20 CPU minutes, resuming from .cache/fuzz; FUZZ="--help" lists options

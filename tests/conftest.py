@@ -12,7 +12,8 @@ from tests import cpu_time
 from tests.debian_programs import LAUNCHERS
 from tests.effort import PROVES, portion
 from tests.process import forked_children
-from tests.tiers import in_tier
+from tests.runner.marks import check_promises_always_run, select_quick
+from tests.runner.tiers import read_files
 
 # Before PyTorch and numpy are loaded. Their threads wait for each other by spinning, which on cores that other tests
 # use as well takes many times the CPU time of the work. Forked trainers, which choose their own number, sleep instead.
@@ -41,15 +42,17 @@ def pytest_collection() -> Iterator[None]:
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
-    parser.addoption("--tier", choices=("quick", "system", "all"), default="all", help="see tests/tiers.py")
+    parser.addoption("--quick", action="store_true", help="leave out the tests marked root or system")
 
 
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
-    """Leave out the other tier, and tests marked ``prove`` unless ``make prove`` runs or ``-m`` names the mark."""
-    proves = PROVES or "prove" in config.getoption("markexpr")
-    chosen = in_tier(
-        config.getoption("tier"), [item for item in items if proves or not item.get_closest_marker("prove")]
-    )
+    """Leave out tests marked ``prove`` unless ``make prove`` runs or ``-m`` names the mark, and apply ``--quick``."""
+    check_promises_always_run(items)
+    chosen = items
+    if not PROVES and "prove" not in config.getoption("markexpr"):
+        chosen = [item for item in chosen if not item.get_closest_marker("prove")]
+    if config.getoption("quick"):
+        chosen = select_quick(chosen, read_files())
     config.hook.pytest_deselected(items=[*set(items).difference(chosen)])
     items[:] = chosen
 

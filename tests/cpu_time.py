@@ -42,6 +42,15 @@ def join_file() -> None:
         _join(Path(group))
 
 
+def read_file_seconds(name: str) -> float | None:
+    """Return the time of the test file ``name`` so far; None if this run is not measured."""
+    run = os.environ.get(RUN_VARIABLE)
+    if not run:
+        return None
+    group = Path(run, name.replace("/", ":"))
+    return _seconds(group) if group.exists() else 0.0
+
+
 def table(total_s: float, files: Mapping[str, float]) -> str:
     """The files' seconds, the largest last, and their total."""
     rows = sorted((seconds, name) for name, seconds in files.items() if seconds >= SHOWN_S)

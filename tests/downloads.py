@@ -37,16 +37,15 @@ def fetch_mnist() -> None:
 def fetch_for_quick_tier() -> None:
     provide_compiler()
     provide("git", "git")
-    provide("strace", "strace")
     provide("tinyproxy", "tinyproxy-bin")
     mosquitto.program("mosquitto")
     cameras.clip()
     fetch_mnist()
-    llama_cpp_programs.program()
 
 
 def fetch_for_system_tier() -> None:
     """Tests of downloads and installations use the network all the same."""
+    llama_cpp_programs.program()
     provide("promtool", "prometheus")
     unpack(CACHE / "alertmanager", "prometheus-alertmanager")
     unpack(CACHE / "slurm", *SLURM.split())

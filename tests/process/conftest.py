@@ -1,4 +1,4 @@
-"""Daemons and commands start from a process that has loaded the program; files that take longest come first."""
+"""Daemons and commands start from a process that has loaded the program."""
 
 import pytest
 from daemon_cluster import PATIENCE, Daemon
@@ -18,12 +18,9 @@ def pytest_configure(config: pytest.Config) -> None:
 
 
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
-    """Sort by limits, so that no worker begins a long file when the others are done; then raise the limits."""
-    longest_s: dict[object, float] = {}
+    """Raise the time limits while other tests run beside these."""
     for item in items:
         limit_s = float(item.config.getini("timeout"))
         if mark := item.get_closest_marker("timeout"):
             limit_s = mark.args[0]
-            longest_s[item.path] = max(longest_s.get(item.path, 0.0), limit_s)
         item.add_marker(pytest.mark.timeout(limit_s * PATIENCE), append=False)
-    items.sort(key=lambda item: -longest_s.get(item.path, 0.0))

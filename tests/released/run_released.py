@@ -13,8 +13,8 @@ import sys
 import tempfile
 from pathlib import Path
 
+from tests.last_release import LAST_RELEASE
 from tests.released.differences import find_problems, read_explanations, read_outcomes
-from tests.releases import LAST_RELEASE
 
 HERE = Path(__file__).parent
 ROOT = HERE.parents[1]

@@ -73,6 +73,7 @@ def test_the_command_is_there(command: str) -> None:
 
 
 @pytest.mark.parametrize("module", MODULES)
+@pytest.mark.system
 def test_the_module_is_there(module: str) -> None:
     assert importlib.util.find_spec(module) or not required(), f"{module} is missing; run make venv"
 

@@ -58,7 +58,7 @@ def test_every_dependency_is_pinned() -> None:
         "rapidocr-onnxruntime",
         "hatchling",
     ]
-    assert {name_of(one) for one in wanted} - pins().keys() == set()
+    assert {name_of(one) for one in wanted} - pins().keys() == {table["name"]}, "dev includes the extra test"
 
 
 def test_both_onnxruntimes_are_pinned_to_one_version() -> None:
@@ -79,8 +79,8 @@ def test_scripts_are_strict_and_parse(script: str) -> None:
     subprocess.run(["bash", "-n", path], check=True)
 
 
-def test_ci_runs_what_a_person_runs() -> None:
-    assert (ROOT / ".ci/run").read_text().endswith("\nmake test\nmake test-system\n")
+def test_ci_runs_the_quick_tier_and_then_system_tests() -> None:
+    assert (ROOT / ".ci/run").read_text().endswith('\nmake test\nmake ci-system END_AT="$end_at"\n')
 
 
 def test_the_unit_turns_telemetry_off_and_keeps_what_models_need() -> None:

@@ -53,10 +53,14 @@ def test_the_demo_gets_little_and_the_tests_get_the_rest_afterwards(checkout: Pa
     assert "apt-get" not in for_demo
     assert "dev]" not in for_demo
     assert installs(checkout, "--demo") == ""
+    for_quick_tier = installs(checkout, "--test")
+    assert "test]" in for_quick_tier
+    assert not any(name in for_quick_tier for name in ("dev]", "silero-vad", "apt-get"))
+    assert installs(checkout, "--test") == ""
     for_tests = installs(checkout)
     assert all(name in for_tests for name in ("dev]", "silero-vad"))
     assert "apt-get" not in for_tests
-    assert installs(checkout) == installs(checkout, "--demo") == ""
+    assert installs(checkout) == installs(checkout, "--demo") == installs(checkout, "--test") == ""
     assert all(name in installs(checkout, "--system") for name in ("chromium", "npm"))
 
 
@@ -67,7 +71,7 @@ def test_an_installation_for_serving_gets_only_its_extras(checkout, extras, want
     assert installs(checkout, f"--extras={extras}") == f"python -m pip install --quiet --editable {wanted}"
 
 
-@pytest.mark.parametrize("words", [[], ["--demo"], ["--extras=video,train"], ["--extras=language"]])
+@pytest.mark.parametrize("words", [[], ["--demo"], ["--test"], ["--extras=video,train"], ["--extras=language"]])
 def test_without_a_gpu_pytorch_for_the_cpu_is_asked_for_first(checkout, words):
     has_gpu = Path("/dev/nvidiactl").exists() or Path("/dev/nvmap").exists()
     assert ("--torch-backend=cpu" in installs(checkout, *words).partition("--editable")[0]) != has_gpu

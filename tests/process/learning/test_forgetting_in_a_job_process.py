@@ -9,7 +9,7 @@ from PIL import Image
 from streams.stream_sites import push_code, table
 from test_samples_process import ask, feedback
 
-pytestmark = [pytest.mark.process, pytest.mark.prove, pytest.mark.timeout(900)]
+pytestmark = [pytest.mark.process, pytest.mark.timeout(900)]
 
 SERVED = """
 from PIL.Image import Image

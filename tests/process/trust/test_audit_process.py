@@ -172,7 +172,6 @@ def use_journal(site: Daemon, label: str = "") -> None:
     wait_for(is_journaled, 60, "a request is in the journal", [site])
 
 
-@pytest.mark.prove
 def test_entries_that_a_crash_left_in_the_journal_are_judged_by_the_rules_of_their_time(sites: list[Daemon]) -> None:
     berlin, _ = sites
     options = "--yes", "--passphrase-file", str(berlin.folder / "passphrase")

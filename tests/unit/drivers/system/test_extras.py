@@ -28,7 +28,7 @@ def command(installation, extra):
 
 
 def test_each_extra_declares_the_modules_for_which_it_is_advised():
-    assert set(get_args(Extra)) == DECLARED.keys() - {"dev", "docs", "examples", "privacy"}
+    assert set(get_args(Extra)) == DECLARED.keys() - {"dev", "docs", "examples", "privacy", "test"}
     for extra, modules in MODULES.items():
         declared = {Requirement(line).name for line in DECLARED[extra]}
         assert {PACKAGES.get(module, module.replace("_", "-")) for module in modules} <= declared, extra

@@ -1,0 +1,79 @@
+"""A hub and a shop behind a router, set up by the last release, are upgraded one after the other."""
+
+import pytest
+from daemon_cluster import wait_for
+from nat_networks import NEEDS_ROUTERS, internet
+from network_scenarios import all_meet, all_train, answers, push_doubling, with_data
+from released_sites import ReleasedSite, released_program
+from rounds_faults import view
+
+from agent import __version__
+from tests.last_release import LAST_RELEASE
+
+pytestmark = [*NEEDS_ROUTERS, pytest.mark.timeout(600)]
+
+
+@pytest.fixture(scope="module")
+def sites():
+    with internet() as net:
+        hub = with_data(net, "hub", net.server("hub"), kind=ReleasedSite)
+        shop = with_data(net, "shop", net.shop("shop"), kind=ReleasedSite)
+        hub.program = shop.program = released_program(net.folder / "released", LAST_RELEASE)
+        every = [hub.found(), shop.join(hub)]
+        for site in every:
+            push_doubling(hub, site)
+        check_all_serve(every)
+        yield every
+
+
+def check_all_serve(sites):
+    all_meet(sites)
+    for caller in sites:
+        for site in sites:
+            answers(caller, site)
+
+
+def is_upgraded(site):
+    return site.get("/1/status")["version"] == __version__
+
+
+@pytest.fixture(scope="module")
+def job_of_both_releases(sites):
+    hub, _ = sites
+    hub.upgrade()
+    all_meet(sites)
+    return all_train(sites)
+
+
+def test_an_upgraded_hub_and_a_released_shop_serve_train_and_report_to_each_other(sites, job_of_both_releases):
+    hub, shop = sites
+    assert [is_upgraded(site) for site in sites] == [True, False]
+    assert {site["name"] for site in job_of_both_releases["rounds_done"][-1]["counted"]} == {"hub", "shop"}
+    check_all_serve(sites)
+    wait_for(lambda: hub.admin.post("/1/sites/shop/report"), 60, "the shop reports", sites)
+    wait_for(lambda: shop.admin.post("/1/sites/hub/report"), 60, "the hub reports", sites)
+
+
+def test_an_upgraded_shop_has_its_model_job_and_audit_log_without_the_hub(sites, job_of_both_releases):
+    hub, shop = sites
+    job = job_of_both_releases["id"]
+    before = view(shop, job)
+    hub.stop()
+    shop.upgrade()
+    assert is_upgraded(shop)
+    answers(shop, shop)
+    after = wait_for(lambda: view(shop, job), 30, "the job is listed", [shop])
+    assert (after["state"], after["round"]) == ("finished", before["round"])
+    hub.start().wait_ready()
+    check_all_serve(sites)
+    for site in sites:
+        site.cli("audit", "verify")
+
+
+def test_the_last_release_runs_again_on_what_the_upgraded_shop_has_stored(sites):
+    _, shop = sites
+    shop.stop()
+    shop.program = released_program(shop.folder / "released", LAST_RELEASE)
+    shop.start().wait_ready()
+    assert not is_upgraded(shop)
+    check_all_serve(sites)
