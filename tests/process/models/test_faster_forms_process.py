@@ -73,6 +73,8 @@ def test_a_push_with_int8_by_the_old_release_can_be_repeated(sites, tmp_path: Pa
     model = text_folder(tmp_path / "model", "BertForSequenceClassification", hidden_size=128, intermediate_size=256)
     words = "model", "push", str(model), "--name", "mood", "--version", "1", "--sites", "new", "--precision", "int8"
     subprocess.run([*old.program, *words, "--config", new.config], check=True)
-    again = new.cli(*words, timeout_s=600)
-    assert "as Atoll 0.3 rounded it" in again.stderr
-    assert "mood:1 is published already, with the same bytes" in again.stdout
+    # The fast form is too inexact for this model. Without the comparison, only its bytes tell that it is another one.
+    for options, reason in ((), "the fast one differs too much"), (("--no-check",), "as Atoll 0.3 rounded it"):
+        again = new.cli(*words, *options, timeout_s=600)
+        assert reason in again.stdout + again.stderr
+        assert "mood:1 is published already, with the same bytes" in again.stdout

@@ -8,6 +8,7 @@ import mmap
 import sys
 import tempfile
 from base64 import b64decode, b64encode
+from contextlib import suppress
 from pathlib import Path
 from pkgutil import resolve_name
 from typing import Any, Final
@@ -137,6 +138,16 @@ def compare_rounded(original: Original, pipeline: Pipeline) -> str:
     return f"with int8: the same best choice at {sum(same)} of {len(same)} places, and {told}"
 
 
+def _compare_or_round_finer(original: Original, exact: Path, target: Path) -> str:
+    """As ``compare_rounded``, but a model that differs too much first gets the unsigned form, with twice the levels."""
+    with suppress(Unsupported):
+        return compare_rounded(original, load_converted(target))
+    for name in (GRAPH, WEIGHTS):
+        (target / name).unlink()
+    round_converted(exact, target, is_unsigned=True)
+    return f"{compare_rounded(original, load_converted(target))}, in a slower form, since the fast one differs too much"
+
+
 def run(task: str, source: str, compares: str, precision: str, *photos: str) -> str:
     """Convert into the working folder, for ``confined_converter``; return the result of the comparison, if any.
 
@@ -151,8 +162,8 @@ def run(task: str, source: str, compares: str, precision: str, *photos: str) -> 
             findings = [compare(original, load_converted(exact))] if compares else []
             if exact != target:
                 round_converted(exact, target, is_unsigned=precision == UNSIGNED_INT8)
-        if compares and exact != target:
-            findings.append(compare_rounded(original, load_converted(target)))
+            if compares and exact != target:
+                findings.append(_compare_or_round_finer(original, exact, target))
         if compares and photos:
             findings.append(compare_reduced(load_converted(target), [*map(Path, photos)]))
         return "; ".join(findings)

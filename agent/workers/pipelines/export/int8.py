@@ -37,7 +37,7 @@ _SCALE_MIN: Final = np.float32(1e-20)
 def round_graph(model: Any, *, is_unsigned: bool = False) -> int:
     """Replace the large weights of an ``onnx_ir`` model; return how many products now use integers.
 
-    ``is_unsigned``: write the slower form of 0.3 byte for byte, to repeat a push of that release.
+    ``is_unsigned``: write the slower and more exact form of 0.3, byte for byte, so that its pushes can be repeated.
     """
     rewriter = _UnsignedRewriter(model.graph) if is_unsigned else _Rewriter(model.graph)
     products = 0
