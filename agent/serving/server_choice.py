@@ -91,6 +91,8 @@ class ServerChoice(Generic[S]):
         state.running -= 1
         if failure is not None:
             state.failure, state.failed_at = failure, now if failure else -math.inf
+        if not state.running and server not in self.listed:  # it was removed, so its checks must end
+            del self.states[server]
 
     def down(self, now: float) -> dict[S, str]:
         """Return why servers are down. A server that only lacks the model is not: it is there for other models."""

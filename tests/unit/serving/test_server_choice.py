@@ -16,3 +16,15 @@ def test_the_least_busy_server_is_chosen_unless_it_has_just_failed() -> None:
     choice.configure("b")
     choice.give_back("a", "", 20)
     assert (choice.take((), 21), choice.take("b", 22)) == ("b", None)
+
+
+def test_a_removed_server_is_forgotten_when_its_last_request_ends():
+    choice = ServerChoice()
+    choice.configure(["old"])
+    for _ in range(2):
+        choice.take((), 0.0)
+    choice.configure(["new"])
+    choice.give_back("old", "", 1.0)
+    assert "old" in choice.states
+    choice.give_back("old", "", 1.0)
+    assert [*choice.states] == ["new"], "the pool keeps calling every server that has a state"
