@@ -3,6 +3,7 @@
 Before raising a limit, put the code into a worker, or import it when its feature is first used.
 """
 
+import json
 import subprocess
 import sys
 from pathlib import Path
@@ -20,32 +21,28 @@ LIBRARIES = {
     *("sqlite_utils", "click", "dateutil", "pluggy", "six", "sqlite_fts4"),
     *("zeroconf", "ifaddr"),
 }
-LIST = """
-import sys
-before = set(sys.modules)
-import agent.daemon.run
-print(*(name for name, module in sys.modules.items() if name not in before and vars(module).get("__file__")))
-"""
 MEASURE = """
-import ctypes
+import ctypes, json, sys
 PR_SET_THP_DISABLE = 41  # huge pages would round the figure up on some machines
 ctypes.CDLL(None).prctl(PR_SET_THP_DISABLE, 1, 0, 0, 0)
+before = set(sys.modules)
 import agent.daemon.run
+modules = [name for name, module in sys.modules.items() if name not in before and vars(module).get("__file__")]
 import psutil
 memory = psutil.Process().memory_info()
-print(memory.rss - memory.shared)
+print(json.dumps({"modules": modules, "private_bytes": memory.rss - memory.shared}))
 """
 
 
-def run_python(program: str) -> str:
-    return subprocess.check_output([sys.executable, "-c", program], text=True, cwd=Path(__file__).parents[2])
+@pytest.fixture(scope="module")
+def imported():
+    return json.loads(subprocess.check_output([sys.executable, "-c", MEASURE], cwd=Path(__file__).parents[2]))
 
 
-def test_the_control_process_imports_only_the_listed_libraries() -> None:
-    modules = run_python(LIST).split()
-    packages = {name.partition(".")[0] for name in modules if not name.startswith("_")}
+def test_the_control_process_imports_only_the_listed_libraries(imported) -> None:
+    packages = {name.partition(".")[0] for name in imported["modules"] if not name.startswith("_")}
     assert packages - sys.stdlib_module_names - LIBRARIES == {"agent"}
 
 
-def test_the_memory_of_the_imports_of_the_control_process_is_bounded() -> None:
-    assert int(run_python(MEASURE)) / 2**20 <= MEMORY_MIB_MAX
+def test_the_memory_of_the_imports_of_the_control_process_is_bounded(imported) -> None:
+    assert imported["private_bytes"] / 2**20 <= MEMORY_MIB_MAX
