@@ -148,7 +148,8 @@ install_for_test() {
 install_everything() {
   say "setup: installing Python packages for development and tests (minutes the first time)"
   install_torch_for_cpu
-  pip_install --editable '.[train,demo,test,dev]'
+  # After --test, pip would report the dependencies of the models, which are left out on purpose.
+  pip_install --no-warn-conflicts --editable '.[train,demo,test,dev]'
   install_models "${MODELS[@]}"
   # The reference of the accountant's tests. It asks for an attrs of 2023, and works with the pinned one.
   pip_install --no-deps dp-accounting
