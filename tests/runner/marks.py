@@ -7,11 +7,13 @@ import pytest
 from tests.runner.promises import read_compliance_tests
 from tests.runner.tiers import TESTS, RecordedFile
 
-TESTS_OF_OLD_CODE = {
+LEFT_TO_PROVE = {
+    # These show that the search for leaks works. Their sites run old commits, and not today's program.
     "test_canaries_process.py::test_the_search_finds_the_leaks_of_an_earlier_release",
     "test_canaries_process.py::test_the_search_finds_the_leaks_of_streams_and_samples_in_an_earlier_version",
+    # It builds the package and boots a fleet with it. CI runs the three other tests of the same promise.
+    "test_fleet_life_process.py::test_every_site_restarts_and_nothing_has_changed",
 }
-"""They show that the search for leaks works. Their sites run old commits, so they say nothing of today's program."""
 
 
 def select_quick(items: Sequence[pytest.Item], files: Sequence[RecordedFile]) -> list[pytest.Item]:
@@ -31,7 +33,7 @@ def select_quick(items: Sequence[pytest.Item], files: Sequence[RecordedFile]) ->
 
 def check_promises_always_run(items: Sequence[pytest.Item]) -> None:
     """Refuse a test of a compliance promise that has the mark ``prove``. Its further cases may have it."""
-    promised = read_compliance_tests() - TESTS_OF_OLD_CODE
+    promised = read_compliance_tests() - LEFT_TO_PROVE
     for item in items:
         if f"{item.path.name}::{item.originalname}" not in promised:
             continue
