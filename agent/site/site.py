@@ -484,6 +484,11 @@ class Site:
         return self._members.is_isolated
 
     @property
+    def job_context(self) -> SiteJobContext:
+        """What jobs may know of this site and the others."""
+        return self._job_context
+
+    @property
     def is_draining(self) -> bool:
         """Whether the operator asked this site to take no new work from others."""
         return self._job_context.is_draining

@@ -21,6 +21,8 @@ HEAD_BYTES_MAX: Final = 1 << 20
 TYPE_BYTES: Final = {"F64": 8, "F32": 4, "F16": 2, "BF16": 2, "I64": 8, "I32": 4, "I16": 2, "I8": 1, "U8": 1, "BOOL": 1}
 FORMER_NUMBERS: Final = "atoll.former_numbers"
 """In the metadata of a job's ``start``: for each column whose classes have moved, their former numbers, as JSON."""
+GUARD_TENSOR: Final = "atoll.moved_classes_need_release_0_5"
+"""One byte in such a ``start``. Older releases ignore ``FORMER_NUMBERS``, but refuse a tensor that the model lacks."""
 
 
 @dataclass(frozen=True, slots=True)

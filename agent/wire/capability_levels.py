@@ -62,6 +62,8 @@ class Capability(IntEnum):
     # Release 0.5
     LEVELS = 19
     """It announces its level, and reads that of others."""
+    MOVED_CLASSES = 20
+    """It moves the weights of a ``start`` whose classes had another order, and answers ``job-readiness``."""
 
 
 OWN_LEVEL: Final = int(max(Capability))

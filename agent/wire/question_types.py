@@ -266,6 +266,19 @@ class WaitingCode(TypedDict):
     waiting: Json
 
 
+class DraftedJob(TypedDict):
+    """A job that nobody has signed yet, packed and in base64."""
+
+    body: str
+
+
+class JobReadiness(TypedDict):
+    """Whether the site's settings give the job its data set, and whether the site could aggregate it now."""
+
+    has_data: bool
+    can_begin: bool
+
+
 class DatasetNames(TypedDict):
     """The site's data sets."""
 

@@ -89,6 +89,9 @@ VERDICTS = Question("verdicts", types.Nothing, types.Json, "members", "itemized"
 # Jobs
 CODE_WAITING = Question("code-waiting", types.Nothing, types.WaitingCode, "members", "no data", _SINCE_0_2)
 DATASET_NAMES = Question("dataset-names", types.Nothing, types.DatasetNames, "members", "no data", _SINCE_0_3)
+JOB_READINESS = Question(
+    "job-readiness", types.DraftedJob, types.JobReadiness, "members", "no data", Capability.MOVED_CLASSES
+)
 PRIVACY_ACCOUNT = Question(
     "privacy-account", types.AccountWanted, types.JobAccount, "members", "open to members", _SINCE_0_2
 )

@@ -330,7 +330,7 @@ def make_founder(founder: Daemon, jurisdiction: str = "DE") -> None:
     )
 
 
-def make_member(founder: Daemon, site: Daemon, jurisdiction: str = "DE", region: str = "") -> None:
+def make_member(founder: Daemon, site: Daemon, jurisdiction: str = "DE", region: str = "", tier: str = "edge") -> None:
     """Write the keys that ``atoll join`` leaves behind; neither site has to run.
 
     The new site knows no addresses: it finds the others by multicast or by the seeds in its settings.
@@ -343,7 +343,7 @@ def make_member(founder: Daemon, site: Daemon, jurisdiction: str = "DE", region:
         issuing.cluster,
         site.name,
         region or f"region-{site.name}",
-        "edge",
+        tier,
         jurisdiction,
         (),
         keys.gossip_private.public_key().public_bytes_raw(),

@@ -69,7 +69,7 @@ MACHINES = {
     "cli/upgrades/upgrade.py": {"_pack"},
     "installer/installer.py": {"_open_plain_file"},
     "cli/jobs/result.py": {"job_in"},
-    "cli/jobs/start_parameters.py": {"_copy_with_label", "uploaded_start"},
+    "cli/jobs/start_parameters.py": {"_copy_with_label", "Start.upload"},
     "drivers/training/processes.py": {"_check_start"},
     "drivers/training/isolated_training.py": {"_append_end", "_value_bytes"},
     "workers/training/private/shard_files.py": {"read_shard"},

@@ -36,11 +36,15 @@ from agent.training.parameter_header import ALIGNMENT, LABEL, LENGTH_BYTES
 from agent.training.safetensors_header import (
     FILE_BYTES_MAX,
     FORMER_NUMBERS,
+    GUARD_TENSOR,
     HEAD_BYTES_MAX,
     parse_tensor_file,
     start_label,
 )
 from agent.training.trainer_messages import AttemptFailed
+
+ClassLists = Mapping[str, Sequence[str]]
+"""The classes of each column, in the order of their numbers."""
 
 SUFFIX = ".safetensors"
 PERSONAL = "has trained tensors that stayed at its sites; this job begins them anew"
@@ -58,6 +62,22 @@ class Start:
     """A temporary file."""
     job: str
     """The job whose result they are; empty if that is not known."""
+    source: Path
+    metadata: dict[str, str]
+
+    @property
+    def moves_classes(self) -> bool:
+        """Whether that job had classes in another order. The file then has a ``GUARD_TENSOR``."""
+        return FORMER_NUMBERS in self.metadata
+
+    def remove_guard(self) -> None:
+        """Write the file again, so that an older site can begin the job too."""
+        _copy_with_label(self.source, self.path, self.metadata, has_guard=False)
+
+    def upload(self, client: AdminClient) -> str:
+        """Store the file at the site, and return its digest."""
+        with self.path.open("rb") as file:
+            return str(client.upload("/1/blobs", file, self.path.stat().st_size)["digest"])
 
 
 @contextmanager
@@ -85,8 +105,8 @@ def prepared_start(spec: JobSpec, job_file: Path, client: Callable[[], AdminClie
             metadata[FORMER_NUMBERS] = json.dumps(moved, separators=(",", ":"))
             print(clean(f"atoll: {job} had the classes of {listed_columns([*moved])} {MOVED}"), file=sys.stderr)
         copy = Path(scratch, f"start{SUFFIX}")
-        _copy_with_label(source, copy, metadata)
-        yield Start(copy, job)
+        _copy_with_label(source, copy, metadata, has_guard=bool(moved))
+        yield Start(copy, job, source, metadata)
 
 
 def _download(connect: Callable[[], AdminClient], spec: JobSpec, path: Path) -> str:
@@ -118,25 +138,65 @@ def _find_moved_classes(connect: Callable[[], AdminClient], job: str, spec: JobS
     except AtollError as error:  # a result can outlive its code, and a trial needs no site
         print(clean(f"atoll: the classes of {job} cannot be compared, so keep their order: {error}"), file=sys.stderr)
         return {}
+    for warning in describe_unpaired(earlier, spec.classes):
+        print(clean(f"atoll: {warning}"), file=sys.stderr)
     return former_numbers(earlier, spec.classes)
 
 
-def former_numbers(earlier: Mapping[str, Sequence[str]], classes: Mapping[str, Sequence[str]]) -> dict[str, list[int]]:
+def former_numbers(earlier: ClassLists, classes: ClassLists) -> dict[str, list[int]]:
     """Return the number that each class had, for the columns in which one has moved.
 
     Each list is a permutation: new and renamed classes get the numbers that are left, in their order.
     """
-    by_column = {column_name(column): names for column, names in earlier.items()}
     moved = {}
-    for column, names in classes.items():
-        before = by_column.get(column_name(column), ())
-        known = _match_classes(before, names)
-        if all(number == former for number, former in known.items()):
+    for column, before in _pair_columns(earlier, classes).items():
+        names = classes[column]
+        if not _has_moved(before, names):
             continue
+        known = _match_classes(before, names)
         numbers = range(max(len(before), len(names)))
         left = iter(sorted({*numbers} - {*known.values()}))
         moved[column_name(column)] = [known[number] if number in known else next(left) for number in numbers]
     return moved
+
+
+def describe_unpaired(earlier: ClassLists, classes: ClassLists) -> Iterator[str]:
+    """Warn of each new column that may stand for an earlier one with another order."""
+    paired = _pair_columns(earlier, classes)
+    for column, names in classes.items():
+        similar = [former for former, before in earlier.items() if _has_moved(before, names)]
+        if similar and column not in paired:
+            yield (
+                f"the job of start had no column {column!r}, but had classes of it in another order in"
+                f" {listed_columns(similar)}. No weights move: if {column!r} replaces such a column, list its classes"
+                " in the earlier order, or the model confuses them"
+            )
+
+
+def _pair_columns(earlier: ClassLists, classes: ClassLists) -> dict[str, Sequence[str]]:
+    """Return the earlier classes of each column that has kept its name, or is clearly a renamed one."""
+    dropped = {column_name(column): names for column, names in earlier.items()}
+    paired = {}
+    for column in classes:
+        if column_name(column) in dropped:
+            paired[column] = dropped.pop(column_name(column))
+    added = {column: names for column, names in classes.items() if column not in paired}
+    for column, names in added.items():
+        candidates = [before for before in dropped.values() if _has_all(before, names)]
+        if len(candidates) != 1:
+            continue
+        successors = [other for other in added.values() if _has_all(candidates[0], other)]
+        if len(successors) == 1:
+            paired[column] = candidates[0]
+    return paired
+
+
+def _has_all(before: Sequence[str], names: Sequence[str]) -> bool:
+    return len(_match_classes(before, names)) == len(before)
+
+
+def _has_moved(before: Sequence[str], names: Sequence[str]) -> bool:
+    return any(number != former for number, former in _match_classes(before, names).items())
 
 
 def _match_classes(before: Sequence[str], names: Sequence[str]) -> dict[int, int]:
@@ -152,7 +212,7 @@ def _match_classes(before: Sequence[str], names: Sequence[str]) -> dict[int, int
     return {number: former for former, number in by_former.items()}
 
 
-def _copy_with_label(source: Path, copy: Path, metadata: dict[str, str]) -> None:
+def _copy_with_label(source: Path, copy: Path, metadata: dict[str, str], *, has_guard: bool) -> None:
     try:
         size = source.stat().st_size
         if size > FILE_BYTES_MAX:
@@ -163,11 +223,15 @@ def _copy_with_label(source: Path, copy: Path, metadata: dict[str, str]) -> None
             end = LENGTH_BYTES + int.from_bytes(head[:LENGTH_BYTES], "little")
             header = json.loads(head[LENGTH_BYTES:end])
             header["__metadata__"] = metadata
+            if has_guard:
+                header[GUARD_TENSOR] = {"dtype": "U8", "shape": [1], "data_offsets": [size - end, size - end + 1]}
             text = json.dumps(header, separators=(",", ":")).encode()
             text += b" " * (-len(text) % ALIGNMENT)
             out.write(len(text).to_bytes(LENGTH_BYTES, "little") + text)
             file.seek(end)
             shutil.copyfileobj(file, out)
+            if has_guard:
+                out.write(bytes(1))
     except OSError as error:
         raise unreadable(source, error) from None
     except Malformed as error:
@@ -178,25 +242,16 @@ def _copy_with_label(source: Path, copy: Path, metadata: dict[str, str]) -> None
         ) from None
 
 
-def uploaded_start(
-    spec: JobSpec, job_file: Path, client: AdminClient, bundle: CodeBundle | None, base: Path | None
-) -> dict[str, str]:
-    """Upload what ``start`` names, and return the keys for the job's draft; none if the job has no ``start``.
-
-    The model is built once with these parameters, if that is possible here and without data; else the sites find out.
+def check_start_fits(spec: JobSpec, start: Start, bundle: CodeBundle | None, base: Path | None) -> None:
+    """Build the model once with these parameters, if that is possible here and without data; else the sites find out.
 
     Raises:
-        AtollError: as ``prepared_start``, or they do not fit the model.
+        UsageError: they do not fit the model.
     """
-    with prepared_start(spec, job_file, lambda: client) as start:
-        if start is None:
-            return {}
-        if bundle is not None and find_spec("torch") and not lacking(spec.needs, version_of):
-            (code := start.path.with_name("code")).write_bytes(bundle.packed())
-            asyncio.run(_build(spec, JobFiles(code, base), start.path, code.with_name("jobs")))
-        with start.path.open("rb") as file:
-            stored = client.upload("/1/blobs", file, start.path.stat().st_size)
-    return {"start": stored["digest"], "start_job": start.job}
+    if bundle is not None and find_spec("torch") and not lacking(spec.needs, version_of):
+        code = start.path.with_name("code")
+        code.write_bytes(bundle.packed())
+        asyncio.run(_build(spec, JobFiles(code, base), start.path, code.with_name("jobs")))
 
 
 async def _build(spec: JobSpec, files: JobFiles, start: Path, folder: Path) -> None:

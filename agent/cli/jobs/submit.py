@@ -8,6 +8,7 @@ from contextlib import ExitStack
 from dataclasses import replace
 from io import BytesIO
 from pathlib import Path
+from typing import Any
 
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 
@@ -18,7 +19,7 @@ from agent.cli.jobs.code_bundling import make_bundle
 from agent.cli.jobs.detector_recipe import lost_classes
 from agent.cli.jobs.noise_cost import WHOLE_SITES
 from agent.cli.jobs.replaced_version import replaced_version
-from agent.cli.jobs.start_parameters import uploaded_start
+from agent.cli.jobs.start_parameters import Start, check_start_fits, prepared_start
 from agent.cli.jobs.statistics_for_code import note_job, with_statistics_of_sites
 from agent.cli.jobs.status import ENDED, follow
 from agent.cli.shared.catalog_document_submission import (
@@ -43,6 +44,7 @@ from agent.identity.submitters import own_job_id
 from agent.wire.catalog_documents import Job
 
 FILE_BYTES_MAX = 1 << 20
+OLDER_AGENT = "this site still runs an older Atoll, so the classes may not get their weights; restart it first"
 
 
 def submit(args: argparse.Namespace) -> int:
@@ -79,6 +81,21 @@ def _submit_beside(
             )
 
 
+def _draft_job(client: AdminClient, raw: dict[str, Any], start: Start | None) -> tuple[dict[str, Any], Job]:
+    """Return the site's answer, and the job to sign."""
+    query = "?moves_classes=1" if start and start.moves_classes else ""
+    draft = client.post(f"/1/jobs/draft{query}", raw)
+    job = unpack_body(draft["body"])
+    if not isinstance(job, Job):
+        raise UsageError("the agent's draft is not a job")
+    if start and start.moves_classes:
+        _warn(draft.get("start_warning", OLDER_AGENT))
+        if not draft.get("keeps_guard", job.evaluate_only):
+            start.remove_guard()
+            job = replace(job, start=bytes.fromhex(start.upload(client)))
+    return draft, job
+
+
 def _submit(args: argparse.Namespace, temporary: ExitStack) -> int:
     text = read_text(Path(args.file), FILE_BYTES_MAX)
     raw = parse_toml(text, args.file)
@@ -95,7 +112,10 @@ def _submit(args: argparse.Namespace, temporary: ExitStack) -> int:
     replaced = replaced_version(client, spec, raw, has_predict=code is not None and code.has_predict)
     _warn(*foreseen_differences(spec, code, base, replaced, raw.get("publish_as", "")))
     _warn(*lost_classes(code, replaced))
-    raw |= uploaded_start(spec, Path(args.file), client, code, base)
+    start = temporary.enter_context(prepared_start(spec, Path(args.file), lambda: client))
+    if start is not None:
+        check_start_fits(spec, start, code, base)
+        raw |= {"start": start.upload(client), "start_job": start.job}
     if code is not None:
         raw = {key: value for key, value in raw.items() if key not in (*BUNDLED, "wheels")}
         if spec.protected_column:  # floors and ledgers read it from the job's document
@@ -109,11 +129,8 @@ def _submit(args: argparse.Namespace, temporary: ExitStack) -> int:
     if base is not None:
         with base.open("rb") as file:
             raw["base"] = client.upload("/1/blobs", file, base.stat().st_size)["digest"]
+    draft, body = _draft_job(client, raw, start)
     temporary.close()
-    draft = client.post("/1/jobs/draft", raw)
-    body = unpack_body(draft["body"])
-    if not isinstance(body, Job):
-        raise UsageError("the agent's draft is not a job")
     body = replace(body, contract=replaced.contract)
     author = key_id(signer.public_key())
     if is_submitter(client, author):

@@ -20,3 +20,10 @@ def living_names(site: Site) -> list[str]:
         for member in site.swim.members().values()
         if member.state == "alive" and (identity := site.identities.get(member.site)) is not None
     ]
+
+
+def name_some(site: Site, members: list[SiteId]) -> str:
+    """Name the first few members for a warning, and count the others."""
+    names = sorted(name_of(site, member) for member in members)
+    more = f" and {len(names) - NAMED_MAX} more" if len(names) > NAMED_MAX else ""
+    return ", ".join(names[:NAMED_MAX]) + more

@@ -1,8 +1,9 @@
 """Wires the operator's routes for training jobs and the statistics of data sets."""
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from dataclasses import dataclass
 from functools import partial
+from typing import Any
 
 from aiohttp import web
 
@@ -33,8 +34,15 @@ from agent.daemon.jobs.trainer_settings import limit_trainers
 from agent.drivers.database.audit_log import AuditLog
 from agent.federation.job_state_machine import JobMachine
 from agent.wire.origin import Origin
-from agent.wire.question_types import DatasetNames
-from agent.wire.questions import CODE_WAITING, DATASET_NAMES, PRIVACY_ACCOUNT, PRIVACY_SPENDING, PRIVACY_SUCCESSION
+from agent.wire.question_types import DatasetNames, JobReadiness
+from agent.wire.questions import (
+    CODE_WAITING,
+    DATASET_NAMES,
+    JOB_READINESS,
+    PRIVACY_ACCOUNT,
+    PRIVACY_SPENDING,
+    PRIVACY_SUCCESSION,
+)
 
 JOBS_AGE_S = 10.0
 """A site that does not follow a job reads it at most this often, because monitoring may poll every site."""
@@ -63,7 +71,7 @@ async def wire_jobs(core: Core, audit: AuditLog) -> JobsFeature:
     witnesses = BudgetWitnesses(site, store, core.effect_runner.ledgers, core.questions)
     await witnesses.load()
     privacy = AdminPrivacy(site, core.effect_runner.ledgers, core.questions, witnesses)
-    jobs = AdminJobs(site, driver, store, blobs, core.mesh, results, core.obstacles, privacy)
+    jobs = AdminJobs(site, driver, store, blobs, core.mesh, results, core.obstacles, privacy, core.questions)
     sums = StatisticsContribution(core.settings, driver, audit, core.effect_runner.ledgers)
     statistics = AdminStatistics(site, core.mesh, sums, lambda: (one for one, _ in core.away()))
     code = AdminCode(driver, core.effect_runner, blobs, core.mesh, core.settings.state_dir)
@@ -83,6 +91,11 @@ async def wire_jobs(core: Core, audit: AuditLog) -> JobsFeature:
 
     async def dataset_names(arguments: object, by: str) -> DatasetNames:  # noqa: ARG001 - all members may know
         return {"names": sorted(datasets)}
+
+    async def job_readiness(arguments: Mapping[str, Any], by: str) -> JobReadiness:  # noqa: ARG001 - the same
+        from agent.daemon.jobs.moved_classes import report_readiness  # noqa: PLC0415 - few jobs need it
+
+        return report_readiness(site, arguments)
 
     def origins() -> list[Origin]:
         return [dataset_origin(core.settings, name) for name in datasets]
@@ -105,6 +118,7 @@ async def wire_jobs(core: Core, audit: AuditLog) -> JobsFeature:
         questions=[
             answer_with(CODE_WAITING, reviews.answer),
             answer_with(DATASET_NAMES, dataset_names),
+            answer_with(JOB_READINESS, job_readiness),
             answer_with(PRIVACY_ACCOUNT, privacy.answer),
             answer_with(PRIVACY_SPENDING, witnesses.answer),
             answer_with(PRIVACY_SUCCESSION, witnesses.settle),

@@ -18,7 +18,8 @@ from agent.daemon.api.http_server import stream_json
 from agent.daemon.api.json_bodies import Json, answer, read_object
 from agent.daemon.api.roles import PageRoute
 from agent.daemon.core.outlets import is_outside
-from agent.daemon.core.site_names import name_of
+from agent.daemon.core.site_names import name_of, name_some
+from agent.daemon.core.site_questions import SiteQuestions
 from agent.daemon.core.state_machine_driver import Driver
 from agent.daemon.core.store_queries import read_rows
 from agent.daemon.jobs.election import election
@@ -71,9 +72,6 @@ VACANT_S = 5.0
 SETTLE_S = 1.0
 """In a quick round the awaited site changes all the time, so watchers are told only of waits that last this long."""
 
-NAMED_MAX = 3
-"""Sites that a warning names."""
-
 _LAST_ROUNDS = "SELECT * FROM rounds WHERE job = ? ORDER BY round DESC LIMIT ?"
 """A negative limit is none."""
 
@@ -91,11 +89,13 @@ class AdminJobs:
         results: AdminJobResults,
         obstacles: Callable[[], Mapping[SiteId, str]],
         privacy: AdminPrivacy,
+        questions: SiteQuestions,
     ) -> None:
         """``obstacles`` returns why living members cannot be called from here."""
         self._site, self._driver, self._mesh = site, driver, mesh
         self._store, self._blobs, self._results = store, blobs, results
         self._name, self._privacy = partial(name_of, site), privacy
+        self._questions = questions
         self._cohorts = JobCohorts(site, mesh, obstacles)
 
     async def jobs(self, age_s: float = LIST_AGE_S) -> list[Json]:
@@ -401,7 +401,7 @@ class AdminJobs:
             if job.trees.class_weights:
                 raise Refused(
                     "not all sites know trees.class_weights",
-                    why=f"an older Atoll runs at {self._some(coarse)}",
+                    why=f"an older Atoll runs at {name_some(self._site, coarse)}",
                     mend="upgrade it, or remove that key",
                 )
             job = replace(job, trees=replace(job.trees, has_fine_bins=False))
@@ -440,28 +440,24 @@ class AdminJobs:
             found.append(f"this site takes no part: {why}")
         if job.trees and (older := self._with_older_trees(job)):
             found.append(
-                f"an older Atoll runs at {self._some(older)}, so the bins tell apart only the first four digits of a"
-                " feature, which is too few for periods such as 202401, identifiers and times; upgrade it"
+                f"an older Atoll runs at {name_some(self._site, older)}, so the bins tell apart only the first"
+                " four digits of a feature, which is too few for periods such as 202401, identifiers and times;"
+                " upgrade it"
             )
         if job.repeat and job.privacy.epsilon:
             found.append("each cycle costs the job's epsilon anew, until cycles_max or a data set's epsilon_total")
         if job.is_protected or job.repeat:
             if older := self._without(capability_for_job(job), job.residency):
                 found.append(
-                    f"an older Atoll, which cannot read this job, runs at {self._some(older)}:"
+                    f"an older Atoll, which cannot read this job, runs at {name_some(self._site, older)}:"
                     " such a site takes no part and does not serve the result until it is upgraded"
                 )
         elif job.sites_per_round and (older := self._without(Capability.JOBS, job.residency)):
             found.append(
-                f"an older Atoll, which does not know sites_per_round, runs at {self._some(older)}:"
+                f"an older Atoll, which does not know sites_per_round, runs at {name_some(self._site, older)}:"
                 " such a site trains in every round, and while one aggregates, all sites are counted; upgrade it"
             )
         return "; ".join(filter(None, found))
-
-    def _some(self, sites: list[SiteId]) -> str:
-        names = sorted(map(self._name, sites))
-        more = f" and {len(names) - NAMED_MAX} more" if len(names) > NAMED_MAX else ""
-        return ", ".join(names[:NAMED_MAX]) + more
 
     def _seats(self, spec: "JobSpec") -> list[Seat]:
         """Living sites that may hold the register; unreachable ones only if there are no others."""
@@ -508,8 +504,16 @@ class AdminJobs:
             start_job = str(raw.pop("start_job", ""))
             spec = parse_job_spec(raw)
             job = await self.draft_job(spec, start_job if JOB_ID.fullmatch(start_job) else "")
+            moved: Json = {}
+            if request.query.get("moves_classes"):
+                from agent.daemon.jobs.moved_classes import plan_move  # noqa: PLC0415 - few jobs need it
+
+                plan = await plan_move(self._site, self._questions, job, self._seats(spec))
+                job = plan.job
+                moved = {"keeps_guard": plan.keeps_guard, "start_warning": plan.warning}
             return answer(
                 {
+                    **moved,
                     "id": job.id,
                     "committee": [site.hex() for site in job.committee],
                     "body": base64.b64encode(BODIES.pack(job)).decode(),

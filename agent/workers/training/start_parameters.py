@@ -6,6 +6,7 @@ import torch
 from torch import nn
 
 from agent.training.code_report_filter import START_DIFFERS
+from agent.training.safetensors_header import GUARD_TENSOR
 from agent.training.trainer_messages import AttemptFailed
 from agent.workers.training.state_dicts import is_shared
 
@@ -28,6 +29,7 @@ def start_from(content: bytes, model: nn.Module, share: Sequence[str], class_cou
         given = load(content)
     except SafetensorError as error:
         raise _differs(f"it is no safetensors file: {error}", "name another one") from None
+    given.pop(GUARD_TENSOR, None)
     state = model.state_dict()
     shared = {name: one for name, one in state.items() if is_shared(name, share)}
     # Files have a tied weight under one of its names only.

@@ -10,7 +10,7 @@ import numpy as np
 import pytest
 from safetensors.numpy import load_file, save_file
 
-from agent.cli.jobs.start_parameters import former_numbers, prepared_start
+from agent.cli.jobs.start_parameters import describe_unpaired, former_numbers, prepared_start
 from agent.drivers.training.processes import Trainers
 from agent.federation.job_spec import parse_job_spec
 from agent.federation.state.effect_queue import JobEnv, Outbox
@@ -89,3 +89,27 @@ def test_each_class_is_traced_to_its_former_number(names, former):
 @pytest.mark.parametrize("names", [["No", "yes", "*"], ["no", "yes", "*", "maybe"], ["nein", "ja", "*"]])
 def test_classes_may_be_appended_or_renamed(names):
     assert not former_numbers({"ill": ["no", "yes", "*"]}, {"ill": names, "smokes": ["yes", "no"]})
+
+
+@pytest.mark.parametrize(("names", "former"), [("cab", [2, 0, 1]), ("dabc", [3, 0, 1, 2])])
+def test_a_renamed_column_is_recognized_by_its_classes(names, former):
+    earlier = {"health": [*"abc"], "feed": [*"xy"]}
+    classes = {"label": [*names], "food": [*"xy"]}
+    assert former_numbers(earlier, classes) == {"label": former}
+    assert not [*describe_unpaired(earlier, classes)]
+
+
+@pytest.mark.parametrize(
+    ("earlier", "others"),
+    [
+        ({"ill": [*"ab"], "smokes": [*"ba"]}, {}),
+        ({"ill": [*"ab"]}, {"smokes": [*"ab"]}),
+        ({"ill": [*"ab"]}, {"ill": [*"ab"]}),
+        ({"ill": [*"axy"]}, {}),
+    ],
+)
+def test_a_column_that_may_be_a_renamed_one_moves_nothing_and_is_named(earlier, others):
+    classes = {"label": [*"ba"], **others}
+    assert not former_numbers(earlier, classes)
+    (warning,) = describe_unpaired(earlier, classes)
+    assert "no column 'label'" in warning
