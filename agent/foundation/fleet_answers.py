@@ -1,7 +1,8 @@
 """The result of asking many sites: each site that was meant has an answer, or a reason why it has none."""
 
+from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field
-from typing import Generic, TypedDict, TypeVar
+from typing import Any, Generic, TypedDict, TypeVar
 
 from agent.foundation.errors import AtollError, Refused, TooOld, Withheld
 
@@ -57,6 +58,15 @@ class FleetAnswers(Generic[T]):
     def describe_failures(self) -> dict[str, str]:
         """Return the whole error of each site that has failed to answer."""
         return {site: str(error) for site, error in self.failures.items()}
+
+
+def merge_unanswered(parts: Iterable[Mapping[str, Any]]) -> list[Unanswered]:
+    """Return ``unanswered`` for a whole report, from that key of its parts."""
+    groups: dict[tuple[str, str], set[str]] = {}
+    for part in parts:
+        for group in part.get("unanswered", ()):
+            groups.setdefault((group["reason"], group["why"]), set()).update(group["sites"])
+    return [{"reason": reason, "why": why, "sites": sorted(sites)} for (reason, why), sites in groups.items()]
 
 
 def _classify(error: AtollError) -> str:

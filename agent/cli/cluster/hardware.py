@@ -4,7 +4,7 @@ import argparse
 
 from agent.cli.shared.argument_types import DEFAULT_CONFIG
 from agent.cli.shared.config_lookup import admin_client, effective_settings
-from agent.cli.shared.output import clean, print_json, print_table
+from agent.cli.shared.output import clean, format_site_note, print_json, print_table
 from agent.config.sections.site import HardwarePart
 from agent.drivers.hardware.detect import judge_facts, read_machine
 from agent.hardware.facts import source_of
@@ -89,5 +89,5 @@ def _fleet(args: argparse.Namespace) -> int:
         for text in texts:
             print(f"{clean(name)}: {clean(text)}")
     for name, problem in problems.items():
-        print(f"{clean(name)}: {clean(problem)}")
+        print(format_site_note(name, problem))
     return 0

@@ -10,6 +10,7 @@ from agent.cli.shared.config_lookup import admin_client
 from agent.cli.shared.output import clean, print_json
 from agent.cli.shared.wave_tables import print_progress, print_window_hint
 from agent.foundation.errors import NotFound, UsageError
+from agent.foundation.fleet_answers import merge_unanswered
 from agent.wire.catalog_documents import ATTEMPT_BITS, FleetSettings
 
 ROLLOUTS = "/1/settings/rollouts"
@@ -22,7 +23,7 @@ def status(args: argparse.Namespace) -> int:
     if args.name and not rows:
         raise _unknown(args.name)
     if args.json:
-        print_json({"documents": rows})
+        print_json({"documents": rows, "unanswered": merge_unanswered(rows)})
         return 0
     if not rows:
         print("The catalog has no settings; see docs/operate/fleet-settings.md.")

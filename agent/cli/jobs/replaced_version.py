@@ -124,7 +124,8 @@ def replaced_version(
     contract = found.get("contract", "")
     # Older sites serve inherited tensors, but their check of the file fails unless the job has ``predict``.
     if contract and found["has_older_sites"] and not (has_predict and read_contract(contract).inputs):
-        return ReplacedVersion(name, signature, problem=OLDER_SITES)
+        older = found.get("older_sites", "those before 0.4")  # an agent of 0.4 names none
+        return ReplacedVersion(name, signature, problem=f"{OLDER_SITES}: {older}")
     return ReplacedVersion(name, signature, contract, found["problem"], column_name(found["target"] or "label"))
 
 

@@ -21,7 +21,7 @@ from agent.cli.jobs.metrics_formatting import (
 from agent.cli.jobs.model_use import about_answers
 from agent.cli.shared.client import AdminClient
 from agent.cli.shared.config_lookup import admin_client
-from agent.cli.shared.output import clean, print_json, print_table
+from agent.cli.shared.output import clean, print_json, print_table, print_unanswered
 from agent.cli.shared.privacy_tables import print_accounts_of_job
 from agent.foundation.errors import Unreachable
 from agent.wire.catalog_documents import UPDATE_BITS
@@ -101,6 +101,7 @@ def show(args: argparse.Namespace) -> int:
     print_accounts_of_job(answer.get("privacy"))
     _print_missing(answer)
     _print_participants(answer["participants"])
+    print_unanswered(answer, "no state from", key="participants_unanswered")
     if region := answer.get("region"):
         started = region["started_from"]
         from_ = "nothing yet" if started is None else f"round {started} of the whole job"
@@ -114,6 +115,7 @@ def show(args: argparse.Namespace) -> int:
             print(line)
         _print_election(region.get("election"))
         _print_participants(region["participants"])
+        print_unanswered(region, "no state from")
     return 0
 
 

@@ -5,7 +5,7 @@ from collections.abc import Iterator
 
 from agent.cli.shared.client import Json
 from agent.cli.shared.config_lookup import admin_client
-from agent.cli.shared.output import abridged, clean, print_json, print_table, utc
+from agent.cli.shared.output import abridged, clean, format_site_note, print_json, print_table, utc
 from agent.foundation.fleet_answers import FleetAnswers
 from agent.training.origin_policy import WITHHELD
 from agent.wire.question_types import LearningReport
@@ -63,7 +63,7 @@ def status(args: argparse.Namespace) -> int:
         if why := comparison.get("reason") or comparison["obstacle"]:
             notes.append((site, f"{comparison['model']}:{comparison['version']}: {why}"))
     for site, note in (*notes, *found.describe_failures().items()):
-        print(clean(f"{site}: {note}"))
+        print(format_site_note(site, note))
     return 0
 
 
@@ -106,6 +106,8 @@ def _comparison_cells(comparison: Json) -> tuple[object, ...]:
 def _notes(row: Json) -> Iterator[str]:
     if row["samples"] is None:
         yield f"its figures are {WITHHELD}; run atoll learning status at that site"
+    elif row["labelled"] and not row.get("quality"):
+        yield "it has labels, but reports no quality; sites before 0.4 and those with a privacy floor send none"
     yield from row.get("problems") or ()
     if row.get("bias"):
         yield row["bias"]

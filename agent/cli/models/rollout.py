@@ -13,16 +13,18 @@ from agent.cli.shared.config_lookup import admin_client
 from agent.cli.shared.output import ROWS_MAX, abridged, clean, print_json, span
 from agent.cli.shared.wave_tables import LATE_SHOWN_MAX, print_progress
 from agent.foundation.errors import NotFound, UsageError
+from agent.foundation.fleet_answers import merge_unanswered
 from agent.wire.catalog_documents import ATTEMPT_BITS, Body, Deployment, Key, Rollout
 
 
 def status(args: argparse.Namespace) -> int:
     """Print each rollout: its waves, what each site reports, and why this site is where it is."""
-    rows = admin_client(args).get("/1/rollouts", model=args.model or "", reasons="1")["rollouts"]
+    client = admin_client(args)
+    rows = client.get("/1/rollouts", model=args.model or "", reasons="1")["rollouts"]
     if args.model and not rows:
-        raise _no_rollout(args.model)
+        raise _no_rollout(client, args.model)
     if args.json:
-        print_json({"rollouts": rows})
+        print_json({"rollouts": rows, "unanswered": merge_unanswered(rows)})
         return 0
     if not rows:
         print("There are no rollouts.")
@@ -64,7 +66,14 @@ def _established(client: AdminClient, present: Deployment | None) -> str:
     return str(rows[0]["established"]) if rows else present.version
 
 
-def _no_rollout(model: str) -> NotFound:
+def _no_rollout(client: AdminClient, model: str) -> NotFound:
+    deployment = find_body(client, Deployment, "deployment", model)
+    if deployment and deployment.is_active and deployment.rollout:
+        return NotFound(
+            f"{model!r} has no rollout yet",
+            why="its terms are applied, and a rollout begins with the next version",
+            mend="push that version, or let a job publish it",
+        )
     return NotFound(
         f"{model!r} has no rollout", mend=f"write [deployment.{model}.rollout], apply it, then publish the next version"
     )
@@ -75,7 +84,7 @@ def _change(args: argparse.Namespace, *, is_paused: bool) -> int:
     body = find_body(client, Deployment, "deployment", args.model)
     rows = client.get("/1/rollouts", model=args.model)["rollouts"]
     if not rows or body is None:
-        raise _no_rollout(args.model)
+        raise _no_rollout(client, args.model)
     terms, version = body.rollout, clean(rows[0]["version"])  # it may be that of a job
     assert isinstance(terms, Rollout)
     if not is_paused and args.again:

@@ -121,10 +121,20 @@ def abridged(names: Sequence[str], shown_max: int) -> str:
     return f"{shown} and {len(names) - shown_max} more" if len(names) > shown_max else shown
 
 
-def print_unanswered(answer: Mapping[str, Any], lack: str) -> None:
+def print_unanswered(answer: Mapping[str, Any], lack: str, key: str = "unanswered") -> None:
     """Name the sites that an answer lacks, after words like ``no ledger from``. Agents before 0.5 name none."""
-    for group in answer.get("unanswered", ()):
-        print(f"{lack} {abridged(group['sites'], ROWS_MAX)}: {clean(group['why'])}")
+    for group in answer.get(key, ()):
+        why = clean(group["why"])
+        if len(group["sites"]) > 1 and why.startswith("it "):
+            why = "each " + why.removeprefix("it ")
+        print(f"{lack} {abridged(group['sites'], ROWS_MAX)}: {why}")
+
+
+def format_site_note(site: str, note: object) -> str:
+    """Put a site's name before a note or an error, unless that already begins with it."""
+    if str(note).startswith((f"{site} does not ", f"{site} cannot ", f"{site} declines ")):
+        return clean(str(note))
+    return clean(f"{site}: {note}")
 
 
 def utc(unix_s: float, *, with_seconds: bool = False) -> str:

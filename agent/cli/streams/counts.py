@@ -10,7 +10,7 @@ from typing import Final
 from agent.cli.shared.client import Json
 from agent.cli.shared.config_lookup import admin_client
 from agent.cli.shared.csv_tables import csv_text
-from agent.cli.shared.output import clean, print_json, print_table
+from agent.cli.shared.output import format_site_note, print_json, print_table
 from agent.foundation.errors import AtollError
 from agent.foundation.fleet_answers import FleetAnswers
 from agent.streams.total_periods import FIGURES
@@ -40,7 +40,7 @@ def show_counts(args: argparse.Namespace) -> int:
         )
     notes = [(site["site"], note) for site in sites for note in site["notes"]]
     for name, note in (*notes, *silent.items()):
-        print(clean(f"{name}: {note}"), file=sys.stderr if args.csv else sys.stdout)
+        print(format_site_note(name, note), file=sys.stderr if args.csv else sys.stdout)
     return int(bool(silent))
 
 

@@ -5,7 +5,7 @@ from collections.abc import Sequence
 
 from agent.cli.shared.client import Json
 from agent.cli.shared.config_lookup import admin_client
-from agent.cli.shared.output import clean, print_json, print_table
+from agent.cli.shared.output import clean, format_site_note, print_json, print_table
 from agent.foundation.fleet_answers import FleetAnswers
 from agent.wire.question_types import SiteStreams
 from agent.wire.questions import STREAMS
@@ -40,7 +40,7 @@ def list_streams(args: argparse.Namespace) -> int:
         where = "at any site that answered" if args.fleet else "at this site"
         unmatched = ((name, pattern) for name, pattern in site["unmatched"].items() if name not in matched)
         notes += [f"stream {name} does not run: no [sources.{pattern}] {where}" for name, pattern in unmatched]
-    for note in dict.fromkeys([*notes, *(f"{name}: {why}" for name, why in found.failures.items())]):
+    for note in dict.fromkeys([*notes, *(format_site_note(name, why) for name, why in found.failures.items())]):
         print(clean(note))
     return 0
 

@@ -10,6 +10,7 @@ from aiohttp import web
 
 from agent.daemon.api.json_bodies import Json, answer, read_object
 from agent.daemon.core.feature_interface import Core
+from agent.daemon.core.site_names import name_some
 from agent.drivers.processes.gateway_client import GatewayClient
 from agent.federation.job_spec import JobSpec, parse_job_spec
 from agent.foundation.errors import AtollError
@@ -28,7 +29,10 @@ JURISDICTIONS_MAX: Final = 64
 
 
 async def answer_contract(core: Core, request: web.Request) -> web.Response:
-    """Take a job file as JSON. Keys: as ``find_contract``, target and has_older_sites; none outside a learning loop."""
+    """Take a job file as JSON.
+
+    Keys: as ``find_contract``, target, has_older_sites and older_sites (a text); none outside a learning loop.
+    """
     return answer(await _served(core, parse_job_spec(dict(await read_object(request)))))
 
 
@@ -52,8 +56,9 @@ async def _served(core: Core, spec: JobSpec) -> Json:
             except AtollError:
                 return {}
         found = await find_contract(client, spec.publish, callers, spec.classes)
-    has_older_sites = any(not supports(member.record, Capability.CONTRACTS) for member in members)
-    return {**found, "target": dataset.label_column if dataset else "", "has_older_sites": has_older_sites}
+    older = [member.site for member in members if not supports(member.record, Capability.CONTRACTS)]
+    target = dataset.label_column if dataset else ""
+    return {**found, "target": target, "has_older_sites": bool(older), "older_sites": name_some(site, older)}
 
 
 async def find_contract(

@@ -48,6 +48,7 @@ from agent.federation.state.history import OUTLIER, split_pooled
 from agent.federation.state.job_register_transitions import JobValue
 from agent.federation.state.tombstone import Tombstone
 from agent.foundation.errors import Busy, Refused
+from agent.foundation.fleet_answers import merge_unanswered
 from agent.foundation.ids import JobId, SiteId
 from agent.foundation.state_machine_interface import NEVER
 from agent.foundation.valid_name_patterns import JOB_ID
@@ -195,7 +196,8 @@ class AdminJobs:
         waiting_for, participants, election, rounds_done [{round, left_out, outliers}]), changes_took_s (the last
         changes of the register from this site, seconds each), final_sites [{name, metrics}] (what each site has found
         of the last parameters), privacy (see ``AdminPrivacy.of_job``), gpu_sites [name] (that train on a GPU); and
-        what ``watch_job`` says of the result.
+        what ``watch_job`` says of the result. participants_unanswered and the region's unanswered are as in
+        ``Participants``; unanswered joins them with that of privacy.
 
         Raises:
             NotFound: no such job in the catalog.
@@ -205,7 +207,7 @@ class AdminJobs:
         machine = self._site.site_jobs.find(job)
         results = self._results
         await observe(self._driver, [machine], Observed(wants_rounds=True))
-        (participants, waiting_for), vacancy, region, privacy = await asyncio.gather(
+        participants, vacancy, region, privacy = await asyncio.gather(
             self._cohorts.participants(machine),
             self._election(machine),
             self._region(machine, rounds_max),
@@ -228,9 +230,11 @@ class AdminJobs:
             "begin_by": machine.job.begin_by_s or None,
             "end_by": machine.job.end_by_s or None,
             "value": None if value is None else _plain(asdict(value)),
-            "participants": participants,
+            "participants": participants.rows,
+            "participants_unanswered": participants.unanswered,
+            "unanswered": merge_unanswered([{"unanswered": participants.unanswered}, privacy, region or {}]),
             **await job_warnings(machine, self._blobs, self._name),
-            "waiting_for": waiting_for,
+            "waiting_for": participants.waiting_for,
             "rounds_done": rounds,
             **outcome(machine),
             "mean_over_sites": mean_over_sites(machine, (name for one in rounds for name in one["metrics"])),
@@ -249,6 +253,7 @@ class AdminJobs:
         value, work = region.value, region.aggregation
         above = None if value is None else value.above
         rows = (await read_rows(self._store, _LAST_ROUNDS, region.job.id, rounds_max))[::-1]
+        participants = await self._cohorts.participants(region)
         return {
             "id": region.job.id,
             "name": self._site.identity.claims.region,
@@ -260,7 +265,8 @@ class AdminJobs:
             "alone": value.alone if value else 0,
             "activity": region.participant.activity,
             "waiting_for": work.waiting_for if work is not None else "",
-            "participants": (await self._cohorts.participants(region))[0],
+            "participants": participants.rows,
+            "unanswered": participants.unanswered,
             "election": await self._election(region),
             "rounds_done": [
                 {key: one[key] for key in ("round", "left_out", "outliers")}

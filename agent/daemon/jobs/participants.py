@@ -1,27 +1,47 @@
 """The participants of a job, as its aggregator and this site know them."""
 
-import asyncio
 from collections.abc import Callable, Iterable, Mapping
-from contextlib import suppress
+from dataclasses import dataclass
 
 from agent.daemon.api.json_bodies import Json
+from agent.daemon.api.many_sites import ask_fleet
 from agent.daemon.core.reachability import own_reasons
 from agent.daemon.core.site_names import name_of
 from agent.drivers.mesh.client import MeshClient
 from agent.federation.job_state_machine import JobMachine
 from agent.federation.rounds.update_collection import NO_ANSWER
-from agent.foundation.errors import AtollError
+from agent.foundation.errors import AtollError, Unreachable
+from agent.foundation.fleet_answers import FleetAnswers, Unanswered
 from agent.foundation.ids import SiteId
 from agent.membership.member import Member
 from agent.site.site import Site
 from agent.wire.membership_records import Feature
-from agent.wire.mesh_calls import COHORT_TOLD_MAX, CohortReport, CohortReportEntry, CohortWanted, Notice, NoticeReply
+from agent.wire.mesh_calls import (
+    COHORT_TOLD_MAX,
+    CohortReport,
+    CohortReportEntry,
+    CohortWanted,
+    Notice,
+    NoticeReply,
+    Reply,
+)
 
 ASKED_MAX = 64
 """Sites asked one by one, all at once: a screen has no room for more."""
 OFFLINE = {"left": "its agent was stopped", "dead": "it does not answer"}
 ASK_TIMEOUT_S = 2.0
 """A person is waiting; without a reply only this site's own state is shown."""
+
+
+@dataclass(frozen=True, slots=True)
+class Participants:
+    """The sites of a job's open round."""
+
+    rows: list[Json]
+    waiting_for: str
+    """What the aggregator is waiting for."""
+    unanswered: list[Unanswered]
+    """Sites that have no row because of a limit, or that may wait for hosts although their row says ``training``."""
 
 
 class JobCohorts:
@@ -31,10 +51,11 @@ class JobCohorts:
         """``obstacles`` returns why living members cannot be called from here."""
         self._site, self._mesh, self._obstacles = site, mesh, obstacles
 
-    async def participants(self, machine: JobMachine) -> tuple[list[Json], str]:
-        """A row for each participant and each site that is offline, and what the aggregator is waiting for."""
-        rows, waiting_for = await self._reported(machine)
-        await self._mark_queued(machine, rows)
+    async def participants(self, machine: JobMachine) -> Participants:
+        """Return a row for each participant and each site that is offline."""
+        missing = FleetAnswers[Reply]()
+        rows, waiting_for = await self._reported(machine, missing)
+        await self._mark_queued(machine, rows, missing)
         offline = self._rows(self._offline(machine), {})
         # The aggregator's list still has a site that stopped during the round; an update that has arrived counts.
         fetched = {one["name"] for one in rows if one["state"] == "fetched"}
@@ -47,7 +68,10 @@ class JobCohorts:
             needed = {one["site"] for one in rows} | {site.hex() for site in machine.committee}
             offline = [one for one in offline if one["site"] in needed]
         names = {one["name"] for one in offline}
-        return [one for one in rows if one["name"] not in names] + offline, waiting_for
+        for row in offline[ASKED_MAX:]:
+            missing.add(row["name"], Unreachable(row["reason"]))
+        rows = [row for row in rows if row["name"] not in names] + offline[:ASKED_MAX]
+        return Participants(rows, waiting_for, missing.list_unanswered())
 
     async def with_wait(self, row: Json) -> Json:
         """Add to a resting job's row of the list what it waits for, which only its aggregator knows."""
@@ -59,22 +83,36 @@ class JobCohorts:
         reasons = row["reason"], report.waiting_for and f"waiting for {report.waiting_for}"
         return {**row, "reason": "; ".join(filter(None, reasons))}
 
-    async def _mark_queued(self, machine: JobMachine, rows: list[Json]) -> None:
+    async def _mark_queued(self, machine: JobMachine, rows: list[Json], missing: FleetAnswers[Reply]) -> None:
         """Ask the training sites with a launcher whether they wait for hosts, which the aggregator does not know."""
         me, members = self._site.me, self._site.swim.members()
-
-        async def ask(row: Json, member: Member) -> None:
-            with suppress(AtollError):
-                notice = Notice(machine.job.id, 0, 0, me)
-                _, reply = await self._mesh.call(member.site, member.record.endpoint, notice, ASK_TIMEOUT_S)
-                if isinstance(reply, NoticeReply) and reply.is_queued:
-                    row["state"] = "queued"
-
         training = {SiteId(bytes.fromhex(row["site"])): row for row in rows if row["state"] == "training"}
         if (own := training.pop(me, None)) and machine.participant.activity == "queued":
             own["state"] = "queued"
         racks = [members[one] for one in training if one in members and members[one].record.features & Feature.LAUNCHER]
-        await asyncio.gather(*(ask(training[one.site], one) for one in racks[:ASKED_MAX]))
+        found = await self._ask_sites(machine, racks)
+        for row in training.values():
+            reply = found.answers.get(row["name"])
+            if isinstance(reply, NoticeReply) and reply.is_queued:
+                row["state"] = "queued"
+        missing.failures |= found.failures
+        missing.not_asked += found.not_asked
+
+    async def _ask_sites(self, machine: JobMachine, members: list[Member]) -> FleetAnswers[Reply]:
+        by_name = {name_of(self._site, member.site): member for member in members}
+        notice = Notice(machine.job.id, 0, 0, self._site.me)
+
+        async def ask(name: str) -> Reply:
+            member = by_name[name]
+            _, reply = await self._mesh.call(member.site, member.record.endpoint, notice, ASK_TIMEOUT_S)
+            return reply
+
+        return await ask_fleet(by_name, ask, sites_max=ASKED_MAX, at_once=ASKED_MAX)
+
+    def _list_allowed(self, machine: JobMachine) -> list[Member]:
+        """Return the living members that may hold the job."""
+        alive = [member for member in self._site.swim.members().values() if member.state == "alive"]
+        return [member for member in alive if self._site.site_jobs.may_hold(machine.job, member.site)]
 
     def _offline(self, machine: JobMachine) -> list[CohortReportEntry]:
         """Return the offline members that the open round lacks, as seen from here; the aggregator may be among them."""
@@ -89,14 +127,17 @@ class JobCohorts:
             and not site.identities.is_gone(one.site)
             and site.site_jobs.may_hold(machine.job, one.site)
         ]
-        return sorted(found, key=lambda one: one.site not in needed)[:ASKED_MAX]
+        return sorted(found, key=lambda one: one.site not in needed)
 
-    async def _reported(self, machine: JobMachine) -> tuple[list[Json], str]:
+    async def _reported(self, machine: JobMachine, missing: FleetAnswers[Reply]) -> tuple[list[Json], str]:
         aggregation, own = machine.aggregation, self._own(machine)
         known = await self._from_aggregator(machine) if aggregation is None else aggregation.report()
         if known is None or not known.members:
-            others = await self._from_sites(machine)
+            others = await self._from_sites(machine, missing)
             return [own, *others], "" if known is None else known.waiting_for
+        if len(known.members) == COHORT_TOLD_MAX:
+            unlisted = {member.site for member in self._list_allowed(machine)} - {entry.site for entry in known.members}
+            missing.not_asked += [name_of(self._site, site) for site in unlisted]
         if aggregation is not None:
             return self._rows(known.members, self._obstacles()), known.waiting_for
         others = self._rows((one for one in known.members if one.site != self._site.me), {})
@@ -120,26 +161,26 @@ class JobCohorts:
             return None
         return reply if isinstance(reply, CohortReport) else None
 
-    async def _from_sites(self, machine: JobMachine) -> list[Json]:
+    async def _from_sites(self, machine: JobMachine, missing: FleetAnswers[Reply]) -> list[Json]:
         """Ask the sites themselves whether they take part, until an aggregator invites them to the first round."""
-        job, me, value = machine.job, self._site.me, machine.value
+        value = machine.value
         has_begun = value is not None and value.parameters is not None
-        if machine.is_over or job.is_paused or has_begun:
+        if machine.is_over or machine.job.is_paused or has_begun:
             return []
-        notice = Notice(job.id, 0, 0, me)
-
-        async def ask(member: Member) -> CohortReportEntry:
-            try:
-                _, reply = await self._mesh.call(member.site, member.record.endpoint, notice, ASK_TIMEOUT_S)
-            except AtollError:
-                return CohortReportEntry(member.site, "out", NO_ANSWER)
-            if isinstance(reply, NoticeReply) and reply.participates:
-                return CohortReportEntry(member.site, "waiting", "")
-            return CohortReportEntry(member.site, "out", getattr(reply, "reason", ""))
-
-        alive = [one for one in self._site.swim.members().values() if one.state == "alive"]
-        allowed = [one for one in alive if self._site.site_jobs.may_hold(job, one.site)]
-        return self._rows(await asyncio.gather(*map(ask, allowed[:ASKED_MAX])), {})
+        allowed = self._list_allowed(machine)
+        found = await self._ask_sites(machine, allowed)
+        missing.not_asked += found.not_asked
+        entries = []
+        for member in allowed:
+            name = name_of(self._site, member.site)
+            reply = found.answers.get(name)
+            if name in found.failures:
+                entries.append(CohortReportEntry(member.site, "out", NO_ANSWER))
+            elif isinstance(reply, NoticeReply) and reply.participates:
+                entries.append(CohortReportEntry(member.site, "waiting", ""))
+            elif reply is not None:
+                entries.append(CohortReportEntry(member.site, "out", getattr(reply, "reason", "")))
+        return self._rows(entries, {})
 
     def _rows(self, members: Iterable[CohortReportEntry], obstacles: Mapping[SiteId, str]) -> list[Json]:
         return [

@@ -71,11 +71,10 @@ class ClusterModelRequests:
 
     async def _ask_all(self, model: str, sites: Collection[str] | None) -> FleetAnswers[Json]:
         names = [self._site.identity.claims.name, *sort_for_sample(living_names(self._site))]
-        if sites is None:
-            offline = self._questions.list_offline()
-        else:
+        offline = self._questions.list_offline()  # a stopped site no longer says what it serves
+        if sites is not None:
             names = [name for name in names if name in sites]
-            offline = [name for name in sites if name not in names]
+            offline = offline + [name for name in sites if name not in names]
         arguments: ModelWanted = {"model": model} if model else {}
 
         async def ask(name: str) -> Json:

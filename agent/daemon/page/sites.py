@@ -297,7 +297,7 @@ def health(member: Json, report: Mapping[str, Any]) -> tuple[str, str, list[str]
     if status == "dead":
         return "bad", "away", [away or "no site reaches it: it is off, hangs, or has no network"]
     if status == "left":
-        return "off", "left", [away] if away else []
+        return "off", "left", [away or "its agent was stopped"]
     causes = [one for one in (member["unreachable"], *report.get("reasons", ())) if one]
     if status == "suspect":
         return ("warning", "silent", ["it does not answer; if that continues, it is marked as away", *causes])

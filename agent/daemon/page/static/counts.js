@@ -1,7 +1,7 @@
 // Counts: the totals of lines and zones at all sites, by each site's own day or hour.
 
 import { HOURS, METERED, countChart, gapsText, grouped, periodOf, periodTitle, tiles, timeSpan, total } from "./count_charts.js";
-import { byName, choice, element, explanation, number, offer, saveCsv, setChildren, setText, someNames, withQuery } from "./elements.js";
+import { byName, choice, element, explanation, number, offer, saveCsv, setChildren, setText, someNames, unansweredWhy, withQuery } from "./elements.js";
 
 const FIGURES = { in: "In", out: "Out", occupancy_mean: "Inside on average", stay_s: "Mean stay" };
 /** The columns of `atoll stream counts --csv`. */
@@ -27,7 +27,7 @@ function csvLines(answer) {
 
 function omissions(answer) {
   const reasons = [
-    ["offline or too old to count", answer.missing],
+    ...(answer.unanswered ?? []).filter((group) => group.reason !== "not_asked").map((group) => [unansweredWhy(group), group.sites]),
     ["withheld by a residency", answer.totals.flatMap(({ site, withheld }) => withheld.map((source) => `${source} at ${site}`))],
     ["too many rows, so choose fewer days", sitesWith(answer, (part) => part.is_left_out)],
     ["atoll stream counts --fleet asks all", answer.asked < answer.site_count ? [`${answer.site_count - answer.asked} further sites`] : []],

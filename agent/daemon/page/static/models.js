@@ -240,9 +240,10 @@ function showModel(place, site, name) {
   const finding = element("div", { class: "bar", hidden: true }, searchField("Find sites", "Find a site", follow), states);
   const some = element("p", { class: "hint" });
   const plots = element("section", { class: "panel", hidden: true }, element("div", { class: "pair" }, requests.element, latency.element), some);
+  const missing = element("p", { class: "hint" });
   let drawn = []; // sites and versions that have lines
   const tried = site.isAdmin() ? trial(site, name) : null;
-  const stack = element("div", { class: "stack" }, element("section", { class: "panel long" }, element("h3", {}, "Served at"), finding, places.element), plots, rollout.element, downloads.element);
+  const stack = element("div", { class: "stack" }, element("section", { class: "panel long" }, element("h3", {}, "Served at"), finding, places.element, missing), plots, rollout.element, downloads.element);
   let isFirst = true;
   place.append(
     element("p", {}, element("a", { href: "#/models" }, "All models"), " · ", element("a", { href: `#/history//${encodeURIComponent(name)}` }, "Its history")),
@@ -270,6 +271,7 @@ function showModel(place, site, name) {
     setText(facts, `Version ${shown.version}, ${bytes(shown.bytes)}, may run ${label}${shown.source ? `, from ${shown.source}` : ""}`);
     const rows = answer.versions.flatMap((version) => version.sites.map((one) => row(version, one, answer.window_s)));
     places.update(rows);
+    setText(missing, unansweredText(answer));
     const counts = answer.versions.flatMap((version) => Object.entries(version.states).map(([how, count]) => [count, `${count} ${how} with version ${version.version}`]));
     finding.hidden &&= counts.reduce((sum, [count]) => sum + count, 0) <= rows.length;
     setText(states, `${counts.map(([, text]) => text).join(", ")}; ${rows.length} listed`);

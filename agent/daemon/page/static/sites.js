@@ -12,7 +12,7 @@ const FILTERS = [
   ["good", "Well"],
   ["warning", "Attention"],
   ["bad", "Away"],
-  ["off", "Drained"],
+  ["off", "Drained or stopped"],
 ];
 const STATES = [...FILTERS, ["unknown", "Without report"]];
 const TROUBLE = ["bad", "warning", "off", "unknown", "good"]; // what a table begins with

@@ -1,6 +1,6 @@
 // Training: each job's progress, its metrics by round and site, who contributed what, and its result.
 
-import { badge, byName, duration, element, explanation, mountItems, number, offer, percent, setFacts, setText, svg, table } from "./elements.js";
+import { badge, byName, duration, element, explanation, mountItems, number, offer, percent, setFacts, setText, svg, table, unansweredText } from "./elements.js";
 import { lineChart, shareBar } from "./plots.js";
 import { accountsPanel } from "./privacy.js";
 
@@ -151,6 +151,7 @@ function showJob(place, site, id) {
       told[2] = [`No aggregator${job.election ? "" : " in this region"}`, [`Since ${since}: ${election.why}`, election.mend].filter(Boolean).join("; ")];
     }
     if (!isOver && job.state !== "resting") told.splice(3, 0, ["No update yet", outstanding(job.participants)]);
+    if (job.participants_unanswered?.length) told.push(["State unknown", unansweredText({ unanswered: job.participants_unanswered })]);
     setFacts(now, told);
     const metrics = [...new Set(job.rounds_done.flatMap((one) => Object.keys(one.metrics)))];
     if ([...which.options].map((one) => one.value).join() !== metrics.join()) {

@@ -43,4 +43,4 @@ def test_all_sites_are_compared(capsys, monkeypatch):
     assert lines[0].split() == ["site", "machine", "profile", "kernel"]
     assert ["oslo", "Box", "unprofiled", "5.15"] in [line.split() for line in lines]
     assert "bern: kernel is 5.10; 2 of 3 such machines have 5.15" in lines
-    assert "lyon: lyon does not answer" in lines
+    assert "lyon does not answer" in lines

@@ -1,4 +1,4 @@
-"""``atoll learning status`` before the site's data sets are open."""
+"""``atoll learning status`` for data sets that lack figures."""
 
 from unittest.mock import Mock
 
@@ -10,3 +10,11 @@ def test_a_data_set_that_has_not_reported_is_named(monkeypatch, capsys):
     monkeypatch.setattr(status, "admin_client", lambda _: Mock(get=Mock(return_value=answer)))
     status.status(Mock(model="", json=False, fleet=False))
     assert "No figures of door yet" in capsys.readouterr().out
+
+
+def test_a_data_set_with_labels_but_no_quality_is_named(monkeypatch, capsys):
+    row = {"dataset": "door", "serving": [], "samples": 300, "labelled": 200, "model_labelled": 0}
+    answer = {"site": "shop", "datasets": [row | {"drift": None, "comparisons": []}]}
+    monkeypatch.setattr(status, "admin_client", lambda _: Mock(get=Mock(return_value=answer)))
+    status.status(Mock(model="", json=False, fleet=False))
+    assert "shop: door: it has labels, but reports no quality" in capsys.readouterr().out

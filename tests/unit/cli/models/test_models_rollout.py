@@ -100,7 +100,10 @@ def test_a_model_without_a_rollout_is_said_to_have_none(run: Run, canned: "Canne
     for words in (("status", "m"), ("pause", "m"), ("resume", "m")):
         found = run("rollout", *words)
         assert found.code == 1
-        assert "'m' has no rollout" in found.err
+        assert "'m' has no rollout yet" in found.err
+        assert "write [deployment" not in found.err
+    canned.known[-1] = replace(TRIED, rollout=None)
+    assert "write [deployment.m.rollout]" in run("rollout", "status", "m").err
     assert run("rollout", "status").out == "There are no rollouts.\n"
 
 
@@ -271,3 +274,10 @@ def test_the_status_says_why_sites_are_unable(run, canned):
     for (site,) in canned.rollout_rows[0]["waves"]:
         site.update(stage="unable", reason="its code is not approved here")
     assert "berlin, paris: its code is not approved here" in run("rollout", "status").out
+
+
+def test_the_status_names_the_silent_sites_of_all_rollouts_at_its_top(run: Run, canned: "CannedSite") -> None:
+    group = {"reason": "silent", "why": "it is offline"}
+    canned.rollout_rows = [row(unanswered=[group | {"sites": sites}]) for sites in (["a", "b"], ["b", "c"])]
+    assert json.loads(run("rollout", "status", "--json").out)["unanswered"] == [group | {"sites": ["a", "b", "c"]}]
+    assert "a, b: each is offline" in run("rollout", "status").out

@@ -113,3 +113,10 @@ def test_another_site_tells_of_few_models(monkeypatch: pytest.MonkeyPatch) -> No
     monkeypatch.setattr(cluster_request_stats, "MODELS_TOLD_MAX", 2)
     figures = {"requests": 1, "errors": 0, "p99_ms": 0}
     assert len(checked({f"m:{n}": figures for n in range(5)})) == 2
+
+
+async def test_the_figures_of_one_model_name_a_stopped_site() -> None:
+    requests, questions = made({}, "paris")
+    questions.list_offline = lambda: ["lyon"]
+    found = await requests.by_site("m", {"here"})
+    assert [group["sites"] for group in found.list_unanswered()] == [["lyon"]]

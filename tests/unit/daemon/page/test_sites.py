@@ -45,7 +45,7 @@ def listing(members):
         ({}, {"reasons": ["the disk is full"]}, ("warning", "attention", ["the disk is full"])),
         ({"unreachable": "port closed"}, {}, ("warning", "attention", ["port closed"])),
         ({"status": "draining"}, {}, ("off", "draining", [])),
-        ({"status": "left"}, {}, ("off", "left", [])),
+        ({"status": "left"}, {}, ("off", "left", ["its agent was stopped"])),
         ({"status": "dead"}, {}, ("bad", "away", ["no site reaches it: it is off, hangs, or has no network"])),
         ({"status": "dead", "away": "its certificate expired"}, {}, ("bad", "away", ["its certificate expired"])),
     ],

@@ -1,0 +1,55 @@
+"""In a large fleet, the list of a job's participants names the sites that it leaves out."""
+
+from unittest.mock import AsyncMock, Mock
+
+import pytest
+
+from agent.daemon.jobs import participants
+from agent.daemon.jobs.participants import ASKED_MAX, JobCohorts
+from agent.wire.membership_records import Feature
+from agent.wire.mesh_calls import COHORT_TOLD_MAX, CohortReport, CohortReportEntry, NoticeReply
+
+
+@pytest.fixture(autouse=True)
+def _names(monkeypatch):
+    monkeypatch.setattr(participants, "name_of", lambda _, site: site.decode())
+    monkeypatch.setattr(participants, "own_reasons", lambda _: [])
+
+
+async def list_participants(count, state, reported="", features=0):
+    sites = [b"shop-%04d" % number for number in range(count)]
+    record = Mock(features=features)
+    site = Mock(me=b"hub")
+    site.swim.members.return_value = {member: Mock(site=member, state=state, record=record) for member in sites}
+    site.identities.is_gone.return_value = False
+    site.site_jobs.refusal.return_value = "no data"
+    machine = Mock(is_over=False, value=None, committee=(), job=Mock(is_paused=False, sites_per_round=0))
+    machine.history.content.return_value = None
+    entries = tuple(CohortReportEntry(member, reported, "") for member in sites[:COHORT_TOLD_MAX] if reported)
+    machine.aggregation.report.return_value = CohortReport(entries, "")
+    mesh = Mock(call=AsyncMock(return_value=(None, Mock(NoticeReply))))
+    return await JobCohorts(site, mesh, dict).participants(machine)
+
+
+@pytest.mark.parametrize(
+    ("state", "reported", "shown", "reason"),
+    [
+        ("alive", "", "waiting", "not_asked"),
+        ("dead", "", "offline", "silent"),
+        ("alive", "training", "queued", "not_asked"),
+    ],
+)
+async def test_sites_beyond_the_limit_are_named(state, reported, shown, reason):
+    found = await list_participants(ASKED_MAX + 2, state, reported, Feature.LAUNCHER)
+    assert sum(row["state"] == shown for row in found.rows) == ASKED_MAX
+    assert [(group["reason"], group["sites"]) for group in found.unanswered] == [(reason, ["shop-0064", "shop-0065"])]
+
+
+async def test_sites_beyond_the_aggregators_report_are_named():
+    found = await list_participants(COHORT_TOLD_MAX + 1, "alive", "fetched")
+    assert [group["sites"] for group in found.unanswered] == [["shop-1000"]]
+
+
+async def test_a_complete_list_names_no_site():
+    found = await list_participants(ASKED_MAX, "alive")
+    assert not found.unanswered
