@@ -63,7 +63,11 @@ def judge(ours: Figure, theirs: Figure, *, is_more_better: bool) -> str:
 
 
 def judge_ratio(ratio: Figure, *, is_more_better: bool = True) -> str:
-    return judge(ratio, Figure(1, range=(1, 1)), is_more_better=is_more_better)
+    """As ``judge``. A lead must show in the printed range too."""
+    verdict = judge(ratio, Figure(1, range=(1, 1)), is_more_better=is_more_better)
+    if verdict != BEHIND and "1" in map(format_number, ratio.range or ()):
+        return LEVEL
+    return verdict
 
 
 def format_number(value: float) -> str:

@@ -40,6 +40,8 @@ class Headline:
     is_in_readme: bool = False
     summary_only: tuple[str, ...] = ()
     """The beginnings of the names of slower peers, which the README leaves out."""
+    no_lead: str = ""
+    """Why a better figure proves no lead. It takes the place of that verdict."""
 
     def find_row(self, results: Results) -> Row | None:
         """Return Atoll's row, or None unless exactly one matches."""
@@ -138,6 +140,7 @@ _CONVERTED_MODELS = (
         "tasks",
         "Texts",
         "*: speed relative to transformers",
+        no_lead="the precisions differ",
         is_more_better=True,
     ),
     Headline("The largest change of a probability by int8", "tasks", "Texts", "largest difference *, int8"),
@@ -154,11 +157,12 @@ _CONVERTED_MODELS = (
         "tasks",
         "Pictures",
         "*: speed relative to full decoding",
+        no_lead="both are Atoll, and the answers differ",
         is_more_better=True,
     ),
     Headline("The change of its best class's probability by reduced decoding", "tasks", "Pictures", "change of *"),
     Headline(
-        "Text from SmolLM2-135M, one stream",
+        "Text from SmolLM2-135M with 8-bit weights in both servers, one stream",
         "language_defaults",
         "",
         "one stream",
@@ -167,15 +171,19 @@ _CONVERTED_MODELS = (
     ),
 )
 
-_STREAMS = tuple(
-    Headline(
-        f"CPU for a camera's {size} frame, beyond the model",
-        "streams",
-        "Cost",
-        f"{size}: CPU a frame *",
-        is_in_readme=True,
-    )
-    for size in ("360p", "1080p")
+_STREAMS = (
+    *(
+        Headline(
+            f"CPU for a camera's {size} frame, beyond the model, on one core",
+            "streams",
+            "Cost",
+            f"{size}: CPU a frame *",
+            is_in_readme=True,
+        )
+        for size in ("360p", "1080p")
+    ),
+    Headline("Memory with one camera", "streams", "Speed", "one camera: memory", is_in_readme=True),
+    Headline("Memory with six cameras", "streams", "Speed", "six cameras: memory"),
 )
 
 _TRAINING = (
@@ -194,6 +202,7 @@ _TRAINING = (
         "Atoll",
         "5 rounds",
         peer_rows="5 rounds",
+        no_lead="may include the shutdown of the job before",
         is_in_readme=True,
         summary_only=("flwr",),
     ),
@@ -220,6 +229,7 @@ _TRAINING = (
             "learning_year",
             "Balanced accuracy over the year",
             f"{airport}, *",
+            no_lead="a baseline that does not learn",
             is_more_better=True,
         )
         for airport in ("EWR", "JFK", "LGA")
@@ -227,13 +237,29 @@ _TRAINING = (
 )
 
 _FLEET = (
-    Headline("CPU of an idle site: mean and range of 20 sites", "mesh", "20 sites", "idle CPU, mean, with mDNS"),
     Headline(
-        "All of 20 sites notice a killed agent",
+        "CPU of an idle site: mean and range of 20 sites",
         "mesh",
         "20 sites",
-        "SIGKILL of a process, all notice, p50",
+        "idle CPU, mean, with mDNS",
         is_in_readme=True,
+    ),
+    Headline(
+        "Memory of a control process: mean and range of 20 sites",
+        "mesh",
+        "20 sites",
+        "memory of the control process (PSS), mean",
+        is_in_readme=True,
+    ),
+    *(
+        Headline(
+            f"All of {sites} notice a killed agent",
+            "mesh",
+            sites,
+            "SIGKILL of a process, all notice, p50",
+            is_in_readme=True,
+        )
+        for sites in ("10 sites", "20 sites", "40 sites")
     ),
     Headline(
         "All of 20 sites notice a vanished host, as in a power cut",

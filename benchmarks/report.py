@@ -86,6 +86,7 @@ def row(
         made.setdefault("others", {})[other] = round(value, 4)
     if len(values) > 1:
         made["range"] = _range(values)
+        made["count"] = len(values)
     return made
 
 

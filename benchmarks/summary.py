@@ -3,7 +3,7 @@
 from collections.abc import Iterable, Mapping
 
 import peer_plots
-from figures import Figure, is_ratio, judge, judge_ratio
+from figures import BEHIND, LEVEL, Figure, is_ratio, judge, judge_ratio
 from headlines import HEADLINES, Headline, Peer, Results, Row
 
 README_HEADER = "| what | Atoll | compared with, and where Atoll stands |\n|---|---|---|\n"
@@ -31,7 +31,8 @@ Each of [the benchmarks](all.md) has a page with its method and further figures.
 ## How to read the tables
 
 A figure is the median of its measurements unless its name says otherwise. The least and the greatest follow in
-parentheses, where they were recorded.
+parentheses, where they were recorded. More measurements give a wider range, and so more often *level*. The last column
+has their number, where it was recorded.
 
 | word | meaning |
 |---|---|
@@ -39,6 +40,7 @@ parentheses, where they were recorded.
 | ahead | Atoll's whole range is better than the other's |
 | behind | Atoll's figure is worse, and not level |
 | lead unconfirmed | Atoll's figure is better, but one of the two has no recorded range |
+| no verdict | Atoll's figure is better, but the two did not do the same work |
 | single measurement | the figure was measured once, so nobody knows how much it varies |
 | separate run | the two were not measured in one run of the benchmark, so there is no verdict |
 | never | not before the benchmark stopped waiting |
@@ -64,7 +66,10 @@ def format_page(results: Results) -> str:
             lines.append(f"| {headline.name} | not measured | | |")
             continue
         cells = _format_cells(headline, row, headline.find_peers(results, row))
-        lines.append(f"| {headline.name} | {cells} | {format_link(headline.benchmark)}, {row['date']} |")
+        method = f"{format_link(headline.benchmark)}, {row['date']}"
+        if "count" in row:
+            method += f", {row['count']} measurements"
+        lines.append(f"| {headline.name} | {cells} | {method} |")
     return PAGE.format(headlines="\n".join(lines), caveats=_format_caveats(results))
 
 
@@ -122,13 +127,21 @@ def _format_cells(headline: Headline, row: Row, peers: Mapping[str, Peer]) -> st
         measured += f", with `{row['settings']}`"
     comparisons = []
     if is_ratio(row):
-        comparisons.append(judge_ratio(ours, is_more_better=headline.is_more_better))
+        verdict = judge_ratio(ours, is_more_better=headline.is_more_better)
+        comparisons.append(_qualify(verdict, headline))
     for name, peer in peers.items():
         verdict = "separate run"
         if peer.is_same_run:
             verdict = judge(ours, peer.figure, is_more_better=headline.is_more_better)
+            verdict = _qualify(verdict, headline)
         comparisons.append(f"{name}: {peer.figure.format_with_range()} → {verdict}")
     return f"{measured} | {'; '.join(comparisons)}"
+
+
+def _qualify(verdict: str, headline: Headline) -> str:
+    if headline.no_lead and verdict not in (BEHIND, LEVEL):
+        return f"no verdict: {headline.no_lead}"
+    return verdict
 
 
 def _format_caveats(results: Results) -> str:

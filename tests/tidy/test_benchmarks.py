@@ -93,6 +93,7 @@ def test_headlines_and_plots_follow_a_new_run(report: ModuleType, results: Path,
     [
         ([0.5, 1.1, 1.6], "1.1 x (0.5 to 1.6) | level"),
         ([1.0, 1.1, 1.6], "1.1 x (1 to 1.6) | level"),
+        ([1.002, 1.1, 1.6], "1.1 x (1 to 1.6) | level"),
         ([1.05, 1.1, 1.6], "1.1 x (1.05 to 1.6) | ahead"),
         ([0.5, 0.8, 0.9], "0.8 x (0.5 to 0.9) | **behind**"),
         ([1.1], "1.1 x, single measurement | lead unconfirmed"),
@@ -114,8 +115,18 @@ def test_a_ratio_is_level_if_its_range_includes_one(report: ModuleType, ratios, 
     ],
 )
 def test_a_lead_needs_two_ranges_that_do_not_overlap(report: ModuleType, theirs, cell) -> None:
-    row = report.row("5 rounds", [2, 3, 4], "s", others={"peer": theirs}) | {"table": "Atoll", "date": "today"}
+    row = report.row("5 rounds, first job", [2, 3, 4], "s", others={"peer": theirs}) | {
+        "table": "Atoll",
+        "date": "today",
+    }
     assert f"| 3 s (2 to 4) | peer: {cell} |" in report.summary.format_page({"own_code": [row]})
+
+
+def test_unlike_work_gives_no_lead_and_the_summary_counts_measurements(report: ModuleType) -> None:
+    row = report.row("5 rounds", [2, 3, 4], "s", others={"peer": [7, 9]}) | {"table": "Atoll", "date": "today"}
+    page = report.summary.format_page({"own_code": [row]})
+    assert "peer: 8 s (7 to 9) → no verdict" in page
+    assert "today, 3 measurements |" in page
 
 
 def test_the_readme_has_the_figures_of_single_runs_with_default_settings(report: ModuleType) -> None:
