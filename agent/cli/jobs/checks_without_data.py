@@ -20,6 +20,7 @@ from agent.federation.job_spec import JobSpec
 from agent.foundation.errors import UsageError
 from agent.foundation.ids import ID_BYTES, Digest, JobId
 from agent.serving.named.model_names import ModelNames
+from agent.training.code_report_filter import NO_EXAMPLE_HERE
 from agent.training.trainer_messages import AttemptFailed
 from agent.wire.data_report import COLUMNS_MAX, NAME_CHARS_MAX
 
@@ -78,6 +79,8 @@ def foreseen_differences(
             names = asyncio.run(_exported_names(spec, code, base, replaced, Path(scratch)))
     except AttemptFailed as error:
         why = str(error).removesuffix(LOGS)
+        if error.summary == NO_EXAMPLE_HERE:
+            why = "the export needs an input, and submit reads no data set; define example in the code"
         unknown = (
             f"only `atoll job try` can tell whether the model will differ from {replaced.name}; without data, {why}"
         )

@@ -1,10 +1,11 @@
 """What can be known without data refuses a job at its submission."""
 
 import tomllib
+from unittest.mock import Mock
 
 import pytest
 
-from agent.cli.jobs.checks_without_data import check_without_data
+from agent.cli.jobs.checks_without_data import check_without_data, foreseen_differences
 from agent.cli.jobs.code_bundling import make_bundle
 from agent.federation.job_spec import parse_job_spec
 from agent.foundation.errors import UsageError
@@ -35,3 +36,11 @@ def test_a_job_that_could_not_publish_is_refused(tmp_path, source, more, told) -
 
 def test_a_package_that_only_the_sites_have_is_left_to_them(tmp_path) -> None:
     assert check(tmp_path, f"import known_at_the_sites\n{MODEL}") == ""
+
+
+def test_submit_says_what_it_needs_to_foresee_an_inheritance(tmp_path) -> None:
+    (tmp_path / "a.py").write_text(MODEL)
+    spec = parse_job_spec({"name": "a", "code": "a.py", "dataset": "d", "publish": "a"})
+    served = Mock(contract="{}", columns=lambda _: (), warnings=lambda _: [])
+    (warning,) = foreseen_differences(spec, make_bundle(spec, tmp_path / "job.toml"), None, served, "")
+    assert "submit reads no data set; define example" in warning
