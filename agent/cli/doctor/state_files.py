@@ -13,7 +13,7 @@ from agent.config.stored_documents import read_state
 from agent.drivers.database import deferred_audit_entries, outbox, sample_store
 from agent.drivers.database.erasure_record import ErasureRecord
 from agent.drivers.database.open_erasures import OpenErasures
-from agent.drivers.database.sqlite_files import damaged_path, is_empty
+from agent.drivers.database.sqlite_files import damaged_path, is_emptied, is_empty
 from agent.drivers.system.installer_files import load_journal
 from agent.drivers.telemetry.recent_log import read_log_origins
 from agent.drivers.training.labelled_residency import MARKS, REWRITE, read_marks
@@ -51,7 +51,7 @@ def _list_readers(settings: SiteSettings) -> Iterator[Callable[[], object]]:
     for file in sorted(settings.identity_dir.glob(f"{deferred_audit_entries.PREFIX}*")):
         yield partial(deferred_audit_entries.read_deferred, file)
     for path in (settings.totals_path, settings.history_path, settings.streams_dir / outbox.FILE_NAME):
-        yield partial(_check_header, path, "stop the agent, delete the file, and start the agent")
+        yield partial(_check_store, path)
     for folder in sorted(settings.samples_dir.glob("*/")):
         yield ErasureRecord(settings.samples_dir, folder.name).check
         yield partial(_check_marks, folder)
@@ -65,10 +65,19 @@ def _check_marks(folder: Path) -> None:
 
 def _check_samples(folder: Path) -> None:
     for path in (folder / sample_store.FILE_NAME, *folder.glob(f"*/{sample_store.FILE_NAME}")):
-        mend = f"stop the agent, delete {path.parent}, and start the agent; its samples are then lost"
+        mend = (
+            f"stop the agent, delete {path.parent}, and start the agent; its samples are lost unless a backup has them"
+        )
         if sample_store.has_lost_content(path.parent):
             raise Corruption(f"{path} is damaged", why="it is empty", mend=mend)
         _check_header(path, mend)
+
+
+def _check_store(path: Path) -> None:
+    mend = "stop the agent, delete the file, and start the agent; docs/operate/damage.md says what is lost"
+    if is_emptied(path):
+        raise Corruption(f"{path} is damaged", why="it is empty", mend=mend)
+    _check_header(path, mend)
 
 
 def _check_header(path: Path, mend: str) -> None:

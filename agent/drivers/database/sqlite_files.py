@@ -6,7 +6,7 @@ The functions block, and raise ``sqlite3.Error`` or ``OSError``.
 import logging
 import sqlite3
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from enum import Enum, auto
 from pathlib import Path
@@ -85,7 +85,25 @@ class DamagedContent(sqlite3.DatabaseError):
 
 
 def open_store(path: Path, form: StoreFormat, *, timeout_s: float = LOCK_WAIT_S) -> sqlite3.Connection:
-    """Open a store as its format declares, and create it if it is missing."""
+    """Open a store as its format declares, and create it if it is missing.
+
+    SQLite takes an emptied file for a new one. That is damage here if the store begins anew; other stores have their
+    own evidence of what they held.
+    """
+    if form.on_damage is not OnDamage.START_ANEW:
+        return _set_up(path, form, timeout_s)
+    if is_emptied(path):
+        raise DamagedContent(f"{path.name} is empty")
+    try:
+        return _set_up(path, form, timeout_s)
+    except sqlite3.Error:
+        if is_emptied(path):  # a full disk has prevented its creation, which must not look like damage later
+            with suppress(OSError):
+                path.unlink()
+        raise
+
+
+def _set_up(path: Path, form: StoreFormat, timeout_s: float) -> sqlite3.Connection:
     was_empty = is_empty(path)
     database = sqlite3.connect(path, timeout_s, check_same_thread=form.is_for_one_thread)
     with _close_on_error(database):
@@ -134,13 +152,19 @@ def is_empty(path: Path) -> bool:
         return False
 
 
+def is_emptied(path: Path) -> bool:
+    """Whether the file is empty, and has no journal of a first transaction that is under way or was interrupted."""
+    return is_empty(path) and not Path(f"{path}-journal").exists()
+
+
 def set_aside(path: Path, form: StoreFormat) -> None:
     """Rename a damaged store, which must be closed. Only the latest is kept, so that a bad disk does not fill up."""
     assert form.on_damage is OnDamage.START_ANEW, "this store must not lose its content"
     for suffix in ("-wal", "-shm", "-journal"):  # first, or SQLite could replay them into the new file
         Path(f"{path}{suffix}").unlink(missing_ok=True)
     path.replace(damaged_path(path))
-    _log.error("a store is damaged, and begins anew; check the disk, then delete %s", damaged_path(path))
+    # The log of a worker hides the path from all but the operator.
+    _log.error("a store is damaged, and begins anew; atoll doctor names it and says what to do: %s", damaged_path(path))
 
 
 def damaged_path(path: Path) -> Path:

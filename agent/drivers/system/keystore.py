@@ -464,7 +464,8 @@ def _load_trust(path: Path, cluster: bytes) -> tuple[bytes, ...]:
         entries = unpack(_StoredTrust, data, FILE_BYTES_MAX).entries
         TrustLog.restore(cluster, enumerate(entries, start=1))
     except AtollError as error:
-        raise _damaged(path, str(error)) from error
+        why = f"it holds no intact trust log of this cluster ({error})" if data else "it is empty"
+        raise _damaged(path, why) from error
     return entries
 
 

@@ -51,7 +51,11 @@ class SampleRoutes:
 
     def _collector(self, request: web.Request, *, may_be_locked: bool = False) -> Collector:
         if (found := self._collectors.get(request.match_info["name"])) is None:
-            raise Busy("the data set is not open", mend="try again, or see atoll status")
+            raise Busy(
+                "the data set is not open",
+                why="it is still being opened, or its samples.db is damaged or cannot be read",
+                mend="try again; if it lasts, atoll status and atoll doctor at its site give the cause and the remedy",
+            )
         if found.awaits_release and not may_be_locked:
             raise UsageError(
                 f"the samples of data set {found.name} are locked",

@@ -228,3 +228,13 @@ def test_each_damaged_state_file_is_named_with_a_remedy(settings):
         assert finding.mend
         assert finding.ok == name.endswith(".damaged")
         path.unlink()
+
+
+@pytest.mark.parametrize("name", ["totals.db", "history.db", "streams/outbox.db"])
+def test_an_emptied_store_is_a_problem(settings, name):
+    path = settings.state_dir / name
+    path.parent.mkdir(parents=True, exist_ok=True)
+    path.touch()
+    (finding,) = site_offline.find_damage(settings)
+    assert not finding.ok
+    assert str(path) in finding.evidence

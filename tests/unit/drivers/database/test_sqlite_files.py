@@ -49,8 +49,35 @@ def test_a_missing_or_locked_store_is_not_damaged(tmp_path):
 
 def test_an_emptied_store_is_logged_and_a_new_one_is_not(tmp_path, caplog):
     path = tmp_path / "store"
-    open_store(path, totals_store.FORMAT).close()
+    open_store(path, sample_store.FORMAT).close()
     assert not caplog.text
     path.write_bytes(b"")
-    open_store(path, totals_store.FORMAT).close()
+    open_store(path, sample_store.FORMAT).close()
     assert "was empty" in caplog.text
+
+
+def test_emptied_totals_are_not_backed_up_as_if_nothing_was_counted(tmp_path):
+    path = tmp_path / "totals.db"
+    path.touch()
+    with totals_store.existing_totals(path) as store, pytest.raises(totals_store.DamagedTotals, match="is empty"):
+        store.copy()
+    assert not path.read_bytes()
+
+
+def test_an_emptied_outbox_is_set_aside(tmp_path):
+    (tmp_path / outbox.FILE_NAME).touch()
+    with closing(outbox.Outbox(tmp_path)) as events:
+        with pytest.raises(StoreFault, match="is empty"):
+            events.last_id()
+        assert events.damaged_path.exists()
+        events.last_id()
+
+
+def test_a_failed_or_interrupted_creation_is_not_damage(tmp_path):
+    path = tmp_path / "store"
+    with pytest.raises(sqlite3.Error, match="full"):
+        open_store(path, replace(history_file.FORMAT, pragmas=("max_page_count = 1",)))
+    open_store(path, history_file.FORMAT).close()
+    path.write_bytes(b"")
+    (tmp_path / "store-journal").touch()
+    open_store(path, history_file.FORMAT).close()

@@ -360,3 +360,10 @@ def test_the_agents_user_owns_the_folder_while_root_still_joins(tmp_path: Path) 
     os.chown(tmp_path, user, -1)
     prepare_join(tmp_path / "identity")
     assert {one.stat().st_uid for one in tmp_path.rglob("*")} == {user}
+
+
+def test_an_empty_trust_log_is_called_empty(tmp_path: Path) -> None:
+    found(tmp_path / "identity")
+    (tmp_path / "identity/trust.log").write_bytes(b"")
+    with pytest.raises(ConfigError, match="it is empty"):
+        load(tmp_path / "identity")
