@@ -360,7 +360,7 @@ class Collector:
                 self._evict()
         store.set_periods(self._counts.unsaved())
         self._report_classes(unix_s - DAY_S)
-        if self._written == (self.revision, self.label_column):
+        if self._written == self._fingerprint_copy():
             self._written_at = now
         else:
             self._write(may_remove=not self.is_in_training or now > self._written_at + DEFER_S_MAX)
@@ -414,8 +414,17 @@ class Collector:
         if is_written := write_labelled(self.store, self._for_jobs(), *columns, may_remove=may_remove):
             if has_other_marks:
                 write_marks(copy, marks)
-            self._written, self._written_at = (self.revision, self.label_column), monotonic_s()
+            self._written = self._fingerprint_copy()
+            self._written_at = monotonic_s()
         return is_written
+
+    def _fingerprint_copy(self) -> object:
+        """Return what changes when the copy for jobs is outdated, or a table in it was cut or overwritten."""
+        copy = self.store.folder / LABELLED
+        if not copy.is_file():
+            return self.revision, self.label_column, copy.exists()
+        status = copy.stat()
+        return self.revision, self.label_column, status.st_size, status.st_mtime_ns
 
     def _for_jobs(self) -> Iterator[Sample]:
         """Jobs and statistics are checked against the data set's terms, so they get only samples that these protect."""

@@ -202,3 +202,11 @@ async def test_a_teacher_is_asked_again_when_the_settings_are_corrected(collecto
     collector.terms = replace(collector.terms, classes=("no", "yes", "maybe"))
     await teacher.label_next()
     assert [one.label for one in collector.store.samples()] == ["maybe"]
+
+
+async def test_a_table_for_jobs_that_was_cut_is_written_again(collector):
+    await label(collector, rows(1, 2), "no", "yes")
+    whole = written(collector)
+    path = collector.store.folder / "labelled"
+    path.write_text(path.read_text().splitlines(keepends=True)[0])
+    assert written(collector) == whole
