@@ -116,6 +116,7 @@ def _files(settings: SiteSettings) -> Iterator[Path]:
     yield state
     yield from state.glob(f"{settings.store_path.name}*")
     yield from state.glob(f"{settings.history_path.name}*")
+    yield from state.glob(f"{settings.totals_path.name}*")
     yield from state.glob(settings.machine_file.name)
     yield from state.glob("last_failure.json")
     yield from state.glob(settings.audit_journal.name)

@@ -25,6 +25,7 @@ from agent.cli.site.backup_samples import datasets_in, restore_samples
 from agent.cli.site.new_site_files import keep_root_certificate, make_state_dir, write_new_settings
 from agent.cli.site.packaged_service import is_packaged
 from agent.cli.site.restored_audit_log import copy_later_entries, keep_audit_log
+from agent.cli.site.restored_totals import restore_totals
 from agent.config.holding_kinds import AUDIT_LOG, KINDS, LOCAL_MODELS
 from agent.config.read import FILE_BYTES_MAX, load, parse
 from agent.config.settings import SiteSettings
@@ -74,6 +75,7 @@ def restore(args: argparse.Namespace) -> int:
                     _write(path, part)
             keys = keystore.load(staged / found.identity_dir.name)
             asyncio.run(_prepare(staged / found.store_path.name, keys, about["made_at"]))
+            asyncio.run(_keep_revocations(staged / found.store_path.name, found))
             about["audit_log_kept"] = keep_audit_log(staged, found, keys.site)
             about["samples_kept"] = datasets_in(found.samples_dir)
             for folder, _, _ in os.walk(staged):
@@ -82,6 +84,7 @@ def restore(args: argparse.Namespace) -> int:
             about["samples_restored"] = [*erased]
             about["samples_locked"] = [name for name, count in erased.items() if count is None]
             about["samples_erased"] = {name: count for name, count in erased.items() if count is not None}
+            about["totals"] = restore_totals(staged / found.totals_path.name, found.totals_path)
             former = _move(staged, found)
         except OSError as error:
             raise ConfigError(
@@ -109,6 +112,7 @@ def _use_copy(args: argparse.Namespace, found: SiteSettings | None) -> int:
         )
     me, staged = keystore.load(found.identity_dir).site, found.store_path.with_suffix(".former")
     asyncio.run(stage_copy(args.file, staged, me))
+    asyncio.run(_keep_revocations(staged, found))
     copy_later_entries(staged, found, me)
     replace_newer(found.store_path, staged)
     adopt(found, config_path(args))
@@ -155,6 +159,19 @@ async def _prepare(path: Path, keys: SiteKeys, made_at: float) -> None:
         await store.close()
 
 
+async def _keep_revocations(path: Path, found: SiteSettings) -> None:
+    """Revoke in an earlier database the code that is revoked on this machine."""
+    from agent.daemon.core.revoked_code import FOLDER, apply_revocations  # noqa: PLC0415 - much of the agent
+
+    if not (found.state_dir / FOLDER).exists():
+        return
+    store = await Store.open(path)
+    try:
+        await apply_revocations(found.state_dir, store)
+    finally:
+        await store.close()
+
+
 def _move(staged: Path, found: SiteSettings) -> Path | None:
     """Put everything in its place; return the folder with what was there before."""
     state = found.state_dir
@@ -168,8 +185,7 @@ def _move(staged: Path, found: SiteSettings) -> Path | None:
         former.mkdir(mode=0o700)
         for place in there:
             place.rename(former / place.name)
-    totals = () if found.totals_path.exists() else (found.totals_path,)  # those on this machine are newer
-    for place in (*totals, *reversed(places)):
+    for place in reversed(places):
         if (staged / place.name).exists():
             (staged / place.name).rename(place)
             synced(state)
@@ -231,6 +247,7 @@ def _print_result(
     else:
         print(f"next       atoll run{config_option(args)}   (or: systemctl enable --now atoll)")
     print("then       atoll app token list: tokens revoked since the backup are valid again")
+    print("           atoll code list: so is code revoked since, unless this state folder has kept the revocation")
     print("           atoll token create: unused join tokens are no longer valid")
 
 
@@ -239,5 +256,7 @@ def _print_kept(about: dict[str, Any], found: SiteSettings) -> None:
         print(f"samples    those of {kept} in {found.samples_dir} are unchanged; a backup never replaces them")
     for name, count in about["samples_erased"].items():
         print(f"samples    those of {clean(name)} are back, without later labels; {count} stay erased or expired")
+    if about["totals"]:
+        print(f"totals     {clean(about['totals'])}")
     if about["audit_log_kept"]:
         print("audit log  it keeps the entries that this machine has written since the backup")

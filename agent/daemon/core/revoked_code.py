@@ -1,4 +1,4 @@
-"""Keeps a second list of the code that the operator has revoked, so that a damaged database does not allow it again.
+"""Keeps a second list of the code that the operator has revoked, so that no damage or restore allows it again.
 
 The list is a folder with an empty file for each digest. While the database is sound, it alone counts.
 """
@@ -40,9 +40,13 @@ def copy_revocations(state_dir: Path, revoked: Collection[Digest]) -> None:
 
 async def recover_revocations(state_dir: Path, store: Store) -> None:
     """Write the list into a database that has replaced a damaged one. Call it before the finding is deleted."""
-    if not store.findings:
-        return
-    with as_store_fault(f"the database was damaged, and {state_dir / FOLDER} cannot be read"):
+    if store.findings:
+        await apply_revocations(state_dir, store)
+
+
+async def apply_revocations(state_dir: Path, store: Store) -> None:
+    """Write the list into a database that may lack the latest revocations."""
+    with as_store_fault(f"the database may lack revocations of code, and {state_dir / FOLDER} cannot be read"):
         listed = await asyncio.to_thread(list, blobs_in(state_dir / FOLDER))
     for digest, status in listed:
         revocation = Put("meta", {"key": REFUSED_KEY + digest.hex(), "value": status.st_mtime})

@@ -160,11 +160,16 @@ def is_emptied(path: Path) -> bool:
 def set_aside(path: Path, form: StoreFormat) -> None:
     """Rename a damaged store, which must be closed. Only the latest is kept, so that a bad disk does not fill up."""
     assert form.on_damage is OnDamage.START_ANEW, "this store must not lose its content"
-    for suffix in ("-wal", "-shm", "-journal"):  # first, or SQLite could replay them into the new file
-        Path(f"{path}{suffix}").unlink(missing_ok=True)
+    remove_logs(path)
     path.replace(damaged_path(path))
     # The log of a worker hides the path from all but the operator.
     _log.error("a store is damaged, and begins anew; atoll doctor names it and says what to do: %s", damaged_path(path))
+
+
+def remove_logs(path: Path) -> None:
+    """Call it before another file takes a store's place, or SQLite could replay the logs into that file."""
+    for suffix in ("-wal", "-shm", "-journal"):
+        Path(f"{path}{suffix}").unlink(missing_ok=True)
 
 
 def damaged_path(path: Path) -> Path:

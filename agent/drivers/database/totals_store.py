@@ -20,7 +20,7 @@ from agent.drivers.database.sqlite_files import (
     set_aside,
 )
 from agent.foundation.errors import StoreFault
-from agent.streams.totals import PAUSE_S_MAX, Quarter, Recording, Series, Totals, by_quarter
+from agent.streams.totals import PAUSE_S_MAX, Quarter, Recording, Series, Totals, by_quarter, quarter_of
 
 RECORDINGS_MAX: Final = 200_000
 """Of one stream and source: as many as a watched folder may hold."""
@@ -172,6 +172,24 @@ class TotalsStore:
             database.commit()
             database.execute("VACUUM")  # or they would stay readable in the file
 
+    def add_earlier(self, backup: "TotalsStore") -> None:
+        """Add what a backup has counted before each series begins here. Repeating it adds nothing."""
+        for series, residencies in backup.residencies().items():
+            own = self.read(series, -math.inf, math.inf)
+            earlier = _select_earlier(backup.read(series, -math.inf, math.inf), own)
+            labels = [Batch({series: Totals()}, residency) for residency in residencies]
+            self.add([*labels, Batch({series: earlier}, residencies[0])])
+        with backup._transaction() as source, self._transaction() as database:  # noqa: SLF001 - of this class
+            recordings = source.execute("SELECT * FROM recordings")
+            database.executemany("INSERT OR IGNORE INTO recordings VALUES (?, ?, ?, ?, ?)", recordings)
+
+    def check(self) -> None:
+        """Read the whole file, and raise ``DamagedTotals`` unless it is intact."""
+        with self._transaction() as database:
+            (verdict,) = database.execute("PRAGMA quick_check(1)").fetchone()
+            if verdict != "ok":
+                raise DamagedContent(verdict)
+
     def copy(self) -> bytes:
         """Return the file as of one moment."""
         with self._transaction() as database:
@@ -210,6 +228,19 @@ class TotalsStore:
 def existing_totals(path: Path) -> closing[TotalsStore]:
     """Open the file without creating it."""
     return closing(TotalsStore(path if path.exists() else IN_MEMORY))
+
+
+def _select_earlier(backup: Totals, own: Totals) -> Totals:
+    """Return the part of a backup that precedes ``own``."""
+    starts = [*own.quarters, *(quarter_of(since) for since, _ in own.seen)]
+    first_quarter = min(starts, default=math.inf)
+    has_begun_anew = bool(backup.seen and own.seen) and backup.seen[-1][1] < own.seen[0][0]
+    if has_begun_anew and all(start <= first_quarter for start in backup.quarters):
+        return backup  # each has its own part of a quarter that both have
+    seen = [(since, min(until, first_quarter)) for since, until in backup.seen if since < first_quarter]
+    earlier = Totals(seen=seen)
+    earlier.quarters.update((start, quarter) for start, quarter in backup.quarters.items() if start < first_quarter)
+    return earlier
 
 
 def _number_of(database: sqlite3.Connection, series: Series) -> int | None:

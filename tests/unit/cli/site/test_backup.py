@@ -14,14 +14,19 @@ from unittest.mock import Mock
 import pytest
 
 from agent.audit.hash_chain import AuditChain, Decision
+from agent.cli.shared import service_user
 from agent.cli.site import backup, backup_file
 from agent.config.read import load
+from agent.daemon.core.revoked_code import copy_revocations
 from agent.daemon.core.startup_state_loading import BOOT_EPOCH_JUMP, barred_because, raise_boot_epoch
 from agent.drivers.database.sample_store import Sample, SampleStore
 from agent.drivers.database.store import Store
 from agent.drivers.database.store_downgrade import copy_for
+from agent.drivers.database.totals_store import Batch, TotalsStore
 from agent.drivers.system import age_encryption, keystore
 from agent.foundation.database_write_requests import Put, Write
+from agent.site.code_permission import APPROVED_KEY, REFUSED_KEY
+from agent.streams.totals import Series, Totals
 
 if TYPE_CHECKING:
     from conftest import Atoll
@@ -243,3 +248,25 @@ def test_the_replaced_audit_log_is_kept_only_if_it_continues_the_backup(founded,
     with closing(sqlite3.connect(load(founded).store_path)) as database:
         (entries,) = database.execute("select count(*) from audit").fetchone()
     assert (entries, "lacks the entries" in said) == ((2, False) if former == "longer" else (1, True))
+
+
+def test_a_restore_after_damage_brings_totals_back_and_keeps_code_revoked(founded, bare, tmp_path, secret) -> None:
+    settings = load(founded)
+    code = bytes(32)
+    door = Series("people", "door", "line", "in")
+    write(founded, [Put("meta", {"key": APPROVED_KEY + code.hex(), "value": 1.0})])
+    with closing(TotalsStore(settings.totals_path)) as totals:
+        totals.add([Batch({door: Totals()})])
+    assert bare("backup", tmp_path / "backup", "--config", founded, *secret).code == 0
+    copy_revocations(settings.state_dir, [code])
+    for path in (settings.store_path, settings.totals_path):
+        path.write_bytes(bytes(4096))
+
+    done = bare("restore", tmp_path / "backup", "--config", founded, *secret, "--replace")
+    assert "those of the backup are back" in done.out, done.err
+    assert settings.totals_path in service_user._files(settings), "root must give it to the agent's user"
+    with closing(TotalsStore(settings.totals_path)) as totals:
+        assert door in totals.residencies()
+    with closing(sqlite3.connect(settings.store_path)) as database:
+        keys = [key for (key,) in database.execute("SELECT key FROM meta") if key.endswith(code.hex())]
+    assert keys == [REFUSED_KEY + code.hex()]
