@@ -265,7 +265,8 @@ def test_revoked_code_stays_revoked_when_the_database_is_damaged(site):
         database.executescript("UPDATE meta SET row_hash = x'00' WHERE key LIKE 'code_%'")
     site.start().wait_ready()
     refused = {row["digest"]: row["refused"] for row in site.get("/1/code")["code"]}
-    assert refused == {digests["risk"]: True, digests["intake"]: False}
+    assert [digest for digest, is_refused in refused.items() if is_refused] == [digests["risk"]]
+    assert digests["intake"] in refused
 
 
 def test_a_site_that_only_answers_forgets_what_its_models_have_printed():

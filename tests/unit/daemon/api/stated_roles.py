@@ -4,6 +4,7 @@ import re
 from pathlib import Path
 
 from agent import daemon
+from agent.wire.internal.learning_routes import SampleRoute
 
 STATED = re.compile(r'PageRoute\(\s*"(\w+)",\s*web\.(\w+)\(\s*"([^"]+)"')
 
@@ -12,7 +13,8 @@ def stated_roles() -> dict[str, str]:
     """The lowest role of each ``PageRoute``, by its method and path."""
     text = "".join(path.read_text() for path in Path(daemon.__file__).parent.rglob("*.py"))
     found = {f"{method.upper()} {path}": role for role, method, path in STATED.findall(text)}
-    assert len(found) == len(re.findall(r"(?<!class )PageRoute\((?!route\.role)", text)), (
+    assert len(found) == len(re.findall(r"(?<!class )PageRoute\((?!route\.role|declared\.role)", text)), (
         "write each role and path as a literal"
     )
-    return found
+    assert text.count("PageRoute(declared.role") == 1, "add the new table of routes below"
+    return found | {f"{route.method} {route.path}": route.role for route in SampleRoute if route.role}
