@@ -8,6 +8,7 @@ of a killed site, and those of a booted system. Making groups needs root; withou
 
 import contextlib
 import os
+import signal
 import subprocess
 import sys
 from collections.abc import Mapping, Sequence
@@ -71,14 +72,22 @@ def main(command: Sequence[str]) -> int:
         _join(run)
     except OSError as error:
         sys.stderr.write(f"CPU time is not recorded, because that needs a control group: {error}\n")
-        return subprocess.run(command, check=False).returncode
+        return _run_to_its_end(command, os.environ)
     try:
-        return subprocess.run(command, env={**os.environ, RUN_VARIABLE: str(run)}, check=False).returncode
+        return _run_to_its_end(command, {**os.environ, RUN_VARIABLE: str(run)})
     finally:
         _join(before)
         files = {group.name.replace(":", "/"): _seconds(group) for group in run.iterdir() if group.is_dir()}
         sys.stdout.write(table(_seconds(run), files))
         _remove(run)
+
+
+def _run_to_its_end(command: Sequence[str], environment: Mapping[str, str]) -> int:
+    """Ctrl-C reaches the command too, and ``subprocess.run`` would kill it before it has stopped its sites."""
+    signal.signal(signal.SIGINT, lambda *_: None)
+    with subprocess.Popen(command, env=environment) as process:
+        signal.signal(signal.SIGTERM, lambda *_: process.terminate())
+        return process.wait()
 
 
 def _join(group: Path) -> None:

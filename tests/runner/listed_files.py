@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from tests import cpu_time
-from tests.runner.results import FileResult, Results
+from tests.runner.results import FileResult, Results, digest_file
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
@@ -32,7 +32,7 @@ class ListedFiles:
         self._positions = {name: position for position, name in enumerate(config.option.files.read_text().split())}
         self._tests_left: Counter[str] = Counter()
         self._wall_s: Counter[str] = Counter()
-        self._loaded: set[str] = set()
+        self._digests: dict[str, str] = {}
         self._failed: set[str] = set()
 
     def pytest_ignore_collect(self, collection_path: Path) -> bool | None:
@@ -44,7 +44,7 @@ class ListedFiles:
         name = file_of(report.nodeid)
         if name not in self._positions:
             return
-        self._loaded.add(name)
+        self._digests[name] = digest_file(self._config.rootpath / "tests" / name)
         if not report.passed:
             self._failed.add(name)
 
@@ -54,7 +54,7 @@ class ListedFiles:
     def pytest_collection_finish(self, session: pytest.Session) -> None:
         """End the files that have nothing to run: all their tests are marked ``prove``, or they could not be loaded."""
         self._tests_left.update(file_of(item.nodeid) for item in session.items)
-        for name in sorted(self._loaded - self._tests_left.keys()):
+        for name in sorted(self._digests.keys() - self._tests_left.keys()):
             self._write_result(name)
 
     def pytest_runtest_logreport(self, report: pytest.TestReport) -> None:
@@ -77,5 +77,6 @@ class ListedFiles:
             commit=self._config.option.commit,
             wall_s=self._wall_s[name],
             cpu_s=cpu_time.read_file_seconds(f"tests/{name}"),
+            digest=self._digests[name],
         )
         self._results.add(result)

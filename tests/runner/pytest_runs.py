@@ -63,9 +63,7 @@ class PytestRuns:
                     return process.wait(1) in SUCCESS
             in_time = self.results.read()
         # What fails from here on may fail because it was interrupted.
-        self.results.clear()
-        for result in in_time.values():
-            self.results.add(result)
+        self.results.keep_only(in_time.values())
         return all(result.has_passed for result in in_time.values())
 
     @contextlib.contextmanager
@@ -90,7 +88,16 @@ class PytestRuns:
 
     def _build_command(self, names: Sequence[str], listed: str) -> list[str]:
         # A job in a shell's background ignores SIGINT, and so would its children.
-        command = ["env", "--default-signal=INT", sys.executable, "-m", "pytest", "--durations=10", *self.options]
+        command = [
+            "env",
+            "--default-signal=INT",
+            sys.executable,
+            "-m",
+            "pytest",
+            "--durations=10",
+            "-rfEs",
+            *self.options,
+        ]
         for plugin in PLUGINS:
             command += ["-p", plugin]
         command += [f"--files={listed}", f"--results={self.results.path}", f"--commit={self.commit}"]

@@ -1,7 +1,9 @@
 """The result of each test file of a run, written as the file ends, so that an interrupted run can resume."""
 
 import contextlib
+import hashlib
 import json
+from collections.abc import Iterable
 from dataclasses import asdict, dataclass
 from pathlib import Path
 
@@ -14,6 +16,12 @@ class FileResult:
     wall_s: float
     cpu_s: float | None
     """None if it was not measured, which needs root."""
+    digest: str = ""
+    """Of the test file as it was loaded."""
+
+
+def digest_file(path: Path) -> str:
+    return hashlib.sha256(path.read_bytes()).hexdigest()
 
 
 @dataclass(frozen=True)
@@ -41,6 +49,11 @@ class Results:
                 result = FileResult(**json.loads(line))
                 latest[result.name] = result
         return latest
+
+    def keep_only(self, results: Iterable[FileResult]) -> None:
+        self.clear()
+        for result in results:
+            self.add(result)
 
     def read_passed(self) -> dict[str, FileResult]:
         return {name: result for name, result in self.read().items() if result.has_passed}

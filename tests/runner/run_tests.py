@@ -10,7 +10,7 @@ from tests.runner import git_history
 from tests.runner.ci import run_ci
 from tests.runner.pytest_runs import PytestRuns
 from tests.runner.report import report_results
-from tests.runner.results import Results
+from tests.runner.results import Results, digest_file
 from tests.runner.tiers import ROOT, TIMES, area_of, read_files, read_table, select_tier, write_files
 
 RESULTS = ROOT / "build/test-results"
@@ -44,7 +44,9 @@ def run_tier(asked: argparse.Namespace) -> bool:
     else:
         files = select_tier(asked.command, read_files())
     runs = prepare_runs(asked.area or asked.command, resumes=asked.resume)
-    passed = runs.results.read_passed()
+    digests = {file.name: digest_file(ROOT / "tests" / file.name) for file in files}
+    passed = {name: result for name, result in runs.results.read_passed().items() if result.digest == digests.get(name)}
+    runs.results.keep_only(passed.values())
     left = [file for file in files if file.name not in passed]
     print(f"Running {len(left)} of {len(files)} test files. After a failure or an interruption, add RESUME=1.")
     is_well = runs.run_in_turn(left)

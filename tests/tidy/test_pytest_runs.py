@@ -1,5 +1,7 @@
 """The runner, with real pytest processes in a small checkout."""
 
+import subprocess
+import sys
 from argparse import Namespace
 from dataclasses import replace
 
@@ -66,17 +68,25 @@ def test_a_file_passes_only_if_none_of_its_tests_fails_skips_or_ends_its_process
     assert read_outcomes(runs) == {name: name in ("unit/test_well.py", "unit/test_empty.py") for name in texts}
 
 
-def test_a_resumed_run_repeats_only_what_has_not_passed(runs, monkeypatch, capfd):
+def test_a_resumed_run_repeats_only_what_has_not_passed_or_has_changed(runs, monkeypatch, capfd):
     files = [write_test(runs, "unit/test_a.py", PASSING), write_test(runs, "unit/test_b.py", FAILING)]
     monkeypatch.setattr(run_tests, "read_files", lambda: files)
     monkeypatch.setattr(run_tests, "ROOT", runs.root)
     monkeypatch.setattr(run_tests, "RESULTS", runs.root)
     assert not run_tests.run_tier(Namespace(command="system", area=None, resume=False))
-    write_test(runs, "unit/test_a.py", FAILING)
     write_test(runs, "unit/test_b.py", PASSING)
     assert run_tests.run_tier(Namespace(command="system", area=None, resume=True))
     assert "Running 1 of 2" in capfd.readouterr().out
+    write_test(runs, "unit/test_a.py", FAILING)
+    assert not run_tests.run_tier(Namespace(command="system", area=None, resume=True))
     assert not run_tests.run_tier(Namespace(command="system", area=None, resume=False))
+    assert "Running 2 of 2" in capfd.readouterr().out
+
+
+def test_the_measuring_process_lets_an_interrupted_run_clean_up():
+    slow_to_end = "trap 'sleep 1; exit 130' INT; kill -INT 0"
+    command = ["env", "--default-signal=INT", sys.executable, "-m", "tests.cpu_time", "sh", "-c", slow_to_end]
+    assert subprocess.run(command, cwd=ROOT, start_new_session=True, check=False).returncode == 130
 
 
 @pytest.mark.parametrize(("first", "outcomes"), [(PASSING, {}), (FAILING, {"process/test_long.py": False})])
