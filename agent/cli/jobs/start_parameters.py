@@ -48,6 +48,10 @@ ClassLists = Mapping[str, Sequence[str]]
 
 SUFFIX = ".safetensors"
 PERSONAL = "has trained tensors that stayed at its sites; this job begins them anew"
+UNKNOWN_ORDER = (
+    "the file of start does not tell the order of its classes, so list them as they were in its training;"
+    " to change the order, name its job, or the file in the folder of atoll job result"
+)
 MOVED = (
     "in another order. The first aggregator moves their weights; its `atoll job logs` says if this model has to learn"
     " them again instead (docs/train/experiments.md)"
@@ -100,7 +104,7 @@ def prepared_start(spec: JobSpec, job_file: Path, client: Callable[[], AdminClie
             job = _download(client, spec, source)
             is_result = True
         metadata = {LABEL: start_label(spec.residency)}
-        moved = _find_moved_classes(client, job, spec) if is_result else {}
+        moved = _find_moved_classes(client, job if is_result else "", spec)
         if moved:
             metadata[FORMER_NUMBERS] = json.dumps(moved, separators=(",", ":"))
             print(clean(f"atoll: {job} had the classes of {listed_columns([*moved])} {MOVED}"), file=sys.stderr)
@@ -128,8 +132,11 @@ def _download(connect: Callable[[], AdminClient], spec: JobSpec, path: Path) -> 
 
 
 def _find_moved_classes(connect: Callable[[], AdminClient], job: str, spec: JobSpec) -> dict[str, list[int]]:
-    """Return ``former_numbers`` for a job that starts from the result of ``job``."""
+    """Return ``former_numbers`` for a job that starts from the result of ``job``; empty: of an unknown one."""
     if not spec.classes or spec.code in ("", DETECTOR_CODE):  # a detector matches classes by name
+        return {}
+    if not job:
+        print(f"atoll: {UNKNOWN_ORDER}", file=sys.stderr)
         return {}
     try:
         client = connect()

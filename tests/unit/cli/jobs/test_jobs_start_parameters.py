@@ -113,3 +113,10 @@ def test_a_column_that_may_be_a_renamed_one_moves_nothing_and_is_named(earlier, 
     assert not former_numbers(earlier, classes)
     (warning,) = describe_unpaired(earlier, classes)
     assert "no column 'label'" in warning
+
+
+def test_a_file_of_an_unknown_job_warns_that_its_classes_cannot_move(result, capsys):
+    copy = result.rename(result.with_name("copy.safetensors"))
+    keys = {"name": "a", "dataset": "b", "code": "a.py", "start": copy.name, "classes": {"ill": ["no", "yes"]}}
+    with prepared_start(parse_job_spec(keys), copy.with_name("job.toml"), pytest.fail):
+        assert "does not tell the order" in capsys.readouterr().err
