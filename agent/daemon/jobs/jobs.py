@@ -211,7 +211,7 @@ class AdminJobs:
             self._cohorts.participants(machine),
             self._election(machine),
             self._region(machine, rounds_max),
-            self._privacy.of_job(machine),
+            self._privacy.of_job(machine, self._store),
         )
         rows = (await read_rows(self._store, _LAST_ROUNDS, job, rounds_max))[::-1]
         value = machine.value

@@ -9,7 +9,7 @@ Every member may ask a site for one job's account and that data set's budget. Th
 of rows.
 """
 
-from collections.abc import Container, Mapping
+from collections.abc import Collection, Mapping
 from dataclasses import asdict
 from math import ceil
 from typing import Any, cast
@@ -24,12 +24,15 @@ from agent.daemon.core.findings import Finding, Reader
 from agent.daemon.core.privacy_ledgers import PrivacyLedgers
 from agent.daemon.core.site_names import name_of
 from agent.daemon.core.site_questions import SiteQuestions
+from agent.daemon.core.store_queries import read_rows
 from agent.daemon.jobs.budget_witnesses import SPENT_MAX, BudgetWitnesses
+from agent.drivers.database.store import Store
 from agent.drivers.system.clock import monotonic_s
 from agent.federation.job_state_machine import JobMachine
-from agent.foundation.errors import NotFound, UsageError
+from agent.foundation.errors import NotFound, Unreachable, UsageError
 from agent.foundation.fleet_answers import FleetAnswers
 from agent.foundation.ids import SiteId
+from agent.foundation.ids import short as short_id
 from agent.site.site import Site
 from agent.training.budget.accountant import add, epsilon_of
 from agent.training.budget.ledger import Account, Ledger, protection_of
@@ -45,6 +48,11 @@ ASK_S = 2.0
 FRESH_S = 10.0
 """Answers about a job are reused for this long within a round, because the web UI asks every second."""
 NAMED_MAX = 3
+_SENDERS = """
+SELECT DISTINCT json_extract(entry.value, '$.site') AS site
+FROM rounds, json_each(replace(replace(counted, 'NaN', '0'), 'Infinity', '0')) AS entry WHERE job = ?
+"""
+"""SQLite would refuse the whole round for a metric that is not finite."""
 _NUMBERS = ("updates", "evaluations", "epsilon", "epsilon_total", "spent", "room")
 _UNITS = ("unit", "spent_unit")
 
@@ -115,7 +123,7 @@ class AdminPrivacy:
         known["unit"] = ledger.unit_of(cycles) if any(spent) else None
         return cast("JobAccount", {key: known[key] for key in JobAccount.__annotations__})
 
-    async def of_job(self, machine: JobMachine) -> Json:
+    async def of_job(self, machine: JobMachine, store: Store) -> Json:
         """What ``atoll job show`` says.
 
         Keys: those of ``[privacy]``, protection, sites [{name, updates, evaluations, epsilon, unit, and of the data
@@ -126,8 +134,7 @@ class AdminPrivacy:
         progress = job.id, value and (value.round, value.state)
         about, asked_at, accounts = self._last
         if about != progress or monotonic_s() - asked_at >= FRESH_S:
-            last = machine.history.content(value.round if value else 0)
-            accounts = await self._ask_accounts(job, {one.site for one in last.entries} if last else ())
+            accounts = await self._ask_accounts(job, await _list_senders(machine, store))
             if job.privacy.epsilon or job.privacy.secure_sum:
                 self._last = progress, monotonic_s(), accounts
         keys = {key: one for key, one in asdict(job.privacy).items() if key != "rounds"}
@@ -164,19 +171,19 @@ class AdminPrivacy:
             warnings.append(f"the budget at {where} is not known ({group['why']})")
         return "; ".join(warnings)
 
-    async def _ask_accounts(self, job: Job, first: Container[SiteId] = ()) -> FleetAnswers[JobAccount]:
-        """Ask the sites that may have the job's data set; in a large fleet, ``first`` are preferred."""
+    async def _ask_accounts(self, job: Job, senders: Collection[SiteId] = ()) -> FleetAnswers[JobAccount]:
+        """Ask the sites that may have the job's data set. The ``senders`` of its rounds come first."""
         site = self._site
         names = [name_of(site, site.me)]
         offline: set[str] = set()
         if job.privacy.epsilon or job.privacy.secure_sum:
             offline.update(self._questions.list_offline())
-            for member in sorted(site.swim.members().values(), key=lambda member: member.site not in first):
+            for member in sorted(site.swim.members().values(), key=lambda member: member.site not in senders):
                 name = name_of(site, member.site)
-                # A site of the last round has an account, even if it has moved or was downgraded since.
-                if member.site not in first and not site.site_jobs.may_hold(job, member.site):
+                # A sender has an account, even if it has moved or was downgraded since.
+                if member.site not in senders and not site.site_jobs.may_hold(job, member.site):
                     offline.discard(name)
-                elif member.state == "alive":
+                elif member.state == "alive" and not site.identities.is_gone(member.site):
                     names.append(name)
 
         async def ask(name: str) -> JobAccount:
@@ -184,7 +191,15 @@ class AdminPrivacy:
                 name, PRIVACY_ACCOUNT, PRIVACY_ACCOUNT.arguments(dataset=job.dataset, job=job.id)
             )
 
-        return await ask_fleet(names, ask, offline=offline, wait_s=ASK_S, sites_max=ASKED_MAX, at_once=ASKED_MAX)
+        gone = {sender for sender in senders if site.identities.is_gone(sender)}
+        offline.update(name_of(site, sender) for sender in senders if sender not in gone)  # unless they are asked
+        found = await ask_fleet(names, ask, offline=offline, wait_s=ASK_S, sites_max=ASKED_MAX, at_once=ASKED_MAX)
+        for sender in gone:
+            name = name_of(site, sender)
+            if name in names or name in offline:  # a new machine has its name, but not its ledger
+                name = f"{name} ({short_id(sender)})"
+            found.add(name, Unreachable("it was revoked or retired"))
+        return found
 
     def routes(self) -> list[web.RouteDef]:
         """Routes of the admin API, for ``AdminServer.start``."""
@@ -220,6 +235,19 @@ class AdminPrivacy:
             PageRoute("viewer", web.get("/1/privacy", open_to_members(ledgers))),
             web.post("/1/privacy/confirm", confirm),
         ]
+
+
+async def _list_senders(machine: JobMachine, store: Store) -> set[SiteId]:
+    """Return the sites that the known rounds of a protected job name, whether they are still members or not."""
+    job = machine.job
+    if not (job.privacy.epsilon or job.privacy.secure_sum):
+        return set()
+    rows = await read_rows(store, _SENDERS, job.id)
+    senders = {SiteId(bytes.fromhex(row["site"])) for row in rows if row["site"]}
+    last = machine.history.content(machine.value.round if machine.value else 0)
+    if last is not None:  # it may not be stored yet
+        senders.update(entry.site for entry in last.entries)
+    return senders
 
 
 def _list_accounts(accounts: FleetAnswers[JobAccount]) -> list[Json]:

@@ -99,6 +99,15 @@ class AdminRollouts:
             "here": here | _counts(NO_COUNTS if part is None else part.counts),
         }
 
+    def add_stopped(self, rows: list[Json]) -> None:
+        """Add to each rollout's ``unanswered`` the stopped sites, which its waves leave out."""
+        rollouts = self._site.site_blobs.rollouts
+        deployments = {deployment.model: deployment for deployment in rollouts.running()}
+        for row in rows:
+            stopped = rollouts.list_stopped(deployments[row["model"]])
+            if stopped:
+                row.setdefault("unanswered", []).append({"reason": "silent", "why": "it was stopped", "sites": stopped})
+
     def routes(self, questions: SiteQuestions | None = None) -> list[web.RouteDef]:
         """Routes of the admin API. With ``questions``, they ask for the verdicts that sites do not announce."""
 
@@ -106,6 +115,7 @@ class AdminRollouts:
             rows = self.rollouts(request.query.get("model", ""))
             if questions is not None:
                 asked = rows if request.query.get("reasons") else []  # a page that polls must not call sites
+                self.add_stopped(asked)
                 await asyncio.gather(add_verdicts(rows, questions), add_reasons(asked, questions))
             return answer({"rollouts": rows})
 

@@ -462,6 +462,18 @@ class Rollouts:
         found.update(self._peers(deployment, holders, sorted(changed)))
         return found
 
+    def list_stopped(self, deployment: Deployment) -> list[str]:
+        """Name the sites that the deployment selects, and that are in no wave because their agent was stopped."""
+        version = self.deployed.model(deployment.model, deployment.version)
+        names = []
+        for member in self._swim.members().values():
+            identity = self._identities.get(member.site)
+            if member.state != "left" or identity is None or version is None:
+                continue
+            if selects(deployment, version.residency, place_of(identity.claims), self._identities.groups):
+                names.append(identity.claims.name)
+        return sorted(names)
+
     def _peers(self, deployment: Deployment, holders: Iterable[SiteId], among: Iterable[SiteId]) -> _Peers:
         """Return the sites of ``among`` that are in the rollout, and any other site that reports a failure."""
         version = self.deployed.model(deployment.model, deployment.version)

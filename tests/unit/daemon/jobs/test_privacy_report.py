@@ -1,5 +1,7 @@
 """What people are told of the ledgers, also when other sites answer nonsense or not at all."""
 
+import json
+import os
 from dataclasses import replace
 from types import SimpleNamespace
 
@@ -9,6 +11,8 @@ from agent.cli.shared.privacy_tables import print_accounts_of_job, print_ledgers
 from agent.config.sections.datasets import DatasetPart
 from agent.daemon.jobs import privacy_report
 from agent.daemon.jobs.privacy_report import ASKED_MAX, AdminPrivacy
+from agent.drivers.database.store import Store
+from agent.foundation.database_write_requests import Put
 from agent.foundation.errors import Unreachable
 from agent.training.budget import ledger as ledger_module
 from agent.training.budget.ledger import OverBudget
@@ -29,6 +33,7 @@ class Fleet:
         members = {one: SimpleNamespace(site=one, state="alive") for one in NAMES}
         site = SimpleNamespace(
             me="here",
+            identities=SimpleNamespace(is_gone=lambda site: site in (b"revoked", b"clinic")),
             swim=SimpleNamespace(members=lambda: members),
             site_jobs=SimpleNamespace(may_hold=lambda *_: True),
         )
@@ -47,21 +52,28 @@ class Fleet:
 
 
 @pytest.fixture
+async def store(tmp_path):
+    opened = await Store.open(tmp_path / "atoll.db")
+    yield opened
+    await opened.close()
+
+
+@pytest.fixture
 def fleet(monkeypatch: pytest.MonkeyPatch) -> Fleet:
-    monkeypatch.setattr(privacy_report, "name_of", lambda _, site: site)
+    monkeypatch.setattr(privacy_report, "name_of", lambda _, site: os.fsdecode(site))
     return Fleet()
 
 
 async def test_a_job_shows_the_sites_of_its_last_round_and_asks_them_once(
-    fleet: Fleet, capsys: pytest.CaptureFixture[str]
+    fleet: Fleet, store, capsys: pytest.CaptureFixture[str]
 ) -> None:
     await run(fleet.ledgers, job("a"))
     last = SimpleNamespace(entries=[SimpleNamespace(site="clinic")])
     machine = SimpleNamespace(
         job=job("a"), value=SimpleNamespace(round=2, state="finished"), history=SimpleNamespace(content=lambda _: last)
     )
-    shown = await fleet.privacy.of_job(machine)
-    assert await fleet.privacy.of_job(machine) == shown
+    shown = await fleet.privacy.of_job(machine, store)
+    assert await fleet.privacy.of_job(machine, store) == shown
     assert len(fleet.asked) == ASKED_MAX
     assert [one["name"] for one in shown["sites"]] == ["clinic", "here", "odd"]
     print_accounts_of_job(shown)
@@ -70,9 +82,9 @@ async def test_a_job_shows_the_sites_of_its_last_round_and_asks_them_once(
     assert "\x1b" not in text
 
 
-async def test_a_job_names_every_site_whose_ledger_is_missing(fleet, capsys):
+async def test_a_job_names_every_site_whose_ledger_is_missing(fleet, store, capsys):
     machine = SimpleNamespace(job=job("a"), value=None, history=SimpleNamespace(content=lambda _: None))
-    shown = await fleet.privacy.of_job(machine)
+    shown = await fleet.privacy.of_job(machine, store)
     print_accounts_of_job(shown)
     assert "no ledger from silent: it does not answer" in capsys.readouterr().out
     assert [(group["reason"], group["sites"]) for group in shown["unanswered"]] == [
@@ -171,3 +183,15 @@ async def test_a_budget_that_becomes_one_for_persons_keeps_earlier_charges_as_th
         "(operator's correction)": "record",
         "(operator's correction) by id": "person",
     }
+
+
+async def test_a_job_names_senders_of_earlier_rounds_that_are_no_members_any_more(fleet, store):
+    counted = json.dumps([{"site": site.hex(), "loss": float("nan")} for site in (b"revoked", b"clinic", b"forgotten")])
+    digests = dict.fromkeys(("aggregator", "parameters", "contributions"), bytes(32))
+    row = {"job": job("a").id, "round": 1, "epoch": 1, "committed_at": 1.0, "counted": counted, **digests}
+    await store.commit([Put("rounds", row)])
+    machine = SimpleNamespace(job=job("a"), value=None, history=SimpleNamespace(content=lambda _: None))
+    shown = await fleet.privacy.of_job(machine, store)
+    missing = {group["why"]: group["sites"] for group in shown["unanswered"]}
+    assert missing["it was revoked or retired"] == ["clinic (636c696e)", "revoked"]
+    assert missing["it is offline"] == ["forgotten", "stopped"]

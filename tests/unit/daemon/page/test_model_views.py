@@ -11,7 +11,7 @@ from agent.daemon.page import model_views
 from agent.daemon.page.model_views import PageModels
 from agent.foundation.errors import NotFound, UsageError
 from agent.foundation.fleet_answers import FleetAnswers
-from agent.site.site_events_and_effects import BlobStored
+from agent.site.site_events_and_effects import BlobStored, LeaveRequested
 from agent.wire.catalog_documents import Body, Deployment, ModelVersion, Rollout
 from agent.wire.documents.kinds import BODIES
 from tests.unit.site.sites_of_one_cluster import World, deployment, model
@@ -139,3 +139,13 @@ async def test_there_is_no_way_back_to_a_version_that_is_gone() -> None:
         await page.draft("m", "back")
     with pytest.raises(NotFound, match="has no rollout"):
         await page.draft("m", "pause")
+
+
+def test_a_rollout_names_a_site_that_was_stopped() -> None:
+    world = two_sites(model(), model("2"), replace(deployment("2"), rollout=Rollout(previous="1")))
+    world.feed(world.nodes[1], LeaveRequested())
+    world.run(5)
+    admin = AdminRollouts(world.nodes[0].site)
+    rows = admin.rollouts("m")
+    admin.add_stopped(rows)
+    assert [group["sites"] for group in rows[0]["unanswered"]] == [["site-2"]]
