@@ -14,9 +14,11 @@ from agent.catalog.toml_format import read as read_catalog
 from agent.cli.parser import build
 from agent.config.read import parse
 from agent.config.settings import SiteSettings
+from agent.daemon.core import site_questions
 from agent.federation.job_spec import JobSpec, parse_job_spec
 from agent.federation.job_spec_privacy_keys import PrivacyTable
 from agent.federation.job_spec_trees_keys import TreesTable
+from agent.foundation.fleet_answers import FleetAnswers
 from agent.gateway.openai.document import openai_document
 from agent.gateway.rest.openapi import document
 from agent.hardware.machine_type_profiles import parse_profile
@@ -93,6 +95,12 @@ def test_files_are_understood(example: Example) -> None:
 
 @of("json")
 def test_json_is_what_the_page_says(example: Example) -> None:
+    if '"too_old"' in example.text:
+        answers = FleetAnswers()
+        for site in ("shop-3", "shop-7"):
+            answers.add(site, site_questions._too_old(site))
+        assert json.loads(example.text) == answers.list_unanswered()
+        return
     assert "inputs" in json.loads(example.text), "a new kind of JSON example: try it here as the program does"
     assert golden_question(example.text) is None
 
