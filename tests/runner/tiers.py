@@ -16,7 +16,7 @@ TIMES = TESTS / "times.csv"
 FOLDERS = ("process", "simulation", "unit", "properties", "tidy")
 
 QUICK_CPU_S_MAX = 450.0
-"""For all files of ``make test``. With lint and the loading of the tests, that is about six minutes on two cores."""
+"""For all files of ``make test``. Lint and the loading of the tests add about 210."""
 QUICK_FILE_CPU_S_MAX = 5.0
 """For one of them that starts no sites, so that the budget goes to many modules."""
 UNRECORDED_FILES_MAX = 50
