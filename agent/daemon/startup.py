@@ -20,7 +20,8 @@ from agent.daemon.core.effect_runner import EffectRunner
 from agent.daemon.core.feature_interface import Core
 from agent.daemon.core.lifecycle import Lifecycle
 from agent.daemon.core.privacy_ledgers import PrivacyLedgers
-from agent.daemon.core.revoked_code import copy_revocations, recover_revocations
+from agent.daemon.core.restrictions_copy import RestrictionsCopy, apply_restrictions
+from agent.daemon.core.revoked_code import apply_revocations, copy_revocations
 from agent.daemon.core.startup_state_loading import raise_boot_epoch, restore
 from agent.daemon.core.state_machine_driver import Driver
 from agent.daemon.enrolment.copied_state import CopiedState, take_new_identity
@@ -66,9 +67,13 @@ async def open_core(
     store = await Store.open(settings.store_path)
     lifecycle.close_later(store.close)
     hardware = await asyncio.to_thread(detected_hardware, settings.hardware)
+    if store.findings:  # they are deleted when the boot epoch is raised
+        await apply_restrictions(settings.state_dir, store, keys)
+        await apply_revocations(settings.state_dir, store)
     trust = await open_trust(store, keys)
+    restrictions = RestrictionsCopy(settings.state_dir, store, keys.cluster)
+    await restrictions.refresh()
     has_joined_again = bool(keys.identity.claims.replaces) or trust.has_revoked(keys.identity.claims.names)
-    await recover_revocations(settings.state_dir, store)
     boot_epoch = await raise_boot_epoch(store, keys.site, has_joined_again=has_joined_again)
     blobs = BlobStore(
         settings.blobs_dir, reserve_bytes=settings.storage.blob_reserve_bytes, bytes_max=settings.storage.blob_bytes_max
@@ -136,7 +141,7 @@ async def open_core(
         samples_dir=settings.samples_dir,
         ledgers=ledgers,
     )
-    driver = Driver(site, store, effect_runner)
+    driver = Driver(site, restrictions.commit, effect_runner)
     lifecycle.close_later(driver.stop)
     await gossip.open(addresses.mesh_hosts, settings.listen.mesh_port)
     core = Core(

@@ -35,7 +35,7 @@ from agent.drivers.database.store_schema import SCHEMA_VERSION
 from agent.drivers.system import keystore
 from agent.drivers.system.directory_fsync_and_listing import synced
 from agent.drivers.system.keystore import SiteKeys
-from agent.foundation.errors import ConfigError, Refused, Unreachable, UsageError
+from agent.foundation.errors import ConfigError, Corruption, Refused, Unreachable, UsageError
 from agent.foundation.magic_numbers import SQLITE
 from agent.identity.passphrase_normalization import normalized
 
@@ -75,7 +75,7 @@ def restore(args: argparse.Namespace) -> int:
                     _write(path, part)
             keys = keystore.load(staged / found.identity_dir.name)
             asyncio.run(_prepare(staged / found.store_path.name, keys, about["made_at"]))
-            asyncio.run(_keep_revocations(staged / found.store_path.name, found))
+            asyncio.run(_keep_restrictions(staged / found.store_path.name, found, keys))
             about["audit_log_kept"] = keep_audit_log(staged, found, keys.site)
             about["samples_kept"] = datasets_in(found.samples_dir)
             for folder, _, _ in os.walk(staged):
@@ -110,10 +110,11 @@ def _use_copy(args: argparse.Namespace, found: SiteSettings | None) -> int:
             f"{args.file} is not a copy of this site's database for this version",
             mend="name a file from `atoll backup`, or the copy that `atoll run` names",
         )
-    me, staged = keystore.load(found.identity_dir).site, found.store_path.with_suffix(".former")
-    asyncio.run(stage_copy(args.file, staged, me))
-    asyncio.run(_keep_revocations(staged, found))
-    copy_later_entries(staged, found, me)
+    keys = keystore.load(found.identity_dir)
+    staged = found.store_path.with_suffix(".former")
+    asyncio.run(stage_copy(args.file, staged, keys.site))
+    asyncio.run(_keep_restrictions(staged, found, keys))
+    copy_later_entries(staged, found, keys.site)
     replace_newer(found.store_path, staged)
     adopt(found, config_path(args))
     if args.json:
@@ -159,15 +160,22 @@ async def _prepare(path: Path, keys: SiteKeys, made_at: float) -> None:
         await store.close()
 
 
-async def _keep_revocations(path: Path, found: SiteSettings) -> None:
-    """Revoke in an earlier database the code that is revoked on this machine."""
-    from agent.daemon.core.revoked_code import FOLDER, apply_revocations  # noqa: PLC0415 - much of the agent
+async def _keep_restrictions(path: Path, found: SiteSettings, keys: SiteKeys) -> None:
+    """Add to an earlier database the policies and revocations that this machine has learnt since."""
+    from agent.daemon.core import restrictions_copy, revoked_code  # noqa: PLC0415 - much of the agent
 
-    if not (found.state_dir / FOLDER).exists():
+    if not any((found.state_dir / name).exists() for name in (revoked_code.FOLDER, restrictions_copy.FILE_NAME)):
         return
     store = await Store.open(path)
     try:
-        await apply_revocations(found.state_dir, store)
+        await revoked_code.apply_revocations(found.state_dir, store)
+        await restrictions_copy.apply_restrictions(found.state_dir, store, keys)
+    except Corruption as error:
+        print(
+            f"atoll: WARNING: {error.what}, so policies and revoked keys are those of the backup until another site has"
+            " sent later ones; at a single site, apply your catalog again",
+            file=sys.stderr,
+        )
     finally:
         await store.close()
 

@@ -38,12 +38,6 @@ def copy_revocations(state_dir: Path, revoked: Collection[Digest]) -> None:
         _log.error("the second list of revoked code cannot be written: %s", error)
 
 
-async def recover_revocations(state_dir: Path, store: Store) -> None:
-    """Write the list into a database that has replaced a damaged one. Call it before the finding is deleted."""
-    if store.findings:
-        await apply_revocations(state_dir, store)
-
-
 async def apply_revocations(state_dir: Path, store: Store) -> None:
     """Write the list into a database that may lack the latest revocations."""
     with as_store_fault(f"the database may lack revocations of code, and {state_dir / FOLDER} cannot be read"):

@@ -8,16 +8,16 @@ nothing. Rows that the disk refuses are written later (``agent.daemon.core.faile
 import asyncio
 import logging
 from collections import deque
-from collections.abc import Callable, Coroutine, Sequence
+from collections.abc import Awaitable, Callable, Coroutine, Sequence
 from typing import Any
 
 from agent.daemon.core.effect_runner import EffectRunner
 from agent.daemon.core.failed_disk_writes import DiskWrite, WriteBacklog, is_promise
-from agent.drivers.database.store import Store
 from agent.drivers.system.clock import monotonic_s
 from agent.drivers.system.cpu_starvation import CpuWait
 from agent.drivers.telemetry.event_loop_lag import EventLoopLag
 from agent.federation.state import events as job
+from agent.foundation.database_write_requests import Write
 from agent.foundation.errors import AtollError, StoreFault
 from agent.foundation.state_machine_interface import NEVER, Woke
 from agent.membership.events import LoopLagged, SendGossip
@@ -42,9 +42,13 @@ _log = logging.getLogger("atoll.site")
 class Driver:
     """Connects one site's machine with the database and the effect runner."""
 
-    def __init__(self, site: Site, store: Store, effect_runner: EffectRunner) -> None:
+    def __init__(
+        self, site: Site, commit: Callable[[Sequence[Write]], Awaitable[None]], effect_runner: EffectRunner
+    ) -> None:
         """``effect_runner`` carries out all effects but database writes, and feeds results back."""
-        self.site, self._store, self._effect_runner = site, store, effect_runner
+        self.site = site
+        self._commit = commit
+        self._effect_runner = effect_runner
         self._backlog: deque[list[SiteEffect]] = deque()
         self._writing: asyncio.Task[None] | None = None
         self._timer: asyncio.TimerHandle | None = None
@@ -115,7 +119,7 @@ class Driver:
         for effects in lists:
             self._write_backlog.add(effects)
         try:
-            stored = await self._write_backlog.flush(self._effect_runner.store_bytes, self._store.commit)
+            stored = await self._write_backlog.flush(self._effect_runner.store_bytes, self._commit)
         except AtollError as fault:
             self._refused(fault, lists)
             return

@@ -196,14 +196,18 @@ def test_a_damaged_database_is_reported_and_the_site_votes_in_later_jobs() -> No
         site = found(folder, "lost")
         with running(site):
             site.start().wait_ready()
+            policy = site.folder / "policy.toml"
+            policy.write_text("[policy.say-where]\nneeds_label = true\n")
+            site.cli("apply", str(policy), "--yes")
             site.stop()
             path = site.state_dir / "atoll.db"
             data = bytearray(path.read_bytes())
-            data[4096 : 4096 * 3] = os.urandom(4096 * 2)
+            data[4096:] = os.urandom(len(data) - 4096)
             path.write_bytes(data)
             for starts in (1, 2):  # told at once, and still after another start
                 site.start().wait_ready()
                 assert site.log().count("does not vote") >= starts
+                assert "say-where" in site.cli("get", "policy").stdout
                 job = site.folder / "job.toml"
                 job.write_text('name = "n"\nrecipe = "mnist-2nn"\ndataset = "d"\n')
                 site.cli("job", "submit", str(job))

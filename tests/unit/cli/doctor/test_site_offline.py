@@ -214,7 +214,7 @@ def test_a_private_mesh_host_that_the_machine_lacks_may_be_a_mistake(settings, l
 def test_each_damaged_state_file_is_named_with_a_remedy(settings):
     assert not list(site_offline.find_damage(settings))
     names = [
-        *("open-erasures.json", "recent.log.origins", "totals.db", "history.db", "streams/outbox.db"),
+        *("restrictions", "open-erasures.json", "recent.log.origins", "totals.db", "history.db", "streams/outbox.db"),
         *("identity/fleet-settings", "identity/admitted_sites.json", "identity/drawn_shapes.json"),
         *("identity/audit-entry-1", "samples/d/labelled.residency", "samples/d/samples.db", "erasures/d.json"),
         *("samples/d/waiting/samples.db", "totals.db.damaged", "streams/outbox.db.damaged"),

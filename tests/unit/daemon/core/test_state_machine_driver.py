@@ -3,7 +3,7 @@
 import asyncio
 import logging
 from collections.abc import AsyncIterator, Sequence
-from typing import Any, cast
+from typing import cast
 
 import pytest
 
@@ -98,7 +98,7 @@ class World:
 class Rig:
     def __init__(self) -> None:
         self.machine, self.world = Machine(), World()
-        self.driver = Driver(cast("Site", self.machine), cast("Any", self.world), cast("EffectRunner", self.world))
+        self.driver = Driver(cast("Site", self.machine), self.world.commit, cast("EffectRunner", self.world))
 
     def give(self, *effects: SiteEffect) -> None:
         self.machine.plan.append(list(effects))
