@@ -1,13 +1,15 @@
 """Checks the values of a JSON tensor, without numpy and without a Python loop over all elements.
 
 A value must have the kind of the datatype: strings are not converted to numbers, booleans not to integers, and
-fractions are not cut off. The notation of a number does not matter: ``3``, ``3.0`` and ``30e-1`` are the same.
+fractions are not cut off. The notation of a number does not matter: ``3``, ``3.0`` and ``30e-1`` are the same. Among
+floats, ``null`` is NaN, because that is how JavaScript and pandas write it.
 """
 
 from collections.abc import Callable
 from decimal import Decimal
 from itertools import chain
-from math import isfinite, isnan, prod
+from math import isfinite, isnan, nan, prod
+from types import NoneType
 from typing import Any
 
 from agent.foundation.errors import UsageError
@@ -27,7 +29,7 @@ _JSON_NAMES = {
     str: "a string",
     list: "a list",
     dict: "an object",
-    type(None): "null",
+    NoneType: "null",
 }
 _EXACT_BELOW = 2**53
 """Above this a float may differ from the number in the text."""
@@ -57,6 +59,9 @@ def flat_values(
             why=f"shape {list(shape)} takes {elements}, given {len(values)}",
         )
     wrong = set(map(type, values)) - _ALLOWED[datatype.kind]
+    if NoneType in wrong and datatype.kind == "float":
+        wrong.remove(NoneType)
+        values = [nan if value is None else value for value in values]
     if wrong:
         given = " and ".join(sorted({_JSON_NAMES[kind] for kind in wrong}))
         raise UsageError(f"wrong values of input {name!r}", why=f"{datatype.name} does not take {given}")

@@ -403,10 +403,18 @@ def _as_list(value: Any) -> Any:
     match value:
         case {"type": "Buffer", "data": list() as numbers}:
             return numbers
-        case {"0": int() | float()} if all(key == str(at) for at, key in enumerate(value)):
+        case {"0": int() | float()} if _has_indices(value):
             return [*value.values()]
+        case {"0": None} if _has_indices(value) and all(
+            isinstance(item, int | float | None) for item in value.values()
+        ):
+            return [*value.values()]  # it begins with NaN
         case _:
             return value
+
+
+def _has_indices(value: Mapping[str, Any]) -> bool:
+    return all(key == str(at) for at, key in enumerate(value))
 
 
 def _checked(one: _Input, content: bytes) -> bytes:

@@ -15,7 +15,7 @@ from agent.foundation.errors import Malformed
 from agent.foundation.read_only_dataclass import read_only
 from agent.serving.fair_queue import Priority, QueueTurn
 
-_INFER = struct.Struct("<BBHII q Q 8s d d HHI??")
+_INFER = struct.Struct("<BBHII q Q 8s d d HHI???")
 _PRIORITIES = {int(one): one for one in Priority}
 _ANSWER = struct.Struct("<BBHHH q Q Q I I I I I I I I I")
 _MORE = struct.Struct("<BxxxxxxxQd")
@@ -52,6 +52,8 @@ class InferRing:
     """
     is_quiet: bool = False
     """The site has so few runs that this one may use the idle cores."""
+    is_call: bool = False
+    """The code of a model at this site asks, so the answer may fill the whole slot."""
 
     def pack(self) -> bytes:
         """The ring as bytes."""
@@ -73,6 +75,7 @@ class InferRing:
             min(turn.cost_us, _US_MAX),
             self.takes_several,
             self.is_quiet,
+            self.is_call,
         )
 
 
@@ -209,6 +212,7 @@ def unpack_ring(data: bytes) -> Ring:
             cost_us,
             takes_several,
             is_quiet,
+            is_call,
         ) = _INFER.unpack(data)
         turn = QueueTurn(application, weight, _PRIORITIES[priority], cost_us)
         return InferRing(
@@ -223,6 +227,7 @@ def unpack_ring(data: bytes) -> Ring:
             turn,
             takes_several,
             is_quiet,
+            is_call,
         )
     if tag == _ANSWER_TAG and len(data) == _ANSWER.size:
         _, marks, slot, status, together, header, *rest = _ANSWER.unpack(data)

@@ -107,6 +107,8 @@ class LanguageSettings:
     gpu_memory_bytes: int = 0
     """Of the model; 0: unbounded."""
     device: DeviceSettings = NO_DEVICE
+    answer_bytes_max: int = 0
+    """The largest answer that the gateway passes on; 0: whatever fits into a slot."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -216,7 +216,12 @@ MORE: dict[str, Case] = {
         400,
         "wrong values of input 'x_INT8'; INT8 does not take true or false",
     ),
-    "null in data": ("cls", text(data=[None] * ELEMENTS), 400, "wrong values of input 'x'; FP32 does not take null"),
+    "objects in data": (
+        "cls",
+        text(data=[{}] * ELEMENTS),
+        400,
+        "wrong values of input 'x'; FP32 does not take an object",
+    ),
     "half floats in JSON": (
         "echo",
         echo("x_FP16", "FP16", [1], data=[1.0]),

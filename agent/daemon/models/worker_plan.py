@@ -256,6 +256,7 @@ def worker_plan(settings: SiteSettings, hardware: Hardware, site_name: str) -> W
             threads=serving.threads or hardware.run_threads,
             gpu_memory_bytes=serving.gpu_memory_bytes,
             device=settings.hardware.device_settings(hardware.providers if hardware.gpus else ()),
+            answer_bytes_max=serving.request_bytes_max,
         ),
         upstreams={name: _upstream(part) for name, part in settings.upstreams.items()},
         llama_server=LlamaServerSettings(

@@ -177,7 +177,9 @@ class WorkerLink:
             DeadlineExceeded: there was no free slot or no reply in time.
             TooLarge: the body does not fit into a slot.
         """
-        call = await self._begin(body, header_bytes, key, deadline, turn, received_at, is_quiet=is_quiet)
+        call = await self._begin(
+            body, header_bytes, key, deadline, turn, received_at, is_quiet=is_quiet, is_call=answer_to is not None
+        )
         call.answer_to = answer_to
         try:
             return await call.answered
@@ -263,6 +265,7 @@ class WorkerLink:
         *,
         takes_several: bool = False,
         is_quiet: bool = False,
+        is_call: bool = False,
     ) -> _Call:
         """Write the request into a slot and announce it; arguments and errors as for ``infer``."""
         offset = -(header_bytes or 0) % ALIGNMENT  # so that the first binary tensor is aligned
@@ -293,6 +296,7 @@ class WorkerLink:
             turn,
             takes_several,
             is_quiet,
+            is_call,
         )
         self._send(ring.pack())
         self._calls[call.number] = call

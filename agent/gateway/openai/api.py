@@ -24,6 +24,7 @@ from agent.gateway.core.inference_dataclasses import InferenceRequest, Inference
 from agent.gateway.core.long_responses import in_turns, json_list
 from agent.gateway.core.request_outcomes import RequestOutcome
 from agent.gateway.openai import document
+from agent.gateway.openai.many_embeddings import ManyEmbeddings, has_several_texts
 from agent.gateway.openai.several_prompts import answer_each, has_several_prompts
 from agent.gateway.openai.text_exchange import content_of, headers_of, response_of, text_of, upstream_body, with_content
 from agent.gateway.openai.translated_routes import CALLER_TOKEN, ItemMemory, answer_translated
@@ -41,6 +42,7 @@ from agent.serving.error_responses import OK, ScopeLacking, error_body
 from agent.serving.hugging_face.language_tasks import schema_format
 from agent.serving.json_size_limits import check_json_nesting, check_json_size
 from agent.serving.json_with_nan import read_json
+from agent.serving.language.encoder_request import ONLY_FIRST
 from agent.serving.language.openai_response_bodies import TextResponse, list_response, openai_error
 from agent.serving.language.server_model_names import is_same_model
 from agent.serving.language.tasks import EMBED, RERANK
@@ -118,6 +120,7 @@ class OpenAiApi:
         self._server_metadata, self._routes = gateway.server_metadata, gateway.routes
         self._endpoints, self._authorizer = gateway.endpoints, gateway.authorizer
         self._memory = ItemMemory()
+        self._many_embeddings = ManyEmbeddings(gateway)
 
     def route(
         self,
@@ -216,14 +219,17 @@ class OpenAiApi:
         """Answer with the model's own JSON, which has the right form but for two fields."""
         async with self._bodies.body(request, client.application.name) as body:
             content = _read(body)
-            if "task" in content:  # of another API; here it tells the model what the path is for
-                raise UsageError("'task' is not supported", mend="leave it out")
+            for key in ("task", ONLY_FIRST):  # the gateway instructs the model with these
+                if key in content:
+                    raise UsageError(f"{key!r} is not supported", mend="leave it out")
             model = content["model"]
             self._choose_language(request, client, model)
 
             async def answer(
                 content: dict[str, Any], request: web.Request, asked: InferenceRequest, outcome: RequestOutcome
             ) -> web.StreamResponse:
+                if task == EMBED and has_several_texts(content):
+                    return await self._many_embeddings.answer(content, request, asked, outcome)
                 asked = with_content(request, asked, content, task=task)
                 return await self._answer_at_end(asked, outcome, lambda text: list_response(text, model))
 

@@ -21,6 +21,11 @@ PROMPT_KEYS: Final = ("input_type", "prompt_name")
 """Cohere's and sentence-transformers' names of the parameter that chooses a prefix."""
 PROMPTS_NOTE: Final = "atoll.language.prompts"
 """Key of the prefixes in the model's file. Earlier releases ignore a note, but would refuse another setting."""
+ONLY_FIRST: Final = "atoll_only_first"
+"""Key of ``EmbeddingRequest.only_first``. Sites before 0.5 refuse it by name."""
+BASE64_NUMBER_BYTES: Final = 16 / 3
+ITEM_BYTES: Final = 64
+"""The JSON around a vector in an answer."""
 
 _WITHOUT_EFFECT: Final = frozenset({"model", "task", "user", "request_id", "priority", "keep_alive"})
 _TRUNCATION: Final = ("truncate", "truncation_direction", "truncate_prompt_tokens", "truncation_side")
@@ -55,6 +60,8 @@ class EmbeddingRequest:
     """None: a text that is too long is refused."""
     prompt_name: str | None = None
     """Which of the model's prefixes stands before each text; None: its default."""
+    only_first: int | None = None
+    """So many texts are answered. The others are only checked, because the gateway will ask for them next."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -77,7 +84,7 @@ def read_embedding_request(content: Any) -> EmbeddingRequest:
     Raises:
         UsageError: the text names the parameter.
     """
-    given = _given(content, {"input", "encoding_format", "dimensions", *PROMPT_KEYS, *_TRUNCATION}, "input")
+    given = _given(content, {"input", "encoding_format", "dimensions", ONLY_FIRST, *PROMPT_KEYS, *_TRUNCATION}, "input")
     encoding = given.get("encoding_format", "float")
     if encoding not in ("float", "base64"):
         raise UsageError("encoding_format is neither float nor base64", why=f"given {encoding!r:.40}")
@@ -91,6 +98,7 @@ def read_embedding_request(content: Any) -> EmbeddingRequest:
         _count(given, "dimensions"),
         _truncation(given),
         _prompt_name(given),
+        _count(given, ONLY_FIRST),
     )
 
 

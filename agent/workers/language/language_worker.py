@@ -65,8 +65,10 @@ class LanguageWorker:
         cache_bytes: int,
         gpu_memory_bytes: int,
         device: DeviceSettings = NO_DEVICE,
+        answer_bytes_max: int = 0,
     ) -> None:
-        """``gpu_memory_bytes`` is the limit of ``GpuMemory``; ``Decoder`` describes the other numbers."""
+        """``gpu_memory_bytes`` is the limit of ``GpuMemory``; ``Decoder`` and ``LanguageSettings`` have the rest."""
+        self._answer_bytes_max = answer_bytes_max
         self._control, self._language = control, language
         self._rows, self._threads, self._cache_bytes = rows, threads, cache_bytes
         self._gpu, self._device = GpuMemory(gpu_memory_bytes), device
@@ -180,7 +182,7 @@ class LanguageWorker:
         self._adopt(encoder)
         limits = (("context_length", str(settings.context)), ("dimensions", str(encoder.width)))
         signature = language_signature(message.name, message.version, limits, settings.task)
-        return EncoderRequests(encoder, tokenizer, settings, signature, message.site)
+        return EncoderRequests(encoder, tokenizer, settings, signature, message.site, self._answer_bytes_max)
 
     def _adopt(self, model: Decoder | Encoder) -> None:
         """Note that this is the model that answers."""
@@ -225,7 +227,14 @@ def main() -> NoReturn:
     CONTEXT.watch(control)
     control.send_ready(RUNTIME, sandbox)
     LanguageWorker(
-        control, language, given.requests, threads, given.cache_bytes, given.gpu_memory_bytes, given.device
+        control,
+        language,
+        given.requests,
+        threads,
+        given.cache_bytes,
+        given.gpu_memory_bytes,
+        given.device,
+        given.answer_bytes_max,
     ).run()
 
 

@@ -35,7 +35,8 @@ def test_empty_shapes_and_scalars_are_taken() -> None:
         ([[1, 2, 3, 4]], "FP32", "does not fit its shape"),
         ([[1], [2], [3], [4]], "FP32", "does not fit its shape"),
         (["a", 1, 2, 3], "FP32", "FP32 does not take a string"),
-        ([None, 1, 2, 3], "FP32", "does not take null"),
+        ([None, 1, 2, 3], "INT32", "does not take null"),
+        ([None, "a", 2, 3], "FP32", "FP32 does not take a string"),
         ([True, 1, 2, 3], "FP32", "does not take true or false"),
         ([1.5, 1, 2, 3], "INT32", "value 1.5 of input 'x' is not a whole number; INT32"),
         ([float("nan"), 1, 2, 3], "INT32", "value nan of input 'x' is not a whole number"),
@@ -72,3 +73,8 @@ def test_a_large_integer_is_read_again_as_it_was_written() -> None:
             flat_values([1e60], "x", DATATYPES["INT64"], (1,), lambda: [Decimal(wrong)])  # noqa: B023
     with pytest.raises(UsageError, match=r"9007199254740993\.5 of input 'x' is not a whole"):
         flat_values([2.0**53], "x", DATATYPES["INT64"], (1,), lambda: [Decimal("9007199254740993.5")])
+
+
+@pytest.mark.parametrize("datatype", ["FP16", "FP32", "FP64"])
+def test_null_among_floats_is_nan(datatype):
+    assert str(flat_values([[None, 1], [2.5, None]], "x", DATATYPES[datatype], (2, 2))) == "[nan, 1, 2.5, nan]"

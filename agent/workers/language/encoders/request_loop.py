@@ -15,6 +15,8 @@ from typing import Any, NoReturn
 from agent.foundation.errors import AtollError, UsageError
 from agent.serving.error_responses import DeadlineExceeded, TooLarge
 from agent.serving.language.encoder_request import (
+    BASE64_NUMBER_BYTES,
+    ITEM_BYTES,
     EmbeddingRequest,
     RerankRequest,
     read_embedding_request,
@@ -41,8 +43,6 @@ TRIALS = {
     EMBED: f'{{"task": "{EMBED}", "input": "{LONG}"}}',
     RERANK: f'{{"task": "{RERANK}", "query": "{SHORT}", "documents": ["{LONG}"]}}',
 }
-BASE64_NUMBER_BYTES, ITEM_BYTES = 16 / 3, 64
-"""The length of a float in base64, and of the JSON around a vector."""
 DIGITS_MARGIN = 1.02
 """The numbers of some vectors have more digits than those of others."""
 
@@ -64,9 +64,16 @@ class EncoderRequests:
     """Runs the model on requests."""
 
     def __init__(
-        self, encoder: Encoder, tokenizer: EncoderTokenizer, settings: EncoderSettings, signature: Signature, site: str
+        self,
+        encoder: Encoder,
+        tokenizer: EncoderTokenizer,
+        settings: EncoderSettings,
+        signature: Signature,
+        site: str,
+        answer_bytes_max: int = 0,
     ) -> None:
-        """Prepare to answer; ``site``: this site's name, for answers."""
+        """``site``: this site's name, for answers; ``answer_bytes_max``: see ``LanguageSettings``."""
+        self._answer_bytes_max = answer_bytes_max
         self._encoder, self._tokenizer, self._settings = encoder, tokenizer, settings
         self.signature, self._site = signature, site
         self.trial, self.trial_cost = TRIALS[settings.task], TRIAL_TOKENS
@@ -95,16 +102,20 @@ class EncoderRequests:
         if not texts:  # the golden question has none either
             raise UsageError("the request has an empty list of texts")
         if isinstance(parsed, EmbeddingRequest):
-            self._check_answer_size(parsed, len(work.slot))
+            texts = texts[: parsed.only_first]
+            bytes_max = len(work.slot)
+            if self._answer_bytes_max and not work.ring.is_call:
+                bytes_max = self._answer_bytes_max
+            self._check_answer_size(parsed, len(texts), bytes_max)
         return _Question(work, request, parsed, texts)
 
-    def _check_answer_size(self, parsed: EmbeddingRequest, bytes_max: int) -> None:
+    def _check_answer_size(self, parsed: EmbeddingRequest, count: int, bytes_max: int) -> None:
         """Refuse texts whose vectors would not fit into a response, before they are computed."""
         number_bytes = BASE64_NUMBER_BYTES if parsed.is_base64 else self._number_bytes
         most = int(bytes_max / ((parsed.dimensions or self._encoder.width) * number_bytes + ITEM_BYTES))
-        if len(parsed.texts) > most:
+        if count > most:
             raise TooLarge(
-                f"the answer for {len(parsed.texts)} texts would be too large",
+                f"the answer for {count} texts would be too large",
                 why=f"the limit is {bytes_max} bytes",
                 mend=f"send at most {most} at once" + ("" if parsed.is_base64 else ', or "encoding_format": "base64"'),
             )

@@ -9,6 +9,7 @@ import pytest
 
 from agent.foundation.errors import UsageError
 from agent.serving.error_responses import TooLarge
+from agent.serving.language.encoder_request import ONLY_FIRST
 from agent.serving.language.model_interface import language_signature
 from agent.workers.language.encoders.encoder import Encoder, EncoderSettings, Tokens
 from agent.workers.language.encoders.request_loop import EncoderRequests, _Question
@@ -89,5 +90,12 @@ def test_what_cannot_be_answered_is_refused_before_the_model_runs(encoding):
     assert requests._read(SimpleNamespace(slot=bytes(length * 5 // 4)), None, content)
     with pytest.raises(TooLarge, match="send at most 1"):
         requests._read(SimpleNamespace(slot=bytes(length - 1)), None, content)
+    requests._answer_bytes_max = length - 1  # a slot is larger than what the gateway passes on
+    work = SimpleNamespace(slot=bytes(2 * length), ring=SimpleNamespace(is_call=False))
+    with pytest.raises(TooLarge):
+        requests._read(work, None, content)
+    assert len(requests._read(work, None, content | {ONLY_FIRST: 3}).texts) == 3
+    work.ring.is_call = True
+    assert requests._read(work, None, content)
     with pytest.raises(UsageError, match="stored without its prefixes"):
         requests._read(None, None, content | {"input_type": "query"})
