@@ -1,13 +1,15 @@
-"""Makes the answer for a row: from what the job's ``predict`` returns, or from the scores of a model without one."""
+"""Makes the answers for rows: from what the job's ``predict`` returns, or from the scores of a model without one."""
 
 import math
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from functools import reduce
-from operator import getitem
+from itertools import chain
+from operator import getitem, gt
 from typing import Any
 
 from agent.bundles.cell_values import TRUTH
 from agent.foundation.errors import AtollError, UsageError
+from agent.serving.named.answer_columns import AnswerColumns, first_answer
 from agent.serving.named.model_names import Entry, ModelNames, Prediction
 
 DIGITS = 7
@@ -68,26 +70,44 @@ def predicted_answer(entries: Sequence[Entry], values: Sequence[Any]) -> dict[st
         UsageError: the model has no answer for it.
         AtollError: the values are not what the entries say.
     """
-    answer: dict[str, Any] = {}
+    return first_answer(_name_entries(entries, [[value] for value in values]))
+
+
+def predicted_answers(entries: Sequence[Entry], outputs: Sequence[list[Any]]) -> AnswerColumns:
+    """As ``predicted_answer``, for all rows of each entry."""
     try:
-        for entry, value in zip(entries, values, strict=True):
-            inner = answer
+        return _name_entries(entries, outputs)
+    except AtollError:
+        for values in zip(*outputs, strict=True):  # the first wrong row decides which error it is
+            predicted_answer(entries, values)
+        raise
+
+
+def _name_entries(entries: Sequence[Entry], outputs: Sequence[list[Any]]) -> AnswerColumns:
+    answers: AnswerColumns = {}
+    try:
+        for entry, values in zip(entries, outputs, strict=True):
+            inner = answers
             for name in entry.path[:-1]:
                 inner = inner.setdefault(name, {})
-            inner[entry.path[-1]] = _named(entry, _finite(value))
+            inner[entry.path[-1]] = _name_entry(entry, values)
     except (AttributeError, LookupError, TypeError, ValueError):
         raise AtollError(UNFIT) from None
     # A classifier answers in one form, with or without ``predict``.
-    is_classifier = len(entries) == 1 and entries[0].is_probabilities
-    return answer.popitem()[1] if is_classifier else answer
+    is_classifier = len(entries) == 1 and entries[0].is_probabilities and entries[0].classes
+    return answers.popitem()[1] if is_classifier else answers
+
+
+def _name_entry(entry: Entry, values: list[Any]) -> Any:
+    if not entry.classes:
+        return _finite(values)
+    if not entry.is_probabilities:
+        return _named(entry, _finite(values))
+    scores = [*chain.from_iterable(values)] if isinstance(values[0], list) else values
+    return named_answers(Prediction(0, entry.classes), _finite(scores), len(values))
 
 
 def _named(entry: Entry, value: Any) -> Any:
-    if not entry.classes:
-        return value
-    if entry.is_probabilities:
-        scores = value if isinstance(value, list) else [value]
-        return named_answer(Prediction(0, entry.classes), scores)
     if isinstance(value, list):
         return [_named(entry, one) for one in value]
     number = entry.classes.index(value) if isinstance(value, str) else value
@@ -98,15 +118,18 @@ def _named(entry: Entry, value: Any) -> Any:
 
 def _finite(value: Any) -> Any:
     """Return the value with its floats rounded; raises ``UsageError`` if one is not finite."""
-    if isinstance(value, list) and {*map(type, value)} <= {bool, int}:
-        return value  # a mask may have a million values
     if isinstance(value, list):
+        types = {*map(type, value)}
+        if types <= {bool, int}:
+            return value  # a mask may have a million values
+        if types == {float} and math.isfinite(sum(value)):
+            return _round_all(value)
         return [_finite(one) for one in value]
     if isinstance(value, dict):
         return {name: _finite(one) for name, one in value.items()}
     if isinstance(value, float) and not math.isfinite(value):
         raise _not_a_number()
-    return _rounded(value) if isinstance(value, float) else value
+    return _round_all([value])[0] if isinstance(value, float) else value
 
 
 def _not_a_number() -> UsageError:
@@ -122,32 +145,67 @@ def named_answer(prediction: Prediction, scores: Sequence[float]) -> dict[str, A
         UsageError: the model has no answer for it.
         AtollError: the output is not what the note says.
     """
-    # A logit of minus infinity rules out its class.
-    if not all(one < math.inf for one in scores) or max(scores, default=0) == -math.inf:
-        raise _not_a_number()
+    return first_answer(named_answers(prediction, scores, 1))
+
+
+def named_answers(prediction: Prediction, scores: Sequence[float], count: int) -> AnswerColumns:
+    """As ``named_answer``; ``scores`` has those of ``count`` rows, one row after the other."""
+    width = len(scores) // count
     classes = prediction.classes
-    if classes and len(classes) == (2 if len(scores) == 1 else len(scores)):
-        found = _probabilities(scores, is_logits=prediction.is_logits)
-        return {
-            "class": classes[found.index(max(found))],
-            "probabilities": dict(zip(classes, map(_rounded, found), strict=True)),
-        }
-    if len(prediction.values) != len(scores):
+    has_classes = bool(classes) and len(classes) == (2 if width == 1 else width)
+    if not has_classes and len(prediction.values) != width:
+        _check_scores(scores[:width], width)
         raise AtollError(UNFIT)
-    pairs = zip(prediction.values, scores, strict=True)
-    return {one.column: _rounded(one.scale * score + one.offset) for one, score in pairs}
+    _check_scores(scores, width)
+    if has_classes:
+        return _name_classes(classes, _probabilities(scores, width, is_logits=prediction.is_logits))
+    return {
+        term.column: _round_all([term.scale * score + term.offset for score in scores[place::width]])
+        for place, term in enumerate(prediction.values)
+    }
 
 
-def _probabilities(scores: Sequence[float], *, is_logits: bool) -> list[float]:
-    if len(scores) == 1:
-        scores = [0 if is_logits else 1 - scores[0], scores[0]]
+def _check_scores(scores: Sequence[float], width: int) -> None:
+    if math.isfinite(sum(scores)):
+        return
+    # A logit of minus infinity rules out its class.
+    if not all(score < math.inf for score in scores) or -math.inf in map(max, _split_rows(scores, width)):
+        raise _not_a_number()
+
+
+def _name_classes(classes: Sequence[str], probabilities: Sequence[float]) -> AnswerColumns:
+    width = len(classes)
+    if width == 2:  # noqa: PLR2004 - the usual case needs only one comparison for a row
+        best = [*map(gt, probabilities[1::2], probabilities[::2])]
+    else:
+        best = [row.index(max(row)) for row in _split_rows(probabilities, width)]
+    rounded = _round_all(probabilities)
+    return {
+        "class": [classes[number] for number in best],
+        "probabilities": {name: rounded[place::width] for place, name in enumerate(classes)},
+    }
+
+
+def _split_rows(scores: Sequence[float], width: int) -> Iterator[tuple[float, ...]]:
+    return zip(*[iter(scores)] * width, strict=True)
+
+
+def _probabilities(scores: Sequence[float], width: int, *, is_logits: bool) -> Sequence[float]:
+    if width == 1:
+        scores = [each for score in scores for each in (0 if is_logits else 1 - score, score)]
+        width = 2
     if not is_logits:
-        return list(scores)
-    most = max(scores)
-    raised = [math.exp(one - most) for one in scores]
+        return scores
+    return [*chain.from_iterable(map(_softmax, _split_rows(scores, width)))]
+
+
+def _softmax(logits: Sequence[float]) -> list[float]:
+    most = max(logits)
+    raised = [math.exp(logit - most) for logit in logits]
     total = sum(raised)
-    return [one / total for one in raised]
+    return [power / total for power in raised]
 
 
-def _rounded(number: float) -> float:
-    return float(f"{number:.{DIGITS}g}")
+def _round_all(numbers: Sequence[float]) -> list[float]:
+    written = (f"%.{DIGITS}g " * len(numbers)) % tuple(numbers)
+    return [*map(float, written.split())]

@@ -5,8 +5,8 @@ Rule: numbers in lists, alone or under the names of the model's inputs, are tens
 
 import re
 import struct
-from array import array
-from collections.abc import Callable, Generator, Mapping, Sequence
+from collections.abc import Callable, Generator, Iterator, Mapping, Sequence
+from contextlib import suppress
 from dataclasses import dataclass, replace
 from math import prod
 from typing import Any, Final, NamedTuple, TypeAlias
@@ -19,11 +19,13 @@ from agent.serving.error_responses import TooLarge
 from agent.serving.form_data import MULTIPART, URLENCODED, FormField, read_multipart, read_urlencoded
 from agent.serving.json_with_nan import read_json
 from agent.serving.model_signature import Signature
-from agent.serving.named.answers import UNFIT, flat, inherited_answer, named_answer, predicted_answer, with_own_keys
+from agent.serving.named.answer_columns import AnswerColumns, first_answer, write_answers
+from agent.serving.named.answers import UNFIT, flat, inherited_answer, named_answers, predicted_answers, with_own_keys
+from agent.serving.named.columns import Columns, count_rows, pack_numbers, pack_texts, to_rows
 from agent.serving.named.csv_rows import CSV, first_cells, is_csv, is_uploaded_csv, read_csv
 from agent.serving.named.model_names import IMAGE, TEXT, ModelNames, names_of
 from agent.serving.named.rows import Row, RowReader
-from agent.serving.named.text_steps import TEXT_CHARS_MAX, prepared_text
+from agent.serving.named.text_steps import TEXT_CHARS_MAX
 from agent.serving.plain_input_conversion import JSON_BYTES_MAX, is_json_type, parsed_json
 from agent.serving.plain_output_conversion import JSON, TYPES, Converted, accepts, plain_response
 
@@ -77,16 +79,55 @@ that version's bytes, or a request for the model, and receives the response.
 
 
 @dataclass(frozen=True, slots=True)
+class ByColumn:
+    """Rows that were sent as a list of values for each column."""
+
+    columns: Columns
+
+    def __len__(self) -> int:
+        """Count the rows."""
+        return count_rows(self.columns)
+
+    def __iter__(self) -> Iterator[dict[str, Any]]:
+        """Yield the rows."""
+        return to_rows(self.columns)
+
+
+Given: TypeAlias = dict[str, Any] | list[dict[str, Any]] | ByColumn
+"""One row or several, as they were sent."""
+
+
+@dataclass(frozen=True, slots=True)
 class Question:
     """The checked rows of a request."""
 
     names: ModelNames
     signature: Signature
-    rows: Sequence[Row]
-    is_list: bool
-    """The client has sent a list, and gets one."""
-    unread: Sequence[Mapping[str, Any]] = ()
-    """Each row's cells of ``ModelNames.unread``; empty if there are no such columns."""
+    cells: Columns
+    given: Given
+
+    @property
+    def is_list(self) -> bool:
+        """Whether the client has sent a list, and gets one."""
+        return not isinstance(self.given, dict)
+
+    @property
+    def count(self) -> int:
+        """The number of rows."""
+        return count_rows(self.cells)
+
+    @property
+    def rows(self) -> list[Row]:
+        """The cells by row, which is slow for many."""
+        return [*to_rows(self.cells)]
+
+    @property
+    def unread(self) -> Sequence[Mapping[str, Any]]:
+        """Each row's cells of ``ModelNames.unread``; empty if there are no such columns."""
+        if not self.names.unread:
+            return ()
+        rows = [self.given] if isinstance(self.given, dict) else self.given
+        return [*map(RowReader(self.names).unread, rows)]
 
     @property
     def needs_code(self) -> bool:
@@ -153,7 +194,7 @@ class Question:
 
         ``answered`` holds the model's responses to the code's calls so far.
         """
-        files = [cell for cell in self.rows[0].values() if isinstance(cell, bytes)]
+        files = [cells[0] for cells in self.cells.values() if isinstance(cells[0], bytes)]
         rows = [{name: cell for name, cell in row.items() if not isinstance(cell, bytes)} for row in self.rows]
         task = {
             "names": replace(self.names.as_trained(), prediction=None).written(),
@@ -175,7 +216,7 @@ class Question:
         inputs, prediction = [], self.names.prediction
         computed = {} if self.needs_code else self._computed()
         for spec in self.signature.inputs:
-            shape = (count or len(self.rows), *spec.shape[1:])
+            shape = (count or self.count, *spec.shape[1:])
             size = {
                 "binary_data_size": len(computed[spec.name]) if computed else prod(shape) * spec.datatype.element_bytes
             }
@@ -193,16 +234,9 @@ class Question:
             for spec in self.signature.inputs:
                 terms = self.names.terms[spec.name]
                 if any(term.text_steps for term in terms):
-                    texts = (
-                        prepared_text(str(row[term.column]), term.text_steps) for row in self.rows for term in terms
-                    )
-                    parts[spec.name] = b"".join(
-                        len(text).to_bytes(4, "little") + text for text in map(str.encode, texts)
-                    )
-                    continue
-                code = ARRAY_CODES[spec.datatype.name]
-                values = [term.value(row) for row in self.rows for term in terms]
-                parts[spec.name] = array(code, values if code in "fd" else map(round, values)).tobytes()
+                    parts[spec.name] = pack_texts(terms, self.cells)
+                else:
+                    parts[spec.name] = pack_numbers(terms, self.cells, ARRAY_CODES[spec.datatype.name])
         except KeyError:
             raise AtollError("the model's inputs do not fit the names in its file") from None
         except (OverflowError, ValueError):
@@ -215,18 +249,33 @@ class Question:
         Raises:
             AtollError: as ``plain_response`` and ``named_answer``.
         """
-        plain = plain_response(body, json_bytes, self.signature)
-        if entries := self.names.entries:
-            found = read_json(plain.body)
-            outputs = [*found.values()] if isinstance(found, dict) else [found]
-            if any(not isinstance(one, list) or len(one) != len(self.rows) for one in outputs):
-                raise AtollError(UNFIT)
-            answers = [predicted_answer(entries, row) for row in zip(*outputs, strict=True)]
-        elif (prediction := self.names.prediction) is not None:
-            answers = [named_answer(prediction, flat(one)) for one in read_json(plain.body)]
-        else:
-            return plain
-        return Converted(JSON, self._write_answers(answers))
+        if not self.names.entries and self.names.prediction is None:
+            return plain_response(body, json_bytes, self.signature)
+        answers, count = self.read_answers(body, json_bytes)
+        if self.is_list:
+            return Converted(JSON, write_answers(answers, count))
+        return Converted(JSON, orjson.dumps(first_answer(answers)))
+
+    def read_answers(self, body: bytes, json_bytes: int | None) -> tuple[AnswerColumns, int]:
+        """Return the answers in the response of a model that names its outputs, and their number."""
+        if self.names.prediction is not None and not self.names.entries:
+            scores, count = self._read_scores(body, json_bytes)
+            return (named_answers(self.names.prediction, scores, count) if count else {}), count
+        found = read_json(plain_response(body, json_bytes, self.signature).body)
+        outputs = [*found.values()] if isinstance(found, dict) else [found]
+        if any(not isinstance(output, list) or len(output) != self.count for output in outputs):
+            raise AtollError(UNFIT)
+        return predicted_answers(self.names.entries, outputs), self.count
+
+    def _read_scores(self, body: bytes, json_bytes: int | None) -> tuple[list[float], int]:
+        """Return the elements of the only output, and its number of rows."""
+        if json_bytes is None and len(body) <= JSON_BYTES_MAX:
+            with suppress(LookupError, TypeError, ValueError):  # plain_response says what is wrong
+                (output,) = read_json(body)["outputs"]
+                if len(output["data"]) == prod(output["shape"]):
+                    return output["data"], output["shape"][0]
+        rows = read_json(plain_response(body, json_bytes, self.signature).body)
+        return flat(rows), len(rows)
 
 
 def read_question(body: bytes, content_type: str, signature: Signature, ignored: Sequence[str] = ()) -> Question | None:
@@ -247,30 +296,40 @@ def read_question(body: bytes, content_type: str, signature: Signature, ignored:
     if not names.columns:
         inputs = ", ".join(one.name for one in signature.inputs)
         raise UsageError(f"model {signature.name!r} takes only tensors ({inputs})", why=names.tensors_only)
-    rows = given if isinstance(given, list) else [given]
-    _check_count(len(rows), names)
-    reader, found = RowReader(names), []
-    for number, row in enumerate(rows, 1):
-        try:
-            found.append(reader.read(row))
-        except UsageError as error:
-            where = f"row {number}: " if rows is given else ""
-            raise UsageError(where + error.what, why=error.why, mend=error.mend) from None
-    _check_texts(found, names)
-    return Question(names, signature, found, rows is given, [*map(reader.unread, rows)] if names.unread else ())
+    return check_rows(given, names, signature)
 
 
-def _check_texts(rows: Sequence[Row], names: ModelNames) -> None:
+def check_rows(given: Given, names: ModelNames, signature: Signature) -> Question:
+    """Return the question for these rows; raises like ``read_question``."""
+    check_count(1 if isinstance(given, dict) else len(given), names)
+    reader = RowReader(names)
+    if isinstance(given, ByColumn):
+        cells = reader.read_columns(given.columns)
+    elif isinstance(given, list):
+        cells = reader.read_rows(given)
+    else:
+        cells = {name: [cell] for name, cell in reader.read(given).items()}
+    _check_texts(cells, names)
+    return Question(names, signature, cells, given)
+
+
+def _check_texts(cells: Columns, names: ModelNames) -> None:
     columns = [term.column for terms in names.terms.values() for term in terms if term.text_steps]
-    if sum(len(str(row[column])) for column in columns for row in rows) > TEXT_CHARS_MAX:
+    if sum(sum(map(len, cells[column])) for column in columns) > TEXT_CHARS_MAX:
         why = f"the model's vectorizers together read {TEXT_CHARS_MAX:,} characters of a request"
         raise TooLarge("the texts are too long", why=why, mend="send fewer or shorter ones")
 
 
-def _check_count(rows: int, names: ModelNames) -> None:
-    most = min(ROWS_MAX, names.rows_max or ROWS_MAX, VALUES_MAX // max(1, sum(map(len, names.terms.values()))))
-    if any(one.type == IMAGE for one in names.columns):
-        most = 1
+def most_rows(names: ModelNames) -> int:
+    """Return how many rows a request may have."""
+    if IMAGE in [column.type for column in names.columns]:
+        return 1
+    return min(ROWS_MAX, names.rows_max or ROWS_MAX, VALUES_MAX // max(1, sum(map(len, names.terms.values()))))
+
+
+def check_count(rows: int, names: ModelNames) -> None:
+    """Raise ``UsageError`` for no rows, and ``TooLarge`` for too many."""
+    most = most_rows(names)
     if not rows:
         raise UsageError("the list has no rows")
     if rows > most:
@@ -287,7 +346,7 @@ class _Body:
         self._only = names.columns[0].name if is_single or names.argument else ""
         """The column that a body without names is for."""
 
-    def rows(self, body: bytes, content_type: str) -> dict[str, Any] | list[dict[str, Any]] | None:
+    def rows(self, body: bytes, content_type: str) -> Given | None:
         """Return one row or a list of them, as they were sent; None for tensors."""
         plain_type = content_type.partition(";")[0].strip().lower()
         if plain_type == MULTIPART:
@@ -329,16 +388,15 @@ class _Body:
                 raise UsageError("the body is not JSON", why=str(error)) from None
             return _NO_JSON
 
-    def _of_json(self, value: Any) -> dict[str, Any] | list[dict[str, Any]] | None:
+    def _of_json(self, value: Any) -> Given | None:
         if self._is_tensor(value) or (isinstance(value, dict) and self._are_tensors(value)):
             return None
         if isinstance(value, list):
-            return [self._row(one) for one in value]
+            return value if {*map(type, value)} == {dict} else [*map(self._row, value)]
         if self._are_columns(value):
-            if len(lengths := {*map(len, value.values())}) > 1:
+            if len({*map(len, value.values())}) > 1:
                 raise UsageError("the columns have different lengths", mend="send null for a value that is not known")
-            _check_count(lengths.pop(), self._names)
-            return [dict(zip(value, cells, strict=True)) for cells in zip(*value.values(), strict=True)]
+            return ByColumn(value)
         return self._row(value)
 
     def _are_columns(self, value: Any) -> bool:

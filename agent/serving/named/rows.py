@@ -2,16 +2,20 @@
 
 import math
 import re
-from collections.abc import Iterable, Mapping
+import struct
+from collections.abc import Iterable, Mapping, Sequence
 from contextlib import suppress
 from datetime import UTC, datetime, timedelta
 from difflib import get_close_matches
+from itertools import compress
+from types import NoneType
 from typing import Any, Final, TypeAlias
 
 from agent.bundles.cell_values import MISSING, OTHERS, TRUTH, composed
 from agent.bundles.column_kinds import column_name
 from agent.foundation.errors import UsageError
 from agent.serving.input_file_type_detection import describe, may_be_image, text_of
+from agent.serving.named.columns import Columns, to_columns, to_doubles, to_rows
 from agent.serving.named.model_names import (
     ANY_COLUMN,
     CLASS,
@@ -39,6 +43,8 @@ _MISSING_IN_CSV: Final = frozenset(("NA", "N/A", "n/a", "#N/A", "<NA>", "NaN", "
 """The usual words that pandas reads as a missing value."""
 _DECIMAL_COMMA: Final = re.compile(rb"-?\d+,\d+(?:[eE][-+]?\d+)?")
 _THOUSANDS: Final = re.compile(rb"-?[1-9]\d{0,2},\d{3}")
+_IS_HUGE: Final = bytes(byte & 0x7F >= struct.pack(">d", FLOAT32_MAX)[0] for byte in range(256))
+"""By the highest byte of a float64: 1 if it may be NaN or beyond ``FLOAT32_MAX``."""
 _EXPECTED: Final = {
     NUMBER: "a number",
     INTEGER: "a whole number",
@@ -119,6 +125,44 @@ class RowReader:
             )
         return row
 
+    def read_rows(self, given: Sequence[Mapping[str, Any]]) -> Columns:
+        """Return the cells of several rows by column.
+
+        Raises:
+            UsageError: as ``read``, for the first wrong row and with its number.
+        """
+        return self._read_at_once(to_columns(given) or {}) or self._read_each(given)
+
+    def read_columns(self, given: Columns) -> Columns:
+        """As ``read_rows``, for values that are given by column."""
+        return self._read_at_once(given) or self._read_each(to_rows(given))
+
+    def _read_at_once(self, given: Columns) -> Columns | None:
+        """Return None if anything is wrong, because only reading row by row finds the first mistake."""
+        cells = {}
+        for written, values in given.items():
+            name = written if written in self._columns else self._own_name(written)
+            name = self._renamed.get(name, name)
+            if name in cells:
+                return None
+            if name in self._columns:
+                try:
+                    cells[name] = _read_column(self._columns[name], values)
+                except UsageError:
+                    return None
+            elif name not in self._unused and not self._is_unread(name):
+                return None
+        return cells if len(cells) == len(self._columns) else None
+
+    def _read_each(self, given: Iterable[Mapping[str, Any]]) -> Columns:
+        rows = []
+        for number, row in enumerate(given, 1):
+            try:
+                rows.append(self.read(row))
+            except UsageError as error:
+                raise UsageError(f"row {number}: {error.what}", why=error.why, mend=error.mend) from None
+        return {name: [row[name] for row in rows] for name in rows[0]}
+
     def with_decimal_points(self, rows: list[dict[str, bytes]]) -> list[dict[str, bytes]]:
         """Replace the decimal commas in the rows of a CSV, unless they may separate thousands."""
         columns = {written: column for written in rows[0] if (column := self._columns.get(self._own_name(written)))}
@@ -152,6 +196,35 @@ def fits_column(column: Column, value: Any) -> bool:
     except UsageError:
         return False
     return True
+
+
+def _read_column(column: Column, values: Sequence[Any]) -> Sequence[Cell | bytes]:
+    """Return ``_cell`` of each value."""
+    if column.type == NUMBER:
+        numbers = _read_plain_numbers(column, values)
+        if numbers is not None:
+            return numbers
+    # Classes and dates repeat. Values of mixed types are not looked up, since 1, 1.0 and True are the same key.
+    if {*map(type, values)} - {NoneType} in ({str}, {bytes}, {int}, {bool}):
+        cells = {value: _cell(column, value) for value in dict.fromkeys(values)}
+        return [*map(cells.__getitem__, values)]
+    return [_cell(column, value) for value in values]
+
+
+def _read_plain_numbers(column: Column, values: Sequence[Any]) -> Sequence[float] | None:
+    """Return None unless each value is a number of usual size, or a gap that the column allows."""
+    try:
+        numbers = to_doubles(values)
+    except struct.error:
+        if None not in values:
+            return None
+        return _read_plain_numbers(column, [math.nan if value is None else value for value in values])
+    are_huge = numbers.tobytes()[7::8].translate(_IS_HUGE)
+    if 1 not in are_huge:
+        return numbers
+    if column.may_be_missing and all(map(math.isnan, compress(numbers, are_huge))):
+        return numbers
+    return None
 
 
 def _cell(column: Column, given: Any) -> Cell | bytes:

@@ -1,0 +1,67 @@
+"""Reading and writing by column gives what reading and writing cell by cell gives."""
+
+import math
+from array import array
+from random import Random
+
+import orjson
+import pytest
+
+from agent.foundation.errors import UsageError
+from agent.serving.named.answer_columns import write_answers
+from agent.serving.named.answers import named_answers
+from agent.serving.named.columns import pack_numbers
+from agent.serving.named.model_names import Column, ModelNames, Prediction, Term
+from agent.serving.named.rows import RowReader
+
+COLUMNS = (
+    Column("a", "number"),
+    Column("b", "number", may_be_missing=True),
+    Column("c", "integer", may_be_missing=True),
+    Column("d", "class", classes=("1", "1.0", "True", "*")),
+)
+TERMS = (Term("a"), Term("b"), Term("b", 2, 1, missing=7), Term("c"), Term("d", by_class=(5, 6, 7, 8)), Term(offset=3))
+ODD_VALUES = (None, None, math.nan, math.inf, -1e39, 3e38, 10**400, True, 1.0, 1.5, "1", [1])
+READER = RowReader(ModelNames(COLUMNS))
+
+
+def draw_row(random):
+    row = {name: random.choice(ODD_VALUES if random.random() < 0.1 else range(3)) for name in random.sample("abcd", 4)}
+    if random.random() < 0.1:
+        row[random.choice("ABe")] = row.pop("a")
+    return row
+
+
+def read_by_cell(rows):
+    values = []
+    for number, row in enumerate(rows, 1):
+        try:
+            cells = READER.read(row)
+        except UsageError as error:
+            return f"row {number}: {error}"
+        values += [term.value(cells) for term in TERMS]
+    return array("d", values).tobytes()
+
+
+def read_by_column(rows):
+    try:
+        return pack_numbers(TERMS, READER.read_rows(rows), "d")
+    except UsageError as error:
+        return str(error)
+
+
+def test_columns_give_the_same_tensor_or_error_as_cells():
+    random = Random(0)
+    requests = [[draw_row(random) for _ in range(3)] for _ in range(1000)]
+    expected = [*map(read_by_cell, requests)]
+    assert [*map(read_by_column, requests)] == expected
+    assert {*map(type, expected)} == {bytes, str}
+
+
+@pytest.mark.parametrize("second", ["yes", 'a, "b"', "100%b"])
+def test_answers_are_written_with_any_name_of_a_class(second):
+    answers = named_answers(Prediction(0, ("no", second)), [0.5, 2 / 3], 2)
+    assert orjson.loads(write_answers(answers, 2)) == [
+        {"class": "no", "probabilities": {"no": 0.5, second: 0.5}},
+        {"class": second, "probabilities": {"no": 0.3333333, second: 0.6666667}},
+    ]
