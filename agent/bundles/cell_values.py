@@ -5,13 +5,19 @@ import unicodedata
 from collections.abc import Mapping, Sequence
 from decimal import Decimal, InvalidOperation
 
-MISSING = frozenset(("", "na", "n/a", "nan", "null", "none", "-", "--", "?", ".", r"\n", "#n/a", "#nv"))
+MISSING = frozenset(("", "na", "n/a", "nan", "null", "none", "-", "--", "?", ".", r"\n", "#n/a", "#nv", "<na>"))
 """What programs and people write in a cell without a value, in lower case."""
 TRUTH: Mapping[str, float] = dict.fromkeys(
     ("true", "wahr", "vrai", "verdadero", "verdadeiro", "vero", "waar"), 1.0
 ) | dict.fromkeys(("false", "falsch", "faux", "falso", "onwaar"), 0.0)
 """Spreadsheets write these words in the language of their user."""
 OTHERS = "*"
+END = "\0"
+"""Joins the cells of a column, so that one call can check or convert them all."""
+EXACT_MAX = 2**53
+"""float64 holds every whole number below it."""
+_DECIMAL_COMMA = re.compile(r"-?(?![1-9]\d{0,2},\d{3}$)\d+,\d+(?:[eE][-+]?\d+)?")
+"""A number whose comma cannot separate thousands."""
 
 
 def composed(cells: str) -> str:
@@ -37,6 +43,7 @@ class ClassNumbers:
         """``names`` lists the classes in the order of their numbers; it is empty if the job declares no classes."""
         self._exact = {name.strip(): number for number, name in enumerate(names)}
         self._similar = {_key(name): number for number, name in enumerate(names)}
+        self._has_commas = any("," in name for name in names)
         if len(self._similar) < len(names):  # some differ in letter case only
             self._similar = {}
 
@@ -46,6 +53,8 @@ class ClassNumbers:
         The class of missing values is ``""``, and that of all values that are not declared ``"*"``.
         """
         cell = cell.strip()
+        if not self._has_commas and _DECIMAL_COMMA.fullmatch(cell):
+            cell = cell.replace(",", ".")
         if (found := self._exact.get(cell, self._similar.get(_key(cell), -1))) >= 0:
             return found
         others = self._exact.get(OTHERS, -1)

@@ -16,6 +16,10 @@ _MARKS = (
     (codecs.BOM_UTF16_LE, "utf-16"),
     (codecs.BOM_UTF16_BE, "utf-16"),
 )
+_WORKBOOKS = (b"PK\x03\x04", b"\xd0\xcf\x11\xe0", b"\x1f\x8b")
+"""How XLSX and ODS, XLS, and gzip begin."""
+CODE_PAGE = "cp1252"
+"""Of a table that is not Unicode; Excel saves CSV in it in Western Europe and America."""
 HEAD_BYTES = 64
 """Enough to see how a file is encoded."""
 PAIRS_PER_ZERO_MAX = 8
@@ -71,6 +75,22 @@ def decode_text(data: bytes, source: object, error: type[AtollError] = UsageErro
             mend="save the file as UTF-8 (in an editor: Save as, Encoding: UTF-8)",
         ) from None
     return text.replace("\r\n", "\n").replace("\r", "\n").strip(INVISIBLE)
+
+
+def decode_spreadsheet(data: bytes, source: object) -> tuple[str, bool]:
+    """Return the text of a table, and whether it is Unicode. If not, its letters outside ASCII may be wrong.
+
+    Raises:
+        UsageError: it is damaged, or is a workbook.
+    """
+    if data.startswith(_WORKBOOKS):
+        raise UsageError(f"{source} is a workbook or an archive", mend="save the sheet as CSV")
+    try:
+        return decode_text(data, source), True
+    except UsageError:
+        if encoding_of(data[:HEAD_BYTES]) != "utf-8":
+            raise
+        return decode_text(data.decode(CODE_PAGE, "replace").encode(), source), False
 
 
 def first_line(text: str) -> str:

@@ -18,7 +18,7 @@ from agent.training.budget.plan import Plan
 from agent.training.secure_sums.worker_messages import AddWords, UnmaskSum
 from agent.wire.catalog_documents import RANGES_MAX, SHARDS_MAX, Job
 from agent.wire.data_minimum import NO_MINIMUM, Minimum
-from agent.wire.data_report import COLUMNS_MAX, ColumnInfo, Columns
+from agent.wire.data_report import COLUMNS_MAX, ColumnInfo, Columns, NotationBits
 from agent.wire.membership_records import Counter
 from agent.wire.mesh_calls import MetricCounts
 from agent.wire.messagepack_codec import AtMost, Range, Tagged, omitted
@@ -77,6 +77,8 @@ class LocalData:
     """If ``samples`` is a launcher's copy, the path of the original; the keys of its pictures depend on that path."""
     hidden: Annotated[str, AtMost(200)] = omitted("")
     """A column that only groups rows. Code that takes all columns would learn from the key that samples carry."""
+    notation: NotationBits = omitted(0)
+    """What the settings ``decimal`` and ``dates`` say about the file at ``path``."""
 
     @property
     def paths(self) -> tuple[str, ...]:

@@ -4,7 +4,7 @@ from dataclasses import dataclass
 from typing import Annotated
 
 from agent.wire.membership_records import Name, Site
-from agent.wire.messagepack_codec import AtMost, omitted
+from agent.wire.messagepack_codec import AtMost, Range, omitted
 
 COLUMNS_MAX = 500
 """Columns that are listed. The rest are compared by one digest, because each offer and each round carries the list."""
@@ -17,6 +17,8 @@ MISFITS_MAX = 1000
 
 Word = Annotated[str, AtMost(16)]
 """One of a few fixed words; not a ``Literal``, so that a newer version can add some."""
+NotationBits = Annotated[int, Range(0, 2**32 - 1)]
+"""An ``agent.bundles.notation.Notation``."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -34,6 +36,8 @@ class ColumnInfo:
     """The code has copied it with all columns, and then seems to pick others by name."""
     is_like_cell: bool = omitted(False)
     """Its name reads as a number, a date or a missing value. Only the site itself uses this; reports never set it."""
+    notation: NotationBits = omitted(0)
+    """How its numbers or dates are written. In a ``DataCheck``: at all sites that have trained."""
 
 
 Columns = Annotated[tuple[ColumnInfo, ...], AtMost(COLUMNS_MAX + 1)]

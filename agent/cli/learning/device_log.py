@@ -1,6 +1,5 @@
 """Joins a log of devices and times, such as a maintenance log, with the readings that a site has kept."""
 
-import math
 import re
 from bisect import bisect_right
 from collections.abc import Collection, Iterable, Mapping, Sequence
@@ -10,7 +9,11 @@ from pathlib import Path
 from typing import Any, NamedTuple
 from zoneinfo import ZoneInfo
 
-from agent.cli.shared.spreadsheet_rows import heading, plain_cell, read_rows
+from agent.bundles.column_values import AmbiguousCell, ValueReader
+from agent.bundles.notation import parse_notation
+from agent.bundles.number_and_date_parsing import Reading, parse_time
+from agent.cli.learning.number_labels import read_number_labels
+from agent.cli.shared.spreadsheet_rows import heading, plain_cell, read_sheet
 from agent.config.sections.maintenance import is_time_zone
 from agent.foundation.errors import UsageError
 from agent.learning.labels import Task
@@ -29,8 +32,10 @@ _HEADINGS = {
     "end_day": ("enddate",),
 }
 _CLOCK = re.compile(r"(?<![^ ])(\d\d?:\d\d)(:\d\d)? ?([AP]M)?$", re.IGNORECASE)
-_DAY_FORMATS = ("%Y-%m-%d", "%Y/%m/%d", "%d.%m.%Y", "%d %b %Y", "%d-%b-%Y")
-"""Those that leave no doubt which number is the month."""
+_HAS_CLOCK = re.compile(r":|\d[Tt]\d|^[\dW-]{8,10}[ _]\d")
+"""ISO 8601 also has times without a colon."""
+_TIME_COLUMNS = ("start", "end", "day", "end_day")
+_GIVE_FORMAT = "write it like 2026-07-01 14:30, or give a --time-format such as %d/%m/%Y, %m/%d/%y or %d.%m.%y"
 
 
 class LogFormat(NamedTuple):
@@ -46,6 +51,9 @@ class LogFormat(NamedTuple):
     before: float | None = None
     time_zone: str | None = None
     time_format: str | None = None
+    decimal: str | None = None
+    date_order: Reading | None = None
+    """No option: the order of day and month that the file shows."""
 
     def span(self, text: str) -> tuple[float, float]:
         """Return the first and last Unix time that a text can mean: it may be a day, or in the repeated autumn hour."""
@@ -53,29 +61,26 @@ class LogFormat(NamedTuple):
             first, is_day = self.parse(text)
             last = first + timedelta(days=is_day)
         except (ValueError, OverflowError, re.error):
-            mend = "write it like 2026-07-01 14:30, or give a --time-format such as %d/%m/%Y, %m/%d/%y or %d.%m.%y"
-            raise UsageError(f"{text!r:.60} is no time", mend=mend) from None
+            raise UsageError(f"{text!r:.60} is no time", mend=_GIVE_FORMAT) from None
         if not (zone := first.tzinfo or (ZoneInfo(self.time_zone) if self.time_zone else None)):
             raise UsageError(f"{text!r} names no time zone", mend="give --time-zone, such as Europe/Berlin or UTC")
         return first.replace(tzinfo=zone).timestamp(), last.replace(tzinfo=zone, fold=1).timestamp()
 
     def parse(self, text: str) -> tuple[datetime, bool]:
         """Return the time as written, and whether it is a whole day. A spreadsheet formats each cell on its own."""
-        day_formats: Sequence[str] = _DAY_FORMATS
+        if not self.time_format:
+            order = self.date_order or ValueReader().find_date_order([text])
+            return parse_time(text, order), not _HAS_CLOCK.search(text)
+        day, *time_of_day = re.split("%[HIXc]", self.time_format)
         with suppress(ValueError):
-            if not self.time_format:
-                return datetime.fromisoformat(text), len(text) <= len("2026-07-01")
-            day, *time_of_day = re.split("%[HIXc]", self.time_format)
-            day_formats = [day.strip()]
             return datetime.strptime(text, self.time_format), not time_of_day  # noqa: DTZ007 - the zone follows
         clock_format = ""
         if clock := _CLOCK.search(text):
             text = f"{text[: clock.start()]}{clock[1]}{clock[2] or ':00'}{clock[3] or ''}"
             clock_format = " %I:%M:%S%p" if clock[3] else " %H:%M:%S"
-        for day in filter(None, day_formats):
-            with suppress(ValueError):
-                return datetime.strptime(text, day + clock_format), not clock  # noqa: DTZ007
-        raise ValueError(text)
+        if not day.strip():
+            raise ValueError(text)
+        return datetime.strptime(text, day.strip() + clock_format), not clock  # noqa: DTZ007
 
     def period(self, cells: Mapping[str, str]) -> tuple[float, float]:
         """Return the start and end of a line, whose days and times of day may have separate columns."""
@@ -113,7 +118,7 @@ class _Period(NamedTuple):
 
 
 def _choose_columns(form: LogFormat, label_column: str) -> tuple[dict[str, Sequence[str]], dict[str, str]]:
-    """Return the accepted headings and the needed columns, as ``read_rows`` takes them."""
+    """Return the accepted headings and the needed columns, as ``read_sheet`` takes them."""
     headings: dict[str, Sequence[str]] = {**_HEADINGS, "label": ("label", heading(label_column))}
     required = ["device", "start"]
     for column in headings:
@@ -145,12 +150,26 @@ class DeviceLog:
         self._periods: dict[str, list[_Period]] = {}
         """Of each device, in the order of their ends."""
         headings, needed = _choose_columns(form, label_column)
-        for line, cells in read_rows(text, path, headings, needed, has_comments=False):
+        table, rows = read_sheet(text, path, headings, needed, has_comments=False)
+        self._values = ValueReader(table.columns, table.separator, parse_notation(form.decimal or ""))
+        if not form.time_format:
+            self._form = form._replace(date_order=self._find_date_order(rows))
+        if form.all_as:  # it is not written in the file's notation
+            self._values = ValueReader(stated=parse_notation(form.decimal or ""))
+        for line, cells in rows:
             try:
                 period = self._period(line, cells, form.all_as or cells["label"])
             except UsageError as error:
                 raise self._error(line, error.what, error.mend) from None
             self._periods.setdefault(cells["device"], []).append(period)
+
+    def _find_date_order(self, rows: Sequence[tuple[int, Mapping[str, str]]]) -> Reading:
+        times = [cells.get(column, "") for _, cells in rows for column in _TIME_COLUMNS]
+        try:
+            return self._values.find_date_order(times)
+        except AmbiguousCell as error:
+            line, _ = rows[error.row // len(_TIME_COLUMNS)]
+            raise self._error(line, str(error), _GIVE_FORMAT) from None
 
     @property
     def lines(self) -> set[int]:
@@ -190,7 +209,8 @@ class DeviceLog:
             place = bisect_right(periods, at, key=lambda period: period.end)
             if place < len(periods) and at >= periods[place].start - (self._form.before or 0):
                 found[*address] = periods[place]
-        return [[*address, period.line, self._label(period, task)] for address, period in found.items()]
+        labels = self._parse_labels({period.line for period in found.values()}, task)
+        return [[*address, period.line, labels[period.line]] for address, period in found.items()]
 
     def _period(self, line: int, cells: Mapping[str, str], label: str) -> _Period:
         period = _Period(*self._form.period(cells), line, label)
@@ -215,13 +235,11 @@ class DeviceLog:
                 kept.append(period)
         return kept
 
-    def _label(self, period: _Period, task: Task) -> str | float:
+    def _parse_labels(self, lines: set[int], task: Task) -> Mapping[int, str | float]:
+        labels = {period.line: period.label for periods in self._periods.values() for period in periods}
         if task == "class":
-            return period.label
-        with suppress(ValueError):
-            if math.isfinite(number := float(period.label)):
-                return number
-        raise self._error(period.line, f"{period.label!r:.60} is no label", "write a plain number such as 1234.5")
+            return labels
+        return read_number_labels(labels, lines, self._values, self._path)
 
     def _error(self, line: int, what: str, mend: str) -> UsageError:
         return UsageError(f"{self._path} line {line}: {what}", mend=mend)

@@ -129,7 +129,7 @@ def _import_table(args: argparse.Namespace, text: str, dataset: Mapping[str, Any
             yield from page["rows"]
 
     names = [args.label] if args.label else ["label", dataset["label_column"]]
-    table = LabelTable(text, args.file, key, names, dataset["classes"])
+    table = LabelTable(text, args.file, key, names, dataset["classes"], args.decimal or "")
     labels = table.joined(rows(), dataset["task"])
     count = _send_feedback(client, path, labels)
     unknown = table.unknown + len(labels) - count
@@ -152,7 +152,7 @@ def import_log(args: argparse.Namespace) -> int:
     if args.complete_until and not page["silence"]:
         mend = "set its `silence` to that label, and run atoll reload"
         raise UsageError(f"data set {args.dataset} has no label for readings that nobody reports", mend=mend)
-    form = LogFormat(*(getattr(args, option) for option in LogFormat._fields))
+    form = LogFormat(**{option: value for option, value in vars(args).items() if option in LogFormat._fields})
     log = DeviceLog(
         read_spreadsheet_text(args.file, FILE_BYTES_MAX), args.file, form, wall_s(), dataset["label_column"]
     )

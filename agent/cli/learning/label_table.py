@@ -2,18 +2,20 @@
 
 import json
 import re
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterable, Sequence
 from pathlib import Path
 from typing import Any, NamedTuple
 
-from agent.bundles.cell_values import MISSING, plain
-from agent.cli.shared.spreadsheet_rows import heading, plain_cell, read_rows
+from agent.bundles.cell_values import MISSING
+from agent.bundles.column_values import ValueReader
+from agent.bundles.notation import parse_notation
+from agent.cli.learning.number_labels import read_number_labels
+from agent.cli.shared.spreadsheet_rows import Sheet, heading, plain_cell, read_sheet
 from agent.foundation.errors import UsageError
 from agent.learning.labels import Task
 
 _ID_HEADINGS = ("atollrequestid", "requestid", "request", "id")
 _ROUNDED = re.compile(r"\d[.,]\d+E\+\d+")
-_THOUSANDS = re.compile(r"[-+]?[1-9]\d{0,2}[.,]\d{3}")
 
 
 class Line(NamedTuple):
@@ -35,7 +37,9 @@ class _Target(NamedTuple):
 class LabelTable:
     """Raises ``UsageError`` for whatever is unclear, with its line."""
 
-    def __init__(self, text: str, path: Path, key: str, label_names: Sequence[str], classes: Sequence[str]) -> None:
+    def __init__(
+        self, text: str, path: Path, key: str, label_names: Sequence[str], classes: Sequence[str], decimal: str = ""
+    ) -> None:
         self._path = path
         self._has_key = bool(key)
         self._lines: dict[_Target, Line] = {}
@@ -43,12 +47,12 @@ class LabelTable:
         self.unknown = 0
 
         missing_labels = _list_missing_labels(classes)
-        for target, line in _read_lines(text, path, key, label_names):
-            self._add_line(target, line, missing_labels)
-
-        self._unclear_marks = ","
-        if text.count(";") > len(self._lines):  # where semicolons separate cells, a point usually separates thousands
-            self._unclear_marks = ".,"
+        table, rows = _read_sheet(text, path, key, label_names)
+        self._values = ValueReader(table.columns, table.separator, parse_notation(decimal))
+        for number, cells in rows:
+            row = "" if key else cells.get("row", "")
+            target = _Target(_key(cells[key or "id"]), _key(row))
+            self._add_line(target, Line(number, cells[label_names[0]]), missing_labels)
 
     def _add_line(self, target: _Target, line: Line, missing_labels: set[str]) -> None:
         if _ROUNDED.fullmatch(target.key):
@@ -66,11 +70,10 @@ class LabelTable:
         """Return the labelled ones of the site's rows, as ``agent.workers.learning.sample_routes`` has both."""
         matches = self._match_rows(rows)
         self.unknown += len(self._lines) - len(matches)
-        decimal_marks = _find_decimal_marks(matches)
+        labels = self._parse_labels(matches, task)
         labelled: list[list[Any]] = []
         for line, addresses in matches.items():
-            label = self._parse_label(line, task, decimal_marks)
-            labelled.extend([*address, line.number, label] for address in addresses)
+            labelled.extend([*address, line.number, labels[line.number]] for address in addresses)
         return sorted(labelled)
 
     def _match_rows(self, rows: Iterable[Sequence[Any]]) -> dict[Line, set[tuple[Any, ...]]]:
@@ -100,32 +103,27 @@ class LabelTable:
                     return target
         return None
 
-    def _parse_label(self, line: Line, task: Task, decimal_marks: set[str]) -> Any:
+    def _parse_labels(self, lines: Iterable[Line], task: Task) -> dict[int, Any]:
         if task == "class":
-            return line.label
-        if self._may_mean_thousands(line.label, decimal_marks):
-            raise self._error(line, f"{line.label} may mean thousands", "leave out the mark, or add a fourth decimal")
+            return {line.number: line.label for line in lines}
+        if task == "boxes":
+            return {line.number: self._parse_boxes(line) for line in lines}
+        wanted = {line.number for line in lines}
+        return read_number_labels(dict(self._lines.values()), wanted, self._values, self._path)
+
+    def _parse_boxes(self, line: Line) -> Any:
         try:
-            label = json.loads(line.label) if task == "boxes" else _parse_number(line.label)
+            label = json.loads(line.label)
             json.dumps(label, allow_nan=False)
         except (ValueError, RecursionError):
-            mend = "write boxes as JSON, as in feedback" if task == "boxes" else "write a plain number such as 1234.5"
-            raise self._error(line, f"{line.label!r:.60} is no label", mend) from None
+            raise self._error(line, f"{line.label!r:.60} is no label", "write boxes as JSON, as in feedback") from None
         return label
-
-    def _may_mean_thousands(self, label: str, decimal_marks: set[str]) -> bool:
-        if not _THOUSANDS.fullmatch(label):
-            return False
-        mark = label[-4]
-        if decimal_marks:
-            return decimal_marks != {mark}
-        return mark in self._unclear_marks
 
     def _error(self, line: Line, what: str, mend: str) -> UsageError:
         return UsageError(f"{self._path} line {line.number}: {what}", mend=mend)
 
 
-def _read_lines(text: str, path: Path, key: str, label_names: Sequence[str]) -> Iterator[tuple[_Target, Line]]:
+def _read_sheet(text: str, path: Path, key: str, label_names: Sequence[str]) -> Sheet:
     """Without a ``key`` column, a line names a request and perhaps one of its rows."""
     if key:
         key_column = key
@@ -136,11 +134,7 @@ def _read_lines(text: str, path: Path, key: str, label_names: Sequence[str]) -> 
     label_column = label_names[0]
     headings[label_column] = [heading(name) for name in label_names]
     options = {key_column: "--key COLUMN", label_column: "--label COLUMN"}
-
-    for number, cells in read_rows(text, path, headings, options, has_comments=False):
-        row = "" if key else cells.get("row", "")
-        target = _Target(_key(cells[key_column]), _key(row))
-        yield target, Line(number, cells[label_column])
+    return read_sheet(text, path, headings, options, has_comments=False)
 
 
 def _list_missing_labels(classes: Sequence[str]) -> set[str]:
@@ -148,19 +142,6 @@ def _list_missing_labels(classes: Sequence[str]) -> set[str]:
     if not classes:
         return set(MISSING) - {"none"}
     return set(MISSING) - {name.lower() for name in classes if name}
-
-
-def _find_decimal_marks(lines: Iterable[Line]) -> set[str]:
-    """Return the marks in those labels in which they cannot separate thousands."""
-    marks: set[str] = set()
-    for line in lines:
-        if not _THOUSANDS.fullmatch(line.label):
-            marks.update(mark for mark in ".," if mark in line.label)
-    return marks
-
-
-def _parse_number(cell: str) -> float:
-    return float(plain(cell).replace(",", "."))
 
 
 def _key(cell: str) -> str:

@@ -8,12 +8,17 @@ from pathlib import Path
 from typing import BinaryIO, TextIO
 
 from agent.foundation.errors import UsageError
-from agent.foundation.text_file_encoding import HEAD_BYTES, INVISIBLE, decode_text, encoding_of, first_line
+from agent.foundation.text_file_encoding import (
+    HEAD_BYTES,
+    INVISIBLE,
+    decode_spreadsheet,
+    decode_text,
+    encoding_of,
+    first_line,
+)
 
 _WIDTHS = {"utf-16": 2, "utf-16-le": 2, "utf-16-be": 2, "utf-32": 4}
 """Bytes of a line's end; in all other encodings it is one."""
-_WORKBOOKS = (b"PK\x03\x04", b"\xd0\xcf\x11\xe0", b"\x1f\x8b")
-"""How XLSX and ODS, XLS, and gzip begin."""
 
 
 def unreadable(what: object, error: OSError) -> UsageError:
@@ -56,15 +61,7 @@ def read_spreadsheet_text(path: Path, bytes_max: int) -> str:
     Raises:
         UsageError: it cannot be read, is too long, or is a workbook.
     """
-    data = _read_bytes(path, bytes_max)
-    if data.startswith(_WORKBOOKS):
-        raise UsageError(f"{path} is a workbook or an archive", mend="save the sheet as CSV")
-    try:
-        return decode_text(data, path)
-    except UsageError:
-        if encoding_of(data[:HEAD_BYTES]) != "utf-8":
-            raise
-        return decode_text(data.decode("cp1252", "replace").encode(), path)
+    return decode_spreadsheet(_read_bytes(path, bytes_max), path)[0]
 
 
 def _read_bytes(path: Path, bytes_max: int) -> bytes:

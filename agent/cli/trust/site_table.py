@@ -9,7 +9,7 @@ from collections.abc import Callable, Collection, Mapping, Sequence
 from pathlib import Path
 from typing import Any, TypeVar
 
-from agent.cli.shared.spreadsheet_rows import read_rows
+from agent.cli.shared.spreadsheet_rows import read_sheet
 from agent.cli.shared.text_files import read_spreadsheet_text
 from agent.foundation.countries import named
 from agent.foundation.errors import UsageError
@@ -91,7 +91,7 @@ def _read(path: Path, needed: Sequence[str], convert: Callable[[Cells], T]) -> l
     found, problems = [], []
     lines: dict[str, int] = {}
     options = {column: "" if column in ("name", "serial") else f"--{column}" for column in needed}
-    for line, cells in read_rows(read_spreadsheet_text(path, FILE_BYTES_MAX), path, HEADINGS, options):
+    for line, cells in read_sheet(read_spreadsheet_text(path, FILE_BYTES_MAX), path, HEADINGS, options).rows:
         filled = [cell for cell in cells.values() if cell]
         if len(filled) == 1 and _as_name(filled[0]).rstrip(":") in _SUMS:
             continue

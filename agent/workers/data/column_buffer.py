@@ -11,17 +11,15 @@ import msgpack
 import numpy as np
 from numpy.typing import NDArray
 
-from agent.bundles.cell_values import MISSING
+from agent.bundles.cell_values import END, EXACT_MAX, MISSING
+from agent.bundles.notation import NO_FILE
 
 Cell = str | float | None
 Part = str | NDArray[np.float64]
 """Consecutive cells of a column: numbers, or texts joined by ``END``. This takes a tenth of a list's memory."""
 
-END = "\0"
 CELLS_UNPACKED_MAX = 100_000
 """Cells held as Python objects of some 60 bytes each."""
-EXACT_MAX = 2**53
-"""float64 holds every whole number below it."""
 
 
 class Cells:
@@ -31,6 +29,9 @@ class Cells:
         """``source`` and ``unit`` (``line`` or ``row``) name a cell's place in errors."""
         self.source, self.names, self.unit = source, names, unit
         self.columns: list[list[Part]] = [[] for _ in names]
+        self.separator = NO_FILE
+        self.stated = 0
+        """The ``Notation`` that the data set's settings name."""
         self.has_sure_text = True
         """False if characters outside ASCII may have been decoded wrongly."""
         self.opaque: set[int] = set()

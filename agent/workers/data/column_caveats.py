@@ -7,7 +7,8 @@ from typing import Any
 import numpy as np
 from numpy.typing import NDArray
 
-from agent.workers.data.column_buffer import END, Part
+from agent.bundles.cell_values import END
+from agent.workers.data.column_buffer import Part
 
 GAP_MIN, GAP_SHARE_MIN = 0.009, 1e-4
 """Fractions count as merged if they were a cent apart, or this share of their column's standard deviation. Among many

@@ -1,8 +1,8 @@
 """Decides what the cells of a column mean: numbers, dates, classes or text.
 
 A column has the one reading that fits all its cells: ``1.234`` beside ``0.5`` is a decimal number, and beside
-``1.234,5`` it is above a thousand. If several readings fit and give different numbers, the other columns decide,
-because one program writes all numbers and dates of a file in one way. If they do not settle it, the column is
+``1.234,5`` it is above a thousand. If several readings fit and give different numbers, the data set's settings
+or the other columns decide (``agent.bundles.notation``). If they do not settle it, the column is
 unclear. It is also unclear if few of its cells differ from the others, such as a word among numbers.
 
 For jobs with epsilon, such cells count as missing instead, because an error would reveal that such a cell exists.
@@ -10,20 +10,19 @@ For jobs with epsilon, such cells count as missing instead, because an error wou
 Numbers and dates become float32, unless the job names another type for the column.
 """
 
-import re
 from collections import Counter
-from collections.abc import Container, Iterator, Mapping, Sequence
+from collections.abc import Collection, Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, replace
 from itertools import chain, islice
 from math import inf, isnan, nan
-from typing import Any
+from typing import Any, TypeAlias
 
 import numpy as np
 import torch
 from numpy.typing import NDArray
 
-from agent.bundles.cell_values import MISSING, composed, plain
+from agent.bundles.cell_values import END, EXACT_MAX, MISSING, composed, plain
 from agent.bundles.column_kinds import (
     CLASSES,
     CODES,
@@ -39,34 +38,44 @@ from agent.bundles.column_kinds import (
     TIMES,
     column_name,
 )
-from agent.workers.data.column_buffer import END, EXACT_MAX, Cells, Part, format_number
+from agent.bundles.delimited_layout import UNNAMED
+from agent.bundles.notation import (
+    DATE_RIVALS,
+    NUMBER_RIVALS,
+    Notation,
+    choose_reading,
+    contradicts,
+    describe_reading,
+    select_readings,
+)
+from agent.bundles.number_and_date_parsing import (
+    DATE_READINGS,
+    INTEGERS,
+    READINGS,
+    SHORT_YEARS,
+    UNAMBIGUOUS,
+    Reading,
+    find_readings,
+)
+from agent.bundles.total_rows import ends_with_bare_total, ends_with_named_total, is_name_of_total
+from agent.workers.data.column_buffer import Cells, Part, format_number
 from agent.workers.data.column_caveats import are_merged, differ_in_zeros, may_be_serial_dates
 from agent.workers.data.column_table import ColumnUnclear
 from agent.workers.data.errors import DatasetUnreadable
 from agent.workers.data.images.lazy_images import Column
 from agent.workers.data.label_encoding import LabelEncoder
-from agent.workers.data.number_and_date_parsing import (
-    DATE_READINGS,
-    INTEGERS,
-    READINGS,
-    REMEDIES,
-    SHORT_YEARS,
-    UNAMBIGUOUS,
-    Numbers,
-    Reading,
-)
 
 MISFITS_SHARE = 10
 """A column is text if more than one cell in this many is not a number, else unclear."""
 CELL_CHARS_SHOWN = 40
-ROWS_SUMMED_MIN, COLUMNS_SUMMED_MIN = 4, 2
-"""With fewer rows or columns, a row can be the sum of the others by chance."""
 SERIAL_OF_1970, SERIALS_END = 25_569, 2_958_466
 """Excel's numbers of 1970-01-01 and of the day after 9999-12-31."""
 SERIAL_OF_NO_DAY = 60
 """Excel counts a 29 February 1900, which did not exist."""
-UNNAMED = re.compile(r"|unnamed: \d+|__index_level_\d+__")
-"""Columns without a name, also as pandas names them. They number the rows, which says nothing about a sample."""
+SAY_DECIMAL = 'set decimal = "point" or "comma" for the data set, or save 1.234 as 1234 or 1.2340'
+SAY_DATES = 'set dates = "dmy" or "mdy" for the data set, or save dates as 2024-12-31'
+
+Numbers: TypeAlias = NDArray[np.float64]
 
 
 @dataclass(frozen=True, slots=True)
@@ -81,6 +90,8 @@ class Typed:
     """Of the column that orders the rows: the place of each cell among the exact values, which ``values`` may merge."""
     misfits: str = ""
     """Which cells were taken as missing, and why; for this site only."""
+    notation: int = 0
+    """The ``Notation`` of numbers or dates."""
 
 
 def columns_of(
@@ -122,14 +133,12 @@ def columns_of(
         elif name in declared:
             columns[name] = _classes(cells, parts, LabelEncoder(name, declared[name]))
         else:
-            known = [one for one in readings if one in settled]
+            chosen = choose_reading(readings, cells.stated, settled)
             is_exact = wanted.get(name) == EXACT
             column = _Source(cells, name, parts, "" if is_exact else wanted.get(name, ""), is_exact)
             try:
                 columns[name] = (
-                    _as_numbers(column, known if len(known) == 1 else readings, time_column)
-                    if readings
-                    else _as_text(column)
+                    _as_numbers(column, [chosen] if chosen else readings, time_column) if readings else _as_text(column)
                 )
             except ColumnUnclear as unclear:
                 columns[name] = Typed(unclear)
@@ -140,6 +149,7 @@ def columns_of(
             if is_lenient and column.wanted and columns[name].kind == EMPTY:
                 kind = DATES if column.wanted.endswith("date") else NUMBERS
                 columns[name] = replace(columns[name], kind=kind)
+            columns[name] = _note_stated(columns[name], cells)
         parts.clear()
     if not is_lenient:
         _check_total(cells, [one.values for one in columns.values()])
@@ -185,32 +195,51 @@ class _Source:
 def _check_total(cells: Cells, columns: Sequence[Column | ColumnUnclear]) -> None:
     """Refuse a last row with the sums of the others, as people add in spreadsheets."""
     tensors = [one for one in columns if isinstance(one, torch.Tensor) and one.is_floating_point()]
-    summed = [one for one in tensors if cells.count >= ROWS_SUMMED_MIN and not one[-1].isnan()]
-    if len(summed) >= COLUMNS_SUMMED_MIN and all(_ends_with_sum(one.numpy()) for one in summed):
+    if ends_with_bare_total(tensor.numpy().data for tensor in tensors):
         raise DatasetUnreadable(
             f"{cells.place(cells.count - 1)} has the sums of the rows above, and is not a sample", mend="delete it"
         )
 
 
-def _ends_with_sum(numbers: NDArray[np.float32]) -> bool:
-    total, above = numbers[-1], numbers[:-1]
-    expected = np.nansum(above, dtype=np.float64)
-    return bool(np.isclose(expected, total, 1e-5, 0) and not (above >= total).any())
+def drop_total(cells: Cells, classes: Mapping[str, Sequence[str]]) -> None:
+    """Leave out a last row that is called a total and has a sum, unless that name is one of the job's classes."""
+    last_parts = [parts[-1] for parts in cells.columns if parts]
+    last_row = {part.rpartition(END)[2].strip() for part in last_parts if isinstance(part, str)}
+    if not any(map(is_name_of_total, last_row.difference(*classes.values()))):
+        return
+    if ends_with_named_total(END.join(map(_text, parts)).split(END) for parts in cells.columns):
+        cells.keep(np.arange(cells.count) < cells.count - 1)
 
 
 def _fitting(parts: Sequence[Part]) -> list[Reading]:
-    """Return the readings that fit all cells; only one if it is sure."""
-    fitting = list(READINGS)
-    for part in parts:
-        if isinstance(part, str):
-            end = part.find(END)
-            first = plain(part if end < 0 else part[:end])  # spares texts the rest
-            fitting = [one for one in fitting if one.cell.fullmatch(first)]
-            if not fitting:
-                return []
-            text = plain(part)
-            fitting = [one for one in fitting if one.cells.fullmatch(text)]
-    return fitting[:1] if set(UNAMBIGUOUS) & set(fitting) else fitting
+    return find_readings(part for part in parts if isinstance(part, str))
+
+
+def _find_notation(column: _Source, readings: Sequence[Reading]) -> int:
+    texts = [part for part in column.parts if isinstance(part, str)]
+    is_dotted_date = readings[0] in DATE_RIVALS and not any("/" in text or "-" in text for text in texts)
+    if len(readings) > 1 or is_dotted_date:  # 31.12.2024 does not tell what 01/02/2024 means
+        return int(Notation.CHECKED)
+    has_points = any("." in plain(text) for text in texts)
+    return int(describe_reading(readings[0], column.cells.separator, has_points=has_points))
+
+
+def _note_stated(typed: Typed, cells: Cells) -> Typed:
+    """Give a column the notation that the settings name, which depends on none of its cells."""
+    stated = select_readings(cells.stated, DATE_RIVALS if typed.kind == DATES else NUMBER_RIVALS)
+    if not stated or typed.kind == TEXT:
+        return typed
+    return replace(typed, notation=int(Notation.STATED | describe_reading(stated[0], cells.separator, has_points=True)))
+
+
+def _check_stated(column: _Source, reading: Reading) -> None:
+    """Refuse a column that is written in another way than the settings say."""
+    if not contradicts(column.cells.stated, reading):
+        return
+    (stated,) = select_readings(column.cells.stated, DATE_RIVALS if reading in DATE_RIVALS else NUMBER_RIVALS)
+    row = next(row for row, cell in enumerate(column.texts()) if not stated.cell.fullmatch(plain(cell)))
+    setting = "dates" if reading in DATE_RIVALS else "decimal"
+    raise column.unclear(row, f"does not fit the data set's setting {setting}", "correct the cell or the setting")
 
 
 def _as_text(column: _Source) -> Typed:
@@ -236,11 +265,12 @@ def _as_written(part: Part) -> list[str]:
 
 
 def _as_numbers(column: _Source, readings: Sequence[Reading], time_column: str) -> Typed:
+    _check_stated(column, readings[0])
     numbers, *others = (_numbers(column, reading) for reading in readings)
     for other in others:
         if len(differ := np.flatnonzero(~np.isclose(numbers, other, 0, 0, equal_nan=True))):
             why = "has two meanings, and no other cell tells which"
-            raise column.unclear(int(differ[0]), why, REMEDIES[readings[0]])
+            raise column.unclear(int(differ[0]), why, SAY_DATES if readings[0] in DATE_READINGS else SAY_DECIMAL)
     is_known = ~np.isnan(numbers)
     kind = (DATES if readings[0] in DATE_READINGS else NUMBERS) if is_known.any() else EMPTY
     if column.wanted in ("grey", "rgb") or (column.wanted == "date" and kind == NUMBERS):
@@ -257,11 +287,12 @@ def _as_numbers(column: _Source, readings: Sequence[Reading], time_column: str) 
     ranks = None
     if column.name == column_name(time_column):
         ranks = torch.from_numpy(np.unique(exact, return_inverse=True)[1])
-    return Typed(torch.from_numpy(kept), kind, _caveat(column, kind, numbers, exact, kept), ranks)
+    caveat = _caveat(column, kind, numbers, exact, kept)
+    return Typed(torch.from_numpy(kept), kind, caveat, ranks, notation=_find_notation(column, readings))
 
 
 def _without_misfits(
-    column: _Source, settled: Container[Reading], time_column: str, *, may_be_text: bool
+    column: _Source, settled: Collection[Reading], time_column: str, *, may_be_text: bool
 ) -> Typed | None:
     """Read a column in the way that fits most of its cells; None if most of those cells have two meanings.
 
@@ -272,6 +303,7 @@ def _without_misfits(
     fits = {
         one: sum(count for cell, count in rows.items() if one.cell.fullmatch(cell))
         for one in (DATE_READINGS if column.wanted == "date" else READINGS)
+        if not contradicts(column.cells.stated, one)
     }
     most = max(fits.values())
     are_few = most > 1 and rows.total() - most <= max(1, most // MISFITS_SHARE)
@@ -279,8 +311,9 @@ def _without_misfits(
         texts = (cell.strip() for part in column.parts for cell in _as_written(part))
         return Typed([one if column.cells.has_sure_text or one.isascii() else "" for one in texts])
     best = [one for one in fits if fits[one] == most]
-    known = [one for one in best if one in settled]
-    best = best[:1] if best[0] in UNAMBIGUOUS else known if len(known) == 1 else best
+    chosen = best[0] if best[0] in UNAMBIGUOUS else choose_reading(best, column.cells.stated, settled)
+    if chosen:
+        best = [chosen]
     meanings = {cell: {_number(one, cell) for one in best} for cell in rows}
     sure = {cell: one.pop() for cell, one in meanings.items() if len(one) == 1}
     if 2 * sum(count for cell, count in rows.items() if cell not in sure) > max(2, rows.total()):

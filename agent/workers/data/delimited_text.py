@@ -6,14 +6,20 @@ from itertools import islice
 from pathlib import Path
 from typing import TextIO
 
+from agent.bundles.delimited_layout import (
+    Layout,
+    find_layout,
+    fit_row,
+    is_blank,
+    records,
+    repeats_names,
+    take_first_lines,
+)
+from agent.foundation.text_file_encoding import CODE_PAGE
 from agent.workers.data.column_buffer import Cells
-from agent.workers.data.delimited_layout import Layout, find_layout, records
 from agent.workers.data.errors import DatasetUnreadable
-from agent.workers.data.text_encoding_detection import CODE_PAGE, encoding_of_file, open_text
+from agent.workers.data.text_encoding_detection import encoding_of_file, open_text
 
-LINES_LOOKED_AT, CHARS_LOOKED_AT = 500, 1 << 20
-LINES_LOOKED_AT_MIN = 20
-"""Separator and names are found from this many lines, or fewer if they are long."""
 CELL_CHARS_MAX = 1 << 24
 """A long report or an encoded image; an unclosed quotation mark gives more."""
 
@@ -30,7 +36,7 @@ def read_delimited(path: Path, *, is_lenient: bool = False) -> Cells:
     encoding = encoding_of_file(path)
     layout: Layout | None = None
     with open_text(path, encoding) as lines, suppress(csv.Error):  # a cell is too long
-        layout = find_layout(_first(lines))
+        layout = find_layout(take_first_lines(lines))
     if layout is None:
         raise _bad(
             path.name,
@@ -41,32 +47,23 @@ def read_delimited(path: Path, *, is_lenient: bool = False) -> Cells:
         for _ in islice(lines, layout.lines):
             pass
         cells = _cells(path.name, lines, layout, is_lenient=is_lenient)
+    cells.separator = layout.separator
     cells.has_sure_text = encoding != CODE_PAGE
     return cells
-
-
-def _first(lines: TextIO) -> list[str]:
-    first, chars = [], 0
-    for line in islice(lines, LINES_LOOKED_AT):
-        first.append(line)
-        chars += len(line)
-        if chars > CHARS_LOOKED_AT and len(first) > LINES_LOOKED_AT_MIN:
-            break
-    return first
 
 
 def _cells(name: str, lines: TextIO, layout: Layout, *, is_lenient: bool) -> Cells:
     cells, width, line = Cells(name, layout.names, "line"), len(layout.names), layout.lines
     try:
         for last, row in records(lines, layout.separator, is_strict=True):
-            if len(row) != width and any(map(str.strip, row)):
+            if len(row) != width and not is_blank(row):
                 try:
                     _fit(row, width, f"{name} line {line + 1}")
                 except DatasetUnreadable as error:
                     if not is_lenient:
                         raise
                     cells.skipped.append(f"{name} line {line + 1}: {error.why}")
-            if len(row) == width:
+            if len(row) == width and not repeats_names(row, layout):
                 cells.add(row, line + 1)
             line = layout.lines + last
     except csv.Error as error:
@@ -78,12 +75,8 @@ def _cells(name: str, lines: TextIO, layout: Layout, *, is_lenient: bool) -> Cel
 
 
 def _fit(row: list[str], width: int, where: str) -> None:
-    """Give a row the table's width. Spreadsheets leave out empty cells at a line's end, or add some."""
-    if 1 < len(row) < width:
-        row += [""] * (width - len(row))
-    elif len(row) > width and not any(map(str.strip, row[width:])):
-        del row[width:]
-    else:
+    """A single cell is rather a note than a sample."""
+    if len(row) == 1 or not fit_row(row, width):
         raise _bad(
             where,
             f"it has {len(row)} cells, the line of names has {width}",

@@ -9,9 +9,10 @@ from typing import Any
 
 import orjson
 
+from agent.foundation.text_file_encoding import CODE_PAGE
 from agent.workers.data.column_buffer import Cell, Cells
 from agent.workers.data.errors import DatasetUnreadable
-from agent.workers.data.text_encoding_detection import CODE_PAGE, encoding_of_file, open_text
+from agent.workers.data.text_encoding_detection import encoding_of_file, open_text
 
 Object = Mapping[str, object]
 DIGITS_MAX = 20

@@ -15,6 +15,7 @@ import torch
 
 from agent.bundles.cell_values import MISSING, plain
 from agent.bundles.column_kinds import TEXT, column_name
+from agent.bundles.number_and_date_parsing import is_value
 from agent.drivers.system.extras import install_advice
 from agent.foundation.errors import ConfigError
 from agent.training.data_format_detection import WITH_BOXES, Format, files_in, format_of, format_of_files, images_among
@@ -24,7 +25,7 @@ from agent.wire.data_report import ColumnInfo
 from agent.wire.internal.learning_messages import PICTURES_PERSONS
 from agent.workers.data.column_buffer import Cells
 from agent.workers.data.column_table import ColumnTable, ColumnUnclear
-from agent.workers.data.column_type_inference import Typed, columns_of, written_cells
+from agent.workers.data.column_type_inference import Typed, columns_of, drop_total, written_cells
 from agent.workers.data.delimited_text import read_delimited
 from agent.workers.data.errors import DatasetUnreadable, SamplesUnfit
 from agent.workers.data.holdout import (
@@ -41,7 +42,6 @@ from agent.workers.data.images.lazy_images import Column
 from agent.workers.data.job_rows import JobRows, Rows
 from agent.workers.data.joined_columns import joined
 from agent.workers.data.json_lines import read_json
-from agent.workers.data.number_and_date_parsing import is_value
 from agent.workers.data.sqlite_query import read_query
 from agent.workers.sandbox.out_of_memory import is_out_of_memory
 
@@ -300,7 +300,7 @@ def _file_tables(
     is_by_person: bool,
 ) -> tuple[ColumnTable, ColumnTable]:
     path = Path(data.path)
-    files = _selected_cells(data, form, job_rows, is_lenient=is_lenient)
+    files = _selected_cells(data, form, classes, job_rows, is_lenient=is_lenient)
     random, count = Random(0), sum(cells.count for cells in files)  # noqa: S311 - not a secret
     groups = (
         [group for cells in files for group in _groups(cells, group_column, is_lenient=is_lenient)]
@@ -320,7 +320,8 @@ def _file_tables(
         columns = joined(columns, found) if columns else found
         cells.columns.clear()  # the tables keep ``files``, for the places of their rows
     infos = [
-        ColumnInfo(name, one.kind, one.caveat, is_like_cell=is_value(name)) for name, one in sorted(columns.items())
+        ColumnInfo(name, one.kind, one.caveat, is_like_cell=is_value(name), notation=one.notation)
+        for name, one in sorted(columns.items())
     ]
 
     def first_split() -> Rows:
@@ -348,9 +349,14 @@ def _file_tables(
     return tables
 
 
-def _selected_cells(data: LocalData, form: Format, job_rows: JobRows, *, is_lenient: bool) -> list[Cells]:
+def _selected_cells(
+    data: LocalData, form: Format, classes: Mapping[str, Sequence[str]], job_rows: JobRows, *, is_lenient: bool
+) -> list[Cells]:
     """Return the job's rows of each file. Others are dropped first, as they could give a column another meaning."""
     files = [_cells(Path(data.path), form, data.query, is_lenient=is_lenient)]
+    files[0].stated = data.notation
+    if not is_lenient:  # with noise, no row may decide whether another one counts
+        drop_total(files[0], classes)
     files += [read_json(Path(data.samples), is_lenient=is_lenient)] if data.samples else []
     is_kept = job_rows.select(sum((cells.keys for cells in files), array("Q")))
     for cells, kept in zip(files, np.split(is_kept, [files[0].count]), strict=False):

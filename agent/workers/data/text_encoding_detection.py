@@ -11,11 +11,10 @@ from io import BufferedReader, TextIOWrapper
 from pathlib import Path
 from typing import TextIO
 
-from agent.foundation.text_file_encoding import HEAD_BYTES, encoding_of
+from agent.foundation.text_file_encoding import CODE_PAGE, HEAD_BYTES, encoding_of
 from agent.training.data_format_detection import GZIP_MAGIC
 
 READ_BYTES = 1 << 20
-CODE_PAGE = "cp1252"
 
 
 def open_bytes(path: Path) -> BufferedReader | GzipFile:

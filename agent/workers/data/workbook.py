@@ -11,9 +11,8 @@ from pathlib import Path
 
 from python_calamine import CalamineSheet, CalamineWorkbook, SheetTypeEnum, SheetVisibleEnum
 
+from agent.bundles.delimited_layout import LINES_LOOKED_AT, layout_of
 from agent.workers.data.column_buffer import Cell, Cells
-from agent.workers.data.delimited_layout import layout_of
-from agent.workers.data.delimited_text import LINES_LOOKED_AT
 from agent.workers.data.errors import DatasetUnreadable
 from agent.workers.sandbox.library_aborts import abort_reported_as
 

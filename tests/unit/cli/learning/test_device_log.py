@@ -40,7 +40,8 @@ def test_a_date_is_the_whole_local_day():
     ("lines", "error"),
     [
         ("pump,@03:00,@04:00,worn", "line 2.*no time zone"),
-        ("pump,03/04/2026,03/04/2026,worn", "is no time"),
+        ("pump,03/04/2026,03/04/2026,worn", "line 2.*two meanings.*--time-format"),
+        ("pump,Monday,Monday,worn", "is no time"),
         ("pump,@03:00Z,@03:00Z,worn", "--before"),
         ("pump,@03:00Z,,worn", "no end"),
         (",@03:00Z,@04:00Z,worn", "names no device"),

@@ -1,19 +1,21 @@
 """Finds the separator and the column names of delimited text.
 
 Each separator is tried on the first lines. It is the right one if a line of names is followed by lines with as many
-cells. Lines above the names are a title.
+cells. A reader that expects certain names looks for those instead. Lines above the names are a title.
 """
 
 import csv
 import re
 from collections import Counter
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial
+from itertools import islice
 from operator import itemgetter
 
 from agent.bundles.cell_values import MISSING, plain
-from agent.workers.data.number_and_date_parsing import COMMA, POINT
+from agent.bundles.number_and_date_parsing import COMMA, POINT
 
 SEPARATORS = "\t;|,"
 """In order of preference: commas also stand in numbers and texts."""
@@ -23,6 +25,13 @@ REGULAR_SHARE_MIN = 0.8
 """Share of lines with equally many cells; in running text it is lower."""
 HINT = re.compile(r'"?sep=(.)"?\s*', re.IGNORECASE)
 """A first line that tells Excel the separator."""
+LINES_LOOKED_AT, CHARS_LOOKED_AT = 500, 1 << 20
+LINES_LOOKED_AT_MIN = 20
+"""Separator and names are found from this many lines, or fewer if they are long."""
+TITLE_ROWS_MAX = 50
+"""Expected names are looked for in this many rows that have text."""
+UNNAMED = re.compile(r"|unnamed: \d+|__index_level_\d+__")
+"""Columns without a name, also as pandas names them. They number the rows, which says nothing about a sample."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -36,7 +45,9 @@ class Layout:
     """Lines up to the names and including them."""
 
 
-def records(lines: Iterable[str], separator: str, *, is_strict: bool = False) -> Iterator[tuple[int, list[str]]]:
+def records(
+    lines: Iterable[str], separator: str, *, is_strict: bool = False, keeps_blanks: bool = False
+) -> Iterator[tuple[int, list[str]]]:
     """Yield the cells of each record with the number of its last line.
 
     Raises:
@@ -44,9 +55,66 @@ def records(lines: Iterable[str], separator: str, *, is_strict: bool = False) ->
     """
     if separator == " ":  # columns are often aligned with several spaces
         lines = (" ".join(line.split()) for line in lines)
-    reader = csv.reader(lines, delimiter=separator, skipinitialspace=separator != " ", strict=is_strict)
+    skips_blanks = separator != " " and not keeps_blanks
+    reader = csv.reader(lines, delimiter=separator, skipinitialspace=skips_blanks, strict=is_strict)
     for cells in reader:
         yield reader.line_num, cells
+
+
+def is_blank(cells: Iterable[str]) -> bool:
+    """Whether no cell has any text."""
+    return not any(map(str.strip, cells))
+
+
+def repeats_names(row: Sequence[str], layout: Layout) -> bool:
+    """Whether a row is the line of names again, as in files that were joined. Names such as 0 and 1 may be cells."""
+    if len(row) <= 1 or row[0] != layout.names[0]:
+        return False
+    return [*map(str.strip, row)] == [*map(str.strip, layout.names)] and not any(map(_is_number, row))
+
+
+def fit_row(row: list[str], width: int) -> bool:
+    """Give a row the table's width, unless that loses text. Spreadsheets leave out empty last cells, or add some."""
+    if len(row) < width:
+        row += [""] * (width - len(row))
+    elif len(row) > width and is_blank(row[width:]):
+        del row[width:]
+    return len(row) == width
+
+
+def take_first_lines(lines: Iterable[str]) -> list[str]:
+    """Return the lines from which the layout is found."""
+    first = []
+    chars = 0
+    for line in islice(lines, LINES_LOOKED_AT):
+        first.append(line)
+        chars += len(line)
+        if chars > CHARS_LOOKED_AT and len(first) > LINES_LOOKED_AT_MIN:
+            break
+    return first
+
+
+def find_known_layout(lines: Iterable[str], count_known: Callable[[Sequence[str]], int]) -> Layout | None:
+    """Choose the separator and the line that give the most expected names; None if no line has any."""
+    first = take_first_lines(lines)
+    hint = HINT.fullmatch(first[0]) if first else None
+    best = None
+    most = 0
+    for separator in hint[1] if hint else reversed(SEPARATORS):
+        rows = ((line, cells) for line, cells in records(first, separator) if not is_blank(cells))
+        with suppress(csv.Error):  # with the wrong separator, a line may be too long for a cell
+            for line, cells in islice(rows, TITLE_ROWS_MAX):
+                count = count_known(cells)
+                if count > most:
+                    best = Layout(separator, tuple(cells), line)
+                    most = count
+                if count == most == len(cells) > 1:
+                    return best
+    if best and len(best.names) == 1:
+        with_commas = [line for line in first[best.lines :] if "," in line]
+        if all(map(_is_number, with_commas)):
+            return Layout(NONE, best.names, best.lines)
+    return best
 
 
 def find_layout(lines: Sequence[str]) -> Layout | None:
