@@ -94,8 +94,10 @@ def choose_layout(text: str, source: object, count_known: Callable[[Sequence[str
     Where nothing looks like names, take the first line, so that the caller can say which names it lacks.
     """
     try:
-        layout = find_known_layout(io.StringIO(text), count_known) if count_known else None
-        layout = layout or find_layout(take_first_lines(io.StringIO(text)))
+        if count_known:
+            layout = find_known_layout(io.StringIO(text), count_known)
+        else:
+            layout = find_layout(take_first_lines(io.StringIO(text)))
         return layout or find_known_layout([text.partition("\n")[0]], len) or Layout(NONE, ("",), 1)
     except csv.Error as error:
         raise UsageError(f"{source} is not CSV", why=str(error)) from None

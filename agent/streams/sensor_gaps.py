@@ -128,7 +128,7 @@ class GapFiller:
         is_number = binding.type in ("float", "int", "bool") or number_of(last) is not None
         if binding.takes_gaps and name in self._seen and _is_blank(row.get(name)):
             row[name] = None
-        elif number_of(str(row.get(name)).replace(",", "")) is not None:  # no gap, but a number that does not fit
+        elif _is_written_number(row.get(name)):  # no gap, but a number that does not fit
             return False
         elif last is not None and is_number and not is_stale:  # a text may be an event, such as a button's "double"
             row[name] = last
@@ -144,3 +144,8 @@ class GapFiller:
 def _is_blank(value: Any) -> bool:
     """Whether a value says "unknown". Any other, such as ``"21,5"``, must not pass as a gap for ever."""
     return is_gap(value) or str(value).strip().lower() in {*MISSING, "unknown", "unavailable"}
+
+
+def _is_written_number(value: Any) -> bool:
+    """Whether a value is a number in some notation, such as ``"21,5"`` or ``"1.250.000"``."""
+    return number_of(str(value).replace(",", "").replace(".", "")) is not None

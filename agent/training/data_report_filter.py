@@ -9,6 +9,8 @@ from dataclasses import replace
 from hashlib import sha256
 
 from agent.bundles.code_bundle import Words
+from agent.bundles.column_kinds import DATES, EMPTY, NUMBERS
+from agent.bundles.notation import Notation
 from agent.training.egress_policy import GUARDED, EgressPolicy
 from agent.training.trainer_messages import UseReply
 from agent.wire.data_report import COLUMNS_MAX, ColumnInfo, DataReport
@@ -70,6 +72,14 @@ def told_columns(
             one.kind,
             "" if policy.has_noise else one.caveat,  # a single cell can cause a caveat
             is_named=source is None or one.name in named,
+            notation=_told_notation(one, policy),
         )
         for at, one in enumerate(columns)
     )
+
+
+def _told_notation(column: ColumnInfo, policy: EgressPolicy) -> int:
+    """A single cell can show a notation, and points between thousands tell that some value is that large."""
+    if not (policy.has_noise or policy.has_secure_sum) or column.notation & Notation.STATED:
+        return column.notation
+    return int(Notation.UNKNOWN) if column.kind in (NUMBERS, DATES, EMPTY) else 0

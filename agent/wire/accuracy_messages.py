@@ -5,6 +5,7 @@ from typing import Annotated
 
 from agent.wire.catalog_documents import Rollout
 from agent.wire.data_minimum import NO_MINIMUM, Minimum
+from agent.wire.data_report import NotationBits
 from agent.wire.membership_records import Counter
 from agent.wire.messagepack_codec import AtMost
 from agent.wire.worker_messages import ModelLoaded
@@ -31,6 +32,7 @@ class AccuracyRequest:
     terms: Rollout
     workers: tuple[AskedWorker, ...]
     minimum: Minimum = NO_MINIMUM
+    notation: NotationBits = 0
 
 
 @dataclass(frozen=True, slots=True)

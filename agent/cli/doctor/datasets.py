@@ -55,7 +55,8 @@ def dataset_finding(name: str, bound: DatasetPart) -> Finding:
 
 def _read(bound: DatasetPart, form: Format) -> Finding:
     """Read the data in a process of its own, because the readers need large libraries."""
-    command = module_command("agent.workers.data.dataset_summary", str(bound.path), bound.query)
+    notation = str(bound.local_data().notation)
+    command = module_command("agent.workers.data.dataset_summary", str(bound.path), bound.query, notation)
     done = run_process(command, READ_TIMEOUT_S)
     if done.is_late:
         return fine(f"{bound.path}, {form}; not read to the end within {READ_TIMEOUT_S:.0f} s")

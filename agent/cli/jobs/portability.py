@@ -68,7 +68,7 @@ def _names_in_sets(bundle: CodeBundle, columns: Collection[str]) -> Iterator[str
 
 async def read_columns(sample: LocalData) -> Mapping[str, Any]:
     """Return what ``agent.workers.data.dataset_summary`` tells of the sample; empty if it cannot be read."""
-    command = module_command("agent.workers.data.dataset_summary", sample.path, sample.query)
+    command = module_command("agent.workers.data.dataset_summary", sample.path, sample.query, str(sample.notation))
     done = await run_process_async(command, READ_S_MAX)
     found: Mapping[str, Any] = {} if done.failure else json.loads(done.output)
     return found

@@ -16,6 +16,7 @@ from typing import Any
 from agent.bundles.code_bundle import CodeBundle
 from agent.bundles.column_kinds import caveat_warnings
 from agent.bundles.missing_packages import lacking
+from agent.bundles.notation import parse_notation
 from agent.cli.bundles.wheel_locking import LockedWheels, locked_wheels, wheels_folder
 from agent.cli.jobs.base_model_checks import prepared_base
 from agent.cli.jobs.checks_without_data import LOGS
@@ -100,7 +101,8 @@ def try_job(args: argparse.Namespace) -> int:
         raise UsageError(f"there is no {args.data}", mend="name a file or folder with sample data")
     code = make_bundle(spec, file) if spec.code else None
     require("train", "a job cannot be tried here", ("torch", "safetensors"))
-    sample = LocalData(str(args.data.resolve()), args.query, args.holdout)
+    notation = int(parse_notation(args.decimal or "", args.dates or ""))
+    sample = LocalData(str(args.data.resolve()), args.query, args.holdout, notation=notation)
     if code is not None and spec.statistics:
         code = with_statistics_of_sample(code, spec, file, sample)
     # The simulated sites have the packages of this machine.

@@ -230,8 +230,8 @@ class JobTrial:
             SiteFailed: PyTorch cannot export the model, or its outputs or metrics differ.
         """
         final, data = self._result(), self._data[0]
-        # With epsilon the export gets no data, so the columns' names come from the sites' report.
-        report = await self.report() if self._job.privacy.epsilon else None
+        # The columns' notations come from the report. With epsilon the export gets no data, so their names do too.
+        report = await self.report()
         columns = report.columns if report else ()
         made = await self._at(0, self._trainers.export(self._jobs[0], final, data, self._code, columns, fallback))
         model = made.path.rename(self._folder / "model.onnx")

@@ -5,6 +5,7 @@ from dataclasses import dataclass, fields
 from pathlib import Path
 from typing import Annotated, Literal
 
+from agent.bundles.notation import parse_notation
 from agent.config.field_validators import (
     IS_JURISDICTION,
     IS_MODEL_OR_EMPTY,
@@ -140,6 +141,14 @@ class DatasetPart:
     labelled_days: Annotated[int, Between(1, 36_500)] = setting(365, FILE_ONLY)
     """Days after which a sample with a label is deleted."""
 
+    decimal: Literal["", "point", "comma"] = setting("", DELEGATED)
+    """The decimal mark in the table at `path`: `12.500` is twelve and a half with `point`, and 12500 with `comma`.
+    Empty: as its other cells show; see docs/reference/cells.md."""
+
+    dates: Literal["", "dmy", "mdy"] = setting("", DELEGATED)
+    """The order of day and month in that table: `01/02/2024` is in February with `dmy`, and in January with `mdy`.
+    Empty: as its other cells show."""
+
     privacy: PrivacyFloor = section(PrivacyFloor)
 
     def collection_terms(self, name: str) -> CollectionTerms:
@@ -161,4 +170,5 @@ class DatasetPart:
             needs_approval=needs_approval,
             minimum=minimum,
             hidden=self.person if self.collect else "",
+            notation=int(parse_notation(self.decimal, self.dates)),
         )

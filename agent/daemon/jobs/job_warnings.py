@@ -15,7 +15,7 @@ from agent.wire.messagepack_codec import unpack
 
 async def job_warnings(machine: JobMachine, blobs: BlobStore, name: Callable[[SiteId], str]) -> Json:
     """``warnings``, with a row for each about a site or region, and the names of the ``gpu_sites``."""
-    check = await _last_check(machine, blobs) or DataCheck(())
+    check = await read_last_check(machine, blobs) or DataCheck(())
     warnings = [
         {"site": one.site.hex(), "name": f"region {one.region}" if one.region else name(one.site), "text": one.text}
         for one in check.warnings
@@ -23,7 +23,8 @@ async def job_warnings(machine: JobMachine, blobs: BlobStore, name: Callable[[Si
     return {"warnings": warnings, "gpu_sites": sorted(map(name, check.gpu_sites))}
 
 
-async def _last_check(machine: JobMachine, blobs: BlobStore) -> DataCheck | None:
+async def read_last_check(machine: JobMachine, blobs: BlobStore) -> DataCheck | None:
+    """Return what the job's last round knew about the sites' data, if that is at this site."""
     rounds = machine.history.rounds
     if not rounds:
         return None

@@ -8,6 +8,7 @@ from pathlib import Path
 from agent.bundles.code_bundle import parse_bundle
 from agent.config.sections.datasets import DatasetPart
 from agent.daemon.core.state_machine_driver import Driver
+from agent.daemon.jobs.job_warnings import read_last_check
 from agent.daemon.jobs.observation import observe
 from agent.daemon.jobs.result_routes import Part
 from agent.drivers.blobs.blob_store import BlobStore
@@ -27,6 +28,7 @@ from agent.foundation.ids import Digest, JobId, short
 from agent.site.site_events_and_effects import BlobDamaged, BlobStored
 from agent.training.trainer_messages import LocalData
 from agent.wire.catalog_documents import Job
+from agent.wire.data_report import Columns, DataCheck
 from agent.wire.messagepack_codec import unpack
 
 SMALL_BLOB_S = 5.0
@@ -217,26 +219,27 @@ class AdminJobResults:
             try:
                 if part == "folder" and code is not None:
                     return await self._stored(await self._trainers.export_folder(job, path, data, code))
-                model = await self._checked_export(machine.job, job, path, code)
+                check = await read_last_check(machine, self._blobs) or DataCheck(())
+                model = await self._checked_export(machine.job, job, path, code, check.columns)
             finally:
                 self._exported_job = None
                 await self._trainers.release(job.id)
         return model
 
     async def _checked_export(
-        self, submitted: Job, job: Job, parameters: Path, code: JobFiles | None, fallback: str = ""
+        self, submitted: Job, job: Job, parameters: Path, code: JobFiles | None, columns: Columns, fallback: str = ""
     ) -> Path:
         """Export the parameters, and check the model on this site's data.
 
         ``job`` is ``submitted`` with the export's id.
         """
-        exported = await self._trainers.export(job, parameters, self._data(submitted), code, (), fallback)
+        exported = await self._trainers.export(job, parameters, self._data(submitted), code, columns, fallback)
         model = await self._stored(exported.path)
         if (data := self._data(submitted)) is None:
             return model
         verdict = await self._trainers.check(job, data, parameters, model, code)
         if verdict.limits(fallback):
-            return await self._checked_export(submitted, job, parameters, code, verdict.fallback)
+            return await self._checked_export(submitted, job, parameters, code, columns, verdict.fallback)
         if verdict.difference:
             raise Refused(
                 f"a model of {submitted.id} would not reach the job's metrics",

@@ -263,7 +263,7 @@ def _request(bound: Holdout, judged: Judged, workers: tuple[AskedWorker, ...]) -
         target=judged.target, inputs=judged.inputs, classes=judged.classes, answer_field=judged.answer_field
     )
     return AccuracyRequest(
-        str(bound.folder), bound.query, bound.share, bound.memory_bytes, terms, workers, bound.minimum
+        str(bound.folder), bound.query, bound.share, bound.memory_bytes, terms, workers, bound.minimum, bound.notation
     )
 
 

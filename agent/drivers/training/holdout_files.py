@@ -25,6 +25,8 @@ class Holdout:
     has_floor: bool = False
     """The data set has a floor or a residency, so only the verdict leaves, without figures."""
     minimum: Minimum = NO_MINIMUM
+    notation: int = 0
+    """As in ``LocalData``."""
 
     def may_run(self, *, is_approved: bool) -> bool:
         """Whether the operator lets a model's code see the data."""

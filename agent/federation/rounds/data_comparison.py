@@ -8,9 +8,10 @@ What differences matter is decided in ``agent.training.column_differences``.
 
 from collections import Counter
 from collections.abc import Collection, Iterator, Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 
 from agent.bundles.column_kinds import IDLE_GPU, ROWS_CHANGED, caveat_warnings, gpu_warning
+from agent.bundles.notation import unite_notations
 from agent.foundation.ids import SiteId
 from agent.training.column_differences import Difference, cause_of_failure, difference
 from agent.wire.data_report import (
@@ -89,10 +90,23 @@ class DataComparison:
         gone = {*counted, *(one.site for one in warnings if one.text.startswith(IDLE_GPU))}
         on_gpu = on_gpu.union({*before.gpu_sites} - gone, *(one.gpu_sites for one in regions))
         return DataCheck(
-            self._lists[usual],
+            self._add_notations(self._lists[usual], before, counted),
             tuple(misfits[:MISFITS_MAX]),
             tuple(warnings[:WARNINGS_MAX]),
             tuple(sorted(on_gpu)[:MISFITS_MAX]),
+        )
+
+    def _add_notations(
+        self, columns: tuple[ColumnInfo, ...], before: DataCheck, counted: Collection[SiteId]
+    ) -> tuple[ColumnInfo, ...]:
+        """Give each column the notations of all sites that have trained so far."""
+        lists = {reported.report.columns for place, reported in self._reported.items() if place in counted}
+        if before.columns:
+            lists.add(before.columns)
+        by_name = [{column.name: column.notation for column in listed} for listed in lists]
+        return tuple(
+            replace(column, notation=unite_notations({notations.get(column.name, 0) for notations in by_name}))
+            for column in columns
         )
 
     def _objection(self, one: _Reported, usual: int, *, was_misfit: bool) -> str:
@@ -144,7 +158,12 @@ class DataComparison:
         return self._differences[own, usual]
 
     def _number(self, columns: tuple[ColumnInfo, ...]) -> int:
-        number = self._numbers.setdefault(columns, len(self._lists))
-        if number == len(self._lists):
-            self._lists.append(columns)
+        number = self._numbers.get(columns)
+        if number is None:
+            # Sites that only write their numbers differently have the same columns.
+            compared = tuple(replace(column, notation=0) for column in columns)
+            number = self._numbers.setdefault(compared, len(self._lists))
+            self._numbers[columns] = number
+            if number == len(self._lists):
+                self._lists.append(compared)
         return number

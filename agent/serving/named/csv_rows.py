@@ -1,20 +1,32 @@
-"""Reads the rows of a request in CSV, whose first line names the columns."""
+"""Reads the rows of a request in CSV, by the rules for all tables in ``agent.bundles``."""
 
-import csv
-import io
 import re
-from collections.abc import Sequence
-from typing import Final
+from collections.abc import Callable, Sequence
+from contextlib import suppress
+from math import nan
+from typing import Any, Final
 
+from agent.bundles.column_kinds import column_name
+from agent.bundles.column_values import ValueReader
+from agent.bundles.delimited_layout import SEPARATORS, UNNAMED, is_blank
+from agent.bundles.text_table import TextTable, choose_layout, read_table
+from agent.bundles.total_rows import ends_with_bare_total, is_beyond_chance
 from agent.foundation.errors import UsageError
-from agent.foundation.text_file_encoding import decode_text
+from agent.foundation.text_file_encoding import decode_spreadsheet
 from agent.serving.error_responses import TooLarge
 from agent.serving.form_data import FormField
+from agent.serving.named.columns import Columns
+from agent.serving.named.model_names import CLASS, INTEGER, NUMBER, TEXT, Column
+from agent.serving.named.rows import RowReader
+from agent.serving.named.written_cells import read_written
 
 CSV: Final = "text/csv"
 CSV_BYTES_MAX, LINES_MAX, CELLS_MAX = 4 << 20, 20_000, 400_000
 """The gateway answers nobody else while it reads. Twice the rows and values that a model takes at once."""
-_TWO_LINES: Final = re.compile(rb"[^\s={\[][^=\r\n]{0,65536}+[\r\n]{1,3}[^\r\n]")
+_SOURCE: Final = "the CSV"
+_TWO_LINES: Final = re.compile(
+    rb'(?:\xef\xbb\xbf)?[\r\n]{0,99}+(?:"?sep=."?|[^\s={\[][^=\r\n]{0,65536}+)[\r\n]{1,99}+[^\r\n]'
+)
 
 
 def is_csv(body: bytes, content_type: str) -> bool:
@@ -27,40 +39,101 @@ def is_uploaded_csv(form: Sequence[FormField]) -> bool:
     return len(form) == 1 and is_csv(form[0].content, "")
 
 
-def first_cells(body: bytes) -> list[str]:
-    """Return what would be the names of the columns if a text were CSV."""
+def has_column(body: bytes, name: str, *, may_have_title: bool) -> bool:
+    """Whether a text is CSV with this column."""
     found = _TWO_LINES.match(body)
-    line = found[0].splitlines()[0].decode("utf-8-sig", "replace") if found else ""
-    return [cell.strip('"') for cell in re.split("[,;\t]", line)]
+    if not found:
+        return False
+    start = body[: found.end() - 1].decode("utf-8-sig", "replace").strip()
+    if may_have_title:
+        start = _decode(body)[0]
+    with suppress(UsageError):
+        layout = choose_layout(start, _SOURCE, lambda cells: name in map(column_name, cells))
+        return name in map(column_name, layout.names)
+    return False
 
 
-def read_csv(body: bytes) -> list[dict[str, bytes]]:
-    """Return the cells of each row, like the fields of a form; raise ``UsageError`` if they are no table."""
+def read_csv_column(body: bytes, name: str) -> Sequence[str]:
+    """Return a column's cells as they are written; none if there is no such column. Raises like ``read_csv``."""
+    table = _split(_decode(body)[0], lambda cells: name in map(column_name, cells)).drop_total()
+    return dict(zip(map(column_name, table.names), table.columns, strict=True)).get(name, ())
+
+
+def read_csv(body: bytes, reader: RowReader, stated: int = 0) -> Columns:
+    """Return the values that JSON would have in each column; ``stated`` is the notation that the client has named.
+
+    Raises:
+        UsageError: the body is no table, or a cell has two meanings.
+    """
+    text, is_unicode = _decode(body)
+    table = _split(text, reader.count_named)
+    columns = {name: column for name in table.names if (column := reader.find_column(name))}
+    table = table.drop_total({name for column in columns.values() for name in column.classes})
+    written = _name_columns(table, reader)
+    texts = {name for name, column in columns.items() if column.type in (TEXT, CLASS)}
+    # An ignored column may have anything, such as addresses that look like 192.168.100.200.
+    evidence = (cells for name, cells in written.items() if name not in texts and not reader.unread({name: None}))
+    value_reader = ValueReader(evidence, table.separator, stated)
+    values: dict[str, Sequence[Any]] = dict(written)
+    for name, column in columns.items():
+        if not is_unicode and name in texts:
+            _check_letters(column, written[name], table.lines)
+        values[name] = read_written(column, written[name], value_reader)
+    _check_total([values[name] for name, column in columns.items() if column.type in (NUMBER, INTEGER)], table.lines)
+    return values
+
+
+def _decode(body: bytes) -> tuple[str, bool]:
     if len(body) > CSV_BYTES_MAX:
         raise _too_large()
-    text = decode_text(body, "the CSV")
-    separator = max(",;\t", key=re.sub(r'"[^"]*"', "", text.partition("\n")[0]).count)
-    if text.count("\n") > LINES_MAX or text.count(separator) > CELLS_MAX:
+    text, is_unicode = decode_spreadsheet(body, _SOURCE)
+    if text.count("\n") > LINES_MAX or max(map(text.count, SEPARATORS)) > CELLS_MAX:
         raise _too_large()
-    lines = csv.reader(io.StringIO(text.rstrip("\n")), delimiter=separator, strict=True)
-    rows = []
-    try:
-        header = next(lines, [])
-        if len({*header}) < len(header):
-            raise UsageError("the CSV has a column twice", why="its first line must name the columns")
-        # With one column, an empty line is a missing value.
-        for cells in (line or [""] for line in lines if line or len(header) == 1):
-            if len(cells) != len(header):
-                why = f"its first line has {len(header)}"
-                raise UsageError(f"line {lines.line_num} of the CSV has {len(cells)} cells", why=why)
-            rows.append(dict(zip(header, map(str.encode, cells), strict=True)))
-            if len(header) > 1 and not header[0]:  # pandas and R write the rows' numbers there
-                del rows[-1][""]
-    except csv.Error as error:
-        raise UsageError(f"line {lines.line_num} of the CSV cannot be read", why=str(error)) from None
-    if not rows:
+    return text.replace("\0", ""), is_unicode  # fixed-width exports leave such characters
+
+
+def _split(text: str, count_known: Callable[[Sequence[str]], int]) -> TextTable:
+    layout = choose_layout(text, _SOURCE, count_known)
+    if text.count(layout.separator) > CELLS_MAX:  # a first line such as sep=: can name any separator
+        raise _too_large()
+    table = read_table(text, _SOURCE, layout, is_positional=True)
+    if not table.lines:
         raise UsageError("the CSV has no rows", mend="with curl, use --data-binary, since -d removes line breaks")
-    return rows
+    return table
+
+
+def _name_columns(table: TextTable, reader: RowReader) -> dict[str, Sequence[str]]:
+    """Leave out the numbers of rows, and the empty columns that a separator at the end of each line makes."""
+    named: dict[str, Sequence[str]] = {}
+    for place, (name, cells) in enumerate(zip(table.names, table.columns, strict=True)):
+        if UNNAMED.fullmatch(column_name(name)) and not reader.find_column(name):
+            if place and not name.strip() and not is_blank(cells):
+                raise UsageError(f"column {place + 1} of the CSV has no name", mend="name it, or delete it")
+        elif name in named:
+            raise UsageError(f"the CSV has a column twice: {name!r:.80}", why=reader.describe_columns())
+        else:
+            named[name] = cells
+    return named
+
+
+def _check_letters(column: Column, cells: Sequence[str], lines: Sequence[int]) -> None:
+    """In a file that is not Unicode, only a known class proves that its letters were decoded rightly."""
+    classes = set(map(column_name, column.classes))
+    for line, cell in zip(lines, cells, strict=True):
+        if not cell.isascii() and column_name(cell) not in classes:
+            raise UsageError(
+                f"line {line} of the CSV: {cell!r:.60} may be other letters",
+                why="the file does not tell its code page",
+                mend="save the file as UTF-8; in Excel: Save as, CSV UTF-8",
+            )
+
+
+def _check_total(columns: Sequence[Sequence[Any]], lines: Sequence[int]) -> None:
+    ending = [values for values in columns if isinstance(values[-1], float)]
+    numbers = ([value if isinstance(value, float) else nan for value in values] for values in ending)
+    if ends_with_bare_total(numbers) and any(is_beyond_chance(values[-1]) for values in ending):
+        what = f"line {lines[-1]} of the CSV has the sums of the rows above"
+        raise UsageError(what, mend="delete it; if it is an ordinary row, move it up")
 
 
 def _too_large() -> TooLarge:

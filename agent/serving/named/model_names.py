@@ -47,6 +47,8 @@ class Column:
     may_be_missing: bool = False
     is_exact: bool = False
     """Another spelling of a class is another class, as in the library that the model comes from."""
+    notation: int = 0
+    """The ``Notation`` of its numbers or dates in the training data; 0 if that is not known."""
 
     @cached_property
     def exact_numbers(self) -> Mapping[str, int]:
@@ -255,6 +257,7 @@ def _column(found: Any) -> Column:
         tuple(map(str, found.get("classes", ()))),
         bool(found.get("may_be_missing")),
         bool(found.get("is_exact")),
+        notation=int(found.get("notation", 0)),
     )
 
 

@@ -22,10 +22,11 @@ from agent.serving.model_signature import Signature
 from agent.serving.named.answer_columns import AnswerColumns, first_answer, write_answers
 from agent.serving.named.answers import UNFIT, flat, inherited_answer, named_answers, predicted_answers, with_own_keys
 from agent.serving.named.columns import Columns, count_rows, pack_numbers, pack_texts, to_rows
-from agent.serving.named.csv_rows import CSV, first_cells, is_csv, is_uploaded_csv, read_csv
+from agent.serving.named.csv_rows import CSV, has_column, is_csv, is_uploaded_csv, read_csv
 from agent.serving.named.model_names import IMAGE, TEXT, ModelNames, names_of
 from agent.serving.named.rows import Row, RowReader
 from agent.serving.named.text_steps import TEXT_CHARS_MAX
+from agent.serving.named.written_cells import find_stated_notation
 from agent.serving.plain_input_conversion import JSON_BYTES_MAX, is_json_type, parsed_json
 from agent.serving.plain_output_conversion import JSON, TYPES, Converted, accepts, plain_response
 
@@ -350,7 +351,7 @@ class _Body:
         """Return one row or a list of them, as they were sent; None for tensors."""
         plain_type = content_type.partition(";")[0].strip().lower()
         if plain_type == MULTIPART:
-            return self._of_form(read_multipart(body, content_type))
+            return self._of_form(read_multipart(body, content_type), content_type)
         start = None if self._only else _NUMBERS.match(body)
         if start and (start[1] is None or start[1].decode(errors="replace") in self._inputs):
             return None
@@ -358,23 +359,26 @@ class _Body:
         if value is not _NO_JSON:
             return self._of_json(value)
         if self._is_table(body, plain_type):
-            return self._of_csv(body)
+            return self._of_csv(body, content_type)
         fields = read_urlencoded(body) if plain_type == URLENCODED else []
         knows = RowReader(self._names).knows
         known = [one.name in self._inputs or knows(one.name) for one in fields]
         if fields and (all(known) or not self._only):
-            return self._of_form(fields)
-        return {self._only: body} if self._only and body else {}
+            return self._of_form(fields, content_type)
+        return self._of_fields({self._only: body}, content_type) if self._only and body else {}
 
     def _is_table(self, body: bytes, plain_type: str) -> bool:
         if not self._only:
             return bool(self._names.columns) and is_csv(body, plain_type)
-        # A text has lines too, so the first must name the column.
+        # A text has lines too, so one must name the column.
         may_be_table = plain_type == CSV or (bool(self._names.terms) and plain_type != "text/plain")
-        return may_be_table and self._only in map(column_name, first_cells(body))
+        return may_be_table and has_column(body, self._only, may_have_title=plain_type == CSV)
 
-    def _of_csv(self, body: bytes) -> list[dict[str, Any]]:
-        return RowReader(self._names).with_decimal_points(read_csv(body))
+    def _of_csv(self, body: bytes, content_type: str) -> ByColumn:
+        return ByColumn(read_csv(body, RowReader(self._names), find_stated_notation(content_type)))
+
+    def _of_fields(self, fields: dict[str, bytes], content_type: str) -> dict[str, Any]:
+        return RowReader(self._names).convert_fields(fields, find_stated_notation(content_type))
 
     def _parsed(self, body: bytes, *, is_json: bool) -> Any:
         """Return the value of a body that is JSON; a bare number or word is rather the model's text."""
@@ -414,7 +418,7 @@ class _Body:
             "a row is not a JSON object with the names of columns", why=RowReader(self._names).describe_columns()
         )
 
-    def _of_form(self, fields: Sequence[FormField]) -> dict[str, Any] | list[dict[str, Any]] | None:
+    def _of_form(self, fields: Sequence[FormField], content_type: str) -> Given | None:
         row = {one.name: one.content for one in fields}
         if row.keys() <= self._inputs and self._are_tensors(
             {name: self._parsed_field(content) for name, content in row.items()}
@@ -425,10 +429,10 @@ class _Body:
             and not RowReader(self._names).knows(fields[0].name)
             and self._is_table(fields[0].content, CSV)
         ):
-            return self._of_csv(fields[0].content)
+            return self._of_csv(fields[0].content, content_type)
         if len(row) < len(fields):
             raise UsageError("the form has a field twice", mend="send several rows as a JSON list")
-        return row
+        return self._of_fields(row, content_type)
 
     def _parsed_field(self, content: bytes) -> Any:
         try:

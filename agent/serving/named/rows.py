@@ -4,15 +4,16 @@ import math
 import re
 import struct
 from collections.abc import Iterable, Mapping, Sequence
-from contextlib import suppress
-from datetime import UTC, datetime, timedelta
+from datetime import UTC, datetime
 from difflib import get_close_matches
 from itertools import compress
 from types import NoneType
 from typing import Any, Final, TypeAlias
 
-from agent.bundles.cell_values import MISSING, OTHERS, TRUTH, composed
+from agent.bundles.cell_values import OTHERS, composed
 from agent.bundles.column_kinds import column_name
+from agent.bundles.column_values import ValueReader
+from agent.bundles.number_and_date_parsing import count_days
 from agent.foundation.errors import UsageError
 from agent.serving.input_file_type_detection import describe, may_be_image, text_of
 from agent.serving.named.columns import Columns, to_columns, to_doubles, to_rows
@@ -28,6 +29,7 @@ from agent.serving.named.model_names import (
     Column,
     ModelNames,
 )
+from agent.serving.named.written_cells import read_written
 from agent.serving.plain_input_conversion import file_in_json
 
 Row: TypeAlias = dict[str, Cell | bytes]
@@ -39,10 +41,6 @@ FLOAT32_MAX: Final = 3.4e38
 EPOCH: Final = datetime(1970, 1, 1, tzinfo=UTC)
 _SURROGATE: Final = re.compile("[\ud800-\udfff]")
 """JSON can encode half of a surrogate pair, which UTF-8 cannot."""
-_MISSING_IN_CSV: Final = frozenset(("NA", "N/A", "n/a", "#N/A", "<NA>", "NaN", "nan", "NULL", "null", "None"))
-"""The usual words that pandas reads as a missing value."""
-_DECIMAL_COMMA: Final = re.compile(rb"-?\d+,\d+(?:[eE][-+]?\d+)?")
-_THOUSANDS: Final = re.compile(rb"-?[1-9]\d{0,2},\d{3}")
 _IS_HUGE: Final = bytes(byte & 0x7F >= struct.pack(">d", FLOAT32_MAX)[0] for byte in range(256))
 """By the highest byte of a float64: 1 if it may be NaN or beyond ``FLOAT32_MAX``."""
 _EXPECTED: Final = {
@@ -67,6 +65,17 @@ class RowReader:
         """Whether a row may have this column."""
         name = self._own_name(name)
         return any(name in known for known in (self._columns, self._unused, self._renamed)) or self._is_unread(name)
+
+    def find_column(self, written: str) -> Column | None:
+        """Return the column of this name, if the model needs it."""
+        name = written if written in self._columns else self._own_name(written)
+        return self._columns.get(self._renamed.get(name, name))
+
+    def count_named(self, cells: Iterable[str]) -> int:
+        """Count the cells of a line that are names in the model's note."""
+        names = {*map(column_name, cells)}
+        names |= {name.replace(" ", "_") for name in names}
+        return len(names & {*self._columns, *self._unused, *self._unread, *self._renamed} - {ANY_COLUMN})
 
     def has_all_columns(self, names: Iterable[str]) -> bool:
         """Whether a row with these names has every column that the model needs."""
@@ -163,21 +172,14 @@ class RowReader:
                 raise UsageError(f"row {number}: {error.what}", why=error.why, mend=error.mend) from None
         return {name: [row[name] for row in rows] for name in rows[0]}
 
-    def with_decimal_points(self, rows: list[dict[str, bytes]]) -> list[dict[str, bytes]]:
-        """Replace the decimal commas in the rows of a CSV, unless they may separate thousands."""
-        columns = {written: column for written in rows[0] if (column := self._columns.get(self._own_name(written)))}
-        numbers = [written for written, column in columns.items() if column.type in (NUMBER, INTEGER)]
-        cells = [row[written] for written in numbers for row in rows]
-        if any(b"." in cell for cell in cells) or all(
-            map(_THOUSANDS.fullmatch, filter(_DECIMAL_COMMA.fullmatch, cells))
-        ):
-            return rows
-        for written, column in columns.items():
-            if column.type != TEXT and not column.is_exact and not any("," in name for name in column.classes):
-                for row in rows:
-                    if _DECIMAL_COMMA.fullmatch(row[written]):
-                        row[written] = row[written].replace(b",", b".")
-        return rows
+    def convert_fields(self, fields: Mapping[str, Any], stated: int) -> dict[str, Any]:
+        """Return a row in which a form's fields are read in the notation that the client has named."""
+        row = dict(fields)
+        for name, content in fields.items():
+            column = self.find_column(name)
+            if column and column.type != IMAGE and isinstance(content, bytes):
+                row[name] = _of_field(column, content, stated)
+        return row
 
     def describe_columns(self) -> str:
         """Say which columns the model takes."""
@@ -250,18 +252,11 @@ def _cell(column: Column, given: Any) -> Cell | bytes:
     return found
 
 
-def _of_field(column: Column, content: bytes) -> Any:
+def _of_field(column: Column, content: bytes, stated: int = 0) -> Any:
     """Return the value of JSON that a form's field stands for."""
     if (text := text_of(content)) is None:
         raise _wrong(column, content)
-    if column.type in (TEXT, CLASS):
-        return None if column.is_exact and text in _MISSING_IN_CSV and text not in column.exact_numbers else text
-    if (word := text.strip().lower()) in MISSING:
-        return None
-    for convert in (int, float) if column.type != DATE else ():
-        with suppress(ValueError):
-            return convert(TRUTH.get(word, word))
-    return text
+    return read_written(column, [text], ValueReader(stated=stated))[0]
 
 
 def _number(column: Column, value: Any) -> float | None:
@@ -277,7 +272,7 @@ def _days(value: Any) -> float | None:
         moment = datetime.fromisoformat(value.strip())
     except (AttributeError, ValueError):
         return None
-    return (moment.replace(tzinfo=moment.tzinfo or UTC) - EPOCH) / timedelta(days=1)
+    return count_days(moment)
 
 
 def _class(column: Column, value: Any) -> int | None:

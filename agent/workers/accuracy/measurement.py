@@ -80,7 +80,9 @@ def main() -> None:
     report_aborts_with(lambda error: _write(_unreadable(error)))
     try:
         confine(read=paths_read(Path(request.path)), memory_bytes=request.memory_bytes or None)
-        data = LocalData(request.path, request.query, request.holdout, minimum=request.minimum)
+        data = LocalData(
+            request.path, request.query, request.holdout, minimum=request.minimum, notation=request.notation
+        )
         reply = measure(data, request.terms, models)
     except Unmeasurable as error:
         reply = AccuracyReply(problem=str(error))

@@ -149,7 +149,7 @@ def columns_of(
             if is_lenient and column.wanted and columns[name].kind == EMPTY:
                 kind = DATES if column.wanted.endswith("date") else NUMBERS
                 columns[name] = replace(columns[name], kind=kind)
-            columns[name] = _note_stated(columns[name], cells)
+            columns[name] = _note_stated(columns[name], cells, is_lenient=is_lenient)
         parts.clear()
     if not is_lenient:
         _check_total(cells, [one.values for one in columns.values()])
@@ -224,11 +224,12 @@ def _find_notation(column: _Source, readings: Sequence[Reading]) -> int:
     return int(describe_reading(readings[0], column.cells.separator, has_points=has_points))
 
 
-def _note_stated(typed: Typed, cells: Cells) -> Typed:
+def _note_stated(typed: Typed, cells: Cells, *, is_lenient: bool) -> Typed:
     """Give a column the notation that the settings name, which depends on none of its cells."""
     stated = select_readings(cells.stated, DATE_RIVALS if typed.kind == DATES else NUMBER_RIVALS)
     if not stated or typed.kind == TEXT:
-        return typed
+        # With noise, the code that sees one row must not learn how another one is written.
+        return replace(typed, notation=0) if is_lenient else typed
     return replace(typed, notation=int(Notation.STATED | describe_reading(stated[0], cells.separator, has_points=True)))
 
 

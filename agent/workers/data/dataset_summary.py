@@ -34,11 +34,12 @@ def main() -> None:
     parser = argparse.ArgumentParser()
     parser.add_argument("path", type=Path)
     parser.add_argument("query", nargs="?", default="")
+    parser.add_argument("notation", nargs="?", type=int, default=0)
     given = parser.parse_args()
     report_aborts_with(_print_error)
     try:
         confine(read=paths_read(given.path))
-        found = check(LocalData(str(given.path), given.query))
+        found = check(LocalData(str(given.path), given.query, notation=given.notation))
     except AtollError as error:
         _print_error(error)
     else:

@@ -16,6 +16,7 @@ from agent.serving.inheritance.contract import read_contract
 from agent.serving.named.model_names import ModelNames
 from agent.training.code_report_filter import NO_EXAMPLE, NOT_SERVED
 from agent.training.trainer_messages import AttemptFailed, Written
+from agent.wire.data_report import ColumnInfo
 from agent.workers.data.samples import first_inputs
 from agent.workers.training.answers.comparison import quietly
 from agent.workers.training.answers.predict_export import describe_predict, export_with_predict
@@ -50,6 +51,8 @@ class Exporter:
     """
     inputs: Inputs
     """Without data: made-up inputs with the shapes that a site's rows give; empty if those are not known."""
+    reported: Sequence[ColumnInfo] = ()
+    """The columns as the job's sites have reported them."""
 
     def write(self, file: Path, fallback: str, contract_text: str = "") -> Written:
         """Write the ONNX file; ``fallback``: as in ``ExportRequest``. ``contract_text``: ``Job.contract``.
@@ -75,7 +78,7 @@ class Exporter:
                 names = find_names(self.model, inputs, self.code, self.bundle, self.source, sample, self.digest)
             names = replace(names, prediction=None) if fallback else names
         with file.open("wb") as out:
-            out.writelines(published_parts(made.content, names, contract))
+            out.writelines(published_parts(made.content, names, contract, self.reported))
         return Written(made.error_max, made.mixes_rows, _form(names))
 
     def write_fine_tuned(self, model: FineTuned, kind: str, file: Path, fallback: str) -> Written:

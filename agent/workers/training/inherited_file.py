@@ -21,14 +21,21 @@ from agent.serving.model_signature import FREE
 from agent.serving.named.answers import whole_number
 from agent.serving.named.model_names import NOTE, ModelNames, Term
 from agent.serving.onnx.metadata_props import encoded_notes
+from agent.wire.data_report import ColumnInfo
+from agent.workers.training.column_notations import add_notations
 
 PREFIX: Final = "trained/"
 PROBABILITY_MIN: Final = 1e-37
 """Keeps logits finite, because JSON has no infinity."""
 
 
-def published_parts(content: bytes, names: ModelNames, contract: Contract) -> list[bytes]:
-    """Return the parts of the file to publish; ``content``: the trained model without its note."""
+def published_parts(
+    content: bytes, names: ModelNames, contract: Contract, columns: Sequence[ColumnInfo] = ()
+) -> list[bytes]:
+    """Return the parts of the file to publish; ``content``: the trained model without its note.
+
+    ``columns`` are those that the sites have reported.
+    """
     if contract.inputs:
         try:
             return [_Wrapper(content, names, contract).file()]
@@ -36,7 +43,7 @@ def published_parts(content: bytes, names: ModelNames, contract: Contract) -> li
             print(f"the model does not keep the served version's tensors: {error}")  # noqa: T201 - into the job's log
     elif contract.arguments or contract.optional:
         names, _ = inherited_names(contract, names)
-    return [content, encoded_notes({NOTE: names.written()})]
+    return [content, encoded_notes({NOTE: add_notations(names, columns).written()})]
 
 
 def unwrapped(content: bytes) -> bytes:

@@ -451,6 +451,7 @@ class Trainer:
             loaded,
             sample,
             {} if outline is None else made_up_inputs(outline),
+            columns,
         )
 
     def _inputs(self) -> InputsReply:

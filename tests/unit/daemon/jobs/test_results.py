@@ -53,7 +53,14 @@ class World:
     @property
     def machine(self) -> Any:
         state = {"is_resting": self.value and self.value.state == "resting", "cycle": self.value and self.value.cycle}
-        return SimpleNamespace(job=self.job, value=self.value, is_over=self.is_over, holders=(), **state)
+        return SimpleNamespace(
+            history=SimpleNamespace(rounds={}),
+            job=self.job,
+            value=self.value,
+            is_over=self.is_over,
+            holders=(),
+            **state,
+        )
 
     async def ask(self, part: Part) -> bytes:
         return (await self.results().result(JOB.id, part)).read_bytes()

@@ -58,10 +58,36 @@ def test_tables_as_pandas_and_excel_write_them(text):
     assert numbers(text.encode()) == numbers(TABLE.encode())
 
 
-@pytest.mark.parametrize("cells", [b"1,234;5", b"1.234;5,5"])
+@pytest.mark.parametrize("cells", [b"1,234;5", b"1.234;5"])
 def test_what_may_separate_thousands_is_refused(cells):
-    with pytest.raises(AtollError, match="expected a number"):
+    with pytest.raises(AtollError, match=r"'age'.*two meanings.*decimal=comma"):
         numbers(b"ward;day;age;bmi\n1;1970-01-01;" + cells)
+
+
+@pytest.mark.parametrize("title", ["Visits\r\n\r\n", "sep=,\n", "\n"])
+def test_a_table_below_a_title_needs_no_content_type(title):
+    body = (title + TABLE).encode()
+    assert numbers(body) == numbers(TABLE.encode())
+    assert keys_in(body, CURL, None, "ward") == ["east", "1"]
+
+
+def test_blanks_around_a_category_count_only_if_the_model_knows_them():
+    column = Column("a", "class", classes=("x", " x", "y", "*"), is_exact=True)
+    names = ModelNames((column,), terms={"x": (Term("a", by_class=(0, 1, 2, 3)),)})
+    assert [row["a"] for row in read_question(b"a\nx\n x\n y \nY", CURL, model(names)).rows] == [0, 1, 2, 3]
+
+
+def test_empty_rows_between_others_and_sums_by_chance_get_answers():
+    names = ModelNames(tuple(Column(name, "number", may_be_missing=True) for name in "ab"), code="ab")
+    assert len(read_question(b"a,b\n1,2\n,\n3,4\n,\n", CURL, model(names)).rows) == 3
+    assert len(read_question(b"a,b\n1,10\n2,20\n3,30\n6,60", CURL, model(names)).rows) == 4
+    with pytest.raises(AtollError, match="line 5 of the CSV has the sums"):
+        read_question(b"a,b\n1,10\n2,20.5\n3,30\n6,60.5", CURL, model(names))
+
+
+def test_long_whole_numbers_keep_their_digits():
+    names = ModelNames((Column("a", "integer"),), code="ab")
+    assert read_question(b"a\n%d" % (2**62 + 1), CURL, model(names)).rows == [{"a": 2**62 + 1}]
 
 
 def test_exact_classes_are_missing_where_pandas_reads_them_so():

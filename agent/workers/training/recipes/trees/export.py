@@ -3,6 +3,7 @@
 Source: https://onnx.ai/onnx/operators/onnx_aionnxml_TreeEnsemble.html, version 5.
 """
 
+from collections.abc import Sequence
 from typing import Any, Final
 
 import numpy as np
@@ -10,6 +11,7 @@ from onnx import TensorProto, helper, numpy_helper
 
 from agent.serving.inheritance.contract import read_contract
 from agent.serving.named.model_names import CLASS, DATE, NUMBER, Column, ModelNames, Prediction, Term
+from agent.wire.data_report import ColumnInfo
 from agent.workers.training.inherited_file import published_parts
 from agent.workers.trees.forest import Forest
 
@@ -19,8 +21,8 @@ AT_MOST, MEMBER = 0, 6
 IR_VERSION, OPSET, ML_OPSET = 10, 21, 5
 
 
-def to_onnx(forest: Forest, contract: str = "") -> bytes:
-    """Return the file; ``contract``: ``Job.contract``.
+def to_onnx(forest: Forest, contract: str = "", columns: Sequence[ColumnInfo] = ()) -> bytes:
+    """Return the file; ``contract``: ``Job.contract``. ``columns``: as the sites have reported them.
 
     It takes a row of features, where a class is its number, and gives logits or the target's value.
     """
@@ -44,7 +46,7 @@ def to_onnx(forest: Forest, contract: str = "") -> bytes:
     opsets = [helper.make_opsetid("", OPSET), helper.make_opsetid("ai.onnx.ml", ML_OPSET)]
     model = helper.make_model(graph, ir_version=IR_VERSION, opset_imports=opsets)
     content: bytes = model.SerializeToString(deterministic=True)
-    return b"".join(published_parts(content, _names(forest), read_contract(contract)))
+    return b"".join(published_parts(content, _names(forest), read_contract(contract), columns))
 
 
 def _names(forest: Forest) -> ModelNames:

@@ -29,6 +29,7 @@ from agent.training.trainer_messages import (
 )
 from agent.wire.boosted_trees import TREES, Trees
 from agent.wire.catalog_documents import Job
+from agent.wire.data_report import ColumnInfo
 from agent.workers.aggregation.parameter_files import Parameters, read, write
 from agent.workers.data.column_table import ColumnTable
 from agent.workers.sandbox.out_of_memory import is_out_of_memory
@@ -79,8 +80,8 @@ class TreesTrainer:
                 return self._evaluate(self._forest(parameters))
             case CheckRequest(), [parameters, exported]:
                 return self._check(self._forest(parameters), exported)
-            case ExportRequest(file=file), [parameters]:
-                return self._export(self._forest(parameters), file)
+            case ExportRequest(file=file, columns=columns), [parameters]:
+                return self._export(self._forest(parameters), file, columns)
             case _:
                 raise AssertionError(f"{type(message).__name__} for trees")
 
@@ -160,10 +161,10 @@ class TreesTrainer:
             raise UsageError("this trainer was given no data")
         return self._rows[1]
 
-    def _export(self, forest: Forest, file: str) -> Written:
+    def _export(self, forest: Forest, file: str, columns: Sequence[ColumnInfo]) -> Written:
         from agent.workers.training.recipes.trees.export import to_onnx  # noqa: PLC0415 - it loads ONNX
 
-        content = to_onnx(forest, self._job.contract)
+        content = to_onnx(forest, self._job.contract, columns)
         if (error := _error(content, forest, _made_up_rows(forest))) > ERROR_MAX:
             what = f"the exported trees differ by {error:.3g} of their largest output"
             raise AttemptFailed(what, why=f"the limit is {ERROR_MAX}", summary=NOT_EQUAL)

@@ -1,0 +1,75 @@
+"""Turns the texts of a CSV or a form into the values that a request in JSON would have."""
+
+import re
+from collections.abc import Sequence
+from datetime import datetime
+from typing import Any, Final
+
+from agent.bundles.cell_values import END, OTHERS, composed
+from agent.bundles.column_values import TWO_MEANINGS, AmbiguousCell, ValueReader
+from agent.bundles.notation import parse_notation
+from agent.bundles.number_and_date_parsing import POINT
+from agent.foundation.errors import UsageError
+from agent.serving.named.model_names import CLASS, DATE, INTEGER, NUMBER, Column
+
+_MISSING_IN_PANDAS: Final = frozenset(("NA", "N/A", "n/a", "#N/A", "<NA>", "NaN", "nan", "NULL", "null", "None"))
+"""A pushed model was fitted on what pandas had read, where ``?`` or ``-`` is a category like any other."""
+_ISO_TIMES: Final = re.compile(rf"(?:\d{{4}}-\d\d-\d\d(?:[T ]\d\d:\d\d(?::\d\d)?Z?)?(?:{END}|\Z))++", re.ASCII)
+_PARAMETER: Final = re.compile(r';\s*(decimal|dates)\s*=\s*"?([^;"\s]*)')
+
+
+def find_stated_notation(content_type: str) -> int:
+    """Return what a type such as ``text/csv; decimal=comma`` says; raise ``UsageError`` for an unknown word."""
+    return parse_notation(**dict(_PARAMETER.findall(content_type.lower())))
+
+
+def read_written(column: Column, cells: Sequence[str], reader: ValueReader) -> Sequence[Any]:
+    """Return the values of a column. A cell that does not fit stays a text.
+
+    Raises:
+        UsageError: a cell has two meanings.
+    """
+    try:
+        if column.type in (NUMBER, INTEGER):
+            return reader.read_numbers(cells, column.notation)
+        if column.type == DATE:
+            return _read_dates(column, cells, reader)
+        if column.type == CLASS:
+            return _read_classes(column, cells, reader)
+    except AmbiguousCell as error:
+        where = f"row {error.row + 1}: " if len(cells) > 1 else ""
+        words = "dates=dmy or dates=mdy" if error.is_date else "decimal=point or decimal=comma"
+        raise UsageError(
+            f"{where}column {column.name!r}: {error}",
+            why="the other cells and the model's training data do not settle it",
+            mend=f"add {words} to the Content-Type after a semicolon, or send JSON",
+        ) from None
+    return cells
+
+
+def _read_dates(column: Column, cells: Sequence[str], reader: ValueReader) -> Sequence[str | None]:
+    if cells[-1] and _ISO_TIMES.fullmatch(END.join(cells)):
+        return cells
+    times = reader.read_times(cells, column.notation)
+    return [time.isoformat() if isinstance(time, datetime) else time for time in times]
+
+
+def _read_classes(column: Column, cells: Sequence[str], reader: ValueReader) -> Sequence[Any]:
+    others = set(cells).difference(column.classes)
+    if not others:
+        return cells
+    if column.is_exact:
+        spellings = {cell: _respell_category(column, cell) for cell in others}
+        return [spellings.get(cell, cell) for cell in cells]
+    doubtful = {cell for cell in others if TWO_MEANINGS.fullmatch(cell.strip())}
+    if not doubtful or not all(name == OTHERS or POINT.cell.fullmatch(name) for name in column.classes):
+        return cells
+    numbers = reader.read_numbers(cells, column.notation)
+    return [number if cell in doubtful else cell for cell, number in zip(cells, numbers, strict=True)]
+
+
+def _respell_category(column: Column, cell: str) -> str | None:
+    text = composed(cell).strip()
+    if text in _MISSING_IN_PANDAS and text not in column.exact_numbers:
+        return None
+    return text

@@ -1,0 +1,115 @@
+"""The notation of the sites' files travels through their reports into the model, and decides what requests mean."""
+
+from dataclasses import replace
+
+import pytest
+
+from agent.bundles.notation import parse_notation
+from agent.foundation.errors import UsageError
+from agent.serving.named.model_names import Column, ModelNames
+from agent.serving.named.questions import read_question
+from agent.streams.window_requests import bindings
+from agent.training.data_report_filter import data_report
+from agent.training.egress_policy import GUARDED, EgressPolicy
+from agent.training.trainer_messages import LocalData, UseReply
+from agent.wire.data_report import DataReport
+from agent.wire.messagepack_codec import pack, unpack
+from agent.workers.data.local_data import read_local_data
+from agent.workers.training.column_notations import add_notations
+from tests.unit.federation.federated_site import ANNA, BERT
+from tests.unit.federation.rounds.test_data_comparison import Rounds
+from tests.unit.serving.named.test_questions import CURL, model
+
+GERMAN = "x;y\n12.500;1\n1.250.000;2"
+SMALL_GERMAN = "x;y\n1,5;1\n2;2"
+ENGLISH = "x,y\n12.5,1\n3,2"
+SWISS = ENGLISH.replace(",", ";")
+WHOLE = "x;y\n1;1\n2;2"
+
+
+@pytest.fixture
+def report(tmp_path):
+    def report_file(text, policy=GUARDED, decimal=""):
+        path = tmp_path / "table.csv"
+        path.write_text(text)
+        table, _ = read_local_data(LocalData(str(path), notation=parse_notation(decimal)), {})
+        return unpack(DataReport, pack(data_report(table.infos, UseReply((0, 1), (0, 1)), None, policy)))
+
+    return report_file
+
+
+def train(*reports, column_type="number"):
+    """Each site takes part in one round."""
+    rounds = Rounds()
+    columns = ()
+    for site, report in zip((ANNA, BERT), reports, strict=False):
+        assert rounds.offer(site, report) == {site}
+        columns = rounds.commit().columns
+    return model(add_notations(ModelNames((Column("x", column_type), Column("y", "number")), code="ab"), columns))
+
+
+def ask(signature, body, content_type=CURL):
+    try:
+        return read_question(body.encode(), content_type, signature).rows[0]["x"]
+    except UsageError as error:
+        if "two meanings" not in error.what:
+            raise
+        return None
+
+
+@pytest.mark.parametrize(
+    ("files", "body", "value"),
+    [
+        ([GERMAN], "x;y\n12.500;1", 12500),
+        ([GERMAN], "x\ty\n12.500\t1", 12500),
+        ([GERMAN], "x;y\n12,500;1", 12.5),
+        ([GERMAN], "x,y\n12.500,1", 12.5),
+        ([GERMAN], "x;y\n12.500;1\n0.5;1", 12.5),
+        ([GERMAN], "x;y\n12.500;0.5", None),
+        ([GERMAN], 'x,y\n"12,500",1', None),
+        ([GERMAN], "x=12.500&y=1", None),
+        ([GERMAN], '{"x": 12.500, "y": 1}', 12.5),
+        ([GERMAN.replace(";", ",")], "x,y\n12.500,1", None),
+        ([SMALL_GERMAN], "x=12.500&y=1", 12.5),
+        ([SMALL_GERMAN], "x;y\n12.500;1", None),
+        ([ENGLISH], "x;y\n12.500;1", None),
+        ([SWISS], "x;y\n12.500;1", 12.5),
+        ([GERMAN, WHOLE], "x;y\n12.500;1", 12500),
+        ([GERMAN, SWISS], "x;y\n12.500;1", None),
+        ([GERMAN, SWISS], "x;y\n12.500;0,5", 12500),
+        ([GERMAN, ENGLISH], "x,y\n12.500,1", 12.5),
+        ([], "x;y\n12.500;1", None),
+        ([], "x;y\n12.500;0.5", 12.5),
+    ],
+)
+def test_a_request_is_read_like_the_training_data_or_refused(files, body, value, report):
+    assert ask(train(*map(report, files)), body) == value
+
+
+def test_the_clients_word_comes_before_the_training_data(report):
+    assert ask(train(report(GERMAN)), "x=12.500&y=1", f"{CURL}; decimal=point") == 12.5
+
+
+def test_a_model_remembers_the_order_of_day_and_month(report):
+    signature = train(report("x,y\n1/13/1970,1\n1/2/1970,2"), column_type="date")
+    assert ask(signature, "x,y\n1/2/1970,2") == 1
+    assert ask(signature, "x,y\n1/2/1970,2", "text/csv; dates=dmy") == 31
+
+
+def test_an_older_site_may_have_had_another_notation(report):
+    older = DataReport(tuple(replace(column, notation=0) for column in report(GERMAN).columns))
+    assert ask(train(older, report(SWISS)), "x;y\n12.500;1") is None
+
+
+@pytest.mark.parametrize("policy", [EgressPolicy(has_noise=True), EgressPolicy(has_secure_sum=True)])
+def test_a_private_job_learns_only_the_notation_in_the_settings(policy, report):
+    assert report(GERMAN, policy) == report(WHOLE, policy)
+    assert report(GERMAN, policy, "comma") == report(WHOLE, policy, "comma")
+    assert ask(train(report(GERMAN, policy)), "x\ty\n12.500\t1") is None
+    assert ask(train(report(GERMAN, policy, "comma")), "x;y\n12.500;1") == 12500
+
+
+def test_a_sensors_text_is_not_read_against_the_training_data(report):
+    for text, values in (GERMAN, [None, 12.5]), (SMALL_GERMAN, [12.5, 12.5]):
+        binding, _ = bindings(train(report(text)), {"x", "y"}, ())
+        assert [binding.converted("12.500"), binding.converted("12.5")] == values
