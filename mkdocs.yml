@@ -136,6 +136,7 @@ nav:
       - configuration.md
       - reference/job-file.md
       - reference/answers.md
+      - reference/cells.md
       - reference/capacity.md
       - Measurements: benchmarks/results/README.md
       - CHANGELOG.md

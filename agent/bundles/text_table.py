@@ -2,6 +2,7 @@
 
 import csv
 import io
+import re
 from collections.abc import Callable, Container, Sequence
 from dataclasses import dataclass, replace
 from itertools import islice
@@ -58,8 +59,9 @@ def read_table(text: str, source: object, layout: Layout, *, is_positional: bool
         UsageError: a line does not fit the table.
     """
     body = islice(io.StringIO(text.rstrip("\n")), layout.lines, None)
-    # The blanks before a cell may belong to a model's category, unless they stand before a quotation mark.
-    keeps_blanks = f"{layout.separator} " not in text or ' "' not in text
+    # The blanks before a cell may belong to a model's category, unless they stand before a quoted cell.
+    separator = re.escape(layout.separator)
+    keeps_blanks = not re.search(rf'{separator} {{1,99}}+"(?:[^"]|"")*+" *+(?:{separator}|$)', text, re.MULTILINE)
     is_one_column = len(layout.names) == 1
     rows = []
     lines = []
