@@ -1,7 +1,7 @@
 """Makes the answers for rows: from what the job's ``predict`` returns, or from the scores of a model without one."""
 
 import math
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from functools import reduce
 from itertools import chain
 from operator import getitem, gt
@@ -10,7 +10,9 @@ from typing import Any
 from agent.bundles.cell_values import TRUTH
 from agent.foundation.errors import AtollError, UsageError
 from agent.serving.named.answer_columns import AnswerColumns, first_answer
-from agent.serving.named.model_names import Entry, ModelNames, Prediction
+from agent.serving.named.model_names import BOOLEAN, INTEGER, NUMBER, Entry, ModelNames, Prediction
+
+_WriteNumbers = Callable[[Sequence[float]], list[float]]
 
 DIGITS = 7
 """The significant digits of float32."""
@@ -58,6 +60,30 @@ def whole_number(name: str) -> int | None:
         return None
 
 
+def type_class(name: str, class_type: str) -> Any:
+    """Return a class in this ``ModelNames.class_type``; raise ``AtollError`` if it has another one."""
+    try:
+        if class_type == BOOLEAN:
+            return bool(TRUTH[name.lower()])
+        return {INTEGER: int, NUMBER: float}.get(class_type, str)(name)
+    except (KeyError, ValueError):
+        raise AtollError(UNFIT) from None
+
+
+def name_class(label: float) -> str:
+    """Return the key of a class in ``probabilities``; the inverse of ``type_class``."""
+    is_whole = isinstance(label, float) and label.is_integer()
+    return str(int(label) if is_whole else label)
+
+
+def type_classes(names: ModelNames, answers: AnswerColumns) -> AnswerColumns:
+    """Give the answered classes the type that the note names."""
+    for key in answers.keys() & names.class_keys if names.class_type else ():
+        labels = {name: type_class(name, names.class_type) for name in {*answers[key]}}
+        answers[key] = [*map(labels.__getitem__, answers[key])]
+    return answers
+
+
 def flat(value: Any) -> list[Any]:
     """Return the elements of nested lists."""
     return [element for part in value for element in flat(part)] if isinstance(value, list) else [value]
@@ -73,24 +99,32 @@ def predicted_answer(entries: Sequence[Entry], values: Sequence[Any]) -> dict[st
     return first_answer(_name_entries(entries, [[value] for value in values]))
 
 
-def predicted_answers(entries: Sequence[Entry], outputs: Sequence[list[Any]]) -> AnswerColumns:
+def predicted_answers(
+    entries: Sequence[Entry], outputs: Sequence[list[Any]], *, keeps_digits: bool = False
+) -> AnswerColumns:
     """As ``predicted_answer``, for all rows of each entry."""
     try:
-        return _name_entries(entries, outputs)
+        return _name_entries(entries, outputs, keeps_digits=keeps_digits)
     except AtollError:
         for values in zip(*outputs, strict=True):  # the first wrong row decides which error it is
             predicted_answer(entries, values)
         raise
 
 
-def _name_entries(entries: Sequence[Entry], outputs: Sequence[list[Any]]) -> AnswerColumns:
+def _name_entries(
+    entries: Sequence[Entry], outputs: Sequence[list[Any]], *, keeps_digits: bool = False
+) -> AnswerColumns:
     answers: AnswerColumns = {}
     try:
         for entry, values in zip(entries, outputs, strict=True):
             inner = answers
             for name in entry.path[:-1]:
                 inner = inner.setdefault(name, {})
-            inner[entry.path[-1]] = _name_entry(entry, values)
+            if keeps_digits and not entry.classes:
+                _check_scores(values, 1)
+                inner[entry.path[-1]] = values
+            else:
+                inner[entry.path[-1]] = _name_entry(entry, values)
     except (AttributeError, LookupError, TypeError, ValueError):
         raise AtollError(UNFIT) from None
     # A classifier answers in one form, with or without ``predict``.
@@ -148,7 +182,9 @@ def named_answer(prediction: Prediction, scores: Sequence[float]) -> dict[str, A
     return first_answer(named_answers(prediction, scores, 1))
 
 
-def named_answers(prediction: Prediction, scores: Sequence[float], count: int) -> AnswerColumns:
+def named_answers(
+    prediction: Prediction, scores: Sequence[float], count: int, *, keeps_digits: bool = False
+) -> AnswerColumns:
     """As ``named_answer``; ``scores`` has those of ``count`` rows, one row after the other."""
     width = len(scores) // count
     classes = prediction.classes
@@ -157,10 +193,11 @@ def named_answers(prediction: Prediction, scores: Sequence[float], count: int) -
         _check_scores(scores[:width], width)
         raise AtollError(UNFIT)
     _check_scores(scores, width)
+    write: _WriteNumbers = list if keeps_digits else _round_all
     if has_classes:
-        return _name_classes(classes, _probabilities(scores, width, is_logits=prediction.is_logits))
+        return _name_classes(classes, _probabilities(scores, width, is_logits=prediction.is_logits), write)
     return {
-        term.column: _round_all([term.scale * score + term.offset for score in scores[place::width]])
+        term.column: write([term.scale * score + term.offset for score in scores[place::width]])
         for place, term in enumerate(prediction.values)
     }
 
@@ -173,16 +210,16 @@ def _check_scores(scores: Sequence[float], width: int) -> None:
         raise _not_a_number()
 
 
-def _name_classes(classes: Sequence[str], probabilities: Sequence[float]) -> AnswerColumns:
+def _name_classes(classes: Sequence[str], probabilities: Sequence[float], write: _WriteNumbers) -> AnswerColumns:
     width = len(classes)
     if width == 2:  # noqa: PLR2004 - the usual case needs only one comparison for a row
         best = [*map(gt, probabilities[1::2], probabilities[::2])]
     else:
         best = [row.index(max(row)) for row in _split_rows(probabilities, width)]
-    rounded = _round_all(probabilities)
+    written = write(probabilities)
     return {
         "class": [classes[number] for number in best],
-        "probabilities": {name: rounded[place::width] for place, name in enumerate(classes)},
+        "probabilities": {name: written[place::width] for place, name in enumerate(classes)},
     }
 
 

@@ -24,8 +24,10 @@ UNPACKED_BYTES_MAX: Final = 400_000
 KNOWN_MAX: Final = 256
 """The most parsed notes that are cached; more than the trained models in use at a site."""
 NUMBER, INTEGER, DATE, CLASS, TEXT, IMAGE = "number", "integer", "date", "class", "text", "image"
+BOOLEAN: Final = "boolean"
 NEEDS_UPGRADE: Final = "its job has a function predict, which this site can serve after an upgrade"
 INHERITS: Final = "it answers like the version that it replaces, which this site can do after an upgrade"
+HAS_TYPES: Final = "its classes are no texts, which this site can answer after an upgrade"
 IS_PACKED: Final = "its names are compressed, which this site can read after an upgrade"
 ANY_COLUMN: Final = "*"
 AS_TEXT: Final = "class as text"
@@ -46,9 +48,14 @@ class Column:
     classes: tuple[str, ...] = ()
     may_be_missing: bool = False
     is_exact: bool = False
-    """Another spelling of a class is another class, as in the library that the model comes from."""
+    """Another spelling of a class is another class, as in the library that the model comes from.
+
+    For a text, it means that this is a category which the library gets as it is. A missing one becomes empty.
+    """
     notation: int = 0
     """The ``Notation`` of its numbers or dates in the training data; 0 if that is not known."""
+    may_be_infinite: bool = False
+    """A number of any size is passed on, because the model's own library judges it."""
 
     @cached_property
     def exact_numbers(self) -> Mapping[str, int]:
@@ -146,6 +153,10 @@ class ModelNames:
     """That version's answer, as a JSON list. Each field has its path, a conversion, and its path in the own answer."""
     rows_max: int = 0
     """The most rows of a request, if each takes much memory inside the model."""
+    class_type: str = ""
+    """``INTEGER``, ``NUMBER`` or ``BOOLEAN`` if the answered class has that type; otherwise it is a text."""
+    keeps_digits: bool = False
+    """The numbers of an answer are not rounded to the digits of float32."""
 
     @cached_property
     def fields(self) -> list[tuple[tuple[str, ...], str, tuple[str, ...]]]:
@@ -173,7 +184,20 @@ class ModelNames:
         note = {"tensors_only": NEEDS_UPGRADE, "predict": self} if self.entries else self
         if self.template:
             note = {"tensors_only": INHERITS, "inherited": self}
+        if self.class_type:
+            note = {"tensors_only": HAS_TYPES, "inherited": replace(self, template=self._write_typing_template())}
         return orjson.dumps(note, _without_defaults, orjson.OPT_PASSTHROUGH_DATACLASS).decode()
+
+    @property
+    def class_keys(self) -> list[str]:
+        """The keys of an answer to which ``class_type`` applies."""
+        return [entry.path[0] for entry in self.entries if entry.classes] or [CLASS]
+
+    def _write_typing_template(self) -> str:
+        """Release 0.4 does not know ``class_type``, but converts a class in the same way if a template says so."""
+        how = f"class as {BOOLEAN if self.class_type == BOOLEAN else INTEGER}"
+        keys = dict.fromkeys([entry.path[0] for entry in self.entries] or [CLASS, "probabilities"])
+        return orjson.dumps([([key], how if key in self.class_keys else "", [key]) for key in keys]).decode()
 
 
 def packed(note: str) -> str:
@@ -214,8 +238,10 @@ def read_names(note: str) -> ModelNames | None:
             str(found.get("layout", "")),
             tuple(map(str, found.get("unread", ()))),
             str(found.get("argument", "")),
-            str(found.get("template", "")),
+            "" if found.get("class_type") else str(found.get("template", "")),
             int(found.get("rows_max", 0)),
+            class_type=str(found.get("class_type", "")),
+            keeps_digits=bool(found.get("keeps_digits")),
         )
         return names if _is_consistent(names) else None
     except (AttributeError, LookupError, TypeError, ValueError, zlib.error):
@@ -258,6 +284,7 @@ def _column(found: Any) -> Column:
         bool(found.get("may_be_missing")),
         bool(found.get("is_exact")),
         notation=int(found.get("notation", 0)),
+        may_be_infinite=bool(found.get("may_be_infinite")),
     )
 
 

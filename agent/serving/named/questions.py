@@ -20,7 +20,15 @@ from agent.serving.form_data import MULTIPART, URLENCODED, FormField, read_multi
 from agent.serving.json_with_nan import read_json
 from agent.serving.model_signature import Signature
 from agent.serving.named.answer_columns import AnswerColumns, first_answer, write_answers
-from agent.serving.named.answers import UNFIT, flat, inherited_answer, named_answers, predicted_answers, with_own_keys
+from agent.serving.named.answers import (
+    UNFIT,
+    flat,
+    inherited_answer,
+    named_answers,
+    predicted_answers,
+    type_classes,
+    with_own_keys,
+)
 from agent.serving.named.columns import Columns, count_rows, pack_numbers, pack_texts, to_rows
 from agent.serving.named.csv_rows import CSV, has_column, is_csv, is_uploaded_csv, read_csv
 from agent.serving.named.model_names import IMAGE, TEXT, ModelNames, names_of
@@ -261,12 +269,16 @@ class Question:
         """Return the answers in the response of a model that names its outputs, and their number."""
         if self.names.prediction is not None and not self.names.entries:
             scores, count = self._read_scores(body, json_bytes)
-            return (named_answers(self.names.prediction, scores, count) if count else {}), count
+            if not count:
+                return {}, 0
+            answers = named_answers(self.names.prediction, scores, count, keeps_digits=self.names.keeps_digits)
+            return type_classes(self.names, answers), count
         found = read_json(plain_response(body, json_bytes, self.signature).body)
         outputs = [*found.values()] if isinstance(found, dict) else [found]
         if any(not isinstance(output, list) or len(output) != self.count for output in outputs):
             raise AtollError(UNFIT)
-        return predicted_answers(self.names.entries, outputs), self.count
+        answers = predicted_answers(self.names.entries, outputs, keeps_digits=self.names.keeps_digits)
+        return type_classes(self.names, answers), self.count
 
     def _read_scores(self, body: bytes, json_bytes: int | None) -> tuple[list[float], int]:
         """Return the elements of the only output, and its number of rows."""

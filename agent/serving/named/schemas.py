@@ -3,6 +3,7 @@
 from typing import Any, Final
 
 from agent.bundles.cell_values import OTHERS
+from agent.serving.named.answers import type_class
 from agent.serving.named.model_names import DATE, IMAGE, INTEGER, NUMBER, Column, ModelNames
 
 _CELLS: Final[dict[str, dict[str, Any]]] = {
@@ -36,13 +37,14 @@ def _own_schema(names: ModelNames) -> dict[str, Any] | None:
     if (prediction := names.prediction) is None:
         return None
     if prediction.classes:
-        return _classified(prediction.classes)
+        return _classified(prediction.classes, names.class_type)
     return _object({one.column: _CELLS[NUMBER] for one in prediction.values})
 
 
-def _classified(classes: tuple[str, ...]) -> dict[str, Any]:
+def _classified(classes: tuple[str, ...], class_type: str = "") -> dict[str, Any]:
     probabilities = _object(dict.fromkeys(classes, _CELLS[NUMBER]))
-    return _object({"class": {"enum": classes}, "probabilities": probabilities})
+    labels = tuple(type_class(name, class_type) for name in classes)
+    return _object({"class": {"enum": labels}, "probabilities": probabilities})
 
 
 def one_or_several(schema: dict[str, Any]) -> list[dict[str, Any]]:
