@@ -25,6 +25,8 @@ from agent.wire.questions import JOB_READINESS
 
 WAIT_S: Final = 10.0
 """Less than a command waits for the agent."""
+NAMED_MAX: Final = 5
+"""Sites in a remedy; any one with the data is enough."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -92,14 +94,18 @@ def decide_move(job: Job, older: str, found: FleetAnswers[JobReadiness], seats: 
     if ready:
         return MovePlan(_seat_ready_site(job, ready, [*seats.values()]))
     why = f"an older Atoll, which cannot move the weights of classes, runs at {older}"
-    mend = f"upgrade a site with data set {job.dataset!r}"
-    may_have_data = bool(found.list_unanswered()) or any(answer["has_data"] for answer in found.answers.values())
-    if may_have_data:
-        mend = f"allow the code first at a running, upgraded site with data set {job.dataset!r}"
-    mend += ", or list the classes as the earlier job did"
+    silent = sorted([*found.failures, *found.not_asked])
+    unready = sorted(name for name, answer in found.answers.items() if answer["has_data"])
+    remedies = []
+    if silent:
+        remedies.append(f"submit it when {', '.join(silent[:NAMED_MAX])} can answer")
+    if unready:
+        remedies.append(f"allow the code or end a drain at {', '.join(unready[:NAMED_MAX])}")
+    remedies.append(f"upgrade a site with data set {job.dataset!r}")
+    mend = f"{', '.join(remedies)}, or list the classes as the earlier job did"
     outcome = "training has to learn the classes again"
     if job.evaluate_only:
-        if not may_have_data:
+        if not silent and not unready:
             raise Refused("the metrics would confuse the classes of start", why=why, mend=mend)
         outcome = "the job may fail, saying that start does not fit the model"
     warning = f"{why}, and no upgraded site reports that it can begin the job now. If an older one begins it, {outcome}"

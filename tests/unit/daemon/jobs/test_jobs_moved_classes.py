@@ -43,6 +43,12 @@ def test_an_evaluation_always_keeps_the_guard(found):
     assert "may fail" in plan.warning
 
 
+def test_the_warning_names_the_upgraded_site_and_what_it_lacks():
+    assert "when new can answer" in decide(UNKNOWN).warning
+    assert "allow the code" not in decide(UNKNOWN).warning
+    assert "end a drain at new" in decide(UNAPPROVED).warning
+
+
 def test_an_evaluation_that_no_site_can_begin_is_refused():
     with pytest.raises(Refused, match="confuse the classes"):
         decide(WITHOUT_DATA, evaluate_only=True)
