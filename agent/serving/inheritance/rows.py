@@ -35,11 +35,32 @@ def inherited_names(contract: Contract, names: ModelNames) -> tuple[ModelNames, 
         else "its answers have another form; push a first version that returns a dict, with the keys of predict"
         for path in lacking
     )
+    differences.extend(
+        f"{'.'.join(path)!r} has another type in its answers; return that key from predict as applications expect it"
+        for path in _find_changed_types(contract.form, names)
+    )
     unread = tuple(name for name in (*contract.arguments, *contract.optional) if name not in known)
     fitted = replace(names, unread=unread, template=template)
     if not fits(fitted.written()):
         return replace(names, argument=""), ["it inherits nothing, because its names are too long; use fewer columns"]
     return fitted, differences
+
+
+def _find_changed_types(form: Any, names: ModelNames) -> Iterator[Path]:
+    """Yield the fields that both answers have, but one as an object and the other not, or one as a text.
+
+    A list of probabilities does not say which class has which place, so it cannot be made from an object.
+    """
+    for path, meaning in _own_fields(names):
+        served = form
+        for key in path:
+            served = served.get(key) if isinstance(served, dict) else None
+        if served is None or meaning == UNKNOWN or _MADE_FROM.get(str(served)) == meaning:
+            continue
+        was_object = isinstance(served, dict) or served == PROBABILITIES
+        is_object = meaning == PROBABILITIES
+        if was_object != is_object or (served == CLASS and meaning == NUMBER):
+            yield path
 
 
 def displaced_keys(names: ModelNames) -> list[str]:

@@ -80,6 +80,20 @@ def test_the_only_number_is_the_prediction(served, wanted):
     assert ask(names, {"amount": 3}, [[8.0]]) == ask(names, 3, [[8.0]]) == wanted
 
 
+@pytest.mark.parametrize(
+    ("key", "served", "names"),
+    [
+        ("probabilities", [0.9, 0.1], CLASSIFIER),
+        ("probabilities", 0.1, CLASSIFIER),
+        ("class", {"name": "ok"}, CLASSIFIER),
+        ("label", "ok", REGRESSION),
+    ],
+)
+def test_a_key_that_changes_its_type_is_a_difference(key, served, names):
+    _, (difference,) = inherit(lambda amount: {key: served}, names)
+    assert f"{key!r} has another type" in difference
+
+
 def test_two_numbers_are_not_guessed():
     assert len(inherit(lambda amount: {"low": 1.0, "high": 2.0}, REGRESSION, ())[1]) == 2
 
