@@ -24,6 +24,7 @@ from agent.serving.onnx.metadata_props import read_notes
 from agent.training.code_report_filter import NOT_EQUAL, NOT_EXPORTED
 from agent.training.trainer_messages import AttemptFailed
 from agent.workers.sandbox.out_of_memory import is_out_of_memory
+from agent.workers.training.batch_conditions import find_untraced_sizes
 from agent.workers.training.model_outputs import named_tensors
 
 ERROR_MAX = 1e-4
@@ -33,6 +34,8 @@ SIGMOID_ERROR = 2.4e-7
 """ONNX Runtime's sigmoid has an absolute error of up to half of this, which is a large share of a small probability."""
 TRIALS = (1, 7, 64)
 """Batch sizes for the comparison; none is the traced one."""
+TRIAL_VALUES_MAX = 1 << 24
+"""Largest further batch, in values: about a hundred pictures."""
 
 Inputs: TypeAlias = Mapping[str, Tensor]
 """A batch for each of the model's inputs, by name. The file has none of their values."""
@@ -112,10 +115,11 @@ def export_checked(model: nn.Module, inputs: Inputs, output: str) -> Exported:
     return Exported(*to_onnx(model, inputs, output), mixes_rows(model, inputs))
 
 
-def to_onnx(model: nn.Module, inputs: Inputs, output: str) -> tuple[bytes, float]:
+def to_onnx(model: nn.Module, inputs: Inputs, output: str, *, is_any_size: bool = False) -> tuple[bytes, float]:
     """Export the model; return the file and its largest relative error against PyTorch.
 
     Half precision becomes float32, which every machine can compute. ``output`` names the results that have no name.
+    ``is_any_size``: also compare batches for which ``forward`` takes another path than the traced one.
 
     Raises:
         AttemptFailed: the export failed, or differs from PyTorch by more than ``ERROR_MAX``.
@@ -124,8 +128,10 @@ def to_onnx(model: nn.Module, inputs: Inputs, output: str) -> tuple[bytes, float
     model.eval().float()
     inputs = {name: as_float32(one) for name, one in inputs.items()}
     try:
-        content = _exported(model, inputs, output)
+        content, program = _exported(model, inputs, output)
         error_max = _difference(model, inputs, content)
+        for size in find_untraced_sizes(program) if is_any_size else ():
+            error_max = max(error_max, _difference_at(model, inputs, content, size))
     except Exception as error:  # noqa: BLE001 - the exporter's and ONNX Runtime's exceptions share no base
         if is_out_of_memory(error):
             raise MemoryError(NOT_EXPORTED) from None
@@ -136,7 +142,7 @@ def to_onnx(model: nn.Module, inputs: Inputs, output: str) -> tuple[bytes, float
             f"the exported model differs from PyTorch by {error_max:.3g} of its largest output",
             why=f"the limit is {ERROR_MAX}",
             summary=NOT_EQUAL,
-            mend="look for random numbers in forward, such as dropout that stays on",
+            mend="look for random numbers in forward, such as dropout that stays on, or a condition on the batch size",
         )
     return content, error_max
 
@@ -209,7 +215,8 @@ def _onnx_type(tensor: Tensor) -> str:
     return f"tensor({name})"
 
 
-def _exported(model: nn.Module, inputs: Inputs, output: str) -> bytes:
+def _exported(model: nn.Module, inputs: Inputs, output: str) -> tuple[bytes, object]:
+    """Return the file, and the traced program."""
     logging.getLogger("torch.onnx").setLevel(logging.ERROR)
     generator = torch.Generator().manual_seed(1)
     batch = {name: _batch(one, 2, generator) for name, one in inputs.items()}
@@ -237,7 +244,7 @@ def _exported(model: nn.Module, inputs: Inputs, output: str) -> bytes:
     proto = program.model_proto
     _strip(proto, (proto.graph, *proto.functions))
     content: bytes = proto.SerializeToString(deterministic=True)
-    return content
+    return content, program.exported_program
 
 
 def _strip(proto: Any, graphs: Iterable[Any]) -> None:
@@ -252,10 +259,16 @@ def _strip(proto: Any, graphs: Iterable[Any]) -> None:
             del part.metadata_props[:]
 
 
-def _difference(model: nn.Module, inputs: Inputs, content: bytes) -> float:
+def _difference_at(model: nn.Module, inputs: Inputs, content: bytes, size: int) -> float:
+    if size * sum(tensor[0].numel() for tensor in inputs.values()) > TRIAL_VALUES_MAX:
+        raise ValueError(f"forward takes another path for {size:,} rows, which are too many to try")
+    return _difference(model, inputs, content, (size,))
+
+
+def _difference(model: nn.Module, inputs: Inputs, content: bytes, sizes: Sequence[int] = TRIALS) -> float:
     exported, generator = OnnxModel(content), torch.Generator().manual_seed(1)
     given, wanted = [], []
-    for count in TRIALS:
+    for count in sizes:
         batch = {name: _batch(one, count, generator) for name, one in inputs.items()}
         given.append(exported.run(batch).values())
         with torch.inference_mode():
