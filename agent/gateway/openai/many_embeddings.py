@@ -181,7 +181,7 @@ class ManyEmbeddings:
             vector_bytes = len(answer.body)
         count = max(1, self._state.limits.request_bytes_max // PARTS_PER_BODY // vector_bytes)
         with self._reserve(texts.count, vector_bytes):
-            while joined.count < texts.count:
+            while True:
                 count = min(count, texts.count - joined.count)
                 answer = await texts.ask_part(joined.count, count)
                 if answer.status == OK:
@@ -189,8 +189,9 @@ class ManyEmbeddings:
                 elif answer.status == HTTPStatus.REQUEST_ENTITY_TOO_LARGE and count > 1:
                     count //= 2
                 else:
-                    break
-        return answer
+                    return answer
+                if joined.count == texts.count:
+                    return answer
 
     @contextmanager
     def _reserve(self, count: int, vector_bytes: int) -> Iterator[None]:

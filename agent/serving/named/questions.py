@@ -474,4 +474,6 @@ class _Body:
         first = value
         while isinstance(first, list) and first:
             first = first[0]
+        if first is None and value is not None and not self._only:  # it begins with a missing value
+            return not any(isinstance(row, dict | str) for row in value)
         return isinstance(first, int | float) and (first is not value or not self._only)

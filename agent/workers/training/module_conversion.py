@@ -134,7 +134,7 @@ def _count_rows(inputs: Inputs) -> int:
 def _make_batches(inputs: Inputs) -> list[Inputs]:
     """Return the example's own rows, and then batches of other sizes that repeat them."""
     count = _count_rows(inputs)
-    own_rows = torch.arange(min(count, ROWS_MAX)).split(max(TRIALS))
+    own_rows = torch.split(torch.arange(min(count, ROWS_MAX)), max(TRIALS))
     repeated = [torch.arange(size) % count for size in TRIALS]
     return [{name: tensor[rows] for name, tensor in inputs.items()} for rows in (*own_rows, *repeated)]
 
