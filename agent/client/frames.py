@@ -33,11 +33,17 @@ def table(rows: Iterable[Mapping[str, Any]], first: Sequence[str], /, **attrs: A
     return frame
 
 
-def answers(found: Sequence[Any], index: Any) -> "DataFrame":
-    """Return a row for each answer. Classes such as 0 and 1 get their type back, so that they equal the labels."""
-    frame = pandas().json_normalize([row if isinstance(row, dict) else {"answer": row} for row in found])
-    if "class" in frame and all(isinstance(name, str) for name in frame["class"]):
-        names = {*frame["class"], *(name.partition(".")[2] for name in frame if name.startswith("probabilities."))}
+def of_answers(found: Sequence[Any]) -> "DataFrame":
+    """Return a row for each answer."""
+    return pandas().json_normalize([row if isinstance(row, dict) else {"answer": row} for row in found])
+
+
+def answers(batches: Sequence["DataFrame"], index: Any) -> "DataFrame":
+    """Join the answers. Classes such as 0 and 1 get their type back, so that they equal the labels."""
+    frame = pandas().concat(batches or [of_answers([])], ignore_index=True)
+    if "class" in frame and pandas().api.types.is_string_dtype(frame["class"]) and not frame["class"].hasnans:
+        scored = [name.partition(".")[2] for name in frame if name.startswith("probabilities.")]
+        names = {*frame["class"].unique(), *scored}
         if all(re.fullmatch(r"0|-?[1-9][0-9]{0,17}", name) for name in names):
             frame["class"] = frame["class"].astype("int64")
         elif {name.lower() for name in names} <= {"true", "false"}:

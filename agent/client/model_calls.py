@@ -4,9 +4,11 @@ import argparse
 import json
 import re
 import time
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from contextlib import closing
 from dataclasses import replace
-from functools import cached_property
+from functools import cached_property, partial
+from itertools import chain
 from typing import Any
 from urllib.parse import quote
 
@@ -14,12 +16,17 @@ from agent.bundles.column_kinds import column_name
 from agent.cli.models.gateway_request import ANSWER_BYTES_MAX, endpoint_of, gateway_response
 from agent.cli.models.infer import model_path, streamed_answers
 from agent.cli.shared.client import read_body
-from agent.client.progress import warn
+from agent.client import frames
+from agent.client.column_batches import ask_ahead, batch_rows, read_frame, write_frame
+from agent.client.progress import Progress, RowProgress, warn
 from agent.client.values import JSON, body_of, is_a, is_missing, key_text, request_id, row_of
 from agent.foundation.errors import Busy, NotFound, UsageError
 from agent.serving.error_responses import TooLarge
+from agent.serving.named.column_tensors import TAKES_COLUMNS
 from agent.serving.named.model_names import NOTE, PERSON_FIELDS, read_names
+from agent.serving.named.questions import Message
 from agent.serving.named.rows import RowReader
+from agent.serving.request import HEADER_NAME
 
 BUSY_S = 30.0
 """Long enough for a model to load. A site that is busy for longer has a reason that the user should read."""
@@ -43,8 +50,8 @@ class ModelCalls:
             inputs = inputs.drop(self._unused(inputs.index, has_person=person is not None))
         return self._ask(*body_of(inputs), request, person)
 
-    def ask_rows(self, table: Any, ids: object, persons: object) -> list[Any]:
-        """Return the answer for each row of a DataFrame."""
+    def ask_rows(self, table: Any, ids: object, persons: object, *, is_quiet: bool = True) -> list[Any]:
+        """Return the answers for the rows of a DataFrame, as a DataFrame for each batch."""
         if not table.columns.is_unique:
             raise UsageError("two columns have the same name", mend="rename or drop one")
         requests = [None] * len(table) if ids is None else [*map(request_id, _for_each_row(table, ids, "id"))]
@@ -52,16 +59,47 @@ class ModelCalls:
             raise UsageError("several rows have the same id", mend='give one for each row, as in id=rows["visit"]')
         keys = [None] * len(table) if persons is None else [*map(key_text, _for_each_row(table, persons, "person"))]
         table = table.drop(columns=self._unused(table.columns, has_person=persons is not None))
-        if ids is None and persons is None and NOTE in self._notes:
-            starts = range(0, len(table), BATCH_ROWS_MAX)
-            return [answer for at in starts for answer in self._ask_batch(table.iloc[at : at + BATCH_ROWS_MAX])]
+        with closing(Progress(is_quiet=is_quiet)) as bar:
+            progress = RowProgress(bar, len(table), time.monotonic())
+            if ids is not None or persons is not None or NOTE not in self._notes:
+                return [self._ask_each(table, requests, keys, progress)]
+            batches = self._ask_by_column(table, progress)
+            return batches or [self._ask_by_record(table, progress)]
+
+    def _ask_by_column(self, table: Any, progress: RowProgress) -> list[Any]:
+        """Return nothing if the site or the model needs records."""
+        names = read_names(self._notes[NOTE])
+        if TAKES_COLUMNS not in self._notes or names is None or not names.terms or names.template:
+            return []
+        columns = {*map(str, table.columns)}
+        are_tensors = columns <= names.terms.keys()
+        if are_tensors or not (names.entries or names.prediction) or not RowReader(names).has_all_columns(columns):
+            return []
+        batches = []
+        with closing(
+            ask_ahead(partial(self._ask_batch, self._send_columns), _split(table, batch_rows(names)))
+        ) as asked:
+            for answers in chain.from_iterable(asked):
+                batches.append(answers)
+                progress.add(len(answers), time.monotonic())
+        return batches
+
+    def _ask_by_record(self, table: Any, progress: RowProgress) -> Any:
+        answers: list[Any] = []
+        for batch in _split(table, BATCH_ROWS_MAX):
+            answers += chain.from_iterable(self._ask_batch(self._send_records, batch))
+            progress.add(len(batch), time.monotonic())
+        return frames.of_answers(answers)
+
+    def _ask_each(self, table: Any, requests: Sequence[object], keys: Sequence[object], progress: RowProgress) -> Any:
         answers = []
         for label, row, request, key in zip(table.index, _rows(table), requests, keys, strict=True):
             try:
                 answers.append(self.ask(row, request, key))
             except UsageError as error:
                 raise _about_row(error, label, error.why) from None
-        return answers
+            progress.add(1, time.monotonic())
+        return frames.of_answers(answers)
 
     def feedback(self, labels: Any) -> int:
         """Send each label, and return the number of rows that the site has labelled."""
@@ -102,11 +140,21 @@ class ModelCalls:
             )
         return unused
 
-    def _ask_batch(self, table: Any) -> Sequence[Any]:
+    def _send_records(self, table: Any) -> Sequence[Any]:
         body, kind = body_of([*_rows(table)])
+        _check_size(body, table)
+        return _by_row(self._ask(body, kind, None, None))
+
+    def _send_columns(self, table: Any) -> Any:
+        body, json_bytes = write_frame(table)
+        _check_size(body, table)
+        path = model_path(self._model, "infer")
+        return read_frame(self._send(path, body, "application/octet-stream", {HEADER_NAME: str(json_bytes)}))
+
+    def _ask_batch(self, send: Callable[[Any], Any], table: Any) -> list[Any]:
+        """Return what ``send`` gives for the rows, or for each of their parts if they are too many."""
         try:
-            if len(body) <= BATCH_BYTES_MAX or len(table) == 1:
-                return _by_row(self._ask(body, kind, None, None))
+            return [send(table)]
         except TooLarge:  # a model with many columns, or with a picture, takes fewer rows
             if len(table) == 1:
                 raise
@@ -115,7 +163,7 @@ class ModelCalls:
                 raise _about_row(error, table.index[int(found[1]) - 1], error.why[found.end() :]) from None
             raise
         half = len(table) // 2
-        return [*self._ask_batch(table.iloc[:half]), *self._ask_batch(table.iloc[half:])]
+        return [*self._ask_batch(send, table.iloc[:half]), *self._ask_batch(send, table.iloc[half:])]
 
     def _ask(self, body: bytes, kind: str, request: object, person: object) -> Any:
         headers = {} if request is None else {"Atoll-Request-Id": request_id(request)}
@@ -137,9 +185,20 @@ class ModelCalls:
                     raise
                 time.sleep(error.retry_after_s)
                 continue
+            if HEADER_NAME in response.headers:
+                return Message(content, int(response.headers[HEADER_NAME]))
             if answered == JSON:
                 return json.loads(content)
             return content.decode() if answered == "text/plain" else content
+
+
+def _split(table: Any, rows: int) -> Iterator[Any]:
+    return (table.iloc[start : start + rows] for start in range(0, len(table), rows))
+
+
+def _check_size(body: bytes, table: Any) -> None:
+    if len(body) > BATCH_BYTES_MAX and len(table) > 1:
+        raise TooLarge("the batch is too large")
 
 
 def _rows(table: Any) -> Iterator[dict[str, Any]]:

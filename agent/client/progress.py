@@ -6,6 +6,8 @@ import sys
 from agent.cli.shared.output import clean
 
 BAR_CHARS = 20
+BRIEF_S = 1.0
+"""Nobody wonders about a shorter wait."""
 LASTING_S = 5.0
 """Every round waits for something; only a longer wait is worth a line."""
 
@@ -21,10 +23,10 @@ class Progress:
         self._reason_at = 0.0
         self._explained = ""
 
-    def show(self, done: float, total: int, text: str) -> None:
-        """Draw the bar for ``done`` of ``total`` rounds."""
+    def show(self, done: float, total: int, text: str, unit: str = "round") -> None:
+        """Draw the bar for ``done`` of ``total`` rounds, or other units."""
         bar = "#" * int(BAR_CHARS * min(done / max(total, 1), 1))
-        line = f"[{bar:.<{BAR_CHARS}}] round {int(done)}/{total}  {text}".rstrip()
+        line = f"[{bar:.<{BAR_CHARS}}] {unit} {int(done)}/{total}  {text}".rstrip()
         if line != self._shown and not self._is_quiet:
             print(f"\r{line.ljust(len(self._shown))}" if self._redraws else f"{line}\n", end="", flush=True)
             self._shown = line
@@ -49,6 +51,25 @@ class Progress:
         if self._shown and self._redraws:
             print(flush=True)
         self._shown = ""
+
+
+class RowProgress:
+    """Shows how many rows of a DataFrame have their answer, unless that is over at once."""
+
+    def __init__(self, progress: Progress, total: int, now: float) -> None:
+        self._progress = progress
+        self._total = total
+        self._begun_at = now
+        self._done = 0
+        self._shown_step = -1
+
+    def add(self, rows: int, now: float) -> None:
+        """Count answered rows. The bar is drawn only when it grows, so that a log stays short."""
+        self._done += rows
+        step = BAR_CHARS * self._done // self._total
+        if step > self._shown_step and now - self._begun_at >= BRIEF_S:
+            self._shown_step = step
+            self._progress.show(self._done, self._total, "", "row")
 
 
 def warn(*lines: str) -> None:

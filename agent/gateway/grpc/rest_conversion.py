@@ -73,6 +73,7 @@ def body_of(request: Any) -> tuple[bytes, int]:
     """
     tensors = _tensors(request)
     header: dict[str, Any] = {
+        "parameters": _parameters(request.parameters) | {"binary_data_output": True},
         "inputs": [
             {
                 "name": tensor.name,
@@ -82,7 +83,6 @@ def body_of(request: Any) -> tuple[bytes, int]:
             }
             for tensor, content in zip(request.inputs, tensors, strict=True)
         ],
-        "parameters": _parameters(request.parameters) | {"binary_data_output": True},
     }
     if request.id:
         header["id"] = request.id
@@ -108,8 +108,10 @@ def response_of(body: bytes, json_bytes: int | None) -> Any:
         _set_parameters(response.parameters, header.get("parameters", {}))
         at = json_bytes or len(body)
         for output in header["outputs"]:
-            response.outputs.add(name=output["name"], datatype=output["datatype"], shape=output["shape"])
+            tensor = response.outputs.add(name=output["name"], datatype=output["datatype"], shape=output["shape"])
             size = output["parameters"]["binary_data_size"]
+            if "content_type" in output["parameters"]:
+                tensor.parameters["content_type"].string_param = output["parameters"]["content_type"]
             if not 0 <= size <= len(body) - at:
                 raise Malformed("an answer is cut off", why=f"output {output['name']!r}")
             response.raw_output_contents.append(body[at : at + size])

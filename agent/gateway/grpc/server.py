@@ -57,6 +57,7 @@ from agent.gateway.requests.headers import (
 from agent.gateway.requests.inference import InferenceHandler
 from agent.gateway.requests.metadata import ServerMetadata
 from agent.gateway.requests.model_repository import FilesInLoad, Repository
+from agent.gateway.requests.named_columns import NamedColumns
 from agent.gateway.rest.http_listeners import Port, listen
 from agent.routing.site_eligibility import RoutingRequest
 from agent.serving.error_responses import CLIENT_ERROR, INTERNAL_ERROR, TooLarge, error_message, error_text, status_of
@@ -180,6 +181,7 @@ class GrpcServer:
         """Needs a running loop."""
         self._state, self._authorizer = state, authorizer
         self._inference, self._metadata = inference, server_metadata
+        self._columns = NamedColumns(state, inference, server_metadata)
         self._repository = repository
         self._largest = state.limits.request_bytes_max + FRAME_BYTES
         self._name = f"atoll-grpc-{secrets.token_hex(16)}"
@@ -353,7 +355,7 @@ class GrpcServer:
         request_id = read_request_id(headers)
         await context.send_initial_metadata(((ID_HEADER.lower(), request_id),))
         with self._received(request, context, headers, request_id) as (converted, outcome):
-            answered = await self._inference.answer(converted)
+            answered = await self._columns.answer(converted)
             outcome.answered(answered)
             response = _response(answered)
         context.set_trailing_metadata(((SERVED_BY_HEADER.lower(), answered.served_by),))
@@ -383,7 +385,7 @@ class GrpcServer:
             request_id = read_request_id(CIMultiDict())
             with self._connections.asking(context.peer()), self._state.shutdown.request(has_begun=True):
                 with self._received(request, context, headers, request_id) as (converted, outcome):
-                    async with aclosing(self._inference.stream(converted)) as answers:
+                    async with aclosing(self._columns.stream(converted)) as answers:
                         async for answered in answers:
                             outcome.answered(answered)
                             response = _response(answered)

@@ -130,6 +130,15 @@ class ServerMetadata:
                 self._known[key] = known
         return known
 
+    def has_note(self, key: bytes, note: str) -> bool | None:
+        """Whether a model's metadata mentions this note; None if another site would have to be asked."""
+        local = self._state.local(key)
+        if local is not None and local.metadata:
+            return note in local.metadata
+        if key in self._known and self._model_changes == self._state.model_changes:
+            return note in dict(self._known[key].notes)
+        return None
+
     async def _signature(self, routing: RoutingRequest, request_id: str, deadline: float = NEVER) -> Signature:
         local = self._state.local(routing.model.key)
         if local is not None and local.metadata:

@@ -49,6 +49,7 @@ from agent.gateway.requests.headers import (
 from agent.gateway.requests.inference import InferenceHandler, last_answer
 from agent.gateway.requests.metadata import ServerMetadata
 from agent.gateway.requests.model_repository import PUSH, Repository, read_parameters, read_ready_only
+from agent.gateway.requests.named_columns import NamedColumns
 from agent.gateway.requests.named_questions import NamedQuestions
 from agent.gateway.requests.stand_in_fallback import try_versions
 from agent.gateway.rest.answer_streams import EVENTS, FRAMES, Encoding, events, send_answers
@@ -70,6 +71,7 @@ from agent.serving.hugging_face.tasks import translate
 from agent.serving.hugging_face.translation import Translation
 from agent.serving.language.transcription_request import is_transcriber
 from agent.serving.model_signature import Signature
+from agent.serving.named.column_tensors import TAKES_COLUMNS
 from agent.serving.named.model_names import NOTE, PERSON_FIELDS
 from agent.serving.named.questions import read_question
 from agent.serving.onnx.ultralytics_signature import signature_for_body
@@ -151,6 +153,7 @@ class Endpoints:
         self._bodies = bodies
         self._server_metadata = server_metadata
         self._named = NamedQuestions(state, inference, server_metadata)
+        self._columns = NamedColumns(state, inference, server_metadata)
         self._repository = repository
         self._control_metrics = control_metrics
 
@@ -224,13 +227,15 @@ class Endpoints:
     # --- models ----------------------------------------------------------------------------------
     async def model_metadata(self, request: web.Request) -> web.Response:
         """``GET /v2/models/M[/versions/V]``: metadata of a model, served here or by another site."""
-        return await self._signature(request, self._metadata_with_person_fields)
+        return await self._signature(request, partial(self._write_metadata, is_own=CALLER not in request))
 
-    def _metadata_with_person_fields(self, signature: Signature) -> bytes:
+    def _write_metadata(self, signature: Signature, *, is_own: bool) -> bytes:
         notes = dict(signature.notes)
         notes.pop(PERSON_FIELDS, None)  # those of the site that serves the model do not hold here
         if NOTE in notes and (fields := self._inference.tap.person_fields):
             notes[PERSON_FIELDS] = orjson.dumps(fields).decode()
+        if NOTE in notes and is_own:  # an older site would pass it on as true of itself
+            notes[TAKES_COLUMNS] = "true"
         return replace(signature, notes=tuple(notes.items())).metadata()
 
     async def model_config(self, request: web.Request) -> web.Response:
@@ -349,7 +354,7 @@ class Endpoints:
                 pool = self._state.code.pools.get(asked.model.key)
                 asked.wants_last_only = pool is not None and not pool.is_stream
                 return await self._stream(request, asked, FRAMES, outcome)
-            answered = await self._inference.answer(asked)
+            answered = await self._columns.answer(asked)
         outcome.answered(answered)
         return _response(answered)
 

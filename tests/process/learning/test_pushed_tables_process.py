@@ -1,6 +1,7 @@
 """Files of XGBoost, LightGBM and skops at real sites: one push each, and then a learning loop."""
 
 import json
+import queue
 import urllib.request
 
 import lightgbm
@@ -8,14 +9,18 @@ import numpy as np
 import pandas as pd
 import pytest
 import skops.io
+import tritonclient.grpc
+import tritonclient.http
 import xgboost
-from daemon_cluster import that_met
+from daemon_cluster import that_met, wait_for
 from learning.test_table_loop_process import ROLLOUT, post, wait_for_candidate, wait_until_served
 from sklearn.ensemble import HistGradientBoostingClassifier
 from sklearn.feature_extraction.text import TfidfVectorizer
 from sklearn.linear_model import LogisticRegression
 from sklearn.pipeline import make_pipeline
 from streams.stream_sites import table
+
+from agent.client import Client, UsageError
 
 pytestmark = [pytest.mark.process, pytest.mark.timeout(900), pytest.mark.filterwarnings("ignore")]
 
@@ -82,6 +87,46 @@ def test_a_pushed_file_answers_as_its_library_at_a_second_site(sites, ending):
     assert "as the original does" in pushed.stdout
     found = [answer["probabilities"]["ill"] for answer in ask_with_csv(paris, ending, rows)[0]]
     np.testing.assert_allclose(found, model.predict_proba(rows)[:, 1], atol=1e-5)
+
+
+def named_columns(protocol, rows):
+    smoking = protocol.InferInput("smoking", [len(rows)], "BYTES")
+    age = protocol.InferInput("Age in years", [len(rows), 1], "FP64")
+    smoking.set_data_from_numpy(rows.smoking.astype(object).fillna("").to_numpy(object))
+    age.set_data_from_numpy(rows[["Age in years"]].to_numpy())
+    return [smoking, age]
+
+
+def test_infer_takes_named_columns_also_through_another_site(sites):
+    rows = patients(50, 2)
+    expected = save(sites[0].folder / "again.ubj").predict_proba(rows)
+    for site in sites:
+        with (
+            tritonclient.http.InferenceServerClient(site.http) as http,
+            tritonclient.grpc.InferenceServerClient(f"{site.host}:8001") as grpc,
+        ):
+            wait_for(lambda: http.is_model_ready("ubj"))
+            streamed = queue.Queue()
+            grpc.start_stream(lambda result, error, streamed=streamed: streamed.put(result or error))
+            results = [http.infer("ubj", named_columns(tritonclient.http, rows))]
+            results.append(grpc.infer("ubj", named_columns(tritonclient.grpc, rows)))
+            grpc.async_stream_infer("ubj", named_columns(tritonclient.grpc, rows))
+            results.append(streamed.get(timeout=60))
+        for result in results:
+            np.testing.assert_allclose(result.as_numpy("probabilities"), expected, atol=1e-5)
+            assert result.as_numpy("class").tolist() == [[(b"well", b"ill")[best]] for best in expected.argmax(1)]
+
+
+def test_a_data_frame_of_many_batches_keeps_its_order_and_index(sites):
+    client = Client(url=f"http://{sites[0].http}")
+    rows = patients(55_000, 3)[::-1]
+    answers = client.ask("ubj", rows)
+    expected = save(sites[0].folder / "again.ubj").predict_proba(rows)
+    np.testing.assert_allclose(answers["probabilities.ill"], expected[:, 1], atol=1e-5)
+    assert answers.index.equals(rows.index)
+    rows.loc[[7, 31_000], "Age in years"] = np.inf
+    with pytest.raises(UsageError, match="index 31000 got no answer"):
+        client.ask("ubj", rows)
 
 
 def test_a_pipeline_of_texts_answers_as_its_library_at_a_second_site(sites):

@@ -11,7 +11,8 @@ from agent.client import frames
     ("classes", "first"), [(("1", "0"), 1), (("False", "True"), False), (("1", "many"), "1"), (("01", "02"), "01")]
 )
 def test_a_class_is_a_number_only_if_all_classes_are(classes, first):
-    answers = frames.answers([{"class": classes[0], "probabilities": dict.fromkeys(classes, 0.5)}], ["a"])
+    batch = frames.of_answers([{"class": classes[0], "probabilities": dict.fromkeys(classes, 0.5)}])
+    answers = frames.answers([batch], ["a"])
     assert repr(answers["class"].to_dict()) == repr({"a": first})
 
 

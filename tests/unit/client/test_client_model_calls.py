@@ -34,7 +34,7 @@ def test_a_batch_that_is_too_large_is_divided(calls, monkeypatch):
         return rows
 
     monkeypatch.setattr(calls, "_ask", echo)
-    assert calls._ask_batch(ROWS) == ROWS.to_dict("records")
+    assert calls._ask_batch(calls._send_records, ROWS) == [[row] for row in ROWS.to_dict("records")]
 
 
 @pytest.mark.parametrize(
