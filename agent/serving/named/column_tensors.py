@@ -21,7 +21,7 @@ TAKES_COLUMNS: Final = "atoll.takes_columns"
 """In a model's metadata: the asked site takes named columns through ``infer``."""
 DATA_FRAME: Final = "pd"
 JSON_CELLS: Final = "pd_json"
-"""Each element is a text of JSON. MLServer sends a column of texts in this way once one is missing."""
+"""Each element is a text of JSON. MLServer sends a column of objects in this way, unless all are texts."""
 _CODES: Final = {**ARRAY_CODES, "UINT16": "H", "UINT32": "I", "UINT64": "Q"}
 _LENGTH: Final = struct.Struct("<I")
 

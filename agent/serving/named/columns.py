@@ -6,7 +6,7 @@ The gateway has no numpy, so loops over cells are left to ``struct``, ``array``,
 import struct
 from array import array
 from collections.abc import Iterator, Mapping, Sequence
-from itertools import chain
+from itertools import chain, starmap
 from math import isnan
 from operator import itemgetter
 from typing import Any, TypeAlias
@@ -28,6 +28,18 @@ def to_columns(rows: Sequence[Mapping[str, Any]]) -> Columns | None:
             return {name: [row[name] for row in rows] for name in names}
         return dict(zip(names, zip(*map(itemgetter(*names), rows), strict=True), strict=True))
     except KeyError:
+        return None
+
+
+def to_matrix(rows: Sequence[Mapping[str, Any]]) -> "array[float] | None":
+    """Return all cells as float64, one row after the other; None unless all rows have numbers under the same names."""
+    names = [*rows[0]]
+    if len(names) <= 1 or {*map(len, rows)} != {len(names)}:
+        return None
+    pack_row = struct.Struct(f"{len(names)}d").pack
+    try:
+        return array("d", b"".join(starmap(pack_row, map(itemgetter(*names), rows))))
+    except (KeyError, struct.error):
         return None
 
 

@@ -3,6 +3,7 @@
 import math
 import re
 import struct
+from array import array
 from collections.abc import Iterable, Mapping, Sequence
 from datetime import UTC, datetime
 from difflib import get_close_matches
@@ -16,7 +17,7 @@ from agent.bundles.column_values import ValueReader
 from agent.bundles.number_and_date_parsing import count_days
 from agent.foundation.errors import UsageError
 from agent.serving.input_file_type_detection import describe, may_be_image, text_of
-from agent.serving.named.columns import Columns, to_columns, to_doubles, to_rows
+from agent.serving.named.columns import Columns, to_columns, to_doubles, to_matrix, to_rows
 from agent.serving.named.model_names import (
     ANY_COLUMN,
     CLASS,
@@ -140,11 +141,24 @@ class RowReader:
         Raises:
             UsageError: as ``read``, for the first wrong row and with its number.
         """
-        return self._read_at_once(to_columns(given) or {}) or self._read_each(given)
+        return self._read_matrix(given) or self._read_at_once(to_columns(given) or {}) or self._read_each(given)
 
     def read_columns(self, given: Columns) -> Columns:
         """As ``read_rows``, for values that are given by column."""
         return self._read_at_once(given) or self._read_each(to_rows(given))
+
+    def _read_matrix(self, given: Sequence[Mapping[str, Any]]) -> Columns | None:
+        """Check all cells in one step; return None unless they are nothing but the model's numbers, without gaps."""
+        if {column.type for column in self._columns.values()} != {NUMBER} or self._renamed:
+            return None
+        names = [name if name in self._columns else self._own_name(name) for name in given[0]]
+        width = len(names)
+        if width != len(self._columns) or {*names} != self._columns.keys():
+            return None
+        numbers = to_matrix(given)
+        if numbers is None or 1 in _mark_huge(numbers):
+            return None
+        return {name: numbers[place::width] for place, name in enumerate(names)}
 
     def _read_at_once(self, given: Columns) -> Columns | None:
         """Return None if anything is wrong, because only reading row by row finds the first mistake."""
@@ -221,12 +235,16 @@ def _read_plain_numbers(column: Column, values: Sequence[Any]) -> Sequence[float
         if None not in values:
             return None
         return _read_plain_numbers(column, [math.nan if value is None else value for value in values])
-    are_huge = numbers.tobytes()[7::8].translate(_IS_HUGE)
+    are_huge = _mark_huge(numbers)
     if 1 not in are_huge:
         return numbers
     if column.may_be_missing and all(map(math.isnan, compress(numbers, are_huge))):
         return numbers
     return None
+
+
+def _mark_huge(numbers: "array[float]") -> bytes:
+    return numbers.tobytes()[7::8].translate(_IS_HUGE)
 
 
 def _cell(column: Column, given: Any) -> Cell | bytes:

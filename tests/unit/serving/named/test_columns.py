@@ -22,39 +22,42 @@ COLUMNS = (
 )
 TERMS = (Term("a"), Term("b"), Term("b", 2, 1, missing=7), Term("c"), Term("d", by_class=(5, 6, 7, 8)), Term(offset=3))
 ODD_VALUES = (None, None, math.nan, math.inf, -1e39, 3e38, 10**400, True, 1.0, 1.5, "1", [1])
-READER = RowReader(ModelNames(COLUMNS))
 
 
-def draw_row(random):
-    row = {name: random.choice(ODD_VALUES if random.random() < 0.1 else range(3)) for name in random.sample("abcd", 4)}
+def draw_row(random, names):
+    order = random.sample(names, len(names))
+    row = {name: random.choice(ODD_VALUES if random.random() < 0.1 else range(3)) for name in order}
     if random.random() < 0.1:
         row[random.choice("ABe")] = row.pop("a")
     return row
 
 
-def read_by_cell(rows):
+def read_by_cell(reader, terms, rows):
     values = []
     for number, row in enumerate(rows, 1):
         try:
-            cells = READER.read(row)
+            cells = reader.read(row)
         except UsageError as error:
             return f"row {number}: {error}"
-        values += [term.value(cells) for term in TERMS]
+        values += [term.value(cells) for term in terms]
     return array("d", values).tobytes()
 
 
-def read_by_column(rows):
+def read_by_column(reader, terms, rows):
     try:
-        return pack_numbers(TERMS, READER.read_rows(rows), "d")
+        return pack_numbers(terms, reader.read_rows(rows), "d")
     except UsageError as error:
         return str(error)
 
 
-def test_columns_give_the_same_tensor_or_error_as_cells():
+@pytest.mark.parametrize("names", ["ab", "abcd"])
+def test_columns_give_the_same_tensor_or_error_as_cells(names):
     random = Random(0)
-    requests = [[draw_row(random) for _ in range(3)] for _ in range(1000)]
-    expected = [*map(read_by_cell, requests)]
-    assert [*map(read_by_column, requests)] == expected
+    reader = RowReader(ModelNames(COLUMNS[: len(names)]))
+    terms = [term for term in TERMS if term.column in names]
+    requests = [[draw_row(random, names) for _ in range(3)] for _ in range(1000)]
+    expected = [read_by_cell(reader, terms, rows) for rows in requests]
+    assert [read_by_column(reader, terms, rows) for rows in requests] == expected
     assert {*map(type, expected)} == {bytes, str}
 
 
