@@ -33,7 +33,7 @@ from agent.client import Client
 COLUMNS = [f"c{number}" for number in range(30)]
 PLAIN_PORT = 8100
 RECORD_TURNS = 11
-FRAME_TURNS = 5
+FRAME_TURNS = 3
 PAUSE_S = 0.3
 """Lets the threads of the previous turn stop spinning."""
 

@@ -129,7 +129,8 @@ def _tensors(request: Any) -> list[bytes]:
                 f"bytes_contents has more than {TENSOR_ITEMS_MAX} elements", mend="send them in raw_input_contents"
             )
         return [_packed(tensor) for tensor in request.inputs]
-    if mixed := next((one.name for one in request.inputs if one.HasField("contents")), None):
+    # MLServer's clients send empty contents beside the raw ones.
+    if mixed := next((one.name for one in request.inputs if one.contents.ListFields()), None):
         raise UsageError(
             "contents field must not be specified when using raw_input_contents for"
             f" {mixed!r:.80} for model {request.model_name!r:.80}",

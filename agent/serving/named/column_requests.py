@@ -3,9 +3,10 @@
 Rule: inputs that all have names of the model's own inputs are tensors, unless one has texts in place of numbers.
 """
 
+import re
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
-from itertools import chain
+from itertools import chain, islice
 from typing import Any, Final
 
 import orjson
@@ -25,6 +26,7 @@ from agent.serving.request import ID_CHARS_MAX
 
 CELLS_MAX: Final = 2 * VALUES_MAX
 """The gateway answers nobody else while it reads. This leaves room for columns that the model ignores."""
+_NAME: Final = re.compile(rb'"name"\s*:\s*"([^"]*)"')
 
 
 @dataclass(frozen=True, slots=True)
@@ -132,12 +134,11 @@ def read_column_request(message: Message, signature: Signature, ignored: Sequenc
 
 def _has_own_inputs(text: bytes, signature: Signature) -> bool:
     """Recognize most tensors without parsing them, and all that are too long for that."""
-    if not all(orjson.dumps(spec.name) in text or not spec.name.isascii() for spec in signature.inputs):
-        return False
+    own = {spec.name.encode() for spec in signature.inputs}
+    found = {match[1] for match in islice(_NAME.finditer(text), len(own) + len(signature.outputs))}
     if len(text) > JSON_BYTES_MAX:
-        return True
-    is_plain = b'"BYTES"' not in text and all(spec.name.isascii() for spec in signature.inputs)
-    return is_plain and text.count(b'"shape"') == len(signature.inputs)
+        return own <= found or any(b"\\" in name for name in found)
+    return own <= found and b'"BYTES"' not in text and text.count(b'"shape"') == len(own)
 
 
 def _are_columns(tensors: Any, names: ModelNames, signature: Signature) -> bool:

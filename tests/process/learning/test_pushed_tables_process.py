@@ -115,6 +115,8 @@ def test_infer_takes_named_columns_also_through_another_site(sites):
         for result in results:
             np.testing.assert_allclose(result.as_numpy("probabilities"), expected, atol=1e-5)
             assert result.as_numpy("class").tolist() == [[(b"well", b"ill")[best]] for best in expected.argmax(1)]
+        with urllib.request.urlopen(f"http://{site.http}/v2/models/ubj/ask", rows.to_csv().encode()) as response:
+            assert response.headers["Atoll-Served-By"] == "paris"
 
 
 def test_a_data_frame_of_many_batches_keeps_its_order_and_index(sites):

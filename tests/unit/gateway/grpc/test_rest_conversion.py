@@ -135,3 +135,9 @@ def test_an_answer_that_is_cut_off_is_malformed() -> None:
     text = orjson.dumps(header)
     with pytest.raises(Malformed, match="'a'"):
         response_of(text + b"123", len(text))
+
+
+def test_empty_contents_may_stand_beside_raw_ones() -> None:
+    tensor = {"name": "x", "datatype": "UINT8", "shape": [1], "contents": {}}
+    body, json_bytes = body_of(message("ModelInferRequest")(inputs=[tensor], raw_input_contents=[b"\x07"]))
+    assert body[json_bytes:] == b"\x07"
