@@ -18,6 +18,31 @@ Columns: TypeAlias = Mapping[str, Sequence[Any]]
 """The cells under the name of each column. All columns have the same length."""
 
 
+class Matrix(Mapping[str, Sequence[float]]):
+    """Columns of numbers that are stored row by row, which is how most models take them."""
+
+    def __init__(self, names: list[str], numbers: "array[float]") -> None:
+        self._places = {name: place for place, name in enumerate(names)}
+        self.numbers = numbers
+
+    def __getitem__(self, name: str) -> Sequence[float]:
+        """Copy a column."""
+        return self.numbers[self._places[name] :: len(self._places)]
+
+    def __iter__(self) -> Iterator[str]:
+        """Yield the names."""
+        return iter(self._places)
+
+    def __len__(self) -> int:
+        """Count the columns."""
+        return len(self._places)
+
+    def is_input(self, terms: Sequence[Term]) -> bool:
+        """Whether the terms take all columns unchanged and in this order."""
+        unchanged = [term.column for term in terms if term.scale == 1 and not term.offset and term.missing is None]
+        return len(unchanged) == len(terms) and unchanged == [*self._places]
+
+
 def to_columns(rows: Sequence[Mapping[str, Any]]) -> Columns | None:
     """Return the columns of some rows; None if the rows differ in their names."""
     names = [*rows[0]]
@@ -67,6 +92,8 @@ def pack_numbers(terms: Sequence[Term], columns: Columns, code: str) -> bytes:
     Raises:
         OverflowError, ValueError: a value does not fit an integer type.
     """
+    if code == "d" and type(columns) is Matrix and columns.is_input(terms):
+        return columns.numbers.tobytes()
     count = count_rows(columns)
     width = len(terms)
     tensor: array[Any] = array(code, [0]) * (count * width)

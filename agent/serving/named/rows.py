@@ -17,7 +17,7 @@ from agent.bundles.column_values import ValueReader
 from agent.bundles.number_and_date_parsing import count_days
 from agent.foundation.errors import UsageError
 from agent.serving.input_file_type_detection import describe, may_be_image, text_of
-from agent.serving.named.columns import Columns, to_columns, to_doubles, to_matrix, to_rows
+from agent.serving.named.columns import Columns, Matrix, to_columns, to_doubles, to_matrix, to_rows
 from agent.serving.named.model_names import (
     ANY_COLUMN,
     CLASS,
@@ -152,13 +152,12 @@ class RowReader:
         if {column.type for column in self._columns.values()} != {NUMBER} or self._renamed:
             return None
         names = [name if name in self._columns else self._own_name(name) for name in given[0]]
-        width = len(names)
-        if width != len(self._columns) or {*names} != self._columns.keys():
+        if len(names) != len(self._columns) or {*names} != self._columns.keys():
             return None
         numbers = to_matrix(given)
         if numbers is None or 1 in _mark_huge(numbers):
             return None
-        return {name: numbers[place::width] for place, name in enumerate(names)}
+        return Matrix(names, numbers)
 
     def _read_at_once(self, given: Columns) -> Columns | None:
         """Return None if anything is wrong, because only reading row by row finds the first mistake."""

@@ -50,11 +50,10 @@ def read_by_column(reader, terms, rows):
         return str(error)
 
 
-@pytest.mark.parametrize("names", ["ab", "abcd"])
-def test_columns_give_the_same_tensor_or_error_as_cells(names):
+@pytest.mark.parametrize(("names", "terms"), [("ab", TERMS[:2]), ("ab", TERMS[:3:2]), ("abcd", TERMS)])
+def test_columns_give_the_same_tensor_or_error_as_cells(names, terms):
     random = Random(0)
     reader = RowReader(ModelNames(COLUMNS[: len(names)]))
-    terms = [term for term in TERMS if term.column in names]
     requests = [[draw_row(random, names) for _ in range(3)] for _ in range(1000)]
     expected = [read_by_cell(reader, terms, rows) for rows in requests]
     assert [read_by_column(reader, terms, rows) for rows in requests] == expected
