@@ -33,8 +33,15 @@ A link, which exists while their files do.
 PYTHON = "python3.11"
 SYSTEM_PYTHON = Path("/usr/bin", PYTHON)
 """Installs and compiles for every architecture: bytecode is the same for all."""
-DEBIAN_PACKAGES = (f"{PYTHON}-minimal", f"lib{PYTHON}-minimal", f"lib{PYTHON}-stdlib", "libffi8", "libsqlite3-0")
-"""Those that have Python and ``OWN_LIBRARIES``."""
+DEBIAN_PACKAGES = (
+    f"{PYTHON}-minimal",
+    f"lib{PYTHON}-minimal",
+    f"lib{PYTHON}-stdlib",
+    "libffi8",
+    "libsqlite3-0",
+    "libgomp1",
+)
+"""Those that have Python, ``OWN_LIBRARIES`` and OpenMP."""
 OWN_LIBRARIES = {"_ctypes": "libffi.so.8", "_sqlite3": "libsqlite3.so.0"}
 """Those of Python's modules that a small system may lack."""
 BASE = "python"
@@ -191,6 +198,8 @@ def _copy_python(system: Path, folder: Path) -> None:
         (module,) = libraries.glob(f"lib-dynload/{name}.*")
         _run(Path(sys.executable).with_name("patchelf"), "--set-rpath", "$ORIGIN", module)
     (folder / PACKAGES).mkdir(parents=True)
+    (openmp,) = system.glob("usr/lib/*/libgomp.so.1")  # see agent/workers/bundles/package_path.py
+    shutil.copy(openmp, folder / "lib")
     (folder / "bin").mkdir()
     (folder / "bin" / PYTHON).symlink_to(f"../{BASE}/bin/{PYTHON}")
 

@@ -153,6 +153,8 @@ install_everything() {
   install_models "${MODELS[@]}"
   # The reference of the accountant's tests. It asks for an attrs of 2023, and works with the pinned one.
   pip_install --no-deps dp-accounting
+  # Its further dependencies only draw charts.
+  pip_install --no-deps catboost
 }
 
 # PyPI's PyTorch brings gigabytes of CUDA libraries. uv knows where the build without them is.

@@ -11,7 +11,7 @@ from typing import Annotated, Any, Final
 from agent.bundles.column_kinds import TYPES, toml_key
 from agent.bundles.locked_wheels import WHEELS_MAX, Wheel, check_lock
 from agent.foundation.errors import Malformed
-from agent.wire.messagepack_codec import AtMost, Range, omitted, pack, unpack
+from agent.wire.messagepack_codec import AtMost, Length, Range, omitted, pack, unpack
 
 BUNDLE_BYTES_MAX: Final = 4 << 20
 """Source code and small tables; a person should be able to read it. Models are blobs of their own."""
@@ -46,6 +46,20 @@ NEEDS_PREDICT: Final = "a version of Atoll that knows the function predict"
 """A marker like ``NEEDS_TYPES``, for a bundle with ``has_predict``."""
 NEEDS_DETECTOR: Final = "a version of Atoll that knows the recipe detector"
 """A marker like ``NEEDS_TYPES``, for a bundle with ``is_detector``."""
+NEEDS_FITTED: Final = "a version of Atoll that knows fitted models beside code"
+"""A marker like ``NEEDS_TYPES``, for a bundle with ``fitted``."""
+_MARKERS: Final = (
+    NEEDS_TYPES,
+    NEEDS_GROUPS,
+    NEEDS_ROUNDS,
+    NEEDS_BASE_FOLDER,
+    NEEDS_PREDICT,
+    NEEDS_DETECTOR,
+    NEEDS_FITTED,
+)
+REQUIREMENTS: Final = "requirements.txt"
+FITTED_ENDINGS: Final = (".skops", ".json", ".ubj", ".txt", ".cbm", ".model", ".bin", ".xgb", ".lgb", ".cb")
+"""Nobody reads a fitted model before approving it, so its name must not let Python import it."""
 HASH_SEED: Final = "1"
 """``PYTHONHASHSEED`` wherever a job's code runs, so that ``hash`` of a text and the order of a set are the same at all
 sites.
@@ -65,6 +79,14 @@ class SourceFile:
     path: Text
     """Relative, with ``/``."""
     content: Annotated[bytes, AtMost(BUNDLE_BYTES_MAX)]
+
+
+@dataclass(frozen=True, slots=True)
+class FittedFile:
+    """A saved model that the code loads. Its content is in a blob of its own (``agent.bundles.fitted_files``)."""
+
+    path: Text
+    sha256: Annotated[bytes, Length(32)]
 
 
 @dataclass(frozen=True, slots=True)
@@ -116,6 +138,13 @@ class CodeBundle:
     """Only in the packed form: ``processes``, if that is more than older versions read. They get ``PROCESSES_MAX``."""
     is_detector: bool = omitted(False)
     """It is the recipe ``detector``, whose model is published as a push of its folder would be."""
+    fitted: Annotated[tuple[FittedFile, ...], AtMost(FILES_MAX)] = omitted(())
+    """The approval covers their hashes, because the code may let such a file name functions to run."""
+
+    @property
+    def has_code(self) -> bool:
+        """False if it only names packages."""
+        return bool(self.fitted) or [file.path for file in self.files] != [REQUIREMENTS]
 
     def packed(self) -> bytes:
         """The blob's bytes."""
@@ -126,6 +155,7 @@ class CodeBundle:
             NEEDS_BASE_FOLDER: self.has_base_folder,
             NEEDS_PREDICT: self.has_predict,
             NEEDS_DETECTOR: self.is_detector,
+            NEEDS_FITTED: self.fitted,
         }
         needs, many = (*self.needs, *filter(used.get, used)), self.processes if self.processes > PROCESSES_MAX else 0
         return pack(replace(self, needs=needs, processes=min(self.processes, PROCESSES_MAX), many_processes=many))
@@ -145,6 +175,9 @@ def parse_bundle(content: bytes) -> CodeBundle:
         raise Malformed("the code's files are not sorted, or its main file is missing")
     if any(not _is_utf8(one) for one in bundle.files if one.path.endswith(".py") or one.path == bundle.main):
         raise Malformed("the code has a file in another encoding than UTF-8", why="it would not run as it is shown")
+    for file in bundle.fitted:
+        if not _is_relative(file.path) or file.path in paths or not file.path.endswith(FITTED_ENDINGS):
+            raise Malformed(f"the code has a fitted model {file.path!r}", why="that is no name for one")
     check_lock(bundle.wheels)
     keyword_arguments(bundle)
     if unknown := {one for _, one in bundle.types} - {*TYPES}:
@@ -153,11 +186,7 @@ def parse_bundle(content: bytes) -> CodeBundle:
         bundle,
         processes=max(bundle.processes, bundle.many_processes),
         many_processes=0,
-        needs=tuple(
-            one
-            for one in bundle.needs
-            if one not in (NEEDS_TYPES, NEEDS_GROUPS, NEEDS_ROUNDS, NEEDS_BASE_FOLDER, NEEDS_PREDICT, NEEDS_DETECTOR)
-        ),
+        needs=tuple(need for need in bundle.needs if need not in _MARKERS),
     )
 
 

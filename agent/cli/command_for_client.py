@@ -1,6 +1,7 @@
 """Runs a command for ``agent.client``.
 
 Standard input has JSON with the command's ``words``, its ``options`` as Python's keywords, and the ``key`` that signs.
+Its ``context`` has further attributes for the parsed arguments.
 The last line of standard output is JSON with ``code`` and ``result``, or with ``error``.
 """
 
@@ -31,6 +32,7 @@ def reply_to(order: Mapping[str, Any]) -> dict[str, Any]:
         args = parsed(order["words"], order["options"])
         if order["key"] and getattr(args, "admin_key", "") is None:
             args.admin_key = Path(order["key"])
+        vars(args).update(order.get("context") or {})
         args.tolerates_settings_errors = True
         args.on_round = lambda *state: print(ROUND + json.dumps(state), file=sys.stderr)
         with io.TextIOWrapper(output := io.BytesIO(), "utf-8", write_through=True) as text, redirect_stdout(text):

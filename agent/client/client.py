@@ -6,8 +6,10 @@ from datetime import date
 from os import PathLike
 from pathlib import Path
 from tempfile import TemporaryDirectory
+from types import ModuleType
 from typing import TYPE_CHECKING, Any, Literal, TypeAlias
 
+from agent.cli.models.table_push import describe_library, describe_unchecked
 from agent.cli.shared.config_lookup import admin_client
 from agent.cli.streams.counts import count_rows
 from agent.cli.streams.watch import newest_id, read_events
@@ -148,13 +150,18 @@ class Client:
     def push(self, model: object, name: str, **options: Any) -> str:
         """Publish a model as ``atoll model push`` does, and return ``NAME:VERSION``.
 
-        ``model`` is what the command takes, or a fitted estimator or pipeline of scikit-learn, XGBoost or LightGBM.
+        ``model`` is what the command takes, or a fitted estimator or pipeline of scikit-learn, XGBoost, LightGBM or
+        CatBoost. Give such a model ``rows``, as its ``predict`` takes them: sites must then give the same answers for
+        them. The rows are not published.
         """
         commands = self._local()
+        options["name"] = name
         with TemporaryDirectory(prefix="atoll-") as scratch:
             if not isinstance(model, str | PathLike):
-                model = self._converted(model, Path(scratch, "model.onnx"), options)
-            return str(commands.run("model push", [model], {"name": name, **options}, scratch=scratch)["model"])
+                return self._push_fitted(model, scratch, options)
+            if not isinstance(options.get("rows"), str | PathLike | None):
+                _import_fitted_models().save_rows(Path(scratch), options)
+            return str(commands.run("model push", [model], options, scratch=scratch)["model"])
 
     def try_job(self, file: File, data: "File | DataFrame", **options: object) -> "DataFrame":
         """Run ``atoll job try``, which needs no site. Return the metrics by round, with its other results in ``attrs``.
@@ -212,25 +219,23 @@ class Client:
     def _say(self, *lines: str) -> None:
         Progress(is_quiet=self._commands.is_quiet).say(*lines)
 
-    def _converted(self, estimator: object, path: Path, options: dict[str, Any]) -> Path:
-        """Write the estimator as an ONNX file, and remove the options that this has used."""
-        require("tables", "the estimator cannot be converted", ("skl2onnx", "pandas"))
-        from agent.workers.tables.conversion import convert  # noqa: PLC0415 - needs these packages
-
-        converted = convert(
-            estimator,
-            columns=_names(options.pop("columns", None)),
-            classes=_names(options.pop("classes", None)),
-            categories={column: _names(names) for column, names in (options.pop("categories", None) or {}).items()},
-            target=options.pop("target", None) or "",
-        )
-        self._say(*converted.report)
-        path.write_bytes(converted.content)
-        return path
+    def _push_fitted(self, model: object, scratch: str, options: dict[str, Any]) -> str:
+        context = {"client_had_rows": options.get("rows") is not None}
+        path, decision = _import_fitted_models().save_fitted(model, Path(scratch), options)
+        self._say(*decision.report)
+        if decision.unchecked:
+            warn(describe_unchecked(decision.unchecked))
+        found = self._commands.run("model push", [path], options, scratch=scratch, context=context)
+        if decision.reason:
+            self._say(*describe_library(found | {"reason": decision.reason}))
+        return str(found["model"])
 
 
-def _names(given: Iterable[object] | None) -> list[str]:
-    return given.split(",") if isinstance(given, str) else [*map(str, () if given is None else given)]
+def _import_fitted_models() -> ModuleType:
+    require("tables", "the model cannot be checked", ("pandas", "scipy"))
+    from agent.client import fitted_models  # noqa: PLC0415 - needs these packages
+
+    return fitted_models
 
 
 def _absolute(file: File | None) -> Path | None:

@@ -43,10 +43,16 @@ class Commands:
         *,
         check: bool = True,
         scratch: str = "",
+        context: Mapping[str, object] | None = None,
     ) -> Any:
         """Do what ``Client.run`` says. Temporary files go into ``scratch``, as a killed command cannot remove them."""
         options = {"config": self.config, "socket": self.socket, **options}
-        order = {"words": [*command.split(), *map(str, arguments)], "options": options, "key": self.key}
+        order = {
+            "words": [*command.split(), *map(str, arguments)],
+            "options": options,
+            "key": self.key,
+            "context": context,
+        }
         environment = without_python_settings() | ({"TMPDIR": scratch} if scratch else {})
         environment.pop("FORCE_COLOR", None)  # Jupyter sets it, and colour codes would end up in errors
         progress = Progress(is_quiet=self.is_quiet)

@@ -72,16 +72,21 @@ class CodePermission:
         self._faults: dict[Digest, str] = {}
         """Why each bundle that was read cannot run here; empty: it can."""
         self._needing_wheels: set[Digest] = set()
+        self._without_code: set[Digest] = set()
+        """Bundles that only name packages."""
 
     def read(self, digest: Digest, data: bytes) -> None:
         """The blob is here: find out what it needs."""
         self._faults[digest], needs_wheels = self._read(data)
         if needs_wheels:
             self._needing_wheels.add(digest)
+        if not self._faults[digest] and not parse_bundle(data).has_code:
+            self._without_code.add(digest)
         if len(self._faults) > READ_MAX:
             oldest = next(iter(self._faults))
             del self._faults[oldest]
             self._needing_wheels.discard(oldest)
+            self._without_code.discard(oldest)
 
     def fault_of(self, data: bytes) -> str:
         """Why this code cannot run here, such as a missing package; empty if it can."""
@@ -141,7 +146,21 @@ class CodePermission:
         # Only admins sign models, but a job's code may be a submitter's.
         if allowed == "signers" and version.kind.is_attached:
             allowed = "approved"
+        if self._runs_only_installed(version):
+            allowed = "signers"
         return version.kind.needs_approval and self.lacks_approval(version.manifest, allowed)
+
+    def is_approved(self, version: ModelVersion) -> bool:
+        """Whether a person has allowed all that the model runs, whatever the settings ask for."""
+        allowed = "signers" if self._runs_only_installed(version) else "approved"
+        return not self.lacks_approval(version.manifest, allowed)
+
+    def _runs_only_installed(self, version: ModelVersion) -> bool:
+        """Whether a library of this site runs it. That is assumed until its bundle is read, which precedes its load."""
+        digest = version.manifest
+        if not version.kind.runs_library or self.needs_wheels(digest):
+            return False
+        return digest in self._without_code or self._faults.get(digest) != ""
 
     def _how_to_approve(self, digest: Digest, operator: str) -> str:
         short = digest.hex()[:SHOWN_CHARS]
@@ -195,6 +214,8 @@ class CodePermission:
             return self._with_advice("its code needs PyTorch", ["torch"])
         if self.model_lacks_approval(version):
             how = self._how_to_approve(version.manifest, "the operator")
+            if version.kind.runs_library and version.manifest in self._without_code:
+                return f"the packages of its library are not approved here; {how}"
             return f"its code is not approved here; {how}"
         return ""
 

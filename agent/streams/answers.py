@@ -13,7 +13,7 @@ from typing import Any, Final, TypeAlias
 from agent.foundation.errors import Unreachable, UsageError
 from agent.serving.json_with_nan import read_json
 from agent.serving.model_signature import PYTHON, Signature
-from agent.serving.named.answers import named_answer, predicted_answer
+from agent.serving.named.answers import name_class, named_answer, predicted_answer
 from agent.serving.named.model_names import KNOWN_MAX, Prediction, names_of
 from agent.serving.named.questions import ARRAY_CODES
 from agent.serving.onnx.class_labels import labels_in
@@ -267,9 +267,19 @@ def _named(label: Any, labels: Mapping[int, str]) -> str:
     return label if isinstance(label, str) else labels.get(int(label), str(int(label)))
 
 
+def _name_typed_class(value: Any) -> Any:
+    """A class that keeps the type of its labels is a name, and not a place among the classes."""
+    match value:
+        case {"class": int() | float() as label, "probabilities": dict(scores)} if name_class(label) in scores:
+            return value | {"class": name_class(label)}
+        case {"class": float(label)} if len(value) == 1 and label.is_integer():
+            return {"class": int(label)}
+    return value
+
+
 def _best_class(value: Any, labels: Mapping[int, str]) -> tuple[str | int, float | None]:
     """Raise one of ``_OTHER_FORM`` unless the answer is a classifier's."""
-    match value:
+    match _name_typed_class(value):
         case str():
             return value, None
         case {"class": str(label), "probabilities": dict(scores)}:

@@ -64,6 +64,8 @@ class Capability(IntEnum):
     """It announces its level, and reads that of others."""
     MOVED_CLASSES = 20
     """It moves the weights of a ``start`` whose classes had another order, and answers ``job-readiness``."""
+    TABLE_LIBRARIES = 21
+    """It serves models of tables with their own library."""
 
 
 OWN_LEVEL: Final = int(max(Capability))

@@ -99,7 +99,7 @@ class ModelVersion(Body):
     more_files: Annotated[tuple[BlobDigest, ...], AtMost(MODEL_FILES_MAX - 2)] = omitted(())
     """Manifest digests of its third and further files, for a GGUF model in parts.
 
-    Older sites do not serve that kind.
+    Beside a code bundle, the third file has fitted models (``bundles/fitted_files.py``). Older sites serve neither.
     """
     pushed_with: Annotated[tuple[Annotated[str, AtMost(64)], ...], AtMost(16)] = omitted(())
     """Options that the next push has to repeat, such as ``classes`` or ``task fill-mask``. Sites ignore them.

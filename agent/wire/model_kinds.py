@@ -52,6 +52,8 @@ class ModelKind:
 
     They run only with the operator's approval, in a complete sandbox.
     """
+    runs_library: bool = False
+    """A library runs its fitted model. So its bundle may have no code, and then only its wheels need approval."""
     needs_torch: bool = False
     """Only sites that have PyTorch serve it, with a single process unless the operator sets a number."""
     packages: tuple[str, ...] = ()
@@ -162,8 +164,20 @@ LOAD: Final = ModelKind(
     streams=True,
 )
 """A job's code, beside the model that it has published (``site/models/trained_versions.py``)."""
+LIBRARY: Final = ModelKind(
+    name="library",
+    mark="@library",
+    worker="agent.workers.table_library.library_worker",
+    settings="code",
+    needs_approval=True,
+    runs_library=True,
+    streams=True,
+)
+"""A model of tables that is not converted."""
 
-KINDS: Final = {kind.name: kind for kind in (ONNX, CODE, LANGUAGE, UPSTREAM, GGUF, PIPELINE, TRANSFORMERS, LOAD)}
+KINDS: Final = {
+    kind.name: kind for kind in (ONNX, CODE, LANGUAGE, UPSTREAM, GGUF, PIPELINE, TRANSFORMERS, LOAD, LIBRARY)
+}
 
 
 def stored_kind(*, is_code: bool, is_language: bool, upstream: str) -> ModelKind:

@@ -102,7 +102,10 @@ MACHINES = {
     "config/initial_config_file.py": {"render"},  # the shipped file
     "workers/training/tensors_kept_between_rounds.py": {"KeptTensors.newest"},
     "workers/training/recipes/shipped.py": {"bundle_of"},
-    "workers/bundles/bundle_module.py": {"BundleModule.run"},  # Python decodes its source itself
+    "workers/bundles/bundle_module.py": {
+        "BundleModule.run",
+        "BundleModule.read_file",
+    },  # Python decodes its source itself
     "workers/sandbox/device_opening.py": {"OpenDevices.start"},
     "workers/sandbox/native_threads.py": {"_is_asleep"},
     "workers/upstream/llama_server_rehearsal.py": {"rehearse"},
@@ -128,9 +131,11 @@ MACHINES = {
     "cli/models/language_conversion.py": {"_notes", "_opened"},
     "workers/convert/decoder_weights.py": {"folder_tensors", "read_folder"},
     "workers/convert/model_builder.py": {"_round_rest"},
-    "cli/models/table_conversion.py": {"table_library"},
-    "workers/tables/saved_models.py": {"load"},
-    "cli/models/code_bundling.py": {"is_code"},
+    "cli/models/table_files.py": {"table_library", "read_provenance"},
+    "cli/models/table_push.py": {"_Preparation.prepare"},
+    "workers/tables/push_check.py": {"run", "_decide"},
+    "workers/tables/sample_files.py": {"_read_file"},  # CSV goes to decode_spreadsheet
+    "cli/models/code_bundling.py": {"is_code", "open_blobs", "read_fitted"},
     "cli/bundles/source_files.py": {"_read"},  # Python decodes its source itself
     "cli/models/gguf_files.py": {"_open", "is_gguf"},
     "cli/models/infer.py": {"_read"},  # for a model: a file of any kind
@@ -144,7 +149,6 @@ MACHINES = {
     "workers/training/recipes/detector.py": {"Frames.__init__"},
     "cli/jobs/detector_recipe.py": {"detector_bundle"},
     "cli/jobs/submit.py": {"_submit"},
-    "cli/models/push.py": {"_push_code"},  # wheels
     # wheels, and what pip writes
     "cli/bundles/wheel_locking.py": {"_append", "_installed", "_pip", "_resolved"},
     "daemon/core/effect_runner.py": {"_start_of"},  # a blob

@@ -102,9 +102,15 @@ def _print(bundle: dict[str, Any], files: dict[str, bytes]) -> None:
         print(f"rows       {ROWS[key]} by {clean(bundle[key])}")
     for one in bundle.get("wheels", ()):
         print(f"wheel      {clean(one['file'])} ({size(one['bytes'])}, SHA-256 {one['sha256']})")
+    for file in bundle.get("fitted", ()):
+        print(f"model      {clean(file['path'])} (SHA-256 {file['sha256']})")
+    _print_files(files, bundle["main"])
+
+
+def _print_files(files: dict[str, bytes], main: str) -> None:
     for name, content in files.items():
         print(f"\n{clean(name)} ({size(len(content))})")
-        if name.endswith(".safetensors") and name != bundle["main"]:
+        if name.endswith(".safetensors") and name != main:
             continue
         # Where Python begins a new line, this does, so that no statement hides behind a comment.
         text = content.decode(errors="replace").removesuffix("\n")

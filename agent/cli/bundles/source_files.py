@@ -28,14 +28,16 @@ class Advice:
     unreadable: str
 
 
-def read_sources(path: Path, advice: Advice, besides: Path | None = None) -> tuple[SourceFile, ...]:
-    """Read a file, or a folder without hidden files, caches and the file ``besides``; sorted by path.
+def read_sources(
+    path: Path, advice: Advice, besides: Path | None = None, fitted: Sequence[Path] = ()
+) -> tuple[SourceFile, ...]:
+    """Read a file, or a folder without hidden files, caches, ``besides`` and ``fitted`` models; sorted by path.
 
     Raises:
         UsageError: one is missing, too large, or neither text nor safetensors.
     """
     if path.is_dir():
-        files = [_read(file, path, advice) for file in list_sources(path, besides)]
+        files = [_read(file, path, advice) for file in list_sources(path, besides) if file not in fitted]
     else:
         files = [_read(path, path.parent, advice)]
     return tuple(sorted(files, key=lambda one: one.path))

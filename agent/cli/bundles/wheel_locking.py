@@ -41,6 +41,7 @@ from agent.foundation.errors import UsageError
 from agent.foundation.zip_errors import ZIP_ERRORS
 
 AT_EVERY_SITE = ("atoll-agent[train]", "torch", "numpy", "safetensors")
+AT_SMALLEST_SITE = ("atoll-agent",)
 ONLY_WHEELS = ("--only-binary", ":all:", "--no-input", "--disable-pip-version-check", "--retries", "1")
 PIP_S_MAX = 6 * 3600.0
 """Enough to download ``WHEELS_BYTES_MAX`` at half a megabit per second."""
@@ -87,18 +88,20 @@ def wheels_folder(spec: JobSpec, job_file: Path) -> Path | None:
 
 
 @contextmanager
-def locked_wheels(needs: Sequence[str], folder: Path | None) -> Iterator[LockedWheels]:
+def locked_wheels(needs: Sequence[str], folder: Path | None, *, is_library: bool = False) -> Iterator[LockedWheels]:
     """Collect the wheels of packages that sites may lack.
 
     Args:
         needs: as in a job file.
         folder: has all wheels; None: pip fetches them.
+        is_library: they serve a model of tables. Its sites may lack the packages for training, and its process works
+            with any numpy, so that may have another version too.
 
     Raises:
         UsageError: a package has no wheel, or they are too large.
     """
     with tempfile.TemporaryDirectory(prefix="atoll-wheels-") as scratch:
-        files = _files(needs, folder, Path(scratch))
+        files = _files(needs, folder, Path(scratch), is_library=is_library)
         joined = Path(scratch, "wheels")
         with joined.open("wb") as out:
             lock = tuple(_append(file, out) for file in sorted(files, key=lambda one: one.name))
@@ -122,11 +125,13 @@ def _append(path: Path, joined: BinaryIO) -> Wheel:
     return Wheel(path.name, size, sha256)
 
 
-def _files(needs: Sequence[str], folder: Path | None, scratch: Path) -> Sequence[Path]:
+def _files(needs: Sequence[str], folder: Path | None, scratch: Path, *, is_library: bool) -> Sequence[Path]:
     if folder is not None and not folder.is_dir():
         raise UsageError(f"there is no folder {folder}", mend=FOLDER_MEND)
     installed = dict(_installed())
     own = _dependencies(AT_EVERY_SITE, installed, {}).names
+    if is_library:
+        own = _dependencies(AT_SMALLEST_SITE, installed, {}).names - {"numpy"}
     ours = {name: installed[name] for name in own}
     if (gpu := ours.get("onnxruntime-gpu")) is not None:
         ours["onnxruntime"] = gpu  # the same modules
@@ -204,9 +209,14 @@ def _with_public_builds(wanted: set[tuple[str, Version]], scratch: Path) -> Sequ
         return _downloaded(public, scratch)
 
 
+def cache_folder(name: str) -> Path:
+    """Return a folder in the user's cache, which may not exist yet."""
+    return Path(os.environ.get("XDG_CACHE_HOME") or "~/.cache").expanduser() / "atoll" / name
+
+
 def _downloaded(wanted: set[tuple[str, Version]], scratch: Path) -> Sequence[Path]:
     """Have pip download these versions, unless they were needed before: pip takes seconds even with its own cache."""
-    folder = Path(os.environ.get("XDG_CACHE_HOME") or "~/.cache").expanduser() / "atoll" / "wheels"
+    folder = cache_folder("wheels")
     try:
         folder.mkdir(parents=True, exist_ok=True)
         unfinished = Path(mkdtemp(dir=folder))

@@ -14,7 +14,7 @@ from agent.catalog.deployment_site_matching import LACKS_PACKAGES
 from agent.catalog.immutable_versions import content_differs
 from agent.catalog.rollout import is_rollout
 from agent.cli.bundles.wheel_locking import locked_wheels
-from agent.cli.models.code_bundling import bundled, is_code
+from agent.cli.models.code_bundling import bundled, is_code, open_blobs, read_fitted
 from agent.cli.models.encoder_conversion import converted_encoder, encoder_task, golden_of
 from agent.cli.models.folder_files import config_if_any
 from agent.cli.models.gguf_files import is_gguf
@@ -36,7 +36,8 @@ from agent.cli.models.push_documents import PushPlan, blobs_in, draft_documents,
 from agent.cli.models.removal_confirmation import NAMES_SHOWN_MAX, confirm_losses
 from agent.cli.models.repeated_options import check_options_repeated, given_prefixes
 from agent.cli.models.stream_checks import warn_of_unfit_streams
-from agent.cli.models.table_conversion import check_no_table_options, converted_table, table_library
+from agent.cli.models.table_files import table_library
+from agent.cli.models.table_push import check_no_table_options, prepare_table
 from agent.cli.shared.catalog_document_submission import check_can_publish, load_signer, submit_bodies
 from agent.cli.shared.client import AdminClient
 from agent.cli.shared.config_lookup import admin_client
@@ -167,9 +168,10 @@ def _push_local(args: argparse.Namespace, publish: Publish) -> int:
         file = ModelFile(upstream, BytesIO(content), len(content))
         return _push(args, publish, UPSTREAM, (file,), upstream=upstream)
     if library:
-        _check_no_wheels(args)
-        with converted_table(args, library) as files:
-            return _push(args, publish, ONNX, files)
+        with prepare_table(args, library) as table:
+            args.facts = table.facts
+            args.wheels = None  # the check may have needed them, even if the model is converted
+            return _push(args, publish, table.kind, table.files)
     if _needs_transformers(args):
         return _push_for_transformers(args, publish)
     try:
@@ -291,7 +293,7 @@ def _check_no_wheels(args: argparse.Namespace) -> None:
     if args.wheels is not None:
         raise UsageError(
             f"--wheels does nothing for {args.file}",
-            why="only models that are Python code have packages",
+            why="only models of Python code or of tables have packages",
             mend="leave it out",
         )
 
@@ -302,12 +304,9 @@ def _push_code(args: argparse.Namespace, publish: Publish) -> int:
             "the web UI does not deploy Python code",
             mend="push it with the command: atoll model push FOLDER --name NAME",
         )
-    bundle = bundled(args.file)
-    with locked_wheels(bundle.needs, args.wheels) as wheels, wheels.path.open("rb") as packages:
-        content = replace(bundle, wheels=wheels.lock).packed()
-        files = [ModelFile(str(args.file), BytesIO(content), len(content))]
-        if wheels.lock:
-            files.append(ModelFile(str(wheels.path), packages, wheels.size))
+    fitted = read_fitted(args.file)
+    bundle = bundled(args.file, fitted)
+    with locked_wheels(bundle.needs, args.wheels) as wheels, open_blobs(bundle, wheels, fitted) as files:
         return _push(args, publish, CODE, files)
 
 
@@ -343,12 +342,12 @@ def _push(
     if not args.json:
         _print_published(plan, length)
     _warn_of_absent_sites(client, plan, [*expected, *selected.get("lacking", ())])
-    if kind.packages and (older := selected.get("lacking")):
+    if (kind.packages or kind.runs_library) and (older := selected.get("lacking")):
         names = abridged([*map(clean, older)], NAMES_SHOWN_MAX)
         print(f"atoll: sites of earlier releases only forward its requests: {names}", file=sys.stderr)
     if args.no_wait or not expected or is_rollout(deployment):
         if args.json:
-            print_json({"digest": digest, "results": results})
+            print_json({"digest": digest, "results": results, **getattr(args, "facts", {})})
         return 0
     return _wait(client, args, {name: site_ids.get(name, "") for name in expected}, deployment, version)
 
@@ -494,7 +493,9 @@ def _wait(
     if args.json:
         digest = version.manifest.hex()
         is_ready = state.is_settled and not state.refused
-        print_json({"digest": digest, "ready": is_ready, "sites": list(places), "paused": paused})
+        print_json(
+            {"digest": digest, "ready": is_ready, "sites": list(places), "paused": paused, **getattr(args, "facts", {})}
+        )
     _print_unloaded(place for place in places if place["name"] in expected and place not in state.refused)
     _report_refusals(client, state, deployment)
     if paused:

@@ -10,8 +10,8 @@ from agent.cli.models.encoder_conversion import encoder_task
 from agent.cli.models.hugging_face.pipeline_conversion import pipeline_task
 from agent.cli.models.hugging_face.torch_files import torch_task
 from agent.cli.models.language_conversion import is_language_model
-from agent.cli.models.table_conversion import OPTIONS as TABLE_OPTIONS
-from agent.cli.models.table_conversion import table_library
+from agent.cli.models.table_files import table_library
+from agent.cli.models.table_push import OPTIONS as TABLE_OPTIONS
 from agent.cli.shared.catalog_document_submission import find_body
 from agent.cli.shared.client import AdminClient
 from agent.cli.shared.output import clean
@@ -25,6 +25,8 @@ PREFIX_OPTIONS: Final = ("query-prefix", "document-prefix")
 def given_options(args: argparse.Namespace) -> tuple[str, ...]:
     """Return ``ModelVersion.pushed_with`` for this push."""
     names = [name for name in ("defaults", *TABLE_OPTIONS) if getattr(args, name)]
+    if getattr(args, "client_had_rows", False) and not args.rows:
+        names.append("rows")
     names += [f"{role}-prefix" for role in given_prefixes(args)]
     return (f"task {args.task}", *names) if args.task else tuple(names)
 
@@ -56,6 +58,8 @@ def check_options_repeated(client: AdminClient, args: argparse.Namespace) -> Non
 
 
 def _matters(option: str, args: argparse.Namespace) -> bool:
+    if option == "rows" and "client_had_rows" in args:
+        return True
     if option in TABLE_OPTIONS:
         return bool(table_library(args.file))
     task = args.task or _chosen_task(args)

@@ -172,6 +172,7 @@ class AdminCode:
             "group_column": bundle.group_column,
             "predict": bundle.has_predict,
             "wheels": [{"file": one.file, "bytes": one.size, "sha256": one.sha256.hex()} for one in bundle.wheels],
+            "fitted": [{"path": file.path, "sha256": file.sha256.hex()} for file in bundle.fitted],
             "files": [{"path": one.path, "content": base64.b64encode(one.content).decode()} for one in bundle.files],
         }
 

@@ -40,7 +40,7 @@ class ModelFiles:
         """
         is_bundle, hashes = version.kind.needs_approval, list[bytes]()
         # The packages that code brings reach it as a folder.
-        for digest in version.blobs[:1] if is_bundle else version.blobs:
+        for digest in (version.manifest, *version.more_files) if is_bundle else version.blobs:
             descriptor, sha256 = await self._blobs.open_checked(digest)
             descriptors.append(descriptor)
             hashes.append(sha256)

@@ -16,6 +16,8 @@ def why_unfit(kind: ModelKind) -> str:
     """Return what the ``unfit_sites`` lack; empty if the kind has no such sites."""
     if kind.packages:
         return "its release runs no pipelines of transformers, and it forwards requests"
+    if kind.runs_library:
+        return "its release runs no libraries for tables, and it forwards requests"
     return NO_LLAMA_SERVER if kind.needs_llama_server else ""
 
 
@@ -32,6 +34,8 @@ def unfit_sites(site: Site, kind: ModelKind) -> list[SiteProperties]:
 def _is_fit(record: SiteRecord, kind: ModelKind) -> bool:
     if kind.packages:
         return supports(record, Capability.TRANSFORMERS)
+    if kind.runs_library:
+        return supports(record, Capability.TABLE_LIBRARIES)
     return bool(record.features & Feature.LLAMA_SERVER)
 
 

@@ -20,6 +20,7 @@ from agent.serving.model_worker_assignment import worker_count
 from agent.serving.onnx.parallel_run_choice import quiet_runs
 from agent.training.origin_policy import ANYONE
 from agent.wire.catalog_documents import ModelVersion
+from agent.wire.limits import BLOB_BYTES_MAX
 from agent.wire.live_settings import live
 from agent.wire.model_kinds import LOAD, ONNX
 from agent.wire.worker_settings import (
@@ -182,7 +183,7 @@ class WorkerPlan:
         if kind.settings != "upstream":
             settings: dict[str, WorkerSettings] = {
                 "onnx": ISOLATED,
-                "code": self.code,
+                "code": self._fit_files(version),
                 "language": self.language,
                 "pipeline": replace(self.language, memory_bytes=self.onnx.memory_bytes),
             }
@@ -195,6 +196,13 @@ class WorkerPlan:
         if (key := os.environ.get(server.key_variable)) is not None:
             environment[server.key_variable] = key
         return Launch(kind.worker, server, environment, min(server.requests, FIRST_CONNECTIONS_MAX))
+
+    def _fit_files(self, version: ModelVersion) -> CodeSettings:
+        """The limit of a log holds for every file that a process writes, and code gets its fitted models as files."""
+        if not version.more_files or version.kind.runs_library:
+            return self.code
+        size = version.bytes or BLOB_BYTES_MAX  # a trial does not know it
+        return replace(self.code, log_bytes=max(self.code.log_bytes, size))
 
     def trial(self, version: ModelVersion) -> Launch:
         """Return how the worker is started that tries a model before it is published; raises as ``dedicated``."""

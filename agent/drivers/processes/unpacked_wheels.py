@@ -61,13 +61,17 @@ class UnpackedWheels:
             raise AttemptFailed(fault, summary=fault, cause="site")
         if not chosen:
             return None
+        return await self.unpack_chosen(bundle.wheels, chosen, wheels)
+
+    async def unpack_chosen(self, lock: Sequence[Wheel], chosen: Sequence[Wheel], wheels: Path | None) -> Path:
+        """As ``folder``, for some of the wheels in the file."""
         folder = self.root / hashlib.sha256(b"".join(one.sha256 for one in chosen)).hexdigest()
         async with self._one_at_a_time:
             if not await asyncio.to_thread(_is_here, folder):
                 if wheels is None:
                     what = "the packages that the code needs are not here yet"
                     raise AttemptFailed(what, summary=what, cause="site")
-                await self._unpack(_places(bundle.wheels, chosen), wheels, folder)
+                await self._unpack(_places(lock, chosen), wheels, folder)
         return folder
 
     async def _unpack(self, places: Sequence[Place], wheels: Path, folder: Path) -> None:

@@ -70,10 +70,11 @@ def type_class(name: str, class_type: str) -> Any:
         raise AtollError(UNFIT) from None
 
 
-def name_class(label: float) -> str:
+def name_class(label: object) -> str:
     """Return the key of a class in ``probabilities``; the inverse of ``type_class``."""
-    is_whole = isinstance(label, float) and label.is_integer()
-    return str(int(label) if is_whole else label)
+    if isinstance(label, float) and label.is_integer():
+        return str(int(label))
+    return str(label)
 
 
 def type_classes(names: ModelNames, answers: AnswerColumns) -> AnswerColumns:

@@ -256,6 +256,8 @@ def _cell(column: Column, given: Any) -> Cell | bytes:
     if column.type == CLASS:
         found = _class(column, value)
     elif column.type == TEXT:
+        if column.is_exact:
+            value = _spell_category(column, value)
         if isinstance(value, str) and not _SURROGATE.search(value):
             found = value if column.form == "file" else composed(value).strip()
     elif value is None:
@@ -276,7 +278,18 @@ def _of_field(column: Column, content: bytes, stated: int = 0) -> Any:
     return read_written(column, [text], ValueReader(stated=stated))[0]
 
 
+def _spell_category(column: Column, value: Any) -> Any:
+    """Return the text for a category that is missing or a whole number; pandas often turns 17 into 17.0."""
+    if value is None and column.may_be_missing:
+        return ""
+    if isinstance(value, float) and value.is_integer():
+        value = int(value)
+    return str(value) if isinstance(value, int) else value
+
+
 def _number(column: Column, value: Any) -> float | None:
+    if column.may_be_infinite and isinstance(value, float):
+        return value
     if not isinstance(value, int | float) or not abs(value) <= FLOAT32_MAX:
         return None
     if column.type == NUMBER:

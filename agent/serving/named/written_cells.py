@@ -44,6 +44,8 @@ def read_written(column: Column, cells: Sequence[str], reader: ValueReader) -> S
             why="the other cells and the model's training data do not settle it",
             mend=f"add {words} to the Content-Type after a semicolon, or send JSON",
         ) from None
+    if column.is_exact and column.may_be_missing:  # a category that the model's library gets as a text
+        return [None if cell in _MISSING_IN_PANDAS else cell for cell in cells]
     return cells
 
 

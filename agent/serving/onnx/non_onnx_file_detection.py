@@ -64,7 +64,7 @@ _BY_BEGINNING: Final = (
     (b"7z\xbc\xaf\x27\x1c", "a 7-Zip archive", "unpack it and push the .onnx file inside"),
     (b"ftrt", "a TensorRT engine, which runs on one kind of GPU only", "push the ONNX model it was built from"),
     (b"ptrt", "a TensorRT engine, which runs on one kind of GPU only", "push the ONNX model it was built from"),
-    (b"CBM1", "a CatBoost model", "save_model('model.onnx', format='onnx')"),
+    (b"CBM1", "a CatBoost model", "atoll model push takes this file"),
     (b"tree\nversion=", "a LightGBM model", "atoll model push converts this file"),
 )
 _BY_NAME_INSIDE: Final = (

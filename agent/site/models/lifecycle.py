@@ -294,7 +294,7 @@ class SiteModels:
     def needed(self, version: ModelVersion) -> tuple[Digest, ...]:
         """The files that this site needs; the packages of a code model are left out if they are installed here."""
         if version.kind.needs_approval and not self.permission.needs_wheels(version.manifest):
-            return (version.manifest,)
+            return (version.manifest, *version.more_files)
         return version.blobs
 
     def fetch_failed(self, digest: Digest, reason: str, now: float) -> bool:

@@ -498,7 +498,7 @@ class SiteBlobs:
             terms.target,
             terms.inputs,
             terms.classes,
-            not permission.lacks_approval((load or version).manifest, "approved"),
+            permission.is_approved(load or version),
             load,
             "" if load is None else permission.refusal_of_model(load),
             terms.attempt,

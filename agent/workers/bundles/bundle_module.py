@@ -7,11 +7,13 @@ import importlib
 import opcode
 import sys
 import traceback
+from collections.abc import Mapping
 from pathlib import Path
 from types import ModuleType
 
 from agent.bundles.code_bundle import CodeBundle
 from agent.bundles.code_failure_location import CodeFault
+from agent.bundles.fitted_files import take_named_files
 from agent.workers.bundles.torchvision_import import allow_missing_operators
 
 MODULE = "own_code"
@@ -24,10 +26,16 @@ _RAISE = opcode.opmap["RAISE_VARARGS"]
 class BundleModule:
     """The module of a bundle's main file."""
 
-    def __init__(self, bundle: CodeBundle, folder: Path) -> None:
-        """Write the files into ``folder``, which must be in ``sys.path``."""
+    def __init__(self, bundle: CodeBundle, folder: Path, fitted: Mapping[str, bytes] | None = None) -> None:
+        """Write the files into ``folder``, which must be in ``sys.path``.
+
+        Raises:
+            Malformed: the ``fitted`` models are not those that the bundle names.
+        """
+        self.fitted = dict(fitted or {})
+        """The fitted models that the bundle does not name, and that are therefore not among its files."""
         self._folder, self.main = folder, bundle.main
-        for one in bundle.files:
+        for one in (*bundle.files, *take_named_files(bundle, self.fitted)):
             path = folder / one.path
             path.parent.mkdir(parents=True, exist_ok=True)
             path.write_bytes(one.content)
@@ -44,6 +52,11 @@ class BundleModule:
         main = self._folder / self.main
         source = compile(main.read_bytes(), str(main), "exec", dont_inherit=True)
         exec(source, self.names)  # noqa: S102 - what its process is for
+
+    def read_file(self, name: str) -> bytes:
+        """Return one of the bundle's files; empty if it has none of this name."""
+        path = self._folder / name
+        return path.read_bytes() if path.is_file() else b""
 
     def print_exception(self, error: BaseException) -> None:
         """Print the exception, with its traceback from the bundle's files on and without Atoll's own lines."""

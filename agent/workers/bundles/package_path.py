@@ -1,5 +1,6 @@
 """Lets the code of a job or model import the packages that it brings."""
 
+import ctypes
 import fcntl
 import os
 import sys
@@ -8,6 +9,8 @@ from pathlib import Path
 from agent.bundles.fixed_packages import FIXED
 
 INSTALLED = ("site-packages", "dist-packages")
+OPENMP = Path(sys.prefix, "lib", "libgomp.so.1")
+"""LightGBM's wheel expects this library from the system. Small systems lack it, so the Debian package has a copy."""
 
 
 def add_packages(folder: Path) -> None:
@@ -18,6 +21,8 @@ def add_packages(folder: Path) -> None:
     """
     fcntl.flock(os.open(folder, os.O_RDONLY), fcntl.LOCK_SH)
     _forget_replaced(folder)
+    if (folder / "lightgbm").is_dir() and OPENMP.is_file():
+        ctypes.CDLL(str(OPENMP))
     installed = (at for at, path in enumerate(sys.path) if path.rstrip("/").endswith(INSTALLED))
     sys.path.insert(next(installed, len(sys.path)), str(folder))
 

@@ -16,7 +16,7 @@ from typing import Any
 from agent.drivers.system.extras import package_advice
 from agent.foundation.errors import UsageError
 from agent.serving.error_responses import DeadlineExceeded, error_of
-from agent.serving.python_function_signature import FUNCTION, MODELS, read_signature
+from agent.serving.python_function_signature import FUNCTION, MODELS, CodeSignature, read_signature
 from agent.workers.bundles.bundle_module import BundleModule
 from agent.workers.python_models.cancellation import Interruption, RequestCancelled, RequestOver
 from agent.workers.python_models.function_model import WHY_CHARS_MAX, CodeFailed, FunctionModel
@@ -49,7 +49,7 @@ class CodeModel(FunctionModel):
         self._interruption, self._module = interruption, module
         interruption.begin(time.monotonic() + LOAD_S_MAX)
         try:
-            interruption.run(module.run)
+            interruption.run(self._load)
         except BaseException as error:  # noqa: BLE001 - also SystemExit, which would end the process
             where = self._log(error)
             if is_out_of_memory(error):
@@ -59,13 +59,18 @@ class CodeModel(FunctionModel):
                 why = f"it does not end within {LOAD_S_MAX:g} s"
             mend = (package_advice(error.name) or INSTALL) if isinstance(error, ModuleNotFoundError) else ""
             raise LoadRefused(f"the model's code fails{where}", why=why[:WHY_CHARS_MAX], mend=mend) from None
-        answer = self._function()
+        self._answer = self._function()
         try:
-            super().__init__(read_signature(answer, name, version))
+            super().__init__(self._declare(name, version))
         except UsageError as error:
             raise LoadRefused(f"{module.main}: {error}") from None
-        self._answer: Callable[..., Any] = answer
         self._calls = calls
+
+    def _load(self) -> None:
+        self._module.run()
+
+    def _declare(self, name: str, version: str) -> CodeSignature:
+        return read_signature(self._answer, name, version)
 
     def _function(self) -> Callable[..., Any]:
         """Return the function whose annotations are the model's signature."""

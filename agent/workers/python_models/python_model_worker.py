@@ -22,6 +22,7 @@ from queue import SimpleQueue
 from typing import TYPE_CHECKING
 
 from agent.bundles.code_bundle import BUNDLE_BYTES_MAX, parse_bundle
+from agent.bundles.fitted_files import unpack_fitted
 from agent.drivers.processes.blocking_channel import BlockingChannel, exit_with_parent, inherited_descriptor
 from agent.drivers.system.library_threads import BLAS_VARIABLES, POOL_VARIABLES, with_stacks
 from agent.drivers.system.memory_tuning import keep_free
@@ -79,7 +80,7 @@ class CodeWorker:
                 case LoadModel():
                     try:
                         module = self._unpack(message, descriptors)
-                    except (AtollError, OSError) as error:  # the disk may be full
+                    except (AtollError, OSError, MemoryError) as error:  # the disk may be full
                         self._control.send(refusal(message.key, error))
                     else:
                         self._serve(message, module, waiting)
@@ -102,8 +103,11 @@ class CodeWorker:
 
     def _unpack(self, message: LoadModel, descriptors: list[int]) -> BundleModule:
         """Write the bundle's files, then give up the right to write."""
-        content = Source.from_message(message, descriptors).read(BUNDLE_BYTES_MAX)
-        module = BundleModule(parse_bundle(content), self._folder)
+        source = Source.from_message(message, descriptors)
+        bundle = parse_bundle(source.read(BUNDLE_BYTES_MAX))
+        with source.mapped_weights() as blob:
+            fitted = {} if blob is None else unpack_fitted(blob)
+        module = BundleModule(bundle, self._folder, fitted)
         packages = (Path(message.packages),) if message.packages else ()
         for one in packages:
             add_packages(one)
@@ -168,6 +172,7 @@ def main(model_type: ModelType = _code_model) -> None:
     # Libraries such as PyTorch look for a temporary folder when they are imported, and the search tries to write.
     tempfile.tempdir = os.environ["TORCHINDUCTOR_CACHE_DIR"] = str(folder)
     os.environ |= {"HF_HUB_OFFLINE": "1", "TOKENIZERS_PARALLELISM": "false"}
+    os.environ["JOBLIB_MULTIPROCESSING"] = "0"  # an estimator with n_jobs would try to start processes
     os.chdir(folder)
     sys.path.insert(0, str(folder))
     sandbox = confine(

@@ -1,21 +1,21 @@
 """Converts the boosters of XGBoost and LightGBM, from the descriptions that these libraries give of them."""
 
 import json
-import re
 from collections.abc import Mapping, Sequence
 from functools import partial
-from itertools import pairwise
 from typing import Any, Final
 
 import numpy as np
 import pandas as pd
-from scipy.special import logit, softmax
+from scipy.special import logit
 
 from agent.bundles.cell_values import OTHERS
 from agent.foundation.errors import UsageError
-from agent.workers.tables.columns import class_name, named_categories
+from agent.workers.tables.booster_categories import find_lightgbm_categories, find_xgboost_categories
+from agent.workers.tables.columns import TableColumn, named_categories
 from agent.workers.tables.ensemble import Node, Split, Tree, before_rounding, both_classes, sum_of_trees
 from agent.workers.tables.graph import Graph, Scores, Table
+from agent.workers.tables.predictor import count_used_rounds, run_xgboost
 
 _LINKS: Final = {
     **dict.fromkeys(("binary:logistic", "reg:logistic", "binary", "multiclassova", "cross_entropy"), "Sigmoid"),
@@ -26,9 +26,6 @@ _LINKS: Final = {
 """What follows the trees, by objective. The comparison refuses an objective that is lacking here."""
 _ZERO: Final = float(np.float32(1e-35))
 """LightGBM takes numbers up to this size as 0."""
-_INTEGERS: Final = dict(enumerate(("int8", "uint8", "int16", "uint16", "int32", "uint32", "int64", "uint64"), 9))
-"""The types of categories in XGBoost's files."""
-_STATE: Final = "give --categories COLUMN=A,B,C for each column of pandas' type category, in the order of the codes"
 
 
 def of_xgboost(graph: Graph, table: Table, booster: Any, role: str = "") -> Scores:
@@ -42,12 +39,11 @@ def of_xgboost(graph: Graph, table: Table, booster: Any, role: str = "") -> Scor
         raise UsageError("XGBoost's gblinear and multi_output_tree are not supported")
 
     all_rounds = booster.num_boosted_rounds()
-    last_round = int(booster.attr("best_iteration") or all_rounds - 1)
-    rounds = last_round + 1
+    rounds = count_used_rounds(booster)
     if rounds < all_rounds:
         graph.remarks.append(f"it ends at the best iteration, after {rounds} of {all_rounds} rounds")
 
-    table = _code_for_xgboost(graph, table, booster, model)
+    table = _coded(graph, table, find_xgboost_categories(booster, _raw_columns(table)), takes_unseen=False)
     link = _LINKS.get(objective, "Identity")
     width = max(int(parameters["num_class"]), int(parameters["num_target"]))
     offsets = _read_base_margins(parameters["base_score"], link, width)
@@ -65,17 +61,7 @@ def of_xgboost(graph: Graph, table: Table, booster: Any, role: str = "") -> Scor
     if is_binary:
         scores = both_classes(graph, scores)
     is_classifier = is_binary or link == "Softmax"
-    return Scores(scores, is_classifier, partial(_run_xgboost, booster, objective, rounds))
-
-
-def _run_xgboost(booster: Any, objective: str, rounds: int, frame: Any) -> Any:
-    from xgboost import DMatrix  # noqa: PLC0415 - models of LightGBM do not need it
-
-    rows = DMatrix(frame, enable_categorical=True)
-    predict = partial(booster.predict, rows, iteration_range=(0, rounds), validate_features=False)
-    if objective == "multi:softmax":  # it would answer with the class alone
-        return softmax(predict(output_margin=True), axis=1)
-    return predict(output_margin=False)
+    return Scores(scores, is_classifier, partial(run_xgboost, booster, objective))
 
 
 def _read_base_margins(base_score: str, link: str, width: int) -> list[float]:
@@ -89,29 +75,8 @@ def _read_base_margins(base_score: str, link: str, width: int) -> list[float]:
     return list(scores)
 
 
-def _code_for_xgboost(graph: Graph, table: Table, booster: Any, model: Mapping[str, Any]) -> Table:
-    """Replace the categories of the input's columns by their codes."""
-    feature_types = booster.feature_types or ()
-    stored = model.get("cats", {}).get("enc") or [{}] * len(feature_types)
-    categories = {}
-    for at, feature_type in enumerate(feature_types):
-        if feature_type == "c" and table.features[at].is_raw:
-            categories[at] = _xgboost_categories(table, at, stored[at])
-    return _coded(graph, table, categories, takes_unseen=False)
-
-
-def _xgboost_categories(table: Table, at: int, stored: Mapping[str, Any]) -> Any:
-    column = table.features[at].column
-    values = stored.get("values", ())
-    assert column is not None, "it is a column of the input"
-    if values and "offsets" not in stored:
-        return np.array(values, _INTEGERS[stored["type"]])
-    if column.stated:
-        return column.stated
-    if not values or not (text := bytes(value % 256 for value in values)).isascii():
-        why = "XGBoost cuts off names that are not ASCII" if values else "only XGBoost 3.1 and later saves them"
-        raise UsageError(f"the model does not name the categories of {column.name!r}", why=why, mend=_STATE)
-    return [text[start:end].decode() for start, end in pairwise(stored["offsets"])]
+def _raw_columns(table: Table) -> dict[int, TableColumn]:
+    return {at: feature.column for at, feature in enumerate(table.features) if feature.is_raw and feature.column}
 
 
 def _xgboost_tree(tree: Mapping[str, Any], output: int, weight: float) -> Tree:
@@ -140,7 +105,7 @@ def of_lightgbm(graph: Graph, table: Table, booster: Any) -> Scores:
     if "\nis_linear=1" in text:
         raise UsageError("LightGBM's linear_tree is not supported")
     codes = [model["feature_infos"].get(name, {}).get("values") for name in model["feature_names"]]
-    categories = _lightgbm_categories(table, booster, text, codes)
+    categories = find_lightgbm_categories(booster, _raw_columns(table), graph.remarks)
     table = _coded(graph, table, categories, takes_unseen=True)
     table = _round_for_lightgbm(graph, table, codes, is_zero_missing="[zero_as_missing: 1]" in text)
 
@@ -193,22 +158,6 @@ def _read_sigmoid_slope(options: Sequence[str]) -> float:
         if option.startswith("sigmoid:"):
             return float(option.removeprefix("sigmoid:"))
     return 1.0
-
-
-def _lightgbm_categories(table: Table, booster: Any, text: str, codes: Sequence[Any]) -> dict[int, Any]:
-    """Find the column of each list of categories. The file does not say, and has ordered ones as plain numbers."""
-    columns = {at: feature.column for at, feature in enumerate(table.features) if feature.is_raw}
-    stated = {at: column.stated for at, column in columns.items() if column and column.stated}
-    if not (lists := booster.pandas_categorical):
-        return stated
-    declared = re.search(r"^\[categorical_feature: ([\d,]+)\]", text, re.MULTILINE)
-    known = {*map(int, declared[1].split(",") if declared else ()), *(at for at, some in enumerate(codes) if some)}
-    places = sorted(stated if len(stated) == len(lists) else {*known, *stated})
-    found = dict(zip(places, lists, strict=False))
-    if len(places) != len(lists) or any(max(codes[at] or [0]) >= len(found[at]) for at in places):
-        shown = "; ".join(",".join(map(class_name, values))[:60] for values in lists)
-        raise UsageError("the model does not say which columns have its categories", why=f"it has {shown}", mend=_STATE)
-    return found
 
 
 def _lightgbm_node(output: int, weight: float, node: Mapping[str, Any]) -> Node:

@@ -12,7 +12,11 @@ from agent.bundles.cell_values import OTHERS, composed
 from agent.bundles.column_kinds import column_name
 from agent.foundation.errors import UsageError
 from agent.serving.named.model_names import CLASS, NUMBER, TEXT, Column, Term
+from agent.serving.named.rows import Row
+from agent.serving.named.text_steps import prepared_text
 
+INPUT: Final = "features"
+TEXT_INPUT: Final = "prepared_text_{}"
 MISSING_CODE, UNSEEN_CODE = -(2.0**53), 1 - 2.0**53
 """Stand for these two classes in the input tensor, since a model's note cannot hold NaN."""
 UNSEEN_TEXT: Final = "a category that is not in the training data"
@@ -23,8 +27,10 @@ class TableColumn:
     """One column of the original's input."""
 
     name: str
-    stated: Sequence[str] = ()
+    stated: Sequence[Any] = ()
     """The categories that the user has named, in the order of their codes."""
+    has_categories: bool | None = None
+    """What the user's rows show; None if there are none, or their file has no types."""
     categories: dict[str, Any] = field(default_factory=dict)
     """What the original gets for each class of a request; empty for numbers."""
     dtype: Any = float
@@ -110,6 +116,17 @@ def codes_of(categories: dict[str, Any]) -> tuple[float, ...]:
     if are_numbers(categories):
         return tuple(float(value) if name else MISSING_CODE for name, value in categories.items())
     return tuple(range(len(categories)))
+
+
+def build_input(terms: Sequence[Term], rows: Sequence[Row]) -> Any:
+    """Return one input of the model: a column of texts, or a table of numbers."""
+    first = terms[0]
+    if first.text_steps:
+        texts = [str(row[first.column]) for row in rows]
+        prepared = [[prepared_text(text, first.text_steps)] for text in texts]
+        return np.array(prepared, object)
+    numbers = [[term.value(row) for term in terms] for row in rows]
+    return np.array(numbers, float)
 
 
 def frame_of(columns: Sequence[TableColumn], rows: Sequence[Sequence[Any]], labels: Sequence[str] | None) -> Any:

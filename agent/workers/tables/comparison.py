@@ -8,10 +8,9 @@ import numpy as np
 import pandas as pd
 
 from agent.foundation.errors import UsageError
-from agent.serving.named.model_names import ModelNames, Term
+from agent.serving.named.model_names import ModelNames
 from agent.serving.named.rows import Row, RowReader
-from agent.serving.named.text_steps import prepared_text
-from agent.workers.tables.columns import TableColumn, frame_of
+from agent.workers.tables.columns import TableColumn, build_input, frame_of
 from agent.workers.tables.graph import Scores, session_of
 
 ROWS, ROWS_MIN = 1000, 100
@@ -63,8 +62,10 @@ class Original:
             return self.accepts(rows[:half]) + self.accepts(rows[half:]) if half else [False]
 
 
-def compare(original: Original, content: bytes, names: ModelNames, random: np.random.Generator) -> str:
-    """Return a line on how well the two agree; raise ``UsageError`` if any row gets another answer."""
+def compare(
+    original: Original, content: bytes, names: ModelNames, random: np.random.Generator
+) -> tuple[str, list[dict[str, Any]]]:
+    """Return a line on how well the two agree, and the rows; raise ``UsageError`` if any row gets another answer."""
     reader = RowReader(names)
     rows = _make_up_rows(original, random)
     records = [_make_record(original.columns, row) for row in rows]
@@ -79,13 +80,23 @@ def compare(original: Original, content: bytes, names: ModelNames, random: np.ra
         of_our_class = theirs[every_row, our_classes]
         of_their_class = theirs[every_row, original.classes(rows)]
         is_right &= abs(of_our_class - of_their_class) <= DIFFERENCE_MAX
+    else:
+        _check_digits(ours, theirs)
     if not is_right.all():
         wrong = is_right.argmin()
         raise UsageError(
             f"it would answer {(~is_right).sum()} of {len(rows)} made-up rows differently from the original",
             why=f"it gives {ours[wrong][:5]} instead of {theirs[wrong][:5]} for {records[wrong]!s:.200}",
         )
-    return f"it answers {len(rows)} made-up rows as the original does, within {differences.max():.0e}"
+    return f"it answers {len(rows)} made-up rows as the original does, within {differences.max():.0e}", records
+
+
+def _check_digits(ours: Any, theirs: Any) -> None:
+    """Refuse values such as times, whose differences lie in the digits that float32 lacks."""
+    spread = np.ptp(theirs, axis=0)
+    rounding = abs(theirs.astype(ours.dtype) - theirs).max(axis=0)
+    if (rounding > DIFFERENCE_MAX * spread)[spread > 0].any():
+        raise UsageError("its answers need more digits than float32 has")
 
 
 def _make_up_rows(original: Original, random: np.random.Generator) -> list[Any]:
@@ -132,7 +143,7 @@ def _measure_differences(ours: Any, theirs: Any, scores: Scores) -> Any:
 
 def outputs_of(content: bytes, names: ModelNames, rows: Sequence[Row]) -> list[Any]:
     """Run the converted model, on as many rows at once as a request may have."""
-    inputs = {name: _build_input(terms, rows) for name, terms in names.terms.items()}
+    inputs = {name: build_input(terms, rows) for name, terms in names.terms.items()}
     session = session_of(content)
     batch_size = names.rows_max or len(rows)
     results = []
@@ -140,17 +151,6 @@ def outputs_of(content: bytes, names: ModelNames, rows: Sequence[Row]) -> list[A
         batch = {name: tensor[start : start + batch_size] for name, tensor in inputs.items()}
         results.append(session.run(None, batch))
     return [np.concatenate(parts) for parts in zip(*results, strict=True)]
-
-
-def _build_input(terms: Sequence[Term], rows: Sequence[Row]) -> Any:
-    """Return one input of the model: a column of texts, or a table of numbers."""
-    first = terms[0]
-    if first.text_steps:
-        texts = [str(row[first.column]) for row in rows]
-        prepared = [[prepared_text(text, first.text_steps)] for text in texts]
-        return np.array(prepared, object)
-    numbers = [[term.value(row) for term in terms] for row in rows]
-    return np.array(numbers, float)
 
 
 def _text(words: Sequence[str], random: np.random.Generator) -> str:

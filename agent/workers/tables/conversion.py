@@ -1,6 +1,5 @@
 """Converts a fitted model of tables. It needs no file, site or command line."""
 
-import re
 import warnings
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, replace
@@ -8,19 +7,20 @@ from itertools import cycle
 from typing import Any
 
 import numpy as np
-import orjson
 from onnx import TensorProto, helper
 
 from agent.bundles.column_kinds import column_name, listed_columns
 from agent.foundation.errors import UsageError
 from agent.serving.named.model_names import NOTE, NUMBER, Column, Entry, ModelNames, Prediction, Term, fits, packed
-from agent.workers.tables.columns import TableColumn, class_name, frame_of
-from agent.workers.tables.comparison import Original, compare
+from agent.serving.named.rows import Row
+from agent.workers.tables.answer_form import AnswerForm, write_labels
+from agent.workers.tables.columns import INPUT, TableColumn, class_name, frame_of
+from agent.workers.tables.comparison import Original, compare, outputs_of
 from agent.workers.tables.estimators import scores_of
-from agent.workers.tables.graph import INPUT, Feature, Graph, Scores, Table
-from agent.workers.tables.preprocessing import reads_texts, treats_columns_alike
+from agent.workers.tables.graph import Feature, Graph, Scores, Table
+from agent.workers.tables.naming import TOO_WIDE, name_columns, rename
+from agent.workers.tables.preprocessing import treats_columns_alike
 
-TOO_WIDE = "the names of its columns and categories are too long for a model's metadata"
 WORD_COUNTS_MAX = 10_000_000
 """Rows of a request times words of the vocabularies. Each step of the model then takes 80 MB."""
 
@@ -33,6 +33,13 @@ class ConvertedModel:
     """An ONNX file, which is pushed like any other."""
     report: Sequence[str]
     """Lines for the user."""
+    names: ModelNames
+    records: Sequence[dict[str, Any]]
+    """The made-up rows of the comparison."""
+
+    def run(self, rows: Sequence[Row]) -> list[Any]:
+        """Return the file's outputs."""
+        return outputs_of(self.content, self.names, rows)
 
 
 def convert(
@@ -40,8 +47,9 @@ def convert(
     *,
     columns: Sequence[str] = (),
     classes: Sequence[str] = (),
-    categories: Mapping[str, Sequence[str]] | None = None,
+    categories: Mapping[str, Sequence[Any]] | None = None,
     target: str = "",
+    form: AnswerForm | None = None,
     seed: int = 0,
 ) -> ConvertedModel:
     """Convert a model, and compare the result with it.
@@ -52,14 +60,15 @@ def convert(
         classes: the names of its classes, instead of its own.
         categories: by column, the categories of a booster that has only their codes.
         target: the column that it predicts, which is the key of a regressor's answer.
+        form: the types of the library's answers, which then replace text and float32.
         seed: for the rows of the comparison.
 
     Raises:
         UsageError: sites would not answer as the model does, or the names do not fit it.
     """
     with warnings.catch_warnings(action="ignore"):  # the libraries warn of the unseen categories that we try
-        labels, found = _columns(model, columns, categories or {})
-        graph = Graph()
+        labels, found = name_columns(model, columns, categories or {})
+        graph = Graph(is_float64=form is not None and form.dtype == "float64")
         table = Table(INPUT, [Feature(column, is_raw=True) for column in found])
         scores = scores_of(graph, table, model, lambda: frame_of(found, [_usual_row(found)], labels))
         for column in found:
@@ -76,76 +85,21 @@ def convert(
         for column, is_so in zip(numbers, cycle(original.accepts([_usual_row(found, gap) for gap in gaps]))):
             column.may_be_missing = is_so
         own_classes = [*map(class_name, getattr(model, "classes_", range(width)))] if scores.is_classifier else []
-        classes = _renamed("classes", own_classes, classes)
+        classes = rename("classes", own_classes, classes)
         names = _names(found, scores, (*classes,), column_name(target), width)
         if words := sum(len(column.words) for column in found):
             names = replace(names, terms={**names.terms, **graph.texts}, rows_max=max(1, WORD_COUNTS_MAX // words))
+        if form is not None:
+            names = form.add_types(names)
         content = _file(graph, scores, names, classes, width)
-        agreement = compare(original, content, names, np.random.default_rng(seed))
+        agreement, records = compare(original, content, names, np.random.default_rng(seed))
     taken = listed_columns([column.name for column in found if column.is_read])
     taken = taken if fits(packed(names.written())) else f"only lists of {len(found)} numbers, because {TOO_WIDE}"
-    return ConvertedModel(content, [f"the model takes {taken}", *graph.remarks, agreement])
+    return ConvertedModel(content, [f"the model takes {taken}", *graph.remarks, agreement], names, records)
 
 
 def _usual_row(columns: Sequence[TableColumn], gap: TableColumn | None = None) -> list[Any]:
     return [np.nan if column is gap else column.usual_cell() for column in columns]
-
-
-def _columns(
-    model: Any, given: Sequence[str], categories: Mapping[str, Sequence[str]]
-) -> tuple[Sequence[str] | None, list[TableColumn]]:
-    """Return the model's own names, if it has any, and its columns."""
-    if hasattr(model, "num_features"):  # XGBoost
-        labels = model.feature_names
-        count = model.num_features()
-    elif hasattr(model, "num_feature"):  # LightGBM
-        labels = model.feature_name()
-        count = model.num_feature()
-    elif reads_texts(model):
-        labels = None
-        count = 1
-        given = given or ["text"]
-    elif hasattr(model, "n_features_in_"):
-        labels = getattr(model, "feature_names_in_", None)
-        count = model.n_features_in_
-    else:
-        raise UsageError(f"this {type(model).__name__} is not a model that was fitted to a table")
-
-    own_names = [f"x{at}" for at in range(count)]
-    if labels is not None:
-        own_names = [str(label) for label in labels]
-    names = _renamed("columns", own_names, given)
-    distinct_names = {column_name(name) for name in names} - {""}
-    if len(distinct_names) < count:
-        raise UsageError("columns have no name, or differ only in case or blanks", mend="rename them with --columns")
-    columns = [TableColumn(name) for name in names]
-    for name, stated in categories.items():
-        _find_column(columns, name).stated = stated
-    return labels, columns
-
-
-def _find_column(columns: Sequence[TableColumn], name: str) -> TableColumn:
-    for column in columns:
-        if _spelling(column.name) == _spelling(name):
-            return column
-    known = listed_columns([column.name for column in columns])
-    raise UsageError(f"there is no column {name!r}", mend=f"give --categories one of {known}")
-
-
-def _spelling(name: str) -> str:
-    return column_name(name).replace(" ", "_")
-
-
-def _renamed(what: str, own: Sequence[str], given: Sequence[str]) -> Sequence[str]:
-    names = given or own
-    places = {name: at for at, name in enumerate(own)}
-    mend = f"give --{what} a name for each, in this order: {','.join(own):.200}" if own else f"leave out --{what}"
-    if not len(own) == len(names) == len({*names}):
-        raise UsageError(f"the model has {len(own)} {what}, but there are {len({*names})} different names", mend=mend)
-    # Numbers may move, as when the classes 0, 1, 2 stand for 1, 2, 3.
-    if any(places.get(name, at) != at and not re.fullmatch(r"x?\d+", name) for at, name in enumerate(given)):
-        raise UsageError(f"--{what} has the model's own names in another order", mend=mend)
-    return names
 
 
 def _names(
@@ -168,16 +122,17 @@ def _names(
 
 
 def _file(graph: Graph, scores: Scores, names: ModelNames, classes: Sequence[str], width: int) -> bytes:
-    outputs = [("probabilities" if classes else "value", scores.tensor, int(TensorProto.FLOAT), [width])]
+    real = int(TensorProto.DOUBLE if graph.is_float64 else TensorProto.FLOAT)
+    outputs = [("probabilities" if classes else "value", scores.tensor, real, [width])]
     if scores.chosen:
         outputs = [("class", scores.chosen, TensorProto.INT64, [])]
         for at in range(width if scores.tensor else 0):
-            outputs.append((f"probability_{at}", graph.add("Gather", scores.tensor, at, axis=1), TensorProto.FLOAT, []))
+            outputs.append((f"probability_{at}", graph.add("Gather", scores.tensor, at, axis=1), real, []))
     model = graph.model(len(names.terms[INPUT]), outputs)
     if not fits(packed(names.written())):
         if graph.texts or any(column.classes for column in names.columns):
             raise UsageError(TOO_WIDE)
         names = ModelNames(prediction=names.prediction, tensors_only=TOO_WIDE)
-    labels = {"labels": orjson.dumps(classes).decode()} if classes else {}
+    labels = write_labels(names, classes)
     helper.set_model_props(model, {NOTE: packed(names.written()), **labels})
     return bytes(model.SerializeToString(deterministic=True))

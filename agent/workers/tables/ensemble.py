@@ -28,13 +28,15 @@ Node: TypeAlias = Split | Mapping[int, float]
 """A leaf says what it adds to each output."""
 Tree: TypeAlias = tuple[Any, Callable[[Any], Node]]
 """A root in the library's own form, and the function that reads such nodes."""
+_Leaf: TypeAlias = tuple[int, int, int, float]
+"""Its tree and node, an output, and what it adds to that."""
 _NODE_KEYS = ("treeids", "nodeids", "featureids", "modes", "missing_value_tracks_true", "truenodeids", "falsenodeids")
 
 
 def sum_of_trees(graph: Graph, table: Table, trees: Iterable[Tree], offsets: Sequence[float]) -> str:
     """Add the trees to the graph; ``offsets``: what each output starts with."""
     nodes: list[tuple[Any, ...]] = []
-    leaves: list[tuple[int, int, int, float]] = []
+    leaves: list[_Leaf] = []
     for tree, (root, read) in enumerate(trees):
         waiting = [(0, root)]
         count = 1
@@ -53,6 +55,30 @@ def sum_of_trees(graph: Graph, table: Table, trees: Iterable[Tree], offsets: Seq
                 number = count
             waiting += [(yes, node.yes), (number, node.no)]
             count += 1
+    if not graph.is_float64:
+        return _add_ensemble(graph, table, nodes, leaves, offsets)
+    width = len(offsets)
+    sums = _add_ensemble(graph, table, nodes, _split_leaves(leaves, width), [0] * 2 * width)
+    sums = graph.add("ReduceSum", graph.add("Reshape", sums, [-1, 2, width]), [1], keepdims=0)
+    return graph.add("Add", sums, np.array(offsets, float))
+
+
+def _split_leaves(leaves: Sequence[_Leaf], width: int) -> list[_Leaf]:
+    """The operator rounds its sums to float32. So give it coarse values whose sums are exact, and the rest apart."""
+    largest: dict[int, float] = {}
+    for tree, _, _, value in leaves:
+        largest[tree] = max(largest.get(tree, 0), abs(value))
+    step = float(np.spacing(np.float32(2 * sum(largest.values()))))
+    parts = []
+    for tree, node, output, value in leaves:
+        coarse = round(value / step) * step
+        parts += [(tree, node, output, coarse), (tree, node, width + output, value - coarse)]
+    return parts
+
+
+def _add_ensemble(
+    graph: Graph, table: Table, nodes: Sequence[tuple[Any, ...]], leaves: Sequence[_Leaf], offsets: Sequence[float]
+) -> str:
     *of_nodes, thresholds = zip(*nodes, strict=True)
     *of_leaves, weights = zip(*leaves, strict=True)
     sums = graph.add(

@@ -11,7 +11,6 @@ from sklearn import ensemble
 from sklearn.base import is_classifier, is_regressor
 from sklearn.calibration import CalibratedClassifierCV
 from sklearn.compose import TransformedTargetRegressor
-from sklearn.model_selection import FixedThresholdClassifier, TunedThresholdClassifierCV
 from sklearn.preprocessing import FunctionTransformer
 from sklearn.svm import SVC, NuSVC
 from sklearn.tree import BaseDecisionTree
@@ -20,7 +19,8 @@ from agent.foundation.errors import UsageError
 from agent.workers.tables.boosters import of_lightgbm, of_xgboost
 from agent.workers.tables.ensemble import Node, Split, Tree, before_rounding, both_classes, sum_of_trees
 from agent.workers.tables.graph import ML, Graph, Scores, Table
-from agent.workers.tables.preprocessing import applied, by_skl2onnx, run_steps, steps_of, transformed
+from agent.workers.tables.model_parts import THRESHOLDS, is_kind, steps_of
+from agent.workers.tables.preprocessing import applied, by_skl2onnx, run_steps, transformed
 
 _FORESTS: Final = (
     BaseDecisionTree,
@@ -64,10 +64,10 @@ def _of_wrapper(graph: Graph, table: Table, model: Any, example: Callable[[], An
         given = np.ones(len(model.estimators)) if model.weights is None else model.weights
         weights = [weight for weight, (_, voter) in zip(given, model.estimators, strict=True) if voter != "drop"]
         return Scores(_mean(graph, [*map(inner, model.estimators_)], weights), is_classifier(model))
-    if isinstance(model, FixedThresholdClassifier | TunedThresholdClassifierCV):
+    if is_kind(model, *THRESHOLDS):
         if model.response_method == "decision_function" or not hasattr(model, "predict_proba"):
             raise UsageError(f"{type(model).__name__} is supported only with a threshold for predict_proba")
-        threshold = model.threshold if isinstance(model, FixedThresholdClassifier) else model.best_threshold_
+        threshold = model.threshold if is_kind(model, "FixedThresholdClassifier") else model.best_threshold_
         probabilities = inner(getattr(model, "estimator_", model.estimator))
         positive = int(getattr(model, "pos_label", None) != model.classes_[0])
         score = graph.cast(graph.add("Gather", probabilities, positive, axis=1), TensorProto.FLOAT)
@@ -155,7 +155,10 @@ def _trees_in(model: Any) -> Iterator[Any]:
 def _tree(tree: Any, weight: float) -> Tree:
     parts = (tree.feature, tree.threshold, tree.missing_go_to_left, tree.children_left, tree.children_right)
     nodes = [*zip(*(part.tolist() for part in parts), strict=True)]
-    values = (weight * tree.value).reshape(len(nodes), -1)
+    values = tree.value
+    if values.shape[2] > 1 and not np.isclose(values[0].sum(), 1):  # before scikit-learn 1.4, they count rows
+        values = values / values.sum(axis=2, keepdims=True)
+    values = (weight * values).reshape(len(nodes), -1)
 
     def read(node: int) -> Node:
         feature, threshold, is_missing_left, left, right = nodes[node]

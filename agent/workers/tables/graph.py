@@ -13,9 +13,8 @@ from agent.bundles.cell_values import OTHERS
 from agent.bundles.column_kinds import column_name
 from agent.foundation.errors import UsageError
 from agent.serving.named.model_names import Term
-from agent.workers.tables.columns import TableColumn, codes_of
+from agent.workers.tables.columns import INPUT, TEXT_INPUT, TableColumn, codes_of
 
-INPUT = "features"
 ML = "ai.onnx.ml"
 IR_VERSION: Final = 10
 OPSETS: Final = {"": 21, ML: 4, "com.microsoft": 1}
@@ -67,7 +66,9 @@ class Scores:
 class Graph:
     """Its methods take and return the names of tensors."""
 
-    def __init__(self) -> None:
+    def __init__(self, *, is_float64: bool = False) -> None:
+        self.is_float64 = is_float64
+        """Whether the answers keep the digits of float64."""
         self._nodes: list[onnx.NodeProto] = []
         self._constants: list[onnx.TensorProto] = []
         self.remarks: list[str] = []
@@ -128,7 +129,7 @@ class Graph:
 
     def text_input(self, column: TableColumn, steps: tuple[str, ...]) -> str:
         """Add an input that has the column's texts after these ``TEXT_STEPS``."""
-        name = f"prepared_text_{len(self.texts)}"
+        name = TEXT_INPUT.format(len(self.texts))
         self.texts[name] = (Term(column_name(column.name), text_steps=steps),)
         return name
 

@@ -20,37 +20,17 @@ from sklearn.compose import ColumnTransformer, TransformedTargetRegressor
 from sklearn.feature_extraction.text import CountVectorizer, TfidfTransformer, TfidfVectorizer
 from sklearn.feature_selection import SelectorMixin
 from sklearn.impute import SimpleImputer
-from sklearn.pipeline import FeatureUnion, Pipeline
+from sklearn.pipeline import FeatureUnion
 from sklearn.utils import check_array
 
 from agent.foundation.errors import UsageError
 from agent.workers.tables.columns import are_numbers, named_categories
 from agent.workers.tables.graph import ML, OPSETS, Feature, Graph, Table, session_of
+from agent.workers.tables.model_parts import ENCODERS, steps_of
 from agent.workers.tables.vectorizers import add_word_counts, weighted
 
-_ENCODERS: Final = (preprocessing.OneHotEncoder, preprocessing.OrdinalEncoder, preprocessing.TargetEncoder)
+_ENCODERS: Final = tuple(getattr(preprocessing, name) for name in ENCODERS if hasattr(preprocessing, name))
 _FUNCTIONS: Final[dict[Any, str]] = {np.log: "Log", np.log1p: "Log", np.exp: "Exp", np.expm1: "Exp", np.sqrt: "Sqrt"}
-
-
-def steps_of(model: Any) -> list[Any]:
-    """Return the steps of nested pipelines and searches in one list."""
-    if hasattr(model, "best_estimator_"):
-        return steps_of(model.best_estimator_)
-    if type(model).__name__ == "FrozenEstimator":
-        return steps_of(model.estimator)
-    if isinstance(model, Pipeline):
-        return [inner for _, step in model.steps for inner in steps_of(step)]
-    return [] if model in (None, "passthrough") else [model]
-
-
-def reads_texts(model: Any) -> bool:
-    """Whether the model takes a list of texts instead of a table."""
-    first = steps_of(model)[0]
-    if isinstance(first, FeatureUnion):
-        return any(reads_texts(inner) for _, inner in first.transformer_list if not isinstance(inner, str))
-    if (inner := getattr(first, "estimator", None)) is not None:
-        return reads_texts(inner)
-    return type(first).__module__ == CountVectorizer.__module__ and not isinstance(first, TfidfTransformer)
 
 
 def treats_columns_alike(model: Any) -> bool:

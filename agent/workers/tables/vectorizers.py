@@ -10,7 +10,8 @@ import numpy as np
 from onnx import TensorProto
 
 from agent.foundation.errors import UsageError
-from agent.workers.tables.graph import INPUT, ML, Feature, Graph, Table
+from agent.workers.tables.columns import INPUT
+from agent.workers.tables.graph import ML, Feature, Graph, Table
 
 _REPEAT: Final = r"(?:\+|\{[1-9],\})"
 _WORDS: Final = re.compile(rf"(?:\\b)?((?:\\w)+{_REPEAT})(?:\\b)?|(\[\^?[^\\\[\]]+\]{_REPEAT})")

@@ -28,9 +28,10 @@ from agent.serving.named.answers import named_answer, predicted_answer
 from agent.serving.named.model_names import NOTE, read_names
 from agent.serving.named.rows import RowReader
 from agent.workers.tables import boosters
+from agent.workers.tables.columns import INPUT
 from agent.workers.tables.comparison import outputs_of
 from agent.workers.tables.conversion import convert
-from agent.workers.tables.graph import INPUT, session_of
+from agent.workers.tables.graph import session_of
 from agent.workers.tables.saved_models import load
 
 pytestmark = [pytest.mark.process, pytest.mark.filterwarnings("ignore")]
@@ -67,9 +68,9 @@ def saved(tmp_path):
         library, path = type(model).__module__.partition(".")[0], tmp_path / f"model.{ending}"
         if library == "sklearn":
             skops.io.dump(model, path)
-            return load("skops", path)
+            return load("skops", path.read_bytes())
         getattr(model, "booster_", model).save_model(path)
-        return load(library, path)
+        return load(library, path.read_bytes())
 
     return save_and_load
 

@@ -1,0 +1,82 @@
+"""Recognizes a saved model of tables, and reads what has saved it, without loading it."""
+
+import contextlib
+import re
+import zipfile
+from dataclasses import dataclass, field
+from pathlib import Path
+from typing import Final
+
+from agent.cli.shared.text_files import unreadable
+from agent.foundation.errors import UsageError
+from agent.foundation.magic_numbers import ZIP
+from agent.foundation.zip_errors import ZIP_ERRORS
+from agent.serving.onnx.non_onnx_file_detection import HEAD_BYTES
+
+_BEGINNINGS: Final = {
+    "xgboost": rb'\s*\{(\s*"|L\0{7}\x07)learner',
+    "lightgbm": rb"tree\r?\nversion=",
+    "catboost": rb"CBM1",
+}
+_TYPE: Final = re.compile(rb'"__class__":\s*"([^"]+)",\s*"__module__":\s*"([^"]+)"')
+_SKLEARN_VERSION: Final = re.compile(rb'"_sklearn_version":\s*\{[^{}]*?"content":\s*"\\"(\d[\w.+]*)')
+_XGBOOST_IN_JSON: Final = re.compile(rb'"version":\s*\[\s*(\d+),\s*(\d+),\s*(\d+)\s*\]')
+_XGBOOST_IN_UBJSON: Final = re.compile(rb"\x07version\[#L\0{7}\x03i(.)i(.)i(.)", re.DOTALL)
+_CATBOOST_VERSION: Final = re.compile(rb"(?:tags/v|Release )(\d+(?:\.\d+)+)")
+
+
+@dataclass(frozen=True, slots=True)
+class Provenance:
+    """What a file says about the packages that it needs."""
+
+    versions: dict[str, str]
+    """By library; empty where the file does not record one."""
+    types: set[str] = field(default_factory=set)
+    """The full names of the classes and functions in a file of skops."""
+
+
+def table_library(path: Path) -> str:
+    """Return the library that has saved this model of tables; empty for any other file."""
+    if not path.is_file():
+        return ""
+    with contextlib.suppress(OSError, *ZIP_ERRORS), path.open("rb") as file:
+        if (head := file.read(HEAD_BYTES)).startswith(ZIP):
+            names = zipfile.ZipFile(file).namelist()
+            return "skops" if "schema.json" in names and not any(name.endswith(".onnx") for name in names) else ""
+        return next((library for library, pattern in _BEGINNINGS.items() if re.match(pattern, head)), "")
+    return ""
+
+
+def read_provenance(path: Path, library: str) -> Provenance:
+    """Read a file of this ``table_library``; raise ``UsageError`` if it is damaged."""
+    try:
+        if library != "skops":
+            return Provenance({library: _find_version(library, path.read_bytes())})
+        with zipfile.ZipFile(path) as archive:
+            return _read_skops(archive)
+    except OSError as error:
+        raise unreadable(path, error) from None
+    except ZIP_ERRORS as error:
+        raise UsageError(f"{path} is damaged", why=str(error), mend="copy or save it again") from None
+
+
+def _read_skops(archive: zipfile.ZipFile) -> Provenance:
+    schema = archive.read("schema.json")
+    types = {(module + b"." + name).decode(errors="replace") for name, module in _TYPE.findall(schema)}
+    stamp = _SKLEARN_VERSION.search(schema)
+    versions = {"scikit-learn": stamp[1].decode() if stamp else ""}
+    for library in _BEGINNINGS:
+        if any(name.startswith(f"{library}.") for name in types):
+            found = (_find_version(library, archive.read(name)) for name in archive.namelist() if name.endswith(".bin"))
+            versions[library] = next(filter(None, found), "")
+    return Provenance(versions, types)
+
+
+def _find_version(library: str, content: bytes) -> str:
+    if library == "catboost" and (found := _CATBOOST_VERSION.search(content)):
+        return found[1].decode()
+    if library == "xgboost" and (found := _XGBOOST_IN_JSON.search(content)):
+        return b".".join(found.groups()).decode()
+    if library == "xgboost" and (found := _XGBOOST_IN_UBJSON.search(content)):
+        return ".".join(str(ord(number)) for number in found.groups())
+    return ""

@@ -1,0 +1,131 @@
+"""Works out how sites call a model's library, and checks that they then give the user's answers."""
+
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager, suppress
+from dataclasses import dataclass, replace
+from typing import Any, Final
+
+import numpy as np
+
+from agent.bundles.column_kinds import column_name
+from agent.foundation.errors import UsageError
+from agent.workers.tables.agreement import TOLERANCES, compare_with_user, describe_difference
+from agent.workers.tables.answer_form import choose_form
+from agent.workers.tables.input_search import Record, decode_records, find_inputs, list_records, try_odd_cells
+from agent.workers.tables.layout import CATEGORY, SPARSE, Layout, fill_container
+from agent.workers.tables.model_parts import is_kind, library_of, summarize_error
+from agent.workers.tables.naming import GIVE_ROWS
+from agent.workers.tables.options import TableOptions
+from agent.workers.tables.predictor import Answers, Predictor
+from agent.workers.tables.samples import Sample, add_answers
+
+USUAL_MARKS: Final = (0, -1, -9, -99, -999, -9999, -99999, 999, 9999)
+"""Numbers that often stand for a missing value."""
+ROWS_ASKED_ALONE: Final = 3
+"""Enough to notice a step that computes with all rows of a request."""
+
+
+@dataclass(frozen=True, slots=True)
+class CheckedModel:
+    """A model as its library would serve it."""
+
+    layout: Layout
+    predictor: Predictor
+    records: Sequence[Record]
+    """The user's rows, or a made-up one."""
+    remarks: Sequence[str]
+
+    def answer(self, records: Sequence[Record]) -> Answers:
+        """Return the answers of a site for a request with these rows."""
+        return self.predictor.answer(decode_records(self.layout.inputs, records))
+
+
+def name_format(model: Any) -> str:
+    """Return the library whose own file holds this model."""
+    is_native = is_kind(model, "Booster", "CatBoostClassifier", "CatBoostRegressor")
+    return library_of(model) if is_native else "skops"
+
+
+def ask_directly(model: Any, sample: Sample, options: TableOptions) -> Sample:
+    """Add the answers that the model gives for the rows as they are, without the way through a request."""
+    predictor = Predictor(model, options.missing)
+    with _explain("the model does not answer your rows", "give rows that its predict takes"):
+        form, frame = find_inputs(model, sample, options, [])
+        predictor.find_targets(fill_container(frame, form.container))
+        return add_answers(sample, predictor, fill_container(frame, form.container))
+
+
+def check_library(model: Any, sample: Sample | None, options: TableOptions) -> CheckedModel:
+    """Return how the library serves the model; raise ``UsageError`` if it cannot, or its answers are not the user's."""
+    if options.missing is not None and name_format(model) != "xgboost":
+        raise UsageError("--missing does nothing for it", why="it is for XGBoost's own files", mend="leave it out")
+    predictor = Predictor(model, options.missing)
+    remarks: list[str] = []
+    what = "the model does not answer your rows as a site would pass them on"
+    mend = "give rows that its predict takes, in a file that keeps their types, or with --types"
+    if sample is None:
+        what = "the model does not answer a made-up row"
+        mend = GIVE_ROWS
+    with _explain(what, mend):
+        form, frame = find_inputs(model, sample, options, remarks)
+        records = list_records(form, frame)
+        predictor.find_targets(decode_records(form, records))
+        answers = predictor.answer(decode_records(form, records))
+    if column_name(options.target) in [column.name for column in form.name_inputs().columns]:
+        raise UsageError(f"the model reads {options.target!r}", mend="give --target the column that it predicts")
+    answer_form = choose_form(predictor, answers, options.classes, options.target, has_rows=sample is not None)
+
+    if sample is not None and sample.answers is not None:
+        difference = compare_with_user(answers, sample.answers, predictor, options.classes)
+        if difference:
+            raise UsageError("its answers are not yours", why=difference, mend=_find_cause(model, sample, options))
+    layout = Layout(name_format(model), try_odd_cells(form, predictor, records), answer_form, options.missing)
+    checked = CheckedModel(layout, predictor, records, remarks)
+    if _depends_on_other_rows(checked, answers):
+        remarks.append("its answer for a row depends on the other rows of the request, or on chance")
+    return checked
+
+
+@contextmanager
+def _explain(what: str, mend: str) -> Iterator[None]:
+    try:
+        yield
+    except (UsageError, MemoryError):
+        raise
+    except Exception as error:  # the libraries raise many kinds
+        raise UsageError(what, why=summarize_error(error), mend=mend) from error
+
+
+def _depends_on_other_rows(checked: CheckedModel, together: Answers) -> bool:
+    for at, record in enumerate(checked.records[:ROWS_ASKED_ALONE]):
+        with _explain("the model answers your rows together, but not one alone", "correct the step that fails"):
+            alone = checked.answer([record])
+        numbers = together.numbers.copy()
+        places = together.places.copy()
+        numbers[at] = alone.numbers[0]
+        places[at] = alone.places[0]
+        if describe_difference(Answers(places, numbers), together, TOLERANCES["float32"]):
+            return True
+    return False
+
+
+def _find_cause(model: Any, sample: Sample, options: TableOptions) -> str:
+    """Try what files do not record, and say which option gives the user's answers."""
+    trials = {f"--types {name}": replace(options, types=[*options.types, name]) for name in ("float32", SPARSE)}
+    if name_format(model) == "xgboost":
+        numbers = sample.frame.select_dtypes("number").to_numpy(float, na_value=np.nan)
+        trials |= {f"--missing={mark}": replace(options, missing=mark) for mark in USUAL_MARKS if mark in numbers}
+    for option, changed in trials.items():
+        with suppress(Exception):  # the model may not take such rows at all
+            predictor = Predictor(model, changed.missing)
+            form, frame = find_inputs(model, sample, changed, [])
+            rows = decode_records(form, list_records(form, frame))
+            predictor.find_targets(rows)
+            if not compare_with_user(predictor.answer(rows), sample.answers, predictor, options.classes):
+                return f"with {option} they are the same; give that if it is how you call the model"
+    for label, cells in sample.frame.select_dtypes(exclude=["number", CATEGORY]).items():
+        if len({repr(cell) for cell in cells if cell is None or str(cell) in ("", "nan", "<NA>")}) > 1:
+            return f"a request has one kind of missing value; use only one of None, NaN and '' in column {label!r}"
+    if name_format(model) == "xgboost" and model.attr("best_iteration"):
+        return "it ends at its best iteration; to use all rounds, save it after booster.set_attr(best_iteration=None)"
+    return "check that the answers are from this model and these rows; --saved-with names your library's version"

@@ -1,0 +1,17 @@
+"""What the user says about a model of tables."""
+
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass, field
+
+
+@dataclass(frozen=True, slots=True)
+class TableOptions:
+    """The options of ``atoll model push`` with the same names."""
+
+    columns: Sequence[str] = ()
+    classes: Sequence[str] = ()
+    categories: Mapping[str, Sequence[str]] = field(default_factory=dict)
+    target: str = ""
+    types: Sequence[str] = ()
+    missing: float | None = None
+    runtime: str = ""

@@ -1,0 +1,156 @@
+"""Which way a model of tables takes, and that either way gives the library's answers."""
+
+import json
+
+import catboost
+import lightgbm
+import numpy as np
+import pandas as pd
+import pytest
+import xgboost
+from scipy.sparse import csr_matrix
+from sklearn import cluster, covariance, ensemble, linear_model, svm
+from sklearn import preprocessing as pre
+from sklearn.calibration import CalibratedClassifierCV
+from sklearn.compose import make_column_transformer
+from sklearn.feature_extraction import DictVectorizer
+from sklearn.feature_extraction.text import HashingVectorizer
+from sklearn.pipeline import make_pipeline
+from threadpoolctl import threadpool_limits
+
+from agent.foundation.errors import UsageError
+from agent.serving.named.answers import inherited_answer
+from agent.serving.named.model_names import NOTE, ModelNames
+from agent.streams.answers import class_names
+from agent.streams.predictions import read_prediction
+from tests.served_tables import ask_library, check_answers, push
+
+pytestmark = pytest.mark.filterwarnings("ignore")
+
+random = np.random.default_rng(0)
+NUMBERS = pd.DataFrame({"age": random.normal(50, 9, 200).round(1), "visits": random.poisson(1, 200)})
+ROWS = NUMBERS.assign(city=random.choice(["Rome", "Oslo", "007"], 200))
+AMOUNT = ROWS.age / 9 + 2 * ROWS.visits + 3 * (ROWS.city == "Rome")
+GRADE = np.digitize(AMOUNT, [7, 10])
+LGB = {"n_estimators": 5, "verbose": -1, "n_jobs": 1, "min_data_per_group": 2}
+CAT = {"iterations": 5, "verbose": 0, "allow_writing_files": False, "thread_count": 1}
+
+
+@pytest.fixture(autouse=True, scope="module")
+def one_thread():
+    with threadpool_limits(1):
+        yield
+
+
+def encode(last):
+    encoder = pre.OneHotEncoder(handle_unknown="ignore")
+    return make_pipeline(make_column_transformer((encoder, ["city"]), remainder="passthrough"), last)
+
+
+def test_both_ways_have_the_same_tensors_and_answers():
+    model = encode(ensemble.RandomForestClassifier(3, random_state=0)).fit(ROWS, GRADE)
+    converted = push(model, rows=ROWS)
+    library = push(model, rows=ROWS, runtime="library")
+    assert converted.decision.runtime == "onnx"
+    assert converted.signature.description() == library.signature.description()
+    tensors = {"features": np.array([[50, 1, code] for code in (0, 1, 2, 3, 4, 9, np.nan)])}
+    np.testing.assert_allclose(converted.run(tensors)["probabilities"], library.run(tensors)["probabilities"], 0, 1e-12)
+    for served in converted, library:
+        check_answers(served.ask(ROWS.to_csv(index=False).encode()), ask_library(model, ROWS))
+
+
+@pytest.mark.parametrize("model", [linear_model.LogisticRegression(), svm.SVC()])
+@pytest.mark.parametrize("labels", [GRADE + 1, GRADE > 0, GRADE + 1.0])
+def test_rows_give_the_class_its_type_for_applications_streams_and_older_sites(model, labels):
+    wanted = model.fit(NUMBERS, labels).predict(NUMBERS[:1]).item()
+    (plain,) = push(model).ask(NUMBERS[:1])
+    served = push(model, rows=NUMBERS)
+    (typed,) = served.ask(NUMBERS[:1])
+    assert plain["class"] == str(wanted).removesuffix(".0")
+    assert repr(typed["class"]) == repr(wanted)
+    assert read_prediction(typed, class_names(served.signature.notes)).label == plain["class"]
+    template = json.loads(dict(served.signature.notes)[NOTE])["inherited"]["template"]
+    assert inherited_answer(ModelNames(template=template), plain) == plain | {"class": wanted}
+
+
+@pytest.mark.parametrize(
+    ("model", "rows", "target"),
+    [
+        (cluster.BisectingKMeans(3), NUMBERS, None),
+        (encode(cluster.KMeans(3)), ROWS, None),
+        (covariance.EllipticEnvelope(), NUMBERS, None),
+        (ensemble.RandomForestClassifier(3), NUMBERS, np.c_[GRADE, GRADE > 0]),
+        (catboost.CatBoostRegressor(**CAT, cat_features=["city", "visits"], loss_function="Poisson"), ROWS, AMOUNT),
+        (lightgbm.LGBMRegressor(**LGB), NUMBERS.assign(ratio=ROWS.age / ROWS.visits), AMOUNT),
+        (ensemble.HistGradientBoostingRegressor(max_iter=3), NUMBERS.assign(ratio=ROWS.age / ROWS.visits), AMOUNT),
+        (linear_model.Ridge(), NUMBERS, AMOUNT + 1.7e9),
+        (make_pipeline(DictVectorizer(), linear_model.Ridge()), ROWS.to_dict("records"), AMOUNT),
+        (make_pipeline(HashingVectorizer(n_features=8), linear_model.Ridge()), ROWS.city.rename("text"), AMOUNT),
+        (
+            CalibratedClassifierCV(encode(linear_model.LogisticRegression()), cv=2),
+            ROWS.assign(city=ROWS.city.mask(ROWS.index == 0, "Bern")),
+            GRADE.astype(str),
+        ),
+    ],
+)
+def test_the_library_serves_what_is_not_converted_even_without_rows(model, rows, target):
+    served = push(model.fit(rows, target))
+    assert (served.decision.runtime, served.trusted) == ("library", None)
+    check_answers(served.ask(pd.DataFrame(rows)), ask_library(model, rows))
+
+
+def test_categories_that_do_not_fit_into_the_metadata_are_passed_on_as_texts():
+    rows = ROWS.assign(city=[np.random.default_rng(seed).bytes(250).hex() for seed in range(200)])
+    model = encode(linear_model.Ridge()).fit(rows, AMOUNT)
+    check_answers(push(model).ask(rows), ask_library(model, rows))
+
+
+def test_rows_tell_which_column_of_lightgbm_has_the_categories():
+    rows = NUMBERS.assign(
+        visits=ROWS.visits.clip(0, 2), size=pd.Categorical.from_codes(GRADE, [10, 20, 30], ordered=True)
+    )
+    booster = lightgbm.LGBMRegressor(**LGB).fit(rows, AMOUNT, categorical_feature=["visits"]).booster_
+    with pytest.raises(UsageError, match="does not say which columns"):
+        push(booster)
+    check_answers(push(booster, rows=rows).ask(rows), ask_library(booster, rows))
+
+
+@pytest.mark.parametrize(
+    ("steps", "rows", "option"),
+    [([pre.StandardScaler()], NUMBERS.astype("float32"), "float32"), ([], csr_matrix(NUMBERS), "sparse")],
+)
+def test_a_refusal_names_the_type_that_a_csv_file_has_lost(steps, rows, option, tmp_path):
+    model = make_pipeline(*steps, xgboost.XGBRegressor(n_estimators=9, n_jobs=1)).fit(rows, AMOUNT)
+    files = {"rows": tmp_path / "rows.csv", "answers": tmp_path / "answers.csv"}
+    NUMBERS.to_csv(files["rows"], index=False, sep=";", decimal=",")
+    pd.Series(model.predict(rows)).round(4).to_csv(files["answers"], index=False)
+    assert option in str(push(model).decision.unchecked)
+    with pytest.raises(UsageError, match=f"not yours.*--types {option}"):
+        push(model, **files)
+    check_answers(push(model, **files, types=option).ask(NUMBERS), ask_library(model, rows))
+
+
+def test_cells_of_the_rows_are_not_published():
+    rows = ROWS.assign(patient=pd.Categorical(["Kowalczyk"] * 200), city=pd.Categorical(["Kowalczyk", "Rome"] * 100))
+    columns = make_column_transformer((pre.OneHotEncoder(handle_unknown="ignore"), ["city"]))
+    model = make_pipeline(columns, linear_model.Ridge()).fit(ROWS.assign(patient="x"), AMOUNT)
+    for runtime in "onnx", "library":
+        assert b"Kowalczyk" not in push(model, rows=rows, runtime=runtime).decision.content
+
+
+@pytest.mark.parametrize(
+    ("model", "options", "reason"),
+    [
+        (cluster.Birch(), {}, "skops cannot save"),
+        (cluster.DBSCAN(), {}, "no method predict"),
+        (cluster.KMeans(2), {"runtime": "onnx"}, "leave out --runtime"),
+        (linear_model.Ridge(), {"rows": NUMBERS[["age"]]}, "rows lack"),
+        (linear_model.Ridge(), {"rows": NUMBERS[:0]}, "rows are empty"),
+        (linear_model.Ridge(), {"rows": NUMBERS, "answers": [1]}, "200 rows, but 1 answers"),
+        (linear_model.Ridge(), {"rows": NUMBERS, "answers": GRADE}, "not yours"),
+        (linear_model.Ridge(), {"missing": 0}, "--missing does nothing"),
+    ],
+)
+def test_a_refusal_names_its_cause(model, options, reason):
+    with pytest.raises(UsageError, match=reason):
+        push(model.fit(NUMBERS, GRADE), **options)
