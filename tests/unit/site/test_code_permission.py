@@ -9,7 +9,8 @@ from agent.foundation.database_write_requests import Delete, Put
 from agent.foundation.ids import Digest, JobId
 from agent.site.code_permission import CodePermission, not_run
 from agent.wire.catalog_documents import Job, ModelVersion
-from agent.wire.model_kinds import LOAD
+from agent.wire.model_kinds import CODE as PYTHON
+from agent.wire.model_kinds import LIBRARY, LOAD
 
 CODE = Digest(bytes(range(32)))
 SHORT = "000102030405"
@@ -27,6 +28,27 @@ def test_the_operator_decides_for_each_data_set():
     assert f"atoll code approve {SHORT}" in code.refusal(JOB, "approved")
     assert code.refusal(JOB, "signers") == ""
     assert code.refusal(replace(JOB, code=b""), "none") == ""
+
+
+def test_a_library_needs_approval_for_what_it_brings_and_can_always_be_revoked():
+    model = ModelVersion("risk", "1", CODE, 1, "onnx", ()).as_kind(LIBRARY)
+    wheel = Wheel("lightgbm-4.5.0-py3-none-any.whl", 1, bytes(32))
+    packages = CodeBundle("requirements.txt", (SourceFile("requirements.txt", b""),), ("lightgbm==4.5.0",))
+    packages = replace(packages, wheels=(wheel,))
+
+    def read(brought, installed):
+        code = CodePermission({}, {"lightgbm": installed}.get, tags=[Tag("py3", "none", "any")])
+        code.read(CODE, brought.packed())
+        return code
+
+    with_code = replace(packages, files=(*packages.files, SourceFile("steps.py", b"")))
+    assert "its code is not approved" in read(with_code, "4.5.0").refusal_of_model(model)
+    assert "packages of its library are not approved" in read(packages, "4.6.0").refusal_of_model(model)
+    code = read(packages, "4.5.0")
+    assert code.refusal_of_model(model) == ""
+    assert "not approved" in code.refusal_of_model(model.as_kind(PYTHON))  # that worker would run the main file
+    code.decide(CODE, 1.0, is_approved=False)
+    assert "revoked" in code.refusal_of_model(model)
 
 
 def test_an_approval_is_stored_and_can_be_revoked():
