@@ -98,7 +98,8 @@ class Client:
         calls = ModelCalls(self._site, model, residency)
         if is_a(inputs, "pandas", "DataFrame"):
             rows: Any = inputs
-            return frames.answers(calls.ask_rows(rows, id, person), rows.index)
+            batches = calls.ask_rows(rows, id, person, is_quiet=self._commands.is_quiet)
+            return frames.answers(batches, rows.index)
         return calls.ask(inputs, id, person)
 
     def feedback(self, model: str, labels: "Mapping[Any, object] | Series") -> int:
