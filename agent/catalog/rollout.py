@@ -150,7 +150,12 @@ def rollout_id(deployment: Deployment) -> bytes:
     """
     terms = deployment.rollout
     assert terms is not None
-    named = Deployment(deployment.model, deployment.version, (), rollout=Rollout(terms.previous, terms.attempt, ()))
+    return _hash_attempt(deployment.model, deployment.version, terms.previous, terms.attempt)
+
+
+@lru_cache(1024)  # even an idle site needs each id many times a second; few fleets have more rollouts
+def _hash_attempt(model: str, version: str, previous: str, attempt: int) -> bytes:
+    named = Deployment(model, version, (), rollout=Rollout(previous, attempt, ()))
     return hashlib.sha256(b"atoll rollout\0" + pack(named)).digest()[:8]
 
 

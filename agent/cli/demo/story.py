@@ -328,7 +328,8 @@ class Story:
 
         def look() -> tuple[DemoSite, set[str], int] | None:
             site = self._cluster.running[0]
-            name = site.admin.get(f"/1/jobs/{self._job}")["aggregator"]
+            listed = site.admin.get("/1/jobs")["jobs"]  # for a whole job, the site would ask the others
+            name = next((row["aggregator"] for row in listed if row["id"] == self._job), None)
             if name is None:
                 return None
             aggregator = self._cluster.named(name)

@@ -13,7 +13,6 @@ exit status, so its pid is not reused before. When this process ends, all its ch
 
 import argparse
 import contextlib
-import gc
 import importlib
 import os
 import sys
@@ -26,6 +25,7 @@ from typing import NoReturn, cast
 
 from agent.drivers.processes.blocking_channel import BlockingChannel, exit_with_parent
 from agent.drivers.system.extras import site_advice
+from agent.drivers.system.memory_tuning import importing
 from agent.foundation.errors import UsageError
 from agent.training.code_report_filter import NO_PYTORCH
 from agent.training.trainer_messages import (
@@ -130,9 +130,10 @@ class ForkServer:
 def _imported(fork: ForkRequest) -> Run:
     """Import the worker's module and return its ``run``; sites without training need no PyTorch."""
     try:
-        module = importlib.import_module(_MODULES[fork.kind])
-        if fork.uses_optimizers:
-            importlib.import_module("torch._dynamo")
+        with importing():  # it also keeps a child's garbage collector from touching, and so copying, shared pages
+            module = importlib.import_module(_MODULES[fork.kind])
+            if fork.uses_optimizers:
+                importlib.import_module("torch._dynamo")
     except MemoryError:
         raise
     except Exception as error:  # noqa: BLE001 - a half-installed package can raise anything
@@ -142,7 +143,6 @@ def _imported(fork: ForkRequest) -> Run:
             mend=site_advice("train"),
             summary=NO_PYTORCH if fork.kind == "trainer" else "",
         ) from None
-    gc.freeze()  # the garbage collector would touch, and so copy, shared pages
     return cast("Run", module.run)
 
 
