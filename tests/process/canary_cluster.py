@@ -12,17 +12,15 @@ import struct
 import subprocess
 import tarfile
 import time
-import urllib.error
-import urllib.request
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field
 from functools import cache
 from pathlib import Path
 from urllib.parse import urlencode
 
+import httpx
 from daemon_cluster import Daemon, found, make_founder, make_member, running, scratch, start_together, wait_for
 from packet_reading import read_capture, secrets
-from page_client import signed_in
 from PIL import Image
 from released_sites import released_program
 from tls_secrets import SECRETS
@@ -57,15 +55,23 @@ def ways_out() -> dict:
         return json.loads((folder / "ways.json").read_text())
 
 
-def _fetch(browser: urllib.request.OpenerDirector, url: str, body: dict | None = None) -> bytes:
-    """Return the answer, or the error: that leaves the site too."""
-    try:
-        response = browser.open(url, body and json.dumps(body).encode(), timeout=COMMAND_S_MAX)
-    except urllib.error.HTTPError as error:
-        response = error
-    with response:
-        assert response.status != 401, url
-        return response.read()
+@contextlib.contextmanager
+def _browsing(site: Daemon, *flags: str) -> Iterator[Callable[..., bytes]]:
+    """Sign in, and give a function that returns the answer at a path, or the error: that leaves the site too.
+
+    It keeps its connection, because a site searches all sockets of the machine for the owner of each new one.
+    """
+    page, link = site.json("ui", *flags)["url"].split("/#link=")
+    options = {"timeout": COMMAND_S_MAX, "follow_redirects": True, "trust_env": False, "verify": False}  # no TLS
+    with httpx.Client(base_url=page, headers={"Origin": page}, **options) as browser:
+        browser.post("/session", json={"link": link}).raise_for_status()
+
+        def fetch(path: str, body: dict | None = None) -> bytes:
+            response = browser.request("POST" if body else "GET", path, json=body)
+            assert response.status_code != 401, path
+            return response.content
+
+        yield fetch
 
 
 def canaries(site: str) -> re.Pattern[bytes]:
@@ -171,27 +177,27 @@ class Watched:
 
     def answers(self, site: Site, subjects: list[dict], asker: Site | None = None) -> list[tuple[str, bytes, str]]:
         """Ask ``site`` every registered question as an admin, without arguments and with each of ``subjects``."""
-        browser, page = signed_in(asker or self.sites[site is self.sites[0]])
         bodies = [{"arguments": json.dumps(subject)} for subject in ({}, {"lines": 5000}, *subjects)]
-        got = [
-            (f"the question {name}", _fetch(browser, f"{page}/ask/{site.name}/{name}", body), "")
-            for name in ways_out()["questions"]
-            for body in bodies
-        ]
+        with _browsing(asker or self.sites[site is self.sites[0]]) as fetch:
+            got = [
+                (f"the question {name}", fetch(f"/ask/{site.name}/{name}", body), "")
+                for name in ways_out()["questions"]
+                for body in bodies
+            ]
         assert any(b'"records"' in content for _, content, _ in got), got[0]
         return got
 
     def pages(self, site: Site, subjects: list[dict], *, is_viewer: bool = False) -> list[tuple[str, bytes, str]]:
         """Read every registered path of a site's web UI. ``subjects`` fill its variables and its query."""
-        browser, page = signed_in(site, *["--read-only"] * is_viewer)
         urls = {
-            page + re.sub(r"{(\w+)[^}]*}", lambda part, at=subject: at.get(part[1], "final"), path) + query
+            re.sub(r"{(\w+)[^}]*}", lambda part, at=subject: at.get(part[1], "final"), path) + query
             for path, role in ways_out()["pages"].items()
             if not path.endswith(ENDLESS) and (role == "viewer" or not is_viewer)
             for subject in subjects
             for query in ("", f"?{urlencode(subject)}")
         }
-        return [("the web UI", _fetch(browser, url), "") for url in sorted(urls)]
+        with _browsing(site, *["--read-only"] * is_viewer) as fetch:
+            return [("the web UI", fetch(url), "") for url in sorted(urls)]
 
     def fetch_result(self, name: str) -> Path:
         out = self.sites[1].folder / f"result-{name}"

@@ -15,6 +15,8 @@ import aiohttp
 WAIT_S = 120.0
 """The machine may be busy."""
 POLL_S = 0.05
+POLL_S_MAX = 0.5
+"""A long wait asks less often, because many expressions make the browser lay out the page."""
 FRAMES = "new Promise((done) => requestAnimationFrame(() => requestAnimationFrame(() => setTimeout(done))))"
 """Ends after the next frames: what has changed is drawn by then."""
 AIM = """((selector) => {
@@ -181,6 +183,7 @@ class Chromium:
     async def until(self, script: str) -> Any:
         """Wait until the expression is true. It may fail until then: an element is not there yet, or the page loads."""
         failure = ""
+        pause_s = POLL_S
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(WAIT_S):
                 while True:
@@ -189,7 +192,8 @@ class Chromium:
                             return value
                     except AssertionError as error:
                         failure = str(error)
-                    await asyncio.sleep(POLL_S)
+                    await asyncio.sleep(pause_s)
+                    pause_s = min(1.2 * pause_s, POLL_S_MAX)
         text = await self.run("document.body.innerText.slice(0, 2000)")
         raise AssertionError(f"never true: {script}\n{failure}\n{text}\n{self.errors}")
 

@@ -242,6 +242,11 @@ class Daemon:
         rows = self.get("/1/status")["models"]
         return {(row["name"], row["version"]): row for row in rows}[name, version]  # type: ignore[no-any-return]
 
+    def listed_job(self, job: str) -> dict[str, Any]:
+        """The job's row in the list. Poll this: for the whole job, the site asks the other sites each time."""
+        rows = self.get("/1/jobs")["jobs"]
+        return {row["id"]: row for row in rows}[job]  # type: ignore[no-any-return]
+
     def children(self) -> list[psutil.Process]:
         assert self.process is not None
         return psutil.Process(self.process.pid).children(recursive=True)

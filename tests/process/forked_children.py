@@ -28,9 +28,15 @@ MODULES = (
     "agent.workers.training.trainer",
     "agent.workers.aggregation.aggregation",
     "agent.workers.data.dataset_summary",
+    "agent.workers.data.person_search",
     "agent.workers.dataset_sums",
+    "agent.workers.learning.learning_worker",
     "agent.workers.sandbox.confined_converter",
+    "agent.cli.command_for_client",
+    "agent.cli.command_for_page",
 )
+PACKAGES = ("agent", "agent.gateway")
+"""Started by their ``__main__``."""
 IMPORTED_LATE = ("agent.gateway.grpc.server", "sklearn.datasets", "sklearn.metrics")
 """What they import when they run, and the code of examples."""
 STREAMS = ((6, 0), (9, 1), (11, 2))
@@ -73,7 +79,7 @@ def fork_module(*given) -> int:
     """As ``_posixsubprocess.fork_exec``; a Python process that runs one of our modules is forked instead."""
     words = [os.fsdecode(word) for word in given[0]]
     module = words[words.index("-m") + 1] if "-m" in words else ""
-    if words[0] != sys.executable or not any(name.startswith(module or "-") for name in MODULES):
+    if words[0] != sys.executable or module not in (*MODULES, *PACKAGES):
         return _fork_exec(*given)
     if pid := os.fork():
         return pid
@@ -102,7 +108,10 @@ def status_of(program: Callable[[], object]) -> int:
     try:
         program()
     except SystemExit as ended:
-        return ended.code if isinstance(ended.code, int) else int(ended.code is not None)
+        if isinstance(ended.code, int | None):
+            return ended.code or 0
+        sys.stderr.write(f"{ended.code}\n")
+        return 1
     return 0
 
 
@@ -121,6 +130,7 @@ def _become(given) -> None:
     """
     from agent.drivers.system.memory_tuning import keep_free  # noqa: PLC0415 - loaded by the server
 
+    gc.freeze()  # collecting the parent's objects would copy their pages, and close descriptors that are reused here
     kept, folder, environment = given[3], given[4], given[5]
     os.setpgid(0, 0)
     for place, number in STREAMS:

@@ -31,6 +31,7 @@ from pathlib import Path
 from typing import IO, NoReturn
 
 import forked_children
+from preloaded_command import read_exit_code, request, send_signal
 
 ROOT = Path(__file__).parents[2]
 REQUEST_BYTES_MAX = 1 << 20
@@ -39,6 +40,8 @@ IMPORTED_LATE = ("cryptography.hazmat.backends.openssl", "encodings.idna")
 """What libraries import at their first use."""
 CHEAP_SCRYPT_N = 2
 """Cost of scrypt for the root keys of tests. The real one takes a tenth of a second; booted systems use it."""
+CHEAP_BACKUP_WORK = 4
+"""The same for backups, as an exponent."""
 MS_BIND, MS_REC, MS_SLAVE, MNT_DETACH = 0x1000, 0x4000, 0x80000, 2
 
 
@@ -59,31 +62,19 @@ class Process:
         if self.returncode is None:
             if not select.select([self._ended], [], [], timeout)[0]:
                 raise subprocess.TimeoutExpired(f"atoll ({self.pid})", timeout or 0.0)
-            self.returncode = os.waitstatus_to_exitcode(int(os.read(self._ended, 16)))
+            self.returncode = read_exit_code(self._ended)
             os.close(self._ended)
         return self.returncode
 
     def send_signal(self, number: int) -> None:
         if self.poll() is None:
-            with contextlib.suppress(ProcessLookupError):  # the server reaps it before it reports the status
-                os.kill(self.pid, number)
+            send_signal(self.pid, number)
 
     def kill(self) -> None:
         self.send_signal(signal.SIGKILL)
 
     def terminate(self) -> None:
         self.send_signal(signal.SIGTERM)
-
-
-def request(path: str, words: Sequence[str], space: str, streams: Sequence[int]) -> Process:
-    """Let the server at ``path`` run ``atoll`` with ``words``, in the network namespace ``space`` if that is given."""
-    ended, status = os.pipe()
-    asked = json.dumps([list(words), space, str(Path.cwd()), dict(os.environ)]).encode()
-    with socket.socket(socket.AF_UNIX, socket.SOCK_SEQPACKET) as server:
-        server.connect(path)
-        socket.send_fds(server, [asked], [*streams, status])
-        os.close(status)
-        return Process(int(server.recv(16)), ended)
 
 
 class Preloaded:
@@ -97,13 +88,13 @@ class Preloaded:
         with tempfile.TemporaryFile() as given:
             given.write(text.encode())
             given.seek(0)
-            return request(self.path, words, space, [given.fileno(), out.fileno(), err.fileno()])
+            return Process(*request(self.path, words, space, [given.fileno(), out.fileno(), err.fileno()]))
 
     def start_module(self, module: str, channel: socket.socket) -> Process:
         """Run one of a site's processes, whose output goes to this one's."""
         with Path(os.devnull).open("rb") as nothing:
             streams = [nothing.fileno(), 1, 2, channel.fileno()]
-            return request(self.path, [module], "", streams)
+            return Process(*request(self.path, [module], "", streams))
 
     def run(self, words: Sequence[str], space: str, text: str, timeout_s: float) -> subprocess.CompletedProcess[str]:
         """Run a command to its end, like ``subprocess.run``; ``text`` is its standard input."""
@@ -267,7 +258,7 @@ def load(*, has_children: bool) -> None:
         import agent.cli.main  # noqa: PLC0415
         import agent.daemon.run  # noqa: PLC0415
         import tests.cpu_time  # noqa: F401, PLC0415
-        from agent.drivers.system import keystore  # noqa: PLC0415
+        from agent.drivers.system import age_encryption, keystore  # noqa: PLC0415
         from agent.hardware import machine_type_profiles  # noqa: PLC0415
 
         for module in pkgutil.walk_packages(agent.cli.__path__, "agent.cli."):
@@ -276,6 +267,7 @@ def load(*, has_children: bool) -> None:
         for name in IMPORTED_LATE:
             importlib.import_module(name)
         keystore._SCRYPT_N = CHEAP_SCRYPT_N
+        age_encryption.WORK = CHEAP_BACKUP_WORK
         agent.cli.parser.build()
         machine_type_profiles.parse_profile = cache(machine_type_profiles.parse_profile)
         machine_type_profiles.load_profiles([machine_type_profiles.shipped_dir()])

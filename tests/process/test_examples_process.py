@@ -245,7 +245,10 @@ def session() -> Iterator[Session]:
             assert "[2.0,4.0]" in session.type(session.own("\n".join(first)))
             # The operator's pages restart the second site, which refuses while it alone serves a model.
             session.type(session.own("atoll model push examples/double.onnx --name double --version 1 --everywhere"))
-            session.type("atoll job submit job.toml --watch")
+            # The pages need some finished job. That of job.toml runs in full when its own page is typed.
+            short = re.sub(r"rounds = \d+", "rounds = 2", (session.work / "job.toml").read_text())
+            (session.work / "short.toml").write_text(short)
+            session.type("atoll job submit short.toml --watch")
             listed = session.type("atoll job list --json")
             session.job = json.loads(listed)["jobs"][0]["id"]
             yield session
@@ -271,6 +274,8 @@ def test_a_block_of_commands_does_what_it_says(session: Session, example: Exampl
     for words in MAY_REFUSE:
         text = re.sub(rf"(?m)^(atoll {words} [^#\n]*)", r"\1 || [ $? = 1 ] ", text)
     assert ANSWERS.get(example, "") in session.type(text)
+    if "atoll restart shop-7" in text:  # it is no fork now, and would import PyTorch for each job and statistic
+        session.type("systemctl stop atoll; systemctl start atoll")
 
 
 def test_the_reader_of_the_training_page_has_a_model(session: Session) -> None:

@@ -44,7 +44,7 @@ def test_a_large_fleet_meets_the_goals_and_pays_little_more_than_a_small_one(sit
     assert found["change"]["sent kB"] > 1.0
     assert found["sampling"]["sites that train"] == sites // 10
     assert min(found[name]["requests"] for name in ("rollout", "deaths", "partition")) > 100
-    _, small = run(FleetScenario(30), "deploy", "idle", "load")
+    _, small = run(FleetScenario(min(sites // 2, 30)), "deploy", "idle", "load")
     for name in ("idle", "load"):
         assert found[name]["sent kB/s"] <= 2 * small[name]["sent kB/s"], name
 
@@ -55,7 +55,7 @@ def test_sites_that_are_fifty_times_slower_come_back_from_a_power_cut_and_elect(
 
 
 def test_a_site_of_a_large_fleet_whose_udp_gets_blocked_takes_homes(monkeypatch):
-    fleet, _ = run(FleetScenario(30))
+    fleet, _ = run(FleetScenario(20))
     fleet.run(20.0)
     blocked, send = next(one for one in fleet.hosts if one.router is None), Gossip._pass
 

@@ -202,15 +202,6 @@ async def test_a_model_is_uploaded_through_the_proxy(sites, browser) -> None:
     assert sites[1].model("types", "1")["state"] == "ready"
 
 
-async def test_another_site_and_that_of_the_page_restart(sites, browser) -> None:
-    assert "no other site serves types:1" in await act(browser, "#/sites/shop", "Restart", "failed")
-    for site in reversed(sites):
-        before = site.admin.post("/1/sites/-/report")["boot_epoch"]
-        await act(browser, f"#/sites/{site.name}", "Restart", force=True)
-        assert site.admin.post("/1/sites/-/report")["boot_epoch"] != before
-    wait_for_answer(sites[0], "shop")
-
-
 async def test_a_site_is_renamed_and_a_move_abroad_warns_of_its_consent(sites, browser) -> None:
     hub, shop = sites
     assert "is taken" in await act(browser, "#/sites/shop", "Rename", "failed", name="hub")
@@ -291,6 +282,17 @@ async def test_keys_are_shown_once_and_revoked(sites, browser) -> None:
     with local.open(f"{page}/commands", b'{"command": "enrol key revoke", "names": ["shops"]}', timeout=120) as lines:
         assert b'{"code": 0}' in lines.read()
     assert hub.get("/1/enrolment")["keys"][0]["state"] == "revoked"
+
+
+async def test_another_site_and_that_of_the_page_restart(sites, browser) -> None:
+    """This comes late, because from here on the hub starts a new Python for each command."""
+    hub, shop = sites
+    assert "no other site serves types:1" in await act(browser, "#/sites/store", "Restart", "failed")
+    for name, site in (("store", shop), ("hub", hub)):
+        before = site.admin.post("/1/sites/-/report")["boot_epoch"]
+        await act(browser, f"#/sites/{name}", "Restart", force=True)
+        assert site.admin.post("/1/sites/-/report")["boot_epoch"] != before
+    wait_for_answer(hub, "store")
 
 
 @pytest.mark.prove

@@ -42,6 +42,8 @@ KEEP_MESSAGES = """
 """
 """A message vanishes after some seconds, perhaps before a test on a busy machine has looked."""
 ALL_MARKS = "document.querySelectorAll('.mark[transform]').length === 200"
+with_few_sites = pytest.mark.parametrize("site_count", [12])
+"""For tests that do not depend on the size of the fleet."""
 
 
 @pytest_asyncio.fixture(scope="module", loop_scope="module")
@@ -124,6 +126,7 @@ async def test_a_problem_that_all_sites_report_is_shown_once(browser: Chromium, 
     await browser.until("document.body.innerText.split('m:2 was taken back').length === 2")
 
 
+@with_few_sites
 async def test_a_hidden_tab_gives_its_connection_back(page: SimulatedPage) -> None:
     """A browser opens only six to a site, and people open more tabs."""
     await page.open("training")
@@ -225,6 +228,7 @@ async def test_a_large_fleet_is_shown_by_region_and_any_site_can_be_found(
     await browser.until("document.querySelectorAll('.long tbody tr').length === 1")
 
 
+@with_few_sites
 async def test_each_gpu_is_shown_with_its_memory_and_models(browser: Chromium, page: SimulatedPage) -> None:
     memory = {"total_bytes": 24 << 30, "free_bytes": 4 << 30}
     page.views.gpus = ({"gpu": "3", "trains": True, "models": [{"model": "ocr:7", "bytes": 1 << 30}], **memory},)
@@ -233,6 +237,7 @@ async def test_each_gpu_is_shown_with_its_memory_and_models(browser: Chromium, p
     assert all(part in text for part in ("3, trains", "20", "of 24", "ocr:7 (1")), text
 
 
+@with_few_sites
 async def test_news_take_away_no_click_focus_or_selection(browser: Chromium, page: SimulatedPage) -> None:
     await page.open("models")
     await browser.until("!!document.querySelector('.models-table tbody tr')")
@@ -268,6 +273,7 @@ async def test_news_take_away_no_click_focus_or_selection(browser: Chromium, pag
     assert await browser.run("getSelection().toString()") == "berlin, edge, DE"
 
 
+@with_few_sites
 async def test_a_late_answer_does_not_replace_a_newer_one(browser: Chromium, page: SimulatedPage) -> None:
     await page.open("training")
     shown = await browser.run(
@@ -328,6 +334,7 @@ async def test_another_site_is_read_and_drained_with_the_admin_s_key(browser: Ch
     await browser.until("document.querySelector('dialog code').innerText.endsWith('--sites hub-rome-7')")
 
 
+@with_few_sites
 async def test_an_image_is_scaled_in_the_browser_for_the_model(browser: Chromium, page: SimulatedPage) -> None:
     await page.open("models/model-1")
     white = page.folder / "white.png"
@@ -366,6 +373,7 @@ async def test_an_image_is_scaled_in_the_browser_for_the_model(browser: Chromium
     assert colours == pytest.approx([1, 0.2, 0, 192])
 
 
+@with_few_sites
 async def test_a_model_of_tables_is_tried_by_column_name(browser: Chromium, page: SimulatedPage) -> None:
     await page.open("models/model-1")
     labels, body = await browser.run(
@@ -380,6 +388,7 @@ async def test_a_model_of_tables_is_tried_by_column_name(browser: Chromium, page
     assert body.splitlines() == ['"age","pipe, size"', '"","3"""']
 
 
+@with_few_sites
 async def test_a_restart_of_the_site_costs_neither_the_session_nor_what_was_entered(
     browser: Chromium, page: SimulatedPage
 ) -> None:
@@ -425,6 +434,7 @@ async def test_a_rollout_that_begins_moves_nothing(browser: Chromium, page: Simu
     assert await browser.run("window.moved") == []
 
 
+@with_few_sites
 async def test_a_job_is_followed_and_cancelled(browser: Chromium, page: SimulatedPage) -> None:
     await page.open("training")
     await browser.until("document.querySelectorAll('tbody tr').length === 30")
@@ -650,6 +660,7 @@ async def test_nothing_on_the_page_is_a_barrier(browser: Chromium, page: Simulat
 
 
 @pytest.mark.parametrize("view", ["flows", "sites"])
+@with_few_sites
 async def test_a_view_says_that_it_is_loading(browser: Chromium, page: SimulatedPage, view: str) -> None:
     await page.open("training")
     await browser.run(
@@ -663,7 +674,7 @@ async def test_a_view_says_that_it_is_loading(browser: Chromium, page: Simulated
     await browser.until("!main.innerText.includes('Loading')")
 
 
-@pytest.mark.parametrize("site_count", [12])
+@with_few_sites
 async def test_a_phone_shows_problems_first_and_whole_tables(browser: Chromium, page: SimulatedPage) -> None:
     page.sites.rows[-1]["status"] = "dead"
     await browser.show(360, 1400)

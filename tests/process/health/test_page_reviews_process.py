@@ -87,7 +87,8 @@ async def check_view(browser: Chromium, name: str) -> None:
     if folder := os.environ.get("ATOLL_PICTURES"):
         await browser.picture(Path(folder, f"{name}.png"))
     AXE["main"]()
-    await browser.run(f"{AXE['OUT'].read_text()}; 0")
+    if not await browser.run("'axe' in window"):
+        await browser.run(f"{AXE['OUT'].read_text()}; 0")
     listed = "({violations}) => violations.map(one => `${one.id}: ${one.nodes[0].html}`)"
     assert await browser.run(f"axe.run({{resultTypes: ['violations']}}).then({listed})") == []
     assert [one for one in browser.errors if not one.startswith("Failed to load")] == []

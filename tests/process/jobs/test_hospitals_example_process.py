@@ -2,21 +2,19 @@
 
 import os
 import re
-import shutil
 import subprocess
 import sys
 
 import psutil
 import pytest
-from daemon_cluster import ROOT
+from example_copies import copy_examples
 
 
 @pytest.mark.process
 @pytest.mark.timeout(900)
 @pytest.mark.parametrize("option", ["--short", pytest.param("--exit", marks=pytest.mark.prove)])
 def test_the_notebook_trains_serves_erases_and_audits(tmp_path, option):
-    shutil.copytree(ROOT / "examples/hospitals", tmp_path / "hospitals")
-    shutil.copy(ROOT / "examples/local_fleet.py", tmp_path)
+    copy_examples(tmp_path, "hospitals")
     command = [sys.executable, tmp_path / "hospitals/run.py", option]
     environment = os.environ | {"IPYTHONDIR": str(tmp_path / "ipython"), "BROWSER": "true", "HOME": str(tmp_path)}
     said = ""

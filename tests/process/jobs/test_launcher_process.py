@@ -21,6 +21,8 @@ from rack import ADDRESSES, NODES, Rack, pretended_rack
 from safetensors.numpy import load_file
 from wheel_files import make_wheel
 
+from agent.cli.doctor.launcher import launcher_finding
+from agent.config.layers import read_own
 from tests import without_landlock
 from tests.unit.workers.tiny_bases import tiny_base
 
@@ -170,11 +172,8 @@ def submit(hub: Daemon, source: str = OWN_LOOP, more: str = "", rounds: int = 2,
 
 
 def ended(sites: list[Daemon], job: str) -> dict:
-    def shown() -> dict:
-        found = sites[0].get(f"/1/jobs/{job}")
-        return found if found["state"] in ("finished", "failed") else {}
-
-    return wait_for(shown, 250, "the job ends", sites)
+    wait_for(lambda: sites[0].listed_job(job)["state"] in ("finished", "failed"), 250, "the job ends", sites)
+    return sites[0].get(f"/1/jobs/{job}")
 
 
 def result(sites: list[Daemon], job: str) -> bytes:
@@ -270,8 +269,8 @@ def test_the_doctor_tries_the_launcher_and_names_a_host_without_the_data(sites: 
     assert "2 ranks have started and connected on n1, n2" in found["evidence"]
     hide = f'[ $(hostname) = n1 ] || mount -t tmpfs none {core.folder}; exec "$@"'
     core.configure(dataset(core) + rack.settings(rack.srun(*SRUN, "unshare", "--mount", "sh", "-c", hide, "-")))
-    found = launcher_check(core)
-    assert (found["ok"], found["evidence"]) == (False, f"{core.folder}/rows.csv cannot be read on n2")
+    finding = launcher_finding(read_own(core.config).settings)
+    assert (finding.ok, finding.evidence) == (False, f"{core.folder}/rows.csv cannot be read on n2")
     wait_until_empty(rack)
 
 

@@ -104,6 +104,7 @@ def test_appended_rows_start_a_cycle_whose_version_passes_the_rollout(sites, job
     assert second.pop("berlin") - first.pop("berlin") in range(75, 100)
     assert second == first
     assert f"published as ill:{job}.2" in berlin.cli("job", "show", job).stdout
+    berlin.cli("job", "pause", job)  # it would go on counting rows during the other tests
 
 
 @pytest.mark.prove
@@ -111,7 +112,6 @@ def test_a_version_below_the_accuracy_gate_serves_nowhere_also_after_a_cancellat
     berlin = sites[0]
     berlin.cli("job", "result", job, "--out", str(berlin.folder / "result"))
     wait_for(lambda: all(one.get("/1/rollouts")["rollouts"][0]["here"]["stage"] == "ended" for one in sites), 200)
-    berlin.cli("job", "pause", job)
     append(sites, "a", 3000, wrong=0.5)
     berlin.cli("job", "resume", job)
     wait_for(lambda: berlin.get("/1/rollouts")["rollouts"][0]["is_stopped"], 300, "the rollout stops", sites)

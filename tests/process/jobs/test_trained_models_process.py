@@ -51,7 +51,8 @@ def sites(work: Path) -> Iterator[list[Daemon]]:
         if number := {"north": 1, "south": 2}.get(site.name):
             site.configure(
                 f'[datasets.visits]\npath = "{work}/visits-{number}.csv"\ncode = "signers"\nstatistics = ["*"]\n'
-                f'[datasets.photos]\npath = "{work}/photos-{number}"\ncode = "signers"'
+                f'[datasets.photos]\npath = "{work}/photos-{number}"\ncode = "signers"\n'
+                "[training]\nthreads = 1\n[serving.code]\nprocesses = 1"
             )
 
     with that_met({"north": "DE", "south": "IT", "shop": "FR", "old": "ES"}, bind) as found:
@@ -61,12 +62,9 @@ def sites(work: Path) -> Iterator[list[Daemon]]:
 def trained(sites: list[Daemon], job_file: Path) -> dict:
     """Run a job; return its id and the digest of its code when every site serves its model."""
     submitted = sites[0].json("job", "submit", str(job_file))
-
-    def ended() -> dict | None:
-        shown = sites[0].get(f"/1/jobs/{submitted['id']}")
-        return shown if shown["state"] in ("finished", "failed") else None
-
-    shown = wait_for(ended, 500, "the job ends", sites)
+    job = submitted["id"]
+    wait_for(lambda: sites[0].listed_job(job)["state"] in ("finished", "failed"), 500, "the job ends", sites)
+    shown = sites[0].get(f"/1/jobs/{job}")
     assert shown["state"] == "finished", shown
     name, version = shown["published"].split(":")
     wait_for(lambda: all(one.model(name, version)["state"] == "ready" for one in sites), 100, "served", sites)

@@ -252,10 +252,15 @@ def test_vercels_ai_sdk_has_conversations_with_tools(monkeypatch):
     assert {name: one for name, one in found.items() if one != wanted} == {}
 
 
+@pytest.fixture(scope="module")
+def two_tokens(sites):
+    return [token(sites[0], name, "infer:*") for name in ("own", "other")]
+
+
 @every_kind
-def test_a_reference_stands_for_an_item_only_with_the_same_token(sites, model):
+def test_a_reference_stands_for_an_item_only_with_the_same_token(sites, two_tokens, model):
     new = sites[0]
-    own, other = (token(new, f"{model}-{name}", "infer:*") for name in ("own", "other"))
+    own, other = two_tokens
     chosen = {"Atoll-Request-Id": "same", **own}
 
     def answer(headers=own, path="responses", **content):
@@ -304,7 +309,15 @@ def test_consecutive_turns_of_the_user_are_joined(sites, model, path):
     assert read_tokens("Here is the file.", "Sum it up.") == read_tokens("Here is the file.\nSum it up.")
 
 
-@pytest.mark.usefixtures("url")
+@pytest.fixture(scope="module")
+def messages(sites):
+    """Of one client, because each new one loads all certificate authorities."""
+    import anthropic  # noqa: PLC0415 - takes a second
+
+    with anthropic.Anthropic(base_url=f"http://{sites[0].http}", api_key="none") as client:
+        yield client.messages
+
+
 @pytest.mark.parametrize("model", ["here", "gguf", "converted", "upstream"])
 @pytest.mark.parametrize(
     ("stops", "tokens", "wanted"),
@@ -316,14 +329,12 @@ def test_consecutive_turns_of_the_user_are_joined(sites, model, path):
         (["cold.!"], 2, ("It is cold.", "max_tokens", None)),
     ],
 )
-def test_a_stop_sequence_is_named(model, stops, tokens, wanted):
-    import anthropic  # noqa: PLC0415 - takes a second
-
+def test_a_stop_sequence_is_named(messages, model, stops, tokens, wanted):
     asked = {"model": model, "messages": HI, "max_tokens": tokens, "stop_sequences": stops}
     asked["thinking"] = {"type": "disabled"}  # an upstream has its own default
-    with anthropic.Anthropic() as client, client.messages.stream(**asked) as stream:
-        counted = client.messages.count_tokens(model=model, messages=HI).input_tokens
-        for one in (stream.get_final_message(), client.messages.create(**asked)):
+    with messages.stream(**asked) as stream:
+        counted = messages.count_tokens(model=model, messages=HI).input_tokens
+        for one in (stream.get_final_message(), messages.create(**asked)):
             assert (one.content[0].text, one.stop_reason, one.stop_sequence) == wanted
             assert one.usage.input_tokens + one.usage.cache_read_input_tokens == counted
             assert one.usage.output_tokens > 0
@@ -348,8 +359,8 @@ def test_a_prompt_that_is_too_long_is_counted(sites, model):
     assert model == "upstream" or "prompt is too long" in json.loads(body)["error"]["message"]
 
 
-@pytest.fixture
-def openais_vocabulary(monkeypatch):
+@pytest.fixture(scope="module")
+def openais_vocabulary():
     import tiktoken  # noqa: PLC0415
 
     source = 'import all from "js-tiktoken/ranks/cl100k_base"; console.log(JSON.stringify(all))'
@@ -357,7 +368,9 @@ def openais_vocabulary(monkeypatch):
     ranks = {b64decode(one): at for at, one in enumerate(given["bpe_ranks"].split()[2:])}
     found = tiktoken.Encoding("cl100k_base", pat_str=given["pat_str"], mergeable_ranks=ranks, special_tokens={})
     assert found.encode("hello world") == [15339, 1917]
-    monkeypatch.setitem(tiktoken.registry.ENCODINGS, "cl100k_base", found)
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setitem(tiktoken.registry.ENCODINGS, "cl100k_base", found)
+        yield
 
 
 @pytest.mark.usefixtures("url", "openais_vocabulary")

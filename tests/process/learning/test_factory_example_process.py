@@ -2,12 +2,11 @@
 
 import os
 import re
-import shutil
 import subprocess
-import sys
 
 import pytest
 from daemon_cluster import ROOT
+from example_copies import copy_examples
 
 from tests import mosquitto
 
@@ -15,9 +14,8 @@ from tests import mosquitto
 @pytest.mark.process
 @pytest.mark.timeout(900)
 def test_two_plants_learn_from_their_maintenance_logs(tmp_path):
-    shutil.copytree(ROOT / "examples/factory", tmp_path / "factory")
-    shutil.copy(ROOT / "examples/local_fleet.py", tmp_path)
-    command = [sys.executable, tmp_path / "factory/run.py", "--short", "--exit", "--cache", ROOT / ".cache/factory"]
+    forked = copy_examples(tmp_path, "factory")
+    command = [forked, tmp_path / "factory/run.py", "--short", "--exit", "--cache", ROOT / ".cache/factory"]
     path = {"PATH": f"{mosquitto.program('mosquitto').parent}:{os.environ['PATH']}"}
     environment = os.environ | mosquitto.ENVIRONMENT | path
     done = subprocess.run(command, capture_output=True, text=True, check=False, env=environment)

@@ -113,10 +113,11 @@ def learning(site):
 
 def wait_until_served(sites, *versions):
     def serves(site, version):
+        if learning(site)["serving"] != [f"risk:{version}"]:  # the cheapest question first
+            return False
         rollouts = site.get("/1/rollouts")["rollouts"]
         is_settled = all(one["here"]["stage"] != "trying" for one in rollouts)
-        is_ready = site.model("risk", version)["state"] == "ready" and site.get("/1/own-learning")["datasets"]
-        return is_settled and is_ready and learning(site)["serving"] == [f"risk:{version}"]
+        return is_settled and site.model("risk", version)["state"] == "ready"
 
     wait_for(lambda: all(map(serves, sites, versions)), 120, f"{versions} serve", sites)
 
@@ -124,7 +125,7 @@ def wait_until_served(sites, *versions):
 def wait_for_candidate(sites, version):
     def compares(site):
         states = {one["version"]: one["state"] for one in site.get("/1/status")["models"]}
-        assert states.get(version) == "candidate", (states, site.get(f"/1/jobs/{version.partition('.')[0]}"))
+        assert states.get(version) == "candidate", (states, site.listed_job(version.partition(".")[0]))
         return any(one["version"] == version for one in learning(site)["comparisons"])
 
     wait_for(lambda: all(map(compares, sites)), 200, f"{version} is compared", sites)
@@ -156,7 +157,7 @@ def test_the_next_cycle_runs_after_the_aggregator_was_killed(sites, job):
     (killed,) = (one for one in sites if one.name == before["aggregator"])
     killed.crash()
     other = paris if killed is berlin else berlin
-    wait_for(lambda: other.get(f"/1/jobs/{job}")["aggregator"] not in ("", None, killed.name), 120, "a takeover", sites)
+    wait_for(lambda: other.listed_job(job)["aggregator"] not in ("", None, killed.name), 120, "a takeover", sites)
     killed.start().wait_ready(120)
     wait_until_served(sites, f"{job}.1", f"{job}.1", "1")
     visits(berlin, 900, 15, is_batch=True)

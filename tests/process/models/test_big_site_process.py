@@ -17,6 +17,8 @@ pytestmark = [pytest.mark.process, pytest.mark.timeout(600)]
 
 NAMES = [f"m{number}" for number in range(30)]
 WIDTH = 1024
+PAUSE_S = 0.03
+"""Between the requests of a client that only keeps a model in use."""
 
 
 @contextmanager
@@ -46,7 +48,11 @@ def push(site, names, mib, rows="rows"):
     path = save_model(site.folder / "m.onnx", nodes, [given], [result], weights)
     for name in names:
         site.cli("model", "push", str(path), "--name", name, "--version", "1", "--no-check", "--no-wait")
-    wait_for(lambda: all(site.model(name, "1")["state"] == "ready" for name in names), 120, "ready", [site])
+    wait_for(lambda: ready_models(site) >= set(names), 120, "ready", [site])
+
+
+def ready_models(site):
+    return {model["name"] for model in site.get("/1/status")["models"] if model["state"] == "ready"}
 
 
 def infer(site, name, value=3, rows=1):
@@ -69,10 +75,11 @@ def gpus_of(site, name):
 
 
 @contextmanager
-def asked_without_failures(site, name, clients):
+def asked_without_failures(site, name, clients, pause_s=0.0):
     def ask(value):
         while not is_over.is_set():
             assert infer(site, name, value) == 200
+            is_over.wait(pause_s)
 
     is_over = threading.Event()
     with ThreadPoolExecutor(clients) as pool:
@@ -82,6 +89,28 @@ def asked_without_failures(site, name, clients):
         finally:
             is_over.set()
             list(results)
+
+
+# These come first, so that the rack does not run beside them.
+def test_idle_models_give_up_their_peak_memory_and_then_their_place():
+    with big_site(1, mib=6) as site:
+        push(site, ["a", "b"], 1)
+        assert [infer(site, name, rows=450) for name in "ab"] == [200, 200]
+        push(site, ["large"], 5)
+        for name, unloaded in (("large", "a"), ("a", "large")):
+            with asked_without_failures(site, name, 1, PAUSE_S):
+                wait_for(lambda name=name: gpus_of(site, name), 60, f"{name} gets the GPU", [site])
+            assert gpus_of(site, unloaded) == []
+            assert "not in memory" in site.model(unloaded, "1")["reason"]
+            assert site.model(name, "1")["reason"] == ""
+
+
+def test_a_model_that_runs_out_of_memory_while_it_loads_gets_the_room_of_an_idle_one():
+    with big_site(1, mib=6) as site:
+        push(site, ["idle"], 4)
+        push(site, ["wide"], 1, rows=300)
+        assert (gpus_of(site, "idle"), gpus_of(site, "wide")) == ([], ["GPU-0"]), site.log()
+        assert infer(site, "wide", rows=300) == 200
 
 
 @pytest.fixture(scope="module")
@@ -130,27 +159,6 @@ def test_a_cuda_fault_fails_only_its_request_and_a_second_one_sets_the_model_apa
     status = rack.get("/1/status")
     assert any("m1:1 has a process of its own" in reason for reason in status["reasons"])
     assert {model["device"] for model in status["models"] if model["name"] in NAMES} == {"gpu"}
-
-
-def test_idle_models_give_up_their_peak_memory_and_then_their_place():
-    with big_site(1, mib=6) as site:
-        push(site, ["a", "b"], 1)
-        assert [infer(site, name, rows=450) for name in "ab"] == [200, 200]
-        push(site, ["large"], 5)
-        for name, unloaded in (("large", "a"), ("a", "large")):
-            with asked_without_failures(site, name, 1):
-                wait_for(lambda name=name: gpus_of(site, name), 60, f"{name} gets the GPU", [site])
-            assert gpus_of(site, unloaded) == []
-            assert "not in memory" in site.model(unloaded, "1")["reason"]
-            assert site.model(name, "1")["reason"] == ""
-
-
-def test_a_model_that_runs_out_of_memory_while_it_loads_gets_the_room_of_an_idle_one():
-    with big_site(1, mib=6) as site:
-        push(site, ["idle"], 4)
-        push(site, ["wide"], 1, rows=300)
-        assert (gpus_of(site, "idle"), gpus_of(site, "wide")) == ([], ["GPU-0"]), site.log()
-        assert infer(site, "wide", rows=300) == 200
 
 
 @pytest.mark.prove

@@ -19,6 +19,7 @@ import transformers
 from daemon_cluster import Daemon, admit, found, running, scratch, wait_for
 from huggingface_hub import InferenceClient
 from openai import OpenAI
+from preloaded import preloaded
 from released_sites import released_program
 from tritonclient import grpc
 
@@ -52,10 +53,9 @@ def whisper(site: Daemon) -> None:
 
 
 def push(site: Daemon, model: str, name: str, *options: str) -> None:
+    words = ["model", "push", f"hf:{model}", "--name", name, "--timeout", "10m", *options, "--config", str(site.config)]
     for _ in range(TRIES):
-        said = site.cli(
-            "model", "push", f"hf:{model}", "--name", name, "--timeout", "10m", *options, ok=False, timeout_s=1000
-        )
+        said = preloaded(for_sites=True).run(words, "", "", 1000)  # the converter needs PyTorch and its exporter
         if "cannot be downloaded" not in said.stderr:
             break
     print(said.stdout)  # noqa: T201 - shown with a failure
@@ -86,8 +86,9 @@ def through_grpc(site: Daemon, name: str, field: str, items: list, shape: tuple[
 
 def long_speech(times: int = 1) -> bytes:
     """Return so many times 40 s, in which every five seconds a loudspeaker is named."""
-    sounds = (read_recording(one.read_bytes(), lambda: None) for one in sorted(SOUNDS.glob("*_*.wav")) * times)
-    return recording(*(np.pad(one, (0, 5 * RATE - len(one))) for one in sounds))
+    sounds = (read_recording(one.read_bytes(), lambda: None) for one in sorted(SOUNDS.glob("*_*.wav")))
+    padded = [np.pad(sound, (0, 5 * RATE - len(sound))) for sound in sounds]
+    return recording(*padded * times)
 
 
 @pytest.fixture(scope="module")

@@ -65,7 +65,7 @@ def berlin():
 
 
 @pytest.fixture
-def site(berlin):
+def site(berlin, forks):  # noqa: ARG001 - only the notebook starts a new Python for each command
     return Client(berlin.config)
 
 

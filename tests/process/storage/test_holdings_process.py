@@ -32,6 +32,8 @@ pytestmark = [*NEEDS_ROUTERS, pytest.mark.timeout(900)]
 SHOP = """
 [serving]
 workers = 1
+[serving.code]
+processes = 1
 [sources.door]
 url = "{folder}/frames"
 [snapshots]

@@ -1,6 +1,5 @@
 """The deployment in examples/shops, which compares its own results with the true counts."""
 
-import shutil
 import signal
 import subprocess
 import sys
@@ -8,30 +7,23 @@ from pathlib import Path
 
 import psutil
 import pytest
-from daemon_cluster import ROOT
-from preloaded import preloaded
+from example_copies import copy_examples
 
 from tests.cameras import vtest
 
 pytestmark = [pytest.mark.process, pytest.mark.timeout(1800)]
 
 
-@pytest.fixture
-def examples(tmp_path):
-    """A copy whose sites and commands are forked, which saves the time for their imports."""
-    preloaded(for_sites=True)
-    copy, atoll = shutil.copytree(ROOT / "examples", tmp_path / "examples"), tmp_path / "atoll"
-    atoll.write_text(f'#!/bin/sh\nexec {sys.executable} -S -E {ROOT}/tests/process/preloaded_command.py "$@"\n')
-    atoll.chmod(0o755)
-    with (copy / "local_fleet.py").open("a") as file:
-        file.write(f"ATOLL = {str(atoll)!r}\n")
-    return copy
+def find_sites(folder):
+    processes = psutil.process_iter(["cmdline"])
+    return [process for process in processes if f"run --config {folder}/" in " ".join(process.info["cmdline"] or ())]
 
 
 @pytest.mark.parametrize("options", [["--short"], pytest.param([], marks=pytest.mark.prove)], ids=["short", "full"])
-def test_shops_count_right_despite_a_dark_camera_a_dead_one_and_a_new_hub(examples, options):
-    command = [sys.executable, "shops/run.py", "--video", vtest(), *options]
-    with subprocess.Popen(command, cwd=examples, stdout=subprocess.PIPE, text=True) as run:
+def test_shops_count_right_despite_a_dark_camera_a_dead_one_and_a_new_hub(tmp_path, options):
+    forked = copy_examples(tmp_path, "shops", "people", "retraining")
+    command = [forked, tmp_path / "shops/run.py", "--video", vtest(), *options]
+    with subprocess.Popen(command, cwd=tmp_path, stdout=subprocess.PIPE, text=True) as run:
         try:
             for line in run.stdout:
                 sys.stdout.write(line)
@@ -39,7 +31,7 @@ def test_shops_count_right_despite_a_dark_camera_a_dead_one_and_a_new_hub(exampl
                     break
             else:
                 pytest.fail("the example has ended before it opened the web UI")
-            sites = psutil.Process(run.pid).children()
+            sites = find_sites(Path(config).parents[1])
         finally:
             run.send_signal(signal.SIGTERM)  # handled like Ctrl-C, which a background job ignores
     assert run.returncode == 0

@@ -137,7 +137,7 @@ async def check_layout(browser, file):
     await browser.picture(file)
     if not await browser.run("'axe' in window"):
         await browser.run(f"{AXE['OUT'].read_text()}; 0")
-    assert await browser.run("axe.run().then((found) => found.violations)") == []
+    assert await browser.run("axe.run({resultTypes: ['violations']}).then((found) => found.violations)") == []
     assert await browser.run("document.documentElement.scrollWidth <= document.documentElement.clientWidth")
 
 

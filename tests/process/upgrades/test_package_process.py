@@ -141,6 +141,14 @@ def install(system: System, package: Path, *options: str, step: str = "apt insta
     file.unlink()
 
 
+def reinstall(system: System, package: Path) -> None:
+    """Without apt, which takes longer to compute the package's checksums than to install it."""
+    file = system.root / "root/again.deb"
+    shutil.copy(package, file)
+    system.run("dpkg", "--install", file.name)
+    file.unlink()
+
+
 def remove_everything(system: System) -> None:
     system.run(*MANUAL.step("apt remove").split(), "--yes")
     assert not (system.root / "opt/atoll").exists()
@@ -206,14 +214,17 @@ def answer_each_other(berlin: System, shop: System, package: Path) -> float:
     return time.monotonic() - begin
 
 
-def test_the_package_has_no_simulator(packages):
-    files = subprocess.check_output(["dpkg-deb", "--contents", packages[OLDER]], text=True)
+@pytest.fixture(scope="module")
+def files(packages) -> str:
+    return subprocess.check_output(["dpkg-deb", "--contents", packages[OLDER]], text=True)
+
+
+def test_the_package_has_no_simulator(files):
     assert "/agent/membership/swim.py" in files
     assert "agent/simulation" not in files
 
 
-def test_the_package_has_the_manual_where_its_help_says(packages):
-    files = subprocess.check_output(["dpkg-deb", "--contents", packages[OLDER]], text=True)
+def test_the_package_has_the_manual_where_its_help_says(files):
     assert "./usr/share/doc/atoll/docs -> /opt/atoll/current/share/atoll/docs\n" in files
     for name in ("index.html", "operate/install.md", "install.md -> operate/install.md"):
         assert f"./opt/atoll/versions/{OLDER}/share/atoll/docs/{name}\n" in files
@@ -394,7 +405,7 @@ def test_settings_and_state_survive_other_versions_and_a_purge_leaves_nothing(sy
 
 def test_a_backup_brings_a_site_back_on_a_reinstalled_machine(systems, packages):
     berlin, shop = systems
-    install(shop, packages[OLDER])
+    reinstall(shop, packages[OLDER])
     shop.type(MANUAL.step("atoll restore"), {"assphrase": SECRET})
     shop.run(*MANUAL.step("systemctl enable --now atoll").split())
     wait_for(lambda: serves(berlin, "at-shop-7"), 30, "it answers as before")
@@ -423,7 +434,7 @@ def test_a_machine_joins_on_its_own_once_its_token_is_good(systems, packages, pr
     berlin, rome = systems
     rome.type(MANUAL.step("atoll leave"))
     remove_everything(rome)
-    install(rome, packages[OLDER])
+    reinstall(rome, packages[OLDER])
     (parameter,) = re.findall(r"`(atoll.token=)TOKEN`", MANUAL.text)
     password = rome.root / "etc/atoll/proxy.password"
     password.touch(0o600)

@@ -7,6 +7,7 @@ import time
 from collections import defaultdict
 from contextlib import ExitStack, closing
 from functools import cache, partial
+from itertools import product
 from pathlib import Path
 
 import year_actions
@@ -49,6 +50,8 @@ class Year:
         self.samples, self.file_ages = defaultdict(list), defaultdict(dict)
         self.jobs = {}
         self.hastened_at = 0.0
+        self.awaited = None
+        """The question of ``unsettled`` that has failed last. While it fails, a poll need not ask the others."""
 
     def run(self, steps: list[Step], folder: Path) -> None:
         self.eventually("the start", self.unsettled)
@@ -116,12 +119,16 @@ class Year:
             yield "the hub doubts its clock"
 
     def unsettled(self, *excused: str):
-        """Yield what the sites have yet to do by themselves. The cheap questions come first."""
+        """Yield what the sites have yet to do by themselves. The awaited question comes first, then the cheap ones."""
         at_hub = cache(partial(observed.shared_state, self.fleet, self.fleet.hub))
         asks = self.unconnected, self.unfinished, partial(self.complaints, excused), partial(self.disagreements, at_hub)
-        for ask in asks:
-            for site in self.fleet.running():
-                yield from (f"{site.name}: {text}" for text in with_errors(ask, site))
+        questions = list(product(range(len(asks)), self.fleet.running()))
+        questions.sort(key=lambda question: question != self.awaited)
+        for number, site in questions:
+            for text in with_errors(asks[number], site):
+                self.awaited = (number, site)
+                yield f"{site.name}: {text}"
+        self.awaited = None
 
     def complaints(self, excused, site: YearSite):
         excused = [*excused, *[DROPPED_EVENTS] * site.had_full_disk, *[STALE_IN_RELEASE] * bool(site.program)]
