@@ -154,10 +154,14 @@ class Client:
         ``model`` is what the command takes, or a fitted estimator or pipeline of scikit-learn, XGBoost, LightGBM or
         CatBoost. Give such a model ``rows``, as its ``predict`` takes them: sites must then give the same answers for
         them. The rows are not published.
+
+        A ``torch.nn.Module`` needs an ``example``, a batch that it takes, which is not published either.
         """
         commands = self._local()
         options["name"] = name
         with TemporaryDirectory(prefix="atoll-") as scratch:
+            if is_a(model, "torch.nn", "Module"):
+                model = self._export_module(model, options.pop("example", None), Path(scratch, "model.onnx"))
             if not isinstance(model, str | PathLike):
                 return self._push_fitted(model, scratch, options)
             if not isinstance(options.get("rows"), str | PathLike | None):
@@ -219,6 +223,15 @@ class Client:
 
     def _say(self, *lines: str) -> None:
         Progress(is_quiet=self._commands.is_quiet).say(*lines)
+
+    def _export_module(self, module: Any, example: object, path: Path) -> Path:
+        require("train", "the module cannot be exported", ("onnx", "onnxscript"))
+        from agent.workers.training.module_conversion import convert_module  # noqa: PLC0415 - needs PyTorch
+
+        content, report = convert_module(module, example)
+        self._say(*report)
+        path.write_bytes(content)
+        return path
 
     def _push_fitted(self, model: object, scratch: str, options: dict[str, Any]) -> str:
         context = {"client_had_rows": options.get("rows") is not None}

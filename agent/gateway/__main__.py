@@ -43,6 +43,7 @@ from agent.gateway.requests.metadata import ServerMetadata
 from agent.gateway.requests.model_repository import Repository
 from agent.gateway.requests.model_to_model_calls import ModelCallServer
 from agent.gateway.requests.tap import Tap
+from agent.gateway.requests.tensor_guard import TensorGuard
 from agent.gateway.rest.gateway_parts import Gateway
 from agent.gateway.rest.http_listeners import Listener, open_listener, open_members_listener
 from agent.gateway.rest.open_inference_http import Endpoints
@@ -109,6 +110,8 @@ async def serve(channel: Channel, settings: GatewaySettings) -> None:  # noqa: C
         state, peers, control, Tap(Path(settings.learning_socket), settings.collected, settings.person_fields)
     )
     server_metadata = ServerMetadata(state, inference.forwarding)
+    if settings.tensors_dir:
+        inference.guard = TensorGuard(state, Path(settings.tensors_dir), server_metadata.tensors)
     repository = Repository(state, control)
     bodies = BodyReader(bytes_max)
     endpoints = Endpoints(state, inference, bodies, server_metadata, repository, control.control_metrics)

@@ -110,7 +110,16 @@ def known_models(site: Site) -> tuple[KnownModel, ...]:
         is_default, key = default.get(name) == number, model_key(name, number)
         found.append(
             KnownModel(
-                key, name, number, is_default, version.residency, unloaded, version.kind.name, version.name_at_upstream
+                key,
+                name,
+                number,
+                is_default,
+                version.residency,
+                unloaded,
+                version.kind.name,
+                version.name_at_upstream,
+                changes_tensors=bool(version.expected_tensors),
+                tensors_confirmed_ms=version.tensors_confirmed_ms,
             )
         )
     return tuple(found)

@@ -106,6 +106,13 @@ class ModelVersion(Body):
 
     Only the task has its value, because every site reads the catalog, whatever the model's residency.
     """
+    expected_tensors: OptionalDigest = omitted(b"")
+    """Set if its push has found that its tensors mean something else than before, and no admin has confirmed that.
+
+    It is the digest of the earlier meaning (``serving/tensor_meaning.py``). Older sites ignore it.
+    """
+    tensors_confirmed_ms: Counter = omitted(0)
+    """When an admin has said that applications' tensors are meant for this version, ms of Unix time; 0: never."""
 
     @property
     def digest(self) -> Digest:

@@ -92,6 +92,10 @@ class KnownModel:
     kind_name: Name = ONNX.name
     name_at_upstream: Text = ""
     """See ``ModelVersion``; applications may use it, too."""
+    changes_tensors: bool = False
+    """Whether ``ModelVersion.expected_tensors`` is set."""
+    tensors_confirmed_ms: Counter = 0
+    """See ``ModelVersion``."""
 
     @property
     def kind(self) -> ModelKind:

@@ -73,3 +73,5 @@ class GatewaySettings:
     """The models whose requests the learning worker gets at that socket."""
     person_fields: tuple[str, ...] = live(default=())
     """The ``person`` of the data sets that collect. A request may have these fields even if its model does not."""
+    tensors_dir: str = ""
+    """Where the gateway remembers what applications' tensors mean."""

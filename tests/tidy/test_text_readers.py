@@ -94,6 +94,7 @@ MACHINES = {
     "drivers/database/store_wal_check.py": {"log_damage"},
     "drivers/network/tls.py": {"_trust", "reload_certificate", "renew_context"},
     "drivers/training/worker_process.py": {"_last_line"},
+    "gateway/requests/tensor_guard.py": {"_read_memory"},
     "gateway/grpc/message_classes.py": {"_load"},
     "daemon/moves/own_move.py": {"OwnMove._has_consent"},  # written by the agent
     "daemon/page/server.py": {"_read_files"},  # its own static files
@@ -137,6 +138,7 @@ MACHINES = {
     "workers/tables/sample_files.py": {"_read_file"},  # CSV goes to decode_spreadsheet
     "cli/models/code_bundling.py": {"is_code", "open_blobs", "read_fitted"},
     "cli/bundles/source_files.py": {"_read"},  # Python decodes its source itself
+    "cli/models/mlflow_folder.py": {"is_mlflow_folder"},
     "cli/models/gguf_files.py": {"_open", "is_gguf"},
     "cli/models/infer.py": {"_read"},  # for a model: a file of any kind
     "client/values.py": {"_file"},  # likewise

@@ -382,6 +382,8 @@ def _with_publish_times(client: AdminClient, wanted: dict[Key, Body], present: d
                     origin=former.origin,
                     may_fuse=former.may_fuse,
                     pushed_with=former.pushed_with,
+                    expected_tensors=former.expected_tensors,
+                    tensors_confirmed_ms=former.tensors_confirmed_ms,
                 )
             else:
                 now_ms = now_ms or int(client.get("/1/stamp")["wall_ms"])

@@ -31,6 +31,7 @@ from agent.cli.models.hugging_face.torch_files import read_defaults, torch_files
 from agent.cli.models.hugging_face.trial_photos import trial_photos
 from agent.cli.models.language_conversion import GOLDEN as GENERATES
 from agent.cli.models.language_conversion import NotConverted, converted, is_language_model
+from agent.cli.models.mlflow_folder import is_mlflow_folder, unwrap_mlflow
 from agent.cli.models.model_files import ModelFile, opened
 from agent.cli.models.push_documents import PushPlan, blobs_in, draft_documents, has_other_bytes, read_golden
 from agent.cli.models.removal_confirmation import NAMES_SHOWN_MAX, confirm_losses
@@ -38,6 +39,7 @@ from agent.cli.models.repeated_options import check_options_repeated, given_pref
 from agent.cli.models.stream_checks import warn_of_unfit_streams
 from agent.cli.models.table_files import table_library
 from agent.cli.models.table_push import check_no_table_options, prepare_table
+from agent.cli.models.tensor_confirmation import mark_changed_tensors
 from agent.cli.shared.catalog_document_submission import check_can_publish, load_signer, submit_bodies
 from agent.cli.shared.client import AdminClient
 from agent.cli.shared.config_lookup import admin_client
@@ -115,6 +117,13 @@ class Readiness:
 
 def push(args: argparse.Namespace) -> int:
     """Publish FILE as ``name:version`` and have it served."""
+    if args.upstream is None and is_mlflow_folder(args.file):
+        with unwrap_mlflow(args):
+            return _push_unwrapped(args)
+    return _push_unwrapped(args)
+
+
+def _push_unwrapped(args: argparse.Namespace) -> int:
     _check_task(args)
     publish = _preflight(args)
     if args.upstream is not None or not is_on_hub(args.file):
@@ -334,6 +343,11 @@ def _push(
         client.upload("/1/blobs", file.content, file.bytes)
     if not args.no_check:
         plan.version = _checked(client, plan)
+    plan.version = mark_changed_tensors(
+        client, plan.version, plan.metadata, plan.former_version, is_confirmed=args.confirm_tensors
+    )
+    if plan.version.expected_tensors:
+        args.facts = {**getattr(args, "facts", {}), "needs_confirmation": True}
     digest = version.manifest.hex()
     if kind.needs_approval:  # whoever publishes it here wants it to run here
         client.post("/1/code/approve", {"digest": digest})
@@ -376,6 +390,7 @@ def _checked(client: AdminClient, plan: PushPlan) -> ModelVersion:
         }
         found = client.post("/1/publishing/check", given, timeout_s=CHECK_TIMEOUT_S)
         if metadata := found.get("metadata"):
+            plan.metadata = metadata
             warn_of_unfit_streams(client, version.name, metadata)
         # A version that is published already keeps its answers.
         may_fuse = version.may_fuse if plan.is_known else found.get("may_fuse") is True

@@ -54,6 +54,8 @@ class PushPlan:
         self._kind, self._upstream = kind, upstream
         self.default_golden = default_golden
         """The golden question of a version that has no other; empty if its kind has none."""
+        self.metadata = ""
+        """What the version's trial has reported; empty without one."""
         rows = [row for row in client.get("/1/models", model=args.name)["models"] if row["name"] == args.name]
         if args.version is None:
             args.version = _next_version(rows, blobs)

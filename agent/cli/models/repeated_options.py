@@ -58,6 +58,8 @@ def check_options_repeated(client: AdminClient, args: argparse.Namespace) -> Non
 
 
 def _matters(option: str, args: argparse.Namespace) -> bool:
+    if option in getattr(args, "stated_by_folder", ()):  # by MLflow's signature
+        return False
     if option == "rows" and "client_had_rows" in args:
         return True
     if option in TABLE_OPTIONS:

@@ -11,6 +11,7 @@ from aiohttp import web
 from agent.daemon.api.json_bodies import Json, answer, read_object
 from agent.daemon.core.feature_interface import Core
 from agent.daemon.core.site_names import name_some
+from agent.daemon.models.served_metadata import list_callers
 from agent.drivers.processes.gateway_client import GatewayClient
 from agent.federation.job_spec import JobSpec, parse_job_spec
 from agent.foundation.errors import AtollError
@@ -24,8 +25,6 @@ from agent.wire.internal.calls import Caller
 
 WITHIN_S: Final = 25.0
 """Less than a command waits for the agent."""
-JURISDICTIONS_MAX: Final = 64
-"""As many as a request may name."""
 
 
 async def answer_contract(core: Core, request: web.Request) -> web.Response:
@@ -46,9 +45,7 @@ async def _served(core: Core, spec: JobSpec) -> Json:
         return {}
     members = [member for member in site.swim.members().values() if member.state == "alive"]
     # The requests are made up, so any site may answer them if this one cannot.
-    identities = filter(None, (site.identities.get(member.site) for member in members))
-    anywhere = sorted({identity.claims.jurisdiction for identity in identities})
-    callers = Caller("learning"), Caller("learning", residency=tuple(anywhere[:JURISDICTIONS_MAX]))
+    callers = list_callers(core, "learning")
     with closing(GatewayClient(core.settings.calls_socket)) as client:
         if not any(known.is_active for known in deployments):  # the job may be the first to publish this model
             try:

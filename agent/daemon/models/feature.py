@@ -5,9 +5,11 @@ import contextlib
 import logging
 from dataclasses import dataclass, replace
 
+from aiohttp import web
+
 from agent.config.settings import SiteSettings
 from agent.daemon.api.derived import answer_with, no_data, open_to_members
-from agent.daemon.api.json_bodies import Json
+from agent.daemon.api.json_bodies import Json, answer
 from agent.daemon.api.roles import View
 from agent.daemon.core.feature_interface import Core, Feature
 from agent.daemon.core.gateway_connections import GatewayConnections
@@ -94,6 +96,11 @@ async def wire_models(core: Core, audit: AuditLog, connections: GatewayConnectio
     downloads = Downloads(site, core.blobs, core.questions)
     with_routes = (inference.workers, downloads, admin, tokens, publishing)
 
+    async def served(request: web.Request) -> web.Response:
+        from agent.daemon.models.served_metadata import find_served_metadata  # noqa: PLC0415 - only a push needs it
+
+        return answer(await find_served_metadata(core, request.query.get("model", "")))
+
     async def status() -> Json:
         return {
             "models": admin.status(),
@@ -105,7 +112,11 @@ async def wire_models(core: Core, audit: AuditLog, connections: GatewayConnectio
     return ModelsFeature(
         holdings=ModelHoldings(site, core.mesh).finders(),
         views=VIEWS,
-        routes=[*rollouts.routes(core.questions), *(route for part in with_routes for route in part.routes())],
+        routes=[
+            web.get("/1/publishing/served", served),
+            *rollouts.routes(core.questions),
+            *(route for part in with_routes for route in part.routes()),
+        ],
         questions=[
             answer_with(DOWNLOADS, downloads.answer),
             answer_with(ROLLOUT_REASONS, rollouts.reasons),

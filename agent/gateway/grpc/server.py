@@ -429,6 +429,7 @@ class GrpcServer:
                 application=application_of(application, headers),
                 priority=_priority(request, headers),
                 is_default=not request.model_version,
+                is_guarded=not request.model_version,
                 idempotency_key=read_idempotency_key(headers),
                 is_own=True,
                 headers=headers,

@@ -24,6 +24,7 @@ from agent.gateway.forwarding.prefix_aware_routing import PrefixAwareRouting
 from agent.gateway.requests.idempotency import IdempotencyCache
 from agent.gateway.requests.stand_in_fallback import try_versions
 from agent.gateway.requests.tap import Tap
+from agent.gateway.requests.tensor_guard import TensorGuard
 from agent.routing.site_eligibility import Eligibility, RoutingRequest, resolve
 from agent.serving.admission import Admission, QueueTooLong, Ticket
 from agent.serving.error_responses import OK, UNAVAILABLE, DeadlineExceeded, RequestLost
@@ -42,6 +43,8 @@ class InferenceHandler:
 
     def __init__(self, state: SiteState, peers: PeerClient, control: ControlChannel, tap: Tap | None = None) -> None:
         self.tap = tap or Tap()
+        self.guard: TensorGuard | None = None
+        """Set afterwards, because it reads metadata through ``forwarding``."""
         self._state = state
         self._idempotency = IdempotencyCache(control)
         self._texts = PrefixAwareRouting(state)
@@ -133,6 +136,7 @@ class InferenceHandler:
                     # Prefer this site's ``Busy`` to another site's error: it tells the caller more.
                     failure = answer if isinstance(answer, Busy) else failure or answer
                     continue
+                await self._check_tensors(request, answer)
                 if text is not None and answer.status == OK:
                     self._texts.answered(text, answer.served_by)
                 yield answer
@@ -199,6 +203,15 @@ class InferenceHandler:
 
     async def _answer(self, request: InferenceRequest) -> InferenceResponse:
         request, local = self._with_current_version(request)
+        response = await self._route(request, local)
+        await self._check_tensors(request, response)
+        return response
+
+    async def _check_tensors(self, request: InferenceRequest, response: InferenceResponse) -> None:
+        if request.is_guarded and self.guard is not None:
+            await self.guard.check(request, response)
+
+    async def _route(self, request: InferenceRequest, local: Eligibility) -> InferenceResponse:
         if local.removed:
             try:
                 return await self.forwarding.run(request)

@@ -118,6 +118,7 @@ class ModelCallServer:
                     priority=caller.priority,
                     trace=outcome.trace,
                     is_default=not version,
+                    is_guarded=not version,
                     depth=caller.depth,
                     answer_to=call.answer_to,
                     caller=internal,

@@ -98,7 +98,7 @@ class NamedColumns:
         body, json_bytes = request.question.request()
         # Another version may want other numbers for the same row.
         answered = await self._inference.answer(
-            replace(asked, header=str(json_bytes), body=body, is_default=False, is_own=False)
+            replace(asked, header=str(json_bytes), body=body, is_default=False, is_own=False, is_guarded=False)
         )
         if answered.status != OK:
             return answered

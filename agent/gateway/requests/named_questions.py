@@ -37,6 +37,7 @@ class NamedQuestions:
         """
         # Another version may want other numbers for the same row.
         asked.is_default = False
+        asked.is_guarded = False
         # The tap gets the question, and not the tensors that are made of it.
         tap = self._inference.tap
         tapped, asked.is_own = replace(asked, body=body) if tap.wants(asked) else None, False

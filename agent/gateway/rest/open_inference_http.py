@@ -330,6 +330,7 @@ class Endpoints:
             trace=outcome.trace,
             application=application_of(application, headers),
             is_default=version is None,
+            is_guarded=version is None,
             is_patient=not is_received or IMPATIENT_HEADER not in headers,
             idempotency_key=None if is_received else read_idempotency_key(headers),
             depth=read_depth(headers) if is_received else 0,

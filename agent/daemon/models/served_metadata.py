@@ -1,0 +1,37 @@
+"""Finds the metadata of a model's default version, at this site or another, for a push to compare with."""
+
+from contextlib import closing
+from typing import Final
+
+from agent.daemon.api.json_bodies import Json
+from agent.daemon.core.feature_interface import Core
+from agent.drivers.processes.gateway_client import GatewayClient
+from agent.foundation.errors import AtollError
+from agent.wire.internal.calls import Caller
+
+JURISDICTIONS_MAX: Final = 64
+"""As many as a request may name."""
+
+
+def list_callers(core: Core, application: str) -> tuple[Caller, Caller]:
+    """Return a caller for this site and one for any site; they are for requests without data."""
+    site = core.site
+    members = [member for member in site.swim.members().values() if member.state == "alive"]
+    identities = filter(None, (site.identities.get(member.site) for member in members))
+    anywhere = sorted({identity.claims.jurisdiction for identity in identities})
+    return Caller(application), Caller(application, residency=tuple(anywhere[:JURISDICTIONS_MAX]))
+
+
+async def find_served_metadata(core: Core, model: str) -> Json:
+    """Keys: metadata, or problem if no site tells it; none if the model is not deployed."""
+    version = core.site.versions.deployed().get(model)
+    if version is None:
+        return {}
+    problem = ""
+    with closing(GatewayClient(core.settings.calls_socket)) as client:
+        for caller in list_callers(core, "push"):
+            try:
+                return {"metadata": (await client.metadata(model, caller)).body.decode()}
+            except AtollError as error:
+                problem = str(error)
+    return {"problem": problem}

@@ -1,0 +1,129 @@
+"""Withholds the answer to tensors that were written for a version in which they meant something else.
+
+This concerns only tensors in a request that names no version. The site remembers what they meant when it last answered
+some, so it does not matter how another version has become the default. A push also marks such a version in the
+catalog, for the sites that have seen no tensors yet. An admin's confirmation ends both.
+
+The check follows the run: only then is it certain which version answers, and that the tensors fit it.
+"""
+
+import asyncio
+import hashlib
+import logging
+import re
+from collections.abc import Awaitable, Callable
+from dataclasses import dataclass, field
+from pathlib import Path
+from typing import Final
+
+import orjson
+
+from agent.drivers.system.state_files import replace_file
+from agent.foundation.errors import AtollError, UsageError
+from agent.gateway.core.inference_dataclasses import InferenceRequest, InferenceResponse
+from agent.gateway.core.shared_state import SiteState
+from agent.routing.site_eligibility import RoutingRequest
+from agent.serving.error_responses import OK
+from agent.serving.model_signature import Signature
+from agent.serving.named.model_names import names_of
+from agent.serving.tensor_meaning import Fingerprint, TensorMeaning, read_meaning
+from agent.wire.gateway_control_messages import KnownModel
+
+FACTS_MAX: Final = 50_000
+"""Facts that are remembered of a model, 2 MB. Beyond that, those of versions before the last are forgotten."""
+_NUMBERS: Final = re.compile(rb'"datatype": ?"(?!BYTES)')
+
+_log = logging.getLogger(__name__)
+
+
+@dataclass(frozen=True, slots=True)
+class _Memory:
+    """What a model's tensors have meant at this site."""
+
+    confirmed_ms: int = 0
+    """The model's latest confirmation at that time."""
+    facts: Fingerprint = field(default_factory=dict)
+    is_damaged: bool = False
+
+
+class TensorGuard:
+    """Checks each version once, when it first answers tensors as the default."""
+
+    def __init__(
+        self, state: SiteState, folder: Path, read_signature: Callable[[RoutingRequest, str], Awaitable[Signature]]
+    ) -> None:
+        """``folder`` gets a file for each model that has names and is asked with tensors."""
+        self._state = state
+        self._folder = folder
+        self._read_signature = read_signature
+        self._files = asyncio.Lock()
+        self._passed: dict[str, KnownModel] = {}
+        """The version of each model of the catalog that has passed last."""
+
+    async def check(self, request: InferenceRequest, response: InferenceResponse) -> None:
+        """Return if the caller may get the response.
+
+        Raises:
+            UsageError: the tensors have changed their meaning, and no admin has confirmed that.
+            AtollError: they may have, and no site says what they mean now.
+        """
+        model = request.routing.model
+        if self._passed.get(model.name) is model or response.status != OK or model.kind.takes_text:
+            return
+        path = self._folder / hashlib.sha256(model.name.encode()).hexdigest()
+        try:
+            signature = await self._read_signature(request.routing, request.id)
+        except AtollError:
+            if model.changes_tensors or await asyncio.to_thread(path.exists):
+                raise
+            return  # there is nothing to compare it with
+        meaning = read_meaning(signature)
+        if meaning.facts:
+            if names_of(signature) is None and not _NUMBERS.search(response.body[: response.json_bytes]):
+                return  # only its classes have names, and the caller gets those
+            async with self._files:
+                await self._compare(model, meaning, path)
+        self._passed[model.name] = model
+
+    async def _compare(self, model: KnownModel, meaning: TensorMeaning, path: Path) -> None:
+        versions = (model, *self._state.view.versions(model.name))
+        confirmed_ms = max(version.tensors_confirmed_ms for version in versions)
+        stored = await asyncio.to_thread(_read_memory, path)
+        before = stored
+        if confirmed_ms > stored.confirmed_ms or 0 < confirmed_ms == model.tensors_confirmed_ms:
+            before = _Memory()
+        change = meaning.find_change(before.facts)
+        if before.is_damaged:
+            change = "this site's record of what they meant is damaged"
+        if change or model.changes_tensors:
+            named = f"{model.name}:{model.version}"
+            raise UsageError(
+                f"the tensors of {named} do not mean what those of an earlier version did",
+                why=change or "its columns, codes or classes have changed",
+                mend=f"ask with the names of columns, or adapt the request and name version {model.version};"
+                f" when all applications are adapted, an admin runs `atoll model confirm {named}`",
+            )
+        facts: Fingerprint = {**before.facts, **meaning.fingerprint()}
+        if len(facts) > FACTS_MAX:
+            facts = meaning.fingerprint()
+        memory = _Memory(confirmed_ms, facts)
+        if memory != stored:
+            await asyncio.to_thread(_write_memory, path, memory)
+
+
+def _read_memory(path: Path) -> _Memory:
+    try:
+        content = orjson.loads(path.read_bytes())
+        return _Memory(int(content["confirmed_ms"]), dict(content["facts"]))
+    except FileNotFoundError:
+        return _Memory()
+    except (OSError, ValueError, LookupError, TypeError):
+        return _Memory(is_damaged=True)
+
+
+def _write_memory(path: Path, memory: _Memory) -> None:
+    try:
+        path.parent.mkdir(mode=0o700, exist_ok=True)
+        replace_file(path, orjson.dumps({"confirmed_ms": memory.confirmed_ms, "facts": memory.facts}))
+    except OSError as error:  # a full disk must not stop right answers
+        _log.error("the meaning of a model's tensors is not recorded, so a change may go unnoticed here: %s", error)
