@@ -36,6 +36,8 @@ class ConvertedModel:
     names: ModelNames
     records: Sequence[dict[str, Any]]
     """The made-up rows of the comparison."""
+    rounding_steps: Sequence[str]
+    """See ``Graph``."""
 
     def run(self, rows: Sequence[Row]) -> list[Any]:
         """Return the file's outputs."""
@@ -95,7 +97,8 @@ def convert(
         agreement, records = compare(original, content, names, np.random.default_rng(seed))
     taken = listed_columns([column.name for column in found if column.is_read])
     taken = taken if fits(packed(names.written())) else f"only lists of {len(found)} numbers, because {TOO_WIDE}"
-    return ConvertedModel(content, [f"the model takes {taken}", *graph.remarks, agreement], names, records)
+    report = [f"the model takes {taken}", *graph.remarks, agreement]
+    return ConvertedModel(content, report, names, records, graph.rounding_steps)
 
 
 def _usual_row(columns: Sequence[TableColumn], gap: TableColumn | None = None) -> list[Any]:

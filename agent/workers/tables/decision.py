@@ -110,6 +110,10 @@ def _convert(model: Any, checked: CheckedModel | None, options: TableOptions) ->
     converted = convert(
         model, columns=columns, classes=options.classes, categories=categories, target=options.target, form=form
     )
+    # A tree's threshold often equals a usual value, such as 31 between 30 and 32. Then the last bit picks the branch.
+    has_trees = any(is_kind(part, "Tree", "TreePredictor", "Booster") for part in walk_parts(model))
+    if converted.rounding_steps and options.runtime != ONNX and (has_trees or checked is not None):
+        raise UsageError(f"the conversion would round {converted.rounding_steps[0]} to float32")
     if checked is not None:
         _compare(converted, checked, is_chosen=options.runtime == ONNX)
     return converted

@@ -76,6 +76,8 @@ def _step(graph: Graph, table: Table, step: Any) -> Table:  # noqa: PLR0911 - on
     if isinstance(step, preprocessing.FunctionTransformer):
         return applied(graph, table, step.func)
     (tensor, *_), (example, *_) = by_skl2onnx(graph, table, step)
+    if example.dtype == np.float32:
+        graph.rounding_steps.append(type(step).__name__)
     return Table(graph.cast(tensor), [Feature()] * example.shape[1])
 
 
