@@ -24,6 +24,7 @@ from agent.client import Client, UsageError
 
 pytestmark = [pytest.mark.process, pytest.mark.timeout(900), pytest.mark.filterwarnings("ignore")]
 
+COLUMNS = "age_in_years,smoking"
 JOB = """
 name = "risk"
 recipe = "trees"
@@ -67,13 +68,14 @@ def ask_with_csv(site, model, rows):
         return json.load(response), response.headers["Atoll-Request-Id"]
 
 
+def collect_in_berlin(site):
+    if site.name == "berlin":
+        site.configure(table("datasets.visits", collect="risk", trees=["*"]))
+
+
 @pytest.fixture(scope="module")
 def sites():
-    def settings(site):
-        if site.name == "berlin":
-            site.configure(table("datasets.visits", collect="risk", trees=["*"]))
-
-    with that_met({"berlin": "DE", "paris": "FR"}, settings) as both:
+    with that_met({"berlin": "DE", "paris": "FR"}, collect_in_berlin) as both:
         yield both
 
 
@@ -143,26 +145,37 @@ def test_a_pipeline_of_texts_answers_as_its_library_at_a_second_site(sites):
 
 @pytest.mark.prove
 def test_a_pushed_file_is_the_first_version_of_a_learning_loop(sites):
-    berlin, patient = sites[0], {"Age in years": 60, "smoking": "pipe"}
+    run_loop(sites[0], "well", "ill", "--classes", "well,ill")
+
+
+@pytest.mark.prove
+def test_a_loop_that_begins_with_the_library_keeps_the_type_of_the_class(tmp_path):
+    patients(50, 0).to_csv(rows := tmp_path / "rows.csv", index=False)
+    with that_met({"berlin": "DE"}, collect_in_berlin) as (berlin,):
+        run_loop(berlin, 1, 2, "--classes", "1,2", "--rows", str(rows), "--runtime", "library", "--columns", COLUMNS)
+
+
+def run_loop(berlin, well, ill, *options):
+    patient = {"Age in years": 60, "smoking": "pipe"}
 
     def visits(count, seed):
         for part in range(count // 10):
             rows = patients(10, (seed, part))
-            labels = ["ill" if age > 40 else "well" for age in rows["Age in years"]]
+            labels = [ill if age > 40 else well for age in rows["Age in years"]]
             post(berlin, "feedback", {"id": ask_with_csv(berlin, "risk", rows)[1], "labels": labels})
 
     save(path := berlin.folder / "risk.txt")
-    berlin.cli("model", "push", str(path), "--name", "risk", "--classes", "well,ill")
+    berlin.cli("model", "push", str(path), "--name", "risk", *options)
     (path := berlin.folder / "fleet.toml").write_text(ROLLOUT)
     berlin.cli("apply", str(path))
     wait_until_served([berlin], "1")
     before, _ = post(berlin, "ask", patient)
-    (path := berlin.folder / "job.toml").write_text(JOB)
+    (path := berlin.folder / "job.toml").write_text(JOB.replace('"well", "ill"', f'"{well}", "{ill}"'))
     job = berlin.json("job", "submit", str(path))["id"]
     visits(320, 2)
     wait_for_candidate([berlin], f"{job}.1")
     visits(250, 3)
     wait_until_served([berlin], f"{job}.1")
     after, _ = post(berlin, "ask", patient)
-    assert (before["class"], after["class"]) == ("well", "ill")
+    assert (before["class"], after["class"]) == (well, ill)
     assert before["probabilities"].keys() == after["probabilities"].keys()
