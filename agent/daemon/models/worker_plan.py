@@ -302,6 +302,7 @@ def worker_plan(settings: SiteSettings, hardware: Hardware, site_name: str) -> W
                 settings.training.code.memory_mib << 20,
                 not ANYONE.may_get([dataset_origin(settings, name)]),  # every member reads why a model was refused
                 one.local_data().minimum,
+                one.local_data().notation,
             )
             for name, one in settings.datasets.items()
         },
