@@ -20,7 +20,7 @@ from agent.daemon.core.effect_runner import EffectRunner
 from agent.daemon.core.feature_interface import Core
 from agent.daemon.core.lifecycle import Lifecycle
 from agent.daemon.core.privacy_ledgers import PrivacyLedgers
-from agent.daemon.core.restrictions_copy import RestrictionsCopy, apply_restrictions
+from agent.daemon.core.restrictions_copy import RestrictionsCopy, apply_restrictions, mark_missing_database
 from agent.daemon.core.revoked_code import apply_revocations, copy_revocations
 from agent.daemon.core.startup_state_loading import raise_boot_epoch, restore
 from agent.daemon.core.state_machine_driver import Driver
@@ -64,6 +64,7 @@ async def open_core(
     location = addresses.claim(lifecycle.notifier)
     _make_folders(settings)
     await take_back(settings.store_path, keys.site, installed_journal())
+    await asyncio.to_thread(mark_missing_database, settings.store_path, keys.cluster)
     store = await Store.open(settings.store_path)
     lifecycle.close_later(store.close)
     hardware = await asyncio.to_thread(detected_hardware, settings.hardware)

@@ -24,12 +24,13 @@ from agent.wire.documents.kinds import KINDS
 from agent.wire.messagepack_codec import unpack
 
 FILE_NAME: Final = "restrictions"
-MEND: Final = (
-    "restart the agent, which writes it again. If the database is damaged too, restore a backup; or delete this file,"
-    " and the site runs without its policies and revocations until another site or `atoll apply` has brought them"
+_MEND_WITHOUT_DATABASE: Final = (
+    "the database is damaged too, so restore a backup; or delete this file, and the site runs without its policies and"
+    " revocations until another site or `atoll apply` has brought them"
 )
 _CHECKSUM_BYTES: Final = 32
-_RESTRICTING: Final = [kind.name for kind in KINDS.values() if kind.effect == "restricts"]
+_RESTRICTING: Final = [kind.name for kind in KINDS.values() if kind.effect in ("restricts", "grants")]
+"""A token or key is revoked by a later document of the kind that has granted it."""
 _ROW_KINDS: Final = (*_RESTRICTING, *(f"orphan {name}" for name in _RESTRICTING))
 
 _log = logging.getLogger("atoll.daemon")
@@ -74,14 +75,25 @@ class RestrictionsCopy:
             self._is_behind = False
 
 
-def read_copy(state_dir: Path) -> Restrictions | None:
+def read_copy(
+    state_dir: Path, mend: str = "restart the agent, which writes it again from its database"
+) -> Restrictions | None:
     """Return None if the site has never written a copy, and raise ``Corruption`` if it is damaged. Blocks."""
-    return read_state_file(state_dir / FILE_NAME, _decode, MEND)
+    return read_state_file(state_dir / FILE_NAME, _decode, mend)
+
+
+def mark_missing_database(path: Path, cluster: bytes) -> None:
+    """Put an empty file, which counts as damaged, where the copy proves that there was a database. Blocks."""
+    if path.exists():
+        return
+    copy = read_copy(path.parent, _MEND_WITHOUT_DATABASE)
+    if copy is not None and copy.cluster == cluster:
+        replace_file(path, b"")
 
 
 async def apply_restrictions(state_dir: Path, store: Store, keys: SiteKeys) -> None:
     """Add to a rescued or restored database what it lacks of the copy; raise ``Corruption`` if that is damaged."""
-    copy = await asyncio.to_thread(read_copy, state_dir)
+    copy = await asyncio.to_thread(read_copy, state_dir, _MEND_WITHOUT_DATABASE)
     if copy is None or copy.cluster != keys.cluster:
         return
     stored = await _read_database(store, keys.cluster)

@@ -5,7 +5,13 @@ from datetime import UTC, datetime
 
 import pytest
 
-from agent.daemon.core.restrictions_copy import FILE_NAME, RestrictionsCopy, apply_restrictions, read_copy
+from agent.daemon.core.restrictions_copy import (
+    FILE_NAME,
+    RestrictionsCopy,
+    apply_restrictions,
+    mark_missing_database,
+    read_copy,
+)
 from agent.daemon.core.store_queries import read_rows
 from agent.daemon.trust.log_loading import open_trust
 from agent.drivers.database.store import Store
@@ -91,3 +97,13 @@ async def test_a_copy_that_the_disk_refused_is_written_with_the_next_commit(tmp_
         (tmp_path / FILE_NAME).rmdir()
         await copy.commit([Put("meta", {"key": "other", "value": 1})])
     assert read_copy(tmp_path).documents == [policy.row]
+
+
+async def test_a_missing_database_counts_as_damaged_once_the_site_has_run(tmp_path, keys):
+    path = tmp_path / "atoll.db"
+    for has_run in (False, True):
+        mark_missing_database(path, keys.cluster)
+        async with open_database(path) as store:
+            assert bool(store.findings) == has_run
+            await RestrictionsCopy(tmp_path, store, keys.cluster).refresh()
+        path.unlink()
