@@ -340,6 +340,8 @@ class LearningReport(TypedDict):
     """A row for each data set that collects."""
 
     datasets: list[Any]
+    unreported: NotRequired[list[str]]
+    """Data sets that should collect, but are not open."""
 
 
 class StreamsWanted(TypedDict):

@@ -1,7 +1,9 @@
-"""Finds damaged files in the state folder, with the agent's own readers. Of a store, it reads only the first bytes."""
+"""Finds damaged files in the state folder, with the agent's own readers."""
 
+import sqlite3
 import sys
 from collections.abc import Callable, Iterator
+from contextlib import closing
 from functools import partial
 from pathlib import Path
 
@@ -11,10 +13,18 @@ from agent.config.drawn_shapes import read_drawings
 from agent.config.settings import SiteSettings
 from agent.config.stored_documents import read_state
 from agent.daemon.core.restrictions_copy import read_copy
-from agent.drivers.database import deferred_audit_entries, outbox, sample_store
+from agent.drivers.database import deferred_audit_entries, outbox, sample_store, totals_store
 from agent.drivers.database.erasure_record import ErasureRecord
 from agent.drivers.database.open_erasures import OpenErasures
-from agent.drivers.database.sqlite_files import damaged_path, is_emptied, is_empty
+from agent.drivers.database.sqlite_files import (
+    StoreFormat,
+    check_pages,
+    damaged_path,
+    is_emptied,
+    is_empty,
+    open_existing,
+)
+from agent.drivers.system.clock import monotonic_s
 from agent.drivers.system.installer_files import load_journal
 from agent.drivers.telemetry.recent_log import read_log_origins
 from agent.drivers.training.labelled_residency import MARKS, REWRITE, read_marks
@@ -23,6 +33,8 @@ from agent.foundation.magic_numbers import SQLITE
 from agent.wire.internal.learning_messages import LABELLED
 
 CHECK = "state files"
+READING_S_MAX = 2.0
+"""For one store. Its writer waits meanwhile, and gives up after ``LOCK_WAIT_S``."""
 
 
 def find_damage(settings: SiteSettings) -> Iterator[Finding]:
@@ -52,7 +64,8 @@ def _list_readers(settings: SiteSettings) -> Iterator[Callable[[], object]]:
     yield partial(load_journal, Path(sys.prefix).parent.parent)
     for file in sorted(settings.identity_dir.glob(f"{deferred_audit_entries.PREFIX}*")):
         yield partial(deferred_audit_entries.read_deferred, file)
-    for path in (settings.totals_path, settings.history_path, settings.streams_dir / outbox.FILE_NAME):
+    yield partial(_check_store, settings.totals_path, totals_store.FORMAT)
+    for path in (settings.history_path, settings.streams_dir / outbox.FILE_NAME):
         yield partial(_check_store, path)
     for folder in sorted(settings.samples_dir.glob("*/")):
         yield ErasureRecord(settings.samples_dir, folder.name).check
@@ -73,13 +86,30 @@ def _check_samples(folder: Path) -> None:
         if sample_store.has_lost_content(path.parent):
             raise Corruption(f"{path} is damaged", why="it is empty", mend=mend)
         _check_header(path, mend)
+        _check_pages(path, sample_store.FORMAT, mend)
 
 
-def _check_store(path: Path) -> None:
+def _check_store(path: Path, form: StoreFormat | None = None) -> None:
+    """Without ``form``, read only the first bytes."""
     mend = "stop the agent, delete the file, and start the agent; docs/operate/damage.md says what is lost"
     if is_emptied(path):
         raise Corruption(f"{path} is damaged", why="it is empty", mend=mend)
     _check_header(path, mend)
+    if form is not None:
+        _check_pages(path, form, mend)
+
+
+def _check_pages(path: Path, form: StoreFormat, mend: str) -> None:
+    if not path.exists():
+        return
+    end_at = monotonic_s() + READING_S_MAX
+    try:
+        with closing(open_existing(path, form, timeout_s=READING_S_MAX)) as database:
+            database.set_progress_handler(lambda: monotonic_s() > end_at, 10_000)
+            check_pages(database)
+    except (sqlite3.Error, UnicodeDecodeError) as error:
+        if form.is_damage(error):
+            raise Corruption(f"{path} is damaged", why="it is cut off, or a page is broken", mend=mend) from None
 
 
 def _check_header(path: Path, mend: str) -> None:

@@ -7,6 +7,7 @@ from agent.cli.shared.client import Json
 from agent.cli.shared.config_lookup import admin_client
 from agent.cli.shared.output import abridged, clean, format_site_note, print_json, print_table, utc
 from agent.foundation.fleet_answers import FleetAnswers
+from agent.learning.unreported import list_unreported
 from agent.training.origin_policy import WITHHELD
 from agent.wire.question_types import LearningReport
 from agent.wire.questions import LEARNING
@@ -29,11 +30,13 @@ def status(args: argparse.Namespace) -> int:
         sites += [{**report, "site": name} for name, report in found.answers.items()]
     silent = found.select(expected).describe_failures()
     rows = [{"site": site["site"], **row} for site in sites for row in site["datasets"] if _concerns(row, args.model)]
+    incomplete = list_unreported(sites)
     if args.json:
-        print_json({"datasets": rows, "silent": silent, "unanswered": found.list_unanswered()})
+        print_json({"datasets": rows, "silent": silent, "unanswered": found.list_unanswered() + incomplete})
         return 0
     nothing = f"No data set collects{f' for {clean(args.model)}' if args.model else ''}. See docs/train/learning.md."
-    if unreported := sites[0].get("unreported"):
+    unreported = sorted({str(name) for site in sites for name in site.get("unreported", ())})
+    if unreported:
         nothing = f"No figures of {clean(', '.join(unreported))} yet. If that lasts, atoll status says why."
     print_table(
         ("site", "data set", "serves", "samples", "labels", "model-labelled", "drift"),
@@ -59,6 +62,7 @@ def status(args: argparse.Namespace) -> int:
             optional=("wins", "losses", "to label"),
         )
     notes = [(row["site"], f"{row['dataset']}: {note}") for row in rows for note in _notes(row)]
+    notes += [(site, group["why"]) for group in incomplete for site in group["sites"]]
     for site, comparison in compared:
         if why := comparison.get("reason") or comparison["obstacle"]:
             notes.append((site, f"{comparison['model']}:{comparison['version']}: {why}"))

@@ -2,11 +2,15 @@
 
 import argparse
 import os
-from collections.abc import Iterator
-from contextlib import ExitStack, contextmanager, suppress
+import shutil
+import sqlite3
+import sys
+from collections.abc import Collection, Iterator
+from contextlib import ExitStack, closing, contextmanager, suppress
 from io import BytesIO
 from itertools import chain
 from pathlib import Path
+from tempfile import TemporaryDirectory
 from typing import BinaryIO
 
 from agent import __version__
@@ -24,6 +28,7 @@ from agent.config.holding_kinds import KINDS, LABELS
 from agent.config.read import FILE_BYTES_MAX
 from agent.config.settings import SiteSettings
 from agent.drivers.database.deferred_audit_entries import defer_entry
+from agent.drivers.database.sqlite_files import DamagedContent, check_pages, is_empty, open_copy
 from agent.drivers.database.totals_store import existing_totals
 from agent.drivers.system import keystore
 from agent.drivers.system.clock import wall_s
@@ -160,6 +165,7 @@ def _database(args: argparse.Namespace, found: SiteSettings) -> Iterator[list[tu
         copy = Path(admin_client(args).post("/1/database/copy", timeout_s=UPLOAD_TIMEOUT_S)["file"])
     except Unreachable:
         before = _fingerprints(path)
+        _check_stopped_database(path, before)
         with ExitStack() as stack:
             yield [(one, stack.enter_context(one.open("rb"))) for one in before]
         if _fingerprints(path) != before:
@@ -168,8 +174,35 @@ def _database(args: argparse.Namespace, found: SiteSettings) -> Iterator[list[tu
             ) from None
         return
     with copy.open("rb") as file:
-        copy.unlink()
+        try:
+            _check_database(copy, path)
+        finally:
+            copy.unlink()
         yield [(path, file)]
+
+
+def _check_stopped_database(path: Path, files: Collection[Path]) -> None:
+    """Check a copy, because opening the database would change its files, and keep an agent from starting."""
+    if not files:
+        return
+    try:
+        with TemporaryDirectory(prefix="atoll-") as folder:
+            for file in files:
+                shutil.copy(file, folder)
+            _check_database(Path(folder, path.name), path)
+    except OSError as error:  # a machine with a full or read-only disk needs its backup most
+        print(f"atoll: WARNING: {path} could not be checked for damage: {error.strerror}", file=sys.stderr)
+
+
+def _check_database(copy: Path, original: Path) -> None:
+    try:
+        if is_empty(copy):
+            raise DamagedContent("it is empty")
+        with closing(open_copy(copy)) as database:
+            check_pages(database)
+    except sqlite3.DatabaseError as error:
+        mend = "keep your last backup, and start the agent anew, which rescues what it can (docs/operate/damage.md)"
+        raise Corruption(f"{original} cannot be read completely", why=str(error), mend=mend) from None
 
 
 def _fingerprints(path: Path) -> dict[Path, tuple[int, int, int]]:

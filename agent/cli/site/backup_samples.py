@@ -11,7 +11,7 @@ from typing import BinaryIO
 from agent.cli.site.backup_file import STATE
 from agent.config.settings import SiteSettings
 from agent.drivers.database.erasure_record import ErasureRecord
-from agent.drivers.database.sample_store import FILE_NAME, RESTORED, SampleStore, copy_database
+from agent.drivers.database.sample_store import FILE_NAME, FORMAT, RESTORED, SampleStore, copy_database
 from agent.drivers.system.directory_fsync_and_listing import synced
 from agent.foundation.errors import StoreFault
 
@@ -31,6 +31,8 @@ def sample_parts(settings: SiteSettings, dataset: str) -> Iterator[tuple[str, Bi
             pictures = copy_database(folder, copy)
         except (sqlite3.Error, OSError) as error:
             mend = f"check {folder} and its free space, or leave out --with-samples"
+            if FORMAT.is_damage(error):
+                mend = "keep your last backup, and see docs/operate/damage.md; meanwhile, leave out --with-samples"
             raise StoreFault(f"the samples of {dataset} cannot be copied", why=str(error), mend=mend) from error
         yield f"{prefix}/{FILE_NAME}", copy
     for name in (Path(picture).name for picture in pictures):
@@ -54,6 +56,8 @@ def restore_samples(staged: Path, samples_dir: Path) -> dict[str, int | None]:
                 store.set_fact(RESTORED, restored[name] is None)
         except sqlite3.Error as error:
             mend = "check the free space, or add --without-samples"
+            if FORMAT.is_damage(error):
+                mend = "they were damaged before this backup, so restore an earlier one, or add --without-samples"
             raise StoreFault(f"the samples of {name} cannot be restored", why=str(error), mend=mend) from error
         samples_dir.mkdir(0o700, exist_ok=True)
         unfinished = samples_dir / f"{name}.restoring"  # the folder may be on another disk

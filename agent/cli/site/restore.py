@@ -262,6 +262,7 @@ def _print_result(
 def _print_kept(about: dict[str, Any], found: SiteSettings) -> None:
     if kept := ", ".join(about["samples_kept"]):
         print(f"samples    those of {kept} in {found.samples_dir} are unchanged; a backup never replaces them")
+        print("           if atoll doctor calls them damaged, delete their folder and restore again")
     for name, count in about["samples_erased"].items():
         print(f"samples    those of {clean(name)} are back, without later labels; {count} stay erased or expired")
     if about["totals"]:

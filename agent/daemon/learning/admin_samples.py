@@ -5,8 +5,8 @@ In the routes for labellers, ``NAME@SITE`` is a data set of another site, which 
 
 import asyncio
 from base64 import b64decode, b64encode
-from collections.abc import Mapping
-from contextlib import suppress
+from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
+from contextlib import asynccontextmanager, suppress
 from itertools import accumulate
 from typing import Any
 from urllib.parse import urlencode
@@ -241,9 +241,11 @@ class AdminSamples:
         erasure = Erasure(self._core, self._supervisor)
         if name not in self._supervisor.abandoned and not erasure.has_only_logs(name, conditions):
             self._require_collecting(name)
-        found = await erasure.count(name, conditions)
-        stays = await erasure.what_stays(name, conditions)
         progress = await asyncio.to_thread(ErasureProgress, self._core.settings.state_dir, name, conditions)
+        is_erasing_person = "person" in conditions and not is_trial
+        async with self._record_failure(requester, name, progress.fail, (Busy,) if is_erasing_person else ()):
+            found = await erasure.count(name, conditions)
+        stays = await erasure.what_stays(name, conditions)
         details = {name: await progress.begin(found | stays, is_trial=is_trial)}
         details |= {
             other: progress.describe_count(count) for other, count in found.get("forgotten_elsewhere", {}).items()
@@ -254,13 +256,10 @@ class AdminSamples:
                 await self._access.record(requester, dataset, "searched" if is_trial else "forgot", detail)
 
         async def erase() -> Json:
-            try:
+            # The first entry alone would prove an erasure that has failed.
+            async with self._record_failure(requester, name, progress.fail, (AtollError,)):
                 done = await erasure.forget(name, conditions)
                 return done | await erasure.forget_events(name, conditions, is_trial=False)
-            except AtollError:
-                with suppress(AtollError):  # the first entry alone would prove an erasure that has failed
-                    await self._access.record(requester, name, "forgot", await progress.fail())
-                raise
 
         if is_trial:
             await record()
@@ -276,6 +275,18 @@ class AdminSamples:
         for outcome in filter(None, (events, await progress.end(done | stays))):
             await self._access.record(requester, name, "forgot", outcome)
         return answer(progress.result(done | stays))
+
+    @asynccontextmanager
+    async def _record_failure(
+        self, requester: Requester, name: str, fail: Callable[[], Awaitable[str]], errors: tuple[type[AtollError], ...]
+    ) -> AsyncIterator[None]:
+        """Write into the audit log that an erasure is not complete, if the block raises one of ``errors``."""
+        try:
+            yield
+        except errors:
+            with suppress(AtollError):
+                await self._access.record(requester, name, "forgot", await fail())
+            raise
 
     def _require_collecting(self, name: str) -> None:
         if name not in (known := [key for key, one in self._core.settings.datasets.items() if one.collect]):

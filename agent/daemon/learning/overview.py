@@ -23,6 +23,7 @@ from agent.daemon.learning.supervisor import LearningSupervisor
 from agent.daemon.models.rollout_status import OUTSIDE_WAVES
 from agent.drivers.telemetry.prometheus_format import metric_family
 from agent.foundation.errors import AtollError
+from agent.learning.unreported import list_unreported
 from agent.wire.internal.learning_messages import QUARTERS
 from agent.wire.internal.learning_routes import DRIFT_PATH
 from agent.wire.membership_records import Comparison
@@ -51,9 +52,7 @@ class LearningOverview:
 
         async def own(request: web.Request) -> web.Response:
             report = await self._report(request.query.get("history"), may_ask_all=True)
-            collecting = {name for name, dataset in self._core.settings.datasets.items() if dataset.collect}
-            unreported = sorted(collecting - self._worker.status["datasets"].keys())
-            return answer({"site": self._core.site.identity.claims.name, "unreported": unreported, **report})
+            return answer({"site": self._core.site.identity.claims.name, **report})
 
         return [
             web.get("/1/own-learning", own),
@@ -132,7 +131,8 @@ class LearningOverview:
             candidates = [result | {"verdict": None} for result in bare["comparisons"] if not result["is_previous"]]
             bare["comparisons"] = Derived(bare["comparisons"], origins, candidates, "verdict")
             rows.append(Derived(names | row, origins, bare))
-        return {"datasets": rows}
+        collecting = {name for name, dataset in self._core.settings.datasets.items() if dataset.collect}
+        return {"datasets": rows, "unreported": sorted(collecting - self._worker.status["datasets"].keys())}
 
     async def _of_sites(self, request: web.Request) -> web.Response:
         own = self._core.site.identity.claims.name
@@ -150,12 +150,13 @@ class LearningOverview:
         names = [name for name in (own, *sorted(living_names(self._core.site))) if is_meant(name)]
         offline = filter(is_meant, self._core.questions.list_offline())
         found = await ask_fleet(names, ask, offline=offline, wait_s=WAIT_S)
+        unreported = list_unreported({**report, "site": name} for name, report in found.answers.items())
         return answer(
             {
                 "sites": [{"site": name, "datasets": report["datasets"]} for name, report in found.answers.items()],
                 "silent": [name for name in names[:LISTED_MAX] if name not in found.answers],
                 "unasked": len(names[LISTED_MAX:]),
-                "unanswered": found.list_unanswered(),
+                "unanswered": found.list_unanswered() + unreported,
             }
         )
 

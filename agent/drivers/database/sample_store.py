@@ -22,6 +22,7 @@ from agent.drivers.database.sqlite_files import (
     Durability,
     OnDamage,
     StoreFormat,
+    check_pages,
     is_empty,
     open_existing,
     open_store,
@@ -524,6 +525,7 @@ def copy_database(folder: Path, copy: BinaryIO) -> list[str]:
     """Copy the database of a store that another process may have open, and return the names of its pictures."""
     with closing(open_existing(folder / FILE_NAME, FORMAT, timeout_s=COPY_WAIT_S)) as database:
         database.execute("begin")  # from the first read on, this keeps writers out
+        check_pages(database)
         pictures = [name for (name,) in database.execute("select file from samples where file != ''")]
         with (folder / FILE_NAME).open("rb") as original:
             shutil.copyfileobj(original, copy)

@@ -138,6 +138,13 @@ def open_copy(path: Path) -> sqlite3.Connection:
     return sqlite3.connect(path.absolute().as_uri(), uri=True, isolation_level=None)
 
 
+def check_pages(database: sqlite3.Connection) -> None:
+    """Read the whole file, and raise ``sqlite3.DatabaseError`` if it is cut off or a page is broken."""
+    (verdict,) = database.execute("PRAGMA quick_check(1)").fetchone()
+    if verdict != "ok":
+        raise DamagedContent("a page of the database is damaged")
+
+
 def write_version(database: sqlite3.Connection, version: int) -> None:
     """Record the version of the file's schema."""
     database.execute(f"PRAGMA application_id = {APPLICATION_ID}")

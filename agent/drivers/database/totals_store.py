@@ -16,6 +16,7 @@ from agent.drivers.database.sqlite_files import (
     Durability,
     OnDamage,
     StoreFormat,
+    check_pages,
     open_store,
     set_aside,
 )
@@ -193,6 +194,7 @@ class TotalsStore:
     def copy(self) -> bytes:
         """Return the file as of one moment."""
         with self._transaction() as database:
+            check_pages(database)
             return database.serialize()
 
     def set_aside(self) -> None:

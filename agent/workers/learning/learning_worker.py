@@ -19,7 +19,7 @@ from aiohttp import web
 from agent.daemon.api.http_server import AdminServer
 from agent.daemon.api.json_bodies import Json, answer, read_object
 from agent.drivers.database.erasure_record import ErasureRecord
-from agent.drivers.database.sample_store import Draft
+from agent.drivers.database.sample_store import FORMAT, Draft
 from agent.drivers.processes.blocking_channel import exit_with_parent, inherited_descriptor
 from agent.drivers.processes.process_channel import Channel
 from agent.drivers.system.clock import monotonic_s, thread_cpu_s, wall_s
@@ -249,6 +249,8 @@ def _in_turn(route: web.RouteDef, turn: asyncio.Lock) -> web.RouteDef:
                 return await route.handler(request)
         except (OSError, sqlite3.Error) as error:
             mend = "free disk space or check the disk, and try again"
+            if FORMAT.is_damage(error):
+                mend = "their database is damaged; atoll doctor says what to do"
             raise Busy("the samples cannot be read or changed", why=str(error), mend=mend) from None
 
     return web.route(route.method, route.path, handle)

@@ -269,6 +269,15 @@ def test_revoked_code_stays_revoked_when_the_database_is_damaged(site):
     assert digests["intake"] in refused
 
 
+def test_an_erasure_that_meets_damaged_samples_is_recorded_as_not_complete(site):
+    site.stop()
+    (site.state_dir / "samples/visits/samples.db").write_bytes(b"damaged" * 1000)
+    site.start().wait_ready()
+    wait_for(lambda: "visits cannot be stored" in str(site.get("/1/doctor")), 60)
+    assert "damaged" in site.cli("dataset", "forget", "visits", "--person", "Rosa", ok=False).stderr
+    assert "NOT COMPLETE, ended by an error" in site.json("audit", "report")["access"][-1]["detail"]
+
+
 def test_a_site_that_only_answers_forgets_what_its_models_have_printed():
     settings = table("serving.code", allowed="signers", processes=1)
     with that_met({"hub": "DE"}, lambda site: site.configure(settings)) as (hub,):

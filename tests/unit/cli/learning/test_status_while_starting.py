@@ -1,8 +1,10 @@
 """``atoll learning status`` for data sets that lack figures."""
 
+import json
 from unittest.mock import Mock
 
 from agent.cli.learning import status
+from agent.foundation.fleet_answers import FleetAnswers
 
 
 def test_a_data_set_that_has_not_reported_is_named(monkeypatch, capsys):
@@ -18,3 +20,14 @@ def test_a_data_set_with_labels_but_no_quality_is_named(monkeypatch, capsys):
     monkeypatch.setattr(status, "admin_client", lambda _: Mock(get=Mock(return_value=answer)))
     status.status(Mock(model="", json=False, fleet=False))
     assert "shop: door: it has labels, but reports no quality" in capsys.readouterr().out
+
+
+def test_another_site_whose_samples_are_not_open_is_named(monkeypatch, capsys):
+    own = {"site": "hub", "datasets": [], "members": [{"name": "shop", "status": "alive"}]}
+    found = FleetAnswers({"shop": {"datasets": [], "unreported": ["door"]}})
+    client = Mock(get=Mock(return_value=own), ask_fleet=Mock(return_value=found))
+    monkeypatch.setattr(status, "admin_client", lambda _: client)
+    status.status(Mock(model="", json=False, fleet=True))
+    assert "shop: data set door is not open" in capsys.readouterr().out
+    status.status(Mock(model="", json=True, fleet=True))
+    assert json.loads(capsys.readouterr().out)["unanswered"][0]["sites"] == ["shop"]

@@ -14,6 +14,7 @@ from unittest.mock import Mock
 import pytest
 
 from agent.audit.hash_chain import AuditChain, Decision
+from agent.cli.doctor.state_files import find_damage
 from agent.cli.shared import service_user
 from agent.cli.site import backup, backup_file
 from agent.config.read import load
@@ -270,3 +271,24 @@ def test_a_restore_after_damage_brings_totals_back_and_keeps_code_revoked(founde
     with closing(sqlite3.connect(settings.store_path)) as database:
         keys = [key for (key,) in database.execute("SELECT key FROM meta") if key.endswith(code.hex())]
     assert keys == [REFUSED_KEY + code.hex()]
+
+
+@pytest.mark.parametrize("name", ["atoll.db", "totals.db", "samples/checks/samples.db"])
+def test_a_database_with_a_broken_page_is_not_backed_up(founded, bare, tmp_path, secret, name):
+    settings = load(founded)
+    write(founded, [])
+    SampleStore(settings.samples_dir / "checks").close()
+    totals = TotalsStore(settings.totals_path)
+    totals.copy()
+    totals.close()
+    assert not list(find_damage(settings))
+    path = settings.state_dir / name
+    path.write_bytes(path.read_bytes()[:-4096] + bytes(4096))
+
+    made = bare("backup", tmp_path / "site.backup", "--config", founded, "--with-samples", *secret)
+    assert made.code != 0
+    assert "damage" in made.err or "malformed" in made.err
+    assert not (tmp_path / "site.backup").exists()
+    if name != "atoll.db":  # the agent checks that one at its start
+        (finding,) = find_damage(settings)
+        assert str(path) in finding.evidence
