@@ -45,6 +45,7 @@ async def test_a_bundle_is_found_by_its_first_digits(admin):
         "types": {},
         "wheels": [],
         "predict": False,
+        "fitted": [],
         "files": [{"path": "a.py", "content": base64.b64encode(b"x = 1\n").decode()}],
     }
 
