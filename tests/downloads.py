@@ -12,7 +12,7 @@ import sys
 import tempfile
 from pathlib import Path
 
-from tests import cameras, llama_cpp_programs, mosquitto, npm_packages, older_tables
+from tests import cameras, llama_cpp_programs, mosquitto, npm_packages
 from tests.debian_programs import CACHE, ROOT, provide, provide_compiler, unpack
 from tests.process.smollm import smollm
 
@@ -53,8 +53,6 @@ def fetch_for_system_tier() -> None:
         unpack(CACHE / server, server, with_dependencies=True)
     cameras.mediamtx()
     smollm()
-    for age in older_tables.VERSIONS:
-        older_tables.install(age)
     runpy.run_path(str(ROOT / "examples/factory/machines.py"))["benchmark"](CACHE / "factory")
     npm_packages.installed()
     subprocess.run([sys.executable, ROOT / "packaging/fetch_axe.py"], check=True)
