@@ -18,6 +18,7 @@ from agent.bundles.notation import (
     NUMBER_RIVALS,
     choose_for_points,
     choose_reading,
+    may_assume_points,
     select_readings,
 )
 from agent.bundles.number_and_date_parsing import COMMA, POINT, YEAR_FIRST, Reading, find_readings, parse_time
@@ -39,8 +40,20 @@ class AmbiguousCell(ValueError):
 class ValueReader:
     """Reads the columns of one file."""
 
-    def __init__(self, columns: Iterable[Sequence[str]] = (), separator: str = NO_FILE, stated: int = 0) -> None:
-        """``columns`` may show the file's notation, and ``stated`` is the one that the user has named."""
+    def __init__(
+        self,
+        columns: Iterable[Sequence[str]] = (),
+        separator: str = NO_FILE,
+        stated: int = 0,
+        *,
+        assumes_points: bool = False,
+    ) -> None:
+        """``columns`` may show the file's notation, and ``stated`` is the one that the user has named.
+
+        With ``assumes_points``, a semicolon alone raises no doubt about ``12.500``. Released programs rely on that.
+        """
+        self._assumes_points = assumes_points
+        self.has_assumed = False
         self._columns = columns
         self._separator = separator
         self._stated = stated
@@ -88,7 +101,11 @@ class ValueReader:
         if proven:
             return choose_reading(NUMBER_RIVALS, self._stated, proven)
         if has_point:
-            return choose_for_points(self._shown, trained, self._separator)
+            reading = choose_for_points(self._shown, trained, self._separator)
+            if reading is None and self._assumes_points and may_assume_points(self._shown, trained):
+                self.has_assumed = True
+                return POINT
+            return reading
         return choose_reading(NUMBER_RIVALS, self._stated, self._shown, trained, self._separator)
 
     def read_times(self, cells: Sequence[str], trained: int = 0) -> list[datetime | str | None]:

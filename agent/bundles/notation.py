@@ -131,6 +131,13 @@ def choose_for_points(shown: Collection[Reading], trained: int, separator: str) 
     return choose_reading(NUMBER_RIVALS, Notation.NONE, shown, trained, separator)
 
 
+def may_assume_points(shown: Collection[Reading], trained: int) -> bool:
+    """Whether nothing in a file or in the training data speaks against a decimal point."""
+    if COMMA in shown or trained & (Notation.COMMA | Notation.UNKNOWN):
+        return False
+    return not trained or bool(trained & Notation.POINT)
+
+
 def _recall_readings(rivals: Collection[Reading], trained: int, separator: str) -> list[Reading]:
     """Training on an English file says nothing about a file with semicolons, and the other way round."""
     readings = []

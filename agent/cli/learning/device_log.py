@@ -151,7 +151,9 @@ class DeviceLog:
         """Of each device, in the order of their ends."""
         headings, needed = _choose_columns(form, label_column)
         table, rows = read_sheet(text, path, headings, needed, has_comments=False)
-        self._values = ValueReader(table.columns, table.separator, parse_notation(form.decimal or ""))
+        self._values = ValueReader(
+            table.columns, table.separator, parse_notation(form.decimal or ""), assumes_points=True
+        )
         if not form.time_format:
             self._form = form._replace(date_order=self._find_date_order(rows))
         if form.all_as:  # it is not written in the file's notation

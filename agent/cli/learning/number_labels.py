@@ -25,6 +25,9 @@ def read_number_labels(
             mend = "give --decimal point or --decimal comma"
             raise UsageError(f"{path} line {lines[error.row]}: {error}", mend=mend) from None
         return read_number_labels(dict(zip(lines, cells, strict=True)), wanted, reader, path)
+    if reader.has_assumed:
+        mend = "if they separate thousands, import it again with --decimal comma"
+        print(f"atoll: WARNING: the points in the labels of {path} are read as decimal points; {mend}", file=sys.stderr)
     numbers = {}
     for line, value in zip(lines, values, strict=False):
         if not isinstance(value, int | float) or abs(value) > sys.float_info.max:

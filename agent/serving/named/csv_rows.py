@@ -73,7 +73,7 @@ def read_csv(body: bytes, reader: RowReader, stated: int = 0) -> Columns:
     texts = {name for name, column in columns.items() if column.type in (TEXT, CLASS)}
     # An ignored column may have anything, such as addresses that look like 192.168.100.200.
     evidence = (cells for name, cells in written.items() if name not in texts and not reader.unread({name: None}))
-    value_reader = ValueReader(evidence, table.separator, stated)
+    value_reader = ValueReader(evidence, table.separator, stated, assumes_points=reader.assumes_points)
     values: dict[str, Sequence[Any]] = dict(written)
     for name, column in columns.items():
         if not is_unicode and name in texts:

@@ -60,6 +60,8 @@ class RowReader:
         self._columns = {one.name: one for one in names.columns}
         self._unused = {one.name for one, _ in names.unused}
         self._unread = {*names.unread}
+        self.assumes_points = not names.keeps_digits
+        """As for ``ValueReader``. No released program can have pushed a model that keeps its digits."""
         self._renamed = {names.argument: names.columns[0].name} if names.argument else {}
 
     def knows(self, name: str) -> bool:

@@ -72,18 +72,24 @@ def ask(signature, body, content_type=CURL):
         ([GERMAN.replace(";", ",")], "x,y\n12.500,1", None),
         ([SMALL_GERMAN], "x=12.500&y=1", 12.5),
         ([SMALL_GERMAN], "x;y\n12.500;1", None),
-        ([ENGLISH], "x;y\n12.500;1", None),
+        ([ENGLISH], "x;y\n12.500;1", 12.5),
+        ([WHOLE], "x;y\n12.500;1", None),
         ([SWISS], "x;y\n12.500;1", 12.5),
         ([GERMAN, WHOLE], "x;y\n12.500;1", 12500),
         ([GERMAN, SWISS], "x;y\n12.500;1", None),
         ([GERMAN, SWISS], "x;y\n12.500;0,5", 12500),
         ([GERMAN, ENGLISH], "x,y\n12.500,1", 12.5),
-        ([], "x;y\n12.500;1", None),
+        ([], "x;y\n12.500;1", 12.5),
         ([], "x;y\n12.500;0.5", 12.5),
     ],
 )
 def test_a_request_is_read_like_the_training_data_or_refused(files, body, value, report):
     assert ask(train(*map(report, files)), body) == value
+
+
+def test_a_model_that_was_pushed_with_rows_refuses_an_open_point():
+    names = ModelNames((Column("x", "number"), Column("y", "number")), code="ab", keeps_digits=True)
+    assert ask(model(names), "x;y\n12.500;1") is None
 
 
 def test_the_clients_word_comes_before_the_training_data(report):

@@ -58,10 +58,11 @@ def test_tables_as_pandas_and_excel_write_them(text):
     assert numbers(text.encode()) == numbers(TABLE.encode())
 
 
-@pytest.mark.parametrize("cells", [b"1,234;5", b"1.234;5"])
-def test_what_may_separate_thousands_is_refused(cells):
+def test_a_stored_model_refuses_an_open_comma_and_still_reads_an_open_point():
+    start = b"ward;day;age;bmi\n1;1970-01-01;"
+    assert numbers(start + b"1.234;5") == numbers(start + b"1.2340;5")
     with pytest.raises(AtollError, match=r"'age'.*two meanings.*decimal=comma"):
-        numbers(b"ward;day;age;bmi\n1;1970-01-01;" + cells)
+        numbers(start + b"1,234;5")
 
 
 @pytest.mark.parametrize("title", ["Visits\r\n\r\n", "sep=,\n", "\n"])
