@@ -74,10 +74,11 @@ def find_lightgbm_categories(booster: Any, columns: Mapping[int, TableColumn], r
         rivals = [other for other, seen in enumerate(ranges) if seen == f"[0:{count - 1}]" and other not in found]
         if not rivals or at not in columns or found[at] == [*range(count)]:
             continue
-        if not isinstance(found[at][0], str):
-            raise _unknown_columns(lists)
-        # Texts cannot be misread: if they belong to the other column, every request is refused.
-        remarks.append(f"only {columns[at].name!r} takes {_show(found[at])}; if another column has them, {_STATE}")
+        remark = f"only {columns[at].name!r} takes {_show(found[at])}; if another column has them"
+        if isinstance(found[at][0], str):  # if texts belong to the other column, every request is refused
+            remarks.append(f"{remark}, {_STATE}")
+        else:  # released programs push such files, which is right unless they were fitted with categorical_feature
+            remarks.append(f"WARNING: {remark}, the answers will be wrong; {_STATE}")
     return found
 
 

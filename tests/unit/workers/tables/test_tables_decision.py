@@ -111,9 +111,15 @@ def test_rows_tell_which_column_of_lightgbm_has_the_categories():
         visits=ROWS.visits.clip(0, 2), size=pd.Categorical.from_codes(GRADE, [10, 20, 30], ordered=True)
     )
     booster = lightgbm.LGBMRegressor(**LGB).fit(rows, AMOUNT, categorical_feature=["visits"]).booster_
-    with pytest.raises(UsageError, match="does not say which columns"):
-        push(booster)
+    assert "WARNING: only 'visits' takes 10,20,30" in "\n".join(push(booster).decision.report)
     check_answers(push(booster, rows=rows).ask(rows), ask_library(booster, rows))
+
+
+def test_plain_categories_of_lightgbm_beside_a_column_like_their_codes_need_no_rows():
+    rows = NUMBERS.assign(visits=ROWS.visits.clip(0, 2), size=pd.Categorical.from_codes(GRADE, [10, 20, 30]))
+    booster = lightgbm.LGBMRegressor(**LGB).fit(rows, AMOUNT).booster_
+    values = [answer["value"] for answer in push(booster).ask(rows)]
+    assert values == pytest.approx(booster.predict(rows), rel=1e-5)
 
 
 @pytest.mark.parametrize(
