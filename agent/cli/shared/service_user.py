@@ -118,11 +118,14 @@ def _files(settings: SiteSettings) -> Iterator[Path]:
     yield from state.glob(f"{settings.history_path.name}*")
     yield from state.glob(f"{settings.totals_path.name}*")
     yield from state.glob(settings.machine_file.name)
-    yield from state.glob("last_failure.json")
+    for name in ("last_failure.json", "open-erasures.json", "restrictions"):
+        yield from state.glob(name)
     yield from state.glob(settings.audit_journal.name)
     yield from state.glob(f"{settings.recent_log.name}*")
     founding = settings.identity_dir.with_name(f"{settings.identity_dir.name}.founding")
-    for folder in (founding, settings.enrolling_dir, settings.deploy_dir, settings.samples_dir, *settings.folders):
+    own_folders = [founding, settings.enrolling_dir, settings.deploy_dir, settings.samples_dir, *settings.folders]
+    own_folders += [state / name for name in ("revoked-code", "tensor-meanings")]
+    for folder in own_folders:
         if folder.is_dir() and not folder.is_symlink():
             yield folder
             for place, folders, files in os.walk(folder):
