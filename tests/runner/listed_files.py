@@ -2,11 +2,13 @@
 
 import os
 from collections import Counter
+from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
 
 from tests import cpu_time
+from tests.runner.promises import select_up_to_promised
 from tests.runner.results import FileResult, Results, digest_file
 
 
@@ -14,6 +16,7 @@ def pytest_addoption(parser: pytest.Parser) -> None:
     parser.addoption("--files", type=Path, help="a list with one test file a line, named by its path below tests")
     parser.addoption("--results", type=Path, help="where the result of each file is appended")
     parser.addoption("--commit", help="what the results are valid for")
+    parser.addoption("--promised", action="store_true", help="end each file after its last test of a promise")
 
 
 def pytest_configure(config: pytest.Config) -> None:
@@ -34,6 +37,7 @@ class ListedFiles:
         self._wall_s: Counter[str] = Counter()
         self._digests: dict[str, str] = {}
         self._failed: set[str] = set()
+        self._shortened: set[str] = set()
 
     def pytest_ignore_collect(self, collection_path: Path) -> bool | None:
         if collection_path.is_dir():
@@ -48,8 +52,16 @@ class ListedFiles:
         if not report.passed:
             self._failed.add(name)
 
-    def pytest_collection_modifyitems(self, items: list[pytest.Item]) -> None:
+    @pytest.hookimpl(wrapper=True)
+    def pytest_collection_modifyitems(self, items: list[pytest.Item]) -> Iterator[None]:
         items.sort(key=lambda item: self._positions[file_of(item.nodeid)])
+        yield  # the tests with the mark ``prove`` are taken out
+        if self._config.option.promised:
+            chosen = select_up_to_promised(items)
+            left_out = [*set(items).difference(chosen)]
+            self._shortened = {file_of(item.nodeid) for item in left_out}
+            self._config.hook.pytest_deselected(items=left_out)
+            items[:] = chosen
 
     def pytest_collection_finish(self, session: pytest.Session) -> None:
         """End the files that have nothing to run: all their tests are marked ``prove``, or they could not be loaded."""
@@ -78,5 +90,6 @@ class ListedFiles:
             wall_s=self._wall_s[name],
             cpu_s=cpu_time.read_file_seconds(f"tests/{name}"),
             digest=self._digests[name],
+            is_whole=name not in self._shortened,
         )
         self._results.add(result)

@@ -1,8 +1,10 @@
 """The tests of what we promise to users, which CI runs for every commit."""
 
 import tomllib
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from pathlib import PurePath
+
+import pytest
 
 from tests.runner.tiers import TESTS, RecordedFile
 
@@ -20,6 +22,16 @@ def read_compliance_tests() -> set[str]:
 
 
 def select_promised(files: Iterable[RecordedFile]) -> list[RecordedFile]:
-    """Return whole files, because the tests of a file may build on each other."""
+    """Return the files that have such tests."""
     cited = {test.partition("::")[0] for test in read_compliance_tests()}
     return [file for file in files if file.name == UPGRADE or PurePath(file.name).name in cited]
+
+
+def select_up_to_promised(items: Sequence[pytest.Item]) -> list[pytest.Item]:
+    """Return each file's tests up to the last one that a promise cites, which may build on those before it."""
+    cited = read_compliance_tests()
+    last_positions = {}
+    for position, item in enumerate(items):
+        if item.path.match(UPGRADE) or f"{item.path.name}::{item.originalname}" in cited:
+            last_positions[item.path] = position
+    return [item for position, item in enumerate(items) if position <= last_positions.get(item.path, -1)]

@@ -18,6 +18,8 @@ class FileResult:
     """None if it was not measured, which needs root."""
     digest: str = ""
     """Of the test file as it was loaded."""
+    is_whole: bool = True
+    """False if the tests after those of our promises were left out."""
 
 
 def digest_file(path: Path) -> str:
@@ -56,4 +58,5 @@ class Results:
             self.add(result)
 
     def read_passed(self) -> dict[str, FileResult]:
-        return {name: result for name, result in self.read().items() if result.has_passed}
+        """Return the results of the files whose tests have all run and passed."""
+        return {name: result for name, result in self.read().items() if result.has_passed and result.is_whole}

@@ -10,7 +10,7 @@ import pytest
 from tests import cpu_time
 from tests.runner import run_tests
 from tests.runner.ci import run_ci
-from tests.runner.promises import UPGRADE
+from tests.runner.promises import UPGRADE, read_compliance_tests
 from tests.runner.pytest_runs import PytestRuns
 from tests.runner.results import FileResult, Results
 from tests.runner.tiers import ROOT, RecordedFile
@@ -107,6 +107,18 @@ def test_ci_without_time_runs_the_promised_tests_and_names_the_others(runs, capf
     assert run_ci(runs, files, [], seconds=-5)
     assert read_outcomes(runs) == {UPGRADE: True}
     assert "tests/process/mesh/test_other.py" in capfd.readouterr().out.partition("Left out")[2]
+    assert not run_ci(runs, files, [], seconds=3000)
+
+
+def test_ci_without_time_ends_a_file_after_its_promised_test_and_says_so(runs, capfd):
+    file, test = min(read_compliance_tests()).split("::")
+    text = f"done = []\ndef test_first(): done.append(1)\ndef {test}(): assert done\n{FAILING}"
+    files = [write_test(runs, f"unit/{file}", text)]
+    assert run_ci(runs, files, [], seconds=0)
+    printed = capfd.readouterr().out
+    assert "2 passed" in printed
+    assert file in printed.partition("Left out")[2]
+    assert runs.results.read_passed() == {}
     assert not run_ci(runs, files, [], seconds=3000)
 
 
