@@ -53,7 +53,8 @@ class NamedQuestions:
                 answered = await self._inference.answer(asked)
                 if answered.status != OK:
                     return answered, None
-                asked = replace(asked, idempotency_key=None)  # a further call has another body
+                if question.needs_code:  # it may call the model again, with another body
+                    asked = replace(asked, idempotency_key=None)
                 step = steps.send(Message(answered.body, answered.json_bytes))
         except StopIteration as end:
             assert answered is not None, "the steps begin with a request"

@@ -114,7 +114,8 @@ def read_column_request(message: Message, signature: Signature, ignored: Sequenc
     except (LookupError, TypeError, ValueError):
         return None
     try:
-        names = replace(names, unread=(*names.unread, *ignored))
+        if ignored:  # a copy has to compute again what the names have cached
+            names = replace(names, unread=(*names.unread, *ignored))
         given = _read_columns(header, memoryview(message.body)[len(text) :], names, ignored)
     except RecursionError:  # orjson reads deeper nesting than an error message can quote
         raise UsageError("the request is nested too deep") from None

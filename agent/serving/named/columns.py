@@ -6,12 +6,13 @@ The gateway has no numpy, so loops over cells are left to ``struct``, ``array``,
 import struct
 from array import array
 from collections.abc import Iterator, Mapping, Sequence
+from functools import cached_property
 from itertools import chain, starmap
 from math import isnan
 from operator import itemgetter
 from typing import Any, TypeAlias
 
-from agent.serving.named.model_names import Term
+from agent.serving.named.model_names import ModelNames, Term
 from agent.serving.named.text_steps import prepared_text
 
 Columns: TypeAlias = Mapping[str, Sequence[Any]]
@@ -22,25 +23,24 @@ class Matrix(Mapping[str, Sequence[float]]):
     """Columns of numbers that are stored row by row, which is how most models take them."""
 
     def __init__(self, names: list[str], numbers: "array[float]") -> None:
-        self._places = {name: place for place, name in enumerate(names)}
+        self.names = names
         self.numbers = numbers
+
+    @cached_property
+    def _places(self) -> dict[str, int]:
+        return {name: place for place, name in enumerate(self.names)}
 
     def __getitem__(self, name: str) -> Sequence[float]:
         """Copy a column."""
-        return self.numbers[self._places[name] :: len(self._places)]
+        return self.numbers[self._places[name] :: len(self.names)]
 
     def __iter__(self) -> Iterator[str]:
         """Yield the names."""
-        return iter(self._places)
+        return iter(self.names)
 
     def __len__(self) -> int:
         """Count the columns."""
-        return len(self._places)
-
-    def is_input(self, terms: Sequence[Term]) -> bool:
-        """Whether the terms take all columns unchanged and in this order."""
-        unchanged = [term.column for term in terms if term.scale == 1 and not term.offset and term.missing is None]
-        return len(unchanged) == len(terms) and unchanged == [*self._places]
+        return len(self.names)
 
 
 def to_columns(rows: Sequence[Mapping[str, Any]]) -> Columns | None:
@@ -86,14 +86,15 @@ def to_doubles(numbers: Sequence[Any]) -> "array[float]":
     return array("d", struct.pack(f"{len(numbers)}d", *numbers))  # five times as fast as array's own conversion
 
 
-def pack_numbers(terms: Sequence[Term], columns: Columns, code: str) -> bytes:
+def pack_numbers(names: ModelNames, input_name: str, columns: Columns, code: str) -> bytes:
     """Return an input tensor whose elements have this type code of ``array``.
 
     Raises:
         OverflowError, ValueError: a value does not fit an integer type.
     """
-    if code == "d" and type(columns) is Matrix and columns.is_input(terms):
+    if code == "d" and type(columns) is Matrix and columns.names == names.unchanged_inputs.get(input_name):
         return columns.numbers.tobytes()
+    terms = names.terms[input_name]
     count = count_rows(columns)
     width = len(terms)
     tensor: array[Any] = array(code, [0]) * (count * width)

@@ -3,7 +3,7 @@
 import math
 import zlib
 from base64 import b64decode, b64encode
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from dataclasses import MISSING, dataclass, field, fields, is_dataclass, replace
 from functools import cached_property, lru_cache
 from typing import Any, Final, TypeAlias
@@ -164,6 +164,30 @@ class ModelNames:
         found = orjson.loads(self.template or "[]")
         return [(tuple(map(str, path)), str(how), tuple(map(str, source))) for path, how, source in found]
 
+    @cached_property
+    def columns_by_name(self) -> Mapping[str, Column]:
+        """The ``columns``. What follows from them is cached, because every request needs it."""
+        return {column.name: column for column in self.columns}
+
+    @cached_property
+    def column_types(self) -> frozenset[str]:
+        """The types that occur among the ``columns``."""
+        return frozenset(column.type for column in self.columns)
+
+    @cached_property
+    def text_inputs(self) -> frozenset[str]:
+        """The inputs that take prepared texts."""
+        return frozenset(name for name, terms in self.terms.items() if any(term.text_steps for term in terms))
+
+    @cached_property
+    def unchanged_inputs(self) -> Mapping[str, list[str]]:
+        """For each input that consists of cells as they are, the names of their columns."""
+        return {
+            name: [term.column for term in terms]
+            for name, terms in self.terms.items()
+            if all(term == Term(term.column) for term in terms)
+        }
+
     @property
     def answers_text(self) -> bool:
         """See ``AS_TEXT``."""
@@ -214,9 +238,23 @@ def fits(note: str) -> bool:
     return len(orjson.dumps(note)) <= NOTE_BYTES_MAX
 
 
-def names_of(signature: Signature) -> ModelNames | None:
-    """Return the names of a model; None if it has none that this version can read."""
-    return next((read_names(text) for key, text in signature.notes if key == NOTE), None)
+def names_of(signature: Signature, ignored: Sequence[str] = ()) -> ModelNames | None:
+    """Return the names of a model; None if it has none that this version can read.
+
+    The ``ignored`` columns are added to ``ModelNames.unread``.
+    """
+    for key, note in signature.notes:
+        if key == NOTE:
+            return _read_with_ignored(note, tuple(ignored)) if ignored else read_names(note)
+    return None
+
+
+@lru_cache(KNOWN_MAX)
+def _read_with_ignored(note: str, ignored: tuple[str, ...]) -> ModelNames | None:
+    names = read_names(note)
+    if names is None:
+        return None
+    return replace(names, unread=(*names.unread, *ignored))
 
 
 @lru_cache(KNOWN_MAX)

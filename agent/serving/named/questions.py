@@ -15,6 +15,7 @@ import orjson
 
 from agent.bundles.column_kinds import column_name
 from agent.foundation.errors import AtollError, UsageError
+from agent.foundation.read_only_dataclass import read_only
 from agent.serving.error_responses import TooLarge
 from agent.serving.form_data import MULTIPART, URLENCODED, FormField, read_multipart, read_urlencoded
 from agent.serving.json_with_nan import read_json
@@ -106,7 +107,7 @@ Given: TypeAlias = dict[str, Any] | list[dict[str, Any]] | ByColumn
 """One row or several, as they were sent."""
 
 
-@dataclass(frozen=True, slots=True)
+@read_only
 class Question:
     """The checked rows of a request."""
 
@@ -114,16 +115,13 @@ class Question:
     signature: Signature
     cells: Columns
     given: Given
+    count: int
+    """The number of rows."""
 
     @property
     def is_list(self) -> bool:
         """Whether the client has sent a list, and gets one."""
         return not isinstance(self.given, dict)
-
-    @property
-    def count(self) -> int:
-        """The number of rows."""
-        return count_rows(self.cells)
 
     @property
     def rows(self) -> list[Row]:
@@ -241,11 +239,10 @@ class Question:
         parts = {}
         try:
             for spec in self.signature.inputs:
-                terms = self.names.terms[spec.name]
-                if any(term.text_steps for term in terms):
-                    parts[spec.name] = pack_texts(terms, self.cells)
+                if spec.name in self.names.text_inputs:
+                    parts[spec.name] = pack_texts(self.names.terms[spec.name], self.cells)
                 else:
-                    parts[spec.name] = pack_numbers(terms, self.cells, ARRAY_CODES[spec.datatype.name])
+                    parts[spec.name] = pack_numbers(self.names, spec.name, self.cells, ARRAY_CODES[spec.datatype.name])
         except KeyError:
             raise AtollError("the model's inputs do not fit the names in its file") from None
         except (OverflowError, ValueError):
@@ -299,10 +296,8 @@ def read_question(body: bytes, content_type: str, signature: Signature, ignored:
     Raises:
         UsageError: the rows do not fit the model; the text names the row and the column.
     """
-    if (names := names_of(signature)) is None:
+    if (names := names_of(signature, ignored)) is None:
         return None
-    if ignored:
-        names = replace(names, unread=(*names.unread, *ignored))
     given = _Body(names, signature, ignored).rows(body, content_type)
     if given is None:
         return None
@@ -314,16 +309,18 @@ def read_question(body: bytes, content_type: str, signature: Signature, ignored:
 
 def check_rows(given: Given, names: ModelNames, signature: Signature) -> Question:
     """Return the question for these rows; raises like ``read_question``."""
-    check_count(1 if isinstance(given, dict) else len(given), names)
+    count = 1 if isinstance(given, dict) else len(given)
+    check_count(count, names)
     reader = RowReader(names)
     if isinstance(given, ByColumn):
         cells = reader.read_columns(given.columns)
     elif isinstance(given, list):
         cells = reader.read_rows(given)
     else:
-        cells = {name: [cell] for name, cell in reader.read(given).items()}
-    _check_texts(cells, names)
-    return Question(names, signature, cells, given)
+        cells = reader.read_single(given)
+    if names.text_inputs:
+        _check_texts(cells, names)
+    return Question(names, signature, cells, given, count)
 
 
 def _check_texts(cells: Columns, names: ModelNames) -> None:
@@ -335,7 +332,7 @@ def _check_texts(cells: Columns, names: ModelNames) -> None:
 
 def most_rows(names: ModelNames) -> int:
     """Return how many rows a request may have."""
-    if IMAGE in [column.type for column in names.columns]:
+    if IMAGE in names.column_types:
         return 1
     return min(ROWS_MAX, names.rows_max or ROWS_MAX, VALUES_MAX // max(1, sum(map(len, names.terms.values()))))
 
@@ -417,7 +414,7 @@ class _Body:
 
     def _are_columns(self, value: Any) -> bool:
         """Whether it has a list of cells for each column. For an image, a list would be its bytes."""
-        if not isinstance(value, dict) or any(column.type == IMAGE for column in self._names.columns):
+        if not isinstance(value, dict) or IMAGE in self._names.column_types:
             return False
         return bool(value and self._names.columns) and all(isinstance(cells, list) for cells in value.values())
 

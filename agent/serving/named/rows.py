@@ -57,7 +57,8 @@ class RowReader:
     """Reads rows for one model."""
 
     def __init__(self, names: ModelNames) -> None:
-        self._columns = {one.name: one for one in names.columns}
+        self._columns = names.columns_by_name
+        self._types = names.column_types
         self._unused = {one.name for one, _ in names.unused}
         self._unread = {*names.unread}
         self.assumes_points = not names.keeps_digits
@@ -137,6 +138,10 @@ class RowReader:
             )
         return row
 
+    def read_single(self, given: Mapping[str, Any]) -> Columns:
+        """As ``read``, but return columns of one cell."""
+        return self._read_matrix([given]) or {name: [cell] for name, cell in self.read(given).items()}
+
     def read_rows(self, given: Sequence[Mapping[str, Any]]) -> Columns:
         """Return the cells of several rows by column.
 
@@ -151,11 +156,15 @@ class RowReader:
 
     def _read_matrix(self, given: Sequence[Mapping[str, Any]]) -> Columns | None:
         """Check all cells in one step; return None unless they are nothing but the model's numbers, without gaps."""
-        if {column.type for column in self._columns.values()} != {NUMBER} or self._renamed:
+        if self._types != {NUMBER} or self._renamed:
             return None
-        names = [name if name in self._columns else self._own_name(name) for name in given[0]]
-        if len(names) != len(self._columns) or {*names} != self._columns.keys():
+        names = [*given[0]]
+        if len(names) != len(self._columns):
             return None
+        if names != [*self._columns]:
+            names = [name if name in self._columns else self._own_name(name) for name in names]
+            if {*names} != self._columns.keys():
+                return None
         numbers = to_matrix(given)
         if numbers is None or 1 in _mark_huge(numbers):
             return None

@@ -6,7 +6,7 @@ Binary inputs are views of the request's slot, not copies; binary outputs are co
 import struct
 from collections.abc import Sequence
 from itertools import chain
-from math import prod
+from math import isfinite, prod
 from typing import Any
 
 import numpy as np
@@ -43,6 +43,8 @@ _NUMPY: dict[str, str] = {
 _DTYPES = {name: np.dtype(code) for name, code in _NUMPY.items()}
 _OBJECT = np.dtype("O")
 _LENGTH = struct.Struct("<I")
+_FEW_NUMBERS = 32
+"""Python checks so many in less time than a call of numpy takes."""
 _NAMES = {"nan": b"NaN", "inf": b"Infinity", "-inf": b"-Infinity"}
 """JSON names of numbers that are not finite; see ``serving.json_with_nan``."""
 
@@ -270,9 +272,15 @@ def _json_form(array: Array, wanted: WantedOutput) -> Any:
     flat = np.ascontiguousarray(array.reshape(-1))
     if datatype.kind == "bytes":  # the code of a model may return ``bytes``
         return [str(one, "utf-8") if isinstance(one, bytes) else one for one in flat.tolist()]
-    if datatype.kind == "float" and not (is_finite := np.isfinite(flat)).all():
-        return _with_names(flat, flat[~is_finite])
+    if datatype.kind == "float" and not _are_finite(flat):
+        return _with_names(flat, flat[~np.isfinite(flat)])
     return flat
+
+
+def _are_finite(flat: Array) -> bool:
+    if len(flat) <= _FEW_NUMBERS:
+        return all(map(isfinite, flat.tolist()))
+    return bool(np.isfinite(flat).all())
 
 
 def _with_names(flat: Array, not_finite: Array) -> orjson.Fragment:

@@ -45,7 +45,7 @@ def read_by_cell(reader, terms, rows):
 
 def read_by_column(reader, terms, rows):
     try:
-        return pack_numbers(terms, reader.read_rows(rows), "d")
+        return pack_numbers(ModelNames(terms={"x": terms}), "x", reader.read_rows(rows), "d")
     except UsageError as error:
         return str(error)
 
@@ -58,6 +58,19 @@ def test_columns_give_the_same_tensor_or_error_as_cells(names, terms):
     expected = [read_by_cell(reader, terms, rows) for rows in requests]
     assert [read_by_column(reader, terms, rows) for rows in requests] == expected
     assert {*map(type, expected)} == {bytes, str}
+
+
+def test_a_single_record_gives_the_same_tensor_or_error_as_its_cells():
+    random = Random(0)
+    names = ModelNames(COLUMNS[:2], terms={"x": TERMS[:2]})
+    reader = RowReader(names)
+    for _ in range(1000):
+        row = draw_row(random, "ab")
+        try:
+            found = pack_numbers(names, "x", reader.read_single(row), "d")
+        except UsageError as error:
+            found = f"row 1: {error}"
+        assert found == read_by_cell(reader, TERMS[:2], [row])
 
 
 @pytest.mark.parametrize("second", ["yes", 'a, "b"', "100%b"])

@@ -147,7 +147,7 @@ def test_numbers_without_end_are_read_and_written_by_their_names() -> None:
         assert math.isnan(found[0])
         assert found[1:] == [math.inf, -math.inf, math.inf, -math.inf, 0.5]
     scores = np.array([[-np.inf, 0.25, np.nan], [np.inf, 0.0, -1.5]], np.float32)
-    for array in (scores, scores.astype(np.float64), scores.T):
+    for array in (scores, scores.astype(np.float64), scores.T, np.tile(scores, 20)):
         written = rapidjson.dumps(array.ravel().tolist())
         assert rapidjson.dumps(answer([("FP32", array)], binary=False)[0]["outputs"][0]["data"]) == written
 
