@@ -8,6 +8,9 @@ nothing. The two take turns, and each turn gives a median. The DataFrame goes to
 turns with ``predict_proba``. All answers are compared with the library's. A speed is the library's time divided by
 Atoll's in the same turn.
 
+The model is pushed as a bare file, and then with ``rows=`` at a new site. After that push, classes are numbers and
+probabilities are not rounded.
+
 Memory is the sum of the peak resident sizes of the site's processes, less that sum before the first DataFrame.
 """
 
@@ -46,14 +49,19 @@ def main() -> int:
     labels = rows.c0 * rows.c1 + random.normal(size=len(rows)) > 0
     model = xgboost.XGBClassifier(n_estimators=200, max_depth=6).fit(rows, labels)
     unseen = draw_rows(random, 1_000_000)
-    with scratch() as folder, running(site := found(folder, "tables")):
-        site.start().wait_ready()
-        file = folder / "model.json"
-        model.save_model(file)
-        site.cli("model", "push", str(file), "--name", "risk")
-        records = measure_records(site, file, model, unseen)
-        frame = measure_frame(site, model, unseen)
-    publish("tables", {"Records": records, "A DataFrame": frame})
+    tables = {}
+    for title_end, pushed_rows in (("", None), (", after a push with rows", rows)):
+        with scratch() as folder, running(site := found(folder, "tables")):
+            site.start().wait_ready()
+            file = folder / "model.json"
+            model.save_model(file)
+            if pushed_rows is None:
+                site.cli("model", "push", str(file), "--name", "risk")
+            else:
+                Client(site.config).push(model, "risk", rows=pushed_rows)
+            tables[f"Records{title_end}"] = measure_records(site, file, model, unseen)
+            tables[f"A DataFrame{title_end}"] = measure_frame(site, model, unseen)
+    publish("tables", tables)
     return 0
 
 
