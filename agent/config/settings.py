@@ -29,6 +29,7 @@ from agent.config.sections.streams import SINKS_MAX, SOURCES_MAX, SinkPart, Sour
 from agent.config.sections.strictness import is_withdrawn
 from agent.config.sections.training import TrainingPart
 from agent.foundation.setting_declaration import named_tables, section
+from agent.foundation.state_entries import StateFile, StateFolder
 from agent.foundation.toml_reading import Keys, LengthLimit
 from agent.wire.internal.learning_messages import LABELLED
 
@@ -90,7 +91,7 @@ class SiteSettings:
         """Folder of sockets; emptied by a reboot where it is under /run."""
         if self.site.runtime_dir is not None:
             return self.site.runtime_dir
-        return RUNTIME_DIR if self.state_dir == STATE_DIR else self.state_dir / "run"
+        return RUNTIME_DIR if self.state_dir == STATE_DIR else self.state_dir / StateFolder.RUNTIME
 
     @property
     def admin_socket(self) -> Path:
@@ -110,12 +111,12 @@ class SiteSettings:
     @property
     def totals_path(self) -> Path:
         """The totals of the lines and zones of streams."""
-        return self.state_dir / "totals.db"
+        return self.state_dir / StateFile.TOTALS
 
     @property
     def streams_dir(self) -> Path:
         """The outbox of events, and how far sources have been read."""
-        return self.state_dir / "streams"
+        return self.state_dir / StateFolder.STREAMS
 
     @property
     def snapshots_dir(self) -> Path:
@@ -135,79 +136,72 @@ class SiteSettings:
     @property
     def samples_dir(self) -> Path:
         """A folder for each data set that collects."""
-        return self.state_dir / "samples"
+        return self.state_dir / StateFolder.SAMPLES
 
     @property
     def identity_dir(self) -> Path:
         """Keys and certificates (0700)."""
-        return self.state_dir / "identity"
+        return self.state_dir / StateFolder.IDENTITY
 
     @property
     def machine_file(self) -> Path:
         """Says on which machine the state folder was last used."""
-        return self.state_dir / "machine"
+        return self.state_dir / StateFile.MACHINE
 
     @property
     def enrolling_dir(self) -> Path:
         """Exists while the state folder is a copy that waits to be enrolled."""
-        return self.state_dir / "enrolling"
+        return self.state_dir / StateFolder.ENROLLING
 
     @property
     def store_path(self) -> Path:
         """The durable database."""
-        return self.state_dir / "atoll.db"
+        return self.state_dir / StateFile.DATABASE
 
     @property
     def audit_journal(self) -> Path:
         """Entries of the audit log on their way to the database."""
-        return self.state_dir / "audit.journal"
+        return self.state_dir / StateFile.AUDIT_JOURNAL
 
     @property
     def blobs_dir(self) -> Path:
         """Content-addressed files: models, parameters, updates."""
-        return self.state_dir / "blobs"
+        return self.state_dir / StateFolder.BLOBS
 
     @property
     def jobs_dir(self) -> Path:
         """Working folders of training jobs."""
-        return self.state_dir / "jobs"
+        return self.state_dir / StateFolder.JOBS
 
     @property
     def packages_dir(self) -> Path:
         """Unpacked packages that the code of jobs and models has brought."""
-        return self.state_dir / "packages"
+        return self.state_dir / StateFolder.PACKAGES
 
     @property
     def model_logs_dir(self) -> Path:
         """What models that are code have printed."""
-        return self.state_dir / "model-logs"
+        return self.state_dir / StateFolder.MODEL_LOGS
 
     @property
     def deploy_dir(self) -> Path:
         """What the web UI uploads, downloads and converts while it deploys a model."""
-        return self.state_dir / "deploy"
+        return self.state_dir / StateFolder.DEPLOY
 
     @property
     def history_path(self) -> Path:
         """The database behind the web UI's curves."""
-        return self.state_dir / "history.db"
+        return self.state_dir / StateFile.HISTORY
 
     @property
     def recent_log(self) -> Path:
         """The latest log records of this site's processes."""
-        return self.state_dir / "recent.log"
+        return self.state_dir / StateFile.RECENT_LOG
 
     @property
-    def folders(self) -> tuple[Path, ...]:
-        """All folders that an agent makes."""
-        return (
-            self.identity_dir,
-            self.blobs_dir,
-            self.jobs_dir,
-            self.packages_dir,
-            self.model_logs_dir,
-            self.runtime_dir,
-        )
+    def tensors_dir(self) -> Path:
+        """What the tensors of each model have meant at this site."""
+        return self.state_dir / StateFolder.TENSOR_MEANINGS
 
     @property
     def seeds(self) -> tuple[tuple[str, int], ...]:

@@ -25,6 +25,7 @@ from agent.drivers.system.clock import monotonic_s, wall_s
 from agent.drivers.system.installer_files import HEALTH, ORDER, folder_of_orders
 from agent.drivers.system.short_process import run_process
 from agent.foundation.errors import AtollError, Corruption, Refused
+from agent.foundation.state_entries import StateFile
 from agent.foundation.text_file_encoding import plain_pem
 from agent.identity.certificates import read_passport, site_id
 from agent.installer.order_check import Package, check_order, remember_removed
@@ -57,8 +58,6 @@ HEALTH_BYTES_MAX = 4096
 IDENTITY_BYTES_MAX = 64 << 10
 TAKEN = "order.taken"
 """The order while it is carried out. Whoever is killed finds it at the next start."""
-LAST_FAILURE = "last_failure.json"
-"""Where ``atoll run`` writes why it has failed."""
 _log = logging.getLogger("atoll.installer")
 
 
@@ -155,7 +154,7 @@ class Installer:
         attempt, _, why = text.partition(" ")
         if attempt == self._machine.journal.attempt.hex():
             return why
-        data = self._read_as_agent(self._settings.state_dir / LAST_FAILURE, HEALTH_BYTES_MAX)
+        data = self._read_as_agent(self._settings.state_dir / StateFile.LAST_FAILURE, HEALTH_BYTES_MAX)
         with suppress(ValueError, KeyError, TypeError):
             return str(json.loads(data)["text"])[:REASON_CHARS_MAX]
         return "it has not reported"

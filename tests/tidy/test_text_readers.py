@@ -62,7 +62,7 @@ MACHINES = {
     "workers/learning/collector.py": {"Collector.input_of"},
     "workers/learning/labelled_data.py": {"_write_lines", "_write_pictures"},
     "workers/learning/sample_routes.py": {"SampleRoutes._picture"},
-    "cli/site/backup.py": {"_database", "back_up"},
+    "cli/site/backup.py": {"_database", "_open_in_turn", "back_up"},
     "cli/site/backup_samples.py": {"sample_parts"},
     "cli/site/backup_file.py": {"read_backup"},
     "cli/site/restore.py": {"restore"},
@@ -94,7 +94,6 @@ MACHINES = {
     "drivers/database/store_wal_check.py": {"log_damage"},
     "drivers/network/tls.py": {"_trust", "reload_certificate", "renew_context"},
     "drivers/training/worker_process.py": {"_last_line"},
-    "gateway/requests/tensor_guard.py": {"_read_memory"},
     "gateway/grpc/message_classes.py": {"_load"},
     "daemon/moves/own_move.py": {"OwnMove._has_consent"},  # written by the agent
     "daemon/page/server.py": {"_read_files"},  # its own static files

@@ -26,6 +26,7 @@ from agent.drivers.database.sqlite_files import (
 )
 from agent.drivers.system.clock import monotonic_s
 from agent.drivers.system.installer_files import load_journal
+from agent.drivers.system.tensor_memory import list_memories, read_memory
 from agent.drivers.telemetry.recent_log import read_log_origins
 from agent.drivers.training.labelled_residency import MARKS, REWRITE, read_marks
 from agent.foundation.errors import Corruption
@@ -64,6 +65,8 @@ def _list_readers(settings: SiteSettings) -> Iterator[Callable[[], object]]:
     yield partial(load_journal, Path(sys.prefix).parent.parent)
     for file in sorted(settings.identity_dir.glob(f"{deferred_audit_entries.PREFIX}*")):
         yield partial(deferred_audit_entries.read_deferred, file)
+    for file in list_memories(settings.tensors_dir):
+        yield partial(read_memory, file)
     yield partial(_check_store, settings.totals_path, totals_store.FORMAT)
     for path in (settings.history_path, settings.streams_dir / outbox.FILE_NAME):
         yield partial(_check_store, path)

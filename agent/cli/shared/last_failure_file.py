@@ -9,6 +9,7 @@ from agent.config.settings import SiteSettings
 from agent.drivers.system.clock import wall_s
 from agent.drivers.system.state_files import BY_UMASK, read_owner, replace_file
 from agent.foundation.errors import AtollError
+from agent.foundation.state_entries import StateFile
 
 BYTES_MAX = 4096
 
@@ -38,4 +39,4 @@ def read_failure(settings: SiteSettings) -> str:
 
 
 def _path(settings: SiteSettings) -> Path:
-    return settings.state_dir / "last_failure.json"
+    return settings.state_dir / StateFile.LAST_FAILURE

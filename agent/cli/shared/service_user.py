@@ -9,6 +9,7 @@ import os
 import pwd
 import sys
 from collections.abc import Iterator
+from contextlib import suppress
 from pathlib import Path
 from typing import NamedTuple
 
@@ -17,6 +18,7 @@ from agent.cli.shared.config_lookup import config_path
 from agent.config.sections.site import STATE_DIR
 from agent.config.settings import SiteSettings
 from agent.drivers.system.short_process import run_process
+from agent.foundation.state_entries import is_state_entry
 
 SERVICE_USER = "atoll"
 """The packaged unit's user."""
@@ -53,9 +55,9 @@ def adopt(settings: SiteSettings, config: Path = DEFAULT_CONFIG) -> None:
     if os.geteuid() != 0 or (user := service_user(settings, config)) is None:
         return
     for path in _files(settings):
-        found = path.lstat()
-        if found.st_uid == 0:
-            os.chown(path, *user, follow_symlinks=False)
+        with suppress(FileNotFoundError):  # a process of the site may have deleted it meanwhile
+            if path.lstat().st_uid == 0:
+                os.chown(path, *user, follow_symlinks=False)
 
 
 class Account(NamedTuple):
@@ -114,19 +116,12 @@ def _files(settings: SiteSettings) -> Iterator[Path]:
     """All that an agent or a command writes; not what else somebody keeps beside it."""
     state = settings.state_dir
     yield state
-    yield from state.glob(f"{settings.store_path.name}*")
-    yield from state.glob(f"{settings.history_path.name}*")
-    yield from state.glob(f"{settings.totals_path.name}*")
-    yield from state.glob(settings.machine_file.name)
-    for name in ("last_failure.json", "open-erasures.json", "restrictions"):
-        yield from state.glob(name)
-    yield from state.glob(settings.audit_journal.name)
-    yield from state.glob(f"{settings.recent_log.name}*")
-    founding = settings.identity_dir.with_name(f"{settings.identity_dir.name}.founding")
-    own_folders = [founding, settings.enrolling_dir, settings.deploy_dir, settings.samples_dir, *settings.folders]
-    own_folders += [state / name for name in ("revoked-code", "tensor-meanings")]
-    for folder in own_folders:
-        if folder.is_dir() and not folder.is_symlink():
-            yield folder
-            for place, folders, files in os.walk(folder):
-                yield from (Path(place, name) for name in (*folders, *files))
+    entries = [path for path in state.iterdir() if is_state_entry(path.name)]
+    if settings.runtime_dir.exists():
+        entries.append(settings.runtime_dir)
+    for entry in entries:
+        if entry.is_symlink():
+            continue
+        yield entry
+        for place, folders, files in os.walk(entry):
+            yield from (Path(place, name) for name in (*folders, *files))

@@ -33,6 +33,7 @@ from agent.drivers.database.totals_store import existing_totals
 from agent.drivers.system import keystore
 from agent.drivers.system.clock import wall_s
 from agent.drivers.system.state_files import open_replacement
+from agent.drivers.system.tensor_memory import list_memories
 from agent.foundation.errors import Busy, Corruption, Unreachable, UsageError
 from agent.foundation.ids import SiteId, short
 
@@ -52,6 +53,7 @@ def back_up(args: argparse.Namespace) -> int:
     omitted = [row for row in _holdings(args, found) if not (args.with_samples and row["kind"] == LABELS.name)]
     for dataset in samples:
         _record_access(args, found, keys.site, dataset)
+    memories = list_memories(found.tensors_dir)
     about = {
         "atoll": __version__,
         "made_at": wall_s(),
@@ -60,6 +62,7 @@ def back_up(args: argparse.Namespace) -> int:
         "cluster": keys.cluster.hex(),
         "samples": samples,
         "has_totals": found.totals_path.exists(),
+        "has_tensor_meanings": bool(memories),
     }
     # The file gets its name last: the database's files are checked when ``stack`` is left.
     with _new_file(args.file) as file, ExitStack() as stack:
@@ -77,7 +80,8 @@ def back_up(args: argparse.Namespace) -> int:
         head = database[0][1].read(_SCHEMA.stop) if database else b""  # a new site has none yet
         about["database"] = int.from_bytes(head[_SCHEMA])
         of_samples = (part for dataset in samples for part in sample_parts(found, dataset))
-        _check(file, passphrase, write_backup(file, passphrase, about, chain(parts, of_samples)))
+        of_tensors = _open_in_turn(found, memories)
+        _check(file, passphrase, write_backup(file, passphrase, about, chain(parts, of_tensors, of_samples)))
     names = [str(path.relative_to(found.identity_dir)) for path in _identity_files(found)]
     written = args.file.stat().st_size
     if args.json:
@@ -94,6 +98,13 @@ def back_up(args: argparse.Namespace) -> int:
     print("omits      the files of data sets, and other files that the settings refer to")
     print("next       store the file and its passphrase separately; atoll restore FILE brings the site back")
     return 0
+
+
+def _open_in_turn(found: SiteSettings, paths: Collection[Path]) -> Iterator[tuple[str, BinaryIO]]:
+    """A site may have more models than a process may open files."""
+    for path in paths:
+        with path.open("rb") as file:
+            yield STATE + str(path.relative_to(found.state_dir)), file
 
 
 def _totals(found: SiteSettings) -> Iterator[tuple[str, BinaryIO]]:

@@ -3,7 +3,7 @@
 ===============  =====================================================================
 ``backup.json``  version of this format, of Atoll and of the database; site; time
 ``atoll.toml``   the site's settings
-``state/``       files of the state folder: database, audit journal, keys and certificates; samples if chosen
+``state/``       database, audit journal, keys, certificates, totals and meanings of tensors; samples if chosen
 ===============  =====================================================================
 
 Without Atoll, ``age --decrypt FILE | tar --extract --gzip`` unpacks it.
@@ -30,12 +30,16 @@ from agent.foundation.text_file_encoding import decode_text
 FORMAT = 1
 FORMAT_WITH_DATA = 2
 """With samples, or totals of streams. Earlier releases refuse it as newer, and still restore a backup without them."""
+FORMAT_WITH_TENSORS = 3
+"""With the meanings of tensors, which 0.4 would take for damage."""
 ABOUT = "backup.json"
 SETTINGS = "atoll.toml"
 STATE = "state/"
 ABOUT_BYTES_MAX = 1 << 16
 
-_STATE_FILE = re.compile(r"state/(atoll\.db(-wal)?|totals\.db|audit\.journal|(identity|samples)(/[^/.][^/]*)+)")
+_STATE_FILE = re.compile(
+    r"state/(atoll\.db(-wal)?|totals\.db|audit\.journal|(identity|samples|tensor-meanings)(/[^/.][^/]*)+)"
+)
 """Files that may be unpacked. None is outside the state folder, whoever made the archive."""
 _MADE_AT_MAX = 1e11
 """Unix time of a year that still has four digits."""
@@ -61,6 +65,8 @@ class Part:
 def write_backup(file: BinaryIO, passphrase: str, about: dict[str, Any], parts: Iterable[tuple[str, BinaryIO]]) -> int:
     """Write a backup with ``parts`` (name in the archive, open file); return the number of its files."""
     form = FORMAT_WITH_DATA if about.get("samples") or about.get("has_totals") else FORMAT
+    if about.get("has_tensor_meanings"):
+        form = FORMAT_WITH_TENSORS
     head = io.BytesIO(json.dumps({"format": form, **about}).encode())
     with (
         closing(EncryptedWriter(file, passphrase)) as encrypted,
@@ -121,12 +127,12 @@ def read_about(part: Part, database: int) -> dict[str, Any]:
         about: dict[str, Any] = json.loads(part.read(ABOUT_BYTES_MAX))
     match about:
         case {"format": int(form), "database": int(schema), "atoll": version} if (
-            form > FORMAT_WITH_DATA or schema > database
+            form > FORMAT_WITH_TENSORS or schema > database
         ):
             raise Refused(
                 f"the backup was made by a newer Atoll ({version})",
                 why=f"its format is {form} and its database {schema};"
-                f" this version knows {FORMAT_WITH_DATA} and {database}",
+                f" this version knows {FORMAT_WITH_TENSORS} and {database}",
                 mend=f"install Atoll {version} or a newer one, then restore it",
             )
         case {"format": int(), "database": int(), "atoll": _, "name": str(), "site": str(), "made_at": at} if (

@@ -14,6 +14,7 @@ from agent.config.settings import SiteSettings
 from agent.drivers.network.http_proxy import Proxy
 from agent.drivers.system.state_files import replace_file
 from agent.foundation.errors import AtollError, UsageError
+from agent.foundation.state_entries import StateFile
 
 VARIABLES = ("https_proxy", "HTTPS_PROXY", "all_proxy", "ALL_PROXY")
 """In the order in which curl reads them."""
@@ -59,7 +60,7 @@ def keep_proxy(proxy: Proxy, settings: SiteSettings, config: Path) -> dict[str, 
         name = PASSWORD_FILE if config == DEFAULT_CONFIG else f"{config.stem}.{PASSWORD_FILE}"
         path = config.resolve().with_name(name)
         if not os.access(path.parent, os.W_OK):
-            path = settings.state_dir / PASSWORD_FILE
+            path = settings.state_dir / StateFile.PROXY_PASSWORD
         _write_password(path, proxy.password, service_user(settings, config))
         values["network.proxy_password_file"] = path
     if proxy.no_proxy and not settings.network.no_proxy:

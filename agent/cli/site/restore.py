@@ -35,8 +35,10 @@ from agent.drivers.database.store_schema import SCHEMA_VERSION
 from agent.drivers.system import keystore
 from agent.drivers.system.directory_fsync_and_listing import synced
 from agent.drivers.system.keystore import SiteKeys
+from agent.drivers.system.tensor_memory import restore_memories
 from agent.foundation.errors import ConfigError, Corruption, Refused, Unreachable, UsageError
 from agent.foundation.magic_numbers import SQLITE
+from agent.foundation.state_entries import StateFile, StateFolder
 from agent.identity.passphrase_normalization import normalized
 
 REPLACED_MAX = 1000
@@ -65,7 +67,7 @@ def restore(args: argparse.Namespace) -> int:
             found = parse(text, f"the settings in {args.file}")
             _check_unused(found, is_replacing=args.replace)
         make_state_dir(found)
-        staged = found.state_dir / "restoring"
+        staged = found.state_dir / StateFolder.RESTORING
         staged_samples = staged / found.samples_dir.name
         shutil.rmtree(staged, ignore_errors=True)  # left by an interrupted restoration
         try:
@@ -85,6 +87,7 @@ def restore(args: argparse.Namespace) -> int:
             about["samples_locked"] = [name for name, count in erased.items() if count is None]
             about["samples_erased"] = {name: count for name, count in erased.items() if count is not None}
             about["totals"] = restore_totals(staged / found.totals_path.name, found.totals_path)
+            restore_memories(staged / found.tensors_dir.name, found.tensors_dir)
             former = _move(staged, found)
         except OSError as error:
             raise ConfigError(
@@ -164,7 +167,7 @@ async def _keep_restrictions(path: Path, found: SiteSettings, keys: SiteKeys) ->
     """Add to an earlier database the policies and revocations that this machine has learnt since."""
     from agent.daemon.core import restrictions_copy, revoked_code  # noqa: PLC0415 - much of the agent
 
-    if not any((found.state_dir / name).exists() for name in (revoked_code.FOLDER, restrictions_copy.FILE_NAME)):
+    if not any((found.state_dir / name).exists() for name in (StateFolder.REVOKED_CODE, StateFile.RESTRICTIONS)):
         return
     store = await Store.open(path)
     try:
@@ -188,7 +191,7 @@ def _move(staged: Path, found: SiteSettings) -> Path | None:
     places = (found.identity_dir, store, log, found.audit_journal, found.machine_file, found.enrolling_dir)
     former = None
     if there := [place for place in places if place.exists()]:
-        names = (state / f"replaced-{number}" for number in range(1, REPLACED_MAX))
+        names = (state / f"{StateFolder.REPLACED}{number}" for number in range(1, REPLACED_MAX))
         former = next(name for name in names if not name.exists())
         former.mkdir(mode=0o700)
         for place in there:

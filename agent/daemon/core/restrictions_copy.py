@@ -19,11 +19,11 @@ from agent.drivers.database.store import Store
 from agent.drivers.system.keystore import SiteKeys
 from agent.drivers.system.state_files import read_state_file, replace_file
 from agent.foundation.database_write_requests import Put, Write
+from agent.foundation.state_entries import StateFile
 from agent.wire.catalog_documents import Document, Stamp
 from agent.wire.documents.kinds import KINDS
 from agent.wire.messagepack_codec import unpack
 
-FILE_NAME: Final = "restrictions"
 _MEND_WITHOUT_DATABASE: Final = (
     "the database is damaged too, so restore a backup; or delete this file, and the site runs without its policies and"
     " revocations until another site or `atoll apply` has brought them"
@@ -50,7 +50,7 @@ class RestrictionsCopy:
 
     def __init__(self, state_dir: Path, store: Store, cluster: bytes) -> None:
         """Nothing is written before ``refresh`` or ``commit``."""
-        self._path = state_dir / FILE_NAME
+        self._path = state_dir / StateFile.RESTRICTIONS
         self._store = store
         self._cluster = cluster
         self._is_behind = False
@@ -79,7 +79,7 @@ def read_copy(
     state_dir: Path, mend: str = "restart the agent, which writes it again from its database"
 ) -> Restrictions | None:
     """Return None if the site has never written a copy, and raise ``Corruption`` if it is damaged. Blocks."""
-    return read_state_file(state_dir / FILE_NAME, _decode, mend)
+    return read_state_file(state_dir / StateFile.RESTRICTIONS, _decode, mend)
 
 
 def mark_missing_database(path: Path, cluster: bytes) -> None:

@@ -7,7 +7,6 @@ import asyncio
 import logging
 from collections.abc import Collection
 from pathlib import Path
-from typing import Final
 
 from agent.drivers.database.store import Store
 from agent.drivers.system.directory_fsync_and_listing import blobs_in, synced
@@ -15,16 +14,15 @@ from agent.drivers.system.disk_errors import as_store_fault
 from agent.drivers.system.state_files import remove_file, replace_file
 from agent.foundation.database_write_requests import Delete, Put
 from agent.foundation.ids import Digest
+from agent.foundation.state_entries import StateFolder
 from agent.site.code_permission import APPROVED_KEY, REFUSED_KEY
-
-FOLDER: Final = "revoked-code"
 
 _log = logging.getLogger("atoll.daemon")
 
 
 def copy_revocations(state_dir: Path, revoked: Collection[Digest]) -> None:
     """Make the list equal to that of the database. Blocks."""
-    folder = state_dir / FOLDER
+    folder = state_dir / StateFolder.REVOKED_CODE
     try:
         listed = {digest for digest, _ in blobs_in(folder)}
         if revoked and not listed:
@@ -40,8 +38,9 @@ def copy_revocations(state_dir: Path, revoked: Collection[Digest]) -> None:
 
 async def apply_revocations(state_dir: Path, store: Store) -> None:
     """Write the list into a database that may lack the latest revocations."""
-    with as_store_fault(f"the database may lack revocations of code, and {state_dir / FOLDER} cannot be read"):
-        listed = await asyncio.to_thread(list, blobs_in(state_dir / FOLDER))
+    folder = state_dir / StateFolder.REVOKED_CODE
+    with as_store_fault(f"the database may lack revocations of code, and {folder} cannot be read"):
+        listed = await asyncio.to_thread(list, blobs_in(folder))
     for digest, status in listed:
         revocation = Put("meta", {"key": REFUSED_KEY + digest.hex(), "value": status.st_mtime})
         await store.commit([Delete("meta", (APPROVED_KEY + digest.hex(),)), revocation])

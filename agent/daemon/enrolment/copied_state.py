@@ -33,6 +33,7 @@ from agent.drivers.system.machine_file import MOVES_MAX, LastMachine, read_last_
 from agent.foundation.database_write_requests import Put
 from agent.foundation.errors import AtollError
 from agent.foundation.ids import SiteId
+from agent.foundation.state_entries import StateFolder
 from agent.identity.certificates import site_id
 from agent.identity.enrolment.requests import EnrolReply, MachineDescription, make_request
 from agent.identity.join_tokens import JoinReply, check_credentials
@@ -203,7 +204,7 @@ def take_new_identity(settings: SiteSettings) -> None:
         return
     log = store.with_name(f"{store.name}-wal")
     if identity.exists():
-        names = (state / f"replaced-{number}" for number in range(1, REPLACED_MAX))
+        names = (state / f"{StateFolder.REPLACED}{number}" for number in range(1, REPLACED_MAX))
         former = next(name for name in names if not name.exists())
         former.mkdir(mode=0o700)
         # Admin and root keys stay: if the original is gone, these may be the only ones.

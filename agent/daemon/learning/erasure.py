@@ -18,6 +18,7 @@ from agent.drivers.database.erasure_record import ErasureRecord
 from agent.drivers.system.disk_errors import as_store_fault
 from agent.drivers.training.dataset_sums_process import run_reader
 from agent.foundation.errors import AtollError, UsageError
+from agent.foundation.state_entries import StateFolder
 from agent.identity.claims import is_name
 from agent.site.site_events_and_effects import Reconfigured
 from agent.wire.catalog_documents import Job
@@ -144,7 +145,7 @@ class Erasure:
                 spared = {job for job, dataset in jobs.items() if dataset not in datasets}
                 await asyncio.to_thread(empty_logs, core.settings, spared)
                 with suppress(FileNotFoundError):  # a restoration that was killed has left its samples there
-                    await asyncio.to_thread(shutil.rmtree, core.settings.state_dir / "restoring")
+                    await asyncio.to_thread(shutil.rmtree, core.settings.state_dir / StateFolder.RESTORING)
                 for error in errors:
                     if isinstance(error, BaseException):
                         raise error

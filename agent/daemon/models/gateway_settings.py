@@ -49,7 +49,7 @@ def gateway_settings(
         data_host=data_host,
         data_port=listen.data_port,
         audit_journal=str(settings.audit_journal),
-        tensors_dir=str(settings.state_dir / "tensor-meanings"),
+        tensors_dir=str(settings.tensors_dir),
         calls_socket=str(settings.calls_socket),
         streams_socket=str(settings.streams_socket),
         learning_socket=str(settings.learning_socket),

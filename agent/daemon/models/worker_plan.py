@@ -13,6 +13,7 @@ from agent.daemon.models.delayed_unloads import UNLOAD_AFTER_S
 from agent.drivers.processes.shared_memory import SLOTS_MAX, slot_bytes
 from agent.drivers.training.holdout_files import Holdout
 from agent.foundation.errors import NotFound
+from agent.foundation.state_entries import StateFolder
 from agent.hardware.runtime_settings import Hardware
 from agent.hardware.sysfs_facts import usable_memory_bytes
 from agent.hardware.visible_gpus import read_pins, training_gpus
@@ -255,7 +256,7 @@ def worker_plan(settings: SiteSettings, hardware: Hardware, site_name: str) -> W
             batch_delay_s=serving.batch_delay_ms / 1000,
             batch_preferred=serving.batch_preferred,
             batch_models=serving.batch_models,
-            engines=str(settings.state_dir / "engines") if has_engines else "",
+            engines=str(settings.state_dir / StateFolder.ENGINES) if has_engines else "",
             device=settings.hardware.device_settings(hardware.providers),
         ),
         code=CodeSettings(code.memory_mib << 20, code.log_mib << 20, str(settings.packages_dir), threads=code_threads),

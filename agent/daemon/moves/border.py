@@ -13,6 +13,7 @@ from agent.daemon.moves.cleanup import Cleanup
 from agent.drivers.processes.job_logs import KEPT
 from agent.foundation.countries import folded
 from agent.foundation.ids import Digest
+from agent.foundation.state_entries import StateFolder
 from agent.identity.claims import Claims, is_name
 from agent.site.gateway_view import policies
 from agent.site.site import Site
@@ -121,7 +122,7 @@ def cleanup_for(core: Core, place: str) -> tuple[Cleanup, list[str]]:
             told.append(f"the files of job {job}, which must stay in {', '.join(machine.job.residency)}")
             named |= blobs
     if told:  # these caches were made from models and jobs, and are filled again
-        paths += [*(settings.state_dir / "engines").glob("*"), *settings.packages_dir.glob("*")]
+        paths += [*(settings.state_dir / StateFolder.ENGINES).glob("*"), *settings.packages_dir.glob("*")]
     if unnamed := site.held - kept - named:
         told.append(f"blobs that no model or job names: {len(unnamed)}")
     for text, files in _forbidden_records(core, place):

@@ -11,9 +11,9 @@ from pathlib import Path
 
 from agent.config.settings import SiteSettings
 from agent.daemon.core.printed_data import empty_logs
-from agent.drivers.database import erasure_record
 from agent.drivers.database.sample_store import SampleStore, read_origins
 from agent.drivers.system.directory_fsync_and_listing import synced
+from agent.foundation.state_entries import StateFolder
 from agent.streams.source_spec import finished_files_name
 from agent.training.origin_policy import may_be_in
 from agent.wire.internal.learning_messages import LABELLED
@@ -52,7 +52,7 @@ def plan_samples(
 def delete_samples(settings: SiteSettings, place: str, groups: Sequence[Group]) -> None:
     """Delete the samples and waiting rows that may not be in ``place``. The learning worker must not run."""
     # Earlier backups have what the move deletes, so their samples must wait for the operator.
-    shutil.rmtree(settings.samples_dir.with_name(erasure_record.FOLDER), ignore_errors=True)
+    shutil.rmtree(settings.state_dir / StateFolder.ERASURES, ignore_errors=True)
     for name, folder in _stores(settings):
         is_declared = bool(settings.datasets[name].residency)
         with closing(SampleStore(folder)) as store:

@@ -17,8 +17,8 @@ import orjson
 from agent.drivers.database.sample_store import RESTORED, SampleStore
 from agent.drivers.system.state_files import read_state_file, remove_file, replace_file, require_type
 from agent.foundation.errors import Corruption
+from agent.foundation.state_entries import StateFolder
 
-FOLDER: Final = "erasures"
 _FACT: Final = "erasures"
 """``history`` and ``erasures`` of the record, kept in the store so that a backup has them."""
 _MEND: Final = "delete it, restart the agent and make a new backup; the samples of earlier ones are restored locked"
@@ -37,7 +37,7 @@ class ErasureRecord:
     """The record of one data set. Its methods block, and raise the errors of ``SampleStore``."""
 
     def __init__(self, samples_dir: Path, dataset: str) -> None:
-        self._path = samples_dir.with_name(FOLDER) / f"{dataset}.json"
+        self._path = samples_dir.parent / StateFolder.ERASURES / f"{dataset}.json"
 
     def begin(self, store: SampleStore) -> None:
         """Start a new history, unless the record is that of this store."""

@@ -14,6 +14,7 @@ import orjson
 
 from agent.drivers.system.state_files import read_state_file, remove_file, replace_file, require_type
 from agent.foundation.errors import Corruption
+from agent.foundation.state_entries import StateFile
 
 OPEN_MAX: Final = 10_000
 """Years of requests that nobody has followed up. The oldest entry goes first."""
@@ -46,7 +47,7 @@ class OpenErasures:
     """The file of one site. Its methods block, and raise ``Corruption`` if it is damaged or cannot be read."""
 
     def __init__(self, state_dir: Path) -> None:
-        self._path = state_dir / "open-erasures.json"
+        self._path = state_dir / StateFile.OPEN_ERASURES
 
     def find(self, person: tuple[str, str]) -> OpenErasure | None:
         """Return the entry for a data set and a key."""

@@ -8,18 +8,14 @@ The check follows the run: only then is it certain which version answers, and th
 """
 
 import asyncio
-import hashlib
 import logging
 import re
 from collections.abc import Awaitable, Callable
-from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Final
 
-import orjson
-
-from agent.drivers.system.state_files import replace_file
-from agent.foundation.errors import AtollError, UsageError
+from agent.drivers.system.tensor_memory import TensorMemory, locate_memory, read_memory, write_memory
+from agent.foundation.errors import AtollError, Corruption, UsageError
 from agent.gateway.core.inference_dataclasses import InferenceRequest, InferenceResponse
 from agent.gateway.core.shared_state import SiteState
 from agent.routing.site_eligibility import RoutingRequest
@@ -34,16 +30,6 @@ FACTS_MAX: Final = 50_000
 _NUMBERS: Final = re.compile(rb'"datatype": ?"(?!BYTES)')
 
 _log = logging.getLogger(__name__)
-
-
-@dataclass(frozen=True, slots=True)
-class _Memory:
-    """What a model's tensors have meant at this site."""
-
-    confirmed_ms: int = 0
-    """The model's latest confirmation at that time."""
-    facts: Fingerprint = field(default_factory=dict)
-    is_damaged: bool = False
 
 
 class TensorGuard:
@@ -70,7 +56,7 @@ class TensorGuard:
         model = request.routing.model
         if self._passed.get(model.name) is model or response.status != OK or model.kind.takes_text:
             return
-        path = self._folder / hashlib.sha256(model.name.encode()).hexdigest()
+        path = locate_memory(self._folder, model.name)
         try:
             signature = await self._read_signature(request.routing, request.id)
         except AtollError:
@@ -88,10 +74,10 @@ class TensorGuard:
     async def _compare(self, model: KnownModel, meaning: TensorMeaning, path: Path) -> None:
         versions = (model, *self._state.view.versions(model.name))
         confirmed_ms = max(version.tensors_confirmed_ms for version in versions)
-        stored = await asyncio.to_thread(_read_memory, path)
+        stored = await asyncio.to_thread(_recall, path)
         before = stored
         if confirmed_ms > stored.confirmed_ms or 0 < confirmed_ms == model.tensors_confirmed_ms:
-            before = _Memory()
+            before = TensorMemory()
         change = meaning.find_change(before.facts)
         if before.is_damaged:
             change = "this site's record of what they meant is damaged"
@@ -106,24 +92,20 @@ class TensorGuard:
         facts: Fingerprint = {**before.facts, **meaning.fingerprint()}
         if len(facts) > FACTS_MAX:
             facts = meaning.fingerprint()
-        memory = _Memory(confirmed_ms, facts)
+        memory = TensorMemory(confirmed_ms, facts)
         if memory != stored:
-            await asyncio.to_thread(_write_memory, path, memory)
+            await asyncio.to_thread(_remember, path, memory)
 
 
-def _read_memory(path: Path) -> _Memory:
+def _recall(path: Path) -> TensorMemory:
     try:
-        content = orjson.loads(path.read_bytes())
-        return _Memory(int(content["confirmed_ms"]), dict(content["facts"]))
-    except FileNotFoundError:
-        return _Memory()
-    except (OSError, ValueError, LookupError, TypeError):
-        return _Memory(is_damaged=True)
+        return read_memory(path) or TensorMemory()
+    except Corruption:
+        return TensorMemory(is_damaged=True)
 
 
-def _write_memory(path: Path, memory: _Memory) -> None:
+def _remember(path: Path, memory: TensorMemory) -> None:
     try:
-        path.parent.mkdir(mode=0o700, exist_ok=True)
-        replace_file(path, orjson.dumps({"confirmed_ms": memory.confirmed_ms, "facts": memory.facts}))
+        write_memory(path, memory)
     except OSError as error:  # a full disk must not stop right answers
         _log.error("the meaning of a model's tensors is not recorded, so a change may go unnoticed here: %s", error)

@@ -1,6 +1,7 @@
 """``agent.cli.shared.service_user``: files of a new site belong to the user that runs the agent."""
 
 import os
+import re
 from pathlib import Path
 from types import SimpleNamespace
 
@@ -12,6 +13,7 @@ from agent.cli.shared.service_user import adopt
 from agent.config.sections.site import SitePart
 from agent.config.settings import SiteSettings
 from agent.drivers.system import keystore
+from agent.drivers.system.python_command import SOURCE_ROOT
 
 ADMINISTRATOR = os.geteuid() == 0
 
@@ -75,3 +77,25 @@ def test_the_packaged_settings_mean_the_packaged_user(tmp_path: Path, monkeypatc
     monkeypatch.setattr(service_user.pwd, "getpwnam", lambda _: entry)
     assert service_user.service_user(made, DEFAULT_CONFIG) == (77, 78)
     assert service_user.service_user(made, tmp_path / "atoll.toml") is None
+
+
+@pytest.mark.root
+@pytest.mark.skipif(not ADMINISTRATOR, reason="needs root to give files away")
+def test_the_files_of_every_feature_are_given_back_but_none_with_a_similar_name(tmp_path):
+    own = ["erasures/d.json", "streams/outbox.db", "engines/e", "replaced-2/atoll.db", "atoll.db-wal", "run/x"]
+    others = ["atoll.toml", "deploy.sh", "machine.txt", "jobs-old/job.toml", "replaced-disks/list"]
+    for name in (*own, *others):
+        (tmp_path / name).parent.mkdir(exist_ok=True)
+        (tmp_path / name).touch()
+    os.chown(tmp_path, 12_345, 12_346)
+    adopt(settings(tmp_path))
+    assert [name for name in (*own, *others) if (tmp_path / name).stat().st_uid == 0] == others
+
+
+def test_every_path_in_the_state_folder_has_a_declared_name():
+    folder = r"\bstate(_dir)? / |_dir\.parent / |_dir\.with_name\("
+    text_or_constant = r'f?"(?!\{StateF)|([a-z_]+\.)?[A-Z_]+\b'
+    undeclared = re.compile(f"({folder})({text_or_constant}).*")
+    sources = {path: path.read_text() for path in (SOURCE_ROOT / "agent").rglob("*.py")}
+    found = {path: undeclared.search(text) for path, text in sources.items() if "_dir" in text}
+    assert {path: match[0] for path, match in found.items() if match} == {}, "see agent/foundation/state_entries.py"

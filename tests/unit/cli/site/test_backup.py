@@ -25,6 +25,7 @@ from agent.drivers.database.store import Store
 from agent.drivers.database.store_downgrade import copy_for
 from agent.drivers.database.totals_store import Batch, TotalsStore
 from agent.drivers.system import age_encryption, keystore
+from agent.drivers.system.tensor_memory import TensorMemory, locate_memory, read_memory, write_memory
 from agent.foundation.database_write_requests import Put, Write
 from agent.site.code_permission import APPROVED_KEY, REFUSED_KEY
 from agent.streams.totals import Series, Totals
@@ -149,7 +150,7 @@ def test_what_cannot_be_restored_is_named_and_leaves_nothing(
         return found.err
 
     with monkeypatch.context() as newer:
-        newer.setattr(backup_file, "FORMAT", 3)
+        newer.setattr(backup_file, "FORMAT", 4)
         assert bare("backup", file, "--config", founded, *secret).code == 0
     assert "was made by a newer Atoll" in refusal()
     file.unlink()
@@ -292,3 +293,19 @@ def test_a_database_with_a_broken_page_is_not_backed_up(founded, bare, tmp_path,
     if name != "atoll.db":  # the agent checks that one at its start
         (finding,) = find_damage(settings)
         assert str(path) in finding.evidence
+
+
+def test_the_meanings_of_tensors_come_back_unless_the_machine_has_intact_ones(founded, bare, tmp_path, secret):
+    lost, damaged, changed = (locate_memory(load(founded).tensors_dir, model) for model in "abc")
+    earlier = TensorMemory(1, {"column": "age"})
+    later = TensorMemory(2, {"column": "mass"})
+    for path in (lost, damaged, changed):
+        write_memory(path, earlier)
+    lost.with_name(f".{lost.name}.new").touch()
+    assert bare("backup", tmp_path / "backup", "--config", founded, *secret).code == 0
+    lost.unlink()
+    damaged.write_text("{")
+    write_memory(changed, later)
+    done = bare("restore", tmp_path / "backup", "--config", founded, "--replace", "--json", *secret)
+    assert json.loads(done.out)["format"] > backup_file.FORMAT_WITH_DATA
+    assert [*map(read_memory, (lost, damaged, changed))] == [earlier, earlier, later]

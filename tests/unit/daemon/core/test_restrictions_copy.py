@@ -5,18 +5,13 @@ from datetime import UTC, datetime
 
 import pytest
 
-from agent.daemon.core.restrictions_copy import (
-    FILE_NAME,
-    RestrictionsCopy,
-    apply_restrictions,
-    mark_missing_database,
-    read_copy,
-)
+from agent.daemon.core.restrictions_copy import RestrictionsCopy, apply_restrictions, mark_missing_database, read_copy
 from agent.daemon.core.store_queries import read_rows
 from agent.daemon.trust.log_loading import open_trust
 from agent.drivers.database.store import Store
 from agent.foundation.database_write_requests import Put
 from agent.foundation.errors import Corruption
+from agent.foundation.state_entries import StateFile
 from agent.identity.document_signing import sign_document
 from agent.identity.trust_log_signing import sign_revocation
 from agent.wire.catalog_documents import Policy, Stamp
@@ -78,13 +73,13 @@ async def test_the_copy_of_another_cluster_is_not_applied(tmp_path, keys):
 
 
 async def test_a_changed_or_cut_copy_is_reported(tmp_path, keys):
-    path = tmp_path / FILE_NAME
+    path = tmp_path / StateFile.RESTRICTIONS
     async with open_database(tmp_path / "atoll.db") as store:
         await RestrictionsCopy(tmp_path, store, keys.cluster).commit([put_policy(keys, "a", 1)])
         content = path.read_bytes()
         for damaged in (b"", content[:-1], content.replace(b"DE", b"US")):
             path.write_bytes(damaged)
-            with pytest.raises(Corruption, match=FILE_NAME):
+            with pytest.raises(Corruption, match=StateFile.RESTRICTIONS):
                 await apply_restrictions(tmp_path, store, keys)
 
 
@@ -92,9 +87,9 @@ async def test_a_copy_that_the_disk_refused_is_written_with_the_next_commit(tmp_
     policy = put_policy(keys, "a", 1)
     async with open_database(tmp_path / "atoll.db") as store:
         copy = RestrictionsCopy(tmp_path, store, keys.cluster)
-        (tmp_path / FILE_NAME).mkdir()
+        (tmp_path / StateFile.RESTRICTIONS).mkdir()
         await copy.commit([policy])
-        (tmp_path / FILE_NAME).rmdir()
+        (tmp_path / StateFile.RESTRICTIONS).rmdir()
         await copy.commit([Put("meta", {"key": "other", "value": 1})])
     assert read_copy(tmp_path).documents == [policy.row]
 
