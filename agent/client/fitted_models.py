@@ -2,7 +2,6 @@
 
 import warnings
 from collections.abc import Iterable, Mapping
-from importlib import import_module
 from os import PathLike
 from pathlib import Path
 from typing import Any
@@ -18,6 +17,7 @@ from agent.workers.tables.options import TableOptions
 from agent.workers.tables.sample_files import read_sample
 from agent.workers.tables.samples import Sample, take_sample
 from agent.workers.tables.saved_models import is_trusted
+from agent.workers.tables.skops_import import import_skops
 
 
 def save_fitted(model: Any, folder: Path, options: dict[str, Any]) -> tuple[Path, Decision]:
@@ -92,7 +92,7 @@ def _save_model(model: Any, folder: Path, options: dict[str, Any]) -> Path:
         model.save_model(str(path))
         return path
     require("tables", "the model cannot be saved", ("skops",))
-    skops = import_module("skops.io")
+    skops = import_skops()
     path = folder / "model.skops"
     parts = [*walk_parts(model)]
     with name_lambdas(parts):

@@ -5,7 +5,7 @@
 why. The archives are not trusted, so the process may write to the folder only, and read nothing else.
 
 As pip does, it puts the files of ``purelib`` and ``platlib`` beside the others. It leaves out what acts by itself or
-belongs elsewhere: scripts, ``.pth`` files, headers and compiled source. All source is compiled here instead, because
+belongs elsewhere: scripts, ``.pth`` files, headers and compiled source. The source is compiled here instead, because
 processes that use the folder cannot write to it.
 
 Source: https://packaging.python.org/en/latest/specifications/binary-distribution-format/
@@ -15,6 +15,7 @@ import compileall
 import hashlib
 import json
 import os
+import re
 import stat
 import sys
 import tempfile
@@ -109,10 +110,11 @@ def _place(wheel: str, name: str) -> PurePosixPath | None:
 def unpack_all(source: BinaryIO, wheels: Sequence[Place], folder: Path) -> str:
     """Unpack and compile; return why that failed, or an empty text."""
     unpacking = Unpacking(folder)
+    tests = re.compile(f"{re.escape(str(folder))}/.+/tests/")  # over half the source of pandas, and never imported
     try:
         for one in wheels:
             unpacking.unpack(source, one)
-        compileall.compile_dir(folder, quiet=2)
+        compileall.compile_dir(folder, quiet=2, rx=tests)
     except Exception as error:  # noqa: BLE001 - damaged archives raise anything
         return str(error) or type(error).__name__
     return ""

@@ -11,6 +11,7 @@ from agent.bundles.code_bundle import REQUIREMENTS
 from agent.bundles.fitted_files import TRUSTED_TYPES_FILE
 from agent.foundation.errors import UsageError
 from agent.workers.bundles.bundle_module import MODULE, BundleModule
+from agent.workers.tables.skops_import import import_skops
 
 TRUSTED_TYPES: Final = frozenset(
     (
@@ -83,7 +84,7 @@ def load(library: str, content: bytes, trusted: Collection[str] = (), main: Modu
         return import_module(library).Booster(model_str=content.decode().replace("\r\n", "\n"))
     if library == "catboost":
         return _load_catboost(content)
-    skops = import_module("skops.io")
+    skops = import_skops()
     types = skops.get_untrusted_types(data=content)
     foreign = [name for name in types if name not in trusted and not is_trusted(name)]
     if foreign:

@@ -41,6 +41,13 @@ def test_packages_are_unpacked_without_what_acts_by_itself(tmp_path):
     assert unpacked(tmp_path, files) == ("", {"a/__init__.py", "a/weights.pth", "b.py"})
 
 
+def test_a_package_is_compiled_without_its_tests(tmp_path):
+    (tmp_path / "tests").mkdir()
+    files = {"a/core.py": "", "a/tests/test_core.py": ""}
+    assert unpacked(tmp_path / "tests", files) == ("", {*files})
+    assert [file.name.partition(".")[0] for file in tmp_path.rglob("*.pyc")] == ["core"]
+
+
 def link():
     found = ZipInfo("a/link")
     found.external_attr = (stat.S_IFLNK | 0o777) << 16
