@@ -199,7 +199,7 @@ def _copy_python(system: Path, folder: Path) -> None:
         _run(Path(sys.executable).with_name("patchelf"), "--set-rpath", "$ORIGIN", module)
     (folder / PACKAGES).mkdir(parents=True)
     (openmp,) = system.glob("usr/lib/*/libgomp.so.1")  # see agent/workers/bundles/package_path.py
-    shutil.copy(openmp, folder / "lib")
+    shutil.copy(openmp, base / "lib")
     (folder / "bin").mkdir()
     (folder / "bin" / PYTHON).symlink_to(f"../{BASE}/bin/{PYTHON}")
 

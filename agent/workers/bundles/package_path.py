@@ -9,8 +9,11 @@ from pathlib import Path
 from agent.bundles.fixed_packages import FIXED
 
 INSTALLED = ("site-packages", "dist-packages")
-OPENMP = Path(sys.prefix, "lib", "libgomp.so.1")
-"""LightGBM's wheel expects this library from the system. Small systems lack it, so the Debian package has a copy."""
+OPENMP = Path(sys.base_prefix, "lib", "libgomp.so.1")
+"""LightGBM's wheel expects this library from the system. Small systems lack it, so the Debian package has a copy.
+
+That lies beside Python's own libraries, which the sandbox lets a worker read.
+"""
 
 
 def add_packages(folder: Path) -> None:

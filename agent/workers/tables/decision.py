@@ -75,6 +75,8 @@ def decide(model: Any, sample: Sample | None, options: TableOptions) -> Decision
             converted = _convert(model, checked, options)
         except UsageError as error:
             reason = ": ".join(filter(None, (error.what, error.why)))
+        except ModuleNotFoundError as error:
+            reason = f"this machine lacks {error.name}; a conversion needs the extra `tables`"
         except Exception as error:  # noqa: BLE001 - whatever stops a converter, the library still answers
             reason = summarize_error(error)
         else:

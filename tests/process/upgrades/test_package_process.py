@@ -6,6 +6,7 @@ containers do not start within these systems.
 """
 
 import contextlib
+import inspect
 import json
 import os
 import re
@@ -17,16 +18,27 @@ from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
+import page_deployment
+import pandas as pd
 import pytest
 from booted_system import TOOLS, System, booted, fresh_debian
 from booted_upgrades import ASKING, OTHER, begin, ended, here, present
 from daemon_cluster import ROOT, wait_for
+from lightgbm import LGBMRegressor
 from namespace_client import Ask, ask_within
 from namespaces import MUST_RUN, lan, why_not
 from nat_networks import PROXY_PASSWORD, proxy_settings, tinyproxy
 from operators_manual import Manual
+from sklearn.compose import make_column_transformer
+from sklearn.pipeline import make_pipeline
+from sklearn.preprocessing import OneHotEncoder
 
+from agent.cli.bundles.wheel_locking import cache_folder, locked_wheels
+from agent.client import Client
+from agent.drivers.system.installed_packages import version_of
 from agent.foundation.errors import AtollError
+from agent.workers.tables.skops_import import import_skops
+from tests.served_tables import ask_library, check_answers, list_records
 
 sys.path.append(str(ROOT / "packaging"))
 from debian_package import GPU_FILES, gpu_package, site_package
@@ -54,27 +66,10 @@ FOUNDING = {
 """Answers to the questions of ``atoll init``."""
 ELSEWHERE = ("python3 -m venv", "/opt/atoll/bin/pip", "install -D -m 644 systemd/", "systemd-sysusers", "ln -s /opt")
 """Beginnings of steps that are not for such systems."""
-DEPLOYING = """
-import json, sys, time, urllib.request
-page, link = sys.argv[1].split("/#link=")
-browser = urllib.request.build_opener(urllib.request.HTTPCookieProcessor())
-browser.addheaders = [("Origin", page)]
-def ask(path, body=None, method=None):
-    data = json.dumps(body).encode() if isinstance(body, dict) else body
-    return json.load(browser.open(urllib.request.Request(page + path, data, method=method)))
-ask("/session", {"link": link})
+DEPLOYING = f"""{inspect.getsource(page_deployment)}
+import sys
+page, browser = deploy(sys.argv[1], "examples/double.onnx", "uploaded", ["shop-7"])
 assert b"<h1" in browser.open(page + "/docs/index.html").read()
-model = open("examples/double.onnx", "rb").read()
-id = ask("/data/deploy", {"name": "uploaded", "files": {"m.onnx": len(model)}, "sites": ["shop-7"]})["id"]
-ask(f"/data/deploy/file?id={id}&path=m.onnx", model, "PUT")
-is_signed = False
-while (shown := ask("/data/deploy")["deployment"])["state"] != "done":
-    assert shown["state"] != "failed", shown
-    if shown["state"] == "signing" and not is_signed:
-        ask("/sign", {"bodies": shown["bodies"]})
-        ask("/data/deploy/signed", {"id": id})
-        is_signed = True
-    time.sleep(0.2)
 """
 """The requests of "Manual" and "Deploy a model"; these systems have no browser."""
 
@@ -309,6 +304,59 @@ def test_the_web_ui_deploys_a_model_within_the_unit_s_sandbox(systems):
     berlin.run("/opt/atoll/bin/python", "-c", DEPLOYING, url)
     assert serves(shop, "uploaded")
     berlin.run("atoll", "model", "remove", "uploaded:1", "--yes")
+
+
+def fit_pipeline():
+    rows = pd.DataFrame({"age": range(60), "smoking": ["never", "daily", "rarely"] * 20})
+    encoder = make_column_transformer((OneHotEncoder(), ["smoking"]), remainder="passthrough")
+    booster = LGBMRegressor(n_estimators=5, min_child_samples=2, n_jobs=1, verbose=-1)
+    return make_pipeline(encoder, booster).fit(rows, rows.age * rows.smoking.str.len()), rows
+
+
+def check_served(system: System, name: str, model, rows) -> None:
+    question = Ask(f"/v2/models/{name}/ask", {}, json.dumps(list_records(rows)).encode())
+    (told,) = ask_within(system.machine.within, "127.0.0.1", [question])
+    check_answers(json.loads(told.body), ask_library(model, rows))
+
+
+@pytest.mark.filterwarnings("ignore:X does not have valid feature names")
+def test_a_site_serves_scikit_learn_and_lightgbm_from_the_packages_that_a_model_brings(systems):
+    berlin, shop = systems
+    assert not [*shop.root.glob("usr/lib/*/libgomp*")], "LightGBM has to get it from the package"
+    model, rows = fit_pipeline()
+    client = Client(socket=berlin.root / "run/atoll/agent.sock", key=berlin.root / "var/lib/atoll/identity/admin.key")
+    client.push(model, "risk", rows=rows, runtime="library", sites=["shop-7"], no_check=True, timeout=300)
+
+    def find_state():
+        return next(row for row in shop.admin.get("/1/status")["models"] if row["name"] == "risk")
+
+    assert "packages of its library are not approved" in find_state()["reason"]
+    shop.run("atoll", "code", "approve", find_state()["digest"])
+    wait_for(lambda: find_state()["state"] in ("ready", "refused"), 300, "it has unpacked and loaded them")
+    assert find_state()["state"] == "ready", find_state()["reason"]
+    check_served(shop, "risk", model, rows)
+    berlin.run("atoll", "model", "remove", "risk:1", "--yes")
+
+
+@pytest.mark.prove
+@pytest.mark.filterwarnings("ignore:X does not have valid feature names")
+def test_the_packaged_command_pushes_a_model_of_tables_with_a_folder_of_wheels(systems):
+    berlin, _ = systems
+    home = berlin.root / "root"
+    model, rows = fit_pipeline()
+    import_skops().dump(model, home / "model.skops")
+    rows.to_csv(home / "rows.csv", index=False)
+    needs = [f"{name}=={version_of(name)}" for name in ("lightgbm", "pandas", "scikit-learn", "skops")]
+    (home / "wheels").mkdir()
+    with locked_wheels(needs, None, is_library=True) as wheels:
+        for wheel in wheels.lock:
+            shutil.copy(cache_folder("wheels") / wheel.file, home / "wheels")
+    command = "atoll model push model.skops --name saved --rows rows.csv --wheels wheels --timeout 300"
+    printed = berlin.run(*command.split(), timeout_s=600)
+    assert "its library serves it, not ONNX Runtime: this machine lacks onnx" in printed
+    assert f"it needs {needs[0]}" in printed, "the version that was checked, though the file names none"
+    check_served(berlin, "saved", model, rows)
+    berlin.run("atoll", "model", "remove", "saved:1", "--yes")
 
 
 def test_others_are_let_in(systems):
