@@ -15,6 +15,8 @@ PYTHON = "python"
 """Platform of models that are Python code (``agent.serving.python_function_signature``)."""
 LANGUAGE = "language"
 """Platform of language models (``agent.workers.language.language_worker``)."""
+TABLE_LIBRARY = "library"
+"""Platform of models of tables that are not converted. They have the tensors and notes of converted ones."""
 FREE = -1
 """A dimension chosen by each request."""
 CHANNELS = (1, 3, 4)
@@ -56,7 +58,7 @@ class Signature:
     notes: tuple[tuple[str, str], ...] = ()
     """What the exporter stored in the file, such as labels, by key."""
     platform: str = PLATFORM
-    """``PLATFORM``, ``PYTHON`` or ``LANGUAGE``."""
+    """``PLATFORM``, ``PYTHON``, ``LANGUAGE`` or ``TABLE_LIBRARY``."""
 
     def metadata(self) -> bytes:
         """Model metadata as the protocol's JSON (``GET /v2/models/M``)."""
@@ -156,13 +158,14 @@ def signature_of_metadata(text: str | bytes) -> Signature:
     """
     try:
         content = orjson.loads(text)
+        platform = content.get("platform")
         return Signature(
             name=str(content["name"]),
             version=str(content["versions"][0]),
             inputs=tuple(_spec(item) for item in content["inputs"]),
             outputs=tuple(_spec(item) for item in content["outputs"]),
             notes=tuple((str(k), str(v)) for k, v in content.get("parameters", {}).items()),
-            platform=platform if (platform := content.get("platform")) in (PYTHON, LANGUAGE) else PLATFORM,
+            platform=platform if platform in (PYTHON, LANGUAGE, TABLE_LIBRARY) else PLATFORM,
         )
     except (AttributeError, LookupError, TypeError, ValueError) as error:
         raise Malformed("model metadata does not decode", why=type(error).__name__) from None

@@ -29,6 +29,7 @@ from agent.foundation.database_write_requests import Delete, Put, Write
 from agent.foundation.errors import Malformed
 from agent.foundation.ids import Digest
 from agent.wire.catalog_documents import Job, ModelVersion, Review
+from agent.wire.model_kinds import ModelKind
 
 APPROVED_KEY = "code_approved "
 """Start of the key of each ``meta`` row with an approval; the digest in hex follows. Value: Unix time."""
@@ -194,22 +195,26 @@ class CodePermission:
             return f"the job's code is not approved here; {how}"
         return self._faults.get(digest, NOT_ARRIVED)
 
-    @property
-    def why_no_models(self) -> str:
-        """Why no model may be code here; empty if one may."""
-        if self.of_models == "none" and not self._why_never:
+    def why_no_models(self, kind: ModelKind) -> str:
+        """Why no model of a kind that needs approval may run here; empty if one may."""
+        if self._why_never or self.of_models != "none":
+            return self._why_never
+        if kind.runs_library:
             return (
-                "this site serves no models that are code; its operator can allow approved ones with "
-                '[serving.code] allowed = "approved"'
+                'it needs its Python library, which counts as code, and this site has [serving.code] allowed = "none";'
+                ' set "approved", or try a push with --runtime onnx'
             )
-        return self._why_never
+        return (
+            "this site serves no models that are code; its operator can allow approved ones with "
+            '[serving.code] allowed = "approved"'
+        )
 
     def refusal_of_model(self, version: ModelVersion) -> str:
         """Why the operator's settings or the kernel keep a model from being served here; empty if they do not."""
         if not version.kind.needs_approval:
             return ""
-        if self.why_no_models:
-            return self.why_no_models
+        if why := self.why_no_models(version.kind):
+            return why
         if version.kind.needs_torch and self._version_of("torch") is None:
             return self._with_advice("its code needs PyTorch", ["torch"])
         if self.model_lacks_approval(version):

@@ -68,6 +68,8 @@ class ModelKind:
     # --- its requests ---
     streams: bool = False
     """An answer may come in pieces and take minutes, so it is forwarded on a connection of its own."""
+    calls_models: bool = False
+    """It may call any other model, so a stream that needs it may need them all."""
     takes_text: bool = False
     """Requests are those of OpenAI's API: they are routed by their tokens, and have ``text_max_s`` to finish."""
     passes_through: bool = False
@@ -93,6 +95,7 @@ CODE: Final = ModelKind(
     settings="code",
     needs_approval=True,
     streams=True,
+    calls_models=True,
     may_transcribe=True,
 )
 LANGUAGE: Final = ModelKind(
@@ -171,7 +174,6 @@ LIBRARY: Final = ModelKind(
     settings="code",
     needs_approval=True,
     runs_library=True,
-    streams=True,
 )
 """A model of tables that is not converted."""
 

@@ -349,7 +349,8 @@ def _push(
     if plan.version.expected_tensors:
         args.facts = {**getattr(args, "facts", {}), "needs_confirmation": True}
     digest = version.manifest.hex()
-    if kind.needs_approval:  # whoever publishes it here wants it to run here
+    # An operator who publishes it here wants it to run here. An admin in the web UI does not decide that.
+    if kind.needs_approval and "publish" not in args:
         client.post("/1/code/approve", {"digest": digest})
     changed = plan.changed()
     results = publish(changed) if changed else []

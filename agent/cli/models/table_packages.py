@@ -47,6 +47,15 @@ def read_stated_versions(given: Sequence[str]) -> dict[str, str]:
     return versions
 
 
+def complete_versions(versions: Mapping[str, str], wheels: LockedWheels) -> dict[str, str]:
+    """Take the unknown versions from the wheels, so that no site serves the model with another than was checked."""
+    brought = {}
+    for wheel in wheels.lock:
+        name, number, *_ = parse_wheel_filename(wheel.file)
+        brought[name.removesuffix("-cpu")] = str(number)
+    return {name: version or brought.get(name, "") for name, version in versions.items()}
+
+
 def list_needs(library: str, versions: Mapping[str, str]) -> list[str]:
     """Return the requirements for a file of this library; an empty version stands for the installed one."""
     wanted = {name: version or find_installed(name) for name, version in versions.items()}

@@ -19,10 +19,18 @@ from agent.cli.bundles.wheel_locking import LockedWheels, locked_wheels
 from agent.cli.models.code_bundling import open_blobs
 from agent.cli.models.model_files import ModelFile, opened
 from agent.cli.models.table_files import read_provenance
-from agent.cli.models.table_packages import bundle_code, find_installed, list_needs, read_stated_versions, unpack_others
+from agent.cli.models.table_packages import (
+    bundle_code,
+    complete_versions,
+    find_installed,
+    list_needs,
+    read_stated_versions,
+    unpack_others,
+)
 from agent.cli.shared.output import clean
 from agent.drivers.processes.converter_process import run_converter
 from agent.drivers.system.extras import install_advice
+from agent.drivers.system.installed_packages import version_of
 from agent.foundation.errors import AtollError, UsageError
 from agent.wire.model_kinds import LIBRARY, ONNX, ModelKind
 
@@ -35,6 +43,7 @@ TIMEOUT_S: Final = 1800.0
 FIRST_WITH_SHARES: Final = Version("1.4")
 """Before this version of scikit-learn, the leaves of trees count rows. Later ones take the counts for probabilities."""
 USE_COMMAND: Final = "push it with the command: atoll model push FILE --name NAME"
+ONLY_INSTALLED: Final = "the web UI runs only the packages that are installed at this site"
 PROVE_VERSION: Final = "give --wheels with that version, or --rows and --answers to check the installed one"
 
 
@@ -103,7 +112,7 @@ class _Preparation:
         self._library = library
         self._stack = stack
         self._what = f"{args.file} cannot be served"
-        self._is_web_ui = "publish" in args  # only the operator may fetch, run and approve packages
+        self._is_web_ui = "publish" in args  # only the operator may run packages that are not installed
         self._folder = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="atoll-")))
         provenance = read_provenance(args.file, library)
         self._types = provenance.types
@@ -121,9 +130,7 @@ class _Preparation:
             files = self._stack.enter_context(opened(self._folder / "model.onnx"))
             prepared = PreparedTable(ONNX, files, result)
         else:
-            if self._is_web_ui:
-                what = "the web UI deploys only models that can be converted"
-                raise UsageError(what, why=clean(result["reason"]), mend=USE_COMMAND)
+            self._check_may_run(lacking(self._bundle.needs, version_of))  # the site is going to try it
             fitted = {SAVED_MODEL: self._args.file.read_bytes(), LAYOUT: (self._folder / LAYOUT).read_bytes()}
             blobs = self._stack.enter_context(open_blobs(self._bundle, self._wheels or self._lock_wheels(), fitted))
             prepared = PreparedTable(LIBRARY, blobs, result | {"has_code": self._bundle.has_code})
@@ -137,9 +144,11 @@ class _Preparation:
     def _make_bundle(self, versions: Mapping[str, str]) -> CodeBundle:
         return bundle_code(list_needs(self._library, versions), self._args.code, self._types, self._args.trust or ())
 
+    def _check_may_run(self, lacked: str) -> None:
+        if lacked and self._is_web_ui:
+            raise UsageError(ONLY_INSTALLED, why=f"it lacks {clean(lacked)}", mend=USE_COMMAND)
+
     def _lock_wheels(self) -> LockedWheels:
-        if self._is_web_ui:
-            raise UsageError("the web UI fetches no packages")
         return self._stack.enter_context(locked_wheels(self._bundle.needs, self._args.wheels, is_library=True))
 
     def _find_lacking(self) -> str:
@@ -150,15 +159,18 @@ class _Preparation:
         lacked = self._find_lacking()
         if not lacked:
             return self._run_check()
-        print(f"atoll: fetching what this machine lacks for the model: {clean(lacked)}", file=sys.stderr)
         try:
+            self._check_may_run(lacked)
+            print(f"atoll: fetching what this machine lacks for the model: {clean(lacked)}", file=sys.stderr)
             self._wheels = self._lock_wheels()
+            self._bundle = self._make_bundle(complete_versions(self._versions, self._wheels))
             return self._run_check(packages=unpack_others(self._bundle.needs, self._wheels))
         except AtollError as error:
             obstacle = ": ".join(filter(None, (error.what, error.why)))
         self._wheels = None
         self._bundle = self._make_bundle(dict.fromkeys(self._versions, ""))
         if lacked := self._find_lacking():
+            self._check_may_run(lacked)
             why = f"packages are missing: {lacked}; {obstacle}"
             raise UsageError(self._what, why=why, mend=f"{install_advice('tables')}, or give --wheels")
         return self._check_with_installed(obstacle)

@@ -27,6 +27,7 @@ from agent.foundation.ids import Digest, SiteId, short
 from agent.site.site import Site
 from agent.wire.audit_witness_messages import Receipt
 from agent.wire.messagepack_codec import pack
+from agent.wire.residency_matching import is_within
 
 FLOWS_FRESH_S = 5.0
 """Sums younger than this are reused, because pages ask every second."""
@@ -57,12 +58,13 @@ def receiver_of(site: Site, receiver: SiteId) -> Receiver | None:
 
 def complete_decision(site: Site, decision: Decision) -> Decision:
     """Add to a decision the receiver's identity, the relay's jurisdiction, and the model or job of a blob."""
+    receiver = receiver_of(site, decision.receiver)
     if decision.relay:
         decision = replace(decision, relay_place=_relay_place(site, decision))
     if decision.kind == "blob" and not decision.detail:
-        owner, content = _identify(site, Digest(bytes.fromhex(decision.subject)))
+        owner, content = _identify(site, Digest(bytes.fromhex(decision.subject)), receiver)
         decision = replace(decision, detail=owner, content=content)
-    return describe(decision, receiver_of(site, decision.receiver), site.identities.groups)
+    return describe(decision, receiver, site.identities.groups)
 
 
 def _relay_place(site: Site, decision: Decision) -> str:
@@ -76,11 +78,15 @@ def _relay_place(site: Site, decision: Decision) -> str:
     return next((planner.jurisdiction(one) for one in sites if planner.name(one) == decision.relay), "")
 
 
-def _identify(site: Site, digest: Digest) -> tuple[str, str]:
+def _identify(site: Site, digest: Digest, receiver: Receiver | None) -> tuple[str, str]:
     """Return the model or job that a blob belongs to, and what it is there."""
-    for version in site.versions.all_versions().values():
-        if digest in version.blobs:
-            return f"{version.name}:{version.version}", "model"
+    versions = [version for version in site.versions.all_versions().values() if digest in version.blobs]
+    if len(versions) > 1 and receiver is not None:
+        # Unrelated models of tables share their packages, which leave for a model that the receiver may have.
+        groups = site.identities.groups
+        versions.sort(key=lambda version: not is_within(receiver.jurisdiction, version.residency, groups))
+    if versions:
+        return f"{versions[0].name}:{versions[0].version}", "model"
     # Several jobs may have the same code, and it leaves for one that still runs.
     for job, machine in sorted(site.site_jobs.machines.items(), key=lambda item: item[1].is_over):
         if content := machine.content_of(digest):

@@ -213,12 +213,12 @@ class AdminPublishing:
         """Raise ``Busy`` if this site runs no code, or lacks what this code needs."""
         path = await self._blobs.verified_path(version.manifest)
         permission = self._site.code_permission
-        fault = permission.fault_of(await asyncio.to_thread(path.read_bytes))
-        if why := permission.why_no_models or fault:
+        what = "the model cannot be tried at this site"
+        if why := permission.why_no_models(version.kind):
+            raise Busy(what, why=why, mend=UNCHECKED)
+        if fault := permission.fault_of(await asyncio.to_thread(path.read_bytes)):
             mend = f"install what is missing into the agent's environment and restart the agent; {UNCHECKED}"
-            raise Busy(
-                "the model cannot be tried at this site", why=why, mend=UNCHECKED if permission.why_no_models else mend
-            )
+            raise Busy(what, why=fault, mend=mend)
 
     def routes(self) -> list[web.RouteDef]:
         """Routes of the admin API, for ``AdminServer.start``."""

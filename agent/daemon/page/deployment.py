@@ -48,6 +48,7 @@ COPIES = 2
 _PASSED = re.compile(
     r"PATH|LANG|LD_LIBRARY_PATH|(OMP|OPENBLAS|ORT)_\w+|HF_(TOKEN|ENDPOINT|HUB_\w+_TIMEOUT|HUB_DISABLE_\w+)"
     r"|SSL_CERT_(FILE|DIR)|REQUESTS_CA_BUNDLE|(?i:(https?|all|no)_proxy)"
+    r"|PIP_((EXTRA_)?INDEX_URL|NO_INDEX|FIND_LINKS|TRUSTED_HOST|CERT)"
 )
 """The variables that the command gets; others may hold the keys of upstreams."""
 _UP = b"\x1b[A"

@@ -135,7 +135,8 @@ class ModelCallServer:
         if kind.needs_approval or kind.needs_upstream or not self._inference.is_here(routing):
             raise Refused(
                 f"model {routing.model.name!r} may not be called while accuracy is measured",
-                why="held-out rows go only to models that this site serves, and that are neither code nor upstream",
+                why="held-out rows go only to models that this site serves, and that are neither code nor upstream;"
+                " a library for tables counts as code",
             )
 
     def _caller(self, request: InferenceRequest, number: int) -> _Caller:

@@ -33,7 +33,7 @@ def needed_at_once(
         )
     }
     names = {reference.partition(":")[0] for reference in references}
-    if any(model.name in names and model.kind.needs_approval and not model.kind.is_attached for model in to_serve):
+    if any(model.name in names and model.kind.calls_models for model in to_serve):
         references |= earlier  # a Python model may call any of them
     references -= {version.name for version in versions.stand_ins.versions.values()}
     defaults = {version.name: version.version for version in to_serve} | versions.deployed()

@@ -162,7 +162,7 @@ class ModelVersions:
         """The models of this site's streams; with a Python model also all served ones, since it may call them."""
         streams = [stream for stream in self._catalog.of_kind(Stream) if any(map(stream.reads, self._sources()))]
         names, served = {stream.model.partition(":")[0] for stream in streams}, self.stand_ins.last_served()
-        return names | {*served} if any(served[name].is_code for name in names & {*served}) else names
+        return names | {*served} if any(served[name].kind.calls_models for name in names & {*served}) else names
 
     @property
     def has_replicas(self) -> bool:

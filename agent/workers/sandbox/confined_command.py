@@ -25,6 +25,8 @@ _READ = (
     "/etc/nsswitch.conf",
     "/etc/gai.conf",
     "/etc/passwd",
+    "/etc/os-release",  # pip fails if it may not read these two
+    "/etc/debian_version",
     "/etc/ssl/certs",
     "/etc/ssl/openssl.cnf",
     "/etc/pki/tls/certs",
@@ -35,7 +37,7 @@ _READ = (
 """For its child processes, and for downloads. Landlock hides the memory, files and environment of other processes in
 /proc.
 """
-_CERTIFICATES = ("SSL_CERT_FILE", "SSL_CERT_DIR", "REQUESTS_CA_BUNDLE")
+_CERTIFICATES = ("SSL_CERT_FILE", "SSL_CERT_DIR", "REQUESTS_CA_BUNDLE", "PIP_CERT")
 
 
 def main() -> None:
@@ -44,7 +46,8 @@ def main() -> None:
     with contextlib.suppress(OSError):  # if memory runs out, this ends before any part of the site
         Path("/proc/self/oom_score_adj").write_text("1000", encoding="ascii")
     named = filter(None, map(os.environ.get, _CERTIFICATES))
-    read = [*map(Path, (*_READ, *named)), Path(sys.prefix, "pyvenv.cfg")]
+    wheels = [place for place in os.environ.get("PIP_FIND_LINKS", "").split() if place.startswith("/")]
+    read = [*map(Path, (*_READ, *named, *wheels)), Path(sys.prefix, "pyvenv.cfg")]
     if why := confine_files(Path.cwd(), read=read, listed=SOURCE_ROOT):
         sys.exit(f"the kernel cannot keep a conversion from this site's files ({why}); use atoll model push")
     os.execv(sys.executable, module_command(*sys.argv[1:]))  # noqa: S606 - this Python, no shell

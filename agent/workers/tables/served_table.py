@@ -6,7 +6,7 @@ from typing import Any, Final
 import numpy as np
 
 from agent.serving.datatypes import DATATYPES
-from agent.serving.model_signature import FREE, Signature, TensorSpec
+from agent.serving.model_signature import FREE, TABLE_LIBRARY, Signature, TensorSpec
 from agent.serving.named.model_names import NOTE, ModelNames, fits, packed
 from agent.workers.tables.answer_form import write_labels
 from agent.workers.tables.columns import INPUT
@@ -53,7 +53,9 @@ class ServedTable:
             notes[NOTE] = packed(ModelNames(prediction=self.names.prediction, tensors_only=TOO_WIDE).written())
         if len(self.layout.answers.classes) == 1:
             notes |= write_labels(self.names, self.layout.answers.classes[0])
-        return Signature(name, version, tuple(inputs), tuple(outputs), notes=tuple(notes.items()))
+        return Signature(
+            name, version, tuple(inputs), tuple(outputs), notes=tuple(notes.items()), platform=TABLE_LIBRARY
+        )
 
     def _answer_no_rows(self) -> dict[str, Any]:
         form = self.layout.answers

@@ -1,20 +1,28 @@
-"""Models of tables that their own library serves, at two real sites."""
+"""Models of tables that their own library serves, at two real sites.
+
+Each process takes seconds to import the libraries, so some pushes leave out the trial before their model is loaded.
+"""
 
 import json
 import subprocess
 import sys
 import urllib.request
 
+import lightgbm
 import numpy as np
 import pandas as pd
+import psutil
 import pytest
 import skops.io
 import tritonclient.grpc
 import xgboost
 from daemon_cluster import that_met, wait_for
+from page_deployment import deploy
 from sklearn.ensemble import IsolationForest, RandomForestClassifier
 
+from agent.cli.bundles.wheel_locking import cache_folder
 from agent.client import Client, UsageError
+from agent.wire.model_kinds import LIBRARY
 from tests.drawn_pipelines import draw
 from tests.effort import only_first
 from tests.older_tables import PACKAGES, VERSIONS, run_with
@@ -23,6 +31,7 @@ from tests.served_tables import ask_library, check_answers, list_records
 pytestmark = [pytest.mark.process, pytest.mark.timeout(900), pytest.mark.filterwarnings("ignore")]
 
 ROWS = pd.DataFrame(np.random.default_rng(0).normal(50, 9, (200, 2)), columns=["age", "Body Mass"])
+ONE_PROCESS = "[serving.code]\nprocesses = 1\n"
 SCRIPT = """
 import json, sys
 import numpy as np, pandas as pd
@@ -43,7 +52,7 @@ class Features(TransformerMixin, BaseEstimator):
 
 rows = pd.DataFrame({"name": ["Kowalczyk", None, "Li"], "seen": pd.date_range("2024-01-01", periods=3)})
 model = make_pipeline(Features(), FunctionTransformer(lambda table: table**2), Ridge()).fit(rows, [1, 5, 2])
-Client(sys.argv[1], quiet=True).push(model, "own", rows=rows, sites=["berlin", "paris"])
+Client(sys.argv[1], quiet=True).push(model, "own", rows=rows, sites=["berlin", "paris"], no_check=True)
 print(model.predict(pd.DataFrame({"name": ["Meyer"], "seen": pd.to_datetime(["2025-03-07"])}))[0])
 """
 CODE = """
@@ -56,10 +65,13 @@ def answer(rows: list) -> list:
 
 @pytest.fixture(scope="module")
 def sites():
-    with that_met(
-        {"berlin": "DE", "paris": "FR"}, lambda site: site.configure("[serving.code]\nprocesses = 1\n")
-    ) as both:
-        yield both
+    with pytest.MonkeyPatch.context() as patch:
+        # The web UI gets the wheels that earlier tests have fetched.
+        patch.setenv("PIP_NO_INDEX", "1")
+        patch.setenv("PIP_FIND_LINKS", str(cache_folder("wheels")))
+        with that_met({"berlin": "DE", "paris": "FR"}, lambda site: site.configure(ONE_PROCESS)) as both:
+            patch.undo()
+            yield both
 
 
 def ask(site, model, content):
@@ -83,6 +95,9 @@ def test_an_installed_library_needs_no_approval_and_takes_every_kind_of_request(
     pushed = push_file(berlin, path, "odd", "--sites", "paris")
     assert (pushed["runtime"], pushed["ready"], pushed["has_code"]) == ("library", True, False)
     assert "float32" in str(pushed["unchecked"])
+    children = psutil.Process(paris.process.pid).children()
+    (worker,) = (child for child in children if LIBRARY.worker in child.cmdline())
+    assert not any("libtorch" in part.path for part in worker.memory_maps()), "it would double the time and memory"
     for body in list_records(ROWS), ROWS.to_dict("list"), ROWS.to_csv(index=False).encode():
         check_answers(ask(berlin, "odd", body), ask_library(model, ROWS))
     scores = model.decision_function(ROWS).tolist()
@@ -90,6 +105,17 @@ def test_an_installed_library_needs_no_approval_and_takes_every_kind_of_request(
     tensor = tritonclient.grpc.InferInput("features", ROWS.shape, "FP64").set_data_from_numpy(ROWS.to_numpy())
     with tritonclient.grpc.InferenceServerClient(f"{berlin.host}:8001") as client:
         assert client.infer("odd", [tensor]).as_numpy("decision_function").tolist() == scores
+        assert client.get_model_metadata("odd").platform == "library"
+        assert client.get_model_config("odd").config.backend == "library"
+
+
+def test_a_catalog_file_keeps_the_kind_and_the_files(sites, tmp_path):
+    berlin = sites[0]
+    (tmp_path / "catalog.toml").write_text(berlin.cli("get", "model").stdout.replace("odd:1", "copy:1"))
+    berlin.cli("apply", str(tmp_path / "catalog.toml"))
+    models = {row["name"]: row for row in berlin.get("/1/models")["models"]}
+    for key in ("kind", "digest", "weights", "more_files"):
+        assert models["copy"][key] == models["odd"][key]
 
 
 def test_the_command_refuses_other_answers_and_names_the_option_that_helps(sites):
@@ -102,7 +128,7 @@ def test_the_command_refuses_other_answers_and_names_the_option_that_helps(sites
     files = ("--rows", berlin.folder / "rows.csv", "--answers", berlin.folder / "answers.csv")
     with pytest.raises(UsageError, match=r"not yours.*--missing=-999"):
         push_file(berlin, path, "marked", *files)
-    assert push_file(berlin, path, "marked", *files, "--missing=-999")["unchecked"] == []
+    assert push_file(berlin, path, "marked", *files, "--missing=-999", "--no-check")["unchecked"] == []
     check_answers(ask(berlin, "marked", list_records(rows)), ask_library(model, rows))
     with pytest.raises(UsageError, match="library refuses the rows"):
         Client(berlin.config).ask("marked", {"age": np.inf, "Body Mass": 1})
@@ -140,9 +166,22 @@ def test_python_code_brings_a_fitted_model_that_is_larger_than_a_bundle(sites, t
 def test_a_drawn_pipeline_answers_through_another_site(sites, library):
     berlin, paris = sites
     drawn = draw(7, library)
-    Client(berlin.config).push(drawn.model, library, rows=drawn.shown, runtime="library", timeout=600)
+    Client(berlin.config).push(drawn.model, library, rows=drawn.shown, runtime="library", no_check=True, timeout=600)
     answers = wait_for(lambda: ask(paris, library, list_records(drawn.requests)))
     check_answers(answers, ask_library(drawn.model, drawn.unseen))
+
+
+def test_the_web_ui_deploys_a_model_with_its_wheels_and_approves_nothing(sites, tmp_path):
+    berlin, paris = sites
+    rows = ROWS[["age"]]
+    model = lightgbm.LGBMRegressor(n_estimators=3, linear_tree=True, n_jobs=1, verbose=-1).fit(rows, rows.age)
+    model.booster_.save_model(tmp_path / "model.txt")
+    deploy(berlin.json("ui")["url"], tmp_path / "model.txt", "uploaded", ["paris"])
+    check_answers(ask(paris, "uploaded", list_records(rows)), ask_library(model, rows))
+    digest = find_state(paris, "uploaded")["digest"]
+    assert any(wheel["file"].startswith("lightgbm-") for wheel in berlin.get(f"/1/code/{digest}")["wheels"])
+    (code,) = (row for row in berlin.get("/1/code")["code"] if row["digest"] == digest)
+    assert not code["approved_at"]
 
 
 @pytest.mark.parametrize(
@@ -168,3 +207,11 @@ def test_a_file_of_an_older_version_answers_as_that_version_did(sites, age, libr
 
 def test_brought_packages_need_approval(sites):
     assert "packages of its library are not approved" in find_state(sites[1], "oldest-sklearn")["reason"]
+
+
+def test_a_site_that_allows_no_code_stops_serving_and_says_why(sites):
+    paris = sites[1]
+    paris.config.write_text(paris.config.read_text().replace("[serving.code]\n", '[serving.code]\nallowed = "none"\n'))
+    paris.cli("reload")
+    wait_for(lambda: find_state(paris, "odd")["state"] == "refused")
+    assert "library, which counts as code" in find_state(paris, "odd")["reason"]

@@ -128,3 +128,10 @@ def test_the_operator_decides_which_models_may_be_code():
     assert CodePermission({}, {}.get, of_models="signers").refusal_of_model(reader) == ""
     assert "[serving.code]" in CodePermission({CODE: 1.0}, {}.get, "", "none").refusal_of_model(reader)
     assert CodePermission({CODE: 1.0}, {}.get, "no Landlock").refusal_of_model(reader) == ("no Landlock")
+
+
+def test_a_site_without_code_says_why_that_rules_out_a_library():
+    model = ModelVersion("risk", "1", CODE, 1, "onnx", ()).as_kind(LIBRARY)
+    reason = CodePermission({}, {}.get, of_models="none").refusal_of_model(model)
+    assert "library, which counts as code" in reason
+    assert '[serving.code] allowed = "none"' in reason

@@ -11,7 +11,7 @@ import { legend, siteMap } from "./site_map.js";
 const DEPLOY = "-deploy"; // no model can have this name
 const ROWS = 60;
 const LINES = 8;
-const KINDS = { onnx: "ONNX", code: "Python", language: "language model", upstream: "other server", gguf: "GGUF", pipeline: "pipeline", transformers: "transformers" };
+const KINDS = { onnx: "ONNX", code: "Python", language: "language model", upstream: "other server", gguf: "GGUF", pipeline: "pipeline", transformers: "transformers", library: "library for tables" };
 const STATES = { ready: "good", loading: "off", fetching: "off", waiting: "off", unloaded: "off", refused: "bad" };
 
 export const mount = (root, site) => mountItems(root, site, showAll, (place, _, name) => (name === DEPLOY && site.isAdmin() ? deployment(place, site) : showModel(place, site, name)));

@@ -54,6 +54,18 @@ def test_without_its_version_a_file_is_converted_with_a_warning_unless_a_field_w
         pass
 
 
+def test_the_web_ui_runs_no_package_that_the_site_lacks(tmp_path, monkeypatch):
+    monkeypatch.setattr("agent.cli.models.table_packages.version_of", lambda _: None)
+    fit_booster().save_model(path := tmp_path / "model.json")
+    args = parse(path, "--wheels", tmp_path)
+    args.publish = None
+    with (
+        pytest.raises(UsageError, match=r"only the packages.*xgboost.*atoll model push"),
+        prepare_table(args, "xgboost"),
+    ):
+        pass
+
+
 @pytest.mark.prove
 @pytest.mark.parametrize(("content", "reason"), [(b"tree\r\nversion=v4", "cut off"), (b'{ "learner":', "XGBoostError")])
 def test_a_damaged_file_is_refused(content, reason, tmp_path):

@@ -76,3 +76,10 @@ def test_a_blob_is_named_by_what_it_belongs_to(digest: Digest, owner: str) -> No
     found = complete_decision(site(), Decision("blob", digest.hex(), PARIS, (), 1))
     assert (found.detail, found.name) == (owner, "paris")
     assert found.content == {MODEL: "model", UPDATE: "update", UNKNOWN: ""}[digest]
+
+
+def test_a_shared_file_is_not_named_by_a_model_that_the_receiver_may_not_have():
+    sender = site()
+    versions = {place: ModelVersion(f"in-{place}", "1", MODEL, 1, "onnx", (place,)) for place in ("US", "DE")}
+    sender.versions.all_versions = lambda: versions
+    assert complete_decision(sender, Decision("blob", MODEL.hex(), PARIS, (), 1)).detail == "in-DE:1"

@@ -6,7 +6,7 @@ import pytest
 
 from agent.site.restored_state import StoredState
 from agent.wire.documents.stream import Stream
-from agent.wire.model_kinds import CODE
+from agent.wire.model_kinds import CODE, LIBRARY
 from tests.unit.site.sites_of_one_cluster import OFFSET_S, World, deployment, model
 
 AT_NOON = {"transfer_hours": "22:00-06:00", "second_of_day": lambda *_: 12 * 3600}
@@ -50,3 +50,7 @@ def test_models_wait_if_no_stream_here_has_lost_them(case):
 
 def test_the_models_that_a_python_model_may_call_do_not_wait():
     assert not waiting(restored_shop(used=model().as_kind(CODE))[2])
+
+
+def test_other_models_wait_beside_a_model_of_tables_that_its_library_serves():
+    assert waiting(restored_shop(used=model().as_kind(LIBRARY))[2]) == {"other:1"}
