@@ -22,7 +22,7 @@ _TYPE: Final = re.compile(rb'"__class__":\s*"([^"]+)",\s*"__module__":\s*"([^"]+
 _SKLEARN_VERSION: Final = re.compile(rb'"_sklearn_version":\s*\{[^{}]*?"content":\s*"\\"(\d[\w.+]*)')
 _XGBOOST_IN_JSON: Final = re.compile(rb'"version":\s*\[\s*(\d+),\s*(\d+),\s*(\d+)\s*\]')
 _XGBOOST_IN_UBJSON: Final = re.compile(rb"\x07version\[#L\0{7}\x03i(.)i(.)i(.)", re.DOTALL)
-_CATBOOST_VERSION: Final = re.compile(rb"(?:tags/v|Release )(\d+(?:\.\d+)+)")
+_CATBOOST_VERSION: Final = re.compile(rb"(?:Branch: tags/v|Summary: (?:CatBoost )?[Rr]elease )(\d+(?:\.\d+)+)")
 
 
 @dataclass(frozen=True, slots=True)

@@ -40,6 +40,12 @@ def test_the_version_of_xgboost_is_read_from_its_file(ending, tmp_path):
     assert read_provenance(path, "xgboost").versions == {"xgboost": xgboost.__version__}
 
 
+@pytest.mark.parametrize("stamp", ["Branch: tags/v1.2.5", "Summary: CatBoost release 1.2.5. 73c7"])
+def test_the_version_of_catboost_is_read_from_its_stamp_and_not_from_a_column(stamp, tmp_path):
+    (path := tmp_path / "model.cbm").write_text(f"CBM1 Release 2.0 {stamp}")
+    assert read_provenance(path, "catboost").versions == {"catboost": "1.2.5"}
+
+
 def test_without_its_version_a_file_is_converted_with_a_warning_unless_a_field_would_be_ignored(tmp_path, capsys):
     path = tmp_path / "model.json"
     args = parse(path, "--wheels", tmp_path)
