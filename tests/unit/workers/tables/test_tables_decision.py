@@ -52,7 +52,7 @@ def test_both_ways_have_the_same_tensors_and_answers():
     converted = push(model, rows=ROWS)
     library = push(model, rows=ROWS, runtime="library")
     assert converted.decision.runtime == "onnx"
-    assert converted.signature.description() == library.signature.description()
+    assert converted.signature.description() | {"platform": "library"} == library.signature.description()
     tensors = {"features": np.array([[50, 1, code] for code in (0, 1, 2, 3, 4, 9, np.nan)])}
     np.testing.assert_allclose(converted.run(tensors)["probabilities"], library.run(tensors)["probabilities"], 0, 1e-12)
     for served in converted, library:
