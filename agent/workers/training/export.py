@@ -14,6 +14,7 @@ import math
 import mmap
 import warnings
 from collections.abc import Iterable, Mapping, Sequence
+from contextlib import nullcontext
 from typing import Any, NamedTuple, TypeAlias
 
 import torch
@@ -25,6 +26,7 @@ from agent.training.code_report_filter import NOT_EQUAL, NOT_EXPORTED
 from agent.training.trainer_messages import AttemptFailed
 from agent.workers.sandbox.out_of_memory import is_out_of_memory
 from agent.workers.training.batch_conditions import find_untraced_sizes
+from agent.workers.training.code_ranges import CheckedCodes
 from agent.workers.training.model_outputs import named_tensors
 
 ERROR_MAX = 1e-4
@@ -61,6 +63,7 @@ class OnnxModel:
         options = onnxruntime.SessionOptions()
         options.intra_op_num_threads, options.inter_op_num_threads = threads, 1
         options.add_session_config_entry("session.intra_op.allow_spinning", "0")  # PyTorch is next
+        options.log_severity_level = 4  # errors are raised, and shapes are compared by the callers
         self._session = onnxruntime.InferenceSession(content, sess_options=options, providers=["CPUExecutionProvider"])
         self._inputs = {one.name: one for one in self._session.get_inputs()}
         self.input_names = tuple(self._inputs)
@@ -115,11 +118,12 @@ def export_checked(model: nn.Module, inputs: Inputs, output: str) -> Exported:
     return Exported(*to_onnx(model, inputs, output), mixes_rows(model, inputs))
 
 
-def to_onnx(model: nn.Module, inputs: Inputs, output: str, *, is_any_size: bool = False) -> tuple[bytes, float]:
+def to_onnx(model: nn.Module, inputs: Inputs, output: str, *, is_strict: bool = False) -> tuple[bytes, float]:
     """Export the model; return the file and its largest relative error against PyTorch.
 
     Half precision becomes float32, which every machine can compute. ``output`` names the results that have no name.
-    ``is_any_size``: also compare batches for which ``forward`` takes another path than the traced one.
+    ``is_strict``: also compare batches for which ``forward`` takes another path than the traced one, and let the file
+    fail for codes that PyTorch refuses.
 
     Raises:
         AttemptFailed: the export failed, or differs from PyTorch by more than ``ERROR_MAX``.
@@ -128,9 +132,9 @@ def to_onnx(model: nn.Module, inputs: Inputs, output: str, *, is_any_size: bool 
     model.eval().float()
     inputs = {name: as_float32(one) for name, one in inputs.items()}
     try:
-        content, program = _exported(model, inputs, output)
+        content, program = _exported(model, inputs, output, checks_codes=is_strict)
         error_max = _difference(model, inputs, content)
-        for size in find_untraced_sizes(program) if is_any_size else ():
+        for size in find_untraced_sizes(program) if is_strict else ():
             error_max = max(error_max, _difference_at(model, inputs, content, size))
     except Exception as error:  # noqa: BLE001 - the exporter's and ONNX Runtime's exceptions share no base
         if is_out_of_memory(error):
@@ -192,13 +196,15 @@ def call(model: nn.Module, inputs: Inputs) -> object:
 class _Flat(nn.Module):
     """A model that takes and returns plain tensors: the exporter knows few other types."""
 
-    def __init__(self, model: nn.Module, inputs: Iterable[str]) -> None:
+    def __init__(self, model: nn.Module, inputs: Iterable[str], *, checks_codes: bool) -> None:
         super().__init__()
         self.model, self._inputs = model, tuple(inputs)
+        self._checks_codes = checks_codes
 
     def forward(self, given: tuple[Tensor, ...]) -> tuple[Tensor, ...]:
         """Return the tensors among the model's outputs."""
-        output = call(self.model, dict(zip(self._inputs, given, strict=True)))
+        with CheckedCodes() if self._checks_codes else nullcontext():
+            output = call(self.model, dict(zip(self._inputs, given, strict=True)))
         found: list[Tensor] = []
         for _, one in named_tensors(output):  # PyTorch 2.9 confuses the names of a tensor that has several
             found.append(one.clone() if any(one is other for other in (*given, *found)) else one)
@@ -215,7 +221,7 @@ def _onnx_type(tensor: Tensor) -> str:
     return f"tensor({name})"
 
 
-def _exported(model: nn.Module, inputs: Inputs, output: str) -> tuple[bytes, object]:
+def _exported(model: nn.Module, inputs: Inputs, output: str, *, checks_codes: bool) -> tuple[bytes, object]:
     """Return the file, and the traced program."""
     logging.getLogger("torch.onnx").setLevel(logging.ERROR)
     generator = torch.Generator().manual_seed(1)
@@ -232,7 +238,7 @@ def _exported(model: nn.Module, inputs: Inputs, output: str) -> tuple[bytes, obj
     with warnings.catch_warnings():
         warnings.simplefilter("ignore")  # the exporter warns about its own code
         program = torch.onnx.export(
-            _Flat(model, inputs).eval(),
+            _Flat(model, inputs, checks_codes=checks_codes).eval(),
             (tuple(torch.zeros_like(one) for one in batch.values()),),
             input_names=list(inputs),
             output_names=names[len(inputs) :],

@@ -11,7 +11,10 @@ import numpy as np
 import torch
 from torch import Tensor, nn
 
+from agent.bundles.column_kinds import column_name
 from agent.foundation.errors import UsageError
+from agent.serving.named.model_names import INTEGER, NOTE, NUMBER, Column, ModelNames, Term, packed
+from agent.serving.onnx.metadata_props import encoded_notes
 from agent.training.trainer_messages import AttemptFailed
 from agent.workers.training.export import ERROR_MAX, TRIALS, Inputs, OnnxModel, as_float32, call, mixes_rows, to_onnx
 from agent.workers.training.model_outputs import named_tensors
@@ -40,7 +43,7 @@ def convert_module(module: nn.Module, example: object) -> tuple[bytes, list[str]
         inputs = batches[0]
         model = _copy_module(module)  # the first copy may have kept values of the example
         try:
-            content, _ = to_onnx(model, inputs, "output", is_any_size=True)
+            content, _ = to_onnx(model, inputs, "output", is_strict=True)
         except AttemptFailed as error:
             why = _COLOUR.sub("", error.why).rpartition("## Exception summary")[2]
             why = why.partition("For more information")[0]
@@ -57,7 +60,31 @@ def convert_module(module: nn.Module, example: object) -> tuple[bytes, list[str]
         ]
         if mixes_rows(model, inputs):
             report.append("as in the module, the answer for a row depends on the other rows of its request")
-    return content, report
+    return content + _name_columns(example, inputs), report
+
+
+def _name_columns(example: Any, inputs: Inputs) -> bytes:
+    """Return the note with which the model takes the columns of an example that consists of DataFrames."""
+    tables = example if isinstance(example, tuple) else (example,)
+    if isinstance(example, Mapping):
+        tables = tuple(example[name] for name in inputs)
+    if not all(hasattr(table, "columns") for table in tables):
+        return b""
+    columns = {}
+    terms = {}
+    for (key, tensor), table in zip(inputs.items(), tables, strict=True):
+        if not all(isinstance(label, str) for label in table.columns):
+            return b""
+        names = [column_name(label) for label in table.columns]
+        is_float = tensor.is_floating_point()
+        for name in names:
+            if name in columns or not name:
+                what = f"the example's column {name!r} has no name of its own"
+                raise UsageError(what, why="letter case does not matter", mend="rename it, or give arrays")
+            columns[name] = Column(name, NUMBER if is_float else INTEGER, may_be_missing=is_float)
+        terms[key] = tuple(map(Term, names))
+    note = ModelNames(tuple(columns.values()), terms=terms, keeps_digits=True)
+    return encoded_notes({NOTE: packed(note.written())})
 
 
 def _copy_module(module: nn.Module) -> nn.Module:
@@ -115,7 +142,10 @@ def _read_example(model: nn.Module, example: object) -> Inputs:
 def _read_tensor(model: nn.Module, name: str, value: Any) -> Tensor:
     if not isinstance(value, Tensor):
         try:
-            value = torch.from_numpy(np.array(value))
+            array = np.array(value)
+            if array.dtype == object:  # a DataFrame with booleans beside numbers
+                array = array.astype(float)
+            value = torch.from_numpy(array)
         except (TypeError, ValueError, RuntimeError):
             raise UsageError(f"the example's {name!r} is neither a tensor nor an array", mend=EXAMPLE) from None
         if value.is_floating_point():  # numpy's default is float64

@@ -36,7 +36,7 @@ def by_hand(layer: torch.nn.Module, error: float) -> bytes:
 
 
 def test_an_equal_model_passes_with_its_error(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(export, "_exported", lambda layer, *_: (by_hand(layer, 0.0), None))
+    monkeypatch.setattr(export, "_exported", lambda layer, *_, **__: (by_hand(layer, 0.0), None))
     content, error_max = export.to_onnx(model(), IMAGE, "logits")
     assert content
     assert error_max < 1e-6
@@ -44,7 +44,7 @@ def test_an_equal_model_passes_with_its_error(monkeypatch: pytest.MonkeyPatch) -
 
 @pytest.mark.parametrize("error", [2e-4, float("nan")])
 def test_a_model_that_answers_differently_is_refused(error: float, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(export, "_exported", lambda layer, *_: (by_hand(layer, error), None))
+    monkeypatch.setattr(export, "_exported", lambda layer, *_, **__: (by_hand(layer, error), None))
     with pytest.raises(AttemptFailed, match="differs from PyTorch"):
         export.to_onnx(model(), IMAGE, "logits")
 
@@ -53,7 +53,7 @@ def test_a_model_that_answers_differently_is_refused(error: float, monkeypatch: 
 def test_the_tolerance_follows_the_size_of_the_outputs(size, error, passes, monkeypatch) -> None:
     scaled = model()
     scaled.load_state_dict({name: one * size for name, one in scaled.state_dict().items()})
-    monkeypatch.setattr(export, "_exported", lambda layer, *_: (by_hand(layer, error), None))
+    monkeypatch.setattr(export, "_exported", lambda layer, *_, **__: (by_hand(layer, error), None))
     with nullcontext() if passes else pytest.raises(AttemptFailed, match="differs from PyTorch"):
         export.to_onnx(scaled, IMAGE, "logits")
 
@@ -67,7 +67,7 @@ def test_the_tolerance_follows_the_size_of_the_outputs(size, error, passes, monk
     ],
 )
 def test_want_of_memory_is_told_apart_however_it_is_wrapped(error: Exception, monkeypatch: pytest.MonkeyPatch) -> None:
-    def failing(*_: object) -> bytes:
+    def failing(*_: object, **__: object) -> bytes:
         raise ValueError("the exporter failed") from error
 
     monkeypatch.setattr(export, "_exported", failing)

@@ -1,12 +1,16 @@
 """A user's module becomes a file for any batch size, or is refused."""
 
 import numpy as np
+import pandas as pd
 import pytest
 import torch
 from torch import nn
 from torch.nn.utils import prune
 
 from agent.foundation.errors import UsageError
+from agent.serving.named.model_names import NOTE, read_names
+from agent.serving.named.rows import RowReader
+from agent.serving.onnx.metadata_props import read_notes
 from agent.workers.training.export import OnnxModel
 from agent.workers.training.module_conversion import convert_module
 
@@ -108,3 +112,32 @@ def test_a_module_that_needs_float64_for_the_example_is_refused():
 def test_an_example_that_does_not_fit_is_refused(example, reason):
     with pytest.raises(UsageError, match=reason):
         convert_module(Shop(), example)
+
+
+class Policy(nn.Module):
+    def __init__(self):
+        super().__init__()
+        self.makes = nn.Embedding(5, 3)
+
+    def forward(self, amounts, codes):
+        return amounts.sum(1, keepdim=True) + self.makes(codes[:, 0]) + nn.functional.one_hot(codes[:, 1], 3)
+
+
+@pytest.fixture(scope="module")
+def policy():
+    amounts = pd.DataFrame({"Age": [30.5], "garage": [True]})
+    codes = pd.DataFrame({"make": [4], "cover": [2]})
+    return convert_module(Policy(), (amounts, codes))[0]
+
+
+@pytest.mark.parametrize("codes", [[-1, 0], [5, 0], [0, -1], [0, 3]])
+def test_a_code_that_pytorch_refuses_gets_no_answer(policy, codes):
+    with pytest.raises(Exception, match="out of data bounds"):
+        OnnxModel(policy).run({"amounts": torch.ones(1, 2), "codes": torch.tensor([codes])})
+
+
+def test_data_frames_as_the_example_name_the_columns(policy):
+    names = read_names(read_notes(policy)[NOTE])
+    row = RowReader(names).read({"cover": 1, "Age": 40, "make": 3, "garage": False})
+    tensors = {name: [term.value(row) for term in terms] for name, terms in names.terms.items()}
+    assert tensors == {"amounts": [40, 0], "codes": [3, 1]}
