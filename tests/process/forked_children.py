@@ -26,6 +26,7 @@ MODULES = (
     "agent.workers.onnx.model_worker",
     "agent.workers.training.fork_server",
     "agent.workers.training.trainer",
+    "agent.workers.accuracy.measurement",
     "agent.workers.aggregation.aggregation",
     "agent.workers.data.dataset_summary",
     "agent.workers.data.person_search",

@@ -29,9 +29,15 @@ def run(plan, *names):
     return fleet, {name: run_phase(fleet, name) for name in ("start", *names)}
 
 
+@pytest.fixture(scope="module")
+def small_fleet():
+    """A fleet of 20 sites that has settled, and its figures."""
+    return run(FleetScenario(20), "deploy", "idle", "load")
+
+
 @pytest.mark.timeout(7200 if PROVES else 600)
 @pytest.mark.parametrize("sites", only_first(1, [40, 100, 1000]))
-def test_a_large_fleet_meets_the_goals_and_pays_little_more_than_a_small_one(sites):
+def test_a_large_fleet_meets_the_goals_and_pays_little_more_than_a_small_one(sites, small_fleet):
     _, found = run(FleetScenario(sites), *list(PHASES)[1:])
     assert {name: one for name, one in found.items() if has_failed(one)} == {}
     missed = {
@@ -44,7 +50,9 @@ def test_a_large_fleet_meets_the_goals_and_pays_little_more_than_a_small_one(sit
     assert found["change"]["sent kB"] > 1.0
     assert found["sampling"]["sites that train"] == sites // 10
     assert min(found[name]["requests"] for name in ("rollout", "deaths", "partition")) > 100
-    _, small = run(FleetScenario(min(sites // 2, 30)), "deploy", "idle", "load")
+    _, small = small_fleet
+    if sites >= 100:
+        _, small = run(FleetScenario(30), "deploy", "idle", "load")
     for name in ("idle", "load"):
         assert found[name]["sent kB/s"] <= 2 * small[name]["sent kB/s"], name
 
@@ -54,9 +62,8 @@ def test_sites_that_are_fifty_times_slower_come_back_from_a_power_cut_and_elect(
     assert {name: one for name, one in found.items() if has_failed(one)} == {}
 
 
-def test_a_site_of_a_large_fleet_whose_udp_gets_blocked_takes_homes(monkeypatch):
-    fleet, _ = run(FleetScenario(20))
-    fleet.run(20.0)
+def test_a_site_of_a_large_fleet_whose_udp_gets_blocked_takes_homes(monkeypatch, small_fleet):
+    fleet, _ = small_fleet
     blocked, send = next(one for one in fleet.hosts if one.router is None), Gossip._pass
 
     def send_unless_blocked(self, process, hop, packet, count):

@@ -26,6 +26,10 @@ MESH_PORT, DATA_PORT = 17411, 17412
 PORTS = ((socket.SOCK_STREAM, (HTTP_PORT, MESH_PORT, DATA_PORT)), (socket.SOCK_DGRAM, (MESH_PORT,)))
 NETWORKS = range(77, 97)
 """127.0.N.x: the first of these loopback networks whose ports are free."""
+PAUSE_SHARE = 0.03
+"""Of the time waited so far. On a busy machine, frequent questions take the CPU from the work that is awaited."""
+PAUSE_MAX_S = 1.0
+"""So that the screen keeps moving."""
 COMMAND_TIMEOUT_S = 60.0
 STOP_TIMEOUT_S = 6.0
 
@@ -210,7 +214,7 @@ def until(what: str, timeout_s: float, look: Callable[[], T | None], every_s: fl
             trouble = ""
         except AtollError as error:
             trouble = f" ({error})"
-        time.sleep(every_s)
+        time.sleep(max(every_s, min(PAUSE_SHARE * passed_s, PAUSE_MAX_S)))
     raise DemoFailed(f"{what}: not within {timeout_s:.0f} s{trouble}")
 
 
