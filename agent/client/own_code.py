@@ -15,6 +15,7 @@ import textwrap
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from functools import lru_cache
+from importlib import import_module
 from pathlib import Path
 from types import CodeType, FunctionType, ModuleType
 from typing import Any, Final
@@ -136,15 +137,15 @@ class _Code:
             if used in scope and not used.startswith("__"):
                 self.bind(module, used, scope[used])
         self._bind_other_modules(module, node, scope)
-        return source
+        return "\n".join([source, *_write_present_values(name, value, node)])
 
     def _bind_other_modules(self, module: str, definition: ast.AST, scope: Mapping[str, Any]) -> None:
         """Follow ``helpers.clean`` into the user's module, and note the imports inside the definition."""
         for node in ast.walk(definition):
             if isinstance(node, ast.Import):
-                self.imported += [alias.name for alias in node.names]
-            elif isinstance(node, ast.ImportFrom) and node.module:
-                self.imported.append(node.module)
+                self.imported += [_check_package(alias.name) for alias in node.names]
+            elif isinstance(node, ast.ImportFrom):
+                self.imported.append(_check_package("." * node.level + (node.module or "")))
             elif isinstance(node, ast.Attribute) and isinstance(node.value, ast.Name):
                 owner = scope.get(node.value.id)
                 if not isinstance(owner, ModuleType) or not hasattr(owner, node.attr):
@@ -153,6 +154,47 @@ class _Code:
                     self.bind(owner.__name__, node.attr, getattr(owner, node.attr))
                 elif node.value.id == owner.__name__ and ast.unparse(node) in sys.modules:
                     self.statements.setdefault(module, []).append(f"import {ast.unparse(node)}")
+
+
+def _check_package(module: str) -> str:
+    """Return a module that a function imports when it runs; raise ``UsageError`` if sites would not have it."""
+    package = module.partition(".")[0]
+    if package:
+        with suppress(ImportError):  # the function may do without it
+            import_module(package)
+    if not package or _is_own(package) or _is_own(module):
+        raise UsageError(
+            f"the model's code imports your module {module} inside a function",
+            why="sites would not have it",
+            mend="move the import to the top of the file or notebook",
+        )
+    return module
+
+
+def _write_present_values(name: str, value: Any, definition: ast.AST) -> Iterator[str]:
+    """Yield assignments for what may have changed since the definition ran, as in a later cell of a notebook."""
+    if isinstance(definition, ast.ClassDef):
+        lines = {ast.unparse(statement) for statement in definition.body}
+        for attribute, present in vars(value).items():
+            is_mentioned = any(attribute in line for line in lines)
+            if is_mentioned and not attribute.startswith("__") and _is_constant(present):
+                assignment = f"{attribute} = {_write_constant(attribute, present)}"
+                if assignment not in lines:
+                    yield f"{name}.{assignment}"
+    elif isinstance(definition, ast.FunctionDef | ast.Lambda):
+        arguments = definition.args
+        for attribute, written in (("__defaults__", arguments.defaults), ("__kwdefaults__", arguments.kw_defaults)):
+            present = getattr(value, attribute)
+            if present and _is_constant(present) and not all(isinstance(node, ast.Constant) for node in written):
+                yield f"{name}.{attribute} = {_write_constant(attribute, present)}"
+
+
+def _is_constant(value: object) -> bool:
+    try:
+        _write_value(value)
+    except (TypeError, RecursionError):
+        return False
+    return True
 
 
 def _write_alias(own_name: str, name: str) -> str:

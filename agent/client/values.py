@@ -71,8 +71,16 @@ def _plain(value: Any) -> object:
         return row_of(value)
     if isinstance(value, date) or is_a(value, "numpy", "datetime64"):
         return str(value).replace(" ", "T")
+    return _plain_numbers(value)
+
+
+def _plain_numbers(value: Any) -> object:
+    if is_a(value, "pandas", "Timedelta"):
+        return str(value)
     if isinstance(value, Decimal):
         return float(value)
+    if hasattr(value, "toarray"):  # a sparse matrix
+        value = value.toarray()
     if hasattr(value, "tolist"):
         return value.tolist()
     mend = "give a text, a Path, bytes, a picture, a list, a dict, an array or a DataFrame of pandas"

@@ -29,6 +29,20 @@ class Step(Base):
 def scale(factor):
     return lambda number: number * factor
 
+class Cap:
+    top = 40
+    def apply(self, number):
+        return min(number, self.top)
+Cap.top = 80
+
+step = 1
+def shift(number, by=step):
+    return number + by
+step = 2
+
+def import_late():
+    from my_steps import cap
+
 def leak():
     return patients
 
@@ -62,3 +76,17 @@ def test_a_function_that_uses_the_notebooks_data_is_refused(notebook, tmp_path):
 
 def test_parts_of_installed_packages_need_no_code(tmp_path):
     assert not write_own_code([pytest.raises, {}, runpy.run_path], tmp_path)
+
+
+def test_attributes_and_defaults_have_the_values_with_which_the_notebook_runs(notebook, tmp_path):
+    write_own_code([notebook["Cap"], notebook["shift"]], tmp_path)
+    published = runpy.run_path(str(tmp_path / "main.py"))
+    assert published["Cap"]().apply(100) == 80
+    assert published["shift"](10) == 11
+
+
+def test_a_module_of_the_user_that_a_function_imports_is_refused(notebook, tmp_path, monkeypatch):
+    (tmp_path / "my_steps.py").write_text("cap = 1")
+    monkeypatch.syspath_prepend(tmp_path)
+    with pytest.raises(UsageError, match="imports your module my_steps"):
+        write_own_code([notebook["import_late"]], tmp_path / "code")
