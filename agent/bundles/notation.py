@@ -33,6 +33,8 @@ class Notation(IntFlag):
     """This and the one before: the decimal mark is not the usual one for the file's separator."""
     DAY_FIRST = 256
     MONTH_FIRST = 512
+    LARGE_INTEGERS = 1024
+    """The rows of a push had whole numbers up to the thousands, so ``12.500`` is hardly twelve and a half."""
 
 
 NUMBER_RIVALS: Final = (POINT, COMMA)
@@ -116,6 +118,8 @@ def choose_for_points(shown: Collection[Reading], trained: int, separator: str) 
 
     A few rows often have no cell that decides, so the point is a decimal point unless something speaks against it.
     """
+    if trained & Notation.LARGE_INTEGERS:
+        return choose_reading(NUMBER_RIVALS, Notation.NONE, shown)
     had_groups = bool(trained & Notation.POINT_GROUPS)
     if separator in (",", NO_FILE):
         is_like_training = separator == NO_FILE or trained & Notation.COMMA_BESIDE_COMMAS

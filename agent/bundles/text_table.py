@@ -3,7 +3,7 @@
 import csv
 import io
 import re
-from collections.abc import Callable, Container, Sequence
+from collections.abc import Callable, Container, Mapping, Sequence
 from dataclasses import dataclass, replace
 from itertools import islice
 from typing import Final
@@ -23,6 +23,9 @@ from agent.bundles.delimited_layout import (
 from agent.bundles.total_rows import ends_with_named_total, is_name_of_total
 from agent.foundation.errors import UsageError
 
+FOOTER_GAPS_MIN: Final = 3
+"""The empty cells beside a note. With fewer, it may well be a row whose other values are missing."""
+_PHRASE: Final = re.compile(r"[^\W\d]:? \w")
 _QUOTE_IT: Final = "put a cell that contains the separator in double quotes"
 
 
@@ -36,10 +39,11 @@ class TextTable:
     """The last line of each row."""
     separator: str
 
-    def drop_total(self, classes: Container[str] = ()) -> "TextTable":
-        """Return the table without a last row of totals. A row that is named like one of ``classes`` stays."""
-        last_row = [cells[-1].strip() for cells in self.columns if cells]
-        is_named = any(is_name_of_total(cell) and cell not in classes for cell in last_row)
+    def drop_total(self, classes: Mapping[str, Container[str]] | None = None) -> "TextTable":
+        """Return the table without a last row of totals. It stays if its name is among its column's ``classes``."""
+        classes = classes or {}
+        last_row = [(name, cells[-1].strip()) for name, cells in zip(self.names, self.columns, strict=True) if cells]
+        is_named = any(is_name_of_total(cell) and cell not in classes.get(name, ()) for name, cell in last_row)
         if not is_named or not ends_with_named_total(self.columns):
             return self
         return replace(self, columns=[cells[:-1] for cells in self.columns], lines=self.lines[:-1])
@@ -78,6 +82,7 @@ def read_table(text: str, source: object, layout: Layout, *, is_positional: bool
 
     if is_positional:
         if not is_one_column:
+            _drop_footer(rows, lines)
             _drop_empty_end(rows, lines)
         _check_widths(rows, lines, layout, source)
     for line, row in zip(lines, rows, strict=True):
@@ -103,6 +108,21 @@ def choose_layout(text: str, source: object, count_known: Callable[[Sequence[str
         return layout or find_known_layout([text.partition("\n")[0]], len) or Layout(NONE, ("",), 1)
     except csv.Error as error:
         raise UsageError(f"{source} is not CSV", why=str(error)) from None
+
+
+def _drop_footer(rows: list[list[str]], lines: list[int]) -> None:
+    """Leave out notes such as ``Exported today`` that an empty row sets apart from the table."""
+    has_note = False
+    for place in range(len(rows) - 1, 0, -1):
+        first, *others = rows[place]
+        if is_blank(rows[place]):
+            if has_note:
+                del rows[place:], lines[place:]
+                return
+        elif len(others) < FOOTER_GAPS_MIN or not is_blank(others) or not _PHRASE.search(first):
+            return
+        else:
+            has_note = True
 
 
 def _drop_empty_end(rows: list[list[str]], lines: list[int]) -> None:

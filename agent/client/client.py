@@ -99,7 +99,7 @@ class Client:
         if is_a(inputs, "pandas", "DataFrame"):
             rows: Any = inputs
             batches = calls.ask_rows(rows, id, person, is_quiet=self._commands.is_quiet)
-            return frames.answers(batches, rows.index)
+            return frames.answers(batches, rows.index, has_text_labels=calls.has_text_labels)
         return calls.ask(inputs, id, person)
 
     def feedback(self, model: str, labels: "Mapping[Any, object] | Series") -> int:

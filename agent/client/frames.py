@@ -38,9 +38,11 @@ def of_answers(found: Sequence[Any]) -> "DataFrame":
     return pandas().json_normalize([row if isinstance(row, dict) else {"answer": row} for row in found])
 
 
-def answers(batches: Sequence["DataFrame"], index: Any) -> "DataFrame":
+def answers(batches: Sequence["DataFrame"], index: Any, *, has_text_labels: bool = False) -> "DataFrame":
     """Join the answers. Classes such as 0 and 1 get their type back, so that they equal the labels."""
     frame = pandas().concat(batches or [of_answers([])], ignore_index=True)
+    if has_text_labels:
+        return frame.set_axis(index)
     if "class" in frame and pandas().api.types.is_string_dtype(frame["class"]) and not frame["class"].hasnans:
         scored = [name.partition(".")[2] for name in frame if name.startswith("probabilities.")]
         names = {*frame["class"].unique(), *scored}

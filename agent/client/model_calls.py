@@ -48,6 +48,10 @@ class ModelCalls:
         """Return the answer to one request."""
         if is_a(inputs, "pandas", "Series"):
             inputs = inputs.drop(self._unused(inputs.index, has_person=person is not None))
+        elif is_a(inputs, "numpy", "ndarray") and inputs.shape[1:] and _has_texts(inputs):
+            columns = self._name_numbered_columns(inputs.shape[1])
+            if columns:
+                inputs = [row_of(dict(zip(columns, row, strict=True))) for row in inputs.tolist()]
         return self._ask(*body_of(inputs), request, person)
 
     def ask_rows(self, table: Any, ids: object, persons: object, *, is_quiet: bool = True) -> list[Any]:
@@ -58,6 +62,8 @@ class ModelCalls:
         if ids is not None and len({*requests}) < len(table):
             raise UsageError("several rows have the same id", mend='give one for each row, as in id=rows["visit"]')
         keys = [None] * len(table) if persons is None else [*map(key_text, _for_each_row(table, persons, "person"))]
+        if [*table.columns] == [*range(table.shape[1])]:
+            table = table.set_axis(self._name_numbered_columns(table.shape[1]) or table.columns, axis=1)
         table = table.drop(columns=self._unused(table.columns, has_person=persons is not None))
         with closing(Progress(is_quiet=is_quiet)) as bar:
             progress = RowProgress(bar, len(table), time.monotonic())
@@ -118,9 +124,23 @@ class ModelCalls:
             warn(f"atoll: {len(unknown)} of {len(given)} labels were not taken: {unknown[0]}")
         return labelled
 
+    @property
+    def has_text_labels(self) -> bool:
+        """See ``ModelNames.has_text_labels``."""
+        names = read_names(self._notes.get(NOTE, ""))
+        return names is not None and names.has_text_labels
+
     @cached_property
     def _notes(self) -> dict[str, str]:
         return dict(self._send(model_path(self._model, "").rstrip("/"), None, JSON, {}).get("parameters", {}))
+
+    def _name_numbered_columns(self, count: int) -> list[str]:
+        """Return the names of the columns of a model that was fitted on an array; nothing for another model."""
+        names = read_names(self._notes.get(NOTE, ""))
+        numbered = [f"x{place}" for place in range(count)]
+        if names is not None and {*numbered} == {*names.unread, *(column.name for column in names.columns)}:
+            return numbered
+        return []
 
     def _unused(self, columns: Sequence[object], *, has_person: bool) -> list[object]:
         """Return the columns that neither the model nor the site takes, so that they are never sent or collected."""
@@ -190,6 +210,10 @@ class ModelCalls:
             if answered == JSON:
                 return json.loads(content)
             return content.decode() if answered == "text/plain" else content
+
+
+def _has_texts(array: Any) -> bool:
+    return array.dtype.kind in "OU" and any(isinstance(cell, str) for cell in array.flat)
 
 
 def _split(table: Any, rows: int) -> Iterator[Any]:

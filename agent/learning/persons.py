@@ -12,7 +12,7 @@ from agent.bundles.column_kinds import column_name
 from agent.foundation.errors import AtollError
 from agent.serving.form_data import MULTIPART, read_multipart, read_urlencoded
 from agent.serving.json_with_nan import read_json
-from agent.serving.named.csv_rows import is_csv, is_uploaded_csv, read_csv_column
+from agent.serving.named.csv_rows import is_csv, is_uploaded_csv, read_csv_column, recode_csv
 from agent.serving.named.questions import ARRAY_CODES
 from agent.serving.plain_input_conversion import is_too_much_json
 
@@ -56,7 +56,7 @@ def keys_in(body: bytes, content_type: str | None, header_bytes: int | None, fie
         elif body.removeprefix(BOM_UTF8).lstrip()[:1] in (b"{", b"["):
             return [*map(written_key, _of_json(_parsed(body), field))]
         elif is_csv(body, content_type):
-            return [*map(written_key, read_csv_column(body, field))]
+            return [*map(written_key, read_csv_column(recode_csv(body, content_type), field))]
         else:
             form = read_urlencoded(body)
         return [written_key(part.content) for part in form if column_name(part.name) == field]

@@ -24,6 +24,10 @@ CSV: Final = "text/csv"
 CSV_BYTES_MAX, LINES_MAX, CELLS_MAX = 4 << 20, 20_000, 400_000
 """The gateway answers nobody else while it reads. Twice the rows and values that a model takes at once."""
 _SOURCE: Final = "the CSV"
+_CODE_PAGE: Final = re.compile(
+    r';\s*charset="?((?:iso-8859-|windows-|cp|latin-?)\d{1,4}|shift_jis|euc-(?:jp|kr)|gbk|gb18030|big5|koi8-[ru])',
+    re.IGNORECASE | re.ASCII,
+)
 _TWO_LINES: Final = re.compile(
     rb'(?:\xef\xbb\xbf)?[\r\n]{0,99}+(?:"?sep=."?|[^\s={\[][^=\r\n]{0,65536}+)[\r\n]{1,99}+[^\r\n]'
 )
@@ -68,7 +72,7 @@ def read_csv(body: bytes, reader: RowReader, stated: int = 0) -> Columns:
     text, is_unicode = _decode(body)
     table = _split(text, reader.count_named)
     columns = {name: column for name in table.names if (column := reader.find_column(name))}
-    table = table.drop_total({name for column in columns.values() for name in column.classes})
+    table = table.drop_total({name: column.classes for name, column in columns.items()})
     written = _name_columns(table, reader)
     texts = {name for name, column in columns.items() if column.type in (TEXT, CLASS)}
     # An ignored column may have anything, such as addresses that look like 192.168.100.200.
@@ -81,6 +85,18 @@ def read_csv(body: bytes, reader: RowReader, stated: int = 0) -> Columns:
         values[name] = read_written(column, written[name], value_reader)
     _check_total([values[name] for name, column in columns.items() if column.type in (NUMBER, INTEGER)], table.lines)
     return values
+
+
+def recode_csv(body: bytes, content_type: str) -> bytes:
+    """Return a body in UTF-8 if its type names a code page.
+
+    One that is Unicode already stays, since some clients name ISO 8859-1 whatever they send.
+    """
+    named = _CODE_PAGE.search(content_type)
+    if named and not _decode(body)[1]:
+        with suppress(LookupError, UnicodeError):  # its doubtful cells are refused later
+            return body.decode(named[1]).encode()
+    return body
 
 
 def _decode(body: bytes) -> tuple[str, bool]:

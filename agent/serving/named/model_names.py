@@ -25,6 +25,8 @@ KNOWN_MAX: Final = 256
 """The most parsed notes that are cached; more than the trained models in use at a site."""
 NUMBER, INTEGER, DATE, CLASS, TEXT, IMAGE = "number", "integer", "date", "class", "text", "image"
 BOOLEAN: Final = "boolean"
+WITHOUT_ZONE: Final = "without"
+WITH_ZONE: Final = "with"
 NEEDS_UPGRADE: Final = "its job has a function predict, which this site can serve after an upgrade"
 INHERITS: Final = "it answers like the version that it replaces, which this site can do after an upgrade"
 HAS_TYPES: Final = "its classes are no texts, which this site can answer after an upgrade"
@@ -56,6 +58,14 @@ class Column:
     """The ``Notation`` of its numbers or dates in the training data; 0 if that is not known."""
     may_be_infinite: bool = False
     """A number of any size is passed on, because the model's own library judges it."""
+    is_trimmed: bool = False
+    """This and the next two describe categories that are passed on as texts. None has blanks around it."""
+    digits: int = 0
+    """They are all whole numbers, filled with zeros to this length; 0 if they are not."""
+    words_like_gaps: tuple[str, ...] = ()
+    """Those that look like a missing value, such as ``NA`` for Namibia."""
+    zone: str = ""
+    """``WITHOUT_ZONE`` or ``WITH_ZONE`` if the library gets local times; otherwise a time without one is UTC."""
 
     @cached_property
     def exact_numbers(self) -> Mapping[str, int]:
@@ -157,6 +167,8 @@ class ModelNames:
     """``INTEGER``, ``NUMBER`` or ``BOOLEAN`` if the answered class has that type; otherwise it is a text."""
     keeps_digits: bool = False
     """The numbers of an answer are not rounded to the digits of float32."""
+    has_text_labels: bool = False
+    """The library's own labels are texts, even if they look like numbers."""
 
     @cached_property
     def fields(self) -> list[tuple[tuple[str, ...], str, tuple[str, ...]]]:
@@ -280,6 +292,7 @@ def read_names(note: str) -> ModelNames | None:
             int(found.get("rows_max", 0)),
             class_type=str(found.get("class_type", "")),
             keeps_digits=bool(found.get("keeps_digits")),
+            has_text_labels=bool(found.get("has_text_labels")),
         )
         return names if _is_consistent(names) else None
     except (AttributeError, LookupError, TypeError, ValueError, zlib.error):
@@ -323,6 +336,10 @@ def _column(found: Any) -> Column:
         bool(found.get("is_exact")),
         notation=int(found.get("notation", 0)),
         may_be_infinite=bool(found.get("may_be_infinite")),
+        is_trimmed=bool(found.get("is_trimmed")),
+        digits=int(found.get("digits", 0)),
+        words_like_gaps=tuple(map(str, found.get("words_like_gaps", ()))),
+        zone=str(found.get("zone", "")),
     )
 
 

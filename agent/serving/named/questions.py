@@ -31,7 +31,7 @@ from agent.serving.named.answers import (
     with_own_keys,
 )
 from agent.serving.named.columns import Columns, count_rows, pack_numbers, pack_texts, to_rows
-from agent.serving.named.csv_rows import CSV, has_column, is_csv, is_uploaded_csv, read_csv
+from agent.serving.named.csv_rows import CSV, has_column, is_csv, is_uploaded_csv, read_csv, recode_csv
 from agent.serving.named.model_names import IMAGE, TEXT, ModelNames, names_of
 from agent.serving.named.rows import Row, RowReader
 from agent.serving.named.text_steps import TEXT_CHARS_MAX
@@ -384,6 +384,7 @@ class _Body:
         return may_be_table and has_column(body, self._only, may_have_title=plain_type == CSV)
 
     def _of_csv(self, body: bytes, content_type: str) -> ByColumn:
+        body = recode_csv(body, content_type)
         return ByColumn(read_csv(body, RowReader(self._names), find_stated_notation(content_type)))
 
     def _of_fields(self, fields: dict[str, bytes], content_type: str) -> dict[str, Any]:

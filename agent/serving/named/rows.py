@@ -26,6 +26,8 @@ from agent.serving.named.model_names import (
     INTEGER,
     NUMBER,
     TEXT,
+    WITH_ZONE,
+    WITHOUT_ZONE,
     Cell,
     Column,
     ModelNames,
@@ -276,7 +278,7 @@ def _cell(column: Column, given: Any) -> Cell | bytes:
             raise _wrong(column, None, "the model cannot answer without it")
         found = math.nan
     else:
-        found = _days(value) if column.type == DATE else _number(column, value)
+        found = _days(column, value) if column.type == DATE else _number(column, value)
     if found is None:
         raise _wrong(column, value)
     return found
@@ -295,7 +297,11 @@ def _spell_category(column: Column, value: Any) -> Any:
         return ""
     if isinstance(value, float) and value.is_integer():
         value = int(value)
-    return str(value) if isinstance(value, int) else value
+    if not isinstance(value, int):
+        return value
+    if len(str(value)) < column.digits:
+        raise _wrong(column, value, f"its categories have {column.digits} digits, so leading zeros may have been lost")
+    return str(value)
 
 
 def _number(column: Column, value: Any) -> float | None:
@@ -308,11 +314,15 @@ def _number(column: Column, value: Any) -> float | None:
     return int(value) if value == int(value) and -(2**63) <= value < 2**63 else None
 
 
-def _days(value: Any) -> float | None:
+def _days(column: Column, value: Any) -> float | None:
     try:
         moment = datetime.fromisoformat(value.strip())
     except (AttributeError, ValueError):
         return None
+    if column.zone == WITHOUT_ZONE and moment.utcoffset():
+        raise _wrong(column, value, "the model was fitted on times without a zone, so send the time as its rows had it")
+    if column.zone == WITH_ZONE and moment.tzinfo is None:
+        raise _wrong(column, value, "the model was fitted on times with a zone, so add an offset such as +01:00")
     return count_days(moment)
 
 

@@ -12,9 +12,10 @@ from agent.bundles.number_and_date_parsing import POINT
 from agent.foundation.errors import UsageError
 from agent.serving.named.model_names import CLASS, DATE, INTEGER, NUMBER, Column
 
-_MISSING_IN_PANDAS: Final = frozenset(("NA", "N/A", "n/a", "#N/A", "<NA>", "NaN", "nan", "NULL", "null", "None"))
+MISSING_IN_PANDAS: Final = frozenset(("NA", "N/A", "n/a", "#N/A", "<NA>", "NaN", "nan", "NULL", "null", "None"))
 """A pushed model was fitted on what pandas had read, where ``?`` or ``-`` is a category like any other."""
 _ISO_TIMES: Final = re.compile(rf"(?:\d{{4}}-\d\d-\d\d(?:[T ]\d\d:\d\d(?::\d\d)?Z?)?(?:{END}|\Z))++", re.ASCII)
+_WHOLE_NUMBER: Final = re.compile(r"(0|[1-9][0-9]{0,17})(?:[.,]0)?")
 _PARAMETER: Final = re.compile(r';\s*(decimal|dates)\s*=\s*"?([^;"\s]*)')
 
 
@@ -44,8 +45,9 @@ def read_written(column: Column, cells: Sequence[str], reader: ValueReader) -> S
             why="the other cells and the model's training data do not settle it",
             mend=f"add {words} to the Content-Type after a semicolon, or send JSON",
         ) from None
-    if column.is_exact and column.may_be_missing:  # a category that the model's library gets as a text
-        return [None if cell in _MISSING_IN_PANDAS else cell for cell in cells]
+    if column.is_exact:
+        spellings = {cell: _respell_text(column, cell) for cell in set(cells)}
+        return [spellings[cell] for cell in cells]
     return cells
 
 
@@ -70,8 +72,24 @@ def _read_classes(column: Column, cells: Sequence[str], reader: ValueReader) -> 
     return [number if cell in doubtful else cell for cell, number in zip(cells, numbers, strict=True)]
 
 
-def _respell_category(column: Column, cell: str) -> str | None:
+def _respell_category(column: Column, cell: str) -> str | int | None:
     text = composed(cell).strip()
-    if text in _MISSING_IN_PANDAS and text not in column.exact_numbers:
+    if text in column.exact_numbers:
+        return text
+    if text in MISSING_IN_PANDAS:
         return None
-    return text
+    return _restore_whole_number(text)
+
+
+def _respell_text(column: Column, cell: str) -> str | int | None:
+    """Read a category that the model's library gets as a text."""
+    text = cell.strip() if column.is_trimmed else cell
+    if column.may_be_missing and text in MISSING_IN_PANDAS and text not in column.words_like_gaps:
+        return None
+    return _restore_whole_number(text) if column.digits else text
+
+
+def _restore_whole_number(text: str) -> str | int:
+    """A spreadsheet saves the postcode 01067 as 1067, and pandas as 1067.0. JSON would have a number for these."""
+    found = _WHOLE_NUMBER.fullmatch(text)
+    return int(found[1]) if found else text

@@ -28,6 +28,7 @@ class AnswerForm:
     dtype: str
     has_class_outputs: bool
     target: str
+    has_text_labels: bool = False
 
     @property
     def has_probabilities(self) -> bool:
@@ -59,7 +60,7 @@ class AnswerForm:
 
     def add_types(self, names: ModelNames) -> ModelNames:
         """Have the answers keep the type of the labels, and all digits."""
-        return replace(names, class_type=self.class_type, keeps_digits=True)
+        return replace(names, class_type=self.class_type, keeps_digits=True, has_text_labels=self.has_text_labels)
 
     def _list_entries(self) -> tuple[Entry, ...]:
         keys = self._name_targets("class")
@@ -101,7 +102,10 @@ def choose_form(
     is_told = predictor.chooses_most_probable and (answers.numbers.argmax(axis=1) == answers.places[:, 0]).all()
     width = answers.numbers.shape[1]
     has_class_outputs = bool(classes) and not is_told
-    return AnswerForm(classes, class_type, width, answers.numbers.dtype.name, has_class_outputs, column_name(target))
+    has_text_labels = keeps_type and bool(classes) and not class_type
+    return AnswerForm(
+        classes, class_type, width, answers.numbers.dtype.name, has_class_outputs, column_name(target), has_text_labels
+    )
 
 
 def _number_names(name: str, count: int) -> list[str]:

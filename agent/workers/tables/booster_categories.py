@@ -14,8 +14,8 @@ from agent.workers.tables.columns import TableColumn, class_name
 _INTEGERS: Final = dict(enumerate(("int8", "uint8", "int16", "uint16", "int32", "uint32", "int64", "uint64"), 9))
 """The types of categories in XGBoost's files."""
 _STATE: Final = (
-    "give --rows with their types, or --categories COLUMN=A,B,C for each column of pandas' type category, in the order"
-    " of the codes"
+    "give --rows as Parquet or a DataFrame, or --categories COLUMN=A,B,C for each column of pandas' type category, in"
+    " the order of the codes"
 )
 
 
@@ -36,6 +36,13 @@ def _read_stored(column: TableColumn, stored: Mapping[str, Any]) -> Any:
     text = bytes(value % 256 for value in values)
     is_named = bool(text) and text.isascii()
     if column.stated and not (is_named and column.has_categories):  # a few rows may lack some categories
+        count = len(stored.get("offsets", ())) - 1
+        if column.has_categories and len(column.stated) < count:
+            raise UsageError(
+                f"the model has {count} categories of {column.name!r}, and the rows only {len(column.stated)}",
+                why="XGBoost cuts off names that are not ASCII",
+                mend="give rows with all of them, or --categories COLUMN=A,B,C in the order of the codes",
+            )
         return column.stated
     if not is_named:
         why = "XGBoost cuts off names that are not ASCII" if values else "only XGBoost 3.1 and later saves them"

@@ -30,6 +30,8 @@ class ColumnUse:
     """A step reads more of it than which of ``categories`` it is."""
     is_text: bool = False
     is_prose: bool = False
+    refuses_gaps: bool = False
+    """It takes an empty text, but no missing value."""
 
     def add_categories(self, values: Any) -> None:
         """Note the categories that a step knows."""
@@ -132,6 +134,8 @@ def _trace_other_step(step: Any, uses: Sequence[ColumnUse]) -> None:
     elif library_of(step) == "catboost":  # it has only hashes of its categories
         texts = step.get_cat_feature_indices()
         prose = step.get_text_feature_indices()
+        for at in texts:
+            uses[at].refuses_gaps = True
     elif is_kind(step, "DictVectorizer"):
         is_number: dict[str, bool] = {}
         for name in step.feature_names_:

@@ -13,11 +13,12 @@ from agent.bundles.column_kinds import column_name, listed_columns
 from agent.foundation.errors import UsageError
 from agent.serving.named.model_names import NOTE, NUMBER, Column, Entry, ModelNames, Prediction, Term, fits, packed
 from agent.serving.named.rows import Row
-from agent.workers.tables.answer_form import AnswerForm, write_labels
+from agent.workers.tables.answer_form import write_labels
 from agent.workers.tables.columns import INPUT, TableColumn, class_name, frame_of
 from agent.workers.tables.comparison import Original, compare, outputs_of
 from agent.workers.tables.estimators import scores_of
 from agent.workers.tables.graph import Feature, Graph, Scores, Table
+from agent.workers.tables.layout import Layout
 from agent.workers.tables.naming import TOO_WIDE, name_columns, rename
 from agent.workers.tables.preprocessing import treats_columns_alike
 
@@ -51,7 +52,7 @@ def convert(
     classes: Sequence[str] = (),
     categories: Mapping[str, Sequence[Any]] | None = None,
     target: str = "",
-    form: AnswerForm | None = None,
+    layout: Layout | None = None,
     seed: int = 0,
 ) -> ConvertedModel:
     """Convert a model, and compare the result with it.
@@ -62,7 +63,7 @@ def convert(
         classes: the names of its classes, instead of its own.
         categories: by column, the categories of a booster that has only their codes.
         target: the column that it predicts, which is the key of a regressor's answer.
-        form: the types of the library's answers, which then replace text and float32.
+        layout: how the library would serve it. The types of its answers then replace text and float32.
         seed: for the rows of the comparison.
 
     Raises:
@@ -70,7 +71,7 @@ def convert(
     """
     with warnings.catch_warnings(action="ignore"):  # the libraries warn of the unseen categories that we try
         labels, found = name_columns(model, columns, categories or {})
-        graph = Graph(is_float64=form is not None and form.dtype == "float64")
+        graph = Graph(is_float64=layout is not None and layout.answers.dtype == "float64")
         table = Table(INPUT, [Feature(column, is_raw=True) for column in found])
         scores = scores_of(graph, table, model, lambda: frame_of(found, [_usual_row(found)], labels))
         for column in found:
@@ -91,8 +92,8 @@ def convert(
         names = _names(found, scores, (*classes,), column_name(target), width)
         if words := sum(len(column.words) for column in found):
             names = replace(names, terms={**names.terms, **graph.texts}, rows_max=max(1, WORD_COUNTS_MAX // words))
-        if form is not None:
-            names = form.add_types(names)
+        if layout is not None:
+            names = layout.add_types(names)
         content = _file(graph, scores, names, classes, width)
         agreement, records = compare(original, content, names, np.random.default_rng(seed))
     taken = listed_columns([column.name for column in found if column.is_read])

@@ -103,14 +103,14 @@ def _convert(model: Any, checked: CheckedModel | None, options: TableOptions) ->
 
     columns = options.columns
     categories = dict(options.categories)
-    form = None
+    layout = None
     if checked is not None:
         inputs = checked.layout.inputs.columns
         columns = [column.name for column in inputs]
         categories |= {column.name: column.categories for column in inputs if column.dtype in (CATEGORY, CODES)}
-        form = checked.layout.answers
+        layout = checked.layout
     converted = convert(
-        model, columns=columns, classes=options.classes, categories=categories, target=options.target, form=form
+        model, columns=columns, classes=options.classes, categories=categories, target=options.target, layout=layout
     )
     # A tree's threshold often equals a usual value, such as 31 between 30 and 32. Then the last bit picks the branch.
     has_trees = any(is_kind(part, "Tree", "TreePredictor", "Booster") for part in walk_parts(model))

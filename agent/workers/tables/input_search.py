@@ -14,8 +14,9 @@ from agent.bundles.column_kinds import listed_columns
 from agent.foundation.errors import UsageError
 from agent.serving.named.model_names import CLASS, DATE, NUMBER, TEXT, fits, packed
 from agent.serving.named.rows import RowReader
+from agent.workers.tables.cell_spelling import describe_numbers, describe_texts, describe_times
 from agent.workers.tables.column_uses import ColumnUse, name_gap, trace_columns
-from agent.workers.tables.columns import UNSEEN_TEXT, TableColumn, build_input, class_name
+from agent.workers.tables.columns import MISSING_CODE, UNSEEN_TEXT, TableColumn, build_input, class_name
 from agent.workers.tables.layout import (
     ARRAY,
     CATEGORY,
@@ -55,8 +56,8 @@ def find_inputs(model: Any, sample: Sample | None, options: TableOptions, remark
     typed = {}
     for use, label in zip(uses, labels, strict=True):
         typed[label] = _type_cells(use, sample, label, types)
-        described.append(_describe_column(use, label, typed[label]))
-    form = _shorten_note(InputForm(described, _choose_container(model, sample, options, described)))
+        described.append(_add_spelling(_describe_column(use, label, typed[label]), typed[label]))
+    form = _shorten_note(InputForm(described, _choose_container(model, sample, options, described)), typed)
     return form, None if sample is None else pd.DataFrame(typed)
 
 
@@ -137,7 +138,7 @@ def _type_cells(use: ColumnUse, sample: Sample | None, label: Any, types: Mappin
     if sample is None:
         cells = pd.Series(dtype=object if is_text else float)
     elif sample.texts is not None and is_text:
-        gap = "" if use.is_prose else np.nan
+        gap = "" if use.is_prose or use.refuses_gaps else np.nan
         cells = pd.Series([cell or gap for cell in sample.texts[label]], dtype=object)
     else:
         cells = sample.frame[label]
@@ -159,11 +160,14 @@ def _describe_column(use: ColumnUse, label: Any, cells: Any) -> InputColumn:
     if cells.dtype.kind == "M":
         return replace(column, type=DATE)
     if use.is_text:
-        return replace(column, type=TEXT, dtype="object", is_prose=use.is_prose)
+        return replace(column, type=TEXT, dtype="object", is_prose=use.is_prose, may_be_missing=not use.refuses_gaps)
     column = _add_categories(column, use, cells)
     values = [value for value in column.categories if value is not None]
     if not all(isinstance(value, str | int | float) for value in values):
         why = f"they are of the type {type(values[0]).__name__}"
+        raise UsageError(f"requests cannot name the categories of {column.name!r}", why=why, mend="make them texts")
+    if any(isinstance(value, int) and abs(value) >= -MISSING_CODE for value in values):
+        why = "integers of 2^53 or more lose digits"
         raise UsageError(f"requests cannot name the categories of {column.name!r}", why=why, mend="make them texts")
     # A fraction has too many spellings to be the name of a class.
     has_fractions = any(isinstance(value, float) and not value.is_integer() for value in values)
@@ -172,6 +176,16 @@ def _describe_column(use: ColumnUse, label: Any, cells: Any) -> InputColumn:
         return replace(column, type=CLASS)
     is_text = _has_texts(values) or _has_texts(cells) or (cells.dtype.kind == "O" and not values and not cells.count())
     return replace(column, type=TEXT if is_text else NUMBER)
+
+
+def _add_spelling(column: InputColumn, cells: Any) -> InputColumn:
+    if column.type == TEXT and not column.is_prose:
+        return replace(column, spelling=describe_texts(cells, column.categories))
+    if column.type == DATE:
+        return replace(column, spelling=describe_times(cells))
+    if column.type == NUMBER and cells.dtype.kind in "fiu":
+        return replace(column, spelling=describe_numbers(cells))
+    return column
 
 
 def _add_categories(column: InputColumn, use: ColumnUse, cells: Any) -> InputColumn:
@@ -196,7 +210,7 @@ def _add_categories(column: InputColumn, use: ColumnUse, cells: Any) -> InputCol
 
 def _find_gap(use: ColumnUse, cells: Any) -> str:
     gaps = cells[cells.isna()]
-    if use.is_prose:
+    if use.is_prose or use.refuses_gaps:
         return "empty"
     if len(gaps):
         return name_gap(gaps.iloc[0])
@@ -220,14 +234,15 @@ def _choose_container(model: Any, sample: Sample | None, options: TableOptions, 
     return ARRAY if own is None and count else FRAME
 
 
-def _shorten_note(form: InputForm) -> InputForm:
+def _shorten_note(form: InputForm, cells: Mapping[Any, Any]) -> InputForm:
     """Pass on categories as they are, the longest lists first, until the others fit into the model's metadata."""
     columns = [*form.columns]
     places = [at for at, column in enumerate(columns) if column.type == CLASS]
     for at in sorted(places, key=lambda at: len(columns[at].categories), reverse=True):
         if fits(packed(replace(form, columns=columns).name_inputs().written())):
             break
-        columns[at] = replace(columns[at], type=TEXT if _has_texts(columns[at].categories) else NUMBER)
+        column = replace(columns[at], type=TEXT if _has_texts(columns[at].categories) else NUMBER)
+        columns[at] = _add_spelling(column, cells[column.label])
     return replace(form, columns=columns)
 
 
@@ -242,7 +257,7 @@ def list_records(form: InputForm, frame: Any) -> list[Record]:
 
 
 def _make_up_cell(column: InputColumn) -> Any:
-    return next(iter(column.categories), {TEXT: "text", DATE: "2024-01-15"}.get(column.type, 1.0))
+    return next(iter(column.categories), {TEXT: "text", DATE: "2024-01-15T00:00Z"}.get(column.type, 1.0))
 
 
 def _write_cell(column: InputColumn, cell: Any) -> Any:

@@ -2,7 +2,7 @@
 
 import json
 from collections.abc import Mapping, Sequence
-from dataclasses import asdict, dataclass
+from dataclasses import asdict, dataclass, field, replace
 from typing import Any, Final, Self
 
 import numpy as np
@@ -12,7 +12,7 @@ from scipy.sparse import csr_matrix
 from agent.bundles.cell_values import OTHERS
 from agent.bundles.column_kinds import column_name
 from agent.foundation.errors import UsageError
-from agent.serving.named.model_names import CLASS, DATE, NUMBER, TEXT, Column, ModelNames, Term
+from agent.serving.named.model_names import CLASS, DATE, INTEGER, NUMBER, TEXT, Column, ModelNames, Term
 from agent.workers.tables.answer_form import AnswerForm
 from agent.workers.tables.columns import INPUT, MISSING_CODE, TEXT_INPUT, are_numbers, codes_of, named_categories
 
@@ -51,6 +51,10 @@ class InputColumn:
     gap: str = "nan"
     may_be_missing: bool = True
     may_be_unseen: bool = True
+    needs_integers: bool = False
+    """The model answers differently for 2.0 than for 2, so one row's gap or fraction would change all other rows."""
+    spelling: Mapping[str, Any] = field(default_factory=dict)
+    """The fields of ``Column`` that say how the user's rows write it."""
 
     def name_classes(self) -> dict[str, Any]:
         """Return what the library gets for each class of a request."""
@@ -70,8 +74,14 @@ class InputColumn:
             is_exact = all(isinstance(value, str | None) for value in self.categories)
             return Column(name, CLASS, classes=tuple(classes), is_exact=is_exact)
         if self.type == TEXT:
-            return Column(name, TEXT, "file", may_be_missing=self.may_be_missing, is_exact=not self.is_prose)
-        return Column(name, self.type, may_be_missing=self.may_be_missing, may_be_infinite=self.type == NUMBER)
+            return Column(
+                name, TEXT, "file", may_be_missing=self.may_be_missing, is_exact=not self.is_prose, **self.spelling
+            )
+        if self.needs_integers:
+            return Column(name, INTEGER, **self.spelling)
+        return Column(
+            name, self.type, may_be_missing=self.may_be_missing, may_be_infinite=self.type == NUMBER, **self.spelling
+        )
 
     def make_term(self) -> Term:
         """Return its element of the tensor of numbers."""
@@ -131,7 +141,11 @@ class InputColumn:
         if isinstance(dtype, np.dtype):
             with np.errstate(invalid="ignore", over="ignore"):
                 cast = numbers.astype(dtype)
-            return cast if dtype.kind == "f" or (cast == numbers).all() else numbers
+            if dtype.kind == "f" or (cast == numbers).all():
+                return cast
+            if self.needs_integers:
+                raise UsageError(f"column {self.name!r} takes only values of the type {self.dtype}")
+            return numbers
         try:
             return pd.Series(numbers).astype(dtype)
         except (TypeError, ValueError):
@@ -183,6 +197,12 @@ class Layout:
     answers: AnswerForm
     missing: float | None = None
     """See ``Predictor``."""
+
+    def add_types(self, names: ModelNames) -> ModelNames:
+        """Have the note of a converted model read numbers and write answers as that of the library does."""
+        notations = {column.name: column.notation for column in self.inputs.name_inputs().columns}
+        columns = tuple(replace(column, notation=notations.get(column.name, 0)) for column in names.columns)
+        return self.answers.add_types(replace(names, columns=columns))
 
     def write(self) -> bytes:
         """Return it as JSON."""

@@ -3,17 +3,27 @@
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass, replace
+from functools import partial
+from types import FunctionType
 from typing import Any, Final
 
 import numpy as np
 
 from agent.bundles.column_kinds import column_name
 from agent.foundation.errors import UsageError
+from agent.serving.named.model_names import NUMBER
 from agent.workers.tables.agreement import TOLERANCES, compare_with_user, describe_difference
 from agent.workers.tables.answer_form import choose_form
-from agent.workers.tables.input_search import Record, decode_records, find_inputs, list_records, try_odd_cells
-from agent.workers.tables.layout import CATEGORY, SPARSE, Layout, fill_container
-from agent.workers.tables.model_parts import is_kind, library_of, summarize_error
+from agent.workers.tables.input_search import (
+    TRIED_COLUMNS_MAX,
+    Record,
+    decode_records,
+    find_inputs,
+    list_records,
+    try_odd_cells,
+)
+from agent.workers.tables.layout import CATEGORY, SPARSE, InputForm, Layout, fill_container
+from agent.workers.tables.model_parts import LIBRARIES, is_kind, library_of, summarize_error, walk_parts
 from agent.workers.tables.naming import GIVE_ROWS
 from agent.workers.tables.options import TableOptions
 from agent.workers.tables.predictor import Answers, Predictor
@@ -23,6 +33,8 @@ USUAL_MARKS: Final = (0, -1, -9, -99, -999, -9999, -99999, 999, 9999)
 """Numbers that often stand for a missing value."""
 ROWS_ASKED_ALONE: Final = 3
 """Enough to notice a step that computes with all rows of a request."""
+ROWS_RETYPED: Final = 100
+"""Enough to notice a step that makes texts of numbers."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -79,6 +91,8 @@ def check_library(model: Any, sample: Sample | None, options: TableOptions) -> C
         difference = compare_with_user(answers, sample.answers, predictor, options.classes)
         if difference:
             raise UsageError("its answers are not yours", why=difference, mend=_find_cause(model, sample, options))
+    if any(map(_is_own_step, walk_parts(model))):
+        form = _mark_integers(form, predictor, records[:ROWS_RETYPED])
     layout = Layout(name_format(model), try_odd_cells(form, predictor, records), answer_form, options.missing)
     checked = CheckedModel(layout, predictor, records, remarks)
     if _depends_on_other_rows(checked, answers):
@@ -94,6 +108,28 @@ def _explain(what: str, mend: str) -> Iterator[None]:
         raise
     except Exception as error:  # the libraries raise many kinds
         raise UsageError(what, why=summarize_error(error), mend=mend) from error
+
+
+def _is_own_step(part: Any) -> bool:
+    if is_kind(part, "FunctionTransformer"):
+        return isinstance(part.func, FunctionType | partial)
+    return hasattr(part, "fit") and not isinstance(part, type) and library_of(part) not in LIBRARIES
+
+
+def _mark_integers(form: InputForm, predictor: Predictor, records: Sequence[Record]) -> InputForm:
+    """Find the columns of integers for which the model answers differently when they have become floats."""
+    usual = predictor.answer(decode_records(form, records))
+    columns = [*form.columns]
+    for at, column in enumerate(columns[:TRIED_COLUMNS_MAX]):
+        if column.type != NUMBER or not column.dtype.startswith(("int", "uint", "bool")):
+            continue
+        retyped = [*form.columns]
+        retyped[at] = replace(column, dtype="float64")
+        with suppress(Exception):  # then the library itself refuses such a request
+            answers = predictor.answer(decode_records(replace(form, columns=retyped), records))
+            if describe_difference(answers, usual, TOLERANCES["float32"]):
+                columns[at] = replace(column, needs_integers=True)
+    return replace(form, columns=columns)
 
 
 def _depends_on_other_rows(checked: CheckedModel, together: Answers) -> bool:

@@ -3,6 +3,7 @@
 import json
 from collections.abc import Mapping
 from dataclasses import dataclass, replace
+from decimal import Decimal
 from typing import Any, Final, Self
 
 import numpy as np
@@ -63,6 +64,9 @@ def take_sample(rows: Any, answers: Any = None, texts: Any = None) -> Sample:
         frame = table.iloc[chosen].reset_index(drop=True)
     if not frame.columns.is_unique:
         raise UsageError("the rows have a column twice", mend="rename or remove one")
+    for label, cells in frame.items():
+        if cells.dtype.kind == "O" and {*map(type, cells.dropna())} == {Decimal}:  # requests have these as floats
+            frame[label] = cells.astype(float)
     if answers is not None:
         answers = np.asarray(answers, object).reshape(count, -1)[chosen]
     if texts is not None:

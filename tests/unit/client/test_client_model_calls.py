@@ -5,10 +5,11 @@ import json
 
 import pandas as pd
 import pytest
+from scipy.sparse import csr_matrix
 
 from agent.client import Busy, UsageError, model_calls
 from agent.serving.error_responses import TooLarge
-from agent.serving.named.model_names import NOTE, NUMBER, PERSON_FIELDS, Column, ModelNames
+from agent.serving.named.model_names import NOTE, NUMBER, PERSON_FIELDS, TEXT, Column, ModelNames
 
 ROWS = pd.DataFrame({"age": [50, 60], "visit": ["a", "b"]})
 
@@ -63,3 +64,13 @@ def test_a_busy_site_is_asked_again_until_the_timeout(calls, monkeypatch):
     with pytest.raises(Busy, match="the model loads"):
         calls.ask("text", None, None)
     assert pauses == [1, 1]
+
+
+def test_the_rows_of_a_push_can_be_asked_in_their_own_container(calls, monkeypatch):
+    notes = {NOTE: ModelNames((Column("x0", NUMBER), Column("x1", TEXT)), code="ab" * 32).written()}
+    monkeypatch.setattr(calls, "_send", lambda _, body, *__: json.loads(body) if body else {"parameters": notes})
+    records = [{"x0": 50, "x1": "a"}, {"x0": 60, "x1": "b"}]
+    assert calls.ask(ROWS.to_numpy(), None, None) == records
+    assert calls.ask_rows(pd.DataFrame(ROWS.to_numpy()), None, None)[0].to_dict("records") == records
+    assert calls.ask(csr_matrix([[0, 2]]), None, None) == [[0, 2]]
+    assert calls.ask({"delay": pd.Timedelta(days=2)}, None, None) == {"delay": "2 days 00:00:00"}

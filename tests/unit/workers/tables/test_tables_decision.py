@@ -1,6 +1,7 @@
 """Which way a model of tables takes, and that either way gives the library's answers."""
 
 import json
+from decimal import Decimal
 
 import catboost
 import lightgbm
@@ -18,9 +19,11 @@ from sklearn.feature_extraction.text import HashingVectorizer
 from sklearn.pipeline import make_pipeline
 from threadpoolctl import threadpool_limits
 
+from agent.client import frames
 from agent.foundation.errors import UsageError
 from agent.serving.named.answers import inherited_answer
-from agent.serving.named.model_names import NOTE, ModelNames
+from agent.serving.named.model_names import NOTE, ModelNames, names_of
+from agent.serving.named.questions import read_question
 from agent.streams.answers import class_names
 from agent.streams.predictions import read_prediction
 from tests.served_tables import ask_library, check_answers, push
@@ -161,3 +164,94 @@ def test_cells_of_the_rows_are_not_published():
 def test_a_refusal_names_its_cause(model, options, reason):
     with pytest.raises(UsageError, match=reason):
         push(model.fit(NUMBERS, GRADE), **options)
+
+
+POLICIES = NUMBERS.assign(
+    zip=np.array(["01067", "10115", "80331"])[GRADE],
+    cover=np.array(["None", "Partial", "Total"])[ROWS.visits % 3],
+    km=random.integers(1, 60, 200) * 500,
+)[["zip", "cover", "km", "age"]]
+HEAD = b"zip,cover,km,age\n"
+TWO_POLICIES = pd.DataFrame([["01067", "None", 9000, 40], ["10115", "Total", 500, 60]], columns=POLICIES.columns)
+
+
+@pytest.fixture(scope="module", params=["onnx", "library"])
+def premiums(request):
+    encoder = pre.OneHotEncoder(handle_unknown="ignore")
+    columns = make_column_transformer((encoder, ["zip", "cover"]), remainder="passthrough")
+    model = make_pipeline(columns, lightgbm.LGBMRegressor(**LGB)).fit(POLICIES, AMOUNT)
+    return push(model, rows=POLICIES, runtime=request.param)
+
+
+@pytest.mark.parametrize("end", [b"", b"Total,,9500,\n", b",,,\nExported 2027-01-01,,,\n,,,\n"])
+def test_a_spreadsheets_postcodes_total_and_footer_change_no_answer(premiums, end):
+    assert premiums.ask(HEAD + b"1067,None,9000,40\n10115.0,Total,500,60\n" + end) == premiums.ask(TWO_POLICIES)
+
+
+def test_a_point_in_a_column_of_large_integers_is_not_taken_for_a_decimal_point(premiums):
+    with pytest.raises(UsageError, match="two meanings"):
+        premiums.ask(HEAD + b"01067,None,12.500,40\n")
+
+
+def test_rows_show_how_the_categories_of_catboost_are_written():
+    model = catboost.CatBoostRegressor(**CAT, cat_features=["zip", "cover"]).fit(POLICIES, AMOUNT)
+    served = push(model, rows=POLICIES)
+    answers = served.ask(HEAD + b"01067 , None,9000,40\n10115.0,Total ,500,60\n")
+    check_answers(answers, ask_library(model, TWO_POLICIES))
+    for request in (HEAD + b"1067,None,9000,40\n", TWO_POLICIES.assign(zip=1067)):
+        with pytest.raises(UsageError, match="leading zeros"):
+            served.ask(request)
+    empty = TWO_POLICIES.assign(cover="")
+    check_answers(served.ask(empty), ask_library(model, empty))
+    with pytest.raises(UsageError, match="given null"):
+        served.ask(TWO_POLICIES.assign(cover=None))
+    padded = POLICIES.assign(cover=" " + POLICIES.cover)
+    served = push(model.fit(padded, AMOUNT), rows=padded)
+    check_answers(served.ask(padded.to_csv(index=False).encode()), ask_library(model, padded))
+
+
+def test_a_request_can_name_its_code_page():
+    rows = ROWS.replace({"Rome": "Łódź"})
+    signature = push(encode(linear_model.Ridge()).fit(rows, AMOUNT), rows=rows).signature
+    for encoding in ("iso-8859-2", "utf-8"):
+        body = "age,visits,city\n40,1,Łódź\n".encode(encoding)
+        (row,) = read_question(body, "text/csv; charset=ISO-8859-2", signature).given
+        assert row["city"] == "Łódź"
+
+
+def test_decimals_of_a_database_are_numbers():
+    rows = NUMBERS.assign(age=NUMBERS.age.map(Decimal))
+    model = linear_model.Ridge().fit(rows, AMOUNT)
+    check_answers(push(model, rows=rows).ask(rows), ask_library(model, rows))
+
+
+def test_labels_that_are_texts_of_digits_stay_texts_in_the_clients_data_frame():
+    model = linear_model.LogisticRegression().fit(NUMBERS, GRADE.astype(str))
+    served = push(model, rows=NUMBERS)
+    batch = frames.of_answers(served.ask(NUMBERS))
+    answers = frames.answers([batch], NUMBERS.index, has_text_labels=names_of(served.signature).has_text_labels)
+    assert answers["class"].tolist() == model.predict(NUMBERS).tolist()
+
+
+def cross(rows):
+    return pd.DataFrame({"kind": rows.cover + rows.visits.astype(str), "hour": rows.when.dt.hour})
+
+
+@pytest.mark.parametrize(("zone", "other_time"), [(None, "2025-06-01T03:00+02:00"), ("Europe/Berlin", "2025-06-01")])
+def test_an_own_function_gets_its_cells_as_the_rows_had_them_or_none(zone, other_time):
+    rows = NUMBERS.assign(cover=POLICIES.cover, when=pd.date_range("2025-06-01", periods=200, freq="h", tz=zone))
+    encoder = pre.OneHotEncoder(handle_unknown="ignore")
+    model = make_pipeline(pre.FunctionTransformer(cross), encoder, linear_model.Ridge()).fit(rows, AMOUNT)
+    served = push(model, rows=rows)
+    check_answers(served.ask(rows.to_csv(index=False).encode()), ask_library(model, rows))
+    with pytest.raises(UsageError, match="row 2: column 'visits'"):
+        served.ask(rows[:2].assign(visits=[1, None]))
+    with pytest.raises(UsageError, match="a zone"):
+        served.ask(rows.assign(when=other_time))
+
+
+def test_rows_that_lack_a_category_whose_name_xgboost_has_lost_are_refused():
+    rows = ROWS.replace({"Rome": "Łódź"})
+    model = xgboost.XGBRegressor(n_estimators=2, enable_categorical=True).fit(rows.astype({"city": "category"}), AMOUNT)
+    with pytest.raises(UsageError, match="3 categories of 'city', and the rows only 2"):
+        push(model, rows=rows[rows.city != "Oslo"].astype({"city": "category"}))
