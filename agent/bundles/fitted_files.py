@@ -18,6 +18,8 @@ SAVED_MODEL: Final = "model"
 LAYOUT: Final = "layout.json"
 TRUSTED_TYPES_FILE: Final = "trusted_types.txt"
 """In that model's bundle, where it is approved: the further functions and classes that the saved model may name."""
+ANSWERS_UNCHECKED: Final = "whether its answers are yours"
+"""In the result of the check of such a model, if the user has given none."""
 
 
 def pack_fitted(files: Mapping[str, bytes]) -> bytes:

@@ -13,7 +13,7 @@ from typing import Any, Final
 from packaging.version import Version
 
 from agent.bundles.code_bundle import CodeBundle
-from agent.bundles.fitted_files import LAYOUT, SAVED_MODEL
+from agent.bundles.fitted_files import ANSWERS_UNCHECKED, LAYOUT, SAVED_MODEL
 from agent.bundles.missing_packages import lacking
 from agent.cli.bundles.wheel_locking import LockedWheels, locked_wheels
 from agent.cli.models.code_bundling import open_blobs
@@ -87,8 +87,11 @@ def describe_library(facts: Mapping[str, Any]) -> list[str]:
 
 
 def describe_unchecked(unchecked: Sequence[str]) -> str:
-    """Return the warning for a push without the user's answers."""
-    return f"atoll: not checked: {'; '.join(unchecked)}. Give --rows and --answers, or rows= in Python, to check that"
+    """Return the warning for what a push could not check."""
+    advice = "If so, push it again with --types or --missing"
+    if ANSWERS_UNCHECKED in unchecked:
+        advice = "Give --rows and --answers, or rows= in Python, to check that"
+    return f"atoll: not checked: {'; '.join(unchecked)}. {advice}"
 
 
 @contextmanager
@@ -187,7 +190,7 @@ class _Preparation:
         result = self._run_check(is_from_newer_xgboost=is_newer and not self._args.answers)
         if "why" in result:
             return result | {"mend": result["mend"] or PROVE_VERSION}
-        if result["unchecked"]:
+        if ANSWERS_UNCHECKED in result["unchecked"]:
             if result["runtime"] != ONNX.name:
                 raise UsageError(self._what, why="another version may answer differently", mend=PROVE_VERSION)
             result["unchecked"].append(f"whether {named}, which saved it, answers as the installed one")
@@ -208,7 +211,7 @@ class _Preparation:
             mend = "save it again, or name the versions that saved it with --saved-with"
             raise UsageError(self._what, why=clean(done.reason.partition(" Stack trace:")[0]), mend=mend)
         result: dict[str, Any] = json.loads(done.output)
-        if result.get("unchecked"):
+        if ANSWERS_UNCHECKED in result.get("unchecked", ()):
             unknown = [name for name, version in self._versions.items() if not version]
             result["unchecked"] += [f"which version of {name} saved it" for name in unknown]
         return result

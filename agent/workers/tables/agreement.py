@@ -14,6 +14,7 @@ TOLERANCES: Final = {"float32": 1e-5, "float64": 1e-9}
 """What another order of the same operations may change, relative to a number's size plus the mean size."""
 DECIMALS: Final = range(2, 9)
 """To which a file of answers may be rounded."""
+_NAME_CLASSES: Final = "--classes names the classes that a file only numbers"
 
 
 def describe_difference(found: Answers, wanted: Answers, tolerance: float, rounding: float = 0) -> str:
@@ -61,12 +62,14 @@ def _read_answers(table: Any, predictor: Predictor, given: Sequence[str], width:
     try:
         numbers = table.astype(float)
     except (TypeError, ValueError):
-        why = "--classes names the classes that a file only numbers"
-        raise UsageError("the answers have a text that is no class of the model", why=why, mend=mend) from None
+        raise UsageError(
+            "the answers have a text that is no class of the model", why=_NAME_CLASSES, mend=mend
+        ) from None
     if targets == numbers.shape[1] == width - 1 == 1:  # the probability of the second class
         numbers = np.hstack([1 - numbers, numbers])
     if numbers.shape[1] not in (0, width):
-        raise UsageError(f"each answer has {numbers.shape[1]} numbers, and the model gives {width}", mend=mend)
+        what = f"each answer has {numbers.shape[1]} numbers, and the model gives {width}"
+        raise UsageError(what, why=_NAME_CLASSES if targets else "", mend=mend)
     return Answers(places, numbers)
 
 

@@ -30,8 +30,8 @@ class ColumnUse:
     """A step reads more of it than which of ``categories`` it is."""
     is_text: bool = False
     is_prose: bool = False
-    refuses_gaps: bool = False
-    """It takes an empty text, but no missing value."""
+    is_hashed: bool = False
+    """It is a category of CatBoost, which takes an empty text but no missing value, and True as 1."""
 
     def add_categories(self, values: Any) -> None:
         """Note the categories that a step knows."""
@@ -135,7 +135,7 @@ def _trace_other_step(step: Any, uses: Sequence[ColumnUse]) -> None:
         texts = step.get_cat_feature_indices()
         prose = step.get_text_feature_indices()
         for at in texts:
-            uses[at].refuses_gaps = True
+            uses[at].is_hashed = True
     elif is_kind(step, "DictVectorizer"):
         is_number: dict[str, bool] = {}
         for name in step.feature_names_:

@@ -1,7 +1,7 @@
 """Decides what serves a model of tables: an ONNX file if that answers as the library does, otherwise the library."""
 
 import warnings
-from collections.abc import Iterator, Sequence
+from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, Final
 
@@ -14,10 +14,11 @@ from agent.serving.named.rows import RowReader
 from agent.workers.tables.agreement import TOLERANCES, describe_difference
 from agent.workers.tables.booster_categories import read_feature_ranges
 from agent.workers.tables.layout import CATEGORY, CODES, SPARSE, UNREAD, Layout
-from agent.workers.tables.library_check import CheckedModel, check_library, name_format
+from agent.workers.tables.library_check import CheckedModel, check_library
 from agent.workers.tables.model_parts import (
     LIBRARIES,
     derives_from,
+    has_trees,
     is_kind,
     library_of,
     steps_of,
@@ -25,6 +26,7 @@ from agent.workers.tables.model_parts import (
     walk_parts,
 )
 from agent.workers.tables.naming import TOO_WIDE
+from agent.workers.tables.open_questions import list_unchecked
 from agent.workers.tables.options import TableOptions
 from agent.workers.tables.predictor import Answers
 from agent.workers.tables.samples import Sample
@@ -65,7 +67,7 @@ def decide(model: Any, sample: Sample | None, options: TableOptions) -> Decision
         checked = None
         if sample is not None or options.types or options.missing is not None:
             checked = check_library(model, sample, options)
-        unchecked = [*_list_unchecked(model, sample, options)]
+        unchecked = list_unchecked(model, sample, options, checked)
         agreement = []
         if sample is not None:
             whose = "its library does here" if sample.answers is None else "you do"
@@ -113,8 +115,7 @@ def _convert(model: Any, checked: CheckedModel | None, options: TableOptions) ->
         model, columns=columns, classes=options.classes, categories=categories, target=options.target, layout=layout
     )
     # A tree's threshold often equals a usual value, such as 31 between 30 and 32. Then the last bit picks the branch.
-    has_trees = any(is_kind(part, "Tree", "TreePredictor", "Booster") for part in walk_parts(model))
-    if converted.rounding_steps and options.runtime != ONNX and (has_trees or checked is not None):
+    if converted.rounding_steps and options.runtime != ONNX and (has_trees(model) or checked is not None):
         raise UsageError(f"the conversion would round {converted.rounding_steps[0]} to float32")
     if checked is not None:
         _compare(converted, checked, is_chosen=options.runtime == ONNX)
@@ -184,16 +185,3 @@ def _describe_input(model: Any, layout: Layout) -> str:
     if not fits(packed(ServedTable(model, layout).names.written())):
         return f"the model takes only lists of {len(columns)} numbers, because {TOO_WIDE}"
     return f"the model takes {listed_columns([column.name for column in columns if column.type != UNREAD])}"
-
-
-def _list_unchecked(model: Any, sample: Sample | None, options: TableOptions) -> Iterator[str]:
-    if sample is not None and sample.answers is not None:
-        return
-    yield "whether its answers are yours"
-    has_types = bool(options.types) or (sample is not None and sample.texts is None)
-    if not has_types and library_of(model) != "xgboost":
-        yield "whether your rows are float32, which it takes as float64"
-    if not has_types and any(library_of(part) == "xgboost" for part in walk_parts(model)):
-        yield "whether your rows are a sparse matrix, whose zeros XGBoost takes as missing"
-    if name_format(model) == "xgboost" and options.missing is None:
-        yield "whether XGBoost was given a number for missing values"

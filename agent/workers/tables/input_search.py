@@ -28,6 +28,7 @@ from agent.workers.tables.layout import (
     UNREAD,
     InputColumn,
     InputForm,
+    has_truth_words,
 )
 from agent.workers.tables.model_parts import is_kind, reads_texts, steps_of
 from agent.workers.tables.naming import find_column, name_columns, read_own_columns, spell_column
@@ -83,7 +84,8 @@ def _match_columns(
     if not given and has_headings:
         given = [*map(str, headings)]
     elif not given and not count:
-        given = ["text"] if sample.container == SERIES else [f"x{at}" for at in range(len(headings))]
+        is_text = sample.container == SERIES and _has_texts(sample.frame.iloc[:, 0])
+        given = ["text"] if is_text else [f"x{at}" for at in range(len(headings))]
     columns = name_columns(model, given, options.categories)[1]
 
     labels = headings if own is None else [*map(str, own)]
@@ -137,8 +139,10 @@ def _type_cells(use: ColumnUse, sample: Sample | None, label: Any, types: Mappin
     is_text = use.is_text or _has_texts(use.categories) or dtype in ("str", "string", "object")
     if sample is None:
         cells = pd.Series(dtype=object if is_text else float)
+    elif use.is_hashed and not dtype and {*map(type, sample.frame[label].tolist())} == {bool}:
+        cells = sample.frame[label].astype(bool)
     elif sample.texts is not None and is_text:
-        gap = "" if use.is_prose or use.refuses_gaps else np.nan
+        gap = "" if use.is_prose or use.is_hashed else np.nan
         cells = pd.Series([cell or gap for cell in sample.texts[label]], dtype=object)
     else:
         cells = sample.frame[label]
@@ -159,8 +163,10 @@ def _describe_column(use: ColumnUse, label: Any, cells: Any) -> InputColumn:
         return replace(column, type=UNREAD, dtype="float64")
     if cells.dtype.kind == "M":
         return replace(column, type=DATE)
+    if use.is_hashed:
+        return _describe_hashed(column, cells)
     if use.is_text:
-        return replace(column, type=TEXT, dtype="object", is_prose=use.is_prose, may_be_missing=not use.refuses_gaps)
+        return replace(column, type=TEXT, dtype="object", is_prose=use.is_prose)
     column = _add_categories(column, use, cells)
     values = [value for value in column.categories if value is not None]
     if not all(isinstance(value, str | int | float) for value in values):
@@ -176,6 +182,12 @@ def _describe_column(use: ColumnUse, label: Any, cells: Any) -> InputColumn:
         return replace(column, type=CLASS)
     is_text = _has_texts(values) or _has_texts(cells) or (cells.dtype.kind == "O" and not values and not cells.count())
     return replace(column, type=TEXT if is_text else NUMBER)
+
+
+def _describe_hashed(column: InputColumn, cells: Any) -> InputColumn:
+    if cells.dtype == bool:
+        return column
+    return replace(column, type=TEXT, dtype="object", may_be_missing=False, refuses_truth=not has_truth_words(cells))
 
 
 def _add_spelling(column: InputColumn, cells: Any) -> InputColumn:
@@ -210,7 +222,7 @@ def _add_categories(column: InputColumn, use: ColumnUse, cells: Any) -> InputCol
 
 def _find_gap(use: ColumnUse, cells: Any) -> str:
     gaps = cells[cells.isna()]
-    if use.is_prose or use.refuses_gaps:
+    if use.is_prose or use.is_hashed:
         return "empty"
     if len(gaps):
         return name_gap(gaps.iloc[0])

@@ -51,6 +51,8 @@ class InputColumn:
     gap: str = "nan"
     may_be_missing: bool = True
     may_be_unseen: bool = True
+    refuses_truth: bool = False
+    """Nothing has shown whether the model knows True as a text or as the number 1."""
     needs_integers: bool = False
     """The model answers differently for 2.0 than for 2, so one row's gap or fraction would change all other rows."""
     spelling: Mapping[str, Any] = field(default_factory=dict)
@@ -99,6 +101,9 @@ class InputColumn:
         if self.type == CLASS:
             cells = self._decode_classes(cells)
         elif self.type == TEXT:
+            if self.refuses_truth and has_truth_words(cells):
+                what = f"column {self.name!r} has true or false, which the model may know as a text or as a number"
+                raise UsageError(what, mend="push it with rows that have these values")
             cells = np.array([cell or GAPS[self.gap] for cell in cells], object)
         if self.dtype in (CATEGORY, CODES):
             return self._make_categorical(cells)
@@ -216,6 +221,11 @@ class Layout:
         inputs["columns"] = [InputColumn(**column) for column in inputs["columns"]]
         answers = AnswerForm(**found.pop("answers"))
         return cls(inputs=InputForm(**inputs), answers=answers, **found)
+
+
+def has_truth_words(cells: Any) -> bool:
+    """Whether a cell is true or false."""
+    return any(str(cell).lower() in ("true", "false") for cell in set(cells))
 
 
 def fill_container(frame: Any, container: str) -> Any:

@@ -26,7 +26,7 @@ from agent.workers.tables.layout import CATEGORY, SPARSE, InputForm, Layout, fil
 from agent.workers.tables.model_parts import LIBRARIES, is_kind, library_of, summarize_error, walk_parts
 from agent.workers.tables.naming import GIVE_ROWS
 from agent.workers.tables.options import TableOptions
-from agent.workers.tables.predictor import Answers, Predictor
+from agent.workers.tables.predictor import Answers, Predictor, count_used_rounds
 from agent.workers.tables.samples import Sample, add_answers
 
 USUAL_MARKS: Final = (0, -1, -9, -99, -999, -9999, -99999, 999, 9999)
@@ -60,6 +60,11 @@ def name_format(model: Any) -> str:
 
 def ask_directly(model: Any, sample: Sample, options: TableOptions) -> Sample:
     """Add the answers that the model gives for the rows as they are, without the way through a request."""
+    if name_format(model) == "xgboost" and count_used_rounds(model) < model.num_boosted_rounds():
+        raise UsageError(
+            "the booster has stopped early, so its answers depend on how you call predict",
+            mend="push booster[: booster.best_iteration + 1] for its best rounds, or booster[:] for all",
+        )
     predictor = Predictor(model, options.missing)
     with _explain("the model does not answer your rows", "give rows that its predict takes"):
         form, frame = find_inputs(model, sample, options, [])
@@ -145,20 +150,29 @@ def _depends_on_other_rows(checked: CheckedModel, together: Answers) -> bool:
     return False
 
 
-def _find_cause(model: Any, sample: Sample, options: TableOptions) -> str:
-    """Try what files do not record, and say which option gives the user's answers."""
+def try_other_options(model: Any, sample: Sample, options: TableOptions) -> dict[str, Answers]:
+    """Try what files do not record. Return each option that gives the user's answers, with its whole answers."""
     trials = {f"--types {name}": replace(options, types=[*options.types, name]) for name in ("float32", SPARSE)}
     if name_format(model) == "xgboost":
         numbers = sample.frame.select_dtypes("number").to_numpy(float, na_value=np.nan)
         trials |= {f"--missing={mark}": replace(options, missing=mark) for mark in USUAL_MARKS if mark in numbers}
+    fitting = {}
     for option, changed in trials.items():
         with suppress(Exception):  # the model may not take such rows at all
             predictor = Predictor(model, changed.missing)
             form, frame = find_inputs(model, sample, changed, [])
             rows = decode_records(form, list_records(form, frame))
             predictor.find_targets(rows)
-            if not compare_with_user(predictor.answer(rows), sample.answers, predictor, options.classes):
-                return f"with {option} they are the same; give that if it is how you call the model"
+            answers = predictor.answer(rows)
+            if not compare_with_user(answers, sample.answers, predictor, options.classes):
+                fitting[option] = answers
+    return fitting
+
+
+def _find_cause(model: Any, sample: Sample, options: TableOptions) -> str:
+    """Say what may give the user's answers."""
+    for option in try_other_options(model, sample, options):
+        return f"with {option} they are the same; give that if it is how you call the model"
     for label, cells in sample.frame.select_dtypes(exclude=["number", CATEGORY]).items():
         if len({repr(cell) for cell in cells if cell is None or str(cell) in ("", "nan", "<NA>")}) > 1:
             return f"a request has one kind of missing value; use only one of None, NaN and '' in column {label!r}"

@@ -50,6 +50,12 @@ def reads_texts(model: Any) -> bool:
     return derives_from(first, *VECTORIZERS)
 
 
+def has_trees(model: Any) -> bool:
+    """Whether some part decides by thresholds."""
+    parts = walk_parts(model)
+    return any(is_kind(part, "Tree", "TreePredictor", "Booster") or library_of(part) == "catboost" for part in parts)
+
+
 def summarize_error(error: BaseException) -> str:
     """Return a library's error as one short line."""
     text = " ".join(str(error).partition("Stack trace:")[0].split())

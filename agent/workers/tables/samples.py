@@ -111,7 +111,9 @@ def _as_table(rows: Any) -> tuple[Any, str]:
         raise UsageError("the rows have more than two dimensions", mend="give a table")
     if np.ndim(first):
         return pd.DataFrame(rows), ARRAY
-    return pd.DataFrame({0: pd.Series(rows)}), SERIES
+    cells = pd.Series(rows)
+    is_named_number = cells.dtype.kind in "fiu" and isinstance(cells.name, str)  # a list of texts is called ``text``
+    return cells.to_frame(cells.name if is_named_number else 0), SERIES
 
 
 def _write_column(cells: Any) -> dict[str, Any]:

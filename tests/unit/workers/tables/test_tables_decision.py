@@ -255,3 +255,40 @@ def test_rows_that_lack_a_category_whose_name_xgboost_has_lost_are_refused():
     model = xgboost.XGBRegressor(n_estimators=2, enable_categorical=True).fit(rows.astype({"city": "category"}), AMOUNT)
     with pytest.raises(UsageError, match="3 categories of 'city', and the rows only 2"):
         push(model, rows=rows[rows.city != "Oslo"].astype({"city": "category"}))
+
+
+def test_classes_that_fit_dense_and_sparse_rows_do_not_count_as_a_check(tmp_path):
+    rows = csr_matrix(NUMBERS)
+    model = xgboost.XGBClassifier(n_estimators=3, learning_rate=0.05, n_jobs=1)
+    model.fit(rows, (ROWS.visits == 0) & (ROWS.age > 55) | (ROWS.visits > 2))
+    files = {"rows": tmp_path / "rows.csv", "answers": tmp_path / "answers.csv"}
+    NUMBERS.to_csv(files["rows"], index=False)
+    pd.Series(model.predict(rows)).to_csv(files["answers"], index=False)
+    with pytest.raises(UsageError, match="do not show whether your rows are a sparse matrix"):
+        push(model, **files)
+    without_zeros = NUMBERS[NUMBERS.visits > 0]
+    without_zeros.to_csv(files["rows"], index=False)
+    pd.DataFrame(model.predict_proba(csr_matrix(without_zeros))).to_csv(files["answers"], index=False)
+    assert "sparse" in str(push(model, **files).decision.unchecked)
+
+
+def test_the_user_chooses_the_rounds_of_a_booster_that_has_stopped_early():
+    matrix = xgboost.DMatrix(NUMBERS, AMOUNT)
+    held_out = [(xgboost.DMatrix(NUMBERS, -AMOUNT), "test")]
+    booster = xgboost.train({"nthread": 1}, matrix, 9, evals=held_out, early_stopping_rounds=2, verbose_eval=False)
+    with pytest.raises(UsageError, match="stopped early"):
+        push(booster, rows=NUMBERS)
+    for chosen in booster[:], booster[: booster.best_iteration + 1]:
+        values = [answer["value"] for answer in push(chosen, rows=NUMBERS).ask(NUMBERS)]
+        assert values == pytest.approx(chosen.predict(matrix), rel=1e-5)
+
+
+@pytest.mark.parametrize("dtype", [bool, str, "category"])
+def test_true_and_false_as_categories_of_catboost_need_rows(dtype):
+    rows = NUMBERS.assign(roman=(ROWS.city == "Rome").astype(dtype))
+    model = catboost.CatBoostRegressor(**CAT, cat_features=["roman"]).fit(rows, AMOUNT)
+    served = push(model, rows=rows)
+    for request in rows, rows.to_csv(index=False).encode():
+        check_answers(served.ask(request), ask_library(model, rows))
+    with pytest.raises(UsageError, match="true or false"):
+        push(model).ask(rows)
