@@ -9,6 +9,7 @@ import sys
 from itertools import count
 from pathlib import Path
 
+import pandas as pd
 import skops.io
 
 from agent.foundation.errors import UsageError
@@ -27,7 +28,11 @@ def find_outcome(seed, library=None):
     except UsageError as error:
         return "refused", f"seed {seed}: {error}"
     try:
-        check_answers(served.ask(drawn.requests), ask_library(drawn.model, drawn.unseen))
+        expected = ask_library(drawn.model, drawn.unseen)
+        check_answers(served.ask(drawn.requests), expected)
+        # From the records, since pandas would write a float32 with fewer digits.
+        csv = pd.DataFrame(list_records(drawn.requests)).to_csv(index=False)
+        check_answers(served.ask(csv.encode()), expected)
     except (AssertionError, UsageError, ValueError) as error:
         return "differs", f"seed {seed}: {error}"
     assert not served.trusted, f"the libraries' own parts need no approval: {served.trusted}"

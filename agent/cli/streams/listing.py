@@ -34,6 +34,8 @@ def list_streams(args: argparse.Namespace) -> int:
     for site in sites:
         texts = [row["problem"] for row in (*site["streams"], *site["sinks"]) if row["problem"]]
         texts += [f"{site['dropped']} events were dropped"] if site["dropped"] else []
+        failing = (row for row in site["streams"] if row.get("failed"))
+        texts += [f"{row['stream']} got no answer for {row['failed']} inputs of {row['source']}" for row in failing]
         closed = (row["source"] for row in site["streams"] if row["state"] == "withheld")
         texts += [f"the state and figures of {source} are shown only within its residency" for source in closed]
         notes += [f"{site['site']}: {text}" for text in texts]
