@@ -43,6 +43,8 @@ class ModelCalls:
         self._endpoint = endpoint_of(site)
         labels = residency if isinstance(residency, str) else ",".join(residency)
         self._headers = {"Atoll-Residency": labels} if labels else {}
+        self._versions: set[str] = set()
+        """Those that have answered batches of columns."""
 
     def ask(self, inputs: Any, request: object, person: object) -> Any:
         """Return the answer to one request."""
@@ -88,6 +90,11 @@ class ModelCalls:
             for answers in chain.from_iterable(asked):
                 batches.append(answers)
                 progress.add(len(answers), time.monotonic())
+        if len(self._versions) > 1:
+            warn(
+                f"atoll: WARNING: the versions {' and '.join(sorted(self._versions))} have each answered some rows;"
+                f" for the answers of a single one, ask {self._model}:VERSION"
+            )
         return batches
 
     def _ask_by_record(self, table: Any, progress: RowProgress) -> Any:
@@ -169,7 +176,9 @@ class ModelCalls:
         body, json_bytes = write_frame(table)
         _check_size(body, table)
         path = model_path(self._model, "infer")
-        return read_frame(self._send(path, body, "application/octet-stream", {HEADER_NAME: str(json_bytes)}))
+        response = self._send(path, body, "application/octet-stream", {HEADER_NAME: str(json_bytes)})
+        self._versions.add(json.loads(response.body[: response.json_bytes])["model_version"])
+        return read_frame(response)
 
     def _ask_batch(self, send: Callable[[Any], Any], table: Any) -> list[Any]:
         """Return what ``send`` gives for the rows, or for each of their parts if they are too many."""

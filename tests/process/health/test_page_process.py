@@ -379,12 +379,16 @@ async def test_a_model_of_tables_is_tried_by_column_name(browser: Chromium, page
     labels, body = await browser.run(
         """import("/static/model_trial.js").then(async ({ formFor }) => {
           const columns = [{ name: "age", type: "number" }, { name: "pipe, size", type: "class", classes: ['3"'] }];
-          const { parts, read } = formFor({ inputs: [], parameters: { "atoll.names": JSON.stringify({ columns }) } });
+          const formOf = (note) => formFor({ inputs: [], parameters: { "atoll.names": JSON.stringify(note) } });
+          const { parts, read } = formOf({ columns });
+          for (const key of ["inherited", "predict"]) {
+            parts.push(...formOf({ tensors_only: "upgrade", [key]: { columns } }).parts);
+          }
           parts[1].querySelector("input").value = '3"';
           return [parts.map((part) => part.querySelector("label").textContent), (await read()).body];
         })"""
     )
-    assert labels == ["age", "pipe, size"]
+    assert labels == ["age", "pipe, size"] * 3
     assert body.splitlines() == ['"age","pipe, size"', '"","3"""']
 
 

@@ -9,7 +9,9 @@ from scipy.sparse import csr_matrix
 
 from agent.client import Busy, UsageError, model_calls
 from agent.serving.error_responses import TooLarge
-from agent.serving.named.model_names import NOTE, NUMBER, PERSON_FIELDS, TEXT, Column, ModelNames
+from agent.serving.named.column_tensors import TAKES_COLUMNS
+from agent.serving.named.model_names import NOTE, NUMBER, PERSON_FIELDS, TEXT, Column, ModelNames, Prediction, Term
+from agent.serving.named.questions import Message
 
 ROWS = pd.DataFrame({"age": [50, 60], "visit": ["a", "b"]})
 
@@ -74,3 +76,14 @@ def test_the_rows_of_a_push_can_be_asked_in_their_own_container(calls, monkeypat
     assert calls.ask_rows(pd.DataFrame(ROWS.to_numpy()), None, None)[0].to_dict("records") == records
     assert calls.ask(csr_matrix([[0, 2]]), None, None) == [[0, 2]]
     assert calls.ask({"delay": pd.Timedelta(days=2)}, None, None) == {"delay": "2 days 00:00:00"}
+
+
+@pytest.mark.parametrize(("versions", "warns"), [("11", False), ("21", True)])
+def test_the_user_is_told_if_two_versions_have_answered_her_rows(calls, monkeypatch, capsys, versions, warns):
+    names = ModelNames((Column("age", NUMBER),), Prediction(0), {"features": (Term("age"),)}, rows_max=1)
+    bodies = [json.dumps({"model_version": version, "outputs": []}).encode() for version in versions]
+    responses = [Message(body, len(body)) for body in bodies]
+    metadata = {"parameters": {NOTE: names.written(), TAKES_COLUMNS: "1"}}
+    monkeypatch.setattr(calls, "_send", lambda _, body, *__: responses.pop() if body else metadata)
+    calls.ask_rows(ROWS, None, None)
+    assert ("the versions 1 and 2" in capsys.readouterr().err) == warns

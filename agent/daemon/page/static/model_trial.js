@@ -121,7 +121,8 @@ export function trial(site, name) {
 export function formFor(metadata) {
   const notes = metadata.parameters ?? {};
   if (metadata.platform === "language") return conversation(parsed(notes.tasks)?.[0] ?? "generate");
-  const names = parsed(notes["atoll.names"]);
+  const note = parsed(notes["atoll.names"]);
+  const names = note?.inherited ?? note?.predict ?? note; // wrapped, so that older sites do not misread it
   if (takesCsv(names)) return tableRow(names.columns);
   const kinds = metadata.platform?.startsWith("onnx") ? {} : (parsed(notes.inputs) ?? {});
   const optional = metadata.platform?.startsWith("onnx") ? [] : (parsed(notes.optional) ?? []);
@@ -154,7 +155,7 @@ function takesCsv(names) {
 /** A field for each column. The row is sent as CSV, so that the site reads each cell by its column's type. */
 function tableRow(columns) {
   const cells = columns.map((_, index) => element("input", { type: "text", id: `trial-${index}` }));
-  const hint = ({ type, classes }) => (classes?.length && classes.length <= CLASSES_SHOWN_MAX ? classes.join(", ") : type);
+  const hint = ({ type, classes }) => (classes?.length && classes.length <= CLASSES_SHOWN_MAX ? classes.filter((name) => name && name !== "*").join(", ") : type);
   const line = (texts) => `${texts.map((text) => `"${text.replaceAll('"', '""')}"`).join(",")}\n`;
   return {
     parts: columns.map((column, index) => field(cells[index].id, column.name, cells[index], hint(column))),
