@@ -22,8 +22,6 @@ import msgpack
 import psutil
 import pytest
 
-from tests.huge_pages import use_huge_pages
-
 INDEX_BYTES = 4
 IDLE_CORES_MIN, IDLE_S = 0.6, 5.0
 """A spare process begins a file after this much of a core has been idle for this long. Most files need less."""
@@ -48,7 +46,6 @@ def pytest_runtestloop(session: pytest.Session) -> bool | None:
     if "torch" in sys.modules:  # each process would import it for its first optimizer
         importlib.import_module("torch._dynamo")
     session.config._tmp_path_factory.getbasetemp()  # one for all
-    use_huge_pages()
     files = [[*items] for _, items in itertools.groupby(session.items, lambda item: item.path)]
     _run_files(session, files, option.forks, option.spare_forks)
     if session.shouldfail:

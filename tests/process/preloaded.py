@@ -252,7 +252,6 @@ def grow_interned_strings() -> None:
 def load(*, has_children: bool) -> None:
     """Import what the verbs import when they run."""
     from agent.drivers.system import memory_tuning  # noqa: PLC0415 - see ``__main__``
-    from tests.huge_pages import use_huge_pages  # noqa: PLC0415
 
     with memory_tuning.importing():
         import agent.cli.main  # noqa: PLC0415
@@ -279,7 +278,6 @@ def load(*, has_children: bool) -> None:
     weakref.finalize._registry.clear()
     atexit.register(weakref.finalize._exitfunc)
     gc.freeze()
-    use_huge_pages()
 
 
 if __name__ == "__main__":
