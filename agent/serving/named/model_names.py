@@ -64,6 +64,8 @@ class Column:
     """They are all whole numbers, filled with zeros to this length; 0 if they are not."""
     words_like_gaps: tuple[str, ...] = ()
     """Those that look like a missing value, such as ``NA`` for Namibia."""
+    has_number_classes: bool = False
+    """Its library has the classes as numbers or booleans, so any other text is a mistake and no unseen class."""
     zone: str = ""
     """``WITHOUT_ZONE`` or ``WITH_ZONE`` if the library gets local times; otherwise a time without one is UTC."""
 
@@ -339,6 +341,7 @@ def _column(found: Any) -> Column:
         is_trimmed=bool(found.get("is_trimmed")),
         digits=int(found.get("digits", 0)),
         words_like_gaps=tuple(map(str, found.get("words_like_gaps", ()))),
+        has_number_classes=bool(found.get("has_number_classes")),
         zone=str(found.get("zone", "")),
     )
 

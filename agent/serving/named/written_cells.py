@@ -62,6 +62,8 @@ def _read_classes(column: Column, cells: Sequence[str], reader: ValueReader) -> 
     others = set(cells).difference(column.classes)
     if not others:
         return cells
+    if column.has_number_classes:
+        return reader.read_numbers(cells, column.notation)
     if column.is_exact:
         spellings = {cell: _respell_category(column, cell) for cell in others}
         return [spellings.get(cell, cell) for cell in cells]

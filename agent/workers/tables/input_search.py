@@ -16,7 +16,7 @@ from agent.serving.named.model_names import CLASS, DATE, NUMBER, TEXT, fits, pac
 from agent.serving.named.rows import RowReader
 from agent.workers.tables.cell_spelling import describe_numbers, describe_texts, describe_times
 from agent.workers.tables.column_uses import ColumnUse, name_gap, trace_columns
-from agent.workers.tables.columns import MISSING_CODE, UNSEEN_TEXT, TableColumn, build_input, class_name
+from agent.workers.tables.columns import MISSING_CODE, TableColumn, build_input, class_name
 from agent.workers.tables.layout import (
     ARRAY,
     CATEGORY,
@@ -193,6 +193,9 @@ def _describe_hashed(column: InputColumn, cells: Any) -> InputColumn:
 def _add_spelling(column: InputColumn, cells: Any) -> InputColumn:
     if column.type == TEXT and not column.is_prose:
         return replace(column, spelling=describe_texts(cells, column.categories))
+    if column.type == CLASS and not _has_texts(column.categories):
+        spelling = describe_numbers(pd.Series(column.categories))
+        return replace(column, spelling=spelling | {"has_number_classes": True})
     if column.type == DATE:
         return replace(column, spelling=describe_times(cells))
     if column.type == NUMBER and cells.dtype.kind in "fiu":
@@ -307,6 +310,8 @@ def try_odd_cells(form: InputForm, predictor: Predictor, records: Sequence[Recor
             continue
         has_gap = takes_all_gaps or any(record[name] in (None, "") for record in records)
         may_be_missing = not column.is_prose and (has_gap or accepts({name: None}))
-        may_be_unseen = column.may_be_unseen and (column.type != CLASS or accepts({name: UNSEEN_TEXT}))
+        may_be_unseen = column.may_be_unseen and (
+            column.type != CLASS or accepts({name: column.name_classes()[OTHERS]})
+        )
         columns[at] = replace(column, may_be_missing=may_be_missing, may_be_unseen=may_be_unseen)
     return replace(form, columns=columns)

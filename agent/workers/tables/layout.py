@@ -3,6 +3,7 @@
 import json
 from collections.abc import Mapping, Sequence
 from dataclasses import asdict, dataclass, field, replace
+from functools import cached_property
 from typing import Any, Final, Self
 
 import numpy as np
@@ -74,7 +75,7 @@ class InputColumn:
         if self.type == CLASS:
             classes = self.name_classes()
             is_exact = all(isinstance(value, str | None) for value in self.categories)
-            return Column(name, CLASS, classes=tuple(classes), is_exact=is_exact)
+            return Column(name, CLASS, classes=tuple(classes), is_exact=is_exact, **self.spelling)
         if self.type == TEXT:
             return Column(
                 name, TEXT, "file", may_be_missing=self.may_be_missing, is_exact=not self.is_prose, **self.spelling
@@ -157,7 +158,7 @@ class InputColumn:
             return pd.Series(numbers).astype("Float64")
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(frozen=True)
 class InputForm:
     """The library's input."""
 
@@ -189,7 +190,15 @@ class InputForm:
         cells = {}
         for at, column in enumerate(self.columns):
             cells[column.label] = column.decode(next(texts) if column.type == TEXT else numbers[:, at])
+            if self._is_float32 and column.type == NUMBER and cells[column.label].dtype == np.float64:
+                cells[column.label] = cells[column.label].astype(np.float32)
         return fill_container(pd.DataFrame(cells), self.container)
+
+    @cached_property
+    def _is_float32(self) -> bool:
+        """Whether the numbers together are float32. One row's gap among small integers must not change that for all."""
+        dtypes = {column.dtype for column in self.columns if column.type == NUMBER}
+        return "float32" in dtypes and dtypes <= {"float32", "float16", "int8", "uint8", "int16", "uint16", "bool"}
 
 
 @dataclass(frozen=True, slots=True)
@@ -205,8 +214,8 @@ class Layout:
 
     def add_types(self, names: ModelNames) -> ModelNames:
         """Have the note of a converted model read numbers and write answers as that of the library does."""
-        notations = {column.name: column.notation for column in self.inputs.name_inputs().columns}
-        columns = tuple(replace(column, notation=notations.get(column.name, 0)) for column in names.columns)
+        spellings = {column_name(column.name): column.spelling for column in self.inputs.columns}
+        columns = tuple(replace(column, **spellings.get(column.name, {})) for column in names.columns)
         return self.answers.add_types(replace(names, columns=columns))
 
     def write(self) -> bytes:

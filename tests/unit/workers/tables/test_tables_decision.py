@@ -292,3 +292,22 @@ def test_true_and_false_as_categories_of_catboost_need_rows(dtype):
         check_answers(served.ask(request), ask_library(model, rows))
     with pytest.raises(UsageError, match="true or false"):
         push(model).ask(rows)
+
+
+@pytest.mark.parametrize("runtime", ["onnx", "library"])
+def test_categories_that_are_numbers_are_read_as_numbers(runtime):
+    rows = pd.DataFrame({"excess": GRADE * 500, "garage": ROWS.visits > 0})
+    model = make_pipeline(pre.OneHotEncoder(handle_unknown="ignore"), linear_model.Ridge()).fit(rows, AMOUNT)
+    served = push(model, rows=rows, runtime=runtime)
+    meant = pd.DataFrame({"excess": [1000, 7], "garage": [True, False]})
+    assert served.ask("excess;garage\n1000,00 €;WAHR\n7;False\n".encode()) == served.ask(meant)
+    for line in b"500;yes", b"#REF!;True":
+        with pytest.raises(UsageError, match="expected one of"):
+            served.ask(b"excess;garage\n" + line)
+
+
+def test_a_gap_among_small_integers_does_not_change_the_other_rows():
+    rows = NUMBERS.astype({"age": "float32", "visits": "int16"})
+    model = make_pipeline(pre.StandardScaler(), xgboost.XGBRegressor(n_estimators=9, n_jobs=1)).fit(rows, AMOUNT)
+    answers = push(model, rows=rows).ask(rows.assign(visits=rows.visits.mask(rows.index == 0)))
+    check_answers(answers[1:], ask_library(model, rows[1:]))
