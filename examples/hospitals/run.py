@@ -5,7 +5,6 @@ import json
 import signal
 import sys
 import time
-from contextlib import suppress
 from pathlib import Path
 from tempfile import TemporaryDirectory
 
@@ -36,6 +35,16 @@ def execute(kernel, code):
         sys.exit(1)
 
 
+def wait_for_ctrl_c(manager):
+    # A KeyboardInterrupt inside is_alive would break the event loop that has to stop the kernel.
+    received = []
+    for number in (signal.SIGINT, signal.SIGTERM):
+        signal.signal(number, lambda number, _: received.append(number))
+    print("The hospitals keep running until you press Ctrl-C.", flush=True)
+    while not received and manager.is_alive():
+        time.sleep(0.2)
+
+
 def main():
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--exit", action="store_true", help="stop the hospitals at the end of the notebook")
@@ -61,10 +70,7 @@ def main():
                 print("", "".join(cell["source"]), "", sep="\n", flush=True)
         if not args.exit:
             execute(kernel, 'fleet.issuer.atoll("ui");')
-            with suppress(KeyboardInterrupt):
-                print("The hospitals keep running until you press Ctrl-C.", flush=True)
-                while manager.is_alive():
-                    time.sleep(1)
+            wait_for_ctrl_c(manager)
     except KeyboardInterrupt:
         sys.exit(130)
     finally:
