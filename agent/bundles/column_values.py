@@ -16,8 +16,10 @@ from agent.bundles.notation import (
     DATE_RIVALS,
     NO_FILE,
     NUMBER_RIVALS,
+    choose_for_commas,
     choose_for_points,
     choose_reading,
+    is_from_other_locale,
     may_assume_points,
     select_readings,
 )
@@ -47,16 +49,19 @@ class ValueReader:
         stated: int = 0,
         *,
         assumes_points: bool = False,
+        trained: int = 0,
     ) -> None:
         """``columns`` may show the file's notation, and ``stated`` is the one that the user has named.
 
         With ``assumes_points``, a semicolon alone raises no doubt about ``12.500``. Released programs rely on that.
+        ``trained`` unites the notations of all columns of a model.
         """
         self._assumes_points = assumes_points
         self.has_assumed = False
         self._columns = columns
         self._separator = separator
         self._stated = stated
+        self._trained = trained
 
     @cached_property
     def _shown(self) -> set[Reading]:
@@ -106,7 +111,7 @@ class ValueReader:
                 self.has_assumed = True
                 return POINT
             return reading
-        return choose_reading(NUMBER_RIVALS, self._stated, self._shown, trained, self._separator)
+        return choose_for_commas(self._shown, trained, self._separator)
 
     def read_times(self, cells: Sequence[str], trained: int = 0) -> list[datetime | str | None]:
         """As ``read_numbers`` for dates and times. They have a time zone only if their cell names one."""
@@ -137,6 +142,8 @@ class ValueReader:
         if proven:
             order = choose_reading(DATE_RIVALS, self._stated, proven)
         elif doubtful:
+            if is_from_other_locale(self._shown, self._trained, self._separator):
+                trained = 0
             order = choose_reading(DATE_RIVALS, self._stated, self._shown, trained)
         else:
             order = None

@@ -135,6 +135,25 @@ def choose_for_points(shown: Collection[Reading], trained: int, separator: str) 
     return choose_reading(NUMBER_RIVALS, Notation.NONE, shown, trained, separator)
 
 
+def choose_for_commas(shown: Collection[Reading], trained: int, separator: str) -> Reading | None:
+    """As ``choose_reading`` for cells like ``5,125``.
+
+    Beside semicolons, a ``2.1`` in another column is more likely a version than a sign that this means 5125.
+    """
+    reading = choose_reading(NUMBER_RIVALS, Notation.NONE, shown, trained, separator)
+    if reading is POINT and separator == ";" and not trained & Notation.POINT_BESIDE_SEMICOLONS:
+        return None
+    return reading
+
+
+def is_from_other_locale(shown: Collection[Reading], trained: int, separator: str) -> bool:
+    """Whether a file's decimal mark or separator differs from the training data's, so that its dates may differ too."""
+    if not select_readings(trained, NUMBER_RIVALS):
+        return False
+    marks = [reading for reading in NUMBER_RIVALS if reading in shown]
+    return not _recall_readings(marks or NUMBER_RIVALS, trained, separator)
+
+
 def may_assume_points(shown: Collection[Reading], trained: int) -> bool:
     """Whether nothing in a file or in the training data speaks against a decimal point."""
     if COMMA in shown or trained & (Notation.COMMA | Notation.UNKNOWN):

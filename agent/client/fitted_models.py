@@ -2,6 +2,8 @@
 
 import warnings
 from collections.abc import Iterable, Mapping
+from copy import deepcopy
+from importlib import import_module
 from os import PathLike
 from pathlib import Path
 from typing import Any
@@ -12,7 +14,7 @@ from agent.drivers.system.extras import require
 from agent.foundation.errors import UsageError
 from agent.workers.tables.decision import LIBRARY, ONNX, Decision, decide
 from agent.workers.tables.library_check import ask_directly, name_format
-from agent.workers.tables.model_parts import summarize_error, walk_parts
+from agent.workers.tables.model_parts import derives_from, summarize_error, walk_parts
 from agent.workers.tables.options import TableOptions
 from agent.workers.tables.sample_files import read_sample
 from agent.workers.tables.samples import Sample, take_sample
@@ -85,6 +87,18 @@ def _list_names(given: Iterable[object] | None) -> list[str]:
     return given.split(",") if isinstance(given, str) else [*map(str, () if given is None else given)]
 
 
+def _keep_output_setting(model: Any) -> Any:
+    """Return a model whose steps remember ``sklearn.set_config(transform_output=...)``, which sites do not have."""
+    output = import_module("sklearn").get_config().get("transform_output", "default")
+    if output == "default":
+        return model
+    model = deepcopy(model)
+    for part in [*walk_parts(model)]:
+        if derives_from(part, "_SetOutputMixin"):  # ``set_output`` would also overrule a step's own choice
+            vars(part).setdefault("_sklearn_output_config", {}).setdefault("transform", output)
+    return model
+
+
 def _save_model(model: Any, folder: Path, options: dict[str, Any]) -> Path:
     library = name_format(model)
     if library != "skops":
@@ -94,6 +108,7 @@ def _save_model(model: Any, folder: Path, options: dict[str, Any]) -> Path:
     require("tables", "the model cannot be saved", ("skops",))
     skops = import_skops()
     path = folder / "model.skops"
+    model = _keep_output_setting(model)
     parts = [*walk_parts(model)]
     with name_lambdas(parts):
         try:

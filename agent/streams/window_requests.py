@@ -141,7 +141,7 @@ def _inputs(signature: Signature) -> list[Binding]:
 
 def _is_ambiguous(text: str, column: Column) -> bool:
     """Whether a device's ``"12.500"`` would have been another number in the model's training data."""
-    if column.notation & Notation.POINT_GROUPS:
+    if column.notation & (Notation.POINT_GROUPS | Notation.LARGE_INTEGERS):
         try:
             ValueReader().read_numbers([text], column.notation)
         except AmbiguousCell:

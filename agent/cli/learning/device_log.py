@@ -12,7 +12,7 @@ from zoneinfo import ZoneInfo
 from agent.bundles.column_values import AmbiguousCell, ValueReader
 from agent.bundles.notation import parse_notation
 from agent.bundles.number_and_date_parsing import Reading, parse_time
-from agent.cli.learning.number_labels import read_number_labels
+from agent.cli.learning.number_labels import make_label_reader, read_number_labels
 from agent.cli.shared.spreadsheet_rows import heading, plain_cell, read_sheet
 from agent.config.sections.maintenance import is_time_zone
 from agent.foundation.errors import UsageError
@@ -151,9 +151,7 @@ class DeviceLog:
         """Of each device, in the order of their ends."""
         headings, needed = _choose_columns(form, label_column)
         table, rows = read_sheet(text, path, headings, needed, has_comments=False)
-        self._values = ValueReader(
-            table.columns, table.separator, parse_notation(form.decimal or ""), assumes_points=True
-        )
+        self._values = make_label_reader(table, form.decimal or "", assumes_points=True)
         if not form.time_format:
             self._form = form._replace(date_order=self._find_date_order(rows))
         if form.all_as:  # it is not written in the file's notation

@@ -7,9 +7,7 @@ from pathlib import Path
 from typing import Any, NamedTuple
 
 from agent.bundles.cell_values import MISSING
-from agent.bundles.column_values import ValueReader
-from agent.bundles.notation import parse_notation
-from agent.cli.learning.number_labels import read_number_labels
+from agent.cli.learning.number_labels import make_label_reader, read_number_labels
 from agent.cli.shared.spreadsheet_rows import Sheet, heading, plain_cell, read_sheet
 from agent.foundation.errors import UsageError
 from agent.learning.labels import Task
@@ -48,7 +46,7 @@ class LabelTable:
 
         missing_labels = _list_missing_labels(classes)
         table, rows = _read_sheet(text, path, key, label_names)
-        self._values = ValueReader(table.columns, table.separator, parse_notation(decimal))
+        self._values = make_label_reader(table, decimal)
         for number, cells in rows:
             row = "" if key else cells.get("row", "")
             target = _Target(_key(cells[key or "id"]), _key(row))

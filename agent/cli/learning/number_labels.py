@@ -5,7 +5,18 @@ from collections.abc import Mapping
 from pathlib import Path
 
 from agent.bundles.column_values import AmbiguousCell, ValueReader
+from agent.bundles.notation import parse_notation
+from agent.bundles.text_table import TextTable
 from agent.foundation.errors import UsageError
+
+
+def make_label_reader(table: TextTable, decimal: str, *, assumes_points: bool = False) -> ValueReader:
+    """Return the reader for a file's labels.
+
+    Its other columns may have anything, such as the list ``1,2``. They only confirm what semicolons suggest.
+    """
+    evidence = table.columns if table.separator == ";" else ()
+    return ValueReader(evidence, table.separator, parse_notation(decimal), assumes_points=assumes_points)
 
 
 def read_number_labels(

@@ -9,6 +9,7 @@ from typing import Any, Final
 from agent.bundles.column_kinds import column_name
 from agent.bundles.column_values import ValueReader
 from agent.bundles.delimited_layout import SEPARATORS, UNNAMED, is_blank
+from agent.bundles.notation import unite_notations
 from agent.bundles.text_table import TextTable, choose_layout, read_table
 from agent.bundles.total_rows import ends_with_bare_total, is_beyond_chance
 from agent.foundation.errors import UsageError
@@ -77,7 +78,8 @@ def read_csv(body: bytes, reader: RowReader, stated: int = 0) -> Columns:
     texts = {name for name, column in columns.items() if column.type in (TEXT, CLASS)}
     # An ignored column may have anything, such as addresses that look like 192.168.100.200.
     evidence = (cells for name, cells in written.items() if name not in texts and not reader.unread({name: None}))
-    value_reader = ValueReader(evidence, table.separator, stated, assumes_points=reader.assumes_points)
+    trained = unite_notations([column.notation for column in columns.values()])
+    value_reader = ValueReader(evidence, table.separator, stated, assumes_points=reader.assumes_points, trained=trained)
     values: dict[str, Sequence[Any]] = dict(written)
     for name, column in columns.items():
         if not is_unicode and name in texts:

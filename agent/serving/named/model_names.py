@@ -59,11 +59,15 @@ class Column:
     may_be_infinite: bool = False
     """A number of any size is passed on, because the model's own library judges it."""
     is_trimmed: bool = False
-    """This and the next two describe categories that are passed on as texts. None has blanks around it."""
+    """This and the next four describe categories that are passed on as texts. None has blanks around it."""
     digits: int = 0
-    """They are all whole numbers, filled with zeros to this length; 0 if they are not."""
+    """Those that are whole numbers are filled with zeros to this length; 0 if there are none."""
     words_like_gaps: tuple[str, ...] = ()
     """Those that look like a missing value, such as ``NA`` for Namibia."""
+    has_float_texts: bool = False
+    """Those that are numbers are written as Python writes a float, such as ``12.0``."""
+    doubts_gap_words: bool = False
+    """Nothing has shown whether a further word such as ``NA`` is a category or a missing value."""
     has_number_classes: bool = False
     """Its library has the classes as numbers or booleans, so any other text is a mistake and no unseen class."""
     zone: str = ""
@@ -74,6 +78,12 @@ class Column:
         """The numbers of its classes, as they are spelt and as a data set stores them."""
         spelt = {name: number for number, name in enumerate(self.classes)}
         return {composed(name).strip(): number for name, number in spelt.items()} | spelt
+
+    @cached_property
+    def code_width(self) -> int:
+        """The length of its classes of digits if they all have the same, as postcodes do; otherwise 0."""
+        widths = {len(name) for name in self.classes if name.isdecimal()}
+        return widths.pop() if len(widths) == 1 else 0
 
     @cached_property
     def numbers(self) -> ClassNumbers:
@@ -341,6 +351,8 @@ def _column(found: Any) -> Column:
         is_trimmed=bool(found.get("is_trimmed")),
         digits=int(found.get("digits", 0)),
         words_like_gaps=tuple(map(str, found.get("words_like_gaps", ()))),
+        has_float_texts=bool(found.get("has_float_texts")),
+        doubts_gap_words=bool(found.get("doubts_gap_words")),
         has_number_classes=bool(found.get("has_number_classes")),
         zone=str(found.get("zone", "")),
     )

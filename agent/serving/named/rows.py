@@ -295,6 +295,8 @@ def _spell_category(column: Column, value: Any) -> Any:
     """Return the text for a category that is missing or a whole number; pandas often turns 17 into 17.0."""
     if value is None and column.may_be_missing:
         return ""
+    if column.has_float_texts and isinstance(value, int | float) and abs(value) <= FLOAT32_MAX:
+        return str(float(value))
     if isinstance(value, float) and value.is_integer():
         value = int(value)
     if not isinstance(value, int):

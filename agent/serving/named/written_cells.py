@@ -16,6 +16,7 @@ MISSING_IN_PANDAS: Final = frozenset(("NA", "N/A", "n/a", "#N/A", "<NA>", "NaN",
 """A pushed model was fitted on what pandas had read, where ``?`` or ``-`` is a category like any other."""
 _ISO_TIMES: Final = re.compile(rf"(?:\d{{4}}-\d\d-\d\d(?:[T ]\d\d:\d\d(?::\d\d)?Z?)?(?:{END}|\Z))++", re.ASCII)
 _WHOLE_NUMBER: Final = re.compile(r"(0|[1-9][0-9]{0,17})(?:[.,]0)?")
+_FLOAT: Final = re.compile(r"-?(?:0|[1-9][0-9]{0,14})(?:,[0-9]{1,15})?")
 _PARAMETER: Final = re.compile(r';\s*(decimal|dates)\s*=\s*"?([^;"\s]*)')
 
 
@@ -74,21 +75,39 @@ def _read_classes(column: Column, cells: Sequence[str], reader: ValueReader) -> 
     return [number if cell in doubtful else cell for cell, number in zip(cells, numbers, strict=True)]
 
 
-def _respell_category(column: Column, cell: str) -> str | int | None:
+def _respell_category(column: Column, cell: str) -> str | None:
     text = composed(cell).strip()
     if text in column.exact_numbers:
         return text
     if text in MISSING_IN_PANDAS:
         return None
-    return _restore_whole_number(text)
+    number = _restore_whole_number(text)
+    spellings = [_restore_float(text), str(number)]
+    if isinstance(number, int):
+        spellings.append(str(number).zfill(column.code_width))
+    return next((spelling for spelling in spellings if spelling in column.exact_numbers), text)
 
 
 def _respell_text(column: Column, cell: str) -> str | int | None:
     """Read a category that the model's library gets as a text."""
     text = cell.strip() if column.is_trimmed else cell
     if column.may_be_missing and text in MISSING_IN_PANDAS and text not in column.words_like_gaps:
+        if column.doubts_gap_words:
+            raise UsageError(
+                f"column {column.name!r}: {text!r} may be a category or a missing value",
+                mend="leave a missing cell empty; send a category as JSON, or push the model with rows that have it",
+            )
         return None
+    if column.has_float_texts:
+        return _restore_float(text)
     return _restore_whole_number(text) if column.digits else text
+
+
+def _restore_float(text: str) -> str:
+    """A spreadsheet saves the categories 12.0 and 4.5 as 12 and perhaps 4,5."""
+    if _FLOAT.fullmatch(text) and not TWO_MEANINGS.fullmatch(text):
+        return str(float(text.replace(",", ".")))
+    return text
 
 
 def _restore_whole_number(text: str) -> str | int:

@@ -22,7 +22,7 @@ def describe_numbers(cells: Any) -> dict[str, Any]:
 
 def describe_times(cells: Any) -> dict[str, Any]:
     """Return fields of ``Column`` for a Series of times."""
-    if cells.dt.tz is None:
+    if cells.dtype == object or cells.dt.tz is None:
         return {"zone": WITHOUT_ZONE}
     return {} if str(cells.dt.tz) == "UTC" else {"zone": WITH_ZONE}
 
@@ -30,18 +30,17 @@ def describe_times(cells: Any) -> dict[str, Any]:
 def describe_texts(cells: Any, categories: Sequence[Any]) -> dict[str, Any]:
     """Return fields of ``Column`` for a Series of categories that the library gets as texts."""
     texts = {str(value) for value in (*cells.dropna(), *categories) if value is not None} - {""}
-    if not texts:
-        return {}
+    codes = {text for text in texts if re.fullmatch(r"[0-9]+", text)}
     return {
-        "is_trimmed": all(text == text.strip() for text in texts),
-        "digits": _count_digits(texts - MISSING_IN_PANDAS),
+        "is_trimmed": bool(texts) and all(text == text.strip() for text in texts),
+        "digits": _count_digits(codes),
         "words_like_gaps": tuple(sorted(texts & MISSING_IN_PANDAS)),
+        "has_float_texts": not codes and any(re.fullmatch(r"-?[0-9]+\.[0-9]+", text) for text in texts),
+        "doubts_gap_words": not categories and not cells.hasnans,
     }
 
 
-def _count_digits(texts: set[str]) -> int:
-    if not texts or not all(re.fullmatch(r"[0-9]+", text) for text in texts):
-        return 0
-    if any(text.startswith("0") for text in texts):
-        return min(map(len, texts))
-    return 1
+def _count_digits(codes: set[str]) -> int:
+    if any(code.startswith("0") for code in codes):
+        return min(map(len, codes))
+    return 1 if codes else 0

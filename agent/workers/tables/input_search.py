@@ -21,6 +21,7 @@ from agent.workers.tables.layout import (
     ARRAY,
     CATEGORY,
     CODES,
+    DAYS,
     FRAME,
     RECORDS,
     SERIES,
@@ -34,7 +35,7 @@ from agent.workers.tables.model_parts import is_kind, reads_texts, steps_of
 from agent.workers.tables.naming import find_column, name_columns, read_own_columns, spell_column
 from agent.workers.tables.options import TableOptions
 from agent.workers.tables.predictor import Predictor
-from agent.workers.tables.samples import Sample, name_dtype
+from agent.workers.tables.samples import Sample, name_dtype, name_type
 
 Record = dict[str, Any]
 """A row as a request has it."""
@@ -158,10 +159,10 @@ def _type_cells(use: ColumnUse, sample: Sample | None, label: Any, types: Mappin
 
 
 def _describe_column(use: ColumnUse, label: Any, cells: Any) -> InputColumn:
-    column = InputColumn(use.column.name, label, dtype=name_dtype(cells.dtype), gap=_find_gap(use, cells))
+    column = InputColumn(use.column.name, label, dtype=name_type(cells), gap=_find_gap(use, cells))
     if not use.categories and not use.is_open:
         return replace(column, type=UNREAD, dtype="float64")
-    if cells.dtype.kind == "M":
+    if cells.dtype.kind == "M" or column.dtype == DAYS:
         return replace(column, type=DATE)
     if use.is_hashed:
         return _describe_hashed(column, cells)

@@ -28,6 +28,8 @@ UNREAD: Final = "unread"
 CATEGORY: Final = "category"
 CODES: Final = "codes"
 """In the place of a type: the library gets each category's place in the list."""
+DAYS: Final = "days"
+"""In the place of a type: objects of ``datetime.date``, as from a database."""
 GAPS: Final[Mapping[str, Any]] = {"nan": np.nan, "none": None, "na": pd.NA, "empty": ""}
 """The ways to write a missing text, which libraries tell apart."""
 MICROSECONDS_PER_DAY: Final = 86_400e6
@@ -43,7 +45,7 @@ class InputColumn:
     type: str = NUMBER
     """How requests have it: ``NUMBER``, ``DATE``, ``CLASS``, ``TEXT`` or ``UNREAD``."""
     dtype: str = "float64"
-    """Its type in pandas, or ``CODES``."""
+    """Its type in pandas, ``CODES`` or ``DAYS``."""
     categories: Sequence[Any] = ()
     categories_dtype: str | None = None
     is_ordered: bool = False
@@ -97,6 +99,8 @@ class InputColumn:
         """Return its part of a tensor as the library takes it."""
         if self.type == DATE:
             times = pd.to_datetime((cells * MICROSECONDS_PER_DAY).round(), unit="us", utc=True)
+            if self.dtype == DAYS:
+                return pd.Series(times.date, dtype=object)
             zone = getattr(pd.api.types.pandas_dtype(self.dtype), "tz", None)
             return pd.Series(times.tz_convert(zone)).astype(self.dtype)
         if self.type == CLASS:

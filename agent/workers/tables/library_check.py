@@ -66,7 +66,7 @@ def ask_directly(model: Any, sample: Sample, options: TableOptions) -> Sample:
             mend="push booster[: booster.best_iteration + 1] for its best rounds, or booster[:] for all",
         )
     predictor = Predictor(model, options.missing)
-    with _explain("the model does not answer your rows", "give rows that its predict takes"):
+    with _explain("the model does not answer your rows", "give rows that its predict takes without their index"):
         form, frame = find_inputs(model, sample, options, [])
         predictor.find_targets(fill_container(frame, form.container))
         return add_answers(sample, predictor, fill_container(frame, form.container))

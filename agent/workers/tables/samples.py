@@ -3,6 +3,7 @@
 import json
 from collections.abc import Mapping
 from dataclasses import dataclass, replace
+from datetime import date
 from decimal import Decimal
 from typing import Any, Final, Self
 
@@ -12,7 +13,7 @@ from scipy.sparse import issparse
 
 from agent.foundation.errors import UsageError
 from agent.workers.tables.column_uses import name_gap
-from agent.workers.tables.layout import ARRAY, CATEGORY, FRAME, GAPS, RECORDS, SERIES, SPARSE
+from agent.workers.tables.layout import ARRAY, CATEGORY, DAYS, FRAME, GAPS, RECORDS, SERIES, SPARSE
 from agent.workers.tables.predictor import Predictor
 
 ROWS_MAX: Final = 5000
@@ -94,6 +95,13 @@ def name_dtype(dtype: Any) -> str:
     return name
 
 
+def name_type(cells: Any) -> str:
+    """As ``name_dtype`` for a column, whose objects may be dates."""
+    if cells.dtype == object and {*map(type, cells.dropna())} == {date}:
+        return DAYS
+    return name_dtype(cells.dtype)
+
+
 def _as_table(rows: Any) -> tuple[Any, str]:
     if issparse(rows):
         return rows.tocsr(), SPARSE
@@ -118,7 +126,7 @@ def _as_table(rows: Any) -> tuple[Any, str]:
 
 def _write_column(cells: Any) -> dict[str, Any]:
     if cells.dtype != CATEGORY:
-        return {"dtype": name_dtype(cells.dtype), "cells": cells.tolist()}
+        return {"dtype": name_type(cells), "cells": cells.tolist()}
     categories = _write_column(cells.cat.categories)
     return {"categories": categories, "is_ordered": cells.cat.ordered, "cells": cells.cat.codes.tolist()}
 
@@ -132,4 +140,6 @@ def _write_cell(cell: Any) -> Any:
 def _read_column(column: Mapping[str, Any]) -> Any:
     if "categories" in column:
         return pd.Categorical.from_codes(column["cells"], _read_column(column["categories"]), column["is_ordered"])
+    if column["dtype"] == DAYS:
+        return pd.Series(pd.to_datetime(column["cells"]).date)
     return pd.Series(column["cells"], dtype=column["dtype"])

@@ -247,6 +247,10 @@ def _exported(model: nn.Module, inputs: Inputs, output: str, *, checks_codes: bo
             verbose=False,
         )
     assert program is not None, "the exporter returns a program when it is given no file"
+    for node in program.model.graph:
+        for value in node.outputs:
+            if value.name in inputs:  # results are named after their operators, and an argument may be called cat
+                value.name = f"{value.name}.result"
     proto = program.model_proto
     _strip(proto, (proto.graph, *proto.functions))
     content: bytes = proto.SerializeToString(deterministic=True)

@@ -27,7 +27,7 @@ export function deployment(place, site) {
   };
   const sources = {
     files: field(inputs.files, "Files", "An ONNX file, perhaps with its weights; a ZIP archive with one; a GGUF file; or a file of XGBoost, LightGBM, CatBoost or skops."),
-    folder: field(inputs.folder, "Folder", "A model's folder from Hugging Face. The site converts it."),
+    folder: field(inputs.folder, "Folder", "A model's folder from Hugging Face or MLflow. The site converts it."),
     hub: field(inputs.hub, "Name at Hugging Face", `${site.name} downloads it from huggingface.co, and converts it.`),
   };
   const name = text("deploy-name", { required: true });

@@ -10,7 +10,7 @@ import pandas as pd
 import pytest
 import xgboost
 from scipy.sparse import csr_matrix
-from sklearn import cluster, covariance, ensemble, linear_model, svm
+from sklearn import cluster, config_context, covariance, ensemble, impute, linear_model, svm
 from sklearn import preprocessing as pre
 from sklearn.calibration import CalibratedClassifierCV
 from sklearn.compose import make_column_transformer
@@ -20,12 +20,14 @@ from sklearn.pipeline import make_pipeline
 from threadpoolctl import threadpool_limits
 
 from agent.client import frames
+from agent.client.fitted_models import save_fitted
 from agent.foundation.errors import UsageError
 from agent.serving.named.answers import inherited_answer
 from agent.serving.named.model_names import NOTE, ModelNames, names_of
 from agent.serving.named.questions import read_question
 from agent.streams.answers import class_names
 from agent.streams.predictions import read_prediction
+from agent.workers.tables.saved_models import load
 from tests.served_tables import ask_library, check_answers, push
 
 pytestmark = pytest.mark.filterwarnings("ignore")
@@ -311,3 +313,44 @@ def test_a_gap_among_small_integers_does_not_change_the_other_rows():
     model = make_pipeline(pre.StandardScaler(), xgboost.XGBRegressor(n_estimators=9, n_jobs=1)).fit(rows, AMOUNT)
     answers = push(model, rows=rows).ask(rows.assign(visits=rows.visits.mask(rows.index == 0)))
     check_answers(answers[1:], ask_library(model, rows[1:]))
+
+
+def test_codes_beside_a_word_and_floats_as_texts_keep_their_category():
+    rows = pd.DataFrame({"zip": np.array(["0101", "5001", "unknown"])[GRADE], "size": (ROWS.visits * 1.5).astype(str)})
+    model = catboost.CatBoostRegressor(**CAT, cat_features=[*rows], one_hot_max_size=20).fit(rows, AMOUNT)
+    served = push(model, rows=rows)
+    meant = pd.DataFrame({"zip": ["5001", "0101"], "size": ["0.0", "1.5"]})
+    for request in b"zip;size\n5001.0;0\n0101;1,5\n", meant.astype({"size": float}):
+        check_answers(served.ask(request), ask_library(model, meant))
+    with pytest.raises(UsageError, match="leading zeros"):
+        served.ask(b"zip;size\n101;0\n")
+
+
+def test_a_number_gets_zeros_only_among_codes_of_one_length():
+    rows = ROWS.replace({"Rome": "10"})
+    model = encode(linear_model.Ridge()).fit(rows, AMOUNT)
+    unseen = rows.assign(city="7")
+    check_answers(push(model, rows=rows).ask(unseen.to_csv(index=False).encode()), ask_library(model, unseen))
+
+
+def read_month(rows):
+    return pd.DataFrame({"month": [day.month for day in rows.day], "is_rome": rows.city == "Rome"})
+
+
+def test_an_own_function_gets_dates_as_dates_and_no_guess_for_na():
+    rows = ROWS[["city"]].assign(day=pd.date_range("2025-09-02", periods=200).date)
+    model = make_pipeline(pre.FunctionTransformer(read_month), linear_model.Ridge()).fit(rows, AMOUNT)
+    served = push(model, rows=rows)
+    check_answers(served.ask(rows), ask_library(model, rows))
+    check_answers(served.ask(b"city;day\nRome;02.09.2025\n"), ask_library(model, rows[:1].assign(city="Rome")))
+    with pytest.raises(UsageError, match="a category or a missing value"):
+        served.ask(b"city;day\nNA;2025-09-02\n")
+
+
+def test_a_saved_pipeline_remembers_that_its_steps_return_data_frames(tmp_path):
+    by_name = make_column_transformer((pre.StandardScaler(), ["age"]))
+    with config_context(transform_output="pandas"):
+        model = make_pipeline(impute.KNNImputer(), by_name, linear_model.Ridge()).fit(NUMBERS, AMOUNT)
+        wanted = model.predict(NUMBERS)
+        path, _ = save_fitted(model, tmp_path, {"rows": NUMBERS})
+    assert load("skops", path.read_bytes(), ()).predict(NUMBERS) == pytest.approx(wanted)

@@ -119,8 +119,8 @@ class Policy(nn.Module):
         super().__init__()
         self.makes = nn.Embedding(5, 3)
 
-    def forward(self, amounts, codes):
-        return amounts.sum(1, keepdim=True) + self.makes(codes[:, 0]) + nn.functional.one_hot(codes[:, 1], 3)
+    def forward(self, amounts, cat):
+        return torch.cat([amounts, self.makes(cat[:, 0]) + nn.functional.one_hot(cat[:, 1], 3)], 1).sum(1)
 
 
 @pytest.fixture(scope="module")
@@ -133,11 +133,11 @@ def policy():
 @pytest.mark.parametrize("codes", [[-1, 0], [5, 0], [0, -1], [0, 3]])
 def test_a_code_that_pytorch_refuses_gets_no_answer(policy, codes):
     with pytest.raises(Exception, match="out of data bounds"):
-        OnnxModel(policy).run({"amounts": torch.ones(1, 2), "codes": torch.tensor([codes])})
+        OnnxModel(policy).run({"amounts": torch.ones(1, 2), "cat": torch.tensor([codes])})
 
 
 def test_data_frames_as_the_example_name_the_columns(policy):
     names = read_names(read_notes(policy)[NOTE])
     row = RowReader(names).read({"cover": 1, "Age": 40, "make": 3, "garage": False})
     tensors = {name: [term.value(row) for term in terms] for name, terms in names.terms.items()}
-    assert tensors == {"amounts": [40, 0], "codes": [3, 1]}
+    assert tensors == {"amounts": [40, 0], "cat": [3, 1]}
