@@ -23,6 +23,7 @@ DEEP, BOXES, BOX_CLASSES = "16-bit images", "boxes", "box classes"
 DIGITS, FRACTIONS, TIMES, CODES = "digits", "fractions", "times", "codes"
 SERIAL_DATES, SPELLINGS, OTHER_FILES = "serial dates", "spellings", "other files"
 DAMAGED_FILES: Final = "damaged files"
+THOUSANDS: Final = "thousands"
 _CAVEATS: Final[Mapping[str, tuple[str, str]]] = {
     DIGITS: (
         "different whole numbers become equal, because they have too many digits",
@@ -33,6 +34,10 @@ _CAVEATS: Final[Mapping[str, tuple[str, str]]] = {
     CODES: ("cells that differ only in zeros, as codes do, become one number", '"text"'),
     SERIAL_DATES: ("its numbers may be Excel's serial dates, which count from 1900", '"excel_date", or "float32"'),
     SPELLINGS: ("cells that differ only in zeros become one class; if they mean two, list both in classes", ""),
+    THOUSANDS: (
+        "only other columns suggest that its marks separate thousands; set decimal in the data set's settings",
+        "",
+    ),
     OTHER_FILES: ("files of other formats in its folder are left out; convert those that are samples", ""),
     DAMAGED_FILES: ("damaged files are left out; at the site, atoll doctor and the job's log name them", ""),
 }

@@ -35,6 +35,7 @@ from agent.bundles.column_kinds import (
     SERIAL_DATES,
     SPELLINGS,
     TEXT,
+    THOUSANDS,
     TIMES,
     column_name,
 )
@@ -49,8 +50,10 @@ from agent.bundles.notation import (
     select_readings,
 )
 from agent.bundles.number_and_date_parsing import (
+    COMMA,
     DATE_READINGS,
     INTEGERS,
+    POINT,
     READINGS,
     SHORT_YEARS,
     UNAMBIGUOUS,
@@ -149,6 +152,8 @@ def columns_of(
             if is_lenient and column.wanted and columns[name].kind == EMPTY:
                 kind = DATES if column.wanted.endswith("date") else NUMBERS
                 columns[name] = replace(columns[name], kind=kind)
+            if not is_lenient and _are_thousands_doubtful(column, readings, chosen):
+                columns[name] = replace(columns[name], caveat=THOUSANDS)
             columns[name] = _note_stated(columns[name], cells, is_lenient=is_lenient)
         parts.clear()
     if not is_lenient:
@@ -213,6 +218,14 @@ def drop_total(cells: Cells, classes: Mapping[str, Sequence[str]]) -> None:
 
 def _fitting(parts: Sequence[Part]) -> list[Reading]:
     return find_readings(part for part in parts if isinstance(part, str))
+
+
+def _are_thousands_doubtful(column: _Source, readings: Sequence[Reading], chosen: Reading | None) -> bool:
+    """Whether other columns, which may have lists or versions, have decided against the separator's usual mark."""
+    if POINT not in readings or COMMA not in readings or select_readings(column.cells.stated, NUMBER_RIVALS):
+        return False
+    unusual, mark = (POINT, ",") if column.cells.separator == ";" else (COMMA, ".")
+    return chosen is unusual and any(mark in part for part in column.parts if isinstance(part, str))
 
 
 def _find_notation(column: _Source, readings: Sequence[Reading]) -> int:

@@ -242,3 +242,14 @@ def test_read_leniently_a_line_of_json_or_an_image_that_does_not_fit_is_left_out
 @pytest.mark.parametrize("form", FORMATS)
 def test_merged_fractions_are_told_beside_a_very_large_number(form: str, tmp_path: Path) -> None:
     assert read(save(tmp_path, [1_767_225_600.25, 1_767_225_601.25, 1e20], form))[1] == "fractions"
+
+
+@pytest.mark.parametrize(
+    ("text", "caveat"),
+    [('kg,pens\n1.125,"1,2"\n', "thousands"), ("kg;firmware\n1,125;2.1\n", "thousands"), ("kg;size\n1.125;2,1\n", "")],
+)
+def test_thousands_that_only_another_column_suggests_against_the_separator_are_told(text, caveat, tmp_path):
+    path = tmp_path / "data.csv"
+    path.write_text(text + text.partition("\n")[2] * 9)
+    tables = read_local_data(LocalData(str(path)), {}, "")
+    assert tables[0].infos[0].caveat == caveat
