@@ -184,6 +184,14 @@ class DeployedCatalog:
             for job in self._publishers.get(version.name, ())
         )
 
+    def is_passed_over(self, version: ModelVersion) -> bool:
+        """Whether a job's version came after a deployment without a rollout, so that applications never got it."""
+        written = self._read_deployment(version.name)
+        if written is None or not written.is_active or written.rollout or written.version == version.version:
+            return False
+        deployed_ms = stamp_of(self._catalog, Key("deployment", version.name)).wall_ms
+        return version.version in self._trained.get(version.name, ()) and version.published_ms > deployed_ms
+
     def _published_ms(self, model: str, version: str) -> int:
         known = self.model(model, version)
         return (known and known.published_ms) or stamp_of(self._catalog, Key("model", f"{model}:{version}")).wall_ms

@@ -333,7 +333,8 @@ class ModelVersions:
         ready = self._ready()
         served: dict[str, list[tuple[Stamp, str]]] = {}
         for version in versions:
-            if not version.kind.is_attached and model_key(version.name, version.version) in ready:
+            is_ready = not version.kind.is_attached and model_key(version.name, version.version) in ready
+            if is_ready and not self._rollouts.deployed.is_passed_over(version):
                 key = Key("model", f"{version.name}:{version.version}")
                 stamped = (stamp_of(self._catalog, key), version.version)
                 served.setdefault(version.name, []).append(stamped)

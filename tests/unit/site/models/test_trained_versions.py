@@ -13,6 +13,7 @@ from agent.site.models.trained_versions import DeployedCatalog, newest, publishe
 from agent.site.site_events_and_effects import ModelFailed
 from agent.wire.catalog_documents import Repeat, Rollout
 from agent.wire.documents.site_move import MOVE, SiteMove, move_name
+from agent.wire.gateway_control_messages import model_key
 from tests.unit.site.models.test_rollouts import NEW, Six
 from tests.unit.site.sites_of_one_cluster import World, a_job, deployment, model, remembered
 
@@ -238,3 +239,15 @@ def test_a_job_and_a_deployment_may_know_a_renamed_site_by_different_names():
     deployed = DeployedCatalog(site.catalog, site.site_jobs, lambda _: True)
     deployed.refresh()
     assert (deployed.deployment("m").version, deployed.deployment("m").sites) == ("job", ("kehl", "site-1"))
+
+
+def test_a_jobs_version_that_was_never_deployed_does_not_answer_while_the_deployed_one_is_not_ready(monkeypatch):
+    six = Gated(repeat=Repeat(1, 0.0, 99))
+    six.submit(deployment("1"))
+    six.world.run(3)
+    six.publish()
+    six.world.run(5)
+    versions = six.nodes[0].site.versions
+    assert six.nodes[0].stage("job.1") == "ready"
+    monkeypatch.setattr(versions, "_ready", lambda: {model_key("m", "job.1")})
+    assert versions.defaults(versions.all_versions().values()) == {"m": "1"}
