@@ -128,7 +128,8 @@ def test_the_command_refuses_other_answers_and_names_the_option_that_helps(sites
     files = ("--rows", berlin.folder / "rows.csv", "--answers", berlin.folder / "answers.csv")
     with pytest.raises(UsageError, match=r"not yours.*--missing=-999"):
         push_file(berlin, path, "marked", *files)
-    assert push_file(berlin, path, "marked", *files, "--missing=-999", "--no-check")["unchecked"] == []
+    stated = ("--missing=-999", "--types=float64")  # rows without zeros cannot show that they are not sparse
+    assert push_file(berlin, path, "marked", *files, *stated, "--no-check")["unchecked"] == []
     check_answers(ask(berlin, "marked", list_records(rows)), ask_library(model, rows))
     with pytest.raises(UsageError, match="library refuses the rows"):
         Client(berlin.config).ask("marked", {"age": np.inf, "Body Mass": 1})

@@ -252,4 +252,4 @@ def test_thousands_that_only_another_column_suggests_against_the_separator_are_t
     path = tmp_path / "data.csv"
     path.write_text(text + text.partition("\n")[2] * 9)
     tables = read_local_data(LocalData(str(path)), {}, "")
-    assert tables[0].infos[0].caveat == caveat
+    assert [info.caveat for info in tables[0].infos if info.name == "kg"] == [caveat]
