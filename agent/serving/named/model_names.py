@@ -80,6 +80,12 @@ class Column:
         return {composed(name).strip(): number for name, number in spelt.items()} | spelt
 
     @cached_property
+    def has_mixed_codes(self) -> bool:
+        """Whether it has classes like both 486 and 428.0, as diagnoses do. Then each spelling is a code of its own."""
+        points = {"." in name for name in self.classes if name.replace(".", "").isdecimal()}
+        return points == {False, True}
+
+    @cached_property
     def code_width(self) -> int:
         """The length of its classes of digits if they all have the same, as postcodes do; otherwise 0."""
         widths = {len(name) for name in self.classes if name.isdecimal()}

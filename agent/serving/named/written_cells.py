@@ -81,6 +81,8 @@ def _respell_category(column: Column, cell: str) -> str | None:
         return text
     if text in MISSING_IN_PANDAS:
         return None
+    if column.has_mixed_codes:
+        return text
     number = _restore_whole_number(text)
     spellings = [_restore_float(text), str(number)]
     if isinstance(number, int):

@@ -31,11 +31,13 @@ def describe_texts(cells: Any, categories: Sequence[Any]) -> dict[str, Any]:
     """Return fields of ``Column`` for a Series of categories that the library gets as texts."""
     texts = {str(value) for value in (*cells.dropna(), *categories) if value is not None} - {""}
     codes = {text for text in texts if re.fullmatch(r"[0-9]+", text)}
+    # Beside codes, as among the diagnoses 486 and 428.0, these are codes too and must stay as they are written.
+    fractions = {text for text in texts if re.fullmatch(r"-?[0-9]+[.,][0-9]+", text)}
     return {
         "is_trimmed": bool(texts) and all(text == text.strip() for text in texts),
-        "digits": _count_digits(codes),
+        "digits": 0 if fractions else _count_digits(codes),
         "words_like_gaps": tuple(sorted(texts & MISSING_IN_PANDAS)),
-        "has_float_texts": not codes and any(re.fullmatch(r"-?[0-9]+\.[0-9]+", text) for text in texts),
+        "has_float_texts": not codes and any(text.endswith(".0") for text in fractions),
         "doubts_gap_words": not categories and not cells.hasnans,
     }
 

@@ -354,3 +354,14 @@ def test_a_saved_pipeline_remembers_that_its_steps_return_data_frames(tmp_path):
         wanted = model.predict(NUMBERS)
         path, _ = save_fitted(model, tmp_path, {"rows": NUMBERS})
     assert load("skops", path.read_bytes(), ()).predict(NUMBERS) == pytest.approx(wanted)
+
+
+@pytest.mark.parametrize(
+    "model",
+    [encode(linear_model.Ridge()), catboost.CatBoostRegressor(**CAT, cat_features=["city"], one_hot_max_size=9)],
+)
+def test_codes_with_and_without_a_point_are_never_respelt(model):
+    rows = ROWS.replace({"Rome": "428.0", "Oslo": "486"})
+    served = push(model.fit(rows, AMOUNT), rows=rows)
+    asked = rows[:4].assign(city=["428.0", "428", "486", "486.0"])
+    check_answers(served.ask(asked.to_csv(index=False).encode()), ask_library(model, asked))
