@@ -13,6 +13,7 @@ import orjson
 from agent.bundles.cell_values import ClassNumbers, composed
 from agent.foundation.errors import Malformed
 from agent.serving.model_signature import Signature, signature_of_metadata
+from agent.serving.named.spelling import UNKNOWN_SPELLING, Spelling, read_spelling
 
 NOTE: Final = "atoll.names"
 NOTE_BYTES_MAX: Final = 36_000
@@ -25,8 +26,6 @@ KNOWN_MAX: Final = 256
 """The most parsed notes that are cached; more than the trained models in use at a site."""
 NUMBER, INTEGER, DATE, CLASS, TEXT, IMAGE = "number", "integer", "date", "class", "text", "image"
 BOOLEAN: Final = "boolean"
-WITHOUT_ZONE: Final = "without"
-WITH_ZONE: Final = "with"
 NEEDS_UPGRADE: Final = "its job has a function predict, which this site can serve after an upgrade"
 INHERITS: Final = "it answers like the version that it replaces, which this site can do after an upgrade"
 HAS_TYPES: Final = "its classes are no texts, which this site can answer after an upgrade"
@@ -58,20 +57,7 @@ class Column:
     """The ``Notation`` of its numbers or dates in the training data; 0 if that is not known."""
     may_be_infinite: bool = False
     """A number of any size is passed on, because the model's own library judges it."""
-    is_trimmed: bool = False
-    """This and the next four describe categories that are passed on as texts. None has blanks around it."""
-    digits: int = 0
-    """Those that are whole numbers are filled with zeros to this length; 0 if there are none."""
-    words_like_gaps: tuple[str, ...] = ()
-    """Those that look like a missing value, such as ``NA`` for Namibia."""
-    has_float_texts: bool = False
-    """Those that are numbers are written as Python writes a float, such as ``12.0``."""
-    doubts_gap_words: bool = False
-    """Nothing has shown whether a further word such as ``NA`` is a category or a missing value."""
-    has_number_classes: bool = False
-    """Its library has the classes as numbers or booleans, so any other text is a mistake and no unseen class."""
-    zone: str = ""
-    """``WITHOUT_ZONE`` or ``WITH_ZONE`` if the library gets local times; otherwise a time without one is UTC."""
+    spelling: Spelling = UNKNOWN_SPELLING
 
     @cached_property
     def exact_numbers(self) -> Mapping[str, int]:
@@ -219,6 +205,14 @@ class ModelNames:
         }
 
     @property
+    def is_strict(self) -> bool:
+        """Whether a doubtful request is refused, although release 0.4 answered it for other models.
+
+        Only a push with rows, or one that the library serves, keeps its digits. No program of 0.4 makes either.
+        """
+        return self.keeps_digits
+
+    @property
     def answers_text(self) -> bool:
         """See ``AS_TEXT``."""
         return [how for _, how, _ in self.fields] == [AS_TEXT]
@@ -354,13 +348,7 @@ def _column(found: Any) -> Column:
         bool(found.get("is_exact")),
         notation=int(found.get("notation", 0)),
         may_be_infinite=bool(found.get("may_be_infinite")),
-        is_trimmed=bool(found.get("is_trimmed")),
-        digits=int(found.get("digits", 0)),
-        words_like_gaps=tuple(map(str, found.get("words_like_gaps", ()))),
-        has_float_texts=bool(found.get("has_float_texts")),
-        doubts_gap_words=bool(found.get("doubts_gap_words")),
-        has_number_classes=bool(found.get("has_number_classes")),
-        zone=str(found.get("zone", "")),
+        spelling=read_spelling(found.get("spelling", {})),
     )
 
 

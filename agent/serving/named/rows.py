@@ -26,12 +26,11 @@ from agent.serving.named.model_names import (
     INTEGER,
     NUMBER,
     TEXT,
-    WITH_ZONE,
-    WITHOUT_ZONE,
     Cell,
     Column,
     ModelNames,
 )
+from agent.serving.named.spelling import WITH_ZONE, WITHOUT_ZONE
 from agent.serving.named.written_cells import read_written
 from agent.serving.plain_input_conversion import file_in_json
 
@@ -63,8 +62,8 @@ class RowReader:
         self._types = names.column_types
         self._unused = {one.name for one, _ in names.unused}
         self._unread = {*names.unread}
-        self.assumes_points = not names.keeps_digits
-        """As for ``ValueReader``. No released program can have pushed a model that keeps its digits."""
+        self.assumes_points = not names.is_strict
+        """As for ``ValueReader``."""
         self._renamed = {names.argument: names.columns[0].name} if names.argument else {}
 
     def knows(self, name: str) -> bool:
@@ -295,14 +294,15 @@ def _spell_category(column: Column, value: Any) -> Any:
     """Return the text for a category that is missing or a whole number; pandas often turns 17 into 17.0."""
     if value is None and column.may_be_missing:
         return ""
-    if column.has_float_texts and isinstance(value, int | float) and abs(value) <= FLOAT32_MAX:
+    if column.spelling.has_float_texts and isinstance(value, int | float) and abs(value) <= FLOAT32_MAX:
         return str(float(value))
     if isinstance(value, float) and value.is_integer():
         value = int(value)
     if not isinstance(value, int):
         return value
-    if len(str(value)) < column.digits:
-        raise _wrong(column, value, f"its categories have {column.digits} digits, so leading zeros may have been lost")
+    digits = column.spelling.digits
+    if len(str(value)) < digits:
+        raise _wrong(column, value, f"its categories have {digits} digits, so leading zeros may have been lost")
     return str(value)
 
 
@@ -321,9 +321,9 @@ def _days(column: Column, value: Any) -> float | None:
         moment = datetime.fromisoformat(value.strip())
     except (AttributeError, ValueError):
         return None
-    if column.zone == WITHOUT_ZONE and moment.utcoffset():
+    if column.spelling.zone == WITHOUT_ZONE and moment.utcoffset():
         raise _wrong(column, value, "the model was fitted on times without a zone, so send the time as its rows had it")
-    if column.zone == WITH_ZONE and moment.tzinfo is None:
+    if column.spelling.zone == WITH_ZONE and moment.tzinfo is None:
         raise _wrong(column, value, "the model was fitted on times with a zone, so add an offset such as +01:00")
     return count_days(moment)
 
@@ -334,7 +334,7 @@ def _class(column: Column, value: Any) -> int | None:
     if column.is_exact and isinstance(value, str | None):
         return column.exact_numbers.get(value or "", column.exact_numbers.get(OTHERS))
     number = column.numbers.number("" if value is None else composed(str(value)))
-    if column.has_number_classes and isinstance(value, str) and column.numbers.is_for_others(number):
+    if column.spelling.has_number_classes and isinstance(value, str) and column.numbers.is_for_others(number):
         return None
     return number if number >= 0 else None
 

@@ -63,7 +63,7 @@ def _read_classes(column: Column, cells: Sequence[str], reader: ValueReader) -> 
     others = set(cells).difference(column.classes)
     if not others:
         return cells
-    if column.has_number_classes:
+    if column.spelling.has_number_classes:
         return reader.read_numbers(cells, column.notation)
     if column.is_exact:
         spellings = {cell: _respell_category(column, cell) for cell in others}
@@ -92,17 +92,17 @@ def _respell_category(column: Column, cell: str) -> str | None:
 
 def _respell_text(column: Column, cell: str) -> str | int | None:
     """Read a category that the model's library gets as a text."""
-    text = cell.strip() if column.is_trimmed else cell
-    if column.may_be_missing and text in MISSING_IN_PANDAS and text not in column.words_like_gaps:
-        if column.doubts_gap_words:
+    text = cell.strip() if column.spelling.is_trimmed else cell
+    if column.may_be_missing and text in MISSING_IN_PANDAS and text not in column.spelling.words_like_gaps:
+        if column.spelling.doubts_gap_words:
             raise UsageError(
                 f"column {column.name!r}: {text!r} may be a category or a missing value",
                 mend="leave a missing cell empty; send a category as JSON, or push the model with rows that have it",
             )
         return None
-    if column.has_float_texts:
+    if column.spelling.has_float_texts:
         return _restore_float(text)
-    return _restore_whole_number(text) if column.digits else text
+    return _restore_whole_number(text) if column.spelling.digits else text
 
 
 def _restore_float(text: str) -> str:

@@ -14,6 +14,7 @@ from agent.bundles.column_kinds import listed_columns
 from agent.foundation.errors import UsageError
 from agent.serving.named.model_names import CLASS, DATE, NUMBER, TEXT, fits, packed
 from agent.serving.named.rows import RowReader
+from agent.serving.named.spelling import Spelling
 from agent.workers.tables.cell_spelling import describe_numbers, describe_texts, describe_times
 from agent.workers.tables.column_uses import ColumnUse, name_gap, trace_columns
 from agent.workers.tables.columns import MISSING_CODE, TableColumn, build_input, class_name
@@ -195,12 +196,12 @@ def _add_spelling(column: InputColumn, cells: Any) -> InputColumn:
     if column.type == TEXT and not column.is_prose:
         return replace(column, spelling=describe_texts(cells, column.categories))
     if column.type == CLASS and not _has_texts(column.categories):
-        spelling = describe_numbers(pd.Series(column.categories))
-        return replace(column, spelling=spelling | {"has_number_classes": True})
+        notation = describe_numbers(pd.Series(column.categories))
+        return replace(column, notation=notation, spelling=Spelling(has_number_classes=True))
     if column.type == DATE:
         return replace(column, spelling=describe_times(cells))
     if column.type == NUMBER and cells.dtype.kind in "fiu":
-        return replace(column, spelling=describe_numbers(cells))
+        return replace(column, notation=describe_numbers(cells))
     return column
 
 

@@ -2,7 +2,7 @@
 
 import json
 from collections.abc import Mapping, Sequence
-from dataclasses import asdict, dataclass, field, replace
+from dataclasses import asdict, dataclass, replace
 from functools import cached_property
 from typing import Any, Final, Self
 
@@ -14,6 +14,7 @@ from agent.bundles.cell_values import OTHERS
 from agent.bundles.column_kinds import column_name
 from agent.foundation.errors import UsageError
 from agent.serving.named.model_names import CLASS, DATE, INTEGER, NUMBER, TEXT, Column, ModelNames, Term
+from agent.serving.named.spelling import UNKNOWN_SPELLING, Spelling, read_spelling
 from agent.workers.tables.answer_form import AnswerForm
 from agent.workers.tables.columns import INPUT, MISSING_CODE, TEXT_INPUT, are_numbers, codes_of, named_categories
 
@@ -58,8 +59,9 @@ class InputColumn:
     """Nothing has shown whether the model knows True as a text or as the number 1."""
     needs_integers: bool = False
     """The model answers differently for 2.0 than for 2, so one row's gap or fraction would change all other rows."""
-    spelling: Mapping[str, Any] = field(default_factory=dict)
-    """The fields of ``Column`` that say how the user's rows write it."""
+    notation: int = 0
+    spelling: Spelling = UNKNOWN_SPELLING
+    """This and ``notation`` say how the user's rows write it."""
 
     def name_classes(self) -> dict[str, Any]:
         """Return what the library gets for each class of a request."""
@@ -73,20 +75,23 @@ class InputColumn:
 
     def describe(self) -> Column:
         """Return it for the model's note."""
+        return self.add_spelling(self._describe_type())
+
+    def add_spelling(self, column: Column) -> Column:
+        """Tell a column of the model's note how the user's rows write it."""
+        return replace(column, notation=self.notation, spelling=self.spelling)
+
+    def _describe_type(self) -> Column:
         name = column_name(self.name)
         if self.type == CLASS:
             classes = self.name_classes()
             is_exact = all(isinstance(value, str | None) for value in self.categories)
-            return Column(name, CLASS, classes=tuple(classes), is_exact=is_exact, **self.spelling)
+            return Column(name, CLASS, classes=tuple(classes), is_exact=is_exact)
         if self.type == TEXT:
-            return Column(
-                name, TEXT, "file", may_be_missing=self.may_be_missing, is_exact=not self.is_prose, **self.spelling
-            )
+            return Column(name, TEXT, "file", may_be_missing=self.may_be_missing, is_exact=not self.is_prose)
         if self.needs_integers:
-            return Column(name, INTEGER, **self.spelling)
-        return Column(
-            name, self.type, may_be_missing=self.may_be_missing, may_be_infinite=self.type == NUMBER, **self.spelling
-        )
+            return Column(name, INTEGER)
+        return Column(name, self.type, may_be_missing=self.may_be_missing, may_be_infinite=self.type == NUMBER)
 
     def make_term(self) -> Term:
         """Return its element of the tensor of numbers."""
@@ -218,8 +223,10 @@ class Layout:
 
     def add_types(self, names: ModelNames) -> ModelNames:
         """Have the note of a converted model read numbers and write answers as that of the library does."""
-        spellings = {column_name(column.name): column.spelling for column in self.inputs.columns}
-        columns = tuple(replace(column, **spellings.get(column.name, {})) for column in names.columns)
+        inputs = {column_name(column.name): column for column in self.inputs.columns}
+        columns = tuple(
+            inputs[column.name].add_spelling(column) if column.name in inputs else column for column in names.columns
+        )
         return self.answers.add_types(replace(names, columns=columns))
 
     def write(self) -> bytes:
@@ -231,6 +238,8 @@ class Layout:
         """Read the result of ``write``. An unknown field raises ``TypeError``, since it may change the answers."""
         found = json.loads(content)
         inputs = found.pop("inputs")
+        for column in inputs["columns"]:
+            column["spelling"] = read_spelling(column["spelling"])
         inputs["columns"] = [InputColumn(**column) for column in inputs["columns"]]
         answers = AnswerForm(**found.pop("answers"))
         return cls(inputs=InputForm(**inputs), answers=answers, **found)
