@@ -113,6 +113,11 @@ class ServingPart:
     server_name: Annotated[str, IS_SERVER_NAME] = setting("atoll", ANY_ADMIN, is_live=True)
     """The server name that `GET /v2` reports. Some clients written for Triton insist on `triton`."""
 
+    refuse_changed_tensors: bool = setting(False, ANY_ADMIN, is_live=True)
+    """If a new version of any model has other columns, codes or classes, refuse tensors that name no version until
+    `atoll model confirm`. Otherwise that holds only for models that were pushed with rows or are served by their
+    library."""
+
     batch_rows_max: Annotated[int, Between(1, 64)] = setting(64, ANY_ADMIN)
     """Largest batch, in rows, that is formed from waiting requests for one model. Requests are batched only where that
     is measured to be faster, and only if the model's graph shows that it changes no answer. 1: no batching."""

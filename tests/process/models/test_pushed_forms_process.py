@@ -57,7 +57,7 @@ def push_rents(sites, rents, **options):
     rows = pd.DataFrame([{"city": city, "area": area} for city in rents for area in range(30, 40)])
     encoder = make_column_transformer((OneHotEncoder(), ["city"]), remainder="passthrough")
     model = make_pipeline(encoder, LinearRegression()).fit(rows, rows.city.map(rents) + 10 * rows.area)
-    wait_for_default(sites, *Client(sites[0].config).push(model, "rent", **options).split(":"))
+    wait_for_default(sites, *Client(sites[0].config).push(model, "rent", **{"rows": rows} | options).split(":"))
 
 
 def infer_rent(site, version=""):
@@ -101,6 +101,12 @@ def test_the_refusal_lasts_until_the_codes_return_or_are_confirmed(sites):
     assert all("the code of 'Lodz' at element 0 is now 0" in infer_rent(site) for site in sites)
     hub.cli("model", "confirm", "rent:1")
     wait_for(lambda: [*map(infer_rent, sites)] == [2000, 2000])
+
+
+def test_a_push_without_rows_warns_of_new_codes_and_its_tensors_are_answered(sites, capfd):
+    push_rents(sites, RENTS | {"Bonn": 600}, rows=None, reset_options=True)
+    assert "get wrong answers until they are adapted" in capfd.readouterr().err
+    assert [*map(infer_rent, sites)] == [600, 600]
 
 
 def test_more_embeddings_than_a_body_holds_are_answered_in_their_order(sites, tmp_path):
