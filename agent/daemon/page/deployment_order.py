@@ -9,7 +9,24 @@ from agent.foundation.errors import UsageError
 from agent.foundation.valid_name_patterns import JURISDICTION, MODEL, NAME
 from agent.wire.limits import MEMBERS_MAX
 
-KEYS = ("name", "version", "hub", "files", "sites", "everywhere", "residency", "may_remove")
+TABLE_FILES = ("rows", "answers")
+"""Options for a model of tables that name one of the order's files."""
+TABLE_TEXTS = ("classes", "columns", "target", "types", "missing")
+TEXT_CHARS_MAX = 30_000
+"""Some thousand names, which still fit into one argument."""
+KEYS = (
+    "name",
+    "version",
+    "hub",
+    "files",
+    "sites",
+    "everywhere",
+    "residency",
+    "may_remove",
+    "reset_options",
+    *TABLE_FILES,
+    *TABLE_TEXTS,
+)
 FILES_MAX = 1000
 """A model's folder has a few dozen."""
 PATH_BYTES_MAX = 200
@@ -38,13 +55,15 @@ def read_order(body: Mapping[str, Any]) -> Order:
     """
     name = _matching(body.get("name"), MODEL, "a model's name", "letters, digits and . _ -")
     files, hub = _files(body.get("files", {})), body.get("hub")
-    if bool(files) == bool(hub):
+    table_files = [body.get(key) for key in TABLE_FILES]
+    model_files = [path for path in files if path not in table_files]
+    if bool(model_files) == bool(hub):
         raise UsageError("choose either files to upload, or a model at Hugging Face")
     if hub:
         source = _matching(hub, _HUB, "a model at Hugging Face", "hf:OWNER/NAME")
     else:
-        source = UPLOADS if len(files) > 1 else f"{UPLOADS}/{next(iter(files))}"
-    arguments = [source, f"--name={name}"]
+        source = UPLOADS if len(model_files) > 1 else f"{UPLOADS}/{model_files[0]}"
+    arguments = [source, f"--name={name}", *_read_table_options(body, files)]
     if version := body.get("version"):
         version = _matching(version, MODEL, "a version", "letters, digits and . _ -")
         arguments.append(f"--version={version}")
@@ -57,7 +76,26 @@ def read_order(body: Mapping[str, Any]) -> Order:
         arguments.append(f"--sites=@{SITES_FILE}")
     if body.get("may_remove") is True:
         arguments.append("--yes")
+    if body.get("reset_options") is True:
+        arguments.append("--reset-options")
     return Order(name, files, sites, tuple(arguments))
+
+
+def _read_table_options(body: Mapping[str, Any], files: Mapping[str, int]) -> list[str]:
+    options = []
+    for key in (*TABLE_FILES, *TABLE_TEXTS):
+        text = body.get(key)
+        if not text:
+            continue
+        # Some options take @FILE.
+        if not isinstance(text, str) or not text.isprintable() or len(text) > TEXT_CHARS_MAX or text.startswith("@"):
+            raise UsageError(f"{key}: expected one line of at most {TEXT_CHARS_MAX:,} characters, without @ in front")
+        if key in TABLE_FILES:
+            if text not in files:
+                raise UsageError(f"{key}: {text!r:.80} is not among the uploaded files")
+            text = f"{UPLOADS}/{text}"
+        options.append(f"--{key}={text}")
+    return options
 
 
 def _matching(given: object, pattern: re.Pattern[str], what: str, form: str) -> str:

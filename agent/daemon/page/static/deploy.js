@@ -14,6 +14,7 @@ const STATES = {
 const SOURCES = [["files", "Files"], ["folder", "Folder"], ["hub", "Hugging Face"]];
 const PLACES = [["before", "As before"], ["everywhere", "All sites"], ["sites", "Chosen sites"]];
 const MAY_REMOVE = "Stop serving it at the other sites";
+const RESET_OPTIONS = "Drop the options of the deployed version";
 
 let mine = null; // the deployment that this tab has begun: only that is signed without a further click
 
@@ -33,6 +34,25 @@ export function deployment(place, site) {
   const name = text("deploy-name", { required: true });
   const version = text("deploy-version", { placeholder: "the next number" });
   const residency = text("deploy-residency", { placeholder: "as before, or anywhere" });
+  const tableFiles = Object.fromEntries(["rows", "answers"].map((key) => [key, element("input", { type: "file", id: `deploy-${key}` })]));
+  const tableTexts = Object.fromEntries(["classes", "columns", "target", "types", "missing"].map((key) => [key, text(`deploy-${key}`)]));
+  const tableOptions = element(
+    "details",
+    {},
+    element("summary", {}, "For a model of tables"),
+    element(
+      "div",
+      { class: "stack" },
+      field(tableFiles.rows, "Rows", "Some rows as its predict takes them, in CSV or Parquet. They give the types, and are not published."),
+      field(tableFiles.answers, "Answers", "What predict or predict_proba gives for these rows."),
+      field(tableTexts.types, "Types", "What CSV does not keep, such as float32, sparse or zip=str,visits=Int64."),
+      field(tableTexts.classes, "Classes", "In the model's order, with commas, if its file only numbers them."),
+      field(tableTexts.columns, "Columns", "Likewise, if neither the model nor the rows have names."),
+      field(tableTexts.target, "Target", "What a regressor's value is called in the answer."),
+      field(tableTexts.missing, "Missing", "The number that XGBoost was told to take for a missing value."),
+    ),
+  );
+  const resetOptions = element("input", { type: "checkbox", id: "deploy-reset" });
   const mayRemove = element("input", { type: "checkbox", id: "deploy-remove" });
   const removing = element("label", {}, mayRemove, ` ${MAY_REMOVE}`);
   const before = element("p", { class: "hint" }, `Where its last version is served; a new model at ${site.name}.`);
@@ -45,7 +65,21 @@ export function deployment(place, site) {
   function arrange() {
     for (const [key, part] of Object.entries(sources)) part.hidden = key !== source;
     picker.element.hidden = removing.hidden = where !== "sites";
+    tableOptions.hidden = source === "hub";
     before.hidden = where !== "before";
+  }
+
+  /** Returns the order's keys for a model of tables, and adds their files to `files`. */
+  function readTableOptions(files) {
+    const options = {};
+    for (const [key, input] of Object.entries(tableTexts)) options[key] = input.value.trim();
+    for (const [key, input] of Object.entries(tableFiles)) {
+      const [file] = input.files;
+      if (!file) continue;
+      options[key] = `.${key}/${file.name}`; // no file of the model is in a hidden folder
+      files.set(options[key], file);
+    }
+    return options;
   }
 
   async function deploy() {
@@ -53,6 +87,7 @@ export function deployment(place, site) {
     const files = new Map(source === "hub" ? [] : [...inputs[source].files].map((one) => [one.webkitRelativePath.replace(/^[^/]*\//, "") || one.name, one]));
     if (source === "folder") for (const path of files.keys()) if (/(^|\/)\./.test(path)) files.delete(path); // such as .git, which has all weights again
     const hub = inputs.hub.value.trim();
+    const options = source === "hub" ? {} : readTableOptions(files);
     let id = null;
     try {
       if (where === "sites" && !picker.chosen.size) throw new Error("Choose at least one site");
@@ -65,6 +100,8 @@ export function deployment(place, site) {
         everywhere: where === "everywhere",
         residency: residency.value.split(/[\s,]+/).filter(Boolean),
         may_remove: where === "sites" && mayRemove.checked,
+        reset_options: resetOptions.checked,
+        ...options,
       };
       mine = id = (await site.post("/data/deploy", order)).id;
       const total = [...files.values()].reduce((sum, one) => sum + one.size, 0);
@@ -84,8 +121,10 @@ export function deployment(place, site) {
     { class: "panel stack deploy", onsubmit: (event) => (event.preventDefault(), deploy()) },
     choice("Source", SOURCES, source, (one) => ((source = one), arrange())),
     Object.values(sources),
+    tableOptions,
     element("div", { class: "pair" }, field(name, "Name"), field(version, "Version")),
     field(residency, "Residency", "Jurisdictions where it may be stored and run, such as DE, FR."),
+    element("label", {}, resetOptions, ` ${RESET_OPTIONS}`),
     element("h3", {}, "Serve it at"),
     choice("Serve it at", PLACES, where, (one) => ((where = one), arrange())),
     before,
@@ -100,6 +139,12 @@ export function deployment(place, site) {
     element("div", { class: "columns trial-first" }, form, progress.element),
   );
   return () => (picker.end(), progress.end());
+}
+
+function remedyInForm(mend) {
+  if (mend.startsWith("add --yes")) return `Choose those sites too, or tick “${MAY_REMOVE}”`;
+  if (mend.includes("--reset-options")) return `Give that again, here or on the command line, or tick “${RESET_OPTIONS}”`;
+  return mend;
 }
 
 function sitePicker(site) {
@@ -172,7 +217,7 @@ function progressPanel(site, told) {
     setText(lines, shown.lines.join("\n"));
     lines.scrollTop = lines.scrollHeight;
     const { what, why, mend = "" } = shown.failure ?? {};
-    setText(failure, explanation({ message: what, why, mend: mend.startsWith("add --yes") ? `Choose those sites too, or tick “${MAY_REMOVE}”` : mend }));
+    setText(failure, explanation({ message: what, why, mend: remedyInForm(mend) }));
     link.hidden = !(shown.is_published || shown.state === "done");
     link.href = `#/models/${encodeURIComponent(shown.name)}`;
     setText(link, `Show ${shown.name}`);

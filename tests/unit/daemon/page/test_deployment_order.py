@@ -22,6 +22,14 @@ def test_an_order_becomes_options_that_the_command_takes(tmp_path, monkeypatch) 
     assert hub.arguments == ("hf:a/b@main", "--name=m", "--everywhere")
 
 
+def test_rows_are_uploaded_beside_a_model_of_tables():
+    given = {"files": {"m.json": 3, ".rows/x.csv": 2}, "rows": ".rows/x.csv", "missing": "-1", "reset_options": True}
+    args = parser.parse(["model", "push", *read_order(ORDER | given).arguments])
+    assert (str(args.file), str(args.rows)) == ("upload/m.json", "upload/.rows/x.csv")
+    assert float(args.missing) == -1
+    assert args.reset_options
+
+
 @pytest.mark.parametrize(
     "wrong",
     [
@@ -40,6 +48,10 @@ def test_an_order_becomes_options_that_the_command_takes(tmp_path, monkeypatch) 
         {"version": "1 2"},
         {"sites": ["@file"]},
         {"sites": "a"},
+        {"rows": "../identity/admin.key"},
+        {"rows": "m.onnx"},
+        {"classes": "@file"},
+        {"classes": ["a"]},
         {"residency": ["DE,any"]},
     ],
     ids=str,
