@@ -9,7 +9,7 @@ from contextlib import closing
 from dataclasses import replace
 from functools import cached_property, partial
 from itertools import chain
-from typing import Any
+from typing import Any, NamedTuple
 from urllib.parse import quote
 
 from agent.bundles.column_kinds import column_name
@@ -20,7 +20,7 @@ from agent.client import frames
 from agent.client.column_batches import ask_ahead, batch_rows, read_frame, write_frame
 from agent.client.progress import Progress, RowProgress, warn
 from agent.client.values import JSON, body_of, is_a, is_missing, key_text, request_id, row_of
-from agent.foundation.errors import Busy, NotFound, UsageError
+from agent.foundation.errors import AtollError, Busy, NotFound, UsageError
 from agent.serving.error_responses import TooLarge
 from agent.serving.named.column_tensors import TAKES_COLUMNS
 from agent.serving.named.model_names import NOTE, PERSON_FIELDS, read_names
@@ -34,6 +34,14 @@ BATCH_ROWS_MAX, BATCH_BYTES_MAX = 1000, 1 << 20
 """A site converts such a batch in a few milliseconds, so its other applications hardly wait."""
 
 
+class _Batch(NamedTuple):
+    """Some rows of a DataFrame, and what a version has answered for them."""
+
+    rows: Any
+    answers: Any
+    version: str
+
+
 class ModelCalls:
     """The requests of one call of the client."""
 
@@ -43,8 +51,6 @@ class ModelCalls:
         self._endpoint = endpoint_of(site)
         labels = residency if isinstance(residency, str) else ",".join(residency)
         self._headers = {"Atoll-Residency": labels} if labels else {}
-        self._versions: set[str] = set()
-        """Those that have answered batches of columns."""
 
     def ask(self, inputs: Any, request: object, person: object) -> Any:
         """Return the answer to one request."""
@@ -84,18 +90,31 @@ class ModelCalls:
         if are_tensors or not (names.entries or names.prediction) or not RowReader(names).has_all_columns(columns):
             return []
         batches = []
-        with closing(
-            ask_ahead(partial(self._ask_batch, self._send_columns), _split(table, batch_rows(names)))
-        ) as asked:
-            for answers in chain.from_iterable(asked):
-                batches.append(answers)
-                progress.add(len(answers), time.monotonic())
-        if len(self._versions) > 1:
+        ask = partial(self._ask_batch, partial(self._send_columns, self._model))
+        with closing(ask_ahead(ask, _split(table, batch_rows(names)))) as asked:
+            for batch in chain.from_iterable(asked):
+                batches.append(batch)
+                progress.add(len(batch.rows), time.monotonic())
+        return [batch.answers for batch in self._unify_versions(batches)]
+
+    def _unify_versions(self, batches: list[_Batch]) -> list[_Batch]:
+        """If the default version has changed meanwhile, let the last one answer the earlier rows too."""
+        versions = sorted({batch.version for batch in batches})
+        if len(versions) <= 1:
+            return batches
+        last = batches[-1].version
+        send = partial(self._send_columns, f"{self._model}:{last}")
+        unified: list[_Batch] = []
+        try:
+            for batch in batches:
+                unified += [batch] if batch.version == last else self._ask_batch(send, batch.rows)
+        except AtollError as error:
             warn(
-                f"atoll: WARNING: the versions {' and '.join(sorted(self._versions))} have each answered some rows;"
-                f" for the answers of a single one, ask {self._model}:VERSION"
+                f"atoll: WARNING: the versions {' and '.join(versions)} have each answered some rows, and {last} does"
+                f" not answer the others: {error.why or error.what}"
             )
-        return batches
+            return batches
+        return unified
 
     def _ask_by_record(self, table: Any, progress: RowProgress) -> Any:
         answers: list[Any] = []
@@ -172,13 +191,13 @@ class ModelCalls:
         _check_size(body, table)
         return _by_row(self._ask(body, kind, None, None))
 
-    def _send_columns(self, table: Any) -> Any:
+    def _send_columns(self, model: str, table: Any) -> _Batch:
         body, json_bytes = write_frame(table)
         _check_size(body, table)
-        path = model_path(self._model, "infer")
+        path = model_path(model, "infer")
         response = self._send(path, body, "application/octet-stream", {HEADER_NAME: str(json_bytes)})
-        self._versions.add(json.loads(response.body[: response.json_bytes])["model_version"])
-        return read_frame(response)
+        version = json.loads(response.body[: response.json_bytes])["model_version"]
+        return _Batch(table, read_frame(response), version)
 
     def _ask_batch(self, send: Callable[[Any], Any], table: Any) -> list[Any]:
         """Return what ``send`` gives for the rows, or for each of their parts if they are too many."""

@@ -2,6 +2,7 @@
 
 import argparse
 import json
+import struct
 
 import pandas as pd
 import pytest
@@ -78,12 +79,21 @@ def test_the_rows_of_a_push_can_be_asked_in_their_own_container(calls, monkeypat
     assert calls.ask({"delay": pd.Timedelta(days=2)}, None, None) == {"delay": "2 days 00:00:00"}
 
 
-@pytest.mark.parametrize(("versions", "warns"), [("11", False), ("21", True)])
-def test_the_user_is_told_if_two_versions_have_answered_her_rows(calls, monkeypatch, capsys, versions, warns):
+@pytest.mark.parametrize(("is_gone", "values"), [(False, [2, 2]), (True, [1, 2])])
+def test_one_version_answers_all_rows_or_the_user_is_told(calls, monkeypatch, capsys, is_gone, values):
     names = ModelNames((Column("age", NUMBER),), Prediction(0), {"features": (Term("age"),)}, rows_max=1)
-    bodies = [json.dumps({"model_version": version, "outputs": []}).encode() for version in versions]
-    responses = [Message(body, len(body)) for body in bodies]
-    metadata = {"parameters": {NOTE: names.written(), TAKES_COLUMNS: "1"}}
-    monkeypatch.setattr(calls, "_send", lambda _, body, *__: responses.pop() if body else metadata)
-    calls.ask_rows(ROWS, None, None)
-    assert ("the versions 1 and 2" in capsys.readouterr().err) == warns
+
+    def send(path, body, *_):
+        if not body:
+            return {"parameters": {NOTE: names.written(), TAKES_COLUMNS: "1"}}
+        is_named = "/versions/2/" in path
+        if is_named and is_gone:
+            raise Busy("no site serves it")
+        version = 2 if is_named or body.endswith(struct.pack("<q", 60)) else 1
+        output = {"name": "value", "datatype": "INT64", "shape": [1], "parameters": {"binary_data_size": 8}}
+        header = json.dumps({"model_version": str(version), "outputs": [output]}).encode()
+        return Message(header + struct.pack("<q", version), len(header))
+
+    monkeypatch.setattr(calls, "_send", send)
+    assert [*pd.concat(calls.ask_rows(ROWS, None, None))["value"]] == values
+    assert ("the versions 1 and 2" in capsys.readouterr().err) == is_gone
