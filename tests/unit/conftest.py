@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from agent.drivers.system import cpu_starvation, keystore
-from agent.workers.bundles.bundle_module import MODULE
+from agent.workers.bundles.bundle_module import MODULE, forget_modules
 from tests.process import forked_children
 from tests.pytest_overhead import reduce_overhead
 from tests.unit.virtual_time import VirtualClock
@@ -27,12 +27,8 @@ def pytest_collection_finish(session: pytest.Session) -> None:
 def _forget_users_code():
     """A worker runs one bundle in its life. Here, the next test file would take this one's modules for its own."""
     yield
-    if MODULE not in sys.modules:
-        return
-    folder = f"{Path(sys.modules[MODULE].__file__).parent}/"
-    for name, module in sys.modules.copy().items():
-        if str(getattr(module, "__dict__", {}).get("__file__")).startswith(folder):
-            del sys.modules[name]
+    if MODULE in sys.modules:
+        forget_modules(Path(sys.modules[MODULE].__file__).parent)
 
 
 @pytest.fixture

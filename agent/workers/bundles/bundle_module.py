@@ -23,6 +23,14 @@ _ATOLL = Path(__file__).parents[2]
 _RAISE = opcode.opmap["RAISE_VARARGS"]
 
 
+def forget_modules(folder: Path) -> None:
+    """Have the modules of a folder run again when they are imported next."""
+    prefix = f"{folder}/"
+    for name, module in sys.modules.copy().items():
+        if str(getattr(module, "__dict__", {}).get("__file__")).startswith(prefix):
+            del sys.modules[name]
+
+
 class BundleModule:
     """The module of a bundle's main file."""
 

@@ -23,7 +23,7 @@ from agent.bundles.code_bundle import CHECKPOINT, ROUND, CodeBundle, Words, keyw
 from agent.foundation.errors import AtollError
 from agent.training.code_report_filter import NEEDS_DATA, NO_ANSWERS, NO_MODEL
 from agent.training.trainer_messages import AttemptFailed
-from agent.workers.bundles.bundle_module import BundleModule
+from agent.workers.bundles.bundle_module import BundleModule, forget_modules
 from agent.workers.bundles.torchvision_import import NO_OPERATORS, OPERATOR_CHECKS
 from agent.workers.data.column_table import ColumnTable
 from agent.workers.sandbox.out_of_memory import is_out_of_memory
@@ -145,7 +145,7 @@ def imported_anew(bundle: CodeBundle, folder: Path) -> JobCode:
     Raises:
         AttemptFailed: it failed.
     """
-    _forget_modules(folder)
+    forget_modules(folder)
     return JobCode(bundle, folder)
 
 
@@ -158,7 +158,7 @@ def as_served(bundle: CodeBundle, source: Path) -> Iterator[JobCode]:
     Raises:
         AttemptFailed: it failed.
     """
-    _forget_modules(source.parent)
+    forget_modules(source.parent)
     home = str(Path.home())
     with TemporaryDirectory(dir=source.parent, ignore_cleanup_errors=True) as folder, chdir(folder):
         sys.path.insert(0, folder)
@@ -168,14 +168,7 @@ def as_served(bundle: CodeBundle, source: Path) -> Iterator[JobCode]:
         finally:
             os.environ["HOME"] = home
             sys.path.remove(folder)
-            _forget_modules(Path(folder))
-
-
-def _forget_modules(folder: Path) -> None:
-    prefix = f"{folder}/"
-    for name, module in sys.modules.copy().items():
-        if str(getattr(module, "__dict__", {}).get("__file__")).startswith(prefix):
-            del sys.modules[name]
+            forget_modules(Path(folder))
 
 
 def takes_table(build: Callable[..., Any]) -> bool:
