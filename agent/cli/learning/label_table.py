@@ -2,11 +2,13 @@
 
 import json
 import re
+from collections import Counter
 from collections.abc import Iterable, Sequence
 from pathlib import Path
 from typing import Any, NamedTuple
 
 from agent.bundles.cell_values import MISSING
+from agent.bundles.column_values import AmbiguousCell
 from agent.cli.learning.number_labels import make_label_reader, read_number_labels
 from agent.cli.shared.spreadsheet_rows import Sheet, heading, plain_cell, read_sheet
 from agent.foundation.errors import UsageError
@@ -14,6 +16,8 @@ from agent.learning.labels import Task
 
 _ID_HEADINGS = ("atollrequestid", "requestid", "request", "id")
 _ROUNDED = re.compile(r"\d[.,]\d+E\+\d+")
+_LOCAL_NUMBER = re.compile(r"-?(?!0\d)[\d.]++[,'\s][\d.,'\s]++")
+"""Other keys are compared as texts, because 007 and 7, or 1.10 and 1.1, may name different rows."""
 
 
 class Line(NamedTuple):
@@ -51,6 +55,19 @@ class LabelTable:
             row = "" if key else cells.get("row", "")
             target = _Target(_key(cells[key or "id"]), _key(row))
             self._add_line(target, Line(number, cells[label_names[0]]), missing_labels)
+        self._number_keys = self._read_number_keys() if key else {}
+
+    def _read_number_keys(self) -> dict[str, str]:
+        """Return keys such as ``1234,56`` by the number that a request has made of the same cell."""
+        cells = [target.key for target in self._lines]
+        try:
+            numbers = self._values.read_numbers(cells)
+        except AmbiguousCell:
+            return {}
+        keys = [_key(str(number)) for number in numbers]
+        counts = Counter(keys)
+        pairs = zip(keys, cells, strict=True)
+        return {key: cell for key, cell in pairs if counts[key] == 1 and _LOCAL_NUMBER.fullmatch(cell)}
 
     def _add_line(self, target: _Target, line: Line, missing_labels: set[str]) -> None:
         if _ROUNDED.fullmatch(target.key):
@@ -96,6 +113,7 @@ class LabelTable:
         """A line that names the row comes before one that names only its key."""
         for cell in keys:
             key = _key(plain_cell(cell))
+            key = self._number_keys.get(key, key)
             for target in (_Target(key, str(row_number)), _Target(key, "")):
                 if target in self._lines:
                     return target

@@ -27,6 +27,12 @@ def test_numbers_are_read_in_either_spelling(text):
     assert joined(text) == [("a", 0, 1.5), ("b", 0, 2.125)]
 
 
+def test_a_key_is_read_like_the_cell_of_a_request():
+    rows = [[[key], 1, "app", key, key, 0] for key in ("1234.56", "123456.0", "7")]
+    table = LabelTable("feed;label\n1234,56;1\n123 456;2\n007;3", Path("l.csv"), "feed", ["label"], [])
+    assert [(row[1], row[-1]) for row in table.joined(rows, "value")] == [("1234.56", 1), ("123456.0", 2)]
+
+
 def test_a_row_of_a_batch_gets_a_class_that_looks_like_a_missing_value():
     assert joined("id,row,label\nbatch,1,none", "class") == [("c", 1, "none")]
 
