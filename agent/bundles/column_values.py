@@ -95,19 +95,21 @@ class ValueReader:
                 continue
             has_point = "." in plain(cell)
             if has_point not in chosen:
-                chosen[has_point] = self._choose_decimal_mark(proven, trained, has_point=has_point)
+                chosen[has_point] = self._choose_decimal_mark(cells, proven, trained, has_point=has_point)
             reading = chosen[has_point]
             if reading is None or len(set(chosen.values())) > 1:
                 raise AmbiguousCell(cells.index(cell), cell)
             values[cell] = found[reading]
         return [values[cell] for cell in cells]
 
-    def _choose_decimal_mark(self, proven: set[Reading], trained: int, *, has_point: bool) -> Reading | None:
+    def _choose_decimal_mark(
+        self, cells: Sequence[str], proven: set[Reading], trained: int, *, has_point: bool
+    ) -> Reading | None:
         if proven:
             return choose_reading(NUMBER_RIVALS, self._stated, proven)
         if has_point:
             reading = choose_for_points(self._shown, trained, self._separator)
-            if reading is None and self._assumes_points and may_assume_points(self._shown, trained):
+            if reading is None and self._assumes_points and may_assume_points(cells, self._shown, trained):
                 self.has_assumed = True
                 return POINT
             return reading

@@ -42,7 +42,7 @@ def ends_with_named_total(columns: Iterable[Sequence[str]]) -> bool:
     return is_named and has_sum
 
 
-def ends_with_bare_total(columns: Iterable[Sequence[float]]) -> bool:
+def ends_with_bare_total(columns: Iterable[Sequence[float]], sums_min: int = COLUMNS_SUMMED_MIN) -> bool:
     """Whether each number in the last row is the sum of those above it. A missing number is NaN."""
     summed = 0
     for numbers in columns:
@@ -52,7 +52,7 @@ def ends_with_bare_total(columns: Iterable[Sequence[float]]) -> bool:
         if any(number >= total for number in numbers[:-1]) or not _adds_up(numbers):
             return False
         summed += 1
-    return summed >= COLUMNS_SUMMED_MIN
+    return summed >= sums_min
 
 
 def is_beyond_chance(total: float) -> bool:

@@ -9,7 +9,6 @@ import orjson
 
 from agent.bundles.column_kinds import column_name
 from agent.bundles.column_values import AmbiguousCell, ValueReader
-from agent.bundles.notation import Notation
 from agent.foundation.errors import UsageError
 from agent.serving.model_signature import FREE, PYTHON, Signature, TensorSpec
 from agent.serving.named.model_names import CLASS, INTEGER, NUMBER, TEXT, Column, names_of
@@ -44,8 +43,13 @@ class Binding:
         """Return the value as the model takes it; None for a gap, and for what cannot be converted."""
         if self.column is None:
             return self._typed(value)
-        if isinstance(value, str) and _is_ambiguous(value, self.column):
-            return None
+        if isinstance(value, str) and (
+            self.column.type in (NUMBER, INTEGER) or self.column.spelling.has_number_classes
+        ):
+            try:
+                value = _read_number(value, self.column)
+            except AmbiguousCell:
+                return None
         spellings = (value, number_of(value)) if self.column.type == CLASS else (self._typed(value),)
         return next((cell for cell in spellings if fits_column(self.column, cell)), None)
 
@@ -139,14 +143,10 @@ def _inputs(signature: Signature) -> list[Binding]:
     return inputs
 
 
-def _is_ambiguous(text: str, column: Column) -> bool:
-    """Whether a device's ``"12.500"`` would have been another number in the model's training data."""
-    if column.notation & (Notation.POINT_GROUPS | Notation.LARGE_INTEGERS):
-        try:
-            ValueReader().read_numbers([text], column.notation)
-        except AmbiguousCell:
-            return True
-    return False
+def _read_number(text: str, column: Column) -> float | str:
+    """Read a device's text like a form's field. Words such as ``ON`` stay as they are; raises ``AmbiguousCell``."""
+    (number,) = ValueReader().read_numbers([text], column.notation)
+    return text if number is None else number
 
 
 def _key_for(name: str, keys: Collection[str]) -> str | None:

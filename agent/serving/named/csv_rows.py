@@ -11,7 +11,7 @@ from agent.bundles.column_values import ValueReader
 from agent.bundles.delimited_layout import SEPARATORS, UNNAMED, is_blank
 from agent.bundles.notation import unite_notations
 from agent.bundles.text_table import TextTable, choose_layout, read_table
-from agent.bundles.total_rows import ends_with_bare_total, is_beyond_chance
+from agent.bundles.total_rows import COLUMNS_SUMMED_MIN, ends_with_bare_total, is_beyond_chance
 from agent.foundation.errors import UsageError
 from agent.foundation.text_file_encoding import decode_spreadsheet
 from agent.serving.error_responses import TooLarge
@@ -85,7 +85,7 @@ def read_csv(body: bytes, reader: RowReader, stated: int = 0) -> Columns:
         if not is_unicode and name in texts:
             _check_letters(column, written[name], table.lines)
         values[name] = read_written(column, written[name], value_reader)
-    _check_total([values[name] for name, column in columns.items() if column.type in (NUMBER, INTEGER)], table.lines)
+    _check_total([values[name] for name, column in columns.items() if column.type in (NUMBER, INTEGER)], table)
     return values
 
 
@@ -146,11 +146,14 @@ def _check_letters(column: Column, cells: Sequence[str], lines: Sequence[int]) -
             )
 
 
-def _check_total(columns: Sequence[Sequence[Any]], lines: Sequence[int]) -> None:
+def _check_total(columns: Sequence[Sequence[Any]], table: TextTable) -> None:
+    filled = sum(bool(cells[-1].strip()) for cells in table.columns)
+    is_lone_cell = filled == 1 and len(table.columns) > 1
+    sums_min = 1 if is_lone_cell else COLUMNS_SUMMED_MIN
     ending = [values for values in columns if isinstance(values[-1], float)]
     numbers = ([value if isinstance(value, float) else nan for value in values] for values in ending)
-    if ends_with_bare_total(numbers) and any(is_beyond_chance(values[-1]) for values in ending):
-        what = f"line {lines[-1]} of the CSV has the sums of the rows above"
+    if ends_with_bare_total(numbers, sums_min) and any(is_beyond_chance(values[-1]) for values in ending):
+        what = f"line {table.lines[-1]} of the CSV has the sums of the rows above"
         raise UsageError(what, mend="delete it; if it is an ordinary row, move it up")
 
 

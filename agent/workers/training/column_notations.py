@@ -19,8 +19,7 @@ def add_notations(names: ModelNames, reported: Sequence[ColumnInfo]) -> ModelNam
         if column.type in (NUMBER, INTEGER, DATE):
             # A report shortens long names, and lists only the first columns of a wide table.
             notation = notations.get(column.name, Notation.UNKNOWN)
-        if notation != Notation.CHECKED:  # alone, it tells whole numbers from a model that remembers nothing
-            notation &= ~(Notation.CHECKED | Notation.STATED)
+        notation &= ~(Notation.CHECKED | Notation.STATED)
         columns.append(replace(column, notation=int(notation)))
     noted = replace(names, columns=tuple(columns))
     return noted if fits(noted.written()) else names

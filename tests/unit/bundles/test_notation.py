@@ -4,7 +4,7 @@ from dataclasses import replace
 
 import pytest
 
-from agent.bundles.notation import parse_notation
+from agent.bundles.notation import Notation, parse_notation
 from agent.foundation.errors import UsageError
 from agent.serving.named.model_names import Column, ModelNames
 from agent.serving.named.questions import read_question
@@ -73,7 +73,8 @@ def ask(signature, body, content_type=CURL):
         ([SMALL_GERMAN], "x=12.500&y=1", 12.5),
         ([SMALL_GERMAN], "x;y\n12.500;1", None),
         ([ENGLISH], "x;y\n12.500;1", 12.5),
-        ([WHOLE], "x;y\n12.500;1", None),
+        ([WHOLE], "x;y\n12.500;1", 12.5),
+        ([GERMAN], "x\ty\n50,000\t1", None),
         ([SWISS], "x;y\n12.500;1", 12.5),
         ([GERMAN, WHOLE], "x;y\n12.500;1", 12500),
         ([GERMAN, SWISS], "x;y\n12.500;1", None),
@@ -103,15 +104,16 @@ def test_a_model_remembers_the_order_of_day_and_month(report):
 
 
 def test_an_older_site_may_have_had_another_notation(report):
-    older = DataReport(tuple(replace(column, notation=0) for column in report(GERMAN).columns))
-    assert ask(train(older, report(SWISS)), "x;y\n12.500;1") is None
+    older = DataReport(tuple(replace(column, notation=0) for column in report(SWISS).columns))
+    assert ask(train(older, report(GERMAN)), "x;y\n12.500;1") is None
 
 
 @pytest.mark.parametrize("policy", [EgressPolicy(has_noise=True), EgressPolicy(has_secure_sum=True)])
 def test_a_private_job_learns_only_the_notation_in_the_settings(policy, report):
     assert report(GERMAN, policy) == report(WHOLE, policy)
     assert report(GERMAN, policy, "comma") == report(WHOLE, policy, "comma")
-    assert ask(train(report(GERMAN, policy)), "x\ty\n12.500\t1") is None
+    assert ask(train(report(SWISS, policy)), "x;y\n12.500;1") == 12.5
+    assert ask(train(report(GERMAN, policy)), "x;y\n12.500;1\n850;1") is None
     assert ask(train(report(GERMAN, policy, "comma")), "x;y\n12.500;1") == 12500
 
 
@@ -119,3 +121,18 @@ def test_a_sensors_text_is_not_read_against_the_training_data(report):
     for text, values in (GERMAN, [None, 12.5]), (SMALL_GERMAN, [12.5, 12.5]):
         binding, _ = bindings(train(report(text)), {"x", "y"}, ())
         assert [binding.converted("12.500"), binding.converted("12.5")] == values
+        assert [*map(binding.converted, ("1958,45", "0,195", "ON", "n/a"))] == [1958.45, 0.195, 1, None]
+
+
+def test_a_sensors_text_is_no_fraction_where_the_pushed_rows_had_thousands():
+    names = ModelNames((Column("x", "number", notation=int(Notation.LARGE_INTEGERS)),), code="ab")
+    (binding,) = bindings(model(names), {"x"}, ())
+    assert [*map(binding.converted, ("167.732", "167732"))] == [None, 167732]
+
+
+def test_a_single_sum_below_a_column_gets_no_answer():
+    signature = model(ModelNames((Column("x", "number"), Column("y", "number", may_be_missing=True)), code="ab"))
+    rows = "x,y\n101,1\n202,2\n303,3\n"
+    assert ask(signature, rows + "606,4") == ask(signature, rows + "607,") == 101
+    with pytest.raises(UsageError, match="line 5 of the CSV has the sums"):
+        ask(signature, rows + "606,")
