@@ -29,7 +29,7 @@ class RequestCounts:
     requests: int = 0
     """All requests, including errors."""
     errors: int = 0
-    """Status 500 or 504, or lost in a worker crash."""
+    """Those that failed or hung (``serving.request_endings``)."""
     times: tuple[int, ...] = ()
     """Requests by duration, for ``BOUNDS_S`` and above; empty: none."""
     invalid: int = 0

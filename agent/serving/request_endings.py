@@ -29,7 +29,6 @@ class Ending(Enum):
 
 FAULTS: Final = (Ending.FAILED, Ending.HUNG)
 """The endings that count against whatever had the request."""
-NO_ERRORS: Final = (Ending.ANSWERED, Ending.STOPPED)
 
 
 def ending_of(status: int, *, is_broken: bool = False) -> Ending:

@@ -17,11 +17,14 @@ from agent.serving.fair_queue import Priority, QueueTurn
 
 _INFER = struct.Struct("<BBHII q Q 8s d d HHI???")
 _PRIORITIES = {int(one): one for one in Priority}
-_ANSWER = struct.Struct("<BBHHH q Q Q I I I I I I I I I")
+_ANSWER = struct.Struct("<BBHHH q Q Q I I I I I I I I I I ? H")
+"""The name of a model server may follow."""
 _MORE = struct.Struct("<BxxxxxxxQd")
 _CALL = struct.Struct("<BxHHxx Q I I I")
 _US_MAX = 0xFFFFFFFF
-RING_BYTES_MAX = 128
+SERVER_BYTES_MAX = 112
+"""A longer name of a model server loses its beginning: the end tells the servers of one URL apart."""
+RING_BYTES_MAX = 192
 """No message is longer."""
 
 _INFER_TAG, _ANSWER_TAG, _MORE_TAG, _CALL_TAG = 1, 3, 4, 5
@@ -81,7 +84,7 @@ class InferRing:
 
 @read_only
 class RunStats:
-    """Timing of one request in the worker, and the batch in which it ran."""
+    """What the worker knows of one request so far: its times, its batch and its tokens."""
 
     queue_us: int = 0
     """From ``received_at`` to the start of the run, without ``input_us``."""
@@ -104,6 +107,19 @@ class RunStats:
     prompt_us: int = 0
     """The part of ``run_us`` until the first token of the answer."""
     answer_tokens: int = 0
+    cached_tokens: int = 0
+    """Tokens of the prompt that the model knew from an earlier request."""
+    is_estimate: bool = False
+    """A model server has not reported all of the tokens."""
+    error_status: int = 0
+    """The status that the request counts with if the answer's own hides a failure, as that of an error event does."""
+    server: str = ""
+    """The model server that had the request."""
+
+    @property
+    def is_text(self) -> bool:
+        """Whether it comes from a language model."""
+        return bool(self.prompt_tokens or self.cached_tokens or self.server)
 
 
 NOT_RUN = RunStats()
@@ -128,7 +144,7 @@ class AnswerRing:
         """The ring as bytes."""
         header = -1 if self.json_bytes is None else self.json_bytes
         ran = self.ran
-        return _ANSWER.pack(
+        packet = _ANSWER.pack(
             _ANSWER_TAG,
             (_IS_FIRST if ran.is_first else 0) | (0 if self.is_last else _IS_PART),
             self.slot,
@@ -146,7 +162,13 @@ class AnswerRing:
             ran.prompt_tokens,
             min(ran.prompt_us, _US_MAX),
             ran.answer_tokens,
+            ran.cached_tokens,
+            ran.is_estimate,
+            ran.error_status,
         )
+        if ran.server:
+            packet += ran.server.encode("ascii", "replace")[-SERVER_BYTES_MAX:]
+        return packet
 
 
 @dataclass(frozen=True, slots=True)
@@ -229,9 +251,11 @@ def unpack_ring(data: bytes) -> Ring:
             is_quiet,
             is_call,
         )
-    if tag == _ANSWER_TAG and len(data) == _ANSWER.size:
-        _, marks, slot, status, together, header, *rest = _ANSWER.unpack(data)
+    if tag == _ANSWER_TAG and len(data) >= _ANSWER.size:
+        _, marks, slot, status, together, header, *rest = _ANSWER.unpack_from(data)
         number, body_bytes, queue_us, run_us, *more = rest
+        if server := data[_ANSWER.size :]:
+            more.append(server.decode("ascii", "replace"))
         ran = RunStats(queue_us, run_us, together, bool(marks & _IS_FIRST), *more)
         return AnswerRing(
             number, slot, status, None if header < 0 else header, body_bytes, ran, is_last=not marks & _IS_PART

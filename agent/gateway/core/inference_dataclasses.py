@@ -98,6 +98,13 @@ class InferenceResponse:
     """True for the response to an earlier request with the same idempotency key."""
     run_report: str = ""
     """For the site that has forwarded the request: the value of ``load_reports.RUN_HEADER``."""
+    ran_elsewhere: RunStats = NOT_RUN
+    """What the site that ran it has reported (``outcome_reports``)."""
+
+    @property
+    def work(self) -> RunStats:
+        """What is known of the run, wherever it was."""
+        return self.ran_elsewhere if self.ran is NOT_RUN else self.ran
 
 
 def extended_deadline(deadline: float, text_until: float, now_s: float) -> float:

@@ -8,16 +8,22 @@ from typing import Any
 from agent.catalog.rollout_gates import BOUNDS_S, NO_COUNTS, RequestCounts
 from agent.drivers.telemetry.histogram import REQUEST_BOUNDS_S, Histogram
 from agent.drivers.telemetry.prometheus_format import metric_family, metric_parts
+from agent.gateway.core.request_outcomes import RequestOutcome, Usage
 from agent.serving import fair_queue
 from agent.serving.admission import OTHERS
-from agent.serving.error_responses import CLIENT_ERROR, OK
+from agent.serving.error_responses import CLIENT_ERROR
 from agent.serving.fair_queue import PRIORITY_WEIGHTS, Priority
+from agent.serving.request_endings import FAULTS, Ending
 from agent.serving.shared_memory_doorbell import RunStats
 
-FAILURES = {503: "REJECTED", 499: "CANCELED", 504: "CANCELED", 500: "BACKEND"}
-"""Triton's ``reason`` label by status; OTHER for any other status."""
-VERSIONS_FAULT = (500, 504)
-"""Statuses that count against a model version: it failed or took too long."""
+FAILURES = {
+    Ending.OVERLOADED: "REJECTED",
+    Ending.STOPPED: "CANCELED",
+    Ending.HUNG: "CANCELED",
+    Ending.FAILED: "BACKEND",
+    Ending.INVALID: "OTHER",
+}
+"""Triton's ``reason`` label."""
 MODELS_MAX = 1000
 """Model versions with counters; beyond this, the one that was used least recently is dropped."""
 BATCH_SIZES_MAX = 128
@@ -53,6 +59,7 @@ _COUNTERS: Mapping[str, tuple[str, str]] = {
     "output_us": ("nv_inference_compute_output_duration_us", "Time to write the answer"),
     "prompt_tokens": ("atoll_prompt_tokens_total", "Tokens that language models read here"),
     "answer_tokens": ("atoll_answer_tokens_total", "Tokens that language models wrote here"),
+    "estimated_tokens": ("atoll_estimated_tokens_total", "Of the tokens read and written, those that are estimates"),
 }
 """Name and help text of the metric for each field of ``ModelMetrics``."""
 _TOTALS: Mapping[str, str] = {
@@ -110,6 +117,7 @@ class ModelMetrics:
     prompt_tokens: int = 0
     """Without those that were known from an earlier request."""
     answer_tokens: int = 0
+    estimated_tokens: int = 0
     executions: int = 0
     last_ms: int = 0
     """Time of the last response, Unix milliseconds; 0 before the first."""
@@ -140,8 +148,6 @@ class ModelMetrics:
         self.input_us += ran.input_us
         self.run_us += ran.run_us
         self.output_us += ran.output_us
-        self.prompt_tokens += ran.prompt_tokens
-        self.answer_tokens += ran.answer_tokens
         queue.note(ran.queue_us / 1e6)
         compute.note(ran.run_us / 1e6)
         if ran.is_first:
@@ -149,9 +155,17 @@ class ModelMetrics:
             self.sizes[ran.together] += 1
             self._batch(ran.rows_together).ran(ran)
 
-    def failed(self, status: int, took_s: float, now_s: float) -> None:
-        """Count a request that ended with an error at ``now_s`` (Unix seconds)."""
-        self.failures[FAILURES.get(status, "OTHER")] += 1
+    def add_tokens(self, usage: Usage) -> None:
+        """Count the tokens of a run at this site, however it has ended."""
+        read = usage.prompt_tokens - usage.cached_tokens
+        self.prompt_tokens += read
+        self.answer_tokens += usage.answer_tokens
+        if usage.is_estimate:
+            self.estimated_tokens += read + usage.answer_tokens
+
+    def failed(self, ending: Ending, took_s: float, now_s: float) -> None:
+        """Count a request that ended without its whole answer at ``now_s`` (Unix seconds)."""
+        self.failures[FAILURES[ending]] += 1
         self.failed_us += round(took_s * 1e6)
         self.last_ms = round(now_s * 1000)
 
@@ -216,15 +230,15 @@ class VersionCounts:
         found, self._taken = counts.minus(self._taken), counts
         return found
 
-    def note(self, status: int, took_s: float, *, is_lost: bool = False) -> None:
-        """Count a run, or a request that was lost with a worker. Errors caused by load do not count."""
-        if status in VERSIONS_FAULT or is_lost:
+    def note(self, outcome: RequestOutcome) -> None:
+        """Count a run. One that was stopped, or refused because of load, says nothing about the version."""
+        if outcome.ending in FAULTS:
             self.requests += 1
             self.errors += 1
-        elif status == OK:
+        elif outcome.ending is Ending.ANSWERED:
             self.requests += 1
-            self.times.note(took_s)
-        elif status == CLIENT_ERROR:  # the input does not fit the model
+            self.times.note(outcome.took_s)
+        elif outcome.status == CLIENT_ERROR:  # the input does not fit the model
             self.invalid += 1
 
 
@@ -234,6 +248,16 @@ class ApplicationMetrics:
 
     requests: int = 0
     errors: int = 0
+    prompt_tokens: int = 0
+    answer_tokens: int = 0
+    estimated_tokens: int = 0
+
+    def add_tokens(self, usage: Usage) -> None:
+        """Count the tokens of a request that the application has sent to this site, wherever it ran."""
+        self.prompt_tokens += usage.prompt_tokens
+        self.answer_tokens += usage.answer_tokens
+        if usage.is_estimate:
+            self.estimated_tokens += usage.prompt_tokens + usage.answer_tokens
 
 
 class GatewayMetrics:
@@ -315,6 +339,9 @@ class GatewayMetrics:
         for column, text in (
             ("requests", "Inference requests by application"),
             ("errors", "Of these, answered with an error"),
+            ("prompt_tokens", "Tokens of the prompts that the application sent to this site, cached ones included"),
+            ("answer_tokens", "Tokens of the answers to these prompts"),
+            ("estimated_tokens", "Of the tokens of prompts and answers, those that are estimates"),
         ):
             counts = {
                 f'application="{_escape(name)}"': getattr(one, column) for name, one in self._applications.items()

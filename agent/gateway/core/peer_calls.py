@@ -39,6 +39,7 @@ from agent.foundation.private_addresses import is_private
 from agent.gateway.core import forwarded_answer_framing
 from agent.gateway.core.forwarded_answer_framing import read_frame
 from agent.gateway.core.inference_dataclasses import extended_deadline
+from agent.gateway.core.outcome_reports import OUTCOME_HEADER
 from agent.gateway.core.relay_watch import RelayWatch
 from agent.identity.certificates import Identity, check_standing, read_verified_leaf
 from agent.serving.error_responses import FORBIDDEN, DeadlineExceeded, error_message
@@ -368,6 +369,8 @@ class PeerClient:
         left_s = max(deadline - clock.monotonic_s(), 0.001)
         server = Server(remote.host, remote.data_port, self._context, Target(remote.site, is_data=True).key)
         limit = asyncio.timeout(left_s)
+        if on_answer is not None:
+            headers = {**headers, OUTCOME_HEADER: "true"}
 
         async def take(answer: PeerResponse) -> None:
             assert on_answer is not None
@@ -412,6 +415,7 @@ class PeerClient:
                 # never repeated by ``call``, as answers have been passed on
                 raise aiohttp.ClientPayloadError(f"its answers break off: {error}") from error
             headers = CIMultiDict(response.headers)
+            headers[OUTCOME_HEADER] = frame.report
             if frame.json_bytes is not None:
                 headers[HEADER_NAME] = str(frame.json_bytes)
             answer = PeerResponse(

@@ -1,88 +1,168 @@
-"""Records how each inference request ended: in the metrics, the log and, if it was forwarded, the audit log."""
+"""The record of how a request has ended, for every protocol and kind of model.
+
+A request has one record at each site that it reaches, and so has each attempt at it: a run at this site, or a forward.
+Only one of them has ``is_entry``. Summing those counts a request once, however often it was retried or hedged.
+"""
 
 import asyncio
-import os
-from collections.abc import Callable, Iterator, Mapping
-from contextlib import contextmanager
+import math
+from collections.abc import Callable
 from dataclasses import dataclass
+from typing import Final
 
-from agent.drivers.system.clock import monotonic_s, wall_s
+from agent.drivers.system.clock import monotonic_s
 from agent.foundation.errors import AtollError
-from agent.foundation.ids import SiteId
-from agent.gateway.core.control_channel import ControlChannel
-from agent.gateway.core.failed_and_slow_request_log import RequestLog
-from agent.gateway.core.inference_dataclasses import InferenceRequest, InferenceResponse
-from agent.gateway.core.request_spans import Kind
-from agent.gateway.core.shared_state import SiteState
-from agent.routing.site_eligibility import RoutingRequest
+from agent.foundation.read_only_dataclass import read_only
+from agent.gateway.core.inference_dataclasses import InferenceRequest, InferenceResponse, extended_deadline
 from agent.serving.error_responses import (
     CANCELLED,
     CLIENT_ERROR,
-    FORBIDDEN,
     SERVER_ERROR,
     RequestLost,
+    deadline_exceeded,
     error_message,
     status_of,
 )
+from agent.serving.request_endings import Ending, ending_of
 from agent.serving.shared_memory_doorbell import NOT_RUN, RunStats
-from agent.serving.trace_context import SPAN_BYTES, Trace
+from agent.serving.trace_context import Trace
 from agent.wire.gateway_control_messages import KnownModel
-from agent.wire.history_points import WHOLE_SITE
 
-OUTCOME_CHARS_MAX = 200
+EARLY_S_MAX: Final = 0.5
+EARLY_SHARE_MAX: Final = 0.1
+"""A caller that leaves so shortly before the deadline has timed out: its own clock has started sooner."""
+
+
+@read_only
+class Usage:
+    """The tokens of a request."""
+
+    prompt_tokens: int = 0
+    cached_tokens: int = 0
+    """The part of ``prompt_tokens`` that the model knew from an earlier request."""
+    answer_tokens: int = 0
+    is_estimate: bool = False
+
+    def plus(self, ran: RunStats) -> "Usage":
+        """Return the sum of these tokens and those of a run."""
+        return Usage(
+            self.prompt_tokens + ran.prompt_tokens + ran.cached_tokens,
+            self.cached_tokens + ran.cached_tokens,
+            self.answer_tokens + ran.answer_tokens,
+            self.is_estimate or ran.is_estimate,
+        )
+
+
+NO_USAGE: Final = Usage()
 
 
 @dataclass(slots=True)
 class RequestOutcome:
-    """How a request ended, or one attempt at it."""
+    """How a request ended, or one attempt at it. Handlers pass it each answer, and ``Measurement`` finishes it."""
 
-    status: int = 0
-    """HTTP status; 0 after a defect of this program."""
-    error: str = ""
-    begun_s: float = 0.0
-    """Monotonic seconds."""
-    first_s: float = 0.0
-    """Time to the first answer; 0 if there was none."""
-    took_s: float = 0.0
-    """Time to the last answer."""
-    answer_bytes: int = 0
-    ran: RunStats = NOT_RUN
-    is_lost: bool = False
-    """The request was lost with a model worker."""
+    application: str = ""
     model: KnownModel | None = None
     """None until the request is read."""
+    is_entry: bool = False
+    """It is the whole request, at the site that the application has asked, and no replay for an idempotency key."""
+    site: str = ""
+    """Name of the site that has answered."""
+    server: str = ""
+    """The model server that has answered there."""
     trace: Trace | None = None
 
+    ending: Ending = Ending.FAILED
+    status: int = 0
+    """The HTTP status that stands for the ending. The client of a broken stream has got 200."""
+    error: str = ""
+    has_begun: bool = False
+    """A piece of a stream has come, other than a keepalive."""
+    is_complete: bool = False
+    """The last answer has come."""
+    is_lost: bool = False
+    """The request was lost with a model worker or a connection."""
+
+    begun_s: float = 0.0
+    """Monotonic seconds; the other times count from it."""
+    first_s: float = 0.0
+    """Time to the first token or piece, or else to the only answer; 0 if there was none."""
+    progress_s: float = 0.0
+    """Time to the latest piece that was no keepalive."""
+    heard_s: float = 0.0
+    """Time to the latest piece of any kind."""
+    took_s: float = 0.0
+    """Time to the end."""
+
+    usage: Usage = NO_USAGE
+    has_parts: bool = False
+    answer_bytes: int = 0
+    ran: RunStats = NOT_RUN
+    """Of the latest answer, if this site has run it."""
+
+    @property
+    def silent_s(self) -> float:
+        """How long nothing but keepalives had come before the end."""
+        return self.took_s - self.progress_s
+
     def answered(self, response: InferenceResponse) -> None:
-        """Copy the outcome from the response; an error response has its reason in the body."""
-        self.status, self.ran = response.status, response.ran
-        self.first_s = self.first_s or monotonic_s() - self.begun_s
-        if self.status >= SERVER_ERROR:
-            self.error = error_message(response.body)
+        """Take an answer, or one piece of a stream; an error has its reason in the body."""
+        work = response.work
+        self.status = work.error_status or response.status
+        self.site = response.served_by
+        self.ran = response.ran
+        self.is_complete = response.is_last
+        self.is_entry &= not response.is_replayed
+        self.answer_bytes += len(response.body)
+        self.heard_s = monotonic_s() - self.begun_s
+        has_news = bool(response.body)
+        if work.is_text:
+            has_news = work.answer_tokens > self.usage.answer_tokens
+            self.server = work.server
+            if not self.has_parts:
+                self.usage = NO_USAGE.plus(work)
 
+        if response.status >= CLIENT_ERROR:
+            is_failure = response.status >= SERVER_ERROR or self.has_begun
+            self.error = error_message(response.body) if is_failure else ""
+            return
+        self.error = f"the answer of the model server at {work.server} has an error" if work.error_status else ""
+        if has_news or response.is_last:
+            self.has_begun |= not response.is_last
+            self.progress_s = self.heard_s
+            self.first_s = self.first_s or self.heard_s
 
-Audited = Callable[[SiteId | None], "asyncio.Future[None]"]
-"""A function that takes the relay of a forwarded request, and returns a future for its audit entry.
+    def add_part(self, response: InferenceResponse) -> None:
+        """Add the tokens of one of several requests into which this one is divided."""
+        self.has_parts = True
+        self.usage = self.usage.plus(response.work)
 
-The future is done when an entry that names the relay is on disk, or fails with ``Busy``.
-"""
+    def fail(self, error: AtollError) -> None:
+        """Take the error that ends the request."""
+        if self.status < CLIENT_ERROR:
+            self.status = status_of(error)
+        self.error = str(error)
+        self.is_lost |= isinstance(error, RequestLost)
 
-
-@dataclass(frozen=True, slots=True)
-class Forward:
-    """A request on its way to another site."""
-
-    written: Audited
-    outcome: RequestOutcome
+    def stop(self) -> None:
+        """Note that the client has left. Clients do so after an error or the last piece, which keep their meaning."""
+        if self.status < CLIENT_ERROR and not self.is_complete:
+            self.status = CANCELLED
+            self.error = "given up"
 
 
 class Measurement:
-    """Passes the outcome of a ``with`` block to ``record``; the block completes it if it does not raise."""
+    """Finishes the outcome of a ``with`` block, and passes it to ``record``."""
 
-    __slots__ = ("_record", "outcome")
+    __slots__ = ("_record", "outcome", "request")
 
-    def __init__(self, record: Callable[[RequestOutcome], None]) -> None:
-        self._record, self.outcome = record, RequestOutcome(begun_s=monotonic_s())
+    def __init__(
+        self, outcome: RequestOutcome, record: Callable[[RequestOutcome], None], request: InferenceRequest | None = None
+    ) -> None:
+        outcome.begun_s = monotonic_s()
+        self.outcome = outcome
+        self._record = record
+        self.request = request
+        """Set as soon as it is read."""
 
     def __enter__(self) -> RequestOutcome:
         """Return the outcome."""
@@ -91,155 +171,41 @@ class Measurement:
     def __exit__(self, _kind: object, error: BaseException | None, _trace: object) -> None:
         """Record it."""
         outcome = self.outcome
-        if error is None:
-            pass
-        elif isinstance(error, AtollError):
-            if outcome.status < CLIENT_ERROR:
-                outcome.status = status_of(error)
-            outcome.error, outcome.is_lost = str(error), isinstance(error, RequestLost)
-        elif isinstance(error, asyncio.CancelledError | GeneratorExit):  # the latter ends a stream
-            outcome.status, outcome.error = CANCELLED, "given up"
-        else:
-            outcome.status, outcome.error = 0, "a defect"
         outcome.took_s = monotonic_s() - outcome.begun_s
+        if self.request is not None:
+            outcome.model = self.request.routing.model  # a stand-in may have taken over
+        if error is not None:
+            self._note_exception(error)
+        outcome.ending = ending_of(outcome.status, is_broken=outcome.has_begun or outcome.is_lost)
+        if outcome.status < SERVER_ERROR and outcome.ending is Ending.FAILED:
+            outcome.status = SERVER_ERROR
         self._record(outcome)
 
-
-class RequestRecorder:
-    """Measures requests, their runs at this site, and their forwards to others."""
-
-    def __init__(self, state: SiteState, audit: ControlChannel) -> None:
-        self._state = state
-        self._audit = audit
-        self._log = RequestLog()
-
-    def request(self, request_id: str, application: str, *, is_received: bool = False) -> Measurement:
-        """Count a request from its arrival to its answer; a failed or slow one gets a line in the log.
-
-        ``is_received``: another site has forwarded it.
-        """
-        metrics = self._state.metrics
-        by_application = metrics.of_application(application)
-        metrics.requests += 1
-        metrics.received += is_received
-        by_application.requests += 1
-
-        def record(outcome: RequestOutcome) -> None:
-            status = outcome.status or SERVER_ERROR
-            is_failed = status >= CLIENT_ERROR
-            self._state.history.note(WHOLE_SITE, status, outcome.took_s, is_received=is_received)
-            metrics.errors += is_failed
-            by_application.errors += is_failed
-            if outcome.status == FORBIDDEN:
-                model = outcome.model
-                subject = "a request" if model is None else f"{model.name}:{model.version}"
-                what, _, why = outcome.error.partition("; ")
-                self._state.refusals.note(subject, application, why or what)
-            if outcome.model is not None:
-                self._record(request_id, outcome.model, outcome, is_received=is_received)
-                if outcome.trace is not None:
-                    attributes = {"atoll.application": application}
-                    self._span("server", "infer", request_id, outcome.model, outcome, attributes)
-
-        return Measurement(record)
-
-    def call(self, request_id: str, model: KnownModel) -> Measurement:
-        """Count a call by the code of another model, for ``model`` only: the application's request counts already."""
-
-        def record(outcome: RequestOutcome) -> None:
-            self._record(request_id, model, outcome)
-            self._span("internal", "call", request_id, model, outcome, {})
-
-        return Measurement(record)
-
-    def _span(
-        self,
-        kind: Kind,
-        what: str,
-        request_id: str,
-        model: KnownModel,
-        outcome: RequestOutcome,
-        attributes: Mapping[str, str],
-    ) -> None:
-        if (spans := self._state.spans) is not None:
-            named = {"atoll.request": request_id, "atoll.model": f"{model.name}:{model.version}"}
-            status = outcome.status or SERVER_ERROR
-            spans.ended(
-                kind,
-                f"{what} {model.name}",
-                outcome.trace,
-                status,
-                outcome.took_s,
-                outcome.ran,
-                {**named, **attributes},
-            )
-
-    def _record(
-        self, request_id: str, model: KnownModel, outcome: RequestOutcome, *, is_received: bool = False
-    ) -> None:
-        status = outcome.status or SERVER_ERROR
-        self._state.history.note(model.name, status, outcome.took_s, is_received=is_received)
-        by_model = self._state.metrics.of(model.name, model.version)
-        if status >= CLIENT_ERROR:
-            by_model.failed(status, outcome.took_s, wall_s())
+    def _note_exception(self, error: BaseException) -> None:
+        outcome = self.outcome
+        if isinstance(error, AtollError):
+            outcome.fail(error)
+        elif isinstance(error, asyncio.CancelledError) and outcome.took_s >= self._time_out_s():
+            outcome.fail(deadline_exceeded())
+        elif isinstance(error, asyncio.CancelledError | GeneratorExit):  # the latter ends a stream
+            outcome.stop()
         else:
-            by_model.succeeded(outcome.took_s, wall_s(), outcome.ran)
-        self._log.answered(
-            request_id,
-            f"{model.name}:{model.version}",
-            outcome.trace,
-            status,
-            outcome.first_s or outcome.took_s,
-            "" if status == CANCELLED else outcome.error,
-        )
+            outcome.status = SERVER_ERROR
+            outcome.error = "a defect"
 
-    def run(self, model: KnownModel, routing: RoutingRequest) -> Measurement:
-        """Count a run in this site's workers for or against the model version."""
-        if routing.residency:
-            self._state.history.note_label(routing.residency)
-        for bound in routing.bounds:
-            self._state.history.note_label(bound.label)
+    def _time_out_s(self) -> float:
+        """Return the time after which a cancellation is a time-out.
 
-        def record(outcome: RequestOutcome) -> None:
-            if (counts := self._state.version_counts.get(model.key)) is not None:
-                counts.note(outcome.status, outcome.took_s, is_lost=outcome.is_lost)
-
-        return Measurement(record)
-
-    @contextmanager
-    def forward(self, request: InferenceRequest, receiver: SiteId, label: tuple[str, ...]) -> Iterator[Forward]:
-        """Let the block write the audit entry of a forward, and note how the forward ended.
-
-        The block must await ``Forward.written`` before the first byte leaves.
+        gRPC, a forwarding site and the sender of a stream all cancel the work when its deadline passes.
         """
-        if label:
-            self._state.history.note_label(label)
-        trace = "" if request.trace is None else request.trace.id
-        entries: dict[SiteId | None, asyncio.Future[None]] = {}
-        """By relay; there are several only if the way changes after the first entry."""
-
-        def write_entry(relay: SiteId | None) -> asyncio.Future[None]:
-            if relay not in entries:
-                entry = self._audit.forward(request.id, request.model, receiver, label, len(request.body), trace, relay)
-                entries[relay] = asyncio.ensure_future(entry)
-            return entries[relay]
-
-        def record(outcome: RequestOutcome) -> None:
-            text = outcome.error[:OUTCOME_CHARS_MAX] or str(outcome.status)
-            if (remote := self._state.remote(receiver)) is not None:
-                attributes = {"atoll.receiver": remote.name}
-                self._span("client", "forward", request.id, request.model, outcome, attributes)
-
-            def note(written: asyncio.Future[None]) -> None:
-                if not written.cancelled() and written.exception() is None:
-                    self._state.metrics.forwarded += 1
-                    self._audit.outcome(request.id, receiver, label, outcome.answer_bytes, text)
-
-            # If the entry is written already, this runs when the response is on its way.
-            if entries:
-                [*entries.values()][-1].add_done_callback(note)
-
-        with Measurement(record) as outcome:
-            if request.trace is not None:
-                outcome.trace = request.trace.passed_on(os.urandom(SPAN_BYTES))
-            yield Forward(write_entry, outcome)
+        outcome = self.outcome
+        request = self.request
+        if request is None or outcome.is_complete:
+            return math.inf
+        deadline = request.deadline
+        if outcome.heard_s:
+            deadline = extended_deadline(deadline, request.text_until, outcome.begun_s + outcome.heard_s)
+        elif outcome.begun_s + outcome.took_s > deadline + EARLY_S_MAX:  # only its attempt has seen the keepalives
+            deadline = max(deadline, request.text_until)
+        allowed_s = deadline - outcome.begun_s
+        return allowed_s - min(EARLY_S_MAX, EARLY_SHARE_MAX * allowed_s)

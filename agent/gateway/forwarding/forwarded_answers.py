@@ -8,6 +8,7 @@ from aiohttp.hdrs import RETRY_AFTER
 
 from agent.foundation.errors import Unreachable, UsageError
 from agent.gateway.core.inference_dataclasses import InferenceResponse
+from agent.gateway.core.outcome_reports import OUTCOME_HEADER, read_report
 from agent.gateway.core.peer_calls import SERVED_BY_HEADER, PeerResponse
 from agent.gateway.core.request_outcomes import RequestOutcome
 from agent.serving.request import HEADER_NAME, header_length
@@ -31,6 +32,7 @@ def response_of(remote: RemoteSite, answer: PeerResponse) -> InferenceResponse:
         served_by=answer.headers.get(SERVED_BY_HEADER, remote.name),
         retry_after=answer.headers.get(RETRY_AFTER),
         is_last=answer.is_last,
+        ran_elsewhere=read_report(answer.headers.get(OUTCOME_HEADER)),
     )
 
 
@@ -49,7 +51,7 @@ class ForwardedAnswers:
         self.has_begun = False
         """Whether an answer has come that is not the last; no other site can take over then."""
         self.outcome = RequestOutcome()
-        """How the forward ends, for the audit log."""
+        """How the forward ends."""
         self._remote = remote
         self._coming: asyncio.Queue[InferenceResponse | Exception] = asyncio.Queue(1)
         self._reading: asyncio.Task[None] | None = None
@@ -60,13 +62,14 @@ class ForwardedAnswers:
 
     async def put(self, answer: PeerResponse) -> None:
         """Take an answer; returns when there is room for the next."""
-        self.outcome.answer_bytes += len(answer.body)
+        response = response_of(self._remote, answer)
+        self.outcome.answered(response)
         if self._wants_last_only:
             if self._on_answer is not None:
                 self._on_answer()
             return
         self.has_begun = True
-        await self._coming.put(response_of(self._remote, answer))
+        await self._coming.put(response)
 
     async def next(self) -> InferenceResponse:
         """Return the next answer.

@@ -42,7 +42,7 @@ from agent.gateway.core.peer_calls import (
     PeerClient,
     PeerResponse,
 )
-from agent.gateway.core.request_outcomes import Audited, RequestRecorder
+from agent.gateway.core.request_recorder import Audited, RequestRecorder
 from agent.gateway.core.shared_state import SiteState
 from agent.gateway.forwarding.forwarded_answers import ForwardedAnswers, response_of
 from agent.routing.policy_residency_labels import forwarded_label
@@ -494,8 +494,9 @@ class Forwarding:
                     text_until=request.text_until,
                     is_long=model.kind.streams,
                 )
-                forward.outcome.status = answer.status
-                forward.outcome.answer_bytes += len(answer.body)
+                response = response_of(remote, answer)
+                forward.outcome.answered(response)
+                forward.outcome.is_lost = answer.status == UNAVAILABLE and LOST_HEADER in answer.headers
         except Unreachable as error:
             if answers is not None and answers.has_begun:
                 raise RequestLost(
@@ -507,9 +508,9 @@ class Forwarding:
                 f"site {remote.name} has not answered",
                 why="it may have run the request, whose idempotency key forbids a second time",
             ) from error
-        if answer.status == UNAVAILABLE and LOST_HEADER in answer.headers:
+        if forward.outcome.is_lost:
             raise RequestLost(f"site {remote.name}: {error_message(answer.body)}")
-        return response_of(remote, answer)
+        return response
 
     async def call(
         self,

@@ -410,7 +410,8 @@ class GrpcServer:
         needs = RUN_MODEL.needs({"model": request.model_name})
         application = self._authorizer.admit(_tokens(context), needs, self._host(context))
         begun = monotonic_s()
-        with self._inference.recorder.request(request_id, application) as outcome:
+        measurement = self._inference.recorder.request(request_id, application)
+        with measurement as outcome:
             routing = self._routing(request.model_name, request.model_version, headers, application)
             outcome.model, outcome.trace = routing.model, trace_of(headers, self._state.spans)
             body, json_bytes = body_of(request)
@@ -434,10 +435,8 @@ class GrpcServer:
                 is_own=True,
                 headers=headers,
             )
-            try:
-                yield converted, outcome
-            finally:
-                outcome.model = converted.routing.model  # a stand-in may have taken over
+            measurement.request = converted
+            yield converted, outcome
 
     async def _handle_call(self, name: str, method: Method, request: Any, context: Context) -> Any:
         """Return the method's response, or end the call with a gRPC status that reveals no internal details."""

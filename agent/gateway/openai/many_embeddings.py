@@ -84,12 +84,12 @@ class _Texts:
 class _JoinedAnswer:
     """The answers to the parts, as one list."""
 
-    def __init__(self, model: str) -> None:
+    def __init__(self, model: str, outcome: RequestOutcome) -> None:
+        self._outcome = outcome
         self._fields: dict[str, Any] = {"object": "list", "model": model}
         self._usage = Counter[str]()
         self._parts: list[orjson.Fragment] = []
         self.count = 0
-        self.tokens = 0
 
     def add(self, answer: InferenceResponse, count: int) -> None:
         """Append the answer for ``count`` texts; raises ``AtollError`` unless it has a vector for each."""
@@ -108,7 +108,7 @@ class _JoinedAnswer:
         self._fields.update(content)
         self._parts.append(orjson.Fragment(orjson.dumps(items)[1:-1]))
         self.count += count
-        self.tokens += answer.ran.prompt_tokens
+        self._outcome.add_part(answer)
 
     def write(self) -> bytes:
         """Return the body of the response."""
@@ -148,9 +148,9 @@ class ManyEmbeddings:
                     response.body = upstream_body(text) or list_response(text, model)
                 return response
 
-        joined = _JoinedAnswer(model)
+        joined = _JoinedAnswer(model, outcome)
         answer = await self._ask_in_parts(texts, joined, vector_bytes)
-        outcome.answered(replace(answer, ran=replace(answer.ran, prompt_tokens=joined.tokens)))
+        outcome.answered(answer)
         response = response_of(asked, answer)
         if answer.status == OK:
             response.body = joined.write()

@@ -52,6 +52,7 @@ async def answer_each(
             deadline = extended_deadline(asked.deadline, asked.text_until, monotonic_s())
             part = replace(asked, id=f"{asked.id[:60]}-{index}", deadline=deadline)
             answer = await last_answer(inference, with_content(request, part, one, stream=False))
+            outcome.add_part(answer)
             if answer.status != OK:
                 return answer
             found[index] = answer
@@ -70,12 +71,7 @@ async def answer_each(
             task.cancel()
         await asyncio.gather(*tasks, return_exceptions=True)
     answers = [found[index] for index in sorted(found)]
-    ran = replace(
-        answers[0].ran,
-        prompt_tokens=sum(one.ran.prompt_tokens for one in answers),
-        answer_tokens=sum(one.ran.answer_tokens for one in answers),
-    )
-    outcome.answered(replace(answers[0], ran=ran))
+    outcome.answered(answers[0])
     response = response_of(asked, answers[0])
     response.body = form.whole(joined_answers(content_of(text_of(one)) for one in answers))
     return response

@@ -16,7 +16,8 @@ from agent.gateway.core.code_worker_pool import CodeWorkerPool
 from agent.gateway.core.control_channel import ControlChannel
 from agent.gateway.core.inference_dataclasses import InferenceRequest, InferenceResponse
 from agent.gateway.core.peer_calls import PeerClient
-from agent.gateway.core.request_outcomes import RequestRecorder
+from agent.gateway.core.request_outcomes import RequestOutcome
+from agent.gateway.core.request_recorder import RequestRecorder
 from agent.gateway.core.shared_state import SiteState
 from agent.gateway.core.worker_link import Reply, WorkerGone, WorkerLink
 from agent.gateway.forwarding.forwarding import TRY_ELSEWHERE, Forwarding
@@ -30,6 +31,7 @@ from agent.serving.admission import Admission, QueueTooLong, Ticket
 from agent.serving.error_responses import OK, UNAVAILABLE, DeadlineExceeded, RequestLost
 from agent.serving.fair_queue import QueueTurn
 from agent.serving.request import header_length
+from agent.serving.request_endings import Ending
 from agent.serving.run_times import size_class
 
 WAIT_SHARE_MAX = 0.5
@@ -171,22 +173,24 @@ class InferenceHandler:
         self.tap.mention(request)
         header_bytes = header_length(request.header, len(request.body))
         admission, ticket = self._admit(request, is_patient=is_patient)
-        run_us = None
+        measurement = self.recorder.run(request)
         try:
-            with self.recorder.run(request.model, request.routing) as outcome:
+            with measurement as outcome:
                 running = pool.stream(request, header_bytes, ticket.turn, is_patient=is_patient)
                 async with aclosing(running) as replies:
                     while True:
                         reply = await anext(replies)
-                        outcome.status, run_us = reply.status, reply.ran.run_us
                         answer = self._response(request, reply)
+                        outcome.answered(answer)
+                        self._check_size(request, answer)
                         if answer.is_last:
                             break
                         yield answer
-            pool.measure(reply, ticket)
+            if outcome.ending is Ending.ANSWERED:
+                pool.measure(reply, ticket)
             self._state.queue_metrics.note(ticket.application, request.priority, reply.ran.queue_us)
         finally:
-            admission.release(ticket, run_us, monotonic_s())
+            admission.release(ticket, _run_us(measurement.outcome, ticket), monotonic_s())
         # Yield outside the blocks above: callers stop after the last answer, which would count as a cancellation there.
         yield answer
 
@@ -249,14 +253,13 @@ class InferenceHandler:
         admission, ticket = self._admit(request, is_patient=is_patient)
         run_us = None
         try:
-            with self.recorder.run(request.model, request.routing) as outcome:
+            with self.recorder.run(request) as outcome:
                 reply = await self._ask_workers(request, header_bytes, ticket.turn, is_patient=is_patient)
-                outcome.status = reply.status
-            if (pool := state.code.pools.get(request.model.key)) is not None:
+                response = self._response(request, reply)
+                outcome.answered(response)
+            if (pool := state.code.pools.get(request.model.key)) is not None and outcome.ending is Ending.ANSWERED:
                 pool.measure(reply, ticket)
-            run_us = reply.ran.run_us // max(1, reply.ran.together)  # its share of the run
-            if reply.status != OK and run_us < ticket.turn.cost_us:
-                run_us = None  # a quick failure must not make the site look fast
+            run_us = _run_us(outcome, ticket)
             if not request.is_call:
                 state.queue_metrics.note(ticket.application, request.priority, reply.ran.queue_us)
         finally:
@@ -264,25 +267,28 @@ class InferenceHandler:
         if reply.status == UNAVAILABLE and admission is state.admission:
             # the worker lacks the model or memory
             raise Busy("the model worker cannot take the request now", why="it is changing models")
-        report = ""
+        self._check_size(request, response)
         if run_us and request.routing.hops:
             report = f"{run_us};{state.queue(ticket.key)[1]};{admission.run_times[ticket.key].report}"
-        return self._response(request, reply, report)
+            return self._response(request, reply, report)
+        return response
 
-    def _response(self, request: InferenceRequest, reply: Reply, run_report: str = "") -> InferenceResponse:
+    def _check_size(self, request: InferenceRequest, response: InferenceResponse) -> None:
         limit = self._state.limits.request_bytes_max
         is_local_call = request.depth and not request.routing.hops  # it may have more
-        if len(reply.body) > limit and not is_local_call:
+        if len(response.body) > limit and not is_local_call:
             less = (
                 "serve the model at the site of the code that calls it"
                 if request.depth
                 else "ask for fewer outputs, in binary"
             )
             raise AtollError(
-                f"the answer of {len(reply.body)} bytes is too large",
+                f"the answer of {len(response.body)} bytes is too large",
                 why=f"the limit is {limit} bytes",
                 mend=f"{less}, or raise serving.request_bytes_max",
             )
+
+    def _response(self, request: InferenceRequest, reply: Reply, run_report: str = "") -> InferenceResponse:
         retry_after = None
         if reply.status == UNAVAILABLE:
             admission, runners = self._state.queue(request.model.key)
@@ -377,6 +383,13 @@ class InferenceHandler:
                 mend="use ask, or ModelStreamInfer over gRPC",
             )
         return await pool.infer(request, header_bytes, turn, is_patient=is_patient)
+
+
+def _run_us(outcome: RequestOutcome, ticket: Ticket) -> int | None:
+    """Return the request's share of its run; None for a quick failure, which must not make the site look fast."""
+    run_us = outcome.ran.run_us // max(1, outcome.ran.together)
+    is_served = outcome.ending is Ending.ANSWERED or (outcome.has_begun and outcome.ending is Ending.STOPPED)
+    return run_us if is_served or run_us > ticket.turn.cost_us else None
 
 
 def _impatient(request: InferenceRequest) -> InferenceRequest:

@@ -116,10 +116,8 @@ class InternalCallServer:
         measurement = self._inference.recorder.request(request_id, caller.application, is_received=False)
         with measurement:
             request = self._request(call, request_id, body)
-            try:
-                response = await self._try_versions(call, request)
-            finally:
-                measurement.outcome.model = request.model
+            measurement.request = request
+            response = await self._try_versions(call, request)
             if (size := len(response.body)) > bytes_max:
                 raise TooLarge(f"the answer of model {call.model!r} has {size} bytes", why=f"the limit is {bytes_max}")
             measurement.outcome.answered(response)

@@ -103,29 +103,26 @@ class ModelCallServer:
         if not call.body:
             signature = await self._metadata.signature(routing, caller.request_id, is_default=not version)
             return InferenceResponse(200, signature.metadata(), None, self._state.view.name)
-        with self._inference.recorder.call(caller.request_id, routing.model) as outcome:
-            if caller.trace is not None:
-                outcome.trace = caller.trace.passed_on(os.urandom(SPAN_BYTES))
-            answer = self._inference.answer_here if call.stays_here else self._inference.answer
-            response = await answer(
-                InferenceRequest(
-                    id=caller.request_id,
-                    routing=routing,
-                    header=str(call.header_bytes),
-                    body=call.body,
-                    deadline=caller.deadline,
-                    application=caller.application,
-                    priority=caller.priority,
-                    trace=outcome.trace,
-                    is_default=not version,
-                    is_guarded=not version,
-                    depth=caller.depth,
-                    answer_to=call.answer_to,
-                    caller=internal,
-                    is_own=call.request is not None and call.request.is_own,
-                    cause=call.request and (call.request.cause or call.request),
-                )
-            )
+        request = InferenceRequest(
+            id=caller.request_id,
+            routing=routing,
+            header=str(call.header_bytes),
+            body=call.body,
+            deadline=caller.deadline,
+            application=caller.application,
+            priority=caller.priority,
+            trace=None if caller.trace is None else caller.trace.passed_on(os.urandom(SPAN_BYTES)),
+            is_default=not version,
+            is_guarded=not version,
+            depth=caller.depth,
+            answer_to=call.answer_to,
+            caller=internal,
+            is_own=call.request is not None and call.request.is_own,
+            cause=call.request and (call.request.cause or call.request),
+        )
+        answer = self._inference.answer_here if call.stays_here else self._inference.answer
+        with self._inference.recorder.call(request) as outcome:
+            response = await answer(request)
             outcome.answered(response)
             return response
 

@@ -21,9 +21,10 @@ from agent.foundation.errors import AtollError
 from agent.gateway.core import forwarded_answer_framing
 from agent.gateway.core.forwarded_answer_framing import Frame, pack_frame
 from agent.gateway.core.inference_dataclasses import InferenceRequest, InferenceResponse, extended_deadline
+from agent.gateway.core.outcome_reports import write_report
 from agent.gateway.core.request_outcomes import RequestOutcome
 from agent.gateway.core.shutdown import Shutdown
-from agent.serving.error_responses import CANCELLED, INTERNAL_ERROR, OK, DeadlineExceeded, error_body, status_of
+from agent.serving.error_responses import INTERNAL_ERROR, OK, DeadlineExceeded, error_body, status_of
 from agent.serving.model_signature import Signature
 from agent.serving.plain_output_conversion import JSON, plain_response
 
@@ -61,6 +62,11 @@ FRAMES: Final = Encoding(
     lambda one: pack_frame(Frame(one.status, one.json_bytes, one.body, one.is_last)),
 )
 """The encoding for other sites."""
+REPORTING_FRAMES: Final = Encoding(
+    forwarded_answer_framing.CONTENT_TYPE,
+    lambda one: pack_frame(Frame(one.status, one.json_bytes, one.body, one.is_last, write_report(one.work))),
+)
+"""The same for sites that can read reports."""
 
 
 async def send_answers(
@@ -109,15 +115,15 @@ async def send_answers(
     except AtollError as found:
         error = found
     except ConnectionError:
-        outcome.status, outcome.error = CANCELLED, "given up"
+        outcome.stop()
         return
     except Exception:  # noqa: BLE001 - the response has begun, so nobody else can report it
         _log.exception("answers cannot be sent: %s", request.path)
         error = AtollError(INTERNAL_ERROR)
     else:
         return
-    outcome.status, outcome.error = status_of(error), str(error)
-    last = InferenceResponse(outcome.status, error_body(str(error)), None, "")
+    outcome.fail(error)
+    last = InferenceResponse(status_of(error), error_body(str(error)), None, "")
     with suppress(TimeoutError, ConnectionError):
         async with asyncio.timeout(SEND_ERROR_S):
             await response.write(encoding.answer(last))

@@ -27,6 +27,7 @@ from agent.foundation.ids import SiteId
 from agent.gateway.core.inference_dataclasses import InferenceRequest, InferenceResponse
 from agent.gateway.core.load_reports import RUN_HEADER
 from agent.gateway.core.long_responses import in_turns, json_list, long_response
+from agent.gateway.core.outcome_reports import OUTCOME_HEADER, write_report
 from agent.gateway.core.peer_calls import ID_HEADER, IMPATIENT_HEADER, LOST_HEADER, MODEL_BUSY_HEADER, SERVED_BY_HEADER
 from agent.gateway.core.request_outcomes import RequestOutcome
 from agent.gateway.core.request_spans import trace_of
@@ -52,7 +53,7 @@ from agent.gateway.requests.model_repository import PUSH, Repository, read_param
 from agent.gateway.requests.named_columns import NamedColumns
 from agent.gateway.requests.named_questions import NamedQuestions
 from agent.gateway.requests.stand_in_fallback import try_versions
-from agent.gateway.rest.answer_streams import EVENTS, FRAMES, Encoding, events, send_answers
+from agent.gateway.rest.answer_streams import EVENTS, FRAMES, REPORTING_FRAMES, Encoding, events, send_answers
 from agent.gateway.rest.model_openapi import model_document
 from agent.routing.site_eligibility import RoutingRequest
 from agent.serving.error_responses import (
@@ -297,10 +298,8 @@ class Endpoints:
         try:
             with measurement:
                 asked = self._begin(request, request_id, caller, application, outcome)
-                try:
-                    response = await answer(request, asked, outcome)
-                finally:
-                    outcome.model = asked.routing.model  # a stand-in may have taken over
+                measurement.request = asked
+                response = await answer(request, asked, outcome)
         except AtollError as error:
             response = _error(status_of(error), str(error), error)
             if isinstance(error, Busy | Unreachable) and self._state.has_own_queue(outcome.model):
@@ -354,10 +353,11 @@ class Endpoints:
             if headers.get(ACCEPT) == FRAMES.content_type and CALLER in request:
                 pool = self._state.code.pools.get(asked.model.key)
                 asked.wants_last_only = pool is not None and not pool.is_stream
-                return await self._stream(request, asked, FRAMES, outcome)
+                frames = REPORTING_FRAMES if OUTCOME_HEADER in headers else FRAMES
+                return await self._stream(request, asked, frames, outcome)
             answered = await self._columns.answer(asked)
         outcome.answered(answered)
-        return _response(answered)
+        return _response(answered, is_for_site=not asked.is_own)
 
     async def _stream(
         self, request: web.Request, asked: InferenceRequest, encoding: Encoding, outcome: RequestOutcome
@@ -366,8 +366,9 @@ class Endpoints:
         async with aclosing(self._inference.stream(asked)) as answers:
             first = await anext(answers)
             outcome.answered(first)
-            if first.status != OK or (encoding is FRAMES and first.is_last):
-                return _response(first)
+            is_for_site = encoding.content_type == FRAMES.content_type
+            if first.status != OK or (is_for_site and first.is_last):
+                return _response(first, is_for_site=is_for_site)
             headers = {SERVED_BY_HEADER: first.served_by, ID_HEADER: asked.id}
             response = web.StreamResponse(headers=headers)
             shutdown = self._state.shutdown
@@ -435,7 +436,7 @@ def _translated_events(signature: Signature, translation: Translation) -> Encodi
     return Encoding(EVENTS, event)
 
 
-def _response(answered: InferenceResponse) -> web.Response:
+def _response(answered: InferenceResponse, *, is_for_site: bool = False) -> web.Response:
     headers = {SERVED_BY_HEADER: answered.served_by}
     if answered.json_bytes is None:
         headers["Content-Type"] = JSON
@@ -446,6 +447,8 @@ def _response(answered: InferenceResponse) -> web.Response:
         headers[RETRY_AFTER] = answered.retry_after
     if answered.run_report:
         headers[RUN_HEADER] = answered.run_report
+    if is_for_site and (report := write_report(answered.work)):
+        headers[OUTCOME_HEADER] = report
     if answered.is_replayed:
         headers[REPLAYED_HEADER] = "true"
     return web.Response(status=answered.status, body=answered.body, headers=headers)

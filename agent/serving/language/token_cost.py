@@ -108,7 +108,7 @@ class TokenMeter:
         prompt_us, answer_us = self._alone if together == 1 else self._shared
         if together > 1:
             self._together.add(together, 1)
-        if ran.prompt_tokens:
+        if ran.prompt_tokens and not ran.is_estimate:  # an estimate includes cached tokens
             prompt_us.add(ran.prompt_us, ran.prompt_tokens)
         if ran.answer_tokens > 1:  # the first token's time counts as part of the prompt
             answer_us.add(ran.run_us - ran.prompt_us, ran.answer_tokens - 1)

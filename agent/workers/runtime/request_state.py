@@ -258,6 +258,10 @@ class Work:
             ran.prompt_tokens,
             ran.prompt_us,
             ran.answer_tokens,
+            ran.cached_tokens,
+            ran.is_estimate,
+            ran.error_status,
+            ran.server,
         )
         if is_last:
             self.is_answered = True

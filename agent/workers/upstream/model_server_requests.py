@@ -5,13 +5,12 @@ by closing their connection, so that the server stops working on them. It also t
 long. If a server fails before its answer has begun, the request goes to another server of the upstream.
 """
 
-import re
 import threading
 import time
 from collections.abc import Callable, Collection, Iterator
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field, replace
-from functools import partial
+from functools import lru_cache, partial
 from http.client import HTTPException, HTTPResponse, IncompleteRead
 from typing import Any, Final, NoReturn
 
@@ -19,7 +18,7 @@ import orjson
 
 from agent.drivers.network.model_server_client import OK, ModelServer, ServerConnection, refusal
 from agent.foundation.errors import AtollError, Refused, Unreachable, UsageError
-from agent.serving.error_responses import PromptTooLong, error_body
+from agent.serving.error_responses import PromptTooLong, error_body, status_of
 from agent.serving.language.model_interface import UPSTREAM
 from agent.serving.language.repeated_turns import has_repeated_turns, joined_turns
 from agent.serving.language.tasks import EMBED, RERANK
@@ -29,14 +28,18 @@ from agent.serving.language.translation.answer_blocks import KEEPALIVE
 from agent.serving.language.translation.routes import COUNT, NAME_STOP, NATIVE, ROUTES, read_original
 from agent.serving.model_signature import Signature
 from agent.serving.request import InferRequest
+from agent.serving.request_endings import BAD_GATEWAY, Ending, ending_of
 from agent.serving.shared_memory_doorbell import NOT_RUN, RunStats
 from agent.workers.language.request_json import element, receive_requests
 from agent.workers.runtime.exceptions import RunFailed, Terminated
 from agent.workers.runtime.request_state import GatewayConnection, Work
 from agent.workers.runtime.tensors import send_answer
+from agent.workers.upstream.answer_reading import AnswerReading, read_count
 from agent.workers.upstream.server_pool import ServerPool
 from agent.workers.upstream.server_tokenizer import check_token_ids
 from agent.workers.upstream.stop_sequences import StopSequences
+from agent.workers.upstream.stream_usage import StreamUsage, ask_for_usage, lacks_usage
+from agent.workers.upstream.token_estimates import estimate_prompt
 
 CHECK_EVERY_S: Final = 0.05
 """Interval of the check for requests that are over."""
@@ -56,11 +59,10 @@ NO_ROUTE: Final = frozenset({404, 405, 501})
 """Statuses of a server that does not have the path."""
 TEMPLATE_REFUSES: Final = frozenset({400, 500})
 """Statuses with which servers tell that the chat template has raised an error."""
-TOKENS_MAX: Final = 1 << 30
-"""Larger numbers are nonsense."""
-BAD_REQUEST, BAD_GATEWAY = 400, 502
+SERVERS_KNOWN_MAX: Final = 1024
+"""Servers and paths whose ``StreamUsage`` is kept; addresses come and go."""
+BAD_REQUEST: Final = 400
 DONE: Final = b"data: [DONE]\n\n"
-_LAST_EVENT: Final = re.compile(rb"\[DONE\]|message_stop|response\.(completed|incomplete|failed)")
 
 
 @dataclass(slots=True, eq=False)
@@ -76,6 +78,9 @@ class _Attempt:
     """Whether the answer has begun, so that no other server may be tried."""
     failure: str | None = None
     """As for ``ServerPool.give_back``."""
+    ending: Ending = Ending.FAILED
+    ran: RunStats = NOT_RUN
+    """As sent with the latest piece of the answer."""
 
     @property
     def server(self) -> ModelServer:
@@ -97,14 +102,18 @@ class _Exchange:
     attempt: _Attempt
     work: Work
     connection: ServerConnection
+    content: dict[str, Any]
+    reading: AnswerReading
     heard_at: float = field(default_factory=time.monotonic)
     """When the request was sent, or the last piece of a stream came."""
     writing: threading.Lock = field(default_factory=threading.Lock)
     """Held by the thread that uses the slot or reads the doorbell."""
     first_at: float = 0.0
     """When the first piece of a stream came."""
-    events: int = 0
-    """Number of events of the stream so far: about one for each token."""
+    estimated_prompt: int | None = None
+    """Tokens; None until an answer needs the estimate."""
+    is_encoded: bool = False
+    """Whether the server has answered with vectors or scores, which have no tokens of their own."""
     is_native: bool = False
     """Whether the server answers in the client's API, for which the gateway has sent a translation too."""
 
@@ -139,6 +148,7 @@ class ServerRequests:
         self._prepare, self._on_cut_off = prepare, on_cut_off
         self._is_upstream = UPSTREAM in dict(signature.notes)
         """Whether the operator runs the server. Any other gets no request in the client's API."""
+        self._stream_usage = lru_cache(SERVERS_KNOWN_MAX)(lambda _server, _path: StreamUsage())
         self._running: set[_Exchange] = set()
         self._has_begun = threading.Event()
         """Set when a request begins."""
@@ -176,7 +186,7 @@ class ServerRequests:
                 self._write(one, KEEPALIVE, is_last=False)
 
     @contextmanager
-    def _exchange(self, attempt: _Attempt) -> Iterator[_Exchange]:
+    def _exchange(self, attempt: _Attempt, content: dict[str, Any], reading: AnswerReading) -> Iterator[_Exchange]:
         """Connect to the server until the request is answered or over.
 
         Raises:
@@ -185,7 +195,7 @@ class ServerRequests:
         work = attempt.work
         try:
             with attempt.server.connect() as connection:
-                one = _Exchange(attempt, work, connection)
+                one = _Exchange(attempt, work, connection, content, reading)
                 work.begin_run()
                 self._running.add(one)
                 self._has_begun.set()
@@ -217,18 +227,36 @@ class ServerRequests:
         if not isinstance(content, dict):
             raise UsageError("the request is not a JSON object")
         self._prepare(content)
+        attempts: list[_Attempt] = []
+        try:
+            self._try_servers(work, request, content, attempts)
+        except AtollError as error:
+            if not attempts:
+                raise
+            work.fail(error, _stats_of_failure(attempts))
+
+    def _try_servers(
+        self, work: Work, request: InferRequest, content: dict[str, Any], attempts: list[_Attempt]
+    ) -> None:
+        """Ask one server after the other until one answers, and append each attempt."""
         tried, cut_offs, last = tuple[ModelServer, ...](), 0, None
         while cut_offs < CUT_OFFS_MAX and (server := self._pool.take(tried)) is not None:
             tried += (server,)
             attempt = _Attempt(work, request, tried)
+            attempts.append(attempt)
             try:
                 self._try(attempt, dict(content))
             except (Unreachable, Refused) as error:
                 if not isinstance(error, _NotTaken | _TooLarge):
                     attempt.failure = error.what  # other sites read this, and ``why`` may repeat the prompt
+                if isinstance(error, _TooLarge):
+                    attempt.ending = Ending.INVALID
                 if attempt.is_final or isinstance(error, _TooLarge):
                     raise
                 cut_offs, last = cut_offs + attempt.is_cut_off, error
+            except AtollError as error:
+                attempt.ending = _ending_of_error(attempt, error)
+                raise
             else:
                 return
             finally:
@@ -253,11 +281,30 @@ class ServerRequests:
         if task == NAME_STOP and is_llama_cpp:
             stop = StopSequences(content, read_stop(content.get("stop")))
         ask = partial(self._ask, attempt, path, content, is_count=task == COUNT, stop=stop)
+        if path not in PATHS.values() and lacks_usage(content):
+            ask = partial(self._ask_with_usage, attempt, path, content)
         if has_repeated_turns(content.get("messages")):
             if ask(unless=TEMPLATE_REFUSES):
                 return
             content["messages"] = joined_turns(content["messages"])
         ask()
+
+    def _ask_with_usage(
+        self, attempt: _Attempt, path: str, content: dict[str, Any], *, unless: Collection[int] = ()
+    ) -> bool:
+        """As ``_ask``, for a stream whose client has not asked for the usage."""
+        usage = self._stream_usage(attempt.server, path)
+        has_asked = usage.needs_asking
+        if has_asked:
+            reading = usage.begin_reading()
+            if self._ask(attempt, path, ask_for_usage(content), unless={*unless, *usage.rejections}, reading=reading):
+                usage.note_asked(reading)
+                return True
+        reading = AnswerReading()
+        try:
+            return self._ask(attempt, path, content, unless=unless, reading=reading)
+        finally:
+            usage.note_unasked(reading, was_rejected=has_asked)
 
     def _ask_natively(self, attempt: _Attempt, path: str, given: dict[str, Any], untranslated: str) -> bool:
         """Ask in the client's API; return False if the translation is needed. ``untranslated``: why there is none."""
@@ -282,10 +329,12 @@ class ServerRequests:
         is_native: bool = False,
         is_count: bool = False,
         stop: StopSequences | None = None,
+        reading: AnswerReading | None = None,
     ) -> bool:
         """Answer with what the server says; return False instead if its status is among ``unless``."""
         content["model"] = self._model
-        with self._exchange(attempt) as one:
+        reading = reading or AnswerReading()
+        with self._exchange(attempt, content, reading) as one:
             response = one.connection.ask("POST", path, orjson.dumps(content))
             if response.status in unless:
                 return False
@@ -293,6 +342,7 @@ class ServerRequests:
             if response.status in FAULTS:
                 attempt.failure = said
             if response.status in NOT_TAKEN and self._pool.has_other(attempt.tried):
+                attempt.ending = ending_of(_status_for_client(response.status))
                 raise _NotTaken(said)
             one.is_native = is_native
             if response.status != OK:
@@ -305,14 +355,16 @@ class ServerRequests:
             elif stop is not None:
                 self._stream_until(one, response, stop)
             elif content.get("stream") is True:
-                for events, usage, is_last in self._events(one, response):
+                for events, is_last in self._events(one, response):
                     with one.writing:
-                        self._write(one, events, usage, is_last=is_last)
+                        self._write(one, events, is_last=is_last)
             else:
-                text, usage = _read_body(response, one.work.link.slots.slot_bytes)
+                text, whole = _read_body(response, one.work.link.slots.slot_bytes)
                 with one.writing:
-                    self._write(one, text, usage)
-        if response.status == OK:
+                    reading.read_whole(whole)
+                    one.is_encoded = path in PATHS.values() and not reading.error_status
+                    self._write(one, text)
+        if response.status == OK and attempt.ending is Ending.ANSWERED:
             attempt.failure = ""
         return True
 
@@ -321,57 +373,59 @@ class ServerRequests:
         ran = NOT_RUN if status in NOT_TAKEN else one.work.stats()
         text, code = refusal(status, content)
         if status in (401, 403):  # the client's own token is not the reason
-            text, status = f"the model server refuses this site: {text}", BAD_GATEWAY
+            text = f"the model server refuses this site: {text}"
         elif code == PromptTooLong.code:  # llama.cpp has status 500 for an encoder's input
             status = BAD_REQUEST
             if not self._is_upstream:  # LangChain and LiteLLM know the error by these words
                 text = f"the prompt is too long: {text}"
         elif status < 400:  # noqa: PLR2004 - HTTP's classes
-            text, status = f"the model server answers with status {status}", BAD_GATEWAY
+            text = f"the model server answers with status {status}"
+        status = _status_for_client(status)
+        one.attempt.ending = ending_of(status)
         body, work = error_body(text, code), one.work
         with one.writing:
             work.wait_until_taken()
             work.slot[: len(body)] = body
-            work.answer(status, None, len(body), ran)
+            work.answer(status, None, len(body), replace(ran, server=one.attempt.server.label))
 
     def _stream_until(self, one: _Exchange, response: HTTPResponse, stop: StopSequences) -> None:
         """Pass the answer on up to a stop sequence."""
-        for written, usage, has_ended in self._events(one, response):
+        for written, has_ended in self._events(one, response):
             events = stop.rewrite(written)
             is_last = has_ended or stop.is_stopped
             if stop.is_stream or is_last:
                 text = events if stop.is_stream else stop.whole()
                 with one.writing:
-                    self._write(one, text, usage | _usage(events), is_last=is_last)
+                    self._write(one, text, is_last=is_last)
             if is_last:
                 return
 
-    def _events(self, one: _Exchange, response: HTTPResponse) -> Iterator[tuple[bytes, dict[str, Any], bool]]:
-        """Yield whole events as soon as they are there, the numbers of tokens so far, and whether they are the last."""
-        waiting, former, usage, is_last = b"", b"", dict[str, Any](), False
+    def _events(self, one: _Exchange, response: HTTPResponse) -> Iterator[tuple[bytes, bool]]:
+        """Yield whole events as soon as they are there, and whether they are the last."""
+        waiting = b""
+        is_last = False
         while not is_last:
             piece = response.read1(PIECE_BYTES_MAX)
             if not piece and _is_over(one.work):
                 raise Terminated("the request is over")
-            waiting = (waiting + piece).replace(b"\r\n", b"\n")
-            events, blank, rest = waiting.rpartition(b"\n\n")
-            events, usage = events + blank, usage | _usage(events)
             one.heard_at = time.monotonic()
             one.first_at = one.first_at or one.heard_at
-            one.events += events.count(b"\n\n")
-            # Without chunks or a length, the end of the connection does not show whether the answer is whole.
-            is_complete = response.chunked or response.length == 0
-            if not piece and not is_complete and not _LAST_EVENT.search(former + waiting):
-                raise IncompleteRead(waiting)
-            is_last, former = not piece or events.endswith(DONE), events or former
-            if len(rest) > one.work.link.slots.slot_bytes:
+            events, blank, waiting = (waiting + piece).replace(b"\r\n", b"\n").rpartition(b"\n\n")
+            if len(waiting) > one.work.link.slots.slot_bytes:
                 raise RunFailed("an event of the model server is too large")
+            events += blank
+            is_last = not piece or events.endswith(DONE)
+            if is_last:
+                events += waiting
+            events = one.reading.read_events(events)
+            # A last chunk proves nothing: a proxy also sends it after it has lost the server.
+            if is_last and not (one.reading.has_end or response.length == 0):
+                raise IncompleteRead(waiting)
             if events or is_last:
-                yield waiting if is_last else events, usage, is_last
-                waiting = rest
+                yield events, is_last
 
-    def _write(self, one: _Exchange, text: bytes, usage: Any = None, *, is_last: bool = True) -> None:
-        """Send what the server has written, unchanged; ``usage``: numbers of tokens, if it has reported them.
+    def _write(self, one: _Exchange, text: bytes, *, is_last: bool = True) -> None:
+        """Send what the server has written, with the numbers of tokens so far.
 
         Raises:
             Terminated: nobody waits for it any more.
@@ -384,7 +438,9 @@ class ServerRequests:
         one.attempt.is_final |= text is not KEEPALIVE
         native = {NATIVE: True} if one.is_native else {}
         written = element({"written": text.decode("utf-8", "replace"), **native})
-        ran = _stats(one, usage)
+        ran = one.attempt.ran = _stats(one)
+        if is_last:
+            one.attempt.ending = _ending_of_answer(ran)
         send_answer(work, one.attempt.request, [written], self._signature, self._site, ran, is_last=is_last)
 
 
@@ -400,50 +456,73 @@ def _report_prompt_length(error: bytes) -> bytes:
     The result is empty for other errors.
     """
     with suppress(orjson.JSONDecodeError, AttributeError):
-        if tokens := _number(orjson.loads(error).get("error"), "n_prompt_tokens"):
+        if tokens := read_count(orjson.loads(error).get("error"), "n_prompt_tokens"):
             return orjson.dumps({"usage": {"prompt_tokens": tokens}})
     return b""
 
 
-def _read_body(response: HTTPResponse, bytes_max: int) -> tuple[bytes, Any]:
-    """Read an answer, and return it with its numbers of tokens."""
+def _read_body(response: HTTPResponse, bytes_max: int) -> tuple[bytes, dict[str, Any]]:
+    """Read an answer, and return it with its parsed content."""
     text = response.read(bytes_max)
-    try:
-        return text, orjson.loads(text).get("usage")
-    except (orjson.JSONDecodeError, AttributeError):
-        # ``read`` does not say whether the connection has ended early.
-        raise (Unreachable if len(text) < bytes_max else _TooLarge)(
-            "the model server's answer is cut off or is not a JSON object", why=f"it has {len(text)} bytes"
-        ) from None
+    with suppress(orjson.JSONDecodeError):
+        if isinstance(content := orjson.loads(text), dict):
+            return text, content
+    # ``read`` does not say whether the connection has ended early.
+    raise (Unreachable if len(text) < bytes_max else _TooLarge)(
+        "the model server's answer is cut off or is not a JSON object", why=f"it has {len(text)} bytes"
+    )
 
 
-def _stats(one: _Exchange, usage: Any) -> RunStats:
+def _status_for_client(status: int) -> int:
+    """A client cannot follow the server's redirection, and its own token is not why the server refuses this site."""
+    return BAD_GATEWAY if status in (401, 403) or status < BAD_REQUEST else status
+
+
+def _ending_of_answer(ran: RunStats) -> Ending:
+    return ending_of(ran.error_status or OK, is_broken=ran.answer_tokens > 0)
+
+
+def _ending_of_error(attempt: _Attempt, error: AtollError) -> Ending:
+    if attempt.ran.error_status:  # clients leave at an error event
+        return _ending_of_answer(attempt.ran)
+    if isinstance(error, Terminated):
+        return Ending.HUNG if time.monotonic() >= attempt.work.deadline else Ending.STOPPED
+    return ending_of(status_of(error), is_broken=attempt.is_final)
+
+
+def _stats(one: _Exchange) -> RunStats:
     """Return how long the server has taken for how many tokens."""
-    ran = one.work.stats()
-    read, written = ("input", "output") if one.is_native else ("prompt", "completion")
-    prompt = _number(usage, f"{read}_tokens")
-    if isinstance(usage, dict):
-        prompt -= min(prompt, _number(usage.get(f"{read}_tokens_details"), "cached_tokens"))
-    answer = _number(usage, f"{written}_tokens") or one.events
+    run_us = one.work.stats().run_us
+    reading = one.reading
+    prompt = reading.prompt_tokens
+    answer = reading.answer_tokens
+    lacks_prompt = not reading.has_usage and (answer > 0 or one.is_encoded)
+    if lacks_prompt:
+        if one.estimated_prompt is None:
+            one.estimated_prompt = estimate_prompt(one.content)
+        prompt = one.estimated_prompt
     if one.first_at:
         prompt_us = round((one.first_at - one.work.run_at) * 1e6)
     else:
-        prompt_us = round(ran.run_us * prompt / max(prompt + answer * ANSWER_TOKEN_COST, 1))
-    return replace(ran, prompt_tokens=prompt, prompt_us=prompt_us, answer_tokens=answer)
+        prompt_us = round(run_us * prompt / max(prompt + answer * ANSWER_TOKEN_COST, 1))
+    return RunStats(
+        run_us=run_us,
+        prompt_tokens=prompt,
+        prompt_us=prompt_us,
+        answer_tokens=answer,
+        cached_tokens=reading.cached_tokens,
+        is_estimate=lacks_prompt or reading.unreported_tokens > 0,
+        error_status=reading.error_status,
+        server=one.attempt.server.label,
+    )
 
 
-def _number(content: Any, name: str) -> int:
-    """Return a number of tokens that the server has reported; 0 if it has not."""
-    found = content.get(name) if isinstance(content, dict) else None
-    return found if isinstance(found, int) and 0 <= found <= TOKENS_MAX else 0
+def _stats_of_failure(attempts: list[_Attempt]) -> RunStats:
+    """Return the tokens so far, without a run time, so that the gateway may ask another site.
 
-
-def _usage(events: bytes) -> dict[str, Any]:
-    """Return the numbers of tokens that the events have. Anthropic's API spreads them over two."""
-    found: dict[str, Any] = {}
-    if b'"usage"' in events:
-        for line in events.split(b"\n"):
-            with suppress(ValueError, AttributeError, TypeError):
-                event = orjson.loads(line.removeprefix(b"data:"))
-                found |= (event.get("response") or event.get("message") or event).get("usage") or {}
-    return found
+    The client gets 503 if servers have dropped its request, but that is a failure and no overload.
+    """
+    last = attempts[-1]
+    is_dropped = last.ending is Ending.FAILED and any(attempt.is_cut_off for attempt in attempts)
+    error_status = last.ran.error_status or (BAD_GATEWAY if is_dropped else 0)
+    return replace(last.ran, run_us=0, error_status=error_status, server=last.server.label)

@@ -65,6 +65,7 @@ class _Answer:
             prompt_tokens=len(completion.prompt) - completion.cached_tokens,
             prompt_us=round(prompt_s * 1e6),
             answer_tokens=completion.tokens,
+            cached_tokens=completion.cached_tokens,
         )
 
 
@@ -281,7 +282,7 @@ class LanguageRequests:
         if is_last or one.error is not None:
             work.mark_running(False)
         if one.error is not None:
-            work.fail(one.error)
+            work.fail(one.error, one.stats() if one.first_at else None)
             return True
         output = element(completion.response() if is_text else completion.keepalive)
         try:

@@ -16,7 +16,9 @@ from agent.foundation.ids import SiteId
 from agent.gateway.core import control_channel as control_module
 from agent.gateway.core.control_channel import ControlChannel
 from agent.gateway.core.metrics import VersionCounts
+from agent.gateway.core.request_outcomes import RequestOutcome
 from agent.gateway.core.shared_state import SiteState
+from agent.serving.request_endings import Ending
 from agent.wire.gateway_control_messages import (
     FROM_GATEWAY,
     TO_GATEWAY,
@@ -217,7 +219,7 @@ async def test_used_models_and_refusals_are_told_now_and_then(rig: Rig, monkeypa
     state = rig.control._state
     state._view = Mock(site=SiteId(bytes(32)))
     state.version_counts = {bytes(8): VersionCounts(), b"unused__": VersionCounts()}
-    state.version_counts[bytes(8)].note(200, 0.01)
+    state.version_counts[bytes(8)].note(RequestOutcome(ending=Ending.ANSWERED))
     state.refusals.note("m:1", "shop", "only in DE" * 200)
     telling = asyncio.create_task(rig.control.report_models())
     used, refusal = await rig.asked(), await rig.asked()

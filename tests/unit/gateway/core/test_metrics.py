@@ -4,7 +4,9 @@ import pytest
 
 from agent.gateway.core import metrics as metrics_module
 from agent.gateway.core.metrics import BATCH_SIZES_MAX, MODELS_MAX, GatewayMetrics, QueueMetrics, VersionCounts
+from agent.gateway.core.request_outcomes import RequestOutcome, Usage
 from agent.serving.fair_queue import APPLICATIONS_MAX, Priority
+from agent.serving.request_endings import Ending, ending_of
 from agent.serving.shared_memory_doorbell import RunStats
 
 NOW_S = 1_700_000_000.0
@@ -15,9 +17,9 @@ def test_counters_are_rendered_with_their_labels() -> None:
     metrics.requests = 3
     metrics.of("m", "1").succeeded(0.001, NOW_S, RunStats(10, 900))
     metrics.of("m", "1").succeeded(0.002, NOW_S, RunStats())
-    metrics.of("smol", "1").succeeded(1, NOW_S, RunStats(0, 9, prompt_tokens=20, answer_tokens=7))
-    metrics.of("m", "1").failed(503, 0, NOW_S)
-    metrics.of('odd"\n', "1").failed(418, 0, NOW_S)
+    metrics.of("smol", "1").add_tokens(Usage(prompt_tokens=25, cached_tokens=5, answer_tokens=7))
+    metrics.of("m", "1").failed(Ending.OVERLOADED, 0, NOW_S)
+    metrics.of('odd"\n', "1").failed(Ending.INVALID, 0, NOW_S)
     text = "".join(metrics.render([("atoll_slots", "Slots", 8)]))
     lines = text.splitlines()
     assert 'nv_inference_request_success{model="m",version="1"} 2' in lines
@@ -36,7 +38,7 @@ def test_statistics_have_the_fields_that_tritons_clients_read() -> None:
     model = GatewayMetrics().of("m", "1")
     model.succeeded(0.001, NOW_S, RunStats(10, 900, input_us=20, output_us=30, rows=4, rows_together=4))
     model.succeeded(0.002, NOW_S + 1, RunStats())  # by another site
-    model.failed(503, 0.003, NOW_S + 2)
+    model.failed(Ending.OVERLOADED, 0.003, NOW_S + 2)
     steps = {"compute_input": 20_000, "compute_infer": 900_000, "compute_output": 30_000}
     durations = {name: {"count": 1, "ns": ns} for name, ns in steps.items()}
     assert model.statistics() == {
@@ -96,7 +98,7 @@ def test_times_of_each_model_are_histograms_and_runs_are_counted_by_size() -> No
 def test_label_values_are_bounded() -> None:
     metrics = GatewayMetrics()
     for number in range(MODELS_MAX + 10):
-        metrics.of(f"m{number}", "1").failed(500, 0, NOW_S)
+        metrics.of(f"m{number}", "1").failed(Ending.FAILED, 0, NOW_S)
     lines = "".join(metrics.render(())).splitlines()
     assert len([one for one in lines if one.startswith("nv_inference_count{")]) == MODELS_MAX
     assert any("m1009" in one for one in lines), "the newest are counted by their names"
@@ -119,23 +121,27 @@ def test_applications_are_counted_by_name_within_a_bound(monkeypatch: pytest.Mon
     assert not any("shop" in line for line in lines)
 
 
+def ended(status, *, is_broken=False):
+    return RequestOutcome(status=status, ending=ending_of(status, is_broken=is_broken), took_s=0.02)
+
+
 def test_a_tally_counts_what_speaks_for_or_against_a_version_only() -> None:
     counts = VersionCounts()
-    for status in (200, 200, 500, 504, 400, 503, 0):
-        counts.note(status, 0.02)
-    counts.note(503, 0.02, is_lost=True)
+    for status in (200, 200, 500, 504, 400, 503, 499):
+        counts.note(ended(status))
+    counts.note(ended(503, is_broken=True))
     assert (counts.requests, counts.errors, sum(counts.times.counts)) == (5, 3, 2)
     assert counts.invalid == 1
 
 
 def test_counts_are_taken_once() -> None:
     counts = VersionCounts()
-    counts.note(200, 0.01)
-    counts.note(500, 0.01)
+    counts.note(ended(200))
+    counts.note(ended(500))
     taken = counts.take()
     assert (taken.requests, taken.errors, sum(taken.times)) == (2, 1, 1)
     assert counts.take().all == 0
-    counts.note(400, 0.01)
+    counts.note(ended(400))
     assert (counts.take().invalid, counts.requests) == (1, 2)
 
 
@@ -172,7 +178,7 @@ def test_applications_beyond_the_limit_are_added_up() -> None:
 
 def test_reading_the_statistics_of_many_models_drops_no_counters() -> None:
     metrics = GatewayMetrics()
-    metrics.of("used", "1").failed(500, 0.1, 1.0)
+    metrics.of("used", "1").failed(Ending.FAILED, 0.1, 1.0)
     for number in range(2000):
         metrics.statistics(f"m{number}", "1")
     assert metrics.statistics("used", "1")["inference_stats"]["fail"]["count"] == 1

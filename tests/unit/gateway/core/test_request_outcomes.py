@@ -8,7 +8,7 @@ import pytest
 
 from agent.foundation.errors import Unreachable
 from agent.gateway.core.inference_dataclasses import InferenceResponse
-from agent.gateway.core.request_outcomes import RequestRecorder
+from agent.gateway.core.request_recorder import RequestRecorder
 from agent.gateway.core.shared_state import SiteState
 from agent.wire.gateway_control_messages import KnownModel, model_key
 from agent.wire.gateway_settings import GatewayLimits
@@ -87,5 +87,5 @@ def test_a_long_stream_is_not_logged_as_slow(
             outcome.model = MODEL
             for wait_s in (first_s, 30.0):
                 now_s += wait_s
-                outcome.answered(InferenceResponse(200, b"{}", None, "home"))
+                outcome.answered(InferenceResponse(200, b"{}", None, "home", is_last=False))
         assert bool(caplog.records) is is_slow

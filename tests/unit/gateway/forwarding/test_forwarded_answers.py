@@ -17,7 +17,7 @@ from agent.foundation.errors import AtollError, Unreachable
 from agent.gateway.core.forwarded_answer_framing import CONTENT_TYPE
 from agent.gateway.core.inference_dataclasses import InferenceRequest, InferenceResponse
 from agent.gateway.core.peer_calls import PeerResponse
-from agent.gateway.core.request_outcomes import RequestRecorder
+from agent.gateway.core.request_recorder import RequestRecorder
 from agent.gateway.core.shared_state import SiteState
 from agent.gateway.forwarding.forwarding import Forwarding
 from agent.serving.error_responses import DeadlineExceeded, RequestLost

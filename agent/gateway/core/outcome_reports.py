@@ -1,0 +1,44 @@
+"""Tells the site that has forwarded a request what the answer's status does not: its tokens, and an error inside it.
+
+The report is a header of an ordinary response, or part of each frame of a stream.
+"""
+
+import re
+from functools import lru_cache
+from typing import Final
+
+from agent.serving.shared_memory_doorbell import NOT_RUN, SERVER_BYTES_MAX, RunStats
+
+OUTCOME_HEADER: Final = "Atoll-Outcome"
+"""In a response, the report. In a request, it says that the sender can read frames with reports."""
+_REPORT: Final = re.compile(r"(\d{1,10});(\d{1,10});(\d{1,10});(\d{1,10});([01]);(0|[45]\d\d);([^;]*)", re.ASCII)
+_NOT_IN_NAMES: Final = re.compile(r"[^ -~]|;")
+
+
+def write_report(ran: RunStats) -> str:
+    """Return the report, in ASCII; it is empty for a model without tokens."""
+    if not ran.is_text:
+        return ""
+    tokens = f"{ran.prompt_tokens};{ran.cached_tokens};{ran.answer_tokens};{ran.is_estimate:d}"
+    return f"{ran.run_us};{tokens};{ran.error_status};{_spell_name(ran.server)}"
+
+
+def read_report(report: str | None) -> RunStats:
+    """Return what a site has reported; ``NOT_RUN`` if there is no valid report. Further fields are ignored."""
+    found = _REPORT.match(report) if report else None
+    if found is None:
+        return NOT_RUN
+    return RunStats(
+        run_us=int(found[1]),
+        prompt_tokens=int(found[2]),
+        cached_tokens=int(found[3]),
+        answer_tokens=int(found[4]),
+        is_estimate=found[5] == "1",
+        error_status=int(found[6]),
+        server=found[7][:SERVER_BYTES_MAX],
+    )
+
+
+@lru_cache  # every token has a report
+def _spell_name(server: str) -> str:
+    return _NOT_IN_NAMES.sub("?", server[:SERVER_BYTES_MAX])

@@ -1,0 +1,209 @@
+"""Makes the record of each request and attempt, and passes it to metrics, history, rollouts, health and the logs."""
+
+import asyncio
+import os
+from collections.abc import Callable, Iterator, Mapping
+from contextlib import contextmanager
+from dataclasses import dataclass
+
+from agent.drivers.system.clock import wall_s
+from agent.foundation.errors import Unreachable
+from agent.foundation.ids import SiteId
+from agent.gateway.core.control_channel import ControlChannel
+from agent.gateway.core.failed_and_slow_request_log import RequestLog
+from agent.gateway.core.inference_dataclasses import InferenceRequest
+from agent.gateway.core.peer_calls import CertificateExpired, NoFreeConnection
+from agent.gateway.core.request_outcomes import NO_USAGE, Measurement, RequestOutcome
+from agent.gateway.core.request_spans import Kind
+from agent.gateway.core.shared_state import SiteState
+from agent.serving.error_responses import CLIENT_ERROR, FORBIDDEN, OK, SERVER_ERROR
+from agent.serving.request_endings import Ending
+from agent.serving.trace_context import SPAN_BYTES
+from agent.wire.gateway_control_messages import KnownModel
+from agent.wire.history_points import WHOLE_SITE
+
+OUTCOME_CHARS_MAX = 200
+
+
+Audited = Callable[[SiteId | None], "asyncio.Future[None]"]
+"""A function that takes the relay of a forwarded request, and returns a future for its audit entry.
+
+The future is done when an entry that names the relay is on disk, or fails with ``Busy``.
+"""
+
+
+@dataclass(frozen=True, slots=True)
+class Forward:
+    """A request on its way to another site."""
+
+    written: Audited
+    outcome: RequestOutcome
+
+
+class RequestRecorder:
+    """Measures requests, their runs at this site, and their forwards to others."""
+
+    def __init__(self, state: SiteState, audit: ControlChannel) -> None:
+        self._state = state
+        self._audit = audit
+        self._log = RequestLog()
+        self.on_run: list[Callable[[RequestOutcome], None]] = []
+        """Called with the outcome of each run at this site."""
+        self.on_forward: list[Callable[[SiteId, RequestOutcome], None]] = []
+        """Called with the receiver and the outcome of each forward."""
+
+    def request(self, request_id: str, application: str, *, is_received: bool = False) -> Measurement:
+        """Count a request from its arrival to its answer; a failed or slow one gets a line in the log.
+
+        ``is_received``: another site has forwarded it.
+        """
+        metrics = self._state.metrics
+        by_application = metrics.of_application(application)
+        metrics.requests += 1
+        metrics.received += is_received
+        by_application.requests += 1
+
+        def record(outcome: RequestOutcome) -> None:
+            status = _counted_status(outcome)
+            is_failed = status >= CLIENT_ERROR
+            self._state.history.note(WHOLE_SITE, status, outcome.took_s, is_received=is_received)
+            metrics.errors += is_failed
+            by_application.errors += is_failed
+            if outcome.is_entry and outcome.usage is not NO_USAGE:
+                by_application.add_tokens(outcome.usage)
+            if outcome.status == FORBIDDEN:
+                model = outcome.model
+                subject = "a request" if model is None else f"{model.name}:{model.version}"
+                what, _, why = outcome.error.partition("; ")
+                self._state.refusals.note(subject, application, why or what)
+            if outcome.model is not None:
+                self._record(request_id, outcome.model, outcome, is_received=is_received)
+                if outcome.trace is not None:
+                    attributes = {"atoll.application": application}
+                    self._span("server", "infer", request_id, outcome.model, outcome, attributes)
+
+        return Measurement(RequestOutcome(application, is_entry=not is_received), record)
+
+    def call(self, request: InferenceRequest) -> Measurement:
+        """Count a call by the code of another model, for its model only: the application's request counts already."""
+
+        def record(outcome: RequestOutcome) -> None:
+            self._record(request.id, request.model, outcome)
+            self._span("internal", "call", request.id, request.model, outcome, {})
+
+        return Measurement(RequestOutcome(request.application, trace=request.trace), record, request)
+
+    def _span(
+        self,
+        kind: Kind,
+        what: str,
+        request_id: str,
+        model: KnownModel,
+        outcome: RequestOutcome,
+        attributes: Mapping[str, str],
+    ) -> None:
+        if (spans := self._state.spans) is not None:
+            named = {"atoll.request": request_id, "atoll.model": f"{model.name}:{model.version}"}
+            spans.ended(
+                kind,
+                f"{what} {model.name}",
+                outcome.trace,
+                outcome.status,
+                outcome.took_s,
+                outcome.ran,
+                {**named, **attributes},
+            )
+
+    def _record(
+        self, request_id: str, model: KnownModel, outcome: RequestOutcome, *, is_received: bool = False
+    ) -> None:
+        self._state.history.note(model.name, _counted_status(outcome), outcome.took_s, is_received=is_received)
+        by_model = self._state.metrics.of(model.name, model.version)
+        if outcome.ending is Ending.ANSWERED:
+            by_model.succeeded(outcome.took_s, wall_s(), outcome.ran)
+        else:
+            by_model.failed(outcome.ending, outcome.took_s, wall_s())
+        self._log.answered(
+            request_id,
+            f"{model.name}:{model.version}",
+            outcome.trace,
+            outcome.status,
+            outcome.first_s if outcome.has_begun and outcome.status < SERVER_ERROR else outcome.took_s,
+            "" if outcome.ending is Ending.STOPPED else outcome.error,
+        )
+
+    def run(self, request: InferenceRequest) -> Measurement:
+        """Count a run in this site's workers for or against the model version, and its tokens."""
+        routing = request.routing
+        model = routing.model
+        if routing.residency:
+            self._state.history.note_label(routing.residency)
+        for bound in routing.bounds:
+            self._state.history.note_label(bound.label)
+
+        def record(outcome: RequestOutcome) -> None:
+            if (counts := self._state.version_counts.get(model.key)) is not None:
+                counts.note(outcome)
+            if outcome.usage is not NO_USAGE:
+                self._state.metrics.of(model.name, model.version).add_tokens(outcome.usage)
+            for observe in self.on_run:
+                observe(outcome)
+
+        return Measurement(RequestOutcome(request.application), record, request)
+
+    @contextmanager
+    def forward(self, request: InferenceRequest, receiver: SiteId, label: tuple[str, ...]) -> Iterator[Forward]:
+        """Let the block write the audit entry of a forward, and note how the forward ended.
+
+        The block must await ``Forward.written`` before the first byte leaves.
+        """
+        if label:
+            self._state.history.note_label(label)
+        trace = "" if request.trace is None else request.trace.id
+        entries: dict[SiteId | None, asyncio.Future[None]] = {}
+        """By relay; there are several only if the way changes after the first entry."""
+
+        def write_entry(relay: SiteId | None) -> asyncio.Future[None]:
+            if relay not in entries:
+                entry = self._audit.forward(request.id, request.model, receiver, label, len(request.body), trace, relay)
+                entries[relay] = asyncio.ensure_future(entry)
+            return entries[relay]
+
+        def record(outcome: RequestOutcome) -> None:
+            self._record_forward(request, receiver, outcome)
+
+            def note(written: asyncio.Future[None]) -> None:
+                if not written.cancelled() and written.exception() is None:
+                    self._state.metrics.forwarded += 1
+                    self._audit.outcome(request.id, receiver, label, outcome.answer_bytes, _audit_text(outcome))
+
+            # If the entry is written already, this runs when the response is on its way.
+            if entries:
+                [*entries.values()][-1].add_done_callback(note)
+
+        with Measurement(RequestOutcome(request.application), record, request) as outcome:
+            if request.trace is not None:
+                outcome.trace = request.trace.passed_on(os.urandom(SPAN_BYTES))
+            try:
+                yield Forward(write_entry, outcome)
+            except Unreachable as error:
+                outcome.is_lost = not isinstance(error, CertificateExpired | NoFreeConnection)
+                raise
+
+    def _record_forward(self, request: InferenceRequest, receiver: SiteId, outcome: RequestOutcome) -> None:
+        for observe in self.on_forward:
+            observe(receiver, outcome)
+        if (remote := self._state.remote(receiver)) is not None:
+            self._span("client", "forward", request.id, request.model, outcome, {"atoll.receiver": remote.name})
+
+
+def _audit_text(outcome: RequestOutcome) -> str:
+    """The error in an answer may quote the request, so only its status is kept."""
+    if outcome.is_complete or not outcome.error:
+        return str(outcome.status)
+    return outcome.error[:OUTCOME_CHARS_MAX]
+
+
+def _counted_status(outcome: RequestOutcome) -> int:
+    """A stream that its client stops has been served. A client that leaves before any answer has not."""
+    return OK if outcome.has_begun and outcome.ending is Ending.STOPPED else outcome.status

@@ -1,0 +1,185 @@
+"""Reads from a model server's answer how many tokens it has, whether it reports an error, and whether it is whole.
+
+Source: OpenAI API reference, "Chat Completions" and "Responses"; Anthropic API reference, "Streaming Messages";
+llama.cpp ``tools/server/README.md`` (``timings``).
+"""
+
+import re
+from typing import Any, Final
+
+import orjson
+
+from agent.serving.error_responses import CLIENT_ERROR, SERVER_ERROR, UNAVAILABLE
+from agent.workers.upstream.token_estimates import estimate_piece
+
+TOKENS_MAX: Final = 1 << 30
+"""Larger numbers are nonsense."""
+LAST_EVENTS: Final = ("message_stop", "response.completed", "response.incomplete")
+ERROR_EVENTS: Final = ("error", "response.failed")
+BROKEN_OFF: Final = ("error", "abort")
+"""Values of ``finish_reason`` with which vLLM and SGLang give an answer up."""
+ERROR_STATUSES: Final = {
+    "400": CLIENT_ERROR,
+    "413": CLIENT_ERROR,
+    "422": CLIENT_ERROR,
+    "invalid_request_error": CLIENT_ERROR,
+    "validation": CLIENT_ERROR,
+    "429": UNAVAILABLE,
+    "503": UNAVAILABLE,
+    "overloaded_error": UNAVAILABLE,
+    "rate_limit_error": UNAVAILABLE,
+}
+"""By the code or type of an error inside an answer; any other is the server's fault."""
+_NULL_USAGE: Final = re.compile(rb', ?"usage": ?null|(?<=\{)"usage": ?null, ?')
+
+
+class AnswerReading:
+    """What one answer has said so far."""
+
+    def __init__(self, *, hides_usage: bool = False, hides_null_usage: bool = False) -> None:
+        """Begin an answer.
+
+        Args:
+            hides_usage: remove the event with the usage, which the client has not asked for.
+            hides_null_usage: also remove ``"usage": null`` from the other events.
+        """
+        self._hides_usage = hides_usage
+        self._hides_null_usage = hides_null_usage
+        self.has_null_usage = False
+        self.has_end = False
+        """Whether the server has said that the answer is over."""
+        self.error_status = 0
+        """The status that stands for an error inside the answer; 0 if there is none."""
+        self.prompt_tokens = 0
+        """As reported, without the cached ones."""
+        self.cached_tokens = 0
+        self._reported_tokens = 0
+        self.unreported_tokens = 0
+        """An estimate of what the server has written since its last report."""
+
+    @property
+    def answer_tokens(self) -> int:
+        """Tokens written so far."""
+        return self._reported_tokens + self.unreported_tokens
+
+    @property
+    def has_usage(self) -> bool:
+        """Whether the server has reported the prompt's tokens."""
+        return self.prompt_tokens + self.cached_tokens > 0
+
+    def read_events(self, events: bytes) -> bytes:
+        """Read whole events of a stream, and return them as the client gets them."""
+        shown = b"\n\n".join([event for event in events.split(b"\n\n") if not event or self._read_event(event)])
+        if self._hides_null_usage and self.has_null_usage:
+            return _NULL_USAGE.sub(b"", shown)
+        return shown
+
+    def read_whole(self, content: dict[str, Any]) -> None:
+        """Read an answer that is no stream."""
+        self.has_end = True
+        self.unreported_tokens += estimate_piece(content.get("content") or content.get("output"))
+        self._read_object(content)
+
+    def _read_event(self, event: bytes) -> bool:
+        """Return whether the client gets the event."""
+        lines = []
+        is_error = False
+        for line in event.split(b"\n"):
+            name, _, value = line.partition(b":")
+            if name in (b"data", b"error"):  # older releases of llama.cpp use the latter
+                lines.append(value)
+            is_error |= name == b"error" or (name == b"event" and value.strip() == b"error")
+        data = b"\n".join(lines).strip()
+        content = _parse(data or event)
+        if is_error:
+            self._note_error(content.get("error") or content)
+        elif data == b"[DONE]":
+            self.has_end = True
+        elif data:
+            self._read_object(content)
+            return not (self._hides_usage and _has_only_usage(content))
+        elif content:  # the server cannot stream
+            self.read_whole(content)
+        return True
+
+    def _read_object(self, content: dict[str, Any]) -> None:
+        kind = content.get("type") or content.get("object")
+        if content.get("error") or kind in ERROR_EVENTS:
+            self._note_error(_object(content, "error") or content)
+        self.has_end |= kind in LAST_EVENTS
+        self.unreported_tokens += estimate_piece(content.get("delta"))
+        for choice in _choices(content):
+            self.unreported_tokens += estimate_piece(choice.get("delta") or choice.get("message") or choice.get("text"))
+            reason = choice.get("finish_reason")
+            self.has_end |= bool(reason)
+            if reason in BROKEN_OFF:
+                self._note_error(choice)
+        self.has_null_usage |= content.get("usage", "") is None
+        if timings := _object(content, "timings"):
+            self._note_tokens(*(read_count(timings, name) for name in ("prompt_n", "cache_n", "predicted_n")))
+        if usage := _object(content.get("response") or content.get("message") or content, "usage"):
+            self._read_usage(usage)
+
+    def _read_usage(self, usage: dict[str, Any]) -> None:
+        answer = read_count(usage, "completion_tokens") or read_count(usage, "output_tokens")
+        prompt = read_count(usage, "prompt_tokens") or read_count(usage, "input_tokens")
+        if not prompt:  # rerankers report only the sum
+            prompt = max(0, read_count(usage, "total_tokens") - answer)
+        details = usage.get("prompt_tokens_details") or usage.get("input_tokens_details")
+        cached = min(prompt, read_count(details, "cached_tokens"))
+        prompt -= cached
+        # Anthropic's API counts these two beside ``input_tokens``.
+        if "prompt_tokens" not in usage:
+            prompt += read_count(usage, "cache_creation_input_tokens")
+            cached += read_count(usage, "cache_read_input_tokens")
+        self._note_tokens(prompt, cached, answer)
+
+    def _note_tokens(self, prompt: int, cached: int, answer: int) -> None:
+        """Anthropic's API spreads the numbers over two events, so a missing one keeps its value."""
+        if prompt or cached:
+            self.prompt_tokens = prompt
+            self.cached_tokens = cached
+        if answer:
+            self._reported_tokens = answer
+            self.unreported_tokens = 0
+
+    def _note_error(self, error: Any) -> None:
+        self.has_end = True
+        if self.error_status:
+            return
+        names = [str(error.get(key)) for key in ("code", "type", "error_type")] if isinstance(error, dict) else []
+        self.error_status = next((ERROR_STATUSES[name] for name in names if name in ERROR_STATUSES), SERVER_ERROR)
+
+
+def read_count(content: Any, name: str) -> int:
+    """Return a number of tokens that the server has reported; 0 if it has not."""
+    found = content.get(name) if isinstance(content, dict) else None
+    return found if isinstance(found, int) and 0 <= found <= TOKENS_MAX else 0
+
+
+def _parse(data: bytes) -> dict[str, Any]:
+    try:
+        content = orjson.loads(data)
+    except orjson.JSONDecodeError:
+        return {}
+    return content if isinstance(content, dict) else {}
+
+
+def _object(content: Any, name: str) -> dict[str, Any]:
+    found = content.get(name) if isinstance(content, dict) else None
+    return found if isinstance(found, dict) else {}
+
+
+def _choices(content: dict[str, Any]) -> list[dict[str, Any]]:
+    choices = content.get("choices")
+    return [choice for choice in choices if isinstance(choice, dict)] if isinstance(choices, list) else []
+
+
+def _has_only_usage(content: dict[str, Any]) -> bool:
+    """Most servers send the usage without choices, and some with an empty one."""
+    if not content.get("usage") or content.get("error"):
+        return False
+    return not any(
+        choice.get("finish_reason") or choice.get("text") or any(_object(choice, "delta").values())
+        for choice in _choices(content)
+    )
