@@ -1,4 +1,4 @@
-"""Makes the record of each request and attempt, and passes it to metrics, history, rollouts, health and the logs."""
+"""Makes the record of each request and attempt, and passes it to metrics, history, rollouts and the logs."""
 
 import asyncio
 import os
@@ -47,10 +47,6 @@ class RequestRecorder:
         self._state = state
         self._audit = audit
         self._log = RequestLog()
-        self.on_run: list[Callable[[RequestOutcome], None]] = []
-        """Called with the outcome of each run at this site."""
-        self.on_forward: list[Callable[[SiteId, RequestOutcome], None]] = []
-        """Called with the receiver and the outcome of each forward."""
 
     def request(self, request_id: str, application: str, *, is_received: bool = False) -> Measurement:
         """Count a request from its arrival to its answer; a failed or slow one gets a line in the log.
@@ -146,8 +142,6 @@ class RequestRecorder:
                 counts.note(outcome)
             if outcome.usage is not NO_USAGE:
                 self._state.metrics.of(model.name, model.version).add_tokens(outcome.usage)
-            for observe in self.on_run:
-                observe(outcome)
 
         return Measurement(RequestOutcome(request.application), record, request)
 
@@ -170,7 +164,7 @@ class RequestRecorder:
             return entries[relay]
 
         def record(outcome: RequestOutcome) -> None:
-            self._record_forward(request, receiver, outcome)
+            self._trace_forward(request, receiver, outcome)
 
             def note(written: asyncio.Future[None]) -> None:
                 if not written.cancelled() and written.exception() is None:
@@ -190,9 +184,7 @@ class RequestRecorder:
                 outcome.is_lost = not isinstance(error, CertificateExpired | NoFreeConnection)
                 raise
 
-    def _record_forward(self, request: InferenceRequest, receiver: SiteId, outcome: RequestOutcome) -> None:
-        for observe in self.on_forward:
-            observe(receiver, outcome)
+    def _trace_forward(self, request: InferenceRequest, receiver: SiteId, outcome: RequestOutcome) -> None:
         if (remote := self._state.remote(receiver)) is not None:
             self._span("client", "forward", request.id, request.model, outcome, {"atoll.receiver": remote.name})
 
