@@ -104,6 +104,16 @@ class RequestOutcome:
         """How long nothing but keepalives had come before the end."""
         return self.took_s - self.progress_s
 
+    @property
+    def is_broken(self) -> bool:
+        """Whether an error is a failure, whatever its status says."""
+        if self.status == CLIENT_ERROR and self.model is not None:
+            kind = self.model.kind
+            # Only Atoll's own engine is believed if it blames the request in mid-stream, for a schema that costs too
+            # much. vLLM, for one, gives its own faults this status there.
+            return self.has_begun and (kind.passes_through or not kind.takes_text)
+        return self.has_begun or self.is_lost
+
     def answered(self, response: InferenceResponse) -> None:
         """Take an answer, or one piece of a stream; an error has its reason in the body."""
         work = response.work
@@ -176,7 +186,7 @@ class Measurement:
             outcome.model = self.request.routing.model  # a stand-in may have taken over
         if error is not None:
             self._note_exception(error)
-        outcome.ending = ending_of(outcome.status, is_broken=outcome.has_begun or outcome.is_lost)
+        outcome.ending = ending_of(outcome.status, is_broken=outcome.is_broken)
         if outcome.status < SERVER_ERROR and outcome.ending is Ending.FAILED:
             outcome.status = SERVER_ERROR
         self._record(outcome)

@@ -17,6 +17,7 @@ from agent.gateway.core.request_outcomes import NO_USAGE, Measurement, RequestOu
 from agent.gateway.core.request_spans import Kind
 from agent.gateway.core.shared_state import SiteState
 from agent.serving.error_responses import CLIENT_ERROR, FORBIDDEN, OK, SERVER_ERROR
+from agent.serving.named.model_names import load_version
 from agent.serving.request_endings import Ending
 from agent.serving.trace_context import SPAN_BYTES
 from agent.wire.gateway_control_messages import KnownModel
@@ -140,10 +141,18 @@ class RequestRecorder:
         def record(outcome: RequestOutcome) -> None:
             if (counts := self._state.version_counts.get(model.key)) is not None:
                 counts.note(outcome)
+            if model.kind.is_attached and outcome.ending is not Ending.ANSWERED:
+                self._count_for_trained_version(model, outcome)
             if outcome.usage is not NO_USAGE:
                 self._state.metrics.of(model.name, model.version).add_tokens(outcome.usage)
 
         return Measurement(RequestOutcome(request.application), record, request)
+
+    def _count_for_trained_version(self, code: KnownModel, outcome: RequestOutcome) -> None:
+        """A job's code has no rollout of its own, and a request that fails in it never reaches the job's model."""
+        for model in self._state.view.versions(code.name):
+            if load_version(model.version) == code.version and model.key in self._state.version_counts:
+                self._state.version_counts[model.key].note(outcome)
 
     @contextmanager
     def forward(self, request: InferenceRequest, receiver: SiteId, label: tuple[str, ...]) -> Iterator[Forward]:

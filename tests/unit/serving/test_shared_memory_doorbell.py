@@ -37,6 +37,7 @@ TURN = QueueTurn(0, 1, Priority.NORMAL, 1000)
         AnswerRing(2**60, 127, 504, None, 2**31, RunStats(12, 13, 2, False, 14, 15, 16, 17)),
         AnswerRing(1, 0, 200, 100, 5000),
         AnswerRing(1, 0, 200, 100, 5000, RunStats(is_first=False), is_last=False),
+        AnswerRing(1, 0, 200, None, 9, RunStats(cached_tokens=3, is_estimate=True, error_status=500, server="s" * 112)),
         MoreRing(2**60, 1e9),
         CallRing(2**60, 7, 200, 256, 2**31, 100),
     ],

@@ -2,16 +2,25 @@
 
 import asyncio
 import logging
+from contextlib import suppress
+from dataclasses import replace
 from unittest.mock import Mock
 
 import pytest
 
+from agent.drivers.system.clock import monotonic_s
 from agent.foundation.errors import Unreachable
-from agent.gateway.core.inference_dataclasses import InferenceResponse
+from agent.gateway.core.inference_dataclasses import InferenceRequest, InferenceResponse
+from agent.gateway.core.metrics import VersionCounts
+from agent.gateway.core.request_outcomes import Usage
 from agent.gateway.core.request_recorder import RequestRecorder
 from agent.gateway.core.shared_state import SiteState
+from agent.routing.site_eligibility import RoutingRequest
+from agent.serving.request_endings import Ending
+from agent.serving.shared_memory_doorbell import RunStats
 from agent.wire.gateway_control_messages import KnownModel, model_key
 from agent.wire.gateway_settings import GatewayLimits
+from agent.wire.model_kinds import CODE, LANGUAGE, UPSTREAM
 
 MODEL = KnownModel(model_key("m", "1"), "m", "1", True, ())
 
@@ -89,3 +98,87 @@ def test_a_long_stream_is_not_logged_as_slow(
                 now_s += wait_s
                 outcome.answered(InferenceResponse(200, b"{}", None, "home", is_last=False))
         assert bool(caplog.records) is is_slow
+
+
+def piece(tokens, *, is_last=False, error_status=0):
+    ran = RunStats(prompt_tokens=8, cached_tokens=2, answer_tokens=tokens, error_status=error_status, server="rack")
+    return InferenceResponse(200, b"text", None, "home", ran=ran, is_last=is_last)
+
+
+def refusal(status):
+    return InferenceResponse(status, b'{"error": "no"}', None, "home")
+
+
+def play(measurement, steps):
+    with suppress(asyncio.CancelledError, Unreachable), measurement as outcome:
+        for step in steps:
+            if not isinstance(step, InferenceResponse):
+                raise step
+            outcome.answered(step)
+    return outcome
+
+
+def start_run(state, *, left_s=60, model=MODEL):
+    state.version_counts[model.key] = VersionCounts()
+    request = InferenceRequest("r-1", RoutingRequest(model), None, b"", monotonic_s() + left_s)
+    return RequestRecorder(state, Mock()).run(request)
+
+
+@pytest.mark.parametrize(
+    ("end", "ending"),
+    [
+        ([piece(3, is_last=True)], Ending.ANSWERED),
+        ([piece(3, is_last=True), asyncio.CancelledError], Ending.ANSWERED),
+        ([asyncio.CancelledError], Ending.STOPPED),
+        ([piece(3, error_status=500, is_last=True)], Ending.FAILED),
+        ([piece(3, error_status=500), asyncio.CancelledError], Ending.FAILED),
+        ([refusal(503)], Ending.FAILED),
+        ([Unreachable("it is gone")], Ending.FAILED),
+        ([refusal(504)], Ending.HUNG),
+    ],
+)
+def test_a_stream_fails_if_it_breaks_and_keeps_its_tokens_however_it_ends(state, end, ending):
+    steps = [piece(1), piece(3), *end]
+    for measurement in (start_run(state), RequestRecorder(state, Mock()).request("r-1", "camera")):
+        outcome = play(measurement, steps)
+        assert (outcome.ending, outcome.usage, outcome.server) == (ending, Usage(10, 2, 3), "rack")
+    errors = int(ending in (Ending.FAILED, Ending.HUNG))
+    ((_, history, _),) = state.history.take(monotonic_s()).models
+    assert (history.failed, history.rejected) == (errors, 0)
+    assert state.metrics.errors == state.version_counts[MODEL.key].errors == errors
+    assert (state.metrics.of("m", "1").prompt_tokens, state.metrics.of("m", "1").answer_tokens) == (8, 3)
+
+
+def test_a_run_that_is_cancelled_at_its_deadline_has_hung(state):
+    assert play(start_run(state, left_s=0), [piece(1), asyncio.CancelledError]).ending is Ending.HUNG
+
+
+def test_a_keepalive_is_not_the_first_token(state):
+    outcome = play(start_run(state), [piece(0), refusal(503)])
+    assert (outcome.ending, outcome.first_s) == (Ending.OVERLOADED, 0)
+
+
+@pytest.mark.parametrize(
+    ("kind", "ending"), [(LANGUAGE, Ending.INVALID), (UPSTREAM, Ending.FAILED), (CODE, Ending.FAILED)]
+)
+def test_only_the_own_engine_can_blame_the_request_in_mid_stream(state, kind, ending):
+    assert play(start_run(state, model=Mock(kind=kind)), [piece(1), refusal(400)]).ending is ending
+
+
+def test_an_applications_tokens_count_only_at_its_own_site_and_not_for_attempts_or_replays(state):
+    recorder = RequestRecorder(state, Mock())
+    answer = piece(3, is_last=True)
+    play(start_run(state), [answer])
+    play(recorder.request("r-1", "camera", is_received=True), [answer])
+    play(recorder.request("r-1", "camera"), [answer])
+    play(recorder.request("r-2", "camera"), [replace(answer, is_replayed=True)])
+    counted = state.metrics.of_application("camera")
+    assert (counted.prompt_tokens, counted.answer_tokens) == (10, 3)
+
+
+def test_the_tokens_of_a_divided_request_are_those_of_its_parts(state):
+    with RequestRecorder(state, Mock()).request("r-1", "camera") as outcome:
+        outcome.add_part(piece(3, is_last=True))
+        outcome.add_part(piece(4, is_last=True))
+        outcome.answered(piece(3, is_last=True))
+    assert outcome.usage == Usage(20, 4, 7)

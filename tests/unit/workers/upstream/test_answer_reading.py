@@ -1,0 +1,73 @@
+"""Tokens, errors and the end of answers, in the forms of several servers."""
+
+import json
+
+import pytest
+
+from agent.workers.upstream.answer_reading import AnswerReading
+from agent.workers.upstream.token_estimates import estimate_prompt
+
+WORD = {"choices": [{"delta": {"content": '"error":'}, "finish_reason": None}], "error": None}
+FINISH = {"choices": [{"delta": {}, "finish_reason": "stop"}]}
+START = {"type": "message_start", "message": {"usage": {"input_tokens": 6, "cache_read_input_tokens": 4}}}
+DELTA = {"type": "content_block_delta", "delta": {"type": "text_delta", "text": "a"}}
+CACHED = {"cached_tokens": 4}
+
+
+def read(*events):
+    reading = AnswerReading()
+    for event in events:
+        written = (event if isinstance(event, str) else f"data: {json.dumps(event)}").encode() + b"\n\n"
+        assert reading.read_events(written) == written
+    return reading
+
+
+@pytest.mark.parametrize(
+    "events",
+    [
+        [WORD, FINISH, {"usage": {"prompt_tokens": 10, "completion_tokens": 5, "prompt_tokens_details": CACHED}}],
+        [WORD, FINISH | {"timings": {"prompt_n": 6, "cache_n": 4, "predicted_n": 5}}],
+        [START, DELTA, {"type": "message_delta", "usage": {"output_tokens": 5}}, {"type": "message_stop"}],
+        [
+            {
+                "type": "response.completed",
+                "response": {"usage": {"input_tokens": 10, "output_tokens": 5, "input_tokens_details": CACHED}},
+            }
+        ],
+    ],
+)
+def test_reported_tokens_replace_the_estimate(events):
+    reading = read(*events)
+    assert (reading.prompt_tokens, reading.cached_tokens, reading.answer_tokens) == (6, 4, 5)
+    assert (reading.has_end, reading.error_status, reading.unreported_tokens) == (True, 0, 0)
+
+
+@pytest.mark.parametrize("word", [WORD, DELTA, {"choices": [{"text": "[DONE]"}]}, {"delta": "a"}])
+def test_only_events_with_text_count_as_tokens(word):
+    odd = {"choices": [1, {"delta": {"role": "assistant"}}], "usage": [], "type": {}, "message": "a"}
+    reading = read(odd, ": ping", "data: [1]", "data: {", word, word)
+    assert (reading.unreported_tokens, reading.has_end, reading.error_status) == (2, False, 0)
+
+
+@pytest.mark.parametrize(
+    ("event", "status"),
+    [
+        ({"error": "no"}, 500),
+        ({"error": {"code": 400}}, 400),
+        ({"object": "error", "code": 500}, 500),
+        ({"type": "error", "error": {"type": "overloaded_error"}}, 503),
+        ({"type": "response.failed"}, 500),
+        ({"choices": [{"finish_reason": "abort"}]}, 500),
+        ("event: error\ndata: no", 500),
+        ('error: {"code": 400}', 400),
+        ('{"error": "no event"}', 500),
+    ],
+)
+def test_an_error_outlasts_the_end_mark(event, status):
+    assert read(WORD, event, "data: [DONE]").error_status == status
+
+
+def test_a_prompts_estimate_leaves_pictures_out_and_counts_ids():
+    parts = [{"type": "text", "text": "word" * 10}, {"type": "image_url", "image_url": {"url": "A" * 9000}}]
+    assert estimate_prompt({"messages": [{"role": "user", "content": parts}]}) == 14
+    assert estimate_prompt({"prompt": [50000, 2, 3]}) == 3
