@@ -42,6 +42,12 @@ class RequestLost(AtollError):
     """Workers crashed while they ran the request, so it is not retried."""
 
 
+class MemoryShortage(AtollError):
+    """A run has lacked memory. That depends on the site and the moment, so it is never the request's fault."""
+
+    code = "out_of_memory"
+
+
 class KeyReused(UsageError):
     """The idempotency key was used for another request."""
 
@@ -94,6 +100,7 @@ _STATUS: tuple[tuple[type[AtollError], int], ...] = (
     (KeySpent, 409),
     (Busy, 503),
     (RequestLost, 503),
+    (MemoryShortage, 503),
     (UsageError, 400),
     (Malformed, 400),
     (Unreachable, 503),

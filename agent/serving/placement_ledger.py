@@ -7,7 +7,7 @@ from dataclasses import dataclass, replace
 from typing import Final, NamedTuple
 
 from agent.serving.model_placement import OVERFLOW, OWN_PROCESS, DeviceState, ModelState, Move, Place, place
-from agent.wire.worker_messages import GpuReading
+from agent.wire.worker_messages import MEMORY_RETURN_S, GpuReading
 
 RESERVE_SHARE: Final = 0.1
 """The share of a GPU that is left free for runs."""
@@ -15,6 +15,8 @@ SHORTAGE_SHARE, SHORTAGE_S = 0.25, 300.0
 """After a run has lacked memory, this much more of the GPU is kept free for this long."""
 CHANGE_S_MAX: Final = 60.0
 """Other models wait this long for a worker to start or for a load to end, which may take for ever."""
+ASK_EVERY_S: Final = 10.0
+"""While a model lacks room, workers return their spare memory this often. Their next runs must allocate it again."""
 GPU_BUSY_S, CPU_BUSY_S = 10, 2
 """A model gets more copies when its requests have waited this long. A GPU's memory is scarcer than the host's."""
 
@@ -31,6 +33,8 @@ class Holding(NamedTuple):
     loading: Sequence[Place]
     is_new: bool
     """The site does not serve it now, so no request should wait for it."""
+    added_bytes: int = 0
+    """What a copy has taken for good since it was loaded."""
 
 
 @dataclass(slots=True)
@@ -53,6 +57,7 @@ class _Device:
     loading_since: float = -math.inf
     short_until: float = -math.inf
     short_reserve_bytes: int = 0
+    asked_at: float = -math.inf
 
 
 class PlacementLedger:
@@ -103,6 +108,10 @@ class PlacementLedger:
             if is_short:
                 device.short_until = now + SHORTAGE_S
                 device.short_reserve_bytes = reading.free_bytes + round(SHORTAGE_SHARE * reading.total_bytes)
+
+    def asked_for_memory(self, name: str, now: float) -> None:
+        """Note that a GPU's workers are returning memory. No model is unloaded or sent to the CPU meanwhile."""
+        self._devices[name].asked_at = now
 
     def worker_starts(self, index: int, now: float) -> None:
         """Note that a shared worker is down. Models wait for its device, which will have room."""
@@ -187,9 +196,30 @@ class PlacementLedger:
     def size_bytes(self, holding: Holding) -> int:
         """Return what one copy takes of a device."""
         model = self._models[holding.key]
-        return 0 if model.is_off_gpu else max(holding.file_bytes, model.measured_bytes or 0, model.lacked_bytes)
+        held_bytes = (model.measured_bytes or 0) + holding.added_bytes
+        return 0 if model.is_off_gpu else max(holding.file_bytes, held_bytes, model.lacked_bytes)
 
     # --- deciding --------------------------------------------------------------------------------
+    def crowded_gpus(self, holdings: Sequence[Holding], now: float) -> list[str]:
+        """Return the GPUs whose workers should return spare memory, because a model needs room and finds none."""
+        if not self._has_gpus:
+            return []
+        devices = self._device_states(holdings, now)
+        room = {
+            name: device.free_bytes - device.reserve_bytes
+            for name, device in devices.items()
+            if device.total_bytes and not device.is_hot
+        }
+        crowded: set[str] = set()
+        for holding in holdings:
+            model = self._model_state(holding, 1, now)
+            copies = [at for at in model.copies if at.device in room]
+            if model.is_awaited and not model.is_loading and len(copies) < model.needed:
+                vacant = {at.device for at in model.places if at.device in room and at not in copies}
+                if all(room[name] < model.size_bytes for name in vacant):
+                    crowded |= vacant
+        return [name for name in sorted(crowded) if now - self._devices[name].asked_at >= ASK_EVERY_S]
+
     def moves(self, holdings: Sequence[Holding], now: float) -> list[Move]:
         """Return the next moves."""
         # Two copies, so that a crash loses no model. On the CPU, few models get more, so that no worker is empty.
@@ -202,12 +232,15 @@ class PlacementLedger:
 
     def _model_state(self, holding: Holding, desired: int, now: float) -> ModelState:
         model = self._models[holding.key]
+        # llama-server's overflow takes memory of all GPUs, which its successor needs.
+        left_at = self._leaving.get((holding.key, Place(OVERFLOW)), -math.inf)
+        awaits_own_memory = not holding.copies and now - left_at < CHANGE_S_MAX
         state = ModelState(
             holding.key,
             self.size_bytes(holding),
             holding.places,
             holding.copies,
-            bool(holding.loading),
+            bool(holding.loading) or awaits_own_memory,
             holding.is_new,
             now - model.used_at,
             max(model.needed, self._copies_min),
@@ -252,7 +285,7 @@ class PlacementLedger:
                 free,
                 reading.total_bytes,
                 device.short_reserve_bytes if is_short else round(RESERVE_SHARE * reading.total_bytes),
-                is_changing=name in changing,
+                is_changing=name in changing or now - device.asked_at < MEMORY_RETURN_S,
                 is_avoided=name in avoided and not avoided.issuperset(self._devices),
                 is_hot=name in self.hot and not self.hot.issuperset(self._devices),
                 is_short=is_short,

@@ -4,9 +4,8 @@ Both ends always have the same version, so these may change freely. They are kep
 defining a message takes time, and a worker should start quickly.
 """
 
-import re
 from dataclasses import dataclass
-from typing import Annotated
+from typing import Annotated, Literal
 
 from agent.wire.limits import GOLDEN_CHARS_MAX, UPSTREAM_SERVERS_MAX
 from agent.wire.membership_records import Counter, Device, Identifier, Name
@@ -24,8 +23,11 @@ ModelKey = Annotated[bytes, Length(8)]
 
 EXIT_GPU_FAULT = 71
 """Exit status of a worker whose CUDA context is broken."""
-GPU_IS_FULL = re.compile("out of memory|Failed to allocate memory|ALLOC_FAILED|the GPU's memory|free memory of the GPU")
-"""Matches the errors with which CUDA, its libraries, ONNX Runtime and workers say that a GPU has no room."""
+MEMORY_RETURN_S = 1.0
+"""The time that workers get to answer ``ReturnGpuMemory``."""
+
+DriverStep = Literal["", "driver", "context"]
+"""The step at which a GPU has failed to start, if it may succeed later: the driver's start, or a context on the GPU."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -36,6 +38,13 @@ class GpuReading:
     total_bytes: Counter = 0
     shortages: Counter = 0
     """Runs of this worker that have failed for lack of that memory."""
+    waits: Counter = 0
+    """Runs of this worker that have waited for other workers to return memory."""
+    can_return: bool = False
+    """Whether its runs have left memory that ``ReturnGpuMemory`` would free."""
+    added_bytes: Counter = 0
+    """What its model has taken for good since it was loaded."""
+    awaits: DriverStep = ""
 
 
 # --- both ways; also between control process and gateway -----------------------------------------
@@ -99,6 +108,11 @@ class UnloadModel:
     key: ModelKey
 
 
+@dataclass(frozen=True, slots=True)
+class ReturnGpuMemory:
+    """Free the GPU's memory that runs have left, also that of busy models."""
+
+
 # --- model worker -> control ---------------------------------------------------------------------
 @dataclass(frozen=True, slots=True)
 class WorkerReady:
@@ -135,7 +149,9 @@ class ModelLoaded:
     ] = ()
     """Each server of the upstream that is down, and why."""
     gpu_bytes: Counter = 0
-    """How much the free memory of the GPU has fallen during the load."""
+    """What the model holds of the GPU's memory; by default, how much the free memory has fallen during the load."""
+    is_cramped: bool = False
+    """It has less context or fewer layers on the GPU than it would get if it were loaded with more room."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -168,6 +184,7 @@ TO_WORKER = Tagged(
         7: LanguageSettings,
         8: UpstreamSettings,
         9: LlamaServerSettings,
+        10: ReturnGpuMemory,
     }
 )
 FROM_WORKER = Tagged({1: WorkerReady, 2: ModelLoaded, 3: ModelRefused, 4: Pong, 5: ModelUnreadable})

@@ -109,6 +109,8 @@ class LanguageSettings:
     device: DeviceSettings = NO_DEVICE
     answer_bytes_max: int = 0
     """The largest answer that the gateway passes on; 0: whatever fits into a slot."""
+    gpu_cache_bytes: int = 0
+    """Limit of ``cache_bytes`` on a GPU with memory of its own; 0: only the GPU's size limits it."""
 
 
 @dataclass(frozen=True, slots=True)

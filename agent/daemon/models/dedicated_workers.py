@@ -16,10 +16,11 @@ from collections import deque
 from collections.abc import Awaitable, Callable, Iterator
 from dataclasses import replace
 from typing import Literal, assert_never
+from weakref import WeakSet
 
 from agent.daemon.models.placer import CANNOT_RELOAD, as_overflow
 from agent.daemon.models.worker_plan import WorkerPlan
-from agent.daemon.models.worker_process import Report, Supervision, WorkerEnd, WorkerProcess
+from agent.daemon.models.worker_process import Report, Supervision, WorkerEnd, WorkerProcess, ask_for_memory
 from agent.drivers.system.clock import monotonic_s
 from agent.drivers.training.trainer_client import check_confined
 from agent.serving.model_placement import OVERFLOW, Place
@@ -78,6 +79,8 @@ class DedicatedWorkers:
         self._failed_places: set[Place] = set()
         self.places: dict[WorkerProcess, Place] = {}
         self.workers: dict[WorkerProcess, Stage] = {}
+        self.cramped: WeakSet[WorkerProcess] = WeakSet()
+        """The workers that have reported ``ModelLoaded.is_cramped``."""
         self._ready: ModelReady | None = None
         """What the first worker said of the model."""
         self._passed_over: tuple[str, ...] = ()
@@ -137,9 +140,14 @@ class DedicatedWorkers:
         copies = [at for worker, at in self.places.items() if self.workers[worker] == "loaded"]
         loading = [at for at in self.places.values() if at not in copies]
         places = [at for at in places if not (copies and at in self._failed_places)]
-        yield Holding(
-            key, self.label, version.bytes, [] if key in self._site.unloads else places, copies, loading, self._is_new
-        )
+        if key in self._site.unloads:
+            places = []
+        added_bytes = max((worker.gpu.added_bytes for worker in self.places), default=0)
+        yield Holding(key, self.label, version.bytes, places, copies, loading, self._is_new, added_bytes)
+
+    def ask_for_memory(self, gpu: str) -> bool:
+        """As ``PlacedGroup.ask_for_memory``."""
+        return ask_for_memory(worker for worker, at in self.places.items() if at.device == gpu)
 
     def add_copy(self, key: bytes, at: Place) -> None:  # noqa: ARG002 - it has one model
         """As ``PlacedGroup.add_copy``."""
@@ -216,6 +224,15 @@ class DedicatedWorkers:
             case _:
                 assert_never(message)
 
+    async def replace(self, worker: WorkerProcess) -> None:
+        """As ``WorkerGroup.replace``. A placed worker finishes its requests, while the model is placed again."""
+        if worker not in self.workers:
+            return
+        if worker in self.places:
+            self._site.placer.reload(self, self.source.key, self.places[worker])
+        else:
+            await worker.renew()
+
     def _up(self, worker: WorkerProcess) -> None:
         self.workers[worker] = "waiting"
         try:
@@ -254,6 +271,8 @@ class DedicatedWorkers:
 
     def _loaded(self, worker: WorkerProcess, message: ModelLoaded) -> None:
         self.workers[worker], self.waits_because, self._is_new = "loaded", "", False
+        if message.is_cramped:
+            self.cramped.add(worker)
         self._passed_over = message.passed_over or ((self._gpu_fault,) if self._gpu_fault else ())
         for reason in self._passed_over:
             _log.warning("model %s runs on %s: %s", self.label, message.providers[0], reason)

@@ -9,13 +9,14 @@ from typing import Any, Protocol, TypeVar
 from agent.daemon.models.worker_gateway_links import ToGateway
 from agent.daemon.models.worker_plan import WorkerPlan
 from agent.drivers.system.clock import monotonic_s
+from agent.foundation.memory_shortage import Shortage, find_shortage
 from agent.serving.model_placement import OVERFLOW, Place
 from agent.serving.placement_ledger import Holding, PlacementLedger
 from agent.site.models.devices import model_ready
 from agent.wire.catalog_documents import ModelVersion
 from agent.wire.gateway_control_messages import MovableModels, Traffic
 from agent.wire.membership_records import Device
-from agent.wire.worker_messages import GPU_IS_FULL, GpuReading, ModelLoaded, ModelRefused
+from agent.wire.worker_messages import GpuReading, ModelLoaded, ModelRefused
 from agent.wire.worker_settings import GPU_REQUIRED
 
 NO_ROOM = "the GPUs that it may use have no room for it, are too hot or do not work"
@@ -45,6 +46,10 @@ class PlacedGroup(Protocol):
 
     def holdings(self) -> Iterable[Holding]:
         """Return the state of each model."""
+        ...
+
+    def ask_for_memory(self, gpu: str) -> bool:
+        """Ask the workers on a GPU to return the memory that their runs have left; False if none has any."""
         ...
 
     def add_copy(self, key: bytes, at: Place) -> None:
@@ -115,9 +120,18 @@ class Placer:
         self.ledger.used(self._demand, monotonic_s())
         self.changed()
 
-    def take_reading(self, device: str, reading: GpuReading, is_short: bool) -> None:  # noqa: FBT001 - callback
-        """As ``WorkerProcess.on_gpu``."""
-        self.ledger.measured(device, reading, monotonic_s(), is_short=is_short)
+    def take_reading(self, device: str, reading: GpuReading, before: GpuReading) -> None:
+        """Take a worker's new reading; ``before`` is its former one."""
+        is_short = reading.shortages > before.shortages
+        memory = reading if reading.total_bytes else self.ledger.reading(device)
+        if memory.total_bytes:
+            self.ledger.measured(device, memory, monotonic_s(), is_short=is_short)
+        if is_short or reading.waits > before.waits:
+            self._ask_for_memory(device)
+
+    def _ask_for_memory(self, gpu: str) -> bool:
+        asked = [group for group in self._groups() if group.ask_for_memory(gpu)]
+        return bool(asked)
 
     def take_heat(self, warm: frozenset[str], hot: frozenset[str]) -> None:
         """Take the GPUs that should get no more models, and those that should lose theirs."""
@@ -143,7 +157,7 @@ class Placer:
             ready = model_ready([report])
             cause = ready.fallback
             device = ready.device
-        if GPU_IS_FULL.search(cause) and self.ledger.reading(at.device).total_bytes:
+        if find_shortage(cause, is_on_gpu=True) is Shortage.GPU and self.ledger.reading(at.device).total_bytes:
             _log.info("a model does not fit GPU %s, and is placed again: %s", at.device, cause)
             self.ledger.lacked_room(report.key, at, self._free_before_load.get(at.device, 0))
             return True
@@ -193,7 +207,11 @@ class Placer:
         if movable != self._movable and self._to_gateway(movable, ()):
             self._movable = movable
         by_key = {holding.key: (holding, group) for holding, group in found}
-        for move in self.ledger.moves([holding for holding, _ in found], began):
+        holdings = [holding for holding, _ in found]
+        for gpu in self.ledger.crowded_gpus(holdings, began):
+            if self._ask_for_memory(gpu):
+                self.ledger.asked_for_memory(gpu, began)
+        for move in self.ledger.moves(holdings, began):
             holding, group = by_key[move.key]
             if move.is_load:
                 self._free_before_load[move.place.device] = self.ledger.reading(move.place.device).free_bytes
@@ -203,6 +221,11 @@ class Placer:
                     _log.info("idle model %s is unloaded to make room on GPU %s", holding.label, move.place.device)
                 self.drop(group, move.key, move.place)
         self._rests_until = monotonic_s() + REST * (monotonic_s() - began)
+
+    def reload(self, group: PlacedGroup, key: bytes, at: Place) -> None:
+        """Drop a copy, and place the model again as if a request waited for it."""
+        self.ledger.used([key], monotonic_s())
+        self.drop(group, key, at)
 
     def drop(self, group: PlacedGroup, key: bytes, at: Place) -> None:
         """Drop a copy. Its device makes no other change until the memory is free."""

@@ -8,13 +8,12 @@ import itertools
 import logging
 from collections import Counter
 from collections.abc import Awaitable, Callable, Iterator, Sequence
-from functools import partial
 from typing import Any, assert_never
 
 from agent.daemon.models.placer import CANNOT_RELOAD, as_overflow
 from agent.daemon.models.worker_gateway_links import GatewayLinks, ToGateway
 from agent.daemon.models.worker_plan import WorkerPlan
-from agent.daemon.models.worker_process import Report, Supervision, WorkerEnd, WorkerProcess
+from agent.daemon.models.worker_process import Report, Supervision, WorkerEnd, WorkerProcess, ask_for_memory
 from agent.drivers.system.clock import monotonic_s
 from agent.drivers.system.memory_tuning import resident_bytes
 from agent.drivers.telemetry.prometheus_format import metric_family
@@ -69,8 +68,6 @@ class SharedWorkers:
             )
             for index in range(count)
         ]
-        for index, worker in enumerate(self.workers):
-            worker.on_gpu = partial(self._placer.take_reading, plan.device_of(index))
 
     # --- status ----------------------------------------------------------------------------------
     @property
@@ -180,6 +177,11 @@ class SharedWorkers:
             label = f"{version.name}:{version.version}"
             yield Holding(key, label, version.bytes, places, copies, loading, is_new)
 
+    def ask_for_memory(self, gpu: str) -> bool:
+        """As ``PlacedGroup.ask_for_memory``."""
+        there = (worker for index, worker in enumerate(self.workers) if self._plan.device_of(index) == gpu)
+        return ask_for_memory(there)
+
     def add_copy(self, key: bytes, at: Place) -> None:
         """As ``PlacedGroup.add_copy``."""
         if at.worker in self._pool.up:
@@ -246,7 +248,7 @@ class SharedWorkers:
         match message:
             case WorkerReady():
                 self._used[index].clear()
-                self._placer.ledger.worker_is_up(index, has_reading=worker.has_read_gpu)
+                self._placer.ledger.worker_is_up(index, has_reading=worker.gpu.total_bytes > 0)
                 _log.info("%s: %s, sandbox %s", worker.child.name, message.runtime, message.sandbox)
                 loads = self._pool.came_up(index)
                 self._send_models(index)
@@ -272,6 +274,10 @@ class SharedWorkers:
                 self._site.spawn(self._read_again(message.key))
             case _:
                 assert_never(message)
+
+    async def replace(self, worker: WorkerProcess) -> None:
+        """As ``WorkerGroup.replace``."""
+        await worker.renew()
 
     def _lacks_room(self, index: int, message: ModelLoaded | ModelRefused) -> bool:
         return message.key in self._sources and self._placer.lacks_room(self._place(index, message.key), message)
@@ -341,7 +347,7 @@ class SharedWorkers:
                 self._site.feed(ModelFailed(key, text, is_crash=True))
         reason = f"the model worker ended: {end.reason}"
         lost = frozenset(down.lost & self._sources.keys())
-        if self._plan.places_models and (self.is_any_up or (end.is_gpu_fault and end.was_up)):
+        if self._plan.places_models and (self.is_any_up or end.is_renewal or (end.is_gpu_fault and end.was_up)):
             # The others stay ready: they are placed again, and the gateway lets their requests wait.
             lost = frozenset(key for key in lost if not self._pool.is_tried(key))
         elif self._plan.places_models:

@@ -15,6 +15,7 @@ from agent.drivers.processes.child_process import Callbacks, ChildProcess
 from agent.drivers.system.cpu_starvation import patient_timeout
 from agent.drivers.training.trainer_client import check_confined
 from agent.foundation.errors import Busy, UsageError
+from agent.foundation.memory_shortage import find_shortage
 from agent.training.trainer_messages import AttemptFailed
 from agent.wire import worker_messages
 
@@ -88,7 +89,7 @@ class ModelTrial:
     def _loaded(answer: TrialResult) -> worker_messages.ModelLoaded:
         if isinstance(answer, worker_messages.ModelLoaded):
             return answer
-        if _is_out_of_memory(answer.reason):
+        if find_shortage(answer.reason):
             raise Busy(
                 "the model is too big to be tried at this site",
                 why=answer.reason,
@@ -161,9 +162,3 @@ class ModelTrial:
             self._ready.set_exception(no_worker)
         elif not self._answer.done():
             self._answer.set_exception(ended)
-
-
-def _is_out_of_memory(reason: str) -> bool:
-    """Whether the machine is too small and the model may be fine."""
-    words = ("does not fit the memory", "allocate memory", "bad_alloc")
-    return any(word in reason for word in words)

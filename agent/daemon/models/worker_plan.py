@@ -262,6 +262,7 @@ def worker_plan(settings: SiteSettings, hardware: Hardware, site_name: str) -> W
         code=CodeSettings(code.memory_mib << 20, code.log_mib << 20, str(settings.packages_dir), threads=code_threads),
         language=LanguageSettings(
             cache_bytes=text_bytes,
+            gpu_cache_bytes=serving.text_memory_bytes,
             threads=serving.threads or hardware.run_threads,
             gpu_memory_bytes=serving.gpu_memory_bytes,
             device=settings.hardware.device_settings(hardware.providers if hardware.gpus else ()),

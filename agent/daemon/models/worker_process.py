@@ -1,7 +1,7 @@
 """One worker of any kind: how it starts, reaches the gateway, gets a model, and ends."""
 
 import asyncio
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Iterable
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Protocol
@@ -10,9 +10,10 @@ from agent.daemon.models.delayed_unloads import DelayedUnloads
 from agent.daemon.models.model_files import ModelFiles, closed_afterwards
 from agent.daemon.models.placer import Placer
 from agent.daemon.models.worker_gateway_links import GatewayLinks
-from agent.daemon.models.worker_plan import Launch
+from agent.daemon.models.worker_plan import DEVICE, Launch
 from agent.drivers.processes import oom_kills
 from agent.drivers.processes.child_process import Callbacks, ChildProcess
+from agent.drivers.system.clock import monotonic_s
 from agent.foundation.errors import AtollError, Corruption, NotFound
 from agent.foundation.hang_criteria import LOOK_S, STOPPED
 from agent.site.site_events_and_effects import BlobDamaged, Judged, ModelFailed, SiteEvent
@@ -29,9 +30,14 @@ from agent.wire.worker_messages import (
     ModelRefused,
     ModelUnreadable,
     Pong,
+    ReturnGpuMemory,
     WorkerReady,
 )
 from agent.wire.worker_settings import WorkerSettings
+
+IDLE_WAIT_S = 10.0
+"""A worker that is to be renewed gets this long to become idle. After that, the gateway repeats its requests."""
+IDLE_LOOK_S = 0.05
 
 Report = WorkerReady | ModelLoaded | ModelRefused | ModelUnreadable
 
@@ -59,6 +65,8 @@ class WorkerEnd:
     """The models whose requests it was running."""
     fault: str
     """Why the control process has killed the worker; empty if it has not."""
+    is_renewal: bool = False
+    """The worker had no fault, and is started again at once."""
 
     @property
     def is_gpu_fault(self) -> bool:
@@ -78,6 +86,10 @@ class WorkerGroup(Protocol):
 
     def ended(self, worker: "WorkerProcess", end: WorkerEnd) -> None:
         """Handle the end of a worker; the gateway has already been told."""
+        ...
+
+    async def replace(self, worker: "WorkerProcess") -> None:
+        """Have a new process take over the models of a worker, which stay ready."""
         ...
 
 
@@ -103,11 +115,12 @@ class WorkerProcess:
         """Reported by the worker when it started, for a person."""
         self.text_bytes = 0
         """Memory of a language model's texts."""
-        self.on_gpu: Callable[[GpuReading, bool], None] = lambda *_: None
-        """Called with each reading of its GPU, and whether a run has lacked memory since the last one."""
-        self.has_read_gpu = False
-        """Whether its present process has sent a reading. If CUDA works, it does so before ``WorkerReady``."""
-        self._shortages = 0
+        self.visible_gpus = launch.environment.get(DEVICE, "")
+        self.gpu = GpuReading()
+        """The latest reading of its present process. If CUDA works, the first one comes before ``WorkerReady``."""
+        self.on_gpu: Callable[[GpuReading], None] = lambda _: None
+        """Called with the former reading whenever ``gpu`` has changed."""
+        self._is_renewing = False
         self._fault = ""
         self._oom_kills = 0
         """The machine's count of out-of-memory kills when the worker started."""
@@ -151,6 +164,21 @@ class WorkerProcess:
         self._fault = fault
         self.child.kill()
 
+    def replace(self) -> Awaitable[None]:
+        """As ``WorkerGroup.replace``."""
+        return self._group.replace(self)
+
+    async def renew(self) -> None:
+        """End the process between two requests, and wait for its end; it is started again."""
+        until = monotonic_s() + IDLE_WAIT_S
+        while self.links.running() and monotonic_s() < until:  # noqa: ASYNC110 - shared memory has no event
+            await asyncio.sleep(IDLE_LOOK_S)
+        if self.links.is_connected:
+            self._is_renewing = True
+            self.child.renew()
+        while self._is_renewing and not self._is_stopped:  # noqa: ASYNC110 - rare and short
+            await asyncio.sleep(IDLE_LOOK_S)
+
     def disown(self) -> None:
         """Ignore the worker's messages from now on; it still answers requests until ``stop``."""
         self._is_stopped = True
@@ -168,8 +196,9 @@ class WorkerProcess:
         if isinstance(message, Pong):
             self.text_bytes = message.text_bytes
             if message.gpu is not None:
-                self.on_gpu(message.gpu, message.gpu.shortages > self._shortages)
-                self._shortages, self.has_read_gpu = message.gpu.shortages, True
+                before = self.gpu
+                self.gpu = message.gpu
+                self.on_gpu(before)
             return
         if isinstance(message, WorkerReady):
             self.runtime, self.sandbox = message.runtime, message.sandbox
@@ -180,10 +209,13 @@ class WorkerProcess:
     def _gone(self, reason: str) -> None:
         if self._is_stopped:
             return
-        is_blameless = not self._fault and self._was_ended_by_others(reason)
+        is_blameless = not self._fault and (self._is_renewing or self._was_ended_by_others(reason))
         links = self.links
-        end = WorkerEnd(reason, is_blameless, links.is_connected, links.running(), self._fault)
-        self._fault, self.text_bytes, self.has_read_gpu = "", 0, False
+        end = WorkerEnd(reason, is_blameless, links.is_connected, links.running(), self._fault, self._is_renewing)
+        self._fault = ""
+        self._is_renewing = False
+        self.text_bytes = 0
+        self.gpu = GpuReading()
         links.end(is_blameless=is_blameless)
         if is_blameless:
             self.child.skip_backoff()
@@ -196,3 +228,11 @@ class WorkerProcess:
         if "SIGKILL" in reason:
             return oom_kills.kills() <= self._oom_kills
         return "SIGTERM" in reason
+
+
+def ask_for_memory(workers: Iterable[WorkerProcess]) -> bool:
+    """Ask workers to return the GPU's memory that their runs have left; False if none has any."""
+    asked = [worker for worker in workers if worker.gpu.can_return]
+    for worker in asked:
+        worker.child.post(TO_WORKER.pack(ReturnGpuMemory()))
+    return bool(asked)

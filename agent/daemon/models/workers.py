@@ -20,6 +20,7 @@ from agent.daemon.api.roles import PageRoute
 from agent.daemon.models.accuracy_gate import AccuracyGate
 from agent.daemon.models.dedicated_workers import DedicatedWorkers
 from agent.daemon.models.delayed_unloads import UNLOAD_AFTER_S, DelayedUnloads
+from agent.daemon.models.late_driver import LateDriver
 from agent.daemon.models.model_files import ModelFiles, closed_afterwards
 from agent.daemon.models.placer import Placer
 from agent.daemon.models.shared_workers import SharedWorkers
@@ -34,11 +35,11 @@ from agent.drivers.telemetry.prometheus_format import metric_family
 from agent.foundation.errors import NotFound, UsageError
 from agent.foundation.valid_name_patterns import MODEL
 from agent.serving.model_placement import OVERFLOW, Place
-from agent.site.site_events_and_effects import LoadModel, ModelFailed, SiteEvent, UnloadModel
+from agent.site.site_events_and_effects import LoadModel, ModelFailed, ModelReleased, SiteEvent, UnloadModel
 from agent.wire.catalog_documents import ModelVersion
 from agent.wire.live_settings import updated
-from agent.wire.worker_messages import ModelLoaded
-from agent.wire.worker_settings import LanguageSettings, OnnxSettings
+from agent.wire.worker_messages import GpuReading, ModelLoaded
+from agent.wire.worker_settings import GPU_REQUIRED, LanguageSettings, OnnxSettings
 
 LOGS_EVERY_S = 1.0
 RETIRE_LOOK_S = 0.2
@@ -72,7 +73,7 @@ class Workers:
         self._plan, self._to_gateway = plan, to_gateway
         self.unloads = DelayedUnloads(plan.unload_after_s, self._unload)
         self.placer: Placer = Placer(plan, lambda: (self.shared, *self._dedicated.values()), to_gateway, spawn)
-        self._site = Supervision(ModelFiles(blobs, plan), self.unloads, feed, spawn, self.placer)
+        self._site = Supervision(ModelFiles(blobs, plan), self.unloads, self._tell_site, spawn, self.placer)
         self._logs = ModelLogs(plan.logs_dir, plan.code.log_bytes)
         self.shared = SharedWorkers(plan, self._site, to_gateway, self._dedicate)
         self._dedicated: dict[bytes, DedicatedWorkers] = {}
@@ -83,6 +84,12 @@ class Workers:
         self._crashes = 0
         """Dedicated workers that have ended without being told to."""
         self._is_stopping = False
+        self._feed = feed
+        self._lacking_gpu: set[bytes] = set()
+        """The models that ``hardware.require_gpu`` has refused; at most those of the catalog."""
+        self._late_driver = LateDriver(self._all, self._retry_refused, spawn)
+        for index, worker in enumerate(self.shared.workers):
+            worker.on_gpu = partial(self._take_reading, worker, plan.device_of(index))
 
     def _dedicated_workers(self) -> Iterator[tuple[DedicatedWorkers, WorkerProcess]]:
         return ((group, one) for group in self._dedicated.values() for one in group.workers)
@@ -103,6 +110,7 @@ class Workers:
         self._is_stopping = True
         self.unloads.stop()
         self.placer.stop()
+        self._late_driver.stop()
         ends = [self._gate.stop(), *(one.stop() for one in (*self.shared.workers, *self._retiring))]
         ends += [end for key in tuple(self._dedicated) for end in self._stop_group(key)]
         await _all_of(ends)
@@ -178,6 +186,33 @@ class Workers:
             if index in worker.links:
                 group.stuck(worker, index)
 
+    # --- GPUs ------------------------------------------------------------------------------------
+    def _take_reading(self, worker: WorkerProcess, device: str, before: GpuReading) -> None:
+        self.placer.take_reading(device, worker.gpu, before)
+        self._late_driver.watch(worker)
+
+    def _tell_site(self, event: SiteEvent) -> None:
+        if isinstance(event, ModelFailed) and GPU_REQUIRED in event.reason:
+            self._lacking_gpu.add(event.key)
+        self._feed(event)
+
+    def _retry_refused(self) -> None:
+        keys = sorted(self._lacking_gpu)
+        self._lacking_gpu.clear()
+        for key in keys:
+            self._feed(ModelReleased(key))
+
+    async def _pass_room_on(self, name: str, ends: Iterable[Awaitable[None]]) -> None:
+        """Wait until a version has left its GPU, and then reload the model's versions that lacked room beside it."""
+        cramped = [
+            worker
+            for group, worker in self._dedicated_workers()
+            if group.source.version.name == name and worker in group.cramped
+        ]
+        await _all_of(ends)
+        for worker in cramped:
+            await worker.replace()
+
     # --- models ----------------------------------------------------------------------------------
     def model(self, effect: LoadModel | UnloadModel) -> None:
         """Load or unload a model version."""
@@ -210,7 +245,12 @@ class Workers:
         self.unloads.cancel(key)
         self.shared.unload(key)
         self.placer.ledger.forget(key)
-        if key in self._dedicated:
+        group = self._dedicated.get(key)
+        if group is None:
+            return
+        if group.loaded:
+            self._site.spawn(self._pass_room_on(group.source.version.name, self._stop_group(key)))
+        else:
             self._site.spawn(_all_of(self._stop_group(key)))
 
     def _stop_group(self, key: bytes) -> list[Awaitable[None]]:
@@ -272,7 +312,7 @@ class Workers:
         group.workers[worker] = "starting"
         if at is not None:
             group.places[worker] = at
-            worker.on_gpu = partial(self.placer.take_reading, at.device)
+        worker.on_gpu = partial(self._take_reading, worker, OVERFLOW if at is None else at.device)
         self._site.spawn(worker.child.run())
 
     def _links(self, version: ModelVersion, launch: Launch) -> GatewayLinks:

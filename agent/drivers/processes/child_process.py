@@ -54,6 +54,8 @@ _log = logging.getLogger("atoll.processes")
 def bare_environment() -> dict[str, str]:
     """The environment of a child."""
     kept = {name: os.environ[name] for name in KEPT_VARIABLES if name in os.environ}
+    # CUDA would number the fastest GPU first, unlike nvidia-smi, the sensors and the settings.
+    kept.setdefault("CUDA_DEVICE_ORDER", "PCI_BUS_ID")
     return {**kept, **code_path(), "ORT_DISABLE_TELEMETRY": "1", "PYTHONUNBUFFERED": "1"}
 
 
@@ -103,6 +105,7 @@ class ChildProcess:
         self._channel: Channel | None = None
         self._is_stopping = self._skips_backoff = self._is_pinged = False
         self._liveness, self._hang = Liveness(), ""
+        self._is_renewing = False
 
     @property
     def pid(self) -> int | None:
@@ -138,7 +141,10 @@ class ChildProcess:
             if monotonic_s() - began > STEADY_S:
                 delay_s = BACKOFF_MIN_S
             self.state = f"restarting: {reason}"
-            self._last_end, self._ended_at = reason, monotonic_s()
+            if not self._is_renewing:
+                self._last_end = reason
+                self._ended_at = monotonic_s()
+            self._is_renewing = False
             self._callbacks.gone(reason)
             if self._skips_backoff:
                 self._skips_backoff, delay_s = False, BACKOFF_MIN_S
@@ -242,6 +248,11 @@ class ChildProcess:
         if (process := self._process) is not None:
             with contextlib.suppress(ProcessLookupError):
                 process.kill()
+
+    def renew(self) -> None:
+        """As ``kill``, for a process that has no fault, and so does not count as unsteady."""
+        self._is_renewing = True
+        self.kill()
 
     async def send(self, data: bytes) -> bool:
         """As ``post``, but wait until the kernel has taken the message or the child is gone."""

@@ -31,6 +31,8 @@ def device_name(device: int) -> str:
 
 
 def _device_of_worker(report: ModelLoaded) -> Device:
+    if report.device is Device.SPLIT:
+        return Device.SPLIT
     provider = report.providers[0]
     if report.device is Device.CPU or provider in _ON_CPU:
         return Device.FALLBACK if report.passed_over else Device.CPU

@@ -6,15 +6,18 @@ Source: NVIDIA, CUDA Runtime API, "Memory Management" and "API synchronization b
 import ctypes
 from typing import Final
 
-from agent.workers.runtime.cuda_context import end_if_broken
+from agent.foundation.memory_shortage import Shortage
 from agent.workers.runtime.exceptions import LoadRefused, RunFailed
+from agent.workers.runtime.gpu_duties import DUTIES
 from agent.workers.runtime.session import CUDA_PROVIDER
 from agent.workers.sandbox import cuda_libraries
 
 TEXT_PART = 2
-"""One in this many of the bytes that a model leaves free is for texts. The rest is for the model's computations, and
-for other models.
+"""One in this many of the bytes that a model leaves of a GPU is for texts. The rest is for the model's computations,
+and for other models.
 """
+RUN_PART = 4
+"""A cache gets its full size only if one in this many of its bytes then stays free for runs."""
 TEXT_BYTES_MIN = 64 << 20
 """With less, the model would fail on its first long text."""
 
@@ -35,29 +38,36 @@ class GpuMemory:
         self.bytes_max = bytes_max
 
     def text_bytes(self, model_bytes: int) -> int:
-        """Return the memory for texts beside a model of this size, which has been loaded.
+        """Return the memory for texts beside a model of this size. It does not depend on what else is on the GPU.
 
         Raises:
-            LoadRefused: there is too little.
+            LoadRefused: there is too little, or too little of it is free now.
         """
-        free = self.free_bytes()
+        free, total = self.read()
         if self.bytes_max:
             allowed = max(0, self.bytes_max - model_bytes)
-            if allowed < TEXT_BYTES_MIN:  # must not match GPU_IS_FULL, because unloading other models would not help
+            if allowed < TEXT_BYTES_MIN:
                 raise LoadRefused(
                     f"the model leaves {allowed >> 20} MiB of its limit", mend="raise serving.gpu_memory_bytes"
                 )
-            free = min(free, allowed)
+            total = min(total, self.bytes_max)
         if free < TEXT_BYTES_MIN:
-            raise LoadRefused(f"the model leaves {free >> 20} MiB of the GPU's memory", mend="give it more")
-        return free // TEXT_PART
+            raise LoadRefused(f"the model leaves {free >> 20} MiB", why=Shortage.GPU)
+        return max(TEXT_BYTES_MIN, total - model_bytes) // TEXT_PART
 
-    def free_bytes(self) -> int:
-        """Return how much nobody uses."""
+    def grant_bytes(self, wanted: int, held: int) -> int:
+        """Return the size that a cache can have now. It replaces one of ``held`` bytes, which is freed afterwards."""
+        free, _ = self.read()
+        if wanted <= free and wanted + wanted // RUN_PART <= free + held:
+            return wanted
+        return min(wanted, free, (free + held) // TEXT_PART)
+
+    def read(self) -> tuple[int, int]:
+        """Return the bytes that nobody uses, and all bytes."""
         found = (ctypes.c_size_t * 2)()
         place = ctypes.addressof(found)
         self._call("cudaMemGetInfo", place, place + _WORD)
-        return found[0]
+        return found[0], found[1]
 
     def clear(self, address: int, size: int) -> None:
         """Fill memory with zeros."""
@@ -75,15 +85,9 @@ class GpuMemory:
         """Wait for what was begun: ONNX Runtime does not."""
         self._call("cudaDeviceSynchronize")
 
-    def check(self) -> None:
-        """End the process if the GPU does nothing for it any more, which only a new process can change."""
-        try:
-            self.wait()
-        except RunFailed:
-            end_if_broken()
-
     def _call(self, name: str, *arguments: int) -> None:
         """Call a function of CUDA; all of its arguments fit a machine word."""
         cuda = cuda_libraries.runtime()
         if status := getattr(cuda, name)(*map(ctypes.c_size_t, arguments)):
+            DUTIES.end_if_broken()
             raise RunFailed(f"the GPU has failed: {name} returns error {status}")

@@ -24,6 +24,7 @@ from agent.foundation.errors import AtollError
 from agent.serving.language.model_interface import REQUEST, language_signature
 from agent.serving.language.token_cost import ANSWER_TOKEN_COST, ANSWER_TOKENS, PROMPT_TOKENS
 from agent.serving.onnx.metadata_props import read_notes
+from agent.wire.membership_records import Device
 from agent.wire.worker_messages import AttachGateway, LoadModel, ModelLoaded
 from agent.wire.worker_settings import NO_DEVICE, DeviceSettings, LanguageSettings
 from agent.workers.language.encoders.encoder import NOTE as ENCODER
@@ -37,12 +38,12 @@ from agent.workers.language.generation.text_generation import TextGeneration
 from agent.workers.language.gpu_memory import GpuMemory
 from agent.workers.language.idle_cores import LOAD
 from agent.workers.language.providers import decoders_differ, encoders_differ, open_model
-from agent.workers.onnx.device_start import confine_with_devices
+from agent.workers.onnx.device_start import begin_gpu_duties, confine_with_devices
 from agent.workers.onnx.providers import check_required
 from agent.workers.onnx.scheduler import end_process
 from agent.workers.runtime.control_channel import ControlChannel, refusal, unexpected
-from agent.workers.runtime.cuda_context import CONTEXT
 from agent.workers.runtime.golden import check_golden
+from agent.workers.runtime.gpu_duties import DUTIES
 from agent.workers.runtime.model_files import Source
 from agent.workers.runtime.request_state import GatewayConnection
 from agent.workers.runtime.session import CPU_PROVIDER, RUNTIME, ModelSession
@@ -56,22 +57,14 @@ Requests: TypeAlias = LanguageRequests | EncoderRequests
 class LanguageWorker:
     """Handles the control process's messages in a thread of its own, while the main thread runs the model."""
 
-    def __init__(
-        self,
-        control: ControlChannel,
-        language: LanguageProcess,
-        rows: int,
-        threads: int,
-        cache_bytes: int,
-        gpu_memory_bytes: int,
-        device: DeviceSettings = NO_DEVICE,
-        answer_bytes_max: int = 0,
-    ) -> None:
-        """``gpu_memory_bytes`` is the limit of ``GpuMemory``; ``Decoder`` and ``LanguageSettings`` have the rest."""
-        self._answer_bytes_max = answer_bytes_max
-        self._control, self._language = control, language
-        self._rows, self._threads, self._cache_bytes = rows, threads, cache_bytes
-        self._gpu, self._device = GpuMemory(gpu_memory_bytes), device
+    def __init__(self, control: ControlChannel, language: LanguageProcess, settings: LanguageSettings) -> None:
+        self._control = control
+        self._language = language
+        self._settings = settings
+        self._rows = settings.requests
+        self._threads = settings.threads or len(os.sched_getaffinity(0))
+        self._gpu = GpuMemory(settings.gpu_memory_bytes)
+        self._device = Device.CPU
         self._provider = CPU_PROVIDER
         self._passed_over: tuple[str, ...] = ()
         """Why the model does not run on the GPU although it should."""
@@ -118,6 +111,7 @@ class LanguageWorker:
             service_us=max(1, round(trial_s * 1e6 * STANDARD_COST / requests.trial_cost)),
             passed_over=self._passed_over,
             requests=self._rows,
+            device=self._device,
         )
         return requests, loaded
 
@@ -136,7 +130,8 @@ class LanguageWorker:
                 head_size=language.limits.head_size,
                 rows=self._rows,
                 threads=self._threads,
-                cache_bytes=self._cache_bytes,
+                cache_bytes=self._settings.cache_bytes,
+                gpu_cache_bytes=self._settings.gpu_cache_bytes if DUTIES.has_own_memory else None,
                 gpu=gpu,
                 has_half_products=is_half,
                 spins=gpu is None,
@@ -148,7 +143,7 @@ class LanguageWorker:
         self._adopt(decoder)
         limits = (
             ("context_length", str(decoder.context)),
-            ("cache_bytes", str(self._cache_bytes)),
+            ("cache_bytes", str(decoder.cache_bytes)),
             ("requests_at_once", str(decoder.rows)),
         )
         signature = language_signature(message.name, message.version, limits)
@@ -182,12 +177,13 @@ class LanguageWorker:
         self._adopt(encoder)
         limits = (("context_length", str(settings.context)), ("dimensions", str(encoder.width)))
         signature = language_signature(message.name, message.version, limits, settings.task)
-        return EncoderRequests(encoder, tokenizer, settings, signature, message.site, self._answer_bytes_max)
+        return EncoderRequests(encoder, tokenizer, settings, signature, message.site, self._settings.answer_bytes_max)
 
     def _adopt(self, model: Decoder | Encoder) -> None:
         """Note that this is the model that answers."""
-        check_required(self._device, model.provider, self._passed_over)
+        check_required(self._settings.device, model.provider, self._passed_over)
         self._provider = model.provider
+        self._device = model.device
         if model.provider == CPU_PROVIDER and self._threads > 1:
             model.share_cores(self._threads)
 
@@ -209,8 +205,11 @@ class LanguageWorker:
 def enter_sandbox(memory_bytes: int, device: DeviceSettings = NO_DEVICE) -> str:
     """Start CUDA if it is wanted, confine this process, and return what does so; ``memory_bytes``: 0 for no limit."""
     read = [LOAD] if LOAD.exists() else []
-    cuda = tuple(one for one in device.providers if one == GpuMemory.provider)
-    return confine_with_devices(replace(device, providers=cuda), memory_bytes, read=read)
+    return confine_with_devices(_only_cuda(device), memory_bytes, read=read)
+
+
+def _only_cuda(device: DeviceSettings) -> DeviceSettings:
+    return replace(device, providers=tuple(name for name in device.providers if name == GpuMemory.provider))
 
 
 def main() -> NoReturn:
@@ -223,19 +222,9 @@ def main() -> NoReturn:
     control = ControlChannel(BlockingChannel.from_descriptor(channel))
     given = control.settings(LanguageSettings)
     sandbox = enter_sandbox(given.memory_bytes, given.device)
-    threads = given.threads or len(os.sched_getaffinity(0))
-    CONTEXT.watch(control)
+    begin_gpu_duties(control, _only_cuda(given.device))
     control.send_ready(RUNTIME, sandbox)
-    LanguageWorker(
-        control,
-        language,
-        given.requests,
-        threads,
-        given.cache_bytes,
-        given.gpu_memory_bytes,
-        given.device,
-        given.answer_bytes_max,
-    ).run()
+    LanguageWorker(control, language, given).run()
 
 
 if __name__ == "__main__":

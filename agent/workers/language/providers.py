@@ -10,13 +10,15 @@ from typing import TypeVar
 import numpy as np
 import numpy.typing as npt
 
-from agent.wire.worker_messages import GPU_IS_FULL
+from agent.foundation.memory_shortage import shortage_of
 from agent.workers.language.encoders.encoder import Encoder, Tokens
 from agent.workers.language.generation.decoder import Decoder
 from agent.workers.language.generation.schedule import Move
 from agent.workers.language.gpu_memory import GpuMemory
 from agent.workers.onnx.answer_comparison import DIFFERENCE_MAX as ENCODER_DIFFERENCE_MAX
 from agent.workers.onnx.providers import missing_library, unusable
+from agent.workers.runtime.gpu_duties import DUTIES
+from agent.workers.sandbox.library_errors import describe_error
 
 DIFFERENCE_MAX = 0.2
 """Largest allowed difference between scores, relative to their spread. With weights of 4 bits, the CPU's own ways to
@@ -61,8 +63,9 @@ def open_model(
             if not why:
                 return on_gpu, ()
         except Exception as error:  # noqa: BLE001 - ONNX Runtime's exceptions share no base
-            missing = "" if GPU_IS_FULL.search(str(error)) else missing_library(gpu.provider)
-            why = missing or str(error) or type(error).__name__
+            DUTIES.end_if_broken()
+            missing = "" if shortage_of(error) else missing_library(gpu.provider)
+            why = missing or describe_error(error, is_on_gpu=True)
         on_gpu = on_cpu  # frees the GPU's memory for the next way
     return on_cpu, (f"{gpu.provider}: {why[:REASON_CHARS_MAX]}",)
 

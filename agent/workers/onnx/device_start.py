@@ -16,11 +16,13 @@ import onnxruntime as ort
 from agent.serving.onnx.protobuf_wire_format import delimited
 from agent.wire.worker_settings import DeviceSettings
 from agent.workers.onnx import providers
-from agent.workers.runtime.cuda_context import CONTEXT
+from agent.workers.runtime.control_channel import ControlChannel
+from agent.workers.runtime.cuda_context import CudaContext
+from agent.workers.runtime.gpu_duties import DUTIES
 from agent.workers.runtime.plugin_providers import PLUGINS, is_plugin, plugin_gpu
 from agent.workers.runtime.provider_options import BY_MODEL
 from agent.workers.runtime.session import CPU_PROVIDER, CUDA_PROVIDER, TENSORRT_PROVIDER, trial_session
-from agent.workers.sandbox.cuda_driver import cuda_started
+from agent.workers.sandbox.cuda_driver import cuda_started, find_awaited_step
 from agent.workers.sandbox.device_opening import OpenDevices, Unsupported, rehearse
 from agent.workers.sandbox.gpu_files import gpu_devices, render_devices
 from agent.workers.sandbox.sandbox import confine
@@ -47,8 +49,16 @@ def confine_with_devices(
     )
     devices.check()
     providers.UNUSABLE.update(devices.failures)
-    CONTEXT.is_started = any(name in settings.providers and name not in devices.failures for name in _NVIDIA)
     return sandbox
+
+
+def begin_gpu_duties(control: ControlChannel, settings: DeviceSettings) -> None:
+    """Take up the duties for the GPU that ``confine_with_devices`` has started, or has failed to."""
+    failures = [providers.UNUSABLE.get(name, "") for name in _NVIDIA if name in settings.providers]
+    if all(failures):
+        DUTIES.begin(control, None, find_awaited_step("; ".join(failures)))
+    else:
+        DUTIES.begin(control, CudaContext())
 
 
 def _known_files(provider: str) -> Sequence[Path]:

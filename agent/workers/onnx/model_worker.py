@@ -21,14 +21,13 @@ from agent.hardware.sysfs_facts import usable_memory_bytes
 from agent.serving.batch_selection import BatchSettings
 from agent.wire.worker_messages import AttachGateway, LoadModel, ModelLoaded, ModelRefused, ModelUnreadable, UnloadModel
 from agent.wire.worker_settings import DeviceSettings, OnnxSettings
-from agent.workers.onnx.device_start import confine_with_devices
+from agent.workers.onnx.device_start import begin_gpu_duties, confine_with_devices
 from agent.workers.onnx.holdout_accuracy_check import check_accuracy
 from agent.workers.onnx.models import PARALLEL_MAX, MemoryReader, ModelLoader
 from agent.workers.onnx.providers import check_required
 from agent.workers.onnx.scheduler import Runner, end_process
 from agent.workers.onnx.session_opening import SessionOpener
 from agent.workers.runtime.control_channel import TEXT_CHARS_MAX, ControlChannel, refusal, unexpected
-from agent.workers.runtime.cuda_context import CONTEXT
 from agent.workers.runtime.exceptions import LoadRefused
 from agent.workers.runtime.model_files import Source
 from agent.workers.runtime.onnx_extensions import NeedsOwnProcess
@@ -86,7 +85,8 @@ class ModelWorker:
         opened = self._models.add(message.key, source)
         session = opened.session
         try:
-            check_required(self._device, session.providers[0], opened.skipped)
+            if not session.needs_cpu:
+                check_required(self._device, session.providers[0], opened.skipped)
             if holdout:
                 images, labels = holdout
                 check_accuracy(session, images, labels, message.accuracy_min, hides_accuracy=message.hides_accuracy)
@@ -105,6 +105,7 @@ class ModelWorker:
             passed_over=tuple(reason[:TEXT_CHARS_MAX] for reason in opened.skipped),
             alone=opened.alone and f"{session.name}:{session.version}: {opened.alone}"[:TEXT_CHARS_MAX],
             may_fuse=opened.may_fuse,
+            device=session.device,
         )
 
 
@@ -152,7 +153,7 @@ def main() -> None:
         models.budget_bytes = _budget_bytes(settings)
 
     control.follow(given, configure)
-    CONTEXT.watch(control)
+    begin_gpu_duties(control, given.device)
     control.send_ready(RUNTIME, sandbox)
     ModelWorker(control, runner, models, given.device).serve()
 

@@ -24,13 +24,14 @@ from agent.foundation.errors import AtollError, Busy, Malformed
 from agent.hardware.sysfs_facts import memory_cgroup
 from agent.serving.batch_selection import ROWS_MAX, BatchSizes
 from agent.serving.onnx.map_and_sequence_rewriting import with_tensors_only
+from agent.wire.membership_records import Device
 from agent.workers.onnx.batch_safety import why_not_batched
 from agent.workers.onnx.scheduler import Runner, ScheduledModel
 from agent.workers.onnx.session_opening import SessionOpener
-from agent.workers.runtime.cuda_context import CONTEXT
+from agent.workers.runtime.gpu_duties import DUTIES
 from agent.workers.runtime.model_files import Source
 from agent.workers.runtime.request_state import Work
-from agent.workers.runtime.session import CPU_PROVIDER, ModelSession
+from agent.workers.runtime.session import ModelSession
 
 FILES_MAX = 8000
 """Most files of all models of one worker: each needs a descriptor, limited by ``sandbox.OPEN_FILES_MAX``. Large
@@ -266,17 +267,18 @@ class ModelLoader:
         alone = why_not_batched(session, content, self._trusted) if is_new and self._rows_max > 1 else ""
         del content
         cost_bytes = max(size, self._memory.held_bytes() - before - size)
-        if session.uses_cuda and CONTEXT.has_own_memory:  # its weights are not in the host's memory
+        if session.uses_cuda and DUTIES.has_own_memory:  # its weights are not in the host's memory
             trim_heap()
             cost_bytes = max(0, self._memory.held_bytes() - before)
         return Opened(session, passed, cost_bytes, alone, is_fused, may_fuse)
 
     def _start_serving(self, key: bytes, known: _KnownModel, opened: Opened) -> None:
         known.cost_bytes, known.is_fused = opened.cost_bytes, opened.is_fused
-        is_on_gpu = opened.session.providers[0] != CPU_PROVIDER
+        # Work on the CPU would keep the GPU's only runner from other models.
+        is_on_gpu = opened.session.device is Device.GPU
         sizes = BatchSizes(self._rows_max if known.may_batch else 1, is_on_gpu=is_on_gpu)
         loaded = ScheduledModel(opened.session, known.source.site, sizes, time.monotonic(), is_on_gpu=is_on_gpu)
-        if self._opener.quiet_threads > 1 and not is_on_gpu:
+        if self._opener.quiet_threads > 1 and opened.session.device is Device.CPU:
             loaded.asks_at = 0.0
         with self._lock:
             if self._known.get(key) is known:

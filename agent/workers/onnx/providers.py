@@ -13,7 +13,8 @@ import numpy as np
 import onnxruntime as ort
 
 from agent.drivers.system.extras import site_advice
-from agent.wire.worker_messages import GPU_IS_FULL
+from agent.foundation.memory_shortage import shortage_of
+from agent.wire.membership_records import Device
 from agent.wire.worker_settings import GPU_REQUIRED, DeviceSettings
 from agent.workers.onnx.answer_comparison import difference, has_ranking
 from agent.workers.onnx.batch_safety import random_inputs
@@ -22,7 +23,6 @@ from agent.workers.runtime.plugin_providers import is_plugin
 from agent.workers.runtime.session import (
     CPU_PROVIDER,
     CUDA_PROVIDER,
-    REASON_CHARS_MAX,
     TENSORRT_PROVIDER,
     ModelSession,
     trial_specs,
@@ -30,6 +30,7 @@ from agent.workers.runtime.session import (
 )
 from agent.workers.runtime.tensors import Array
 from agent.workers.sandbox import cuda_libraries
+from agent.workers.sandbox.library_errors import describe_error
 
 TRIALS_MAX = 5
 """Inputs that are tried, until most of them have agreed: a tie spoils the answer to one, a wrong kernel all."""
@@ -67,9 +68,7 @@ def open_session(
         try:
             session = build(model, name, version, (provider,))
         except LoadRefused as error:
-            missing = (
-                "" if "provider option" in str(error) or GPU_IS_FULL.search(str(error)) else missing_library(provider)
-            )
+            missing = "" if "provider option" in str(error) or shortage_of(error) else missing_library(provider)
             skipped.append(f"{provider}: {missing or error}")
             continue
         if session.providers[0] != provider:
@@ -79,6 +78,9 @@ def open_session(
                 on_cpu = session
             continue
         on_cpu = on_cpu or build(model, name, version, (CPU_PROVIDER,))
+        if session.device is Device.CPU:  # no fault, and nothing that the operator could change
+            on_cpu.needs_cpu = True
+            return on_cpu, ()
         if why := _differ(session, on_cpu, is_ordered=not has_ranking(model)):
             skipped.append(f"{provider}: {why}")
             continue
@@ -143,4 +145,4 @@ def _answers(session: ModelSession, feeds: dict[str, Array]) -> list[Array] | st
     try:
         return session.run_plain(feeds)
     except Exception as error:  # noqa: BLE001 - ONNX Runtime's exceptions share no base
-        return str(error)[:REASON_CHARS_MAX]
+        return describe_error(error, is_on_gpu=session.providers[0] != CPU_PROVIDER)

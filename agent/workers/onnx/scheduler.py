@@ -41,6 +41,7 @@ from agent.drivers.system.memory_tuning import trim_heap
 from agent.foundation.errors import AtollError, Busy, UsageError
 from agent.serving.admission import flow_requests_max
 from agent.serving.batch_selection import BatchSettings, BatchSizes, form_of, groups, rows_of
+from agent.serving.error_responses import MemoryShortage
 from agent.serving.onnx.parallel_run_choice import ParallelChoice
 from agent.serving.onnx.ultralytics_signature import ANSWER
 from agent.serving.request import InferRequest, RequestParser
@@ -306,7 +307,7 @@ class Runner:
             return False
         try:
             found, run_us, cost_us = self._run(loaded, members, partial(_run_joined, members))
-        except (UsageError, RunFailed, MemoryError):
+        except (UsageError, RunFailed, MemoryShortage, MemoryError):
             return False
         except Terminated as error:
             for one in members:

@@ -15,14 +15,14 @@ os.environ |= {"OPENBLAS_NUM_THREADS": "1", "OMP_NUM_THREADS": "1", "TOKENIZERS_
 from agent.drivers.processes.blocking_channel import BlockingChannel, exit_with_parent, inherited_descriptor
 from agent.foundation.errors import AtollError
 from agent.serving.onnx.metadata_props import read_notes
+from agent.wire.membership_records import Device
 from agent.wire.worker_messages import AttachGateway, LoadModel, ModelLoaded
 from agent.wire.worker_settings import LanguageSettings
-from agent.workers.onnx.device_start import confine_with_devices
+from agent.workers.onnx.device_start import begin_gpu_duties, confine_with_devices
 from agent.workers.onnx.providers import check_required, open_session
 from agent.workers.pipelines.pipeline import open_pipeline
 from agent.workers.pipelines.request_loop import PipelineRequests
 from agent.workers.runtime.control_channel import ControlChannel, refusal, start_thread, unexpected
-from agent.workers.runtime.cuda_context import CONTEXT
 from agent.workers.runtime.golden import check_golden
 from agent.workers.runtime.model_files import Source
 from agent.workers.runtime.request_state import GatewayConnection
@@ -74,7 +74,9 @@ class PipelineWorker:
                 pipeline = open_pipeline(model, read_notes(model), open_graph)
         finally:
             source.close()
-        check_required(self._settings.device, pipeline.sessions[0].providers[0], passed_over)
+        devices = {session.device for session in pipeline.sessions}
+        if not pipeline.sessions[0].needs_cpu:
+            check_required(self._settings.device, pipeline.sessions[0].providers[0], passed_over)
         requests = PipelineRequests(pipeline, message.name, message.version, message.site)
         check_golden(requests, message.golden)
         return requests, ModelLoaded(
@@ -83,6 +85,7 @@ class PipelineWorker:
             metadata=requests.signature.metadata().decode(),
             service_us=requests.service_us or sum(one.service_us for one in pipeline.sessions),
             passed_over=tuple(passed_over),
+            device=devices.pop() if len(devices) == 1 else Device.SPLIT,
             requests=self._settings.requests if pipeline.makes_batches else min(self._settings.requests, threads + 1),
         )
 
@@ -102,7 +105,7 @@ def main() -> NoReturn:
     control = ControlChannel(BlockingChannel.from_descriptor(inherited_descriptor()))
     given = control.settings(LanguageSettings)
     sandbox = confine_with_devices(given.device, given.memory_bytes)
-    CONTEXT.watch(control)
+    begin_gpu_duties(control, given.device)
     control.send_ready(RUNTIME, sandbox)
     PipelineWorker(control, given).run()
 

@@ -22,6 +22,7 @@ from agent.wire.worker_messages import (
     ModelLoaded,
     ModelRefused,
     Pong,
+    ReturnGpuMemory,
     WorkerReady,
 )
 from agent.wire.worker_settings import WorkerSettings
@@ -40,6 +41,8 @@ class ControlChannel:
         self.text_bytes: Callable[[], int] = lambda: 0
         """Returns the memory that the texts of a language model take; each ``Pong`` reports it."""
         self.read_gpu: Callable[[], GpuReading] = GpuReading
+        self.is_memory_wanted = threading.Event()
+        """Set by ``ReturnGpuMemory``."""
         self._gpu = self._gpu_before_load = GpuReading()
         self._gpu_lock = threading.Lock()
         self._configure: Callable[[object], None] = lambda _: None
@@ -71,7 +74,7 @@ class ControlChannel:
         """Send a message from any thread; False if the control process has ended, which also ends ``messages``."""
         if isinstance(message, WorkerReady | ModelLoaded | ModelRefused):
             self.report_gpu()  # the control process places the next model when it gets these
-        if isinstance(message, ModelLoaded):
+        if isinstance(message, ModelLoaded) and not message.gpu_bytes:
             message = replace(message, gpu_bytes=max(0, self._gpu_before_load.free_bytes - self._gpu.free_bytes))
         try:
             self._channel.send(FROM_WORKER.pack(message))
@@ -91,12 +94,14 @@ class ControlChannel:
         self.send(WorkerReady(runtime, sandbox[:TEXT_CHARS_MAX]))
 
     def messages(self) -> Iterator[tuple[object, list[int]]]:
-        """Yield each message with its descriptors until the channel closes, except settings and liveness checks."""
+        """Yield each message with its descriptors until the channel closes, except those that every worker gets."""
         while (frame := self._channel.receive()) is not None:
             data, descriptors = frame
             message = TO_WORKER.unpack(data)
             if isinstance(message, LivenessCheck):
                 self.send(Pong(self.text_bytes()))
+            elif isinstance(message, ReturnGpuMemory):
+                self.is_memory_wanted.set()
             elif isinstance(message, WorkerSettings):
                 self._configure(message)
             else:

@@ -9,7 +9,6 @@ import ctypes
 import io
 import math
 import mmap
-import re
 import threading
 import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
@@ -21,6 +20,7 @@ import numpy as np
 import onnxruntime as ort
 
 from agent.foundation.errors import Malformed, Refused, UsageError
+from agent.foundation.memory_shortage import shortage_of
 from agent.serving.datatypes import datatype_of_onnx
 from agent.serving.model_signature import FREE, Signature, TensorSpec
 from agent.serving.named.model_names import NOTE, fits
@@ -28,15 +28,17 @@ from agent.serving.onnx.class_labels import labels_in
 from agent.serving.onnx.external_data import weights_file
 from agent.serving.onnx.non_onnx_file_detection import advice, wrong_file_type
 from agent.serving.request import InferRequest, WantedOutput
-from agent.wire.worker_messages import GPU_IS_FULL
-from agent.workers.runtime.cuda_context import CONTEXT, end_if_broken
+from agent.wire.membership_records import Device
 from agent.workers.runtime.exceptions import LoadRefused, RunFailed, Terminated
+from agent.workers.runtime.gpu_duties import DUTIES, lack_of_memory
+from agent.workers.runtime.graph_assignment import RECORD_ASSIGNMENT, find_device
 from agent.workers.runtime.plugin_providers import is_plugin, plugin_gpu
 from agent.workers.runtime.provider_options import check_tensorrt_shapes, options_of, tensorrt_inputs
 from agent.workers.runtime.tensors import Array, numpy_type
 from agent.workers.runtime.triton_classification import best_classes
 from agent.workers.runtime.unsigned_weights import with_unsigned_weights
 from agent.workers.sandbox import cuda_libraries
+from agent.workers.sandbox.library_errors import describe_error
 
 CPU_PROVIDER = "CPUExecutionProvider"
 CUDA_PROVIDER, TENSORRT_PROVIDER = "CUDAExecutionProvider", "TensorrtExecutionProvider"
@@ -54,7 +56,6 @@ TRIAL_ELSEWHERE_S_MAX = 900.0
 """The same on accelerators, some of which compile the model in the first run."""
 GPU_THREADS_MAX = 4
 """CPU threads of a session on a GPU, which leaves them only a few small operators."""
-REASON_CHARS_MAX = 600
 NOTES_CHARS_MAX = 4096
 """Enough for a hundred labels. The gateway gets the notes of all models in one message."""
 
@@ -64,10 +65,8 @@ again for each new shape or size of a batch, so it must do that quickly."""
 _MEMORY_OPTIONS = {CUDA_PROVIDER: "gpu_mem_limit", TENSORRT_PROVIDER: "trt_max_workspace_size"}
 """Provider options that limit a session's device memory (TensorRT: its workspace)."""
 _IN_A_NODE = "returned while running"
-_MACHINE_FAULTS = ("allocate memory", "bad_alloc", "CUDA", "CUDNN", "CUBLAS", "TensorRT", "TRT")
-"""Words in the errors of failed nodes that mean a lack of memory or a failing accelerator, whatever the input."""
-_SOURCE = re.compile(r"/onnxruntime_src/\S+:\d+ .*?\) (?=[A-Z])")
-"""Source location at the start of ONNX Runtime's messages."""
+_MACHINE_FAULTS = ("CUDA", "CUDNN", "CUBLAS", "TensorRT", "TRT")
+"""Words in the errors of failed nodes that mean a failing accelerator, whatever the input."""
 _BFLOAT16 = 16
 """ONNX ``TensorProto.BFLOAT16``, which numpy cannot hold."""
 
@@ -111,6 +110,8 @@ class ModelSession:
         is_for_cpu = {CPU_PROVIDER}.issuperset(providers)
         options = _options(threads_per_run if is_for_cpu else min(threads_per_run, GPU_THREADS_MAX))
         add_weights(options, model, weights)
+        if not is_for_cpu:
+            options.add_session_config_entry(RECORD_ASSIGNMENT, "1")
         try:
             if extensions:
                 options.register_custom_ops_library(extensions)
@@ -121,14 +122,16 @@ class ModelSession:
                 enable_fallback=0,  # it would silently change the provider, even while serving
             )
         except Exception as error:  # noqa: BLE001 - ONNX Runtime's exceptions share no base
-            raise LoadRefused(
-                f"ONNX Runtime refuses the model: {_first_line(error)}", mend=advice(str(error))
-            ) from None
+            reason = describe_error(error, is_on_gpu=not is_for_cpu)
+            raise LoadRefused(f"ONNX Runtime refuses the model: {reason}", mend=advice(str(error))) from None
         # It would keep the file for a change of providers, which doubles the memory of every model.
         self._session._model_bytes = None  # noqa: SLF001
         self.name, self.version = name, version
         self.providers: tuple[str, ...] = tuple(self._session.get_providers())
         self.uses_cuda = self.providers[0] in (CUDA_PROVIDER, TENSORRT_PROVIDER)
+        self.device = Device.CPU if self.providers[0] == CPU_PROVIDER else find_device(self._session)
+        self.needs_cpu = False
+        """Set by ``open_session`` if a working GPU has no kernels for the model's work."""
         self.signature = Signature(
             name=name,
             version=version,
@@ -155,6 +158,7 @@ class ModelSession:
         Raises:
             UsageError: by ONNX Runtime's error, the model does not accept this input.
             RunFailed: the model failed.
+            MemoryShortage: the run lacks memory.
             Terminated: ``options.terminate`` was set during the run.
         """
         names = [output.spec.name for output in request.outputs]
@@ -174,44 +178,39 @@ class ModelSession:
         is_batch = self.signature.takes_batches
         return best_classes(scores, wanted.classes, self._labels, is_batch=is_batch)
 
-    def run_named(
-        self, names: list[str], feeds: dict[str, Array], options: Any, *, is_retry: bool = False
-    ) -> list[Array]:
+    def run_named(self, names: list[str], feeds: dict[str, Array], options: Any) -> list[Array]:
         """Run the model on inputs by name; an output may share the memory of an input.
 
         Raises:
-            UsageError, RunFailed, Terminated: as ``run``.
+            UsageError, RunFailed, MemoryShortage, Terminated: as ``run``.
         """
+        compute = self._run_values if self._has_bfloat16 else self._session.run
+        found: list[Array]
         try:
-            if self._has_bfloat16:
-                found = self._run_values(names, feeds, options)
-            else:
-                found = self._session.run(names, feeds, options)
-        except Exception as error:  # noqa: BLE001 - as above
             if self.uses_cuda:
-                end_if_broken()
-                if GPU_IS_FULL.search(str(error)):
-                    if not is_retry and CONTEXT.shrink():
-                        return self.run_named(names, feeds, options, is_retry=True)
-                    CONTEXT.shortages += 1
+                found = DUTIES.run(self, partial(compute, names, feeds, options))
+            else:
+                found = compute(names, feeds, options)
+        except Exception as error:  # noqa: BLE001 - as above
             if options.terminate:
                 raise Terminated("the run was stopped") from None
+            if shortage_of(error):
+                raise lack_of_memory(error) from None
             if self._is_caused_by_input(error, feeds):
-                raise UsageError(f"model {self.name!r} does not take this input", why=_first_line(error)) from None
-            raise RunFailed(f"model {self.name!r} failed on this input", why=_first_line(error)) from None
-        finally:
-            if self.uses_cuda:
-                CONTEXT.used(self)
+                raise UsageError(f"model {self.name!r} does not take this input", why=describe_error(error)) from None
+            raise RunFailed(f"model {self.name!r} failed on this input", why=describe_error(error)) from None
         self.has_run = True
         return found
 
     def on_device(self, array: Array) -> Any:
         """Return an input for many runs, in the memory of the device that computes. Each run would copy an array."""
-        device = "cuda" if self.uses_cuda else "cpu"
+        copy = partial(ort.OrtValue.ortvalue_from_numpy, array, "cuda" if self.uses_cuda else "cpu", 0)
         try:
-            return ort.OrtValue.ortvalue_from_numpy(array, device, 0)
+            return DUTIES.run(self, copy) if self.uses_cuda else copy()
         except Exception as error:  # noqa: BLE001 - as above
-            raise RunFailed(f"model {self.name!r} failed on this input", why=_first_line(error)) from None
+            if shortage_of(error):
+                raise lack_of_memory(error) from None
+            raise RunFailed(f"model {self.name!r} failed on this input", why=describe_error(error)) from None
 
     def _is_caused_by_input(self, error: Exception, feeds: dict[str, Array]) -> bool:
         """Whether the input caused the error, judged by its type.
@@ -271,10 +270,17 @@ class ModelSession:
         return is_fixed or self._smallest is not None
 
     def shrink(self) -> None:
-        """Return the memory that large inputs have left, by a run on the smallest ones."""
-        if self._smallest is not None:
-            with contextlib.suppress(Exception), self._trial(is_shrinking=True) as options:
-                self._run_all(self._smallest, options)
+        """Return the memory that large inputs have left, by a run on the smallest ones.
+
+        The arena shrinks after a run that fails, too, so on a GPU any zeros will do.
+        """
+        with contextlib.suppress(Exception):
+            feeds = self._smallest
+            if feeds is None and self.uses_cuda:
+                feeds = next(zero_inputs(trial_specs(self)), None)
+            if feeds is not None:
+                with self._trial(is_shrinking=True) as options:
+                    self._run_all(feeds, options)
 
     def _warm_up(self) -> int:
         """Run on zeros until it works, then time it: microseconds, 0 if it never ran."""
@@ -288,7 +294,7 @@ class ModelSession:
                     self._smallest = None if is_fixed and not self.uses_cuda else feeds
                     return _fastest_us(partial(self._run_all, feeds, options))
                 except Exception as error:  # noqa: BLE001 - as above
-                    reason = _first_line(error)
+                    reason = describe_error(error, is_on_gpu=self.uses_cuda)
                 if options.terminate:
                     raise LoadRefused(f"the model does not end on zeros within {self._trial_s:g} s")
         if is_fixed:
@@ -311,9 +317,9 @@ class ModelSession:
         finally:
             timer.cancel()
             if self.uses_cuda:
-                end_if_broken()
+                DUTIES.end_if_broken()
                 if not is_shrinking:
-                    CONTEXT.used(self)
+                    DUTIES.used(self)
 
 
 def run_options(*, is_shrinking: bool = False, uses_cuda: bool = False) -> Any:
@@ -496,10 +502,3 @@ def _fastest_us(run: Callable[[], object]) -> int:
         if now >= until:
             break
     return max(1, round(best_s * 1e6))
-
-
-def _first_line(error: Exception) -> str:
-    """Return the first line of ONNX Runtime's error, without its source location."""
-    text = _SOURCE.sub("", str(error).strip())
-    head = text.splitlines()[0] if text else type(error).__name__
-    return head[:REASON_CHARS_MAX]

@@ -9,7 +9,8 @@ Source: huggingface/transformers ``pipelines/__init__.py``; huggingface/safetens
 import json
 import sys
 from base64 import b64decode
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
+from functools import partial
 from pathlib import Path
 from typing import Any, Final, NoReturn
 
@@ -18,6 +19,7 @@ import transformers
 from transformers.modeling_utils import str_to_torch_dtype
 from transformers.pipelines import check_task
 
+from agent.foundation.errors import UsageError
 from agent.serving.hugging_face.torch_tasks import SETTINGS_FILE, TORCH_TASKS
 from agent.workers.runtime.exceptions import LoadRefused
 from agent.workers.torch_pipelines.torch_pipeline import TorchPipeline
@@ -29,10 +31,28 @@ _ONLY_FOR_TRAINING: Final = ("masked_spec_embed", "mask_token", "num_batches_tra
 
 
 def prepare_process(threads: int) -> None:
-    """Set PyTorch's threads, and forbid pickles: a setting such as timm's ``checkpoint_path`` can name one."""
+    """Set PyTorch's threads, check embeddings, and forbid pickles: timm's ``checkpoint_path`` can name one."""
     torch.set_num_threads(threads)
+    vars(torch.nn.functional)["embedding"] = partial(look_up_checked, torch.nn.functional.embedding)
     vars(torch)["load"] = _refuse_pickle
     sys.addaudithook(lambda event, _: event == "pickle.find_class" and _refuse_pickle())
+
+
+def look_up_checked(embedding: Callable[..., Any], *arguments: Any, **options: Any) -> Any:
+    """Call PyTorch's ``embedding``, unless an index is beyond the table: on a GPU, that breaks the context.
+
+    The length of a prompt does not tell, because an answer may end early, and many models have no table of positions.
+    """
+    given = dict(zip(("input", "weight"), arguments, strict=False)) | options
+    indices = given["input"]
+    rows = len(given["weight"])
+    if not indices.is_meta and (indices >= rows).any():
+        raise UsageError(
+            "the input and its answer are too long for the model, or have a token that it lacks",
+            why=f"one of its tables has only {rows} entries",
+            mend="send a shorter input, or lower max_new_tokens",
+        )
+    return embedding(*arguments, **options)
 
 
 def _refuse_pickle(*_: object, **__: object) -> NoReturn:

@@ -5,6 +5,7 @@ import threading
 import time
 import wave
 from collections.abc import Callable, Iterable, Mapping
+from contextlib import suppress
 from functools import partial
 from inspect import Parameter, Signature
 from typing import Any, Final
@@ -15,9 +16,12 @@ import torch
 from transformers.pipelines.base import PipelineException
 
 from agent.foundation.errors import UsageError
+from agent.foundation.memory_shortage import shortage_of
+from agent.serving.error_responses import MemoryShortage
 from agent.serving.hugging_face.torch_tasks import TORCH_TASKS
 from agent.workers.pipelines.pipeline import SETTINGS, Pipeline
-from agent.workers.sandbox.out_of_memory import is_out_of_memory
+from agent.workers.runtime.gpu_duties import DUTIES, lack_of_memory
+from agent.workers.sandbox.library_errors import describe_error
 from agent.workers.torch_pipelines.fields import FIELDS, WHOLE_RECORDING_S_MAX, as_json, as_wav, checked, sample
 
 CHUNK_S: Final = 30
@@ -38,6 +42,7 @@ class TorchPipeline(Pipeline):
         self._task = TORCH_TASKS[task]
         self._pipeline = pipeline
         self._lock = threading.Lock()
+        self._is_on_gpu = False
         self._inputs = self._task.inputs.split()
         self._fields = [*self._inputs, *self._task.options.split()]
         if unknown := defaults.keys() - self._fields[1:]:
@@ -72,10 +77,18 @@ class TorchPipeline(Pipeline):
             self._pipeline.device = self._pipeline.model.to(device).device
             self.try_sample()
         except RuntimeError as error:
+            DUTIES.end_if_broken()
+            DUTIES.used(self)  # the traceback still holds tensors
             self._pipeline.device = self._pipeline.model.to("cpu").device
             torch.cuda.empty_cache()
-            return f"{error!s:.300}"
+            return describe_error(error, is_on_gpu=True)
+        self._is_on_gpu = True
         return ""
+
+    def shrink(self) -> None:
+        """As ``Shrinkable.shrink``."""
+        with suppress(RuntimeError):
+            torch.cuda.empty_cache()
 
     def try_sample(self) -> int:
         """Answer a made-up request, and return the microseconds that it took."""
@@ -85,7 +98,7 @@ class TorchPipeline(Pipeline):
         if "video" in fields:
             fields["video"] = np.stack([fields["video"]] * self._pipeline.model.config.num_frames)
         begun = time.perf_counter()
-        self._call(fields)
+        self._call_on_device(fields)
         return round((time.perf_counter() - begun) * 1e6)
 
     def answer(self, **given: Any) -> Any:
@@ -102,13 +115,13 @@ class TorchPipeline(Pipeline):
         try:
             self._check_length(fields)
             self._check_memory(fields)
-            return self._call(fields)
-        except (ValueError, PipelineException) as error:
+            return self._call_on_device(fields)
+        except (ValueError, PipelineException, RuntimeError) as error:
+            if shortage_of(error):
+                raise lack_of_memory(error) from None
+            if isinstance(error, RuntimeError):
+                raise
             raise UsageError("transformers refuses this input", why=f"{error!s:.300}") from None
-        except RuntimeError as error:
-            if is_out_of_memory(error):
-                raise MemoryError from None
-            raise
         finally:
             self._lock.release()
 
@@ -156,7 +169,14 @@ class TorchPipeline(Pipeline):
             needed = 4 * fields["image"].width * fields["image"].height * len(self.settings["labels"])
             if needed > psutil.virtual_memory().available:
                 why = f"its masks need {needed >> 20} MiB"
-                raise UsageError("the image is too large for this site's free memory", why=why, mend="scale it down")
+                raise MemoryShortage(
+                    "the image is too large for this site's free memory", why=why, mend="scale it down"
+                )
+
+    def _call_on_device(self, fields: dict[str, Any]) -> Any:
+        if self._is_on_gpu:
+            return DUTIES.run(self, lambda: self._call(dict(fields)))
+        return self._call(fields)
 
     def _call(self, fields: dict[str, Any]) -> Any:
         media: dict[str, Any] = {name: fields.pop(name) for name in _MEDIA if name in fields}

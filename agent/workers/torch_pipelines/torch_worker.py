@@ -27,8 +27,10 @@ from agent.workers.python_models.python_model_worker import make_folder
 from agent.workers.runtime.control_channel import ControlChannel
 from agent.workers.runtime.exceptions import LoadRefused
 from agent.workers.runtime.golden import check_golden
+from agent.workers.runtime.gpu_duties import DUTIES
 from agent.workers.runtime.model_files import Source
 from agent.workers.runtime.session import CPU_PROVIDER, CUDA_PROVIDER
+from agent.workers.sandbox.cuda_driver import find_awaited_step
 from agent.workers.sandbox.device_opening import OpenDevices
 from agent.workers.sandbox.gpu_files import gpu_devices
 from agent.workers.sandbox.out_of_memory import is_out_of_memory
@@ -118,8 +120,15 @@ def main() -> NoReturn:
         read=devices.read, write=(folder,), devices=devices.files, memory_bytes=given.memory_bytes or None
     )
     devices.check()
+    fault = devices.failures.get(GPU, "")
+    if CUDA_PROVIDER in given.device.providers and not fault:
+        from agent.workers.torch_pipelines.torch_gpu import TorchGpu  # noqa: PLC0415 - it imports PyTorch
+
+        DUTIES.begin(control, TorchGpu())
+    else:
+        DUTIES.begin(control, None, find_awaited_step(fault))
     control.send_ready(f"Python {sys.version.split()[0]}", sandbox)
-    TorchWorker(control, given, folder, devices.failures.get(GPU, "")).run()
+    TorchWorker(control, given, folder, fault).run()
 
 
 if __name__ == "__main__":

@@ -18,7 +18,7 @@ from agent.workers.sandbox.gpu_files import gpu_devices
 def compute(device: str) -> None:
     """Use PyTorch's own kernels, cuBLAS and cuDNN on a device such as ``cuda:0``; raises whatever goes wrong."""
     if not torch.backends.cuda.is_built():  # type: ignore[no-untyped-call]
-        raise Unsupported("this PyTorch is built without CUDA; see docs/operate/gpus.md")
+        raise Unsupported("this PyTorch is built without CUDA; install atoll-train-gpu, or see docs/operate/gpus.md")
     with cuda_started("PyTorch", torch.device(device).index):
         torch.cuda.set_device(device)  # otherwise "cuda" would be the same GPU in all processes of a host
         ones = torch.ones(1, 1, 8, 8, device=device)

@@ -4,7 +4,7 @@ Source: llama.cpp ``src/llama-model.cpp`` (``load_tensors``) and ``common/fit.cp
 """
 
 import re
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Final
 
 from agent.wire.membership_records import Device
@@ -14,6 +14,7 @@ VERBOSITY: Final = ("--log-prefix", "--log-verbosity", "4")
 CAUSE_CHARS_MAX: Final = 400
 
 _WEIGHTS: Final = re.compile(r"load_tensors: +(\S+) model buffer size = +(\d+\.\d+) MiB")
+_BUFFER: Final = re.compile(r": +(\S+) +(\w+) buffer size = +(\d+\.\d+) MiB")
 _OF_HOST: Final = re.compile(r"(CPU|AMX|BLAS).*|.*_Host")
 _LAYERS: Final = re.compile(r"offloaded (\d+)/(\d+) layers to GPU")
 _FIXED_CONTEXT: Final = re.compile(r"context size set by user to (\d+)")
@@ -32,9 +33,17 @@ class Placement:
     oversized_context: int = 0
     """The context that llama.cpp would have reduced to fit the memory, had it not been set; 0: none."""
     driver_fault: str = ""
+    buffers: dict[tuple[str, str], int] = field(default_factory=dict)
+    """The bytes on GPUs, by device and purpose."""
 
     def read(self, line: str) -> None:
         """Take the next line of the output."""
+        buffer = _BUFFER.search(line)
+        if buffer and not _OF_HOST.fullmatch(buffer[1]):
+            device, purpose, mib = buffer.groups()
+            # A model may have several caches, but each run that measures the memory repeats the one for computing.
+            others = 0 if purpose == "compute" else self.buffers.get((device, purpose), 0)
+            self.buffers[device, purpose] = others + round(float(mib) * (1 << 20))
         if found := _WEIGHTS.search(line):
             # The dry runs that measure the memory have empty buffers.
             self.has_gpu_weights |= float(found[2]) > 0 and not _OF_HOST.fullmatch(found[1])
@@ -48,6 +57,11 @@ class Placement:
             self.is_short_of_memory = False
         elif found := _DRIVER_FAULT.search(line):
             self.driver_fault = self.driver_fault or found[0][:CAUSE_CHARS_MAX]
+
+    @property
+    def gpu_bytes(self) -> int:
+        """What the model holds of the GPUs' memory."""
+        return sum(self.buffers.values()) if self.has_gpu_weights else 0
 
     @property
     def device(self) -> Device:

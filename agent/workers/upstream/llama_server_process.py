@@ -42,6 +42,8 @@ POLL_S: Final = 0.05
 LINE_BYTES_MAX: Final = 4096
 _FAULT: Final = re.compile(r"(?:error|failed|unknown|invalid|GGML_ASSERT)\b.*", re.IGNORECASE)
 """The first line with one of these words names the cause; those after it only say that loading has failed."""
+_GPU_ERROR: Final = re.compile(r"(?:[\d.]+ )?(?:E )?((?:CUDA|ROCm) error: .*)")
+"""The server aborts after this line."""
 _LEVEL: Final = re.compile(r"(?:[\d.]+ )?([DIWE]) ")
 """Begins a message: its time and level. Further lines of a message have neither."""
 
@@ -73,7 +75,7 @@ class SocketServer(ModelServer):
 
 
 class LlamaServerProcess:
-    """The server of one model, which may be started again after it has ended."""
+    """The server of one model, which may be started again after it has ended. It is its worker's ``GpuLibrary``."""
 
     def __init__(self, settings: LlamaServerSettings) -> None:
         self._settings = settings
@@ -84,6 +86,9 @@ class LlamaServerProcess:
         self._has_ended = threading.Event()
         self._fault = ""
         """What the server has printed about why it fails."""
+        self._gpu_error = ""
+        self.has_less_context = False
+        """Whether the latest server has reduced its context to fit the GPU's free memory."""
         self._last_line: deque[str] = deque(maxlen=1)
         self.placement = Placement()
         """Where the latest server has the model."""
@@ -101,7 +106,8 @@ class LlamaServerProcess:
         """
         options = VERBOSITY if has_gpu else ()
         tokens = self._start(name, model, on_end, options, has_context=True)
-        if self.placement.oversized_context == tokens:
+        self.has_less_context = self.placement.oversized_context == tokens
+        if self.has_less_context:
             # llama.cpp never reduces a context that is set, and moves layers to the CPU instead. Leaving it unset
             # from the start would let one model take all of the GPU's memory.
             self.stop()
@@ -147,6 +153,7 @@ class LlamaServerProcess:
                 stderr=subprocess.STDOUT,
             )
             self._has_ended, self._fault = threading.Event(), ""
+            self._gpu_error = ""
             self._is_listening, self.placement = threading.Event(), Placement()
             start_thread("output", partial(self._copy_output, process, on_end, is_verbose=bool(options)))
             until = time.monotonic() + LOAD_S_MAX
@@ -178,6 +185,14 @@ class LlamaServerProcess:
         process, has_ended = self._process, self._has_ended.wait(END_S)
         assert process is not None
         return has_ended and -process.returncode not in (0, signal.SIGKILL, signal.SIGTERM)
+
+    def read_memory(self) -> tuple[int, int]:
+        """Return zeros: the server does not tell the free memory, which the GPU's shared worker reports."""
+        return 0, 0
+
+    def find_fault(self) -> str:
+        """Return the GPU's error with which the server has ended, if any."""
+        return self._gpu_error if self._has_ended.is_set() else ""
 
     def _has_loaded(self, address: Path) -> bool:
         try:
@@ -217,6 +232,8 @@ class LlamaServerProcess:
                 with suppress(OSError):  # a full disk must not end the server
                     os.write(sys.stderr.fileno(), line)
                 self._last_line.append(text)
+                if gpu_error := _GPU_ERROR.match(text):
+                    self._gpu_error = gpu_error[1]
                 if not self._fault and not (found and level == "I") and (found := _FAULT.search(text)):
                     self._fault = found[0]
         self._has_ended.set()

@@ -13,12 +13,15 @@ from typing import Final
 
 from agent.drivers.processes.blocking_channel import BlockingChannel, exit_with_parent, inherited_descriptor
 from agent.foundation.errors import AtollError
+from agent.foundation.memory_shortage import Shortage, find_shortage
 from agent.serving.language.model_interface import language_signature
 from agent.wire.membership_records import Device
 from agent.wire.worker_messages import LoadModel, ModelLoaded, ModelRefused
 from agent.wire.worker_settings import GPU_REQUIRED, LlamaServerSettings
 from agent.workers.runtime.control_channel import ControlChannel, refusal, start_thread
 from agent.workers.runtime.exceptions import LoadRefused
+from agent.workers.runtime.gpu_duties import DUTIES
+from agent.workers.sandbox.cuda_driver import find_awaited_step
 from agent.workers.sandbox.gpu_files import gpu_devices
 from agent.workers.upstream.llama_server_model import LlamaServerModel, read_model
 from agent.workers.upstream.llama_server_process import LlamaServerProcess
@@ -38,6 +41,7 @@ class LlamaServerWorker(ModelServerWorker):
     def __init__(self, control: ControlChannel, settings: LlamaServerSettings) -> None:
         self._process, self._is_gpu_required = LlamaServerProcess(settings), settings.device.is_required
         self._has_failed = threading.Event()
+        DUTIES.begin(control, self._process)
         super().__init__(control, (self._process.server,))
 
     def _load(self, message: LoadModel, descriptors: list[int]) -> None:
@@ -74,6 +78,7 @@ class LlamaServerWorker(ModelServerWorker):
             self._control.send(placed)
             self._wait_for_silence()
             reason = f"llama-server has ended ({self._process.stop()}), and is started again"
+            self._end_if_gpu_failed()
             self._control.send(ModelRefused(loaded.key, reason, is_temporary=True))
             time.sleep(RETRY_EVERY_S)
 
@@ -84,6 +89,10 @@ class LlamaServerWorker(ModelServerWorker):
             LoadRefused: it is on the CPU, and the operator demands the GPU.
         """
         device, cause = self._process.placement.device, self._process.rehearsal.fault or self._process.placement.cause
+        placement = self._process.placement
+        DUTIES.awaits = find_awaited_step(placement.driver_fault) if device is Device.CPU and wants_gpu else ""
+        is_cramped = placement.is_short_of_memory or self._process.has_less_context
+        loaded = replace(loaded, gpu_bytes=placement.gpu_bytes, is_cramped=is_cramped)
         if device is Device.CPU and self._is_gpu_required:
             self._process.stop()
             raise LoadRefused(GPU_REQUIRED, why=cause)
@@ -97,7 +106,13 @@ class LlamaServerWorker(ModelServerWorker):
         The request then fails, and does not crash other sites too.
         """
         if self._process.has_crashed():
+            self._end_if_gpu_failed()
             os._exit(1)
+
+    def _end_if_gpu_failed(self) -> None:
+        if find_shortage(self._process.find_fault()) is Shortage.GPU:
+            DUTIES.count_shortage()
+        DUTIES.end_if_broken()
 
     def _wait_for_silence(self) -> None:
         """Wait until the server has ended, or does not even list its model."""

@@ -12,13 +12,14 @@ class HostMemory(GpuMemory):
     def __init__(self, free: int = 1 << 30, bytes_max: int = 0) -> None:
         super().__init__(bytes_max)
         self.free = free
+        self.total = free
 
     def _call(self, name: str, *arguments: int) -> None:
         getattr(self, f"_{name}")(*arguments)
 
     def _cudaMemGetInfo(self, free: int, total: int) -> None:  # noqa: N802
         ctypes.c_size_t.from_address(free).value = self.free
-        ctypes.c_size_t.from_address(total).value = 2 * self.free
+        ctypes.c_size_t.from_address(total).value = self.total
 
     def _cudaMemset(self, target: int, value: int, count: int) -> None:  # noqa: N802
         ctypes.memset(target, value, count)

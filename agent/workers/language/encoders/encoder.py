@@ -23,7 +23,7 @@ from agent.serving.language.tasks import EMBED, RERANK
 from agent.workers.convert.decoder_weights import safetensors
 from agent.workers.language.gpu_memory import GpuMemory
 from agent.workers.language.idle_cores import IdleCores
-from agent.workers.runtime.exceptions import LoadRefused, RunFailed
+from agent.workers.runtime.exceptions import LoadRefused
 from agent.workers.runtime.session import ModelSession, run_options
 
 NOTE: Final = "atoll.language.encoder"
@@ -111,7 +111,9 @@ class Encoder:
         Raises:
             LoadRefused: it does not; says why.
         """
-        self._session, self._settings, self._gpu = session, settings, gpu
+        self._session = session
+        self._settings = settings
+        self.device = session.device
         self._with_cores: Callable[[], AbstractContextManager[None]] = nullcontext
         self.provider = session.providers[0]
         if gpu is not None and self.provider != gpu.provider:
@@ -151,14 +153,9 @@ class Encoder:
             ids[row, :length], mask[row, :length], types[row, :length] = one.ids, 1, one.types
         given = {"input_ids": ids, "attention_mask": mask, "token_type_ids": types}
         feeds = {name: given[name] for name in self._inputs}
-        try:
-            with self._with_cores():
-                (output,) = self._session.run_named([self._output], feeds, options or run_options())
-                return self.answers(output.astype(np.float32, copy=False), texts)
-        except (RunFailed, UsageError):
-            if self._gpu is not None:
-                self._gpu.check()
-            raise
+        with self._with_cores():
+            (output,) = self._session.run_named([self._output], feeds, options or run_options())
+            return self.answers(output.astype(np.float32, copy=False), texts)
 
     def answers(self, output: Floats, texts: Sequence[Tokens]) -> Floats:
         """Return what ``run`` makes of the model's output."""

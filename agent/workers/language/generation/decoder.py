@@ -7,12 +7,12 @@ new keys and values there in place.
 On a GPU the cache stays there; only tokens and scores cross.
 """
 
-import math
 import mmap
 import os
 import re
+import threading
 from collections.abc import Callable, Sequence
-from contextlib import AbstractContextManager, nullcontext
+from contextlib import AbstractContextManager, nullcontext, suppress
 from typing import Any
 
 # ONNX Runtime's other attention takes twice as long for a single query. It would need less memory for many at once,
@@ -29,21 +29,22 @@ from agent.serving.onnx.graph import Unreadable
 from agent.serving.onnx.half_attention import ATTENTION, with_half_attention
 from agent.serving.onnx.metadata_props import read_notes
 from agent.serving.onnx.protobuf_wire_format import DecodeError
+from agent.wire.membership_records import Device
 from agent.workers.language.generation.gpu_cache import GpuCache
+from agent.workers.language.generation.gpu_cache_pool import GpuCachePool
 from agent.workers.language.generation.kv_cache_storage import CacheMemory, page_tokens
 from agent.workers.language.generation.schedule import GPU_PIECE_MAX, PIECE_MAX
 from agent.workers.language.gpu_memory import GpuMemory
 from agent.workers.language.idle_cores import IdleCores
 from agent.workers.runtime.exceptions import LoadRefused, RunFailed
-from agent.workers.runtime.session import CPU_PROVIDER, GPU_THREADS_MAX, add_weights, session_providers
+from agent.workers.runtime.gpu_duties import DUTIES
+from agent.workers.runtime.graph_assignment import RECORD_ASSIGNMENT, find_heavy_elsewhere
+from agent.workers.runtime.session import CPU_PROVIDER, GPU_THREADS_MAX, add_weights, run_options, session_providers
 from agent.workers.runtime.unsigned_weights import with_unsigned_weights
+from agent.workers.sandbox.library_errors import describe_error
 
 CONTEXT_MIN = 512
 """Fewer tokens for prompt and answer together are of no use."""
-ROW_TOKENS = 16_384
-"""On a GPU each request has room for the longest text. Fewer requests are answered at once rather than giving each
-fewer tokens than this.
-"""
 SPIN_US = 1000
 """Threads wait this long for more work before they sleep: longer than it takes to choose a token."""
 FOLDED_BYTES_MAX = 16 << 30
@@ -54,14 +55,12 @@ be widened for each token.
 _PAST = re.compile(r"past_key_values\.\d+\.(key|value)")
 _TYPES: dict[str, np.dtype[Any]] = {"tensor(float)": np.dtype(np.float32), "tensor(float16)": np.dtype(np.float16)}
 _OTHER_INPUTS = frozenset({"input_ids", "attention_mask", "position_ids"})
-_LARGE = frozenset({ATTENTION, "FusedMatMul", "Gemm", "MatMul", "MatMulNBits"})
-"""Operators that must run on the GPU if any does: the others take no time, wherever they run."""
 
 Tensor = npt.NDArray[Any]
 
 
 class Decoder:
-    """A session and its cache; used by one thread."""
+    """A session and its cache; used by one thread, except for ``shrink``."""
 
     def __init__(
         self,
@@ -74,6 +73,7 @@ class Decoder:
         threads: int,
         cache_bytes: int,
         gpu: GpuMemory | None = None,
+        gpu_cache_bytes: int | None = None,
         has_half_products: bool = False,
         spins: bool = False,
     ) -> None:
@@ -88,6 +88,7 @@ class Decoder:
             threads: for each run.
             cache_bytes: memory for all texts together, which limits the longest one, too.
             gpu: where to run it; None: on the CPU.
+            gpu_cache_bytes: replaces ``cache_bytes`` for the texts on that GPU; 0: only the GPU's size limits them.
             has_half_products: whether a GPU multiplies by the weights in float16, which is faster and has a smaller
                 range.
             spins: whether its threads spin between operators, which is faster but needs ``share_cores`` on a busy
@@ -100,32 +101,25 @@ class Decoder:
         self._gpu = gpu
         self._with_cores: Callable[[], AbstractContextManager[None]] = nullcontext
         self.provider = CPU_PROVIDER if gpu is None else gpu.provider
+        self.device = Device.CPU if gpu is None else Device.GPU
         if gpu is not None:
             model = _for_gpu(model, has_half_products=has_half_products)
         self._session = _session(model, weights, threads, gpu, spins=spins)
+        self.cache_bytes = cache_bytes
+        """Memory for all texts on the device that computes."""
         if gpu is not None:
             model_bytes = len(model) + (0 if weights is None else len(weights))
-            cache_bytes = min(cache_bytes, gpu.text_bytes(model_bytes))
-        inputs = {one.name: one for one in self._session.get_inputs()}
-        self._past = [name for name in inputs if _PAST.fullmatch(name)]
-        if others := inputs.keys() - {*self._past} - _OTHER_INPUTS:
-            raise LoadRefused(
-                f"the decoder has an input {min(others)!r:.80}",
-                why="only models whose whole state is the keys and values of attention can be served",
-            )
-        kinds = {(inputs[name].type, inputs[name].shape[1]) for name in self._past}
-        if len(kinds) != 1:
-            raise LoadRefused("the decoder's layers have caches of different shapes, or it has none")
-        ((kind, heads),) = kinds
-        if kind not in _TYPES or not isinstance(heads, int):
-            raise LoadRefused(f"the decoder's cache is a {kind} with {heads} heads")
-        self._has_positions = "position_ids" in inputs
-        self._dtype = _TYPES[kind]
+            share_bytes = gpu.text_bytes(model_bytes)
+            limit_bytes = cache_bytes if gpu_cache_bytes is None else gpu_cache_bytes
+            self.cache_bytes = min(share_bytes, limit_bytes or share_bytes)
+        heads = self._read_inputs()
         self.token_bytes = len(self._past) * heads * head_size * self._dtype.itemsize
         """Memory of one token in the cache."""
         self.page_tokens = page_tokens(head_size, self._dtype)
         """Texts take memory in steps of this many tokens."""
-        self.tokens_max = cache_bytes // self.token_bytes // self.page_tokens * self.page_tokens
+        self.host_tokens_max = cache_bytes // self.token_bytes
+        """Most tokens in the host's memory."""
+        self.tokens_max = self.cache_bytes // self.token_bytes // self.page_tokens * self.page_tokens
         """Most tokens of all texts together."""
         self.context = min(context_max, window or context_max, self.tokens_max)
         """Most tokens of prompt and answer together."""
@@ -138,7 +132,8 @@ class Decoder:
             )
         self.rows = min(rows, self.tokens_max // (PROMPT_TOKENS + ANSWER_TOKENS))
         """Most requests at once."""
-        self.cache = self._memory(heads, head_size) if gpu is None else self._gpu_memory(gpu, heads, head_size)
+        self.pool = None if gpu is None else self._gpu_memory(gpu, heads, head_size)
+        self.cache: CacheMemory | GpuCache = self._memory(heads, head_size) if self.pool is None else self.pool.cache
         logits = next(one for one in self._session.get_outputs() if one.name == "logits")
         self._is_last_only, self.vocabulary = logits.shape[1] == 1, logits.shape[2]
         if logits.type not in _TYPES or not isinstance(self.vocabulary, int):
@@ -149,6 +144,26 @@ class Decoder:
         """Memory for scores, which would take longer to allocate for each token than to fill."""
         self._bindings: dict[tuple[int, int], Any] = {}
         self._options = ort.RunOptions()
+        self._running = threading.Lock()
+
+    def _read_inputs(self) -> int:
+        """Check the graph's inputs and note their form; return the number of the cache's heads."""
+        inputs = {one.name: one for one in self._session.get_inputs()}
+        self._past: list[str] = [name for name in inputs if _PAST.fullmatch(name)]
+        if others := inputs.keys() - {*self._past} - _OTHER_INPUTS:
+            raise LoadRefused(
+                f"the decoder has an input {min(others)!r:.80}",
+                why="only models whose whole state is the keys and values of attention can be served",
+            )
+        kinds = {(inputs[name].type, inputs[name].shape[1]) for name in self._past}
+        if len(kinds) != 1:
+            raise LoadRefused("the decoder's layers have caches of different shapes, or it has none")
+        ((kind, heads),) = kinds
+        if kind not in _TYPES or not isinstance(heads, int):
+            raise LoadRefused(f"the decoder's cache is a {kind} with {heads} heads")
+        self._has_positions = "position_ids" in inputs
+        self._dtype: np.dtype[Any] = _TYPES[kind]
+        return heads
 
     def share_cores(self, threads: int) -> None:
         """From now on, use only as many of ``threads`` as have a core.
@@ -167,16 +182,29 @@ class Decoder:
                     raise
                 self.rows //= 2
 
-    def _gpu_memory(self, gpu: GpuMemory, heads: int, head_size: int) -> GpuCache:
-        """Allocate the cache. Each row has room for the longest text, so ``rows`` and ``context`` may shrink."""
-        self.rows = min(self.rows, max(1, self.tokens_max // min(self.context, ROW_TOKENS)))
-        self.context = min(self.context, self.tokens_max // self.rows)
-        shape = len(self._past), self.rows, heads, self.context, head_size
+    def _gpu_memory(self, gpu: GpuMemory, heads: int, head_size: int) -> GpuCachePool:
         # The session's own memory, so that one limit holds for all of it.
-        value = self._session.create_ortvalue_from_shape_and_type(shape, self._dtype, gpu.device)
-        # Attention multiplies what follows a text by 0, which must not give NaN.
-        gpu.clear(value.data_ptr(), math.prod(shape) * self._dtype.itemsize)
-        return GpuCache(gpu, shape, self._dtype, value, value.data_ptr())
+        create = self._session.create_ortvalue_from_shape_and_type
+        dtype = self._dtype
+        largest = len(self._past), self.rows, heads, self.context, head_size
+        return GpuCachePool(gpu, lambda shape: create(shape, dtype, gpu.device), largest, dtype, self.tokens_max)
+
+    def arrange(self, texts: int, longest: int) -> None:
+        """As ``GpuCachePool.arrange``."""
+        assert self.pool is not None
+        self.pool.arrange(texts, longest)
+        self.cache = self.pool.cache
+        self._bindings.clear()
+        self.shrink()  # a pool that has grown leaves its former memory
+
+    def shrink(self) -> None:
+        """Return the GPU's memory that runs have left, by a run on one token."""
+        assert self.pool is not None
+        with suppress(Exception):
+            binding = self._bind_cache(self.pool.scratch, 0, 1)
+            self._bind_tokens(binding, np.zeros((1, 1), np.int64), [0])
+            binding.bind_output("logits", "cpu")
+            self._run_alone(binding, run_options(is_shrinking=True, uses_cuda=self.provider != CPU_PROVIDER))
 
     def run(self, tokens: npt.NDArray[np.int64], first: int, cached: Sequence[int]) -> Tensor:
         """Return the scores of the next token after the last one of each request; the next run overwrites them.
@@ -187,39 +215,49 @@ class Decoder:
             cached: number of tokens in the cache of each, to which these are added.
         """
         rows, count = tokens.shape
-        ends = np.array(cached)[:, None] + count
-        places = np.arange(ends.max())
-        binding = self._binding(first, rows)
-        binding.bind_cpu_input("input_ids", tokens)
-        binding.bind_cpu_input("attention_mask", (places < ends).astype(np.int64))
-        if self._has_positions:
-            binding.bind_cpu_input("position_ids", ends - count + np.arange(count))
+        binding = self._bindings.get((first, rows))
+        if binding is None:  # all tokens with the same requests use the same one
+            binding = self._bindings[first, rows] = self._bind_cache(self.cache, first, rows)
         size = rows * (1 if self._is_last_only else count) * self.vocabulary
         if self._scores.size < size:
             self._scores = np.empty(size, self._scores.dtype)
         scores = self._scores[:size].reshape(rows, -1, self.vocabulary)
         # Asking the binding for its outputs would make an object for each layer's cache.
         binding.bind_output("logits", "cpu", 0, scores.dtype, scores.shape, scores.ctypes.data)
-        try:
+
+        def compute() -> None:
+            self._bind_tokens(binding, tokens, cached)  # this allocates on the GPU, too
             with self._with_cores():
-                self._session.run_with_iobinding(binding, self._options)
-        except Exception:
-            if self._gpu is not None:
-                self._gpu.check()
-            raise
+                self._run_alone(binding, self._options)
+
+        if self._gpu is None:
+            compute()
+        else:
+            DUTIES.run(self, compute)
         found: Tensor = scores[:, -1].astype(np.float32, copy=False)
         if self._gpu is not None and not np.isfinite(found).all():
             raise RunFailed("the model's numbers exceed the range of float16 on the GPU")
         return found
 
-    def _binding(self, first: int, rows: int) -> Any:
-        """Return a binding to these rows of the cache; all tokens with the same requests use the same one."""
-        if (binding := self._bindings.get((first, rows))) is None:
-            binding = self._bindings[first, rows] = self._session.io_binding()
-            for layer, name in enumerate(self._past):
-                place = self.cache.place(layer, first, rows)
-                binding.bind_input(name, *place)
-                binding.bind_output(name.replace("past_key_values", "present"), *place)
+    def _run_alone(self, binding: Any, options: Any) -> None:
+        with self._running:
+            self._session.run_with_iobinding(binding, options)
+
+    def _bind_tokens(self, binding: Any, tokens: npt.NDArray[np.int64], cached: Sequence[int]) -> None:
+        count = tokens.shape[1]
+        ends = np.array(cached)[:, None] + count
+        places = np.arange(ends.max())
+        binding.bind_cpu_input("input_ids", tokens)
+        binding.bind_cpu_input("attention_mask", (places < ends).astype(np.int64))
+        if self._has_positions:
+            binding.bind_cpu_input("position_ids", ends - count + np.arange(count))
+
+    def _bind_cache(self, cache: CacheMemory | GpuCache, first: int, rows: int) -> Any:
+        binding = self._session.io_binding()
+        for layer, name in enumerate(self._past):
+            place = cache.place(layer, first, rows)
+            binding.bind_input(name, *place)
+            binding.bind_output(name.replace("past_key_values", "present"), *place)
         return binding
 
 
@@ -255,13 +293,7 @@ def _check_gpu(session: Any, provider: str) -> None:
         raise LoadRefused(f"ONNX Runtime fell back to {session.get_providers()[0]} silently")
     if not hasattr(session, "create_ortvalue_from_shape_and_type"):
         raise LoadRefused(f"ONNX Runtime {ort.__version__} is too old", mend="install 1.30 or newer")
-    on_cpu = {
-        node.op_type
-        for part in session.get_provider_graph_assignment_info()
-        if part.ep_name != provider
-        for node in part.get_nodes()
-    }
-    if missing := sorted(on_cpu & _LARGE):
+    if missing := find_heavy_elsewhere(session, provider):
         raise LoadRefused(f"it has no {' and no '.join(missing)} for this model")
 
 
@@ -276,7 +308,7 @@ def _session(model: bytes, weights: mmap.mmap | None, threads: int, gpu: GpuMemo
     add_weights(options, model, weights)
     providers: Sequence[Any] = [CPU_PROVIDER]
     if gpu is not None:
-        options.add_session_config_entry("session.record_ep_graph_assignment_info", "1")
+        options.add_session_config_entry(RECORD_ASSIGNMENT, "1")
         # Without this, each piece of a prompt unpacks all weights first. It has no effect on float32.
         options.add_session_config_entry("ep.cuda.fpa_intb_gemm", "1")
         providers = session_providers([gpu.provider], gpu.bytes_max, {})
@@ -284,7 +316,8 @@ def _session(model: bytes, weights: mmap.mmap | None, threads: int, gpu: GpuMemo
         model = with_unsigned_weights(model, is_for_cpu=gpu is None)
         session = ort.InferenceSession(model, options, providers=providers, enable_fallback=0)
     except Exception as error:  # noqa: BLE001 - ONNX Runtime's exceptions share no base
-        raise LoadRefused(f"ONNX Runtime refuses the model: {str(error)[:600]}") from None
+        reason = describe_error(error, is_on_gpu=gpu is not None)
+        raise LoadRefused(f"ONNX Runtime refuses the model: {reason}") from None
     if gpu is not None:
         _check_gpu(session, gpu.provider)
     return session

@@ -1,6 +1,6 @@
 """Keeps the keys and values of texts on a GPU.
 
-Memory cannot grow with a text there, so each row has room for the longest text.
+Memory cannot grow with a text there, so all rows have the same length, which ``gpu_cache_pool`` chooses.
 
 Conversations that have ended move to the machine's memory, which has more room.
 """

@@ -3,22 +3,29 @@
 All texts share the memory of the cache, also those of conversations that have ended, which make room first. If the
 texts under way outgrow it, the request that came last gives up its row. It gets one again when there is room, and what
 it has written so far is computed anew.
+
+On a GPU, each text under way takes as much memory as the longest of them (``gpu_cache_pool``).
 """
 
 import time
 from collections.abc import Sequence
+from functools import partial
 from typing import Any, Protocol, Self
 
 import numpy as np
 import numpy.typing as npt
 
+from agent.foundation.memory_shortage import shortage_of
+from agent.serving.error_responses import MemoryShortage
+from agent.workers.language.generation.gpu_cache_pool import GpuCachePool
 from agent.workers.language.generation.kept_prefixes import TOKENS_MIN, KeptPrefixes, common_length
 from agent.workers.language.generation.kv_cache_storage import round_up
 from agent.workers.language.generation.schedule import Move, Schedule, TokenSequence
 from agent.workers.runtime.exceptions import RunFailed
+from agent.workers.runtime.gpu_duties import DUTIES, lack_of_memory
+from agent.workers.sandbox.library_errors import describe_error
 
 Tensor = npt.NDArray[Any]
-REASON_CHARS_MAX = 300
 SPARE_PART = 8
 """A request begins only if one in this many tokens of the memory stays free, so that the texts can grow."""
 
@@ -26,10 +33,20 @@ SPARE_PART = 8
 class StepFailed(RunFailed):
     """The model failed on the next tokens of some requests; the others can go on."""
 
-    def __init__(self, sequences: Sequence[TokenSequence], error: Exception) -> None:
-        """``sequences``: those requests; ``error``: the model's."""
-        super().__init__("the model failed on this input", why=str(error)[:REASON_CHARS_MAX])
-        self.sequences = frozenset(sequences)
+    sequences: frozenset[TokenSequence]
+    """Those requests."""
+
+
+class StepLacksMemory(StepFailed, MemoryShortage):
+    """There was no memory for the next tokens of some requests."""
+
+
+def _step_failure(sequences: Sequence[TokenSequence], error: Exception) -> StepFailed:
+    failure = StepFailed("the model failed on this input", why=describe_error(error))
+    if shortage_of(error):
+        failure = StepLacksMemory(str(lack_of_memory(error)))
+    failure.sequences = frozenset(sequences)
+    return failure
 
 
 class Cache(Protocol):
@@ -63,6 +80,16 @@ class CachedModel(Protocol):
     """Most tokens of a prompt in one run."""
     vocabulary: int
     """Number of tokens that it knows."""
+    host_tokens_max: int
+    """Most tokens in the host's memory."""
+    pool: GpuCachePool | None
+    """The memory of ``cache`` on a GPU."""
+
+    def arrange(self, texts: int, longest: int) -> None:
+        """As ``GpuCachePool.arrange``."""
+
+    def shrink(self) -> None:
+        """As ``Shrinkable.shrink``."""
 
     @property
     def cache(self) -> Cache:
@@ -88,7 +115,7 @@ class TextGeneration:
         """Whether a request with a prompt of this length can begin while ``rows`` rows are free."""
         if self._schedule.free < rows or any(one.row < 0 for one in self._joined):
             return False
-        return self._fits(self._taken(), self._size(tokens))
+        return self._fits([len(sequence.tokens) for sequence in self._joined], tokens)
 
     @property
     def used_bytes(self) -> int:
@@ -103,7 +130,10 @@ class TextGeneration:
         """
         sequence = TokenSequence(list(tokens), owner)
         self._joined.append(sequence)
-        self._begin(sequence)
+        if self._model.pool is None:
+            self._begin(sequence)
+        else:
+            self._share_memory()
         return sequence
 
     def leave(self, sequence: TokenSequence) -> None:
@@ -124,6 +154,8 @@ class TextGeneration:
         Raises:
             StepFailed: the caller ends the requests that it names.
         """
+        if self._model.pool is not None:
+            self._grow(self._model.pool)
         self._share_memory()
         while move := self._schedule.settle():
             self._model.cache.exchange(move)
@@ -136,7 +168,7 @@ class TextGeneration:
         try:
             scores = self._model.run(np.array(tokens), step.first, [one.cached for one in rows])
         except Exception as error:  # noqa: BLE001 - ONNX Runtime's exceptions share no base
-            raise StepFailed(rows, error) from None
+            raise _step_failure(rows, error) from None
         is_next = self._schedule.done(step, time.monotonic() - begun)
         return [(one, scores[one.row - step.first]) for one in is_next]
 
@@ -144,33 +176,72 @@ class TextGeneration:
         """Return for how many tokens a text takes memory."""
         return round_up(tokens, self._model.page_tokens)
 
-    def _taken(self) -> int:
-        """Return for how many tokens the texts under way take memory."""
-        return sum(self._size(len(one.tokens)) for one in self._joined)
+    def _taken(self, lengths: Sequence[int]) -> int:
+        """Return for how many tokens texts of these lengths take memory while they are under way together."""
+        if self._model.pool is None:
+            return sum(map(self._size, lengths))
+        return len(lengths) * self._size(max(lengths, default=0))
 
-    def _fits(self, taken: int, tokens: int) -> bool:
-        """Whether a request can begin beside others that have ``taken`` so many tokens."""
-        tokens_max = self._model.tokens_max
-        return not taken or taken + tokens + tokens_max // SPARE_PART <= tokens_max
+    @property
+    def _room(self) -> int:
+        """Most tokens that the texts under way may take now."""
+        pool = self._model.pool
+        return self._model.tokens_max if pool is None or pool.is_full_size else pool.tokens
+
+    def _fits(self, others: Sequence[int], tokens: int) -> bool:
+        """Whether a request can begin beside others of these lengths."""
+        return not others or self._taken([*others, tokens]) + self._room // SPARE_PART <= self._room
+
+    def _grow(self, pool: GpuCachePool) -> None:
+        """Enlarge a pool that lacks memory; raise ``StepFailed`` for a text that is too long for it even then."""
+        pool.grow_if_possible(time.monotonic())
+        for sequence in self._joined:
+            if len(sequence.tokens) > self._room:
+                try:
+                    DUTIES.run(self._model, partial(pool.grow_to, len(sequence.tokens)))
+                except MemoryShortage as error:
+                    raise _step_failure([sequence], error) from None
 
     def _share_memory(self) -> None:
         """Take the rows of requests that no longer fit, the last ones first, and give others theirs back."""
-        taken, begins = 0, list[TokenSequence]()
-        for one in self._joined:
-            has_row, tokens = one.row >= 0, self._size(len(one.tokens))
-            if taken + tokens <= self._model.tokens_max if has_row else self._fits(taken, tokens):
-                taken += tokens
-                if not has_row:
-                    begins.append(one)
+        running: list[TokenSequence] = []
+        lengths: list[int] = []
+        for sequence in self._joined:
+            has_row = sequence.row >= 0
+            length = len(sequence.tokens)
+            if self._taken([*lengths, length]) <= self._room and (has_row or self._fits(lengths, length)):
+                running.append(sequence)
+                lengths.append(length)
             elif has_row:
-                self._give_up_row(one)
+                self._give_up_row(sequence)
+        pool = self._model.pool
+        if pool is not None and running and not pool.holds(len(running), max(lengths)):
+            self._rearrange(running)
         self._limit_kept()
-        for one in begins:
-            self._begin(one)
+        for sequence in running:
+            if sequence.row < 0:
+                self._begin(sequence)
+
+    def _rearrange(self, running: Sequence[TokenSequence]) -> None:
+        """Divide the GPU's cache anew. Texts wait in the host's memory, or lose their row if they do not fit there."""
+        left = self._model.host_tokens_max
+        self._kept.limit(max(0, left - sum(sequence.cached for sequence in running)))
+        saved: dict[TokenSequence, Cache] = {}
+        for sequence in running:
+            if 0 < sequence.cached <= left:
+                left -= sequence.cached
+                saved[sequence] = self._model.cache.taken(sequence.row, sequence.cached)
+            sequence.row = -1
+        self._model.arrange(len(running), max(len(sequence.tokens) for sequence in running))
+        self._schedule = Schedule(self._model.rows, self._model.piece_max)
+        for sequence, content in saved.items():
+            self._schedule.join(sequence)
+            content.copy(0, self._model.cache, sequence.row, sequence.cached)
 
     def _limit_kept(self) -> None:
         """Forget conversations that have ended as far as the texts under way need their memory."""
-        self._kept.limit(max(0, self._model.tokens_max - self._taken()))
+        taken = sum(self._size(len(sequence.tokens)) for sequence in self._joined)
+        self._kept.limit(max(0, min(self._model.tokens_max - taken, self._model.host_tokens_max)))
 
     def _begin(self, sequence: TokenSequence) -> None:
         """Give the request a row, with what is known of its text."""

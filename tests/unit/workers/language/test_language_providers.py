@@ -56,17 +56,6 @@ def test_a_model_says_the_same_on_the_gpu_as_on_the_cpu() -> None:
         assert texts(model) == texts(build(None))
 
 
-def test_with_little_memory_fewer_texts_are_written_at_once() -> None:
-    # A token takes 256 bytes, and half of the memory is for texts.
-    for mib, expected in ((256, (8, 65_536)), (128, (8, 32_768)), (32, (4, 16_384)), (4, (1, 8192))):
-        gpu = HostMemory(mib << 20)
-        gpu.text_bytes = lambda _, gpu=gpu: gpu.free // 2
-        model = Decoder(
-            MODEL, None, context_max=65_536, head_size=SIZE, rows=8, threads=1, cache_bytes=1 << 30, gpu=gpu
-        )
-        assert (model.rows, model.context) == expected
-
-
 class Wrong(HostMemory):
     """Forgets what texts had when they change places."""
 

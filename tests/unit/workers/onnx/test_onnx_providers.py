@@ -8,6 +8,7 @@ import numpy as np
 import pytest
 from onnx import parser
 
+from agent.wire.membership_records import Device
 from agent.workers.onnx.providers import open_session
 from agent.workers.runtime.session import CPU_PROVIDER, LoadRefused, ModelSession
 from agent.workers.runtime.tensors import Array
@@ -25,6 +26,7 @@ class Accelerated:
     def __init__(self, inner: ModelSession, provider: str, error: str) -> None:
         self.inner, self.error = inner, error
         self.signature = inner.signature
+        self.device = Device.GPU
         self.providers = (CPU_PROVIDER,) if error == "falls back" else (provider, CPU_PROVIDER)
 
     def run_plain(self, feeds: dict[str, Array]) -> list[Array]:

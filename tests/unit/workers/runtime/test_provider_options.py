@@ -8,6 +8,7 @@ from onnx import parser
 
 from agent.config.read import parse
 from agent.foundation.errors import ConfigError
+from agent.wire.membership_records import Device
 from agent.workers.onnx.providers import open_session
 from agent.workers.runtime import provider_options
 from agent.workers.runtime.engine_cache import engine_options
@@ -47,7 +48,7 @@ def jetson(monkeypatch):
     monkeypatch.setattr(ort, "get_available_providers", lambda: PROVIDERS)
     monkeypatch.setattr(ort, "InferenceSession", Recording)
     monkeypatch.setattr("agent.workers.sandbox.cuda_libraries.missing", lambda _: "")
-    monkeypatch.setattr("agent.workers.runtime.session.end_if_broken", lambda: None)
+    monkeypatch.setattr("agent.workers.runtime.session.find_device", lambda _: Device.GPU)
 
 
 def test_each_provider_gets_its_options_and_tensorrt_is_tried_within_its_shapes():

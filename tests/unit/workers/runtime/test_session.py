@@ -15,6 +15,7 @@ from onnx import helper, parser
 
 from agent.foundation.errors import UsageError
 from agent.serving.datatypes import DATATYPES
+from agent.serving.error_responses import MemoryShortage
 from agent.serving.request import parse_request
 from agent.workers.runtime import session as inference_session
 from agent.workers.runtime.session import (
@@ -192,7 +193,7 @@ def test_a_model_that_never_ran_is_at_fault_itself() -> None:
 def test_memory_that_is_not_there_is_not_the_callers_mistake() -> None:
     loaded = session("g (int64[R] n) => (float y) { z = ConstantOfShape(n)\n y = ReduceSum(z) }")
     huge = {"name": "n", "datatype": "INT64", "shape": [3], "data": [1 << 20, 1 << 20, 64]}
-    with pytest.raises(RunFailed, match="allocate memory"):
+    with pytest.raises(MemoryShortage, match="allocate memory"):
         run(loaded, {"inputs": [huge]})
 
 
