@@ -7,6 +7,7 @@ import onnx
 import pytest
 from onnx import helper, numpy_helper
 
+from agent.wire.membership_records import Device
 from agent.workers.onnx.answer_comparison import difference
 from agent.workers.onnx.providers import open_session
 from agent.workers.runtime.session import CUDA_PROVIDER, ModelSession
@@ -42,6 +43,7 @@ def reasons(monkeypatch):
         def build(model, name, version, providers):
             session = ModelSession(computed if CUDA_PROVIDER in providers else model, name, version, ())
             session.providers = providers
+            session.device = Device.GPU
             return session
 
         return open_session(PEOPLE, "people", "1", [CUDA_PROVIDER], build=build)[1]
