@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Any, Self
 from agent.cli.jobs.metrics_formatting import listed, means_in, metrics_of, time_left
 from agent.cli.jobs.status import ENDED, RECONNECT_S, cautions, outcome
 from agent.cli.shared.client import AdminClient, Json
+from agent.cli.shared.output import clean
 from agent.client import frames
 from agent.client.commands import Commands
 from agent.client.progress import Progress, warn
@@ -44,7 +45,7 @@ class Job:
         return f"<Job {self.id}>"
 
     def status(self) -> dict[str, Any]:
-        """Return what ``atoll job show --json`` prints, such as ``state``, ``final``, ``published`` and ``privacy``."""
+        """Return what ``atoll job show --json`` prints, such as ``state``, ``final``, ``checks`` and ``published``."""
         return self._admin.get(f"/1/jobs/{self.id}")
 
     def wait(self, timeout_s: float | None = None) -> Self:
@@ -70,6 +71,8 @@ class Job:
                 time.sleep(max(POLL_S, POLL_RATIO * took_s))
             progress.say(*outcome(status))
         warn(*cautions(status))
+        if status["state"] == "resting" and status.get("is_held_back"):
+            warn(f"atoll: {clean(status['reason'])}")
         if failure := _failure(status):
             what = f"{self.id} {failure}"
             error = JobFailed(what, why=status["reason"], mend=f"`atoll job show {self.id}` has each site's state")

@@ -160,6 +160,8 @@ class JobSpec:
     """Name under which the exported model is published; empty = do not publish."""
     publish_as: Literal["", "language", "pipeline"] = ""
     """The kind of that model; empty = ONNX. ``atoll job submit`` finds it out."""
+    publish_if_worse: bool = False
+    """Publish the model even if it is clearly worse than its start, or seems to be noise."""
     inherit: bool = True
     """Whether, in a learning loop, that model takes the served version's requests and answers in its form."""
     residency: Annotated[tuple[str, ...], Each(_IS_JURISDICTION)] = ()

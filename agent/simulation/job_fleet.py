@@ -137,6 +137,7 @@ class Fleet:
             sites_per_round=scenario.sites_per_round,
             patience=scenario.patience,
             repeat=scenario.repeat,
+            publish_if_worse=not scenario.is_gated,
             evaluate_only=scenario.evaluate_only,
             start=named(START) if scenario.evaluate_only else b"",
         )

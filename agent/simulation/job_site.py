@@ -101,6 +101,8 @@ class JobScenario:
     secure_sum: bool = False
     """It needs a ``sites_min`` of at least 3, or regions of at least 3 sites and no loners."""
     repeat: Repeat | None = None
+    is_gated: bool = False
+    """A model with a clearly lower score than its start is held back. Scores are random, so that is common."""
     lie: Lie = ""
     """A job whose aggregator lies may fail, or never end."""
 

@@ -7,7 +7,7 @@ from itertools import count
 
 from agent.election.committee_selection import Seat
 from agent.federation.state import events as job_events
-from agent.federation.state.events import JobEvent, Work
+from agent.federation.state.events import JobEvent, Metrics, Work
 from agent.foundation.ids import Digest, SiteId
 from agent.simulation.job_checks import carried_of, mean_of, metrics_of, named
 from agent.simulation.job_site import FleetAccess, JobSite
@@ -130,6 +130,10 @@ class SimulatedContext:
     def is_metered(self, site: SiteId) -> bool:
         """See ``JobContext``."""
         return self._world.sites[self._world.index[site]].is_metered
+
+    def metrics_of_start(self, job: Job) -> Metrics:  # noqa: ARG002 - the protocol's shape
+        """The simulated job is the only one."""
+        return ()
 
     def may_have_forgotten(self, job: Job) -> bool:  # noqa: ARG002 - the protocol's shape
         """Whether the site was restored."""

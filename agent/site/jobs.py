@@ -15,12 +15,13 @@ from agent.catalog.catalog import Catalog
 from agent.election.committee_selection import Seat, choose_substitute
 from agent.federation.job_state_machine import JobMachine, Restored
 from agent.federation.rounds.aggregator_takeover import STILL_READING
+from agent.federation.rounds.early_stopping import evaluation_of_result
 from agent.federation.rounds.sum_contribution import FORGOTTEN_SUMS, SUM_KEY
 from agent.federation.standby import RECOVERY_KEY
 from agent.federation.state import effect_queue, tombstone
 from agent.federation.state import events as job_events
 from agent.federation.state.effect_queue import LivingSites
-from agent.federation.state.events import JobEffect, JobEvent
+from agent.federation.state.events import JobEffect, JobEvent, Metrics
 from agent.federation.state.region import RegionContext, RegionPlace, region_of, regional
 from agent.federation.state.tombstone import Tombstone
 from agent.foundation.database_write_requests import Delete, Put, Write
@@ -121,6 +122,10 @@ class SiteJobContext:
         """True if another process uses this site's key; both could then run the same round."""
         self.resting_because = ""
         """Why this site does not train for a while; empty if it does."""
+        self.machines: Mapping[JobId, JobMachine] = {}
+        """Those of ``SiteJobs``, which is made later."""
+        self.notice_refusal: Callable[[Job], str] = lambda _: ""
+        """Why a job waits so that the operator can stop it (``agent.daemon.jobs.row_trials``)."""
         self.is_behind = False
         """True while the catalog may have stricter settings than this site runs with."""
 
@@ -170,7 +175,7 @@ class SiteJobContext:
             what = names.get(missing[0], "the job's packages")
             reason = self.resting_because or f"{STILL_FETCHES} {what}"
         reason = reason or ("this site is draining" if self.is_draining else self.resting_because)
-        return reason or self._loss_refusal(job) or BEHIND * self.is_behind
+        return reason or self._loss_refusal(job) or BEHIND * self.is_behind or self.notice_refusal(job)
 
     def permissions(self, job: Job) -> set[str]:
         """What the operator allows the job here: ``training``, ``data`` and ``code``."""
@@ -204,6 +209,15 @@ class SiteJobContext:
 
     def _loss_refusal(self, job: Job) -> str:
         return FORGOTTEN_SUMS if job.privacy.secure_sum and self.may_have_forgotten(job) else ""
+
+    def metrics_of_start(self, job: Job) -> Metrics:
+        """See ``JobContext``."""
+        earlier = self.machines.get(JobId(job.start_job))
+        if earlier is None or earlier.value is None:
+            return ()
+        is_comparable = earlier.job.dataset == job.dataset or earlier.job.publish == job.publish
+        result = evaluation_of_result(earlier.job, earlier.value) or earlier.value.best
+        return result.all_metrics if result and is_comparable else ()
 
     def may_have_forgotten(self, job: Job) -> bool:
         """See ``JobContext``."""

@@ -9,7 +9,7 @@ from dataclasses import dataclass, field
 from typing import Annotated, Literal
 
 from agent.bundles.answer_checks import AnswerForm, CheckedRows
-from agent.bundles.code_bundle import RANKS_MAX
+from agent.bundles.code_bundle import RANKS_MAX, Classes
 from agent.bundles.code_failure_location import CodeFault
 from agent.bundles.column_kinds import GpuState
 from agent.bundles.error_summary import Cause
@@ -302,6 +302,25 @@ class RowCheckRequest:
 
 
 @dataclass(frozen=True, slots=True)
+class RowTrialRequest:
+    """Instead of ``LoadRequest``: count the rows on which the code fails; answered by ``RowTrialReply``."""
+
+    rows_max: Counter
+
+
+@dataclass(frozen=True, slots=True)
+class InputOrderRequest:
+    """Write what the layers get for made-up rows, with the ``start`` in the descriptor; answered by ``Written``.
+
+    A second descriptor has that file of the earlier code. The reply is then ``InputOrderReply``.
+    """
+
+    file: FileName
+    classes: Annotated[tuple[Classes, ...], AtMost(64)]
+    """Those of the earlier code, so that both get the same rows."""
+
+
+@dataclass(frozen=True, slots=True)
 class LoadCheckRequest:
     """Instead of ``LoadRequest``: find out if ``load`` computes across rows; answered by ``LoadCheckReply``."""
 
@@ -368,6 +387,30 @@ class UseReply:
     """As in ``DataReport``."""
     is_copied: bool = False
     """It has taken all columns at once, as ``dict(table)`` does."""
+
+
+@dataclass(frozen=True, slots=True)
+class RowTrialReply:
+    """Exact numbers about the training rows, for this site's operator alone."""
+
+    rows: Counter
+    tried: Counter
+    failed: Counter
+    left_out: Counter
+    """Rows that ``load`` filters out."""
+    unlisted_cells: Counter
+    cause: Text
+    """Type and line of the first error."""
+    example: Text
+    """Its text, which may have a cell."""
+
+
+@dataclass(frozen=True, slots=True)
+class InputOrderReply:
+    """Whether the model answers as with the earlier code; ``has_moved``: with the ``start`` that was written."""
+
+    is_alike: bool
+    has_moved: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -596,6 +639,8 @@ TO_TRAINER = Tagged(
         11: LoadCheckRequest,
         12: ServeRequest,
         13: RowCheckRequest,
+        14: RowTrialRequest,
+        15: InputOrderRequest,
         20: ShardRequest,
         30: InputsRequest,
     }
@@ -613,6 +658,8 @@ FROM_TRAINER = Tagged(
         9: CheckReply,
         10: UseReply,
         11: LoadCheckReply,
+        14: RowTrialReply,
+        15: InputOrderReply,
         30: InputsReply,
     }
 )

@@ -446,6 +446,10 @@ class Job(Body):
     """Makes it a standing job, for which ``rounds`` and ``privacy.epsilon`` are those of one cycle."""
     contract: Annotated[str, AtMost(CONTRACT_BYTES_MAX)] = omitted("")
     """What the model inherits from the served version (``agent.serving.inheritance``); see ``Capability.CONTRACTS``."""
+    publish_if_worse: bool = omitted(False)
+    """No metric holds the model back (``agent.federation.rounds.publication_gate``), as at an older aggregator."""
+    is_start_altered: bool = omitted(False)
+    """With this job's base or code, ``start`` may give other answers than it did in ``start_job``."""
 
     @property
     def is_protected(self) -> bool:

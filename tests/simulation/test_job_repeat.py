@@ -181,3 +181,29 @@ def test_a_job_with_secure_sums_keeps_its_last_result_but_never_trains_from_it_a
     assert job.after(900) == ("resting", 1)
     assert job.value.cycle.fallback == result != job.value.parameters
     assert job.after(900) == ("resting", 3)
+
+
+@pytest.mark.parametrize("rounds", [1, 12])
+def test_a_worse_cycle_is_held_back_and_the_next_starts_from_the_served_model_at_any_aggregator(rounds):
+    job = Standing(is_gated=True, rounds=rounds)
+    job.after(300)
+    served = job.value.parameters
+    held_back = 0
+    for cycle in range(2, 8):
+        job.rows[cycle] = 10
+        state, version = job.after(300)
+        value = job.value
+        assert (state, value.cycle.number, value.cycle.fallback) == ("resting", cycle, served)
+        assert value.is_held_back == (version < cycle)
+        loss = (served[0] - value.parameters[0]) / 257  # see ``metrics_of``
+        if value.is_held_back:
+            assert loss > 0.02
+            held_back += 1
+            aggregator = job.world.sites[job.world.index[value.aggregator]]
+            job.world.crash(aggregator)
+            job.after(60)
+            job.world.start(aggregator)
+        else:
+            assert loss < 0.15
+            served = value.parameters
+    assert held_back

@@ -6,17 +6,21 @@ With ``--fleet`` a reviewer does so for all sites that name the key.
 import argparse
 import base64
 import re
+import sys
 from pathlib import Path
 from typing import Any
 
 from agent.cli.shared.catalog_document_submission import admin_key_path, load_signer, submit_bodies
 from agent.cli.shared.config_lookup import admin_client
 from agent.cli.shared.output import ROWS_MAX, abridged, clean, print_json, print_table, print_unanswered, size
-from agent.foundation.errors import UsageError
+from agent.foundation.check_result import CheckResult
+from agent.foundation.errors import AtollError, NotFound, UsageError
 from agent.foundation.ids import Digest
 from agent.identity.reviews import id_of, review
 
 SHOWN_CHARS = 12
+TRIALS_S_MAX = 1800.0
+"""The agent ends each trial after five minutes, and several jobs may have the code."""
 
 ROWS = {"time_column": "sorted", "group_column": "held out"}
 """What these keys of a job do with the rows."""
@@ -119,8 +123,58 @@ def _print_files(files: dict[str, bytes], main: str) -> None:
             print(f"{number:5}  {clean(line.expandtabs()) if line else ''}".rstrip())
 
 
+def try_code(args: argparse.Namespace) -> int:
+    """Run the code on this site's rows for each job with ``epsilon``; 1 unless it works on all."""
+    found = _run_trials(args)
+    if not found["jobs"]:
+        raise NotFound(
+            "no open job with epsilon may use this code on a data set of this site",
+            mend="atoll code list shows the jobs; those without epsilon report their failures themselves",
+        )
+    if args.json:
+        print_json(found)
+    else:
+        _print_trials(found["jobs"])
+    return int(any(job["result"] != CheckResult.PASSED for job in found["jobs"]))
+
+
+def _run_trials(args: argparse.Namespace) -> dict[str, Any]:
+    return admin_client(args).post("/1/code/try", {"digest": args.digest}, TRIALS_S_MAX)
+
+
+def _print_trials(jobs: list[dict[str, Any]]) -> None:
+    for job in jobs:
+        print(clean(f"{job['id']} on {job['dataset']}: {CheckResult(job['result']).text}: {job['reason']}"))
+        if job["example"]:
+            print(clean(f"  first error: {job['example']}"))
+
+
+def _show_trials(args: argparse.Namespace) -> list[str]:
+    """Print the trials that belong to an approval, and return their results."""
+    try:
+        jobs = _run_trials(args)["jobs"]
+    except AtollError as error:  # an older agent, for one
+        print(clean(f"atoll: the code was not tried on this site's rows: {error}"), file=sys.stderr)
+        return []
+    _print_trials(jobs)
+    return [job["result"] for job in jobs]
+
+
 def approve(args: argparse.Namespace) -> int:
-    """Allow the code at this site."""
+    """Allow the code at this site; a person first learns whether it would spend privacy budget in vain."""
+    if args.fleet or args.json or args.key is not None:
+        return _decide(args, "approve")
+    if sys.stdin is None or not (sys.stdin.isatty() and sys.stdout.isatty()):
+        # The approval comes first, or the time at which the site joins would depend on its rows.
+        _decide(args, "approve")
+        if CheckResult.FAILED in _show_trials(args):
+            print(f"to save the rest of the privacy budget, run: atoll code revoke {args.digest[:SHOWN_CHARS]}")
+        return 0
+    if any(result != CheckResult.PASSED for result in _show_trials(args)):
+        print("Failing rows teach the model nothing, but the budget is spent. Approve? [y/N] ", end="", flush=True)
+        if sys.stdin.readline().strip().lower() not in ("y", "yes"):
+            print("nothing has changed")
+            return 1
     return _decide(args, "approve")
 
 

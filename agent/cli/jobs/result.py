@@ -56,6 +56,7 @@ def result(args: argparse.Namespace) -> int:
     """Write the files and name them; 1 if a part of the result could not be had."""
     client = admin_client(args)
     answer = client.get(f"/1/jobs/{args.job}")
+    answer.pop("rows_here", None)  # it has no noise, and the folder is made to be passed on
     repeat = answer.get("repeat") or {}
     if answer["state"] == "paused" and repeat.get("completed_cycle"):
         if repeat["completed_cycle"] < repeat["cycle"]:
@@ -314,6 +315,7 @@ def _print_result(done: WrittenFiles, answer: dict[str, Any], *, as_json: bool) 
                 **done.runs,
                 "final": answer.get("final"),
                 "best": answer.get("best"),
+                "checks": answer.get("checks", []),
                 "mean_over_sites": means_in(answer),
             }
         )

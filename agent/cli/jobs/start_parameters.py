@@ -58,7 +58,7 @@ MOVED = (
 )
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(slots=True)
 class Start:
     """A job's first parameters."""
 
@@ -68,11 +68,18 @@ class Start:
     """The job whose result they are; empty if that is not known."""
     source: Path
     metadata: dict[str, str]
+    is_result: bool
+    """It is that job's own file, and not just one in the folder of its result."""
 
     @property
     def moves_classes(self) -> bool:
         """Whether that job had classes in another order. The file then has a ``GUARD_TENSOR``."""
         return FORMER_NUMBERS in self.metadata
+
+    def replace_tensors(self, source: Path) -> None:
+        """Write the file again, with the tensors of ``source``."""
+        self.source = source
+        _copy_with_label(source, self.path, self.metadata, has_guard=self.moves_classes)
 
     def remove_guard(self) -> None:
         """Write the file again, so that an older site can begin the job too."""
@@ -110,7 +117,7 @@ def prepared_start(spec: JobSpec, job_file: Path, client: Callable[[], AdminClie
             print(clean(f"atoll: {job} had the classes of {listed_columns([*moved])} {MOVED}"), file=sys.stderr)
         copy = Path(scratch, f"start{SUFFIX}")
         _copy_with_label(source, copy, metadata, has_guard=bool(moved))
-        yield Start(copy, job, source, metadata)
+        yield Start(copy, job, source, metadata, is_result)
 
 
 def _download(connect: Callable[[], AdminClient], spec: JobSpec, path: Path) -> str:

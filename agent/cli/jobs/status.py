@@ -23,6 +23,7 @@ from agent.cli.shared.client import AdminClient
 from agent.cli.shared.config_lookup import admin_client
 from agent.cli.shared.output import clean, print_json, print_table, print_unanswered
 from agent.cli.shared.privacy_tables import print_accounts_of_job
+from agent.foundation.check_result import CheckResult
 from agent.foundation.errors import Unreachable
 from agent.wire.catalog_documents import UPDATE_BITS
 
@@ -30,6 +31,7 @@ RECONNECT_S = 60.0
 """The agent may be restarting (an upgrade, a crash); the job goes on without it."""
 RECONNECT_PAUSE_S = 1.0
 ENDED = ("finished", "failed", "cancelled")
+ROWS_HERE = "this site's rows (shown only here)"
 SITES_WATCHED = 8
 """Sites of which each round's metrics are printed while a person watches."""
 
@@ -96,7 +98,7 @@ def show(args: argparse.Namespace) -> int:
             " rounds that only the lost members knew are gone"
         )
     _print_rounds(answer)
-    for line in cautions(answer):
+    for line in (*_left_out(answer), *_warnings(answer), *_describe_rows(answer)):
         print(line)
     print_accounts_of_job(answer.get("privacy"))
     _print_missing(answer)
@@ -223,11 +225,15 @@ def outcome(answer: dict[str, Any]) -> list[str]:
     final = answer.get("final") or {}
     if final.get("is_personal"):
         lines.append("PERSONAL: these metrics need tensors that stay at each site; the result's files lack them")
-    if answer.get("published"):
+    lines += map(_describe_check, answer.get("checks", ()))
+    if answer.get("published") and answer.get("is_held_back"):
+        lines.append(f"the last published version is still {clean(answer['published'])}")
+    elif answer.get("published"):
         best = answer.get("best") if answer.get("patience") else None
         which = f" (round {best['round']})" if best else ""
         lines.append(f"published as {clean(answer['published'])}{which}")
-        lines.append(_export_check(answer, final.get("checked_by", 0)))
+        if "checks" not in answer and not final.get("checked_by"):  # an older agent
+            lines.append("NOT CHECKED: the published file was evaluated at no site")
         lines += about_answers(
             final.get("answers"), final.get("answers_checked_on"), final.get("answers_checked_by", 0)
         )
@@ -261,12 +267,11 @@ def _about_metrics(answer: dict[str, Any]) -> Iterator[str]:
     yield f"the result was not evaluated: {why}"
 
 
-def _export_check(answer: dict[str, Any], sites: int) -> str:
-    if sites:
-        return f"the published file reaches these metrics at {sites} site{'s' * (sites != 1)}"
-    if answer.get("metrics_noise") is None:
-        return "NOT CHECKED: no site has evaluated the published file"
-    return "NOT CHECKED: with epsilon, no site evaluates the published file; atoll job try does, on your own data"
+def _describe_check(check: dict[str, str]) -> str:
+    result = check["result"].replace("_", " ")
+    if check["result"] != CheckResult.PASSED:
+        result = result.upper()
+    return clean(f"check of {check['name']}: {result}: {check['reason']}")
 
 
 def _early_stop(answer: dict[str, Any]) -> Iterator[str]:
@@ -277,7 +282,15 @@ def _early_stop(answer: dict[str, Any]) -> Iterator[str]:
 
 def cautions(answer: dict[str, Any]) -> list[str]:
     """The sites that were left out, the outliers, and the warnings."""
-    return [*_left_out(answer), *_warnings(answer)]
+    lines = [*_left_out(answer), *_warnings(answer)]
+    if (answer.get("rows_here") or {}).get("result") == CheckResult.FAILED:
+        lines += _describe_rows(answer)
+    return lines
+
+
+def _describe_rows(answer: dict[str, Any]) -> list[str]:
+    rows = answer.get("rows_here")
+    return [_describe_check({"name": ROWS_HERE, **rows})] if rows else []
 
 
 def _left_out(answer: dict[str, Any]) -> list[str]:

@@ -19,6 +19,7 @@ from agent.cli.jobs.code_bundling import make_bundle
 from agent.cli.jobs.detector_recipe import lost_classes
 from agent.cli.jobs.noise_cost import WHOLE_SITES
 from agent.cli.jobs.replaced_version import replaced_version
+from agent.cli.jobs.start_matching import match_start
 from agent.cli.jobs.start_parameters import Start, check_start_fits, prepared_start
 from agent.cli.jobs.statistics_for_code import note_job, with_statistics_of_sites
 from agent.cli.jobs.status import ENDED, follow
@@ -113,8 +114,10 @@ def _submit(args: argparse.Namespace, temporary: ExitStack) -> int:
     _warn(*foreseen_differences(spec, code, base, replaced, raw.get("publish_as", "")))
     _warn(*lost_classes(code, replaced))
     start = temporary.enter_context(prepared_start(spec, Path(args.file), lambda: client))
+    is_start_altered = False
     if start is not None:
         check_start_fits(spec, start, code, base)
+        is_start_altered = match_start(start, code, base, lambda: client)
         raw |= {"start": start.upload(client), "start_job": start.job}
     if code is not None:
         raw = {key: value for key, value in raw.items() if key not in (*BUNDLED, "wheels")}
@@ -131,7 +134,7 @@ def _submit(args: argparse.Namespace, temporary: ExitStack) -> int:
             raw["base"] = client.upload("/1/blobs", file, base.stat().st_size)["digest"]
     draft, body = _draft_job(client, raw, start)
     temporary.close()
-    body = replace(body, contract=replaced.contract)
+    body = replace(body, contract=replaced.contract, is_start_altered=is_start_altered)
     author = key_id(signer.public_key())
     if is_submitter(client, author):
         body = replace(body, id=own_job_id(body.id, author))
@@ -140,13 +143,17 @@ def _submit(args: argparse.Namespace, temporary: ExitStack) -> int:
     note_job(spec, Path(args.file), body.id)
     # Older agents send no warning.
     _warn(draft.get("warning"), WHOLE_SITES * (spec.privacy.unit == "site"))
+    _print_submitted(args, body, draft["committee"])
+    return follow(client, body.id, as_json=args.json) if args.watch else 0
+
+
+def _print_submitted(args: argparse.Namespace, body: Job, committee: list[str]) -> None:
     approved = {"code": body.code.hex()} if body.code else {}
     if args.json:
         # With --watch each line is one object, this one too.
-        submitted = {"id": body.id, "committee": draft["committee"], **approved}
+        submitted = {"id": body.id, "committee": committee, **approved}
         print(json.dumps(submitted), flush=True) if args.watch else print_json(submitted)
     else:
         print(f"submitted {body.id} (committee of {len(body.committee)})")
         if approved:
             print(f"at sites that require approval, run: atoll code approve {body.code.hex()[:12]}")
-    return follow(client, body.id, as_json=args.json) if args.watch else 0

@@ -29,6 +29,7 @@ from agent.cli.jobs.noise_cost import WHOLE_SITES, NoiseCost
 from agent.cli.jobs.portability import column_problems, read_columns, time_series_hint, unnamed_packages
 from agent.cli.jobs.replaced_version import ReplacedVersion, replaced_version
 from agent.cli.jobs.result import ABOUT
+from agent.cli.jobs.start_matching import match_start
 from agent.cli.jobs.start_parameters import prepared_start
 from agent.cli.jobs.statistics_for_code import with_statistics_of_sample
 from agent.cli.jobs.submit import FILE_BYTES_MAX
@@ -112,6 +113,8 @@ def try_job(args: argparse.Namespace) -> int:
         prepared_base(spec, file, code) as (packed, base),
         locked_wheels(needs, wheels_folder(spec, file)) as wheels,
     ):
+        if start is not None:
+            match_start(start, packed, base, lambda: admin_client(args))
         bundle = packed and replace(packed, wheels=wheels.lock)
         if bundle is not None:
             spec = spec.with_code(blob_digest(bundle.packed()))

@@ -96,5 +96,9 @@ class TrainingPart:
     """How many finished jobs keep their rounds and updates here. For older ones, only the outcome is kept (64 bytes
     each), so they can no longer be audited here."""
 
+    notice_minutes: Annotated[float, Between(0.0, 10_000)] = setting(0.0, FILE_ONLY, is_live=True)
+    """How long a job with `epsilon` and its own code waits here before it first spends budget, minutes. Meanwhile the
+    site sends an alert, and `atoll status` tells you on how many rows the code fails."""
+
     code: CodePart = section(CodePart)
     launcher: LauncherPart = section(LauncherPart)

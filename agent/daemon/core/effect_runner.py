@@ -57,7 +57,7 @@ from agent.site.site_events_and_effects import (
 from agent.site.unreachable_reason_codes import UnreachableReason
 from agent.training.code_report_filter import COLUMN_UNCLEAR
 from agent.training.egress_policy import full_text
-from agent.training.trainer_messages import AttemptFailed, LocalData, TrainProgress, UpdatesRejected
+from agent.training.trainer_messages import AttemptFailed, LocalData, RowTrialReply, TrainProgress, UpdatesRejected
 from agent.training.update_ranges import cut, parts_of
 from agent.wire.catalog_documents import Body, Job
 from agent.wire.gateway_control_messages import Traffic
@@ -143,6 +143,7 @@ class EffectRunner:
         """``InstallerLink.tell``, set later."""
         self.on_documents: list[tuple[type[Body], Callable[[], object]]] = []
         """See ``Feature.documents``."""
+        self.on_training: Callable[[Job], None] = lambda _: None
         self.on_reviews: Callable[[], None] = lambda: None
         self.on_recovery: Callable[[job.Recovered], None] = lambda _: None
         self.on_trust: list[Callable[[], object]] = []
@@ -436,16 +437,17 @@ class EffectRunner:
         # It is temporary: in the trainer's folder it would count against the code's limit.
         return _Output(model.path, answers=model.answers, rows=model.rows)
 
-    def _data(self, the_job: Job) -> LocalData | None:
+    def _data(self, the_job: Job, *, is_asked: bool = False) -> LocalData | None:
         """Return the data that the job may use here.
 
         Call this after the last ``await``, because the operator may withdraw the data at any time.
+        ``is_asked``: the operator wants to try the code, so it needs no approval.
 
         Raises:
             AttemptFailed: its code may not run here any more, or the samples wait for the learning worker.
         """
         allowed, bound = self.permissions(the_job), self.datasets.get(the_job.dataset)
-        if "code" not in allowed:
+        if "code" not in allowed and not is_asked:
             raise AttemptFailed(NOT_ALLOWED, summary=NOT_ALLOWED)
         if bound is None or "data" not in allowed:
             return None
@@ -460,8 +462,8 @@ class EffectRunner:
         data = self._data(the_job)
         return None if self._new_rows.lacks_rows(the_job) else data
 
-    def _required_data(self, the_job: Job) -> LocalData:
-        if (data := self._data(the_job)) is None:
+    def _required_data(self, the_job: Job, *, is_asked: bool = False) -> LocalData:
+        if (data := self._data(the_job, is_asked=is_asked)) is None:
             raise AttemptFailed(f"the job may no longer use the data set {the_job.dataset!r}")
         return data
 
@@ -488,7 +490,7 @@ class EffectRunner:
     async def _naming_bad_rows(self, the_job: Job) -> AsyncIterator[None]:
         """Replace the error of a standing job's code with one that names the row at fault, if there is one.
 
-        Not with ``epsilon``, where no code sees a row without a charge.
+        Not with ``epsilon``, where no row may decide whether the site takes part.
         """
         try:
             yield
@@ -498,6 +500,13 @@ class EffectRunner:
                 await self._new_rows.failed(the_job, data, partial(self._read_rows, the_job, data.cycle))
             raise
 
+    async def try_rows(self, the_job: Job, rows_max: int, *, is_asked: bool) -> RowTrialReply:
+        """See ``Trainers.try_rows`` and ``_data``. Nothing leaves the site, so nothing is charged."""
+        if the_job.base and not self._blobs.is_held(Digest(the_job.base)):  # it is fetched only after the approval
+            the_job = replace(the_job, base=b"")
+        code = await self._code(the_job)
+        return await self._trainers.try_rows(the_job, self._required_data(the_job, is_asked=is_asked), code, rows_max)
+
     def data_fault(self, the_job: Job) -> str:
         """Why a standing job cannot use this site's data, as all members may know it; empty if it can."""
         return self._new_rows.fault(the_job)[0]
@@ -505,6 +514,7 @@ class EffectRunner:
     async def _train(self, effect: job.Train) -> None:
         """Train one update; ends in ``Trained`` or ``AttemptEnded``."""
         the_job = effect.job
+        self.on_training(the_job)
         try:
             self._new_rows.require_rows(the_job)
             base, carried = await self._verified(effect.base), await self._path(effect.carried)

@@ -28,6 +28,7 @@ from agent.daemon.jobs.output import AdminJobLog
 from agent.daemon.jobs.privacy_report import AdminPrivacy
 from agent.daemon.jobs.results import AdminJobResults
 from agent.daemon.jobs.review_log import ReviewLog
+from agent.daemon.jobs.row_trials import RowTrials
 from agent.daemon.jobs.statistics_collection import AdminStatistics
 from agent.daemon.jobs.statistics_contribution import StatisticsContribution
 from agent.daemon.jobs.trainer_settings import limit_trainers
@@ -65,16 +66,21 @@ async def wire_jobs(core: Core, audit: AuditLog) -> JobsFeature:
     """Also removes what trainers have left of jobs that are over."""
     site, driver, store, blobs = core.site, core.driver, core.store, core.blobs
     machines = site.site_jobs.machines
+    code = AdminCode(driver, core.effect_runner, blobs, core.mesh, core.settings.state_dir)
+    row_trials = RowTrials(core, code)
+    site.job_context.notice_refusal = row_trials.notice_refusal
+    site.job_context.machines = machines
     await core.trainers.tidy([job for job, one in machines.items() if not one.is_over])
     datasets = core.effect_runner.datasets
     results = AdminJobResults(driver, blobs, core.mesh, core.trainers, datasets)
     witnesses = BudgetWitnesses(site, store, core.effect_runner.ledgers, core.questions)
     await witnesses.load()
     privacy = AdminPrivacy(site, core.effect_runner.ledgers, core.questions, witnesses)
-    jobs = AdminJobs(site, driver, store, blobs, core.mesh, results, core.obstacles, privacy, core.questions)
+    jobs = AdminJobs(
+        site, driver, store, blobs, core.mesh, results, core.obstacles, privacy, core.questions, row_trials.describe
+    )
     sums = StatisticsContribution(core.settings, driver, audit, core.effect_runner.ledgers)
     statistics = AdminStatistics(site, core.mesh, sums, lambda: (one for one, _ in core.away()))
-    code = AdminCode(driver, core.effect_runner, blobs, core.mesh, core.settings.state_dir)
     reviews, review_log = AdminReviews(site, code, core.questions), ReviewLog(site, store, audit)
     await review_log.open()
     core.effect_runner.on_reviews = review_log.changed
@@ -107,6 +113,7 @@ async def wire_jobs(core: Core, audit: AuditLog) -> JobsFeature:
             *jobs.routes(),
             _contract_route(core),
             *code.routes(),
+            *row_trials.routes(),
             *reviews.routes(),
             *AdminCommittees(driver, audit, lambda machine: barred_members(site, core.mesh, machine)).routes(),
             *AdminInclusionAudit(driver, store, blobs).routes(),
@@ -123,10 +130,10 @@ async def wire_jobs(core: Core, audit: AuditLog) -> JobsFeature:
             answer_with(PRIVACY_SPENDING, witnesses.answer),
             answer_with(PRIVACY_SUCCESSION, witnesses.settle),
         ],
-        checks=[itemized(partial(_checks, core), origins)],
+        checks=[itemized(partial(_checks, core), origins), itemized(row_trials.check)],
         slow_checks=[open_to_members(lambda: [privacy.check(), *witnesses.check()])],
         status=itemized(status),
-        tasks=[review_log.run, witnesses.run],
+        tasks=[review_log.run, witnesses.run, row_trials.run],
         calls=[sums.wrap],
         reconfigure=[reconfigure, sums.reconfigure],
         jobs=jobs,

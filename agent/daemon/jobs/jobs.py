@@ -47,7 +47,7 @@ from agent.federation.state.events import Observed
 from agent.federation.state.history import OUTLIER, split_pooled
 from agent.federation.state.job_register_transitions import JobValue
 from agent.federation.state.tombstone import Tombstone
-from agent.foundation.errors import Busy, Refused
+from agent.foundation.errors import Busy, NotFound, Refused
 from agent.foundation.fleet_answers import merge_unanswered
 from agent.foundation.ids import JobId, SiteId
 from agent.foundation.state_machine_interface import NEVER
@@ -91,12 +91,14 @@ class AdminJobs:
         obstacles: Callable[[], Mapping[SiteId, str]],
         privacy: AdminPrivacy,
         questions: SiteQuestions,
+        describe_rows: Callable[[Job], Json | None] = lambda _: None,
     ) -> None:
         """``obstacles`` returns why living members cannot be called from here."""
         self._site, self._driver, self._mesh = site, driver, mesh
         self._store, self._blobs, self._results = store, blobs, results
         self._name, self._privacy = partial(name_of, site), privacy
         self._questions = questions
+        self._describe_rows = describe_rows
         self._cohorts = JobCohorts(site, mesh, obstacles)
 
     async def jobs(self, age_s: float = LIST_AGE_S) -> list[Json]:
@@ -197,7 +199,7 @@ class AdminJobs:
         changes of the register from this site, seconds each), final_sites [{name, metrics}] (what each site has found
         of the last parameters), privacy (see ``AdminPrivacy.of_job``), gpu_sites [name] (that train on a GPU); and
         what ``watch_job`` says of the result. participants_unanswered and the region's unanswered are as in
-        ``Participants``; unanswered joins them with that of privacy.
+        ``Participants``; unanswered joins them with that of privacy. rows_here: see ``RowTrials.describe``.
 
         Raises:
             NotFound: no such job in the catalog.
@@ -224,6 +226,7 @@ class AdminJobs:
             "election": vacancy,
             "region": region,
             "privacy": privacy,
+            "rows_here": self._describe_rows(machine.job),
             "changes_took_s": list(machine.register.took_s),
             "recoveries": 0 if value is None else value.recoveries,
             "sites_per_round": machine.job.sites_per_round or None,
@@ -326,6 +329,7 @@ class AdminJobs:
         published (name:version, or None). Also trained and left_s, and of the job's file: patience (or None),
         evaluate_only, start (a job's id, ``a file``, or None), rule, bad_sites_max (or None), update_bits, and
         metrics_noise (rows by which each count of a site is typically off; 0: no metrics leave; None: no epsilon).
+        checks [{name, result, reason}] and is_held_back tell how the model has done before its publication.
         A standing job has repeat: its keys, cycle (how many have begun), completed_cycle (the last that has completed
         its rounds, or 0), and versions (the last ones).
 
@@ -500,6 +504,14 @@ class AdminJobs:
         async def show(request: web.Request) -> web.Response:
             return answer(await self.job(request.match_info["job"]))
 
+        async def columns(request: web.Request) -> web.Response:
+            from agent.daemon.jobs.job_warnings import read_last_check  # noqa: PLC0415 - loaded on first use
+
+            check = await read_last_check(self._site.site_jobs.find(request.match_info["job"]), self._blobs)
+            if check is None or not check.columns:
+                raise NotFound("this site does not know which columns the job has read")
+            return answer({"columns": [{"name": column.name, "kind": column.kind} for column in check.columns]})
+
         async def watch(request: web.Request) -> web.StreamResponse:
             return await stream_json(request, self.watch_job(request.match_info["job"]))
 
@@ -531,6 +543,7 @@ class AdminJobs:
             PageRoute("viewer", web.get("/1/jobs", itemized(jobs))),
             web.post("/1/jobs/draft", draft),
             web.get("/1/jobs/{job}", show),
+            web.get("/1/jobs/{job}/columns", columns),
             web.get("/1/jobs/{job}/watch", watch),
         ]
 

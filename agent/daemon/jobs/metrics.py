@@ -5,6 +5,7 @@ from dataclasses import asdict
 from math import sqrt
 
 from agent.daemon.api.json_bodies import Json
+from agent.daemon.jobs.model_checks import list_checks
 from agent.federation.job_state_machine import JobMachine
 from agent.federation.rounds.evaluation import SiteEvaluation
 from agent.federation.state.history import CommittedRound, stored_metrics
@@ -46,6 +47,8 @@ def outcome(machine: JobMachine) -> Json:
         "unreliable_metrics": unreliable(job, dict(result.all_metrics)) if result else [],
         "repeat": job.repeat and {**asdict(job.repeat), **cycles, "versions": versions},
         "deploy_sites": [*job.deploy_sites],
+        "checks": list_checks(job, value),
+        "is_held_back": value is not None and value.is_held_back,
     }
     if value is None:
         return {**settings, "final": None, "best": None, "best_unknown": "", "published": None, "mean_over_sites": []}

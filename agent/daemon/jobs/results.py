@@ -109,7 +109,7 @@ class AdminJobResults:
             raise NotFound(f"the base of {job} is no folder")
         if part == "model" and machine.job.publish_as:
             raise NotFound(f"the model of {job} is a folder for transformers")
-        if part == "model" and value.exported is not None:
+        if part == "model" and value.exported is not None and not value.is_held_back:
             try:
                 return await self._here(machine, value.exported)
             except Unreachable:

@@ -62,6 +62,8 @@ class IsolatedRound:
     """Gives a plain file by its name and subfolder."""
     is_trial: bool = False
     """The data are the author's own, so a failure is raised."""
+    note_failed: Callable[[int], object] = lambda _: None
+    """Gets the number of parts that have failed, for this site's operator alone."""
 
     async def train(self, request: TrainRequest, base: Path, advanced: Callable[[TrainProgress], object]) -> Path:
         """Train from ``base``; return a file with the values of each part's parameters in turn, for the gate alone.
@@ -107,6 +109,7 @@ class IsolatedRound:
             raise failures[0]
         if not all(one.is_alive for one in self.reader.workers):
             raise AttemptFailed("the job was released while it trained")
+        self.note_failed(len(failures))
         return joined
 
     async def _shard(self, number: int, key: bytes) -> LocalData | None:

@@ -24,6 +24,7 @@ from pathlib import Path
 from zlib import crc32
 
 from agent.bundles.answer_checks import FALLBACKS, NAMES, PREDICT, TENSORS, AnswerForm, CheckedRows
+from agent.bundles.code_bundle import Classes
 from agent.drivers.launcher.attempt import LOOK_S, Launcher, delete_earlier_attempts
 from agent.drivers.processes.files_passed_to_workers import opened
 from agent.drivers.processes.job_logs import JobLogs, append
@@ -40,6 +41,7 @@ from agent.drivers.training.trainer_client import PREPARE_S_MAX, JobFiles, JobTr
 from agent.drivers.training.trainer_oom_restart_limit import TrainerMemoryLimits
 from agent.drivers.training.worker_process import WorkerProcess
 from agent.foundation.errors import Busy, Malformed
+from agent.foundation.ids import JobId
 from agent.foundation.valid_name_patterns import JOB_ID
 from agent.training import built_in_metrics
 from agent.training.budget.plan import Plan, plan_for
@@ -57,6 +59,8 @@ from agent.training.trainer_messages import (
     EvaluateRequest,
     ExportRequest,
     InitialiseRequest,
+    InputOrderReply,
+    InputOrderRequest,
     Interrupted,
     LoadCheckReply,
     LoadCheckRequest,
@@ -65,6 +69,8 @@ from agent.training.trainer_messages import (
     OutOfMemory,
     Rank,
     RowCheckRequest,
+    RowTrialReply,
+    RowTrialRequest,
     ServeRequest,
     TrainingTooLong,
     TrainProgress,
@@ -201,6 +207,10 @@ class Trainers:
         """The same, until their process is there; ``release`` removes them."""
         self._erasing: list[str] = []
         """Jobs whose files are being erased, so that no trainer may start."""
+        self._row_trials: dict[str, Job] = {}
+        """The job of each running ``try_rows``, by the id of the trial."""
+        self.on_failed_parts: Callable[[Job, int], object] = lambda _job, _failed: None
+        """See ``IsolatedRound.note_failed``."""
         self._uses = 0
         self._freed = asyncio.Event()
         """Set when a trainer becomes idle or ends."""
@@ -330,7 +340,9 @@ class Trainers:
             lambda data, folder: self._single_use_trainer(job, data, code, folder=folder),
             partial(self._result, job),
             self._is_trial,
+            partial(self.on_failed_parts, job),
         )
+        await self.end_row_trials(lambda tried: tried.code == job.code)  # it could signal other rows to a shard
         async with _time_for_round(job):
             parts = await isolated.train(request, base, advanced)
         update = await self.gate.release(job, request.round, parts, base, is_noiseless=request.is_noiseless)
@@ -451,6 +463,51 @@ class Trainers:
                 if error.summary in (BAD_ROW, COLUMN_UNCLEAR):  # any other says nothing about the rows
                     raise
             return trainer.new_rows
+
+    async def try_rows(self, job: Job, data: LocalData, code: JobFiles | None, rows_max: int) -> RowTrialReply:
+        """Count the rows on which the code fails, in a folder that the job's trainers cannot find.
+
+        Raises:
+            AttemptFailed: the data cannot be read, or the code fails before it gets a row.
+        """
+        trial = replace(job, id=JobId(f"rows{os.urandom(8).hex()}-{os.urandom(4).hex()}"))
+        self._row_trials[trial.id] = job
+        try:
+            async with self._single_use_trainer(trial, data, code, is_loaded=False, folder="trial") as trainer:
+                return await trainer.ask(RowTrialRequest(rows_max), expect=RowTrialReply, timeout_s=PREPARE_S_MAX)
+        finally:
+            del self._row_trials[trial.id]
+            await asyncio.to_thread(shutil.rmtree, self._path(trial.id), ignore_errors=True)
+
+    async def end_row_trials(self, is_meant: Callable[[Job], bool]) -> None:
+        """End ``try_rows`` for these jobs, and delete its files."""
+        for trial, job in [*self._row_trials.items()]:
+            if is_meant(job):
+                await self.release(trial)
+
+    async def match_inputs(
+        self,
+        job: Job,
+        earlier: JobFiles,
+        code: JobFiles,
+        start: Path,
+        outline: DataOutline,
+        classes: tuple[Classes, ...],
+    ) -> tuple[InputOrderReply, Path | None]:
+        """Compare what two codes make of ``start`` on made-up rows; also return a new ``start`` if weights have moved.
+
+        Raises:
+            AttemptFailed: one of them fails.
+        """
+        request = InputOrderRequest("inputs.safetensors", classes)
+        with opened(start) as parameters:
+            async with self._single_use_trainer(job, None, earlier, outline=outline) as trainer:
+                await trainer.ask(request, [parameters], expect=Written, timeout_s=PREPARE_S_MAX)
+            async with self._single_use_trainer(job, None, code, folder=RESULT, outline=outline) as trainer:
+                with opened(self._result(job, request.file)) as trace:
+                    given = [parameters, trace]
+                    reply = await trainer.ask(request, given, expect=InputOrderReply, timeout_s=PREPARE_S_MAX)
+        return reply, self._result(job, request.file, RESULT) if reply.has_moved else None
 
     async def build(self, job: Job, code: JobFiles, data: LocalData | None = None) -> LoadReply:
         """Build the model once in a separate process, and tell what kind it is.
@@ -587,6 +644,7 @@ class Trainers:
         slot, launcher, attempts = self._slots.get(job_id, _Slot()), self._launcher, f"{self._attempts_of(job_id)}*"
         self._erasing.append(job_id)
         try:
+            await self.end_row_trials(lambda tried: tried.id == job_id)
             await self.release(job_id, is_paused=True)
             # An interrupted round holds the lock while it fetches checkpoints and output from the hosts.
             async with asyncio.timeout(ERASE_S_MAX), slot.lock:

@@ -3,7 +3,7 @@
 Phases, and what leads from one to the next:
 
     waiting      -- new parameters of the whole job, or it is cut off --> securing | committing
-    resting      -- a standing job has enough new rows, or no budget ---> committing
+    resting      -- a standing job has enough new rows, or no budget ---> securing | committing
     initialising -- the first parameters are made ----------------------> securing
     collecting   -- enough updates are here ----------------------------> averaging
     collecting   -- the same, in a job that only evaluates -------------> securing
@@ -56,6 +56,15 @@ from agent.federation.rounds.evaluation import (
 from agent.federation.rounds.job_failure_conditions import StalledRound, ends_at_s, over_because
 from agent.federation.rounds.new_rows import RowPoll
 from agent.federation.rounds.participant_count import ParticipantCount
+from agent.federation.rounds.publication_gate import (
+    Measurement,
+    check_start,
+    explain_hold,
+    find_restart,
+    has_trained_start,
+    is_only_noise,
+    measure_base,
+)
 from agent.federation.rounds.region_job_bridge import Plan, WholeJobLink
 from agent.federation.rounds.sampling import sum_order
 from agent.federation.rounds.sharded_averaging import RangeCoordinator, RangesEnded, RangeWorker
@@ -89,13 +98,16 @@ from agent.federation.state.history import RoundHistory
 from agent.federation.state.job_register import Committed, Outcome, Register
 from agent.federation.state.job_register_transitions import (
     NO_FINDINGS,
+    UNPUBLISHED,
     Above,
     Change,
     Contributions,
+    Evaluation,
     Findings,
     JobValue,
     LeftOut,
     Metrics,
+    ModelCheck,
     adopt_above,
     begin_cycle,
     better,
@@ -132,6 +144,8 @@ OUT_OF_REACH_S = 10.0
 """This site resigns after this time if the missing updates are at living sites that it cannot call."""
 BEST_SOUGHT_S = 600.0
 """How long the best round's parameters are looked for: unlike the last ones, a new committee need not have them."""
+OPENING_SOUGHT_S = 120.0
+"""How long a new aggregator waits for the first round's metrics, which come last of the whole history."""
 DATE_LOOK_S = 3600.0
 LOOK_PER_SITE_S = 0.0002
 """Time per site between two checks of a large round.
@@ -157,7 +171,7 @@ Phase = Literal[
 Work = Literal["initialise", "aggregate", "sum ranges", "join ranges", "export"]
 EMPTY_SAMPLED_ROUNDS_MAX = 3
 """Secure sums of a sampled job that may fail in a row: while sites come and go, they disagree about the sample."""
-Timer = Literal["invite", "consider", "base", "adopt", "alone", "work", "begin", "commit", "date", "view"]
+Timer = Literal["invite", "consider", "base", "adopt", "alone", "work", "begin", "commit", "date", "view", "finish"]
 _WORST_FIRST = ("withdrawn", "training", "offered", "invited", "fetched", "out")
 """States of participants; those that a person has to look at come first."""
 
@@ -224,7 +238,7 @@ class Aggregator:
         # The result of the job.
         self._result: Digest | None = None
         """The parameters to export; None until they are chosen, which with ``patience`` waits for the evaluation."""
-        self._chosen_at = NEVER
+        self._chosen_at = self._restart_sought_at = NEVER
         self._exported: tuple[Digest, int] | None = None
         self._not_exported_because = ""
         self._fallback, self._of_export = "", NO_FINDINGS
@@ -257,7 +271,11 @@ class Aggregator:
     @property
     def _is_fresh(self) -> bool:
         """``Contributions.is_fresh`` of the open round."""
-        return self._job.trees is not None and 0 < self._value.round == self._value.cycle.after
+        value = self._value
+        if not 0 < value.round == value.cycle.after:
+            return False
+        last = self._history.content(value.round)
+        return self._job.trees is not None or last is None or last.parameters != value.parameters
 
     # --- start of a phase ------------------------------------------------------------------------
     def begin(self, value: JobValue, now: float) -> None:
@@ -310,9 +328,26 @@ class Aggregator:
             return
         if ends_because:
             self._fail_job(ends_because, now)
+        elif restart := find_restart(self._job, self._value):
+            self._restart_from(restart, now)
         else:
             number, is_fresh = self._value.cycle.number + 1, self._job.trees is not None
             self._commit(begin_cycle(number, self.epoch, self._outbox.operation(), is_fresh=is_fresh), now)
+
+    def _restart_from(self, parameters: Digest, now: float) -> None:
+        """Begin the next cycle from earlier parameters, which a new aggregator may have to fetch."""
+        self._restart_sought_at = min(self._restart_sought_at, now)
+        self._outbox.emit(Label(parameters, self._job.residency))
+        if self._context.is_held(parameters):
+            self._restart_sought_at = NEVER
+            change = begin_cycle(self._value.cycle.number + 1, self.epoch, self._outbox.operation(), restart=parameters)
+            self._secure((parameters,), change, now)
+        elif now - self._restart_sought_at > BEST_SOUGHT_S and not self._context.is_anyone_away():
+            self._fail_job("no site has the parameters of its last good model any more; submit it again", now)
+        else:
+            holders = sources(self._register.voters().everyone, self._context.alive(), self._me)
+            self._outbox.emit(FetchBlob(parameters, holders))
+            self._later("begin", now + FETCH_TIMEOUT_S)
 
     def _check_dates(self, now: float) -> None:
         """Fail the job if its end date has passed, or if it has not begun in time."""
@@ -366,14 +401,9 @@ class Aggregator:
         """End the job once its result is evaluated and, if it is to be published, exported and checked."""
         evaluation, check = self._evaluation, self._export_check
         if self.phase == "exporting" and evaluation.is_done and self._result is None:
-            value = self._value
-            assert value.parameters is not None, "a round was committed"
-            metrics, _ = evaluation.combined()
-            best = better(
-                value.best, value.round, value.parameters, metrics, self._job.best, coverage_by=self._job.coverage_by
-            )
-            self._export(result_of(self._job, best, value.parameters), now)
-        digest, size = self._exported or (None, 0)
+            assert self._value.parameters is not None, "a round was committed"
+            self._export(result_of(self._job, self._find_best(), self._value.parameters), now)
+        digest, _ = self._exported or (None, 0)
         is_exported = not self._job.publish or digest or self._not_exported_because
         self._waiting_for = evaluation.waiting_for or check.waiting_for
         if self.phase != "exporting" or not evaluation.is_done or not is_exported:
@@ -389,12 +419,48 @@ class Aggregator:
             check.stop()
             self._export(self._result, now)
             return
-        (metrics, findings), reason = evaluation.combined(), self._not_exported_because
+        is_compared = self._job.publish and has_trained_start(self._job, self._value.cycle.number)
+        if is_compared and self._history.opening is None and now < self._chosen_at + OPENING_SOUGHT_S:
+            self._waiting_for = "the metrics of the first round"
+            self._later("finish", now + RETRY_S)
+            return
+        self._commit_result(self._check_start() if is_compared else None, now)
+
+    def _find_best(self) -> Evaluation | None:
+        """Return the best round, now that the last one is evaluated too."""
+        job = self._job
+        value = self._value
+        assert value.parameters is not None, "a round was committed"
+        metrics, _ = self._evaluation.combined()
+        return better(value.best, value.round, value.parameters, metrics, job.best, coverage_by=job.coverage_by)
+
+    def _check_start(self) -> ModelCheck:
+        job = self._job
+        result = Measurement(self._evaluation.combined()[0], self._evaluation.by_site)
+        best = self._find_best()
+        if job.patience and best is not None and best.round != self._value.round:
+            result = replace(measure_base(self._history.content(best.round + 1)), metrics=best.all_metrics)
+        if self._value.cycle.versions:  # the cycle has started from a model of this job
+            job = replace(job, is_start_altered=False)
+        earlier = self._context.metrics_of_start(job) if job.is_start_altered else ()
+        return check_start(job, measure_base(self._history.opening), result, earlier)
+
+    def _commit_result(self, start_check: ModelCheck | None, now: float) -> None:
+        """End the job or its cycle, with the exported model unless a check speaks against it."""
+        evaluation = self._evaluation
+        digest, size = self._exported or (None, 0)
+        metrics, findings = evaluation.combined()
+        reason = self._not_exported_because
         if digest is not None:
             findings = replace(findings, answers=self._of_export.answers, rows=self._of_export.rows)
-            findings, why = judged(check.replies.values(), findings)
-            if why:
-                digest, size, reason = None, 0, f"no model was published: {why}"
+            findings, why = judged(self._export_check.replies.values(), findings)
+            of_cycle = (known for known in self._history.rounds.values() if known.round > self._value.cycle.after)
+            rounds = [known.round_metrics for known in of_cycle if known.round_metrics]
+            is_noise = is_only_noise(self._job, Measurement(metrics, evaluation.by_site), rounds)
+            reason = UNPUBLISHED + why if why else explain_hold(self._job, start_check, is_noise=is_noise)
+            if reason:
+                digest = None
+                size = 0
         by_site = self._evaluations_stored(evaluation.by_site)
         change = finish(
             digest,
@@ -407,6 +473,7 @@ class Aggregator:
             by_site,
             findings,
             coverage_by=self._job.coverage_by,
+            start_check=start_check,
         )
         if self._job.repeat:
             unix_ms = max(0, int(1000 * self._context.unix_s(now)))
@@ -1161,6 +1228,8 @@ class Aggregator:
                 self.begin(self._value, now)
             case "commit":
                 self._propose(now, is_retry=True)
+            case "finish":
+                self._finish(now)
             case "date":
                 self._check_dates(now)
 
@@ -1182,6 +1251,6 @@ class Aggregator:
 def not_published(job: JobId, reason: str) -> str:
     """Why a finished job has published no model, and what to do about it."""
     return (
-        f"no model was published: {reason[:REASON_CHARS_MAX]}; its parameters are kept: atoll job result {job}"
+        f"{UNPUBLISHED}{reason[:REASON_CHARS_MAX]}; its parameters are kept: atoll job result {job}"
         " writes them and exports the model again, atoll model push publishes it"
     )

@@ -7,7 +7,7 @@ Sites evaluate a round's parameters when they begin the next round. A job theref
 needs, and that round is evaluated at the end and may still be the best.
 """
 
-from agent.federation.state.job_register_transitions import Evaluation, Metrics, better
+from agent.federation.state.job_register_transitions import Evaluation, JobValue, Metrics, better
 from agent.foundation.ids import Digest
 from agent.wire.catalog_documents import Job
 
@@ -29,3 +29,8 @@ def has_stalled(job: Job, best: Evaluation | None, round_: int, metrics: Metrics
 def result_of(job: Job, best: Evaluation | None, last: Digest) -> Digest:
     """The parameters that become the job's model: those of the best round if it has ``patience``, else the ``last``."""
     return best.parameters if job.patience and best is not None else last
+
+
+def evaluation_of_result(job: Job, value: JobValue) -> Evaluation | None:
+    """The evaluation of the parameters that ``result_of`` names."""
+    return value.best if job.patience and value.best is not None else value.final

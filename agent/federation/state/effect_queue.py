@@ -9,7 +9,7 @@ from itertools import chain
 from typing import NamedTuple, Protocol
 
 from agent.election.committee_selection import Seat
-from agent.federation.state.events import Ask, JobEffect
+from agent.federation.state.events import Ask, JobEffect, Metrics
 from agent.foundation.ids import Digest, SiteId
 from agent.foundation.signer_interface import Signer
 from agent.wire.catalog_documents import Job
@@ -102,6 +102,10 @@ class JobContext(Signer, Protocol):
 
     def is_metered(self, site: SiteId) -> bool:
         """Whether the site's traffic costs money."""
+        ...
+
+    def metrics_of_start(self, job: Job) -> Metrics:
+        """What ``job.start_job`` has reported of its model, if that had the same data set or name; else empty."""
         ...
 
     def may_have_forgotten(self, job: Job) -> bool:

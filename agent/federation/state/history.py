@@ -132,6 +132,9 @@ class RoundHistory:
         self._job, _, self._outbox, self._context = env
         self._sources, self._settled = sources, settled
         self._rounds: dict[int, CommittedRound | RoundSummary] = {}
+        self.opening: Contributions | None = None
+        """The first round of the job or its present cycle, which has evaluated the model that it started from."""
+        self._opening_round = 1
         self._summarised = 0
         """Rounds up to this one are kept as summaries."""
         self.names: set[Digest] = set()
@@ -179,6 +182,10 @@ class RoundHistory:
         """Fetch the contributions that ``value`` names, and those of every round before, back to round ``since``."""
         if value.recoveries > self._recoveries:
             self._recovered(value)
+        if self._opening_round != value.cycle.after + 1 or self.opening is None:
+            self._opening_round = value.cycle.after + 1
+            known = self._rounds.get(self._opening_round)
+            self.opening = known.content if isinstance(known, CommittedRound) else None
         # Rounds that a recovery may have replaced can be checked only along the whole chain.
         self._since = 1 if self._is_doubted and self._rounds else max(1, since)
         if value.contributions is not None and (self._head is None or value.round > self._head[0]):
@@ -231,6 +238,8 @@ class RoundHistory:
             self.names.discard(known.contributions)
         self._rounds[content.round] = CommittedRound(digest, content)
         self.names.add(digest)
+        if content.round == self._opening_round:
+            self.opening = content
         counted = [
             {
                 **{name: metric for name, metric in e.metrics + e.built_in if name not in ROW_KEYS},
@@ -270,6 +279,7 @@ class RoundHistory:
 
     def summarise(self) -> None:
         """Keep only summaries of all rounds: the job is over, and its machine no longer needs the lists."""
+        self.opening = None
         self._summarise_until(max(self._rounds, default=0))
 
     def _summarise_until(self, until: int) -> None:

@@ -50,6 +50,9 @@ VERSIONS_KEPT = 4
 """Published versions that a standing job's register has room for."""
 PAID_FAILURES_MAX = 3
 """Failed cycles in a row that end a job with ``epsilon``: each costs budget, and bad cells do not fail such a job."""
+UNPUBLISHED: Final = "no model was published: "
+HELD_BACK: Final = "the model is held back: "
+"""These begin a ``JobValue.reason``. An older site that takes over keeps the reason, but would drop a new field."""
 SAME_ROWS = 0.02
 """Hold-outs that differ by at most this share count as the same: in a large fleet some site is always missing."""
 
@@ -106,6 +109,15 @@ NO_FINDINGS: Final = Findings()
 
 
 @dataclass(frozen=True, slots=True)
+class ModelCheck:
+    """The outcome of one check of a job's model."""
+
+    result: Annotated[str, AtMost(16)]
+    """A ``CheckResult``."""
+    reason: Annotated[str, AtMost(160)]
+
+
+@dataclass(frozen=True, slots=True)
 class Evaluation:
     """Metrics of some parameters over the hold-outs of all sites that have evaluated them."""
 
@@ -121,6 +133,8 @@ class Evaluation:
     findings: Findings = omitted(NO_FINDINGS)
     rival: Annotated[tuple[float, ...], AtMost(3)] = omitted(())
     """Of the best round: held-out rows and score of a later one that was evaluated on fewer rows (``better``)."""
+    start_check: ModelCheck | None = omitted(None)
+    """How the job's model compares with the one that it started from; set for the last parameters only."""
 
     @property
     def all_metrics(self) -> Metrics:
@@ -278,6 +292,16 @@ class JobValue:
         return self.parameters is None or self.state != "running" or self.is_waiting
 
     @property
+    def is_held_back(self) -> bool:
+        """Whether the last model was not published because of its metrics (``rounds/publication_gate``)."""
+        return self.reason.startswith(HELD_BACK)
+
+    @property
+    def is_unpublished(self) -> bool:
+        """Whether the job or its last cycle has completed its rounds, but has not published the model."""
+        return self.reason.startswith((HELD_BACK, UNPUBLISHED))
+
+    @property
     def completed_cycle(self) -> int:
         """The last cycle of a standing job that has completed its rounds and ended; 0 if there is none."""
         is_open = self.state in ("running", "exporting")
@@ -364,7 +388,7 @@ class Contributions:
     data: DataCheck | None = omitted(None)
     """What the comparison of the sites' columns has found so far."""
     is_fresh: bool = omitted(False)
-    """``base`` does not follow from the round before, because each cycle of trees begins anew."""
+    """``base`` does not follow from the round before, because a cycle begins anew or from an earlier model."""
     at_ms: Counter = omitted(0)
     """When the aggregator completed the round, Unix time; 0 if its release did not record that."""
 
@@ -541,16 +565,16 @@ def better(
     if best is None or (before := _rank(best, best_by)) is None:
         return new
     rows, rows_before = (dict(one.all_metrics).get(coverage_by, 0.0) for one in (new, best))
-    if _are_same_rows(rows, rows_before):
+    if are_same_rows(rows, rows_before):
         return new if rank > before else best
     if rows > rows_before:
         return new
-    if best.rival and _are_same_rows(rows, best.rival[0]):
+    if best.rival and are_same_rows(rows, best.rival[0]):
         return new if rank > max(before, best.rival[1:]) else best
     return replace(best, rival=(rows, *rank))
 
 
-def _are_same_rows(one: float, other: float) -> bool:
+def are_same_rows(one: float, other: float) -> bool:
     """Whether two hold-outs count as the same; so they do if the size of one is not known."""
     return not (one and other) or isclose(one, other, rel_tol=SAME_ROWS)
 
@@ -609,6 +633,7 @@ def finish(
     findings: Findings = NO_FINDINGS,
     *,
     coverage_by: str = "holdout",
+    start_check: ModelCheck | None = None,
 ) -> Change:
     """End the job after its last round.
 
@@ -623,6 +648,7 @@ def finish(
         by_site: the blob with each site's metrics.
         findings: kept with ``metrics``.
         coverage_by: ``Job.coverage_by``.
+        start_check: kept with ``metrics``.
     """
 
     def apply(now: JobValue) -> JobValue | str:
@@ -630,7 +656,7 @@ def finish(
             return f"the job is {now.state}"
         final = evaluation(now.round, now.parameters, metrics) if metrics else None
         if final is not None:
-            final = replace(final, by_site=by_site, findings=findings)
+            final = replace(final, by_site=by_site, findings=findings, start_check=start_check)
         return _with(
             now,
             operation,
@@ -646,8 +672,10 @@ def finish(
     return _fenced(epoch, operation, apply)
 
 
-def begin_cycle(number: int, epoch: int, operation: bytes, *, is_fresh: bool = False) -> Change:
-    """Let a standing job go on from its last parameters, or with ``is_fresh`` from new ones."""
+def begin_cycle(
+    number: int, epoch: int, operation: bytes, *, is_fresh: bool = False, restart: Digest | None = None
+) -> Change:
+    """Let a standing job go on from its last parameters, from ``restart``, or with ``is_fresh`` from new ones."""
 
     def apply(now: JobValue) -> JobValue | str:
         if now.state != "resting" or now.cycle.number != number - 1:
@@ -655,6 +683,8 @@ def begin_cycle(number: int, epoch: int, operation: bytes, *, is_fresh: bool = F
         cycle = replace(now.cycle, number=number, after=now.round)
         if is_fresh:
             cycle, now = replace(cycle, fallback=now.parameters), replace(now, parameters=None, carried=None)
+        elif restart is not None:
+            now = replace(now, parameters=restart, carried=None)
         return _with(now, operation, state="running", cycle=cycle, reason="", best=None, final=None)
 
     return _fenced(epoch, operation, apply)
@@ -673,7 +703,8 @@ def end_cycle(job: Job, unix_ms: int, epoch: int, operation: bytes) -> Change:
             at_ms = max([unix_ms, *(one.published_ms + 1 for one in versions)])  # aggregators' clocks differ
             versions += (CycleVersion(now.cycle.number, now.round, now.exported, now.exported_bytes, at_ms),)
         cycle = replace(now.cycle, ended_ms=unix_ms, versions=versions[-VERSIONS_KEPT:])
-        cycle = replace(cycle, failed=cycle.failed + bool(now.reason), failed_in_row=0)
+        has_failed = bool(now.reason) and not now.is_held_back
+        cycle = replace(cycle, failed=cycle.failed + has_failed, failed_in_row=0)
         if versions:
             now = replace(now, exported=versions[-1].model, exported_bytes=versions[-1].bytes)
         if cycle.is_last(job) or (job.privacy.epsilon and now.reason and not versions):

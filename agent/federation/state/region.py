@@ -20,6 +20,7 @@ from hashlib import sha256
 
 from agent.election.committee_selection import Seat
 from agent.federation.state.effect_queue import JobContext, LivingSites
+from agent.federation.state.events import Metrics
 from agent.federation.state.job_register_transitions import Contribution, Contributions
 from agent.foundation.ids import Digest, JobId, SiteId
 from agent.wire.catalog_documents import Job, Region
@@ -157,6 +158,10 @@ class RegionContext:
     def is_metered(self, site: SiteId) -> bool:
         """See ``JobContext``."""
         return self._around.is_metered(site)
+
+    def metrics_of_start(self, job: Job) -> Metrics:  # noqa: ARG002 - the protocol's shape
+        """As for the whole job."""
+        return self._around.metrics_of_start(self._whole)
 
     def may_have_forgotten(self, job: Job) -> bool:  # noqa: ARG002 - the protocol's shape
         """As for the whole job."""

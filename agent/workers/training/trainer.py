@@ -56,6 +56,8 @@ from agent.training.trainer_messages import (
     ExportRequest,
     ForkRequest,
     InitialiseRequest,
+    InputOrderReply,
+    InputOrderRequest,
     InputsReply,
     InputsRequest,
     LoadCheckReply,
@@ -67,6 +69,8 @@ from agent.training.trainer_messages import (
     PrepareRequest,
     Rank,
     RowCheckRequest,
+    RowTrialReply,
+    RowTrialRequest,
     ServeRequest,
     ShardRequest,
     TrainerReady,
@@ -115,13 +119,15 @@ from agent.workers.training.load_check import check_load
 from agent.workers.training.metrics_validation import compared, differing, results
 from agent.workers.training.moved_classes import move_classes
 from agent.workers.training.naming.made_up_data import check_same, image_size, made_up_inputs, made_up_table, specs_of
-from agent.workers.training.naming.row_tables import Sample, kept_rows, made_up_sample, real_sample, table_of
+from agent.workers.training.naming.preprocessing import Preprocessing
+from agent.workers.training.naming.row_tables import Sample, column_of, kept_rows, made_up_sample, real_sample, table_of
 from agent.workers.training.private.clipped_gradients import unchanged
 from agent.workers.training.private.dp_sgd import PrivateData, train_privately
 from agent.workers.training.private.made_up_tables import made_up_tables
 from agent.workers.training.private.model_check import check_model
 from agent.workers.training.private.row_counts import count_predicted_rows, count_rows
 from agent.workers.training.private.row_samples import RowSamples
+from agent.workers.training.private.row_trial import RowTrial
 from agent.workers.training.private.shard_files import read_shard, rows_of_shard, write_shard
 from agent.workers.training.recipes import shipped as recipes
 from agent.workers.training.recipes.trees.columns import bundle_of as bundle_of_trees
@@ -245,6 +251,10 @@ class Trainer:
                 return self._check_load(is_made_up=is_made_up)
             case RowCheckRequest(), []:
                 return self._check_rows()
+            case RowTrialRequest(rows_max), []:
+                return self._try_rows(rows_max)
+            case InputOrderRequest() as request, [parameters, *earlier]:
+                return self._probe_inputs(request, bytes(mapped(parameters)), earlier)
             case ShardRequest(number, key, file), []:
                 return self._write_shard(number, key, file)
             case InitialiseRequest(file, needs_example), [*start]:
@@ -473,6 +483,18 @@ class Trainer:
         return check_load(self._bundle, self._source, table)
 
     def _check_rows(self) -> Written:
+        code, model, tables = self._build_without_load()
+        for table in tables:
+            require_good_rows(code, model, table, self._prepared_job().batch)
+        return Written()
+
+    def _try_rows(self, rows_max: int) -> RowTrialReply:
+        code, model, tables = self._build_without_load()
+        freeze_statistics(model, self._share)
+        with code.reported():
+            return RowTrial(self._prepared_job(), code, model, tables[0], self._place("checkpoint")).run(rows_max)
+
+    def _build_without_load(self) -> tuple[JobCode, nn.Module, Sequence[ColumnTable]]:
         if self._bundle is None or self._tables is None:
             raise UsageError("this trainer was given no data")
         self._seal(self._linked_images())
@@ -481,8 +503,23 @@ class Trainer:
         model = code.model(self._tables[0])
         if self._base is not None:
             self._base.load(model, self._share)
-        for table in self._tables:
-            require_good_rows(code, model, table, self._prepared_job().batch)
+        return code, model, self._tables
+
+    def _probe_inputs(
+        self, request: InputOrderRequest, start: bytes, earlier: Sequence[int]
+    ) -> InputOrderReply | Written:
+        from agent.workers.training.moved_inputs import InputProbe  # noqa: PLC0415 - only commands need it
+
+        assert self._bundle is not None, "prepared together with the job"
+        model, _ = self._initial()
+        start_from(start, model, self._share, {len(column.names) for column in self._bundle.classes})
+        bundle = replace(self._bundle, classes=request.classes)
+        columns = [column_of(info, bundle, is_folder=False) for info in self._use.columns]
+        code = Preprocessing(self._loaded_code().function, ())
+        probe = InputProbe(model, code, columns, self._exporter(model).input_shape())
+        if earlier:
+            return probe.match(bytes(mapped(earlier[0])), start, self._place(request.file))
+        probe.write_trace(self._place(request.file))
         return Written()
 
     def _linked_images(self) -> Sequence[Path]:

@@ -96,7 +96,7 @@ class Sites:
             return job if job["state"] == "finished" else None
 
         job = wait_for(ended, 2000, "the job ends")
-        assert "NOT CHECKED" not in second.cli("job", "show", job["id"]).stdout
+        assert "check of export: passed" in second.cli("job", "show", job["id"]).stdout
         second.cli("job", "result", job["id"], "--out", str(folder / "out"), timeout_s=600)
         assert not (folder / "out/model.onnx").exists()
 

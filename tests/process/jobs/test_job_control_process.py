@@ -146,6 +146,24 @@ def test_a_job_goes_on_from_the_result_of_another(sites: list[Daemon], stopped: 
     assert shown["final"]["loss"] == pytest.approx(float(wanted), abs=1e-5)
 
 
+def test_each_input_keeps_its_weights_when_a_start_had_another_order(sites: list[Daemon], stopped: dict) -> None:
+    swapped = CODE.replace('table["a"], table["b"]', 'table["b"], table["a"]')
+    shown = run_job(sites, swapped, start=stopped["id"], evaluate_only=True)
+    assert shown["final"]["loss"] == pytest.approx(stopped["best"]["loss"], abs=1e-5)
+
+
+def test_a_model_that_is_worse_than_in_the_job_of_its_start_is_held_back(sites: list[Daemon], stopped: dict) -> None:
+    hub = sites[0]
+    negated = CODE.replace("return torch.stack", "return -torch.stack")
+    shown = run_job(sites, negated, start=stopped["id"], rounds=1, publish="ill")
+    assert (shown["state"], shown["published"], shown["is_held_back"]) == ("failed", None, True)
+    told = hub.cli("job", "show", shown["id"]).stdout
+    assert "check of start: FAILED: accuracy is 0." in told
+    assert "check of export: passed" in told
+    hub.cli("job", "result", shown["id"], "--out", str(hub.folder / "held"))
+    hub.cli("model", "push", str(hub.folder / "held/model.onnx"), "--name", "anyway")
+
+
 def test_a_job_only_evaluates(sites: list[Daemon], stopped: dict) -> None:
     hub = sites[0]
     shown = run_job(sites, start=f"{stopped['id']}:final", evaluate_only=True, rounds=20)

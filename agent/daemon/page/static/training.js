@@ -18,6 +18,7 @@ const DOING = {
   offline: ["bad", "offline"],
 };
 const OUTSTANDING = ["invited", "waiting", "queued", "training", "offering", "offered", "offline"];
+const RESULTS = { passed: "good", failed: "bad", not_measured: "warning" };
 const NAMED_MAX = 5;
 export const ENDED = ["finished", "failed", "cancelled"];
 const ENDS = { finished: "all rounds are done", cancelled: "an admin has cancelled it" };
@@ -268,7 +269,7 @@ function drawWarnings(place, warnings) {
 }
 
 function drawResult(place, job) {
-  const key = JSON.stringify([job.state, job.final, job.best, job.published]);
+  const key = JSON.stringify([job.state, job.final, job.best, job.published, job.checks]);
   if (place.dataset.key === key) return;
   place.dataset.key = key;
   if (![...ENDED, "resting"].includes(job.state) || !job.round) return place.replaceChildren();
@@ -283,7 +284,9 @@ function drawResult(place, job) {
       job.metrics_noise === 0 && element("li", {}, "With this kind of noise, no metrics leave a site."),
       job.metrics_noise > 0 && element("li", {}, `Metrics and samples are estimates: each count of each site is off by about ${Math.max(1, Math.round(job.metrics_noise))} of its held-out rows.`),
       job.final?.is_personal && element("li", {}, "These metrics need tensors that stay at each site; the result's files lack them."),
-      job.published && element("li", {}, "Published as ", element("a", { href: `#/models/${encodeURIComponent(job.published.split(":")[0])}` }, job.published)),
+      ...job.checks.map((check) => element("li", {}, `Check of ${check.name}: `, badge(RESULTS[check.result] ?? "off", check.result.replace("_", " ")), ` ${check.reason}`)),
+      job.is_held_back && element("li", {}, job.reason),
+      job.published && element("li", {}, job.is_held_back ? "The last published version is still " : "Published as ", element("a", { href: `#/models/${encodeURIComponent(job.published.split(":")[0])}` }, job.published)),
       !job.final?.is_personal && link("model", "Save the model (ONNX)"),
       link("final", "Save the last parameters (safetensors)"),
       job.best && link("best", `Save the best parameters, of round ${job.best.round}`),

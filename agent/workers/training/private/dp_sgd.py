@@ -76,7 +76,7 @@ class PrivateData:
         if class_weights is not None and not (any(weights) and all(0 <= one < math.inf for one in weights)):
             raise AttemptFailed(NOT_WEIGHTS, summary=NOT_WEIGHTS)
         shares = {number: one / max(weights) for number, one in enumerate(weights)}
-        return self._steps(partial(_loss_of_row, self._model, loss), shares)
+        return self._steps(partial(loss_of_row, self._model, loss), shares)
 
     def _steps(self, losses: Callable[[Tensor, Tensor], Tensor], shares: dict[int, float]) -> Iterator[int]:
         job, plan, samples = self._job, self._plan, self._samples
@@ -152,7 +152,8 @@ def train_privately(model: nn.Module, data: PrivateData, learning_rate: float) -
                 one.add_(one.grad, alpha=-learning_rate)  # type: ignore[arg-type]
 
 
-def _loss_of_row(model: nn.Module, loss: Loss | None, inputs: Tensor, targets: Tensor) -> Tensor:
+def loss_of_row(model: nn.Module, loss: Loss | None, inputs: Tensor, targets: Tensor) -> Tensor:
+    """Return the job's ``loss``, or that of the default training."""
     outputs = prediction(model(inputs))
     if loss is not None:
         return loss(outputs, targets).mean()

@@ -225,9 +225,9 @@ def test_the_last_line_of_a_watch_tells_what_the_job_has_made(canned: "CannedSit
 @pytest.mark.parametrize(
     ("noise", "final", "said", "unsaid"),
     [
-        (None, RESULT, "no site has evaluated the published file", "NOISE"),
+        (None, RESULT, "the published file was evaluated at no site", "NOISE"),
         (None, None, "no site with data was available", "epsilon"),
-        (9.4, RESULT, "each count of each site is off by about 9 of", "no site has evaluated"),
+        (9.4, RESULT, "each count of each site is off by about 9 of", "no site with data"),
         (9.4, None, "only the built-in metrics of a classifier", "NOISE"),
         (0.0, None, "no metrics leave a site with unit", "no site with data"),
     ],

@@ -11,6 +11,7 @@ from agent.federation.state.job_register_transitions import (
     Change,
     Evaluation,
     JobValue,
+    ModelCheck,
     adopt_above,
     better,
     blob_digest,
@@ -211,7 +212,9 @@ def test_two_rounds_with_as_many_metrics_as_may_be_fit_into_a_register() -> None
     )
     for one in (metrics, tuple((name.replace("1", "\N{KANGXI RADICAL ONE}"), 0.1) for name, _ in metrics)):
         judged = evaluation(9, four, (*one, ("sites", 4.0)))
-        held = replace(full, best=judged, final=replace(judged, by_site=four))
+        held = replace(
+            full, best=judged, final=replace(judged, by_site=four, start_check=ModelCheck("r" * 16, "w" * 160))
+        )
         assert len(encode_value(held)) <= REGISTER_VALUE_BYTES_MAX
         assert decode(encode_value(held)) == held
     assert dict(evaluation(9, four, metrics).all_metrics) == {**dict.fromkeys(names, 0.5), "holdout": 0.5}

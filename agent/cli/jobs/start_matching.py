@@ -1,0 +1,114 @@
+"""Makes sure that a job's ``start`` answers as it did in the job that has trained it.
+
+Weights follow inputs that have moved before the file is uploaded, so sites of every release get the right ones. If the
+answers may still differ, the job says so, and its result has to reach the earlier job's metrics.
+"""
+
+import asyncio
+import base64
+import sys
+from collections.abc import Callable
+from dataclasses import replace
+from functools import partial
+from pathlib import Path
+
+from agent.bundles.code_bundle import Classes, CodeBundle, SourceFile
+from agent.bundles.missing_packages import lacking
+from agent.cli.jobs.checks_without_data import LOGS
+from agent.cli.jobs.start_parameters import Start
+from agent.cli.shared.catalog_document_submission import find_body
+from agent.cli.shared.client import AdminClient
+from agent.cli.shared.output import clean
+from agent.distribution.manifest import build, digest_of, encode
+from agent.drivers.system.installed_packages import version_of
+from agent.drivers.training.processes import Trainers
+from agent.drivers.training.trainer_client import JobFiles
+from agent.foundation.errors import AtollError, NotFound, UsageError
+from agent.training.trainer_messages import DataOutline, InputOrderReply
+from agent.wire.catalog_documents import NO_PRIVACY, Job
+from agent.wire.data_report import ColumnInfo
+from agent.wire.limits import CHUNK_BYTES
+
+CONSEQUENCE = "A result that is clearly worse than that job's is not published (docs/train/experiments.md)"
+
+
+def match_start(start: Start, bundle: CodeBundle | None, base: Path | None, connect: Callable[[], AdminClient]) -> bool:
+    """Move the weights in ``start.path`` if necessary; return ``Job.is_start_altered``."""
+    if bundle is None or not start.is_result:
+        return False
+    try:
+        difference = _find_difference(connect(), start, bundle, base)
+    except AtollError as error:
+        why = str(error).removesuffix(LOGS)
+        difference = f"the base and inputs of {start.job} cannot be compared, so keep them as they were: {why}"
+    if difference:
+        print(clean(f"atoll: {difference}. {CONSEQUENCE}"), file=sys.stderr)
+    return bool(difference)
+
+
+def _find_difference(client: AdminClient, start: Start, bundle: CodeBundle, base: Path | None) -> str:
+    earlier = find_body(client, Job, "job", start.job)
+    if earlier is None or not earlier.code:
+        raise NotFound("this site knows no code of that job")
+    if bundle.is_detector and _read_code(client, earlier, bundle).classes != bundle.classes:
+        return ""  # the recipe has rebuilt the base for the new classes
+    if earlier.base != (_digest(base) if base else b""):
+        return f"{start.job} had another base, so its parameters may not fit this one; name the same base to keep them"
+    if bundle.has_base_folder:  # a model of transformers takes its inputs by name
+        return ""
+    code = _read_code(client, earlier, bundle)
+    if [file.content for file in code.files] == [file.content for file in bundle.files]:
+        return ""
+    _require_comparable(client, earlier, start, bundle)
+    columns = client.get(f"/1/jobs/{earlier.id}/columns")["columns"]
+    outline = DataOutline(tuple(ColumnInfo(column["name"], column["kind"]) for column in columns))
+    reply = asyncio.run(_compare_inputs(earlier, code, bundle, base, start, outline))
+    if reply.has_moved:
+        print(clean(f"atoll: {start.job} had its inputs in another order; each keeps its weights"), file=sys.stderr)
+    if reply.is_alike:
+        return ""
+    return f"with this code, the parameters of {start.job} may give other answers; compare its inputs and their scales"
+
+
+def _require_comparable(client: AdminClient, earlier: Job, start: Start, bundle: CodeBundle) -> None:
+    if missing := lacking(("torch", *bundle.needs), version_of):
+        raise UsageError(f"this machine lacks {missing}")
+    if any(row["digest"] == earlier.code.hex() and row["refused"] for row in client.get("/1/code")["code"]):
+        raise UsageError("its code is revoked at this site")
+    rounds = client.get(f"/1/jobs/{earlier.id}")["rounds_done"]
+    if _digest(start.source).hex() not in {row["parameters"] for row in rounds}:  # its author may have moved them
+        raise UsageError("the file differs from the parameters of its rounds")
+
+
+def _digest(path: Path) -> bytes:
+    with path.open("rb") as file:
+        return digest_of(encode(build(iter(partial(file.read, CHUNK_BYTES), b""))))
+
+
+def _read_code(client: AdminClient, job: Job, like: CodeBundle) -> CodeBundle:
+    found = client.get(f"/1/code/{job.code.hex()}")
+    return CodeBundle(
+        found["main"],
+        tuple(SourceFile(file["path"], base64.b64decode(file["content"])) for file in found["files"]),
+        classes=tuple(Classes(column, tuple(names)) for column, names in found["classes"].items()),
+        share=like.share,
+        types=tuple(found["types"].items()),
+    )
+
+
+async def _compare_inputs(
+    earlier: Job, code: CodeBundle, bundle: CodeBundle, base: Path | None, start: Start, outline: DataOutline
+) -> InputOrderReply:
+    before = JobFiles(start.path.with_name("earlier-code"), base)
+    before.code.write_bytes(code.packed())
+    now = JobFiles(start.path.with_name("code"), base)
+    now.code.write_bytes(replace(bundle, wheels=()).packed())
+    job = replace(earlier, publish="", publish_as="", privacy=NO_PRIVACY, correction="none")
+    trainers = Trainers(jobs_dir=start.path.with_name("jobs"))
+    try:
+        reply, moved = await trainers.match_inputs(job, before, now, start.source, outline, code.classes)
+    finally:
+        await trainers.close()
+    if moved is not None:
+        start.replace_tensors(moved)
+    return reply

@@ -1,0 +1,101 @@
+"""Lists the checks of a job's model, each as passed, failed or not measured."""
+
+from math import sqrt
+
+from agent.bundles.answer_checks import HELD_OUT, SOME_HELD_OUT, TENSORS
+from agent.daemon.api.json_bodies import Json
+from agent.federation.rounds.early_stopping import evaluation_of_result
+from agent.federation.rounds.publication_gate import DEVIATIONS, ONLY_NOISE, has_trained_start, share_variance
+from agent.federation.state.job_register_transitions import (
+    NO_FINDINGS,
+    SKILL_LEAST,
+    Evaluation,
+    Findings,
+    JobValue,
+    ModelCheck,
+)
+from agent.foundation.check_result import CheckResult
+from agent.wire.catalog_documents import Job
+
+AUC_OF_GUESSES = 0.5
+NO_METRICS = ModelCheck(CheckResult.NOT_MEASURED, "no metrics of the result are known here")
+
+
+def list_checks(job: Job, value: JobValue | None) -> list[Json]:
+    """Return name, result and reason of each check that applies; none until the job or cycle has a result."""
+    if value is None or not _has_result(value):
+        return []
+    checks = {"learning": _check_learning(job, value)}
+    if job.publish:
+        findings = value.final.findings if value.final else NO_FINDINGS
+        if has_trained_start(job, value.cycle.number):
+            checks["start"] = _read_start_check(value.final)
+        checks["export"] = _check_export(job, value, findings)
+        if job.code and findings.answers != TENSORS:
+            checks["answers"] = _check_answers(findings)
+    return [{"name": name, "result": str(check.result), "reason": check.reason} for name, check in checks.items()]
+
+
+def _has_result(value: JobValue) -> bool:
+    if value.state == "resting":
+        return bool(value.round) and not value.cycle.failed_in_row
+    return value.state == "finished" or value.final is not None or value.is_unpublished
+
+
+def _check_learning(job: Job, value: JobValue) -> ModelCheck:
+    if ONLY_NOISE in value.reason:
+        return ModelCheck(CheckResult.FAILED, ONLY_NOISE)
+    result = evaluation_of_result(job, value)
+    if result is None or not result.metrics:
+        return NO_METRICS
+    metrics = dict(result.all_metrics)
+    if job.privacy.epsilon:
+        return _check_noisy_learning(job, metrics)
+    if "accuracy" not in metrics or metrics.get("chance", 1.0) >= 1:
+        return ModelCheck(CheckResult.NOT_MEASURED, "only a classifier's built-in metrics tell what guessing reaches")
+    figures = f"accuracy is {metrics['accuracy']:.4g}, and guessing reaches {metrics['chance']:.4g}"
+    if result.is_at_chance and metrics["accuracy"] - metrics["chance"] > SKILL_LEAST * (1 - metrics["chance"]):
+        return ModelCheck(CheckResult.NOT_MEASURED, f"{figures}, on too few held-out rows to tell")
+    return ModelCheck(CheckResult.FAILED if result.is_at_chance else CheckResult.PASSED, figures)
+
+
+def _check_noisy_learning(job: Job, metrics: dict[str, float]) -> ModelCheck:
+    if "auc" not in metrics:
+        return ModelCheck(CheckResult.NOT_MEASURED, "these noisy counts do not tell what guessing reaches")
+    figure = f"auc is {metrics['auc']:.4g}"
+    if metrics["auc"] - AUC_OF_GUESSES > DEVIATIONS * sqrt(share_variance(job, "auc", metrics)):
+        return ModelCheck(CheckResult.PASSED, f"{figure}, and guessing reaches {AUC_OF_GUESSES}")
+    return ModelCheck(CheckResult.NOT_MEASURED, f"{figure}, which noise alone may explain; test the model before use")
+
+
+def _read_start_check(final: Evaluation | None) -> ModelCheck:
+    if final is None or not final.metrics:
+        return NO_METRICS
+    return final.start_check or ModelCheck(CheckResult.NOT_MEASURED, "a site with an older Atoll has aggregated")
+
+
+def _check_export(job: Job, value: JobValue, findings: Findings) -> ModelCheck:
+    if findings.refuted_by:
+        return ModelCheck(CheckResult.FAILED, f"the file gives other results at {_count_sites(findings.refuted_by)}")
+    if value.is_unpublished and not value.is_held_back:
+        return ModelCheck(CheckResult.FAILED, "there is no usable file; the job's reason says why")
+    if findings.checked_by:
+        return ModelCheck(CheckResult.PASSED, f"the file reaches these metrics at {_count_sites(findings.checked_by)}")
+    why = "no site is known to have evaluated the file"
+    if job.privacy.epsilon:
+        why = "with epsilon, no site evaluates the file; atoll job try does, on your own data"
+    return ModelCheck(CheckResult.NOT_MEASURED, why)
+
+
+def _check_answers(findings: Findings) -> ModelCheck:
+    if findings.refuted_by or not findings.rows:
+        return ModelCheck(CheckResult.NOT_MEASURED, "it is not confirmed that requests get what was evaluated")
+    if findings.rows == SOME_HELD_OUT:
+        return ModelCheck(CheckResult.FAILED, "as requests, some held-out rows get no answer")
+    if findings.rows == HELD_OUT:
+        return ModelCheck(CheckResult.PASSED, f"compared on the held-out rows of {_count_sites(findings.answered_by)}")
+    return ModelCheck(CheckResult.PASSED, "compared on generated rows only")
+
+
+def _count_sites(count: int) -> str:
+    return f"{count} site{'s' * (count != 1)}"

@@ -1,0 +1,244 @@
+"""Decides from a job's metrics whether its model is held back instead of published.
+
+A model is held back only on clear evidence: it is worse than the one that it started from, or a job with ``epsilon``
+has used next to no rows. Only figures that have left the sites already are read, so this costs no privacy.
+"""
+
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass, field
+from math import sqrt
+from typing import Final
+
+from agent.federation.state.job_register_transitions import (
+    HELD_BACK,
+    Contributions,
+    JobValue,
+    Metrics,
+    ModelCheck,
+    are_same_rows,
+)
+from agent.federation.state.metric_averaging import RoundMetrics, combine_metrics, metrics_of_round
+from agent.foundation.check_result import CheckResult
+from agent.foundation.ids import Digest, SiteId
+from agent.training.budget.plan import metrics_noise
+from agent.wire.catalog_documents import Job
+
+DEVIATIONS: Final = 2.0
+"""A difference is clear beyond this many standard errors."""
+SHARE_MARGIN_MIN: Final = 0.02
+RELATIVE_MARGIN_MIN: Final = 0.1
+LOSS_MARGIN_MIN: Final = 0.05
+"""Smaller changes of a share, an error and a classifier's loss are the usual ups and downs of training."""
+SHARE_MARGIN_MAX: Final = 0.25
+ROWS_MIN: Final = 20
+"""With a wider margin or fewer rows, a ruined model could pass."""
+SHARES: Final = ("accuracy", "auc", "f1")
+ERRORS: Final = ("-loss", "-mse", "-mae", "-rmse")
+OF_RARE_CLASS: Final = ("auc", "f1", "precision", "recall")
+BINARY_CELLS: Final = 16
+OTHER_CELLS: Final = 2
+"""The noisy counts of a site, for two classes and for more (``agent.training.budget.noisy_counts``)."""
+USUAL_HOLDOUT: Final = 0.1
+CLIPPED_MEAN: Final = 0.4
+"""The mean of Gaussian noise whose negative values become 0, in deviations."""
+ONLY_NOISE: Final = "it is probably noise, because the code has used next to none of the held-out rows"
+
+
+@dataclass(frozen=True, slots=True)
+class Measurement:
+    """The metrics of some parameters."""
+
+    metrics: Metrics = ()
+    by_site: Mapping[SiteId, Metrics] = field(default_factory=dict)
+    """Empty if only their sum is known."""
+
+
+@dataclass(frozen=True, slots=True)
+class _Change:
+    """One metric before and after training."""
+
+    text: str
+    gain: float
+    margin: float
+    is_precise: bool
+
+
+def measure_base(content: Contributions | None) -> Measurement:
+    """Return what a round has found about the parameters that it started from."""
+    if content is None:
+        return Measurement()
+    punctual = [entry for entry in content.entries if not entry.round]
+    metrics = metrics_of_round(content).metrics
+    if any(entry.region for entry in punctual):
+        return Measurement(metrics)
+    by_site = {entry.site: entry.built_in + entry.metrics for entry in punctual if entry.metrics}
+    return Measurement((*metrics, ("sites", float(len(punctual)))), by_site)
+
+
+def has_trained_start(job: Job, cycle: int) -> bool:
+    """Whether there is a model to compare with, and not just random parameters."""
+    return bool(job.start or job.base or cycle > 1)
+
+
+def check_start(job: Job, start: Measurement, result: Measurement, earlier: Metrics) -> ModelCheck:
+    """Compare the result with the first parameters of the job or cycle.
+
+    ``earlier``: what the job of ``start`` has reported; it counts with ``Job.is_start_altered``.
+    """
+    if job.repeat and job.trees:
+        return ModelCheck(CheckResult.NOT_MEASURED, "each cycle grows its trees anew; use a rollout with better_on")
+    check = _compare_on_same_rows(job, start, result)
+    if check.result == CheckResult.FAILED or not job.is_start_altered:
+        return check
+    if not earlier:
+        why = "start may answer otherwise than in its own job, whose metrics are unknown or of other data"
+        return ModelCheck(CheckResult.NOT_MEASURED, why)
+    return compare(job, earlier, result.metrics, "in the job of start")
+
+
+def _compare_on_same_rows(job: Job, start: Measurement, result: Measurement) -> ModelCheck:
+    common = sorted(start.by_site.keys() & result.by_site.keys())
+    if common and start.by_site.keys() != result.by_site.keys():
+        return compare(job, _average(start, common), _average(result, common))
+    sizes = [dict(measured.metrics).get(job.coverage_by, 0.0) for measured in (start, result)]
+    if common or (job.coverage_by and are_same_rows(*sizes)):
+        return compare(job, start.metrics, result.metrics)
+    # Other sites may have harder rows, so only a far worse result is clear.
+    check = compare(job, start.metrics, result.metrics, widening=3.0)
+    if check.result == CheckResult.PASSED:
+        return ModelCheck(CheckResult.NOT_MEASURED, f"{check.reason}, but at other sites")
+    return check
+
+
+def _average(measured: Measurement, sites: list[SiteId]) -> Metrics:
+    mean = combine_metrics((0, dict(measured.by_site[site]), False) for site in sites)
+    return (*mean.metrics, ("sites", float(len(sites))))
+
+
+def compare(
+    job: Job, start: Metrics, result: Metrics, when: str = "before training", widening: float = 1.0
+) -> ModelCheck:
+    """Fail if a deciding metric is clearly worse and none is clearly better; ``widening`` multiplies the margins."""
+    before = dict(start)
+    after = dict(result)
+    if not (before.get("holdout") and after.get("holdout")):
+        return ModelCheck(CheckResult.NOT_MEASURED, "the sites have not reported metrics of both start and result")
+    changes = [_measure_change(job, metric, before, after) for metric in _choose_metrics(job, {*before} & {*after})]
+    if not changes:
+        return ModelCheck(CheckResult.NOT_MEASURED, "no metric is known to decide; name one as best in the job file")
+    for change in changes:
+        if change.gain > widening * change.margin:
+            return ModelCheck(CheckResult.PASSED, f"{change.text} {when}")
+    for change in changes:
+        if -change.gain > widening * change.margin:
+            return ModelCheck(CheckResult.FAILED, f"{change.text} {when}")
+    if changes[0].is_precise:
+        return ModelCheck(CheckResult.PASSED, f"{changes[0].text} {when}")
+    return ModelCheck(CheckResult.NOT_MEASURED, f"{changes[0].text} {when}, on too few held-out rows to tell")
+
+
+def _choose_metrics(job: Job, known: set[str]) -> list[str]:
+    """Return the deciding metrics, written as ``Job.best`` is."""
+    if job.best.removeprefix("-") in known:
+        return [job.best]
+    shares: list[str] = [name for name in SHARES if name in known]
+    return shares or [name for name in ERRORS if name.removeprefix("-") in known][:1]
+
+
+def _measure_change(job: Job, metric: str, before: dict[str, float], after: dict[str, float]) -> _Change:
+    name = metric.removeprefix("-")
+    text = f"{name} is {after[name]:.4g}, and was {before[name]:.4g}"
+    gain = after[name] - before[name]
+    if metric == name and 0 <= before[name] <= 1 and 0 <= after[name] <= 1:
+        error = sqrt(share_variance(job, name, before) + share_variance(job, name, after))
+        margin = max(SHARE_MARGIN_MIN, DEVIATIONS * error)
+        return _Change(text, gain, margin, margin <= SHARE_MARGIN_MAX)
+    # Sites report no spread. That of a mean of squared Gaussian errors is sqrt(2 / rows) of itself, and there are two.
+    rows = max(1.0, min(before["holdout"], after["holdout"]))
+    margin = abs(before[name]) * max(RELATIVE_MARGIN_MIN, DEVIATIONS * sqrt(4 / rows))
+    if name == "loss" and "accuracy" in before:
+        margin = max(margin, LOSS_MARGIN_MIN)
+    return _Change(text, gain if metric == name else -gain, margin, rows >= ROWS_MIN)
+
+
+def share_variance(job: Job, name: str, metrics: Mapping[str, float]) -> float:
+    """Estimate the variance of a metric between 0 and 1, from sampling (Agresti and Coull 1998) and from noise."""
+    rows = metrics.get("holdout", 0.0)
+    if name in OF_RARE_CLASS:
+        rows *= _rare_share(metrics)
+    rows = max(1.0, rows)
+    share = (min(max(metrics[name], 0.0), 1.0) * rows + 2) / (rows + 4)
+    sites = max(1.0, metrics.get("sites", job.sites_min))
+    return share * (1 - share) / rows + sites * (_site_noise(job, metrics) / rows) ** 2 / 2
+
+
+def _rare_share(metrics: Mapping[str, float]) -> float:
+    """Estimate the share of the rows that have or get a rare class; only those tell about its metrics."""
+    if "chance" in metrics:
+        return 1 - metrics["chance"]
+    if "accuracy" in metrics and metrics.get("f1", 1.0) < 1:
+        return min(1.0, (1 - metrics["accuracy"]) / (1 - metrics["f1"])) / 2
+    return 0.5
+
+
+def _site_noise(job: Job, metrics: Mapping[str, float]) -> float:
+    """Return the deviation of the noise on the number of rows that one site has evaluated."""
+    if not job.privacy.epsilon:
+        return 0.0
+    has_many_classes = "accuracy" in metrics and "f1" not in metrics
+    return metrics_noise(job) * sqrt(OTHER_CELLS if has_many_classes else BINARY_CELLS)
+
+
+def is_only_noise(job: Job, result: Measurement, rounds: Sequence[RoundMetrics]) -> bool:
+    """Whether noise explains all rows that were evaluated, although the sites have enough rows to stand out from it.
+
+    A row on which the code fails is in no count. All ``rounds`` of the job or cycle are added, so that noise evens out.
+    """
+    counted = [dict(round_.metrics) for round_ in rounds if round_.metrics]
+    if not job.privacy.is_dp_sgd or not (counted or result.by_site):  # the model is no classifier
+        return False
+    final = dict(result.metrics)
+    noise = _site_noise(job, next(iter(counted), final))
+
+    def rows_from_noise(reports: float) -> float:
+        return noise * (CLIPPED_MEAN * reports + DEVIATIONS * sqrt(reports))
+
+    if final.get("holdout", 0.0) > 2 * rows_from_noise(final.get("sites", 1.0)):
+        return False
+    reports = sum(round_.participants for round_ in rounds)
+    expected = USUAL_HOLDOUT * sum(round_.samples for round_ in rounds)
+    would_stand_out = expected > rows_from_noise(reports) + 2 * DEVIATIONS * noise * sqrt(reports)
+    return would_stand_out and sum(metrics.get("holdout", 0.0) for metrics in counted) <= rows_from_noise(reports)
+
+
+def explain_hold(job: Job, check: ModelCheck | None, *, is_noise: bool) -> str:
+    """Return why the model is held back, and how to use it anyway; empty if it is published."""
+    if job.publish_if_worse:
+        return ""
+    if is_noise:
+        why = ONLY_NOISE
+    elif check is not None and check.result == CheckResult.FAILED:
+        why = f"it is clearly worse than its start: {check.reason}"
+    else:
+        return ""
+    return (
+        f"{HELD_BACK}{why}; to serve it anyway, run atoll job result {job.id} and atoll model push,"
+        " or submit the job with publish_if_worse = true"
+    )
+
+
+def find_restart(job: Job, value: JobValue) -> Digest | None:
+    """Return the parameters from which the next cycle starts instead of the last ones, because those are worse.
+
+    Otherwise the next model would be compared with a bad start, and would replace the good version after all.
+    """
+    if job.trees or job.privacy.secure_sum or job.publish_if_worse:
+        return None
+    check = value.final.start_check if value.final else None
+    if value.is_held_back or (check is not None and check.result == CheckResult.FAILED):
+        return value.cycle.fallback
+    if job.publish and job.patience and value.best and value.final:
+        check = compare(job, value.best.all_metrics, value.final.all_metrics)
+        if check.result == CheckResult.FAILED:
+            return value.best.parameters
+    return None

@@ -1,0 +1,109 @@
+"""A model is held back on clear evidence only, and what cannot be judged does not pass."""
+
+from dataclasses import replace
+from random import Random
+
+import pytest
+
+from agent.federation.rounds.publication_gate import (
+    Measurement,
+    check_start,
+    compare,
+    explain_hold,
+    find_restart,
+    is_only_noise,
+)
+from agent.federation.state.job_register_transitions import ModelCheck, evaluation, unbegun
+from agent.federation.state.metric_averaging import combine_metrics
+from agent.training.budget.noisy_counts import noisy_evaluation
+from agent.training.budget.plan import metrics_noise
+from agent.training.built_in_metrics import metrics_from, with_histogram
+from agent.training.job_terms import terms_digest
+from agent.wire.catalog_documents import Job, Privacy
+from agent.wire.mesh_calls import MetricCounts
+
+JOB = Job("risk-00000001", "code", "visits", (), 5, 1, 32, 0.1, 0, 1, 120.0, "risk", ())
+PRIVATE = replace(JOB, privacy=Privacy(epsilon=3.0))
+
+
+def of(holdout=500, **metrics):
+    return (*metrics.items(), ("holdout", holdout))
+
+
+@pytest.mark.parametrize(
+    ("job", "start", "result", "wanted"),
+    [
+        (JOB, of(accuracy=0.9), of(accuracy=0.8), "failed"),
+        (JOB, of(accuracy=0.9), of(accuracy=0.88), "passed"),
+        (JOB, of(10, accuracy=0.9), of(10, accuracy=0.7), "not_measured"),
+        (JOB, of(accuracy=0.9), (), "not_measured"),
+        (JOB, of(mse=2.0), of(mse=3.0), "failed"),
+        (JOB, of(mse=2.0), of(mse=2.1), "passed"),
+        (JOB, of(dice=0.9), of(dice=0.2), "not_measured"),
+        (replace(JOB, best="dice"), of(dice=0.9), of(dice=0.2), "failed"),
+        (replace(JOB, best="-wer"), of(wer=0.9), of(wer=0.2), "passed"),
+        (JOB, of(accuracy=0.95, f1=0.0, chance=0.95), of(accuracy=0.85, f1=0.4, chance=0.8), "passed"),
+        (JOB, of(accuracy=0.97, f1=0.7, chance=0.9), of(accuracy=0.95, f1=0.0, chance=0.95), "failed"),
+        (PRIVATE, of(60, accuracy=0.9), of(60, accuracy=0.6), "not_measured"),
+        (PRIVATE, of(accuracy=0.9), of(accuracy=0.6), "failed"),
+    ],
+)
+def test_only_a_clear_loss_fails(job, start, result, wanted):
+    assert compare(job, start, result).result == wanted
+
+
+@pytest.mark.parametrize(("accuracy", "wanted"), [(0.9, "passed"), (0.8, "failed")])
+def test_a_site_that_joins_late_with_hard_rows_does_not_count(accuracy, wanted):
+    start = Measurement(of(accuracy=0.9), {b"a": of(accuracy=0.9)})
+    result = Measurement(of(1000, accuracy=0.6), {b"a": of(accuracy=accuracy), b"b": of(accuracy=0.3)})
+    assert check_start(JOB, start, result, ()).result == wanted
+
+
+@pytest.mark.parametrize(("accuracy", "wanted"), [(0.83, "not_measured"), (0.5, "failed")])
+def test_sums_over_other_sites_never_pass(accuracy, wanted):
+    result = Measurement(of(900, accuracy=accuracy))
+    assert check_start(JOB, Measurement(of(accuracy=0.9)), result, ()).result == wanted
+
+
+def test_the_earlier_jobs_metrics_count_only_for_an_altered_start():
+    measured = Measurement(of(accuracy=0.6)), Measurement(of(accuracy=0.7))
+    altered = replace(JOB, is_start_altered=True)
+    assert check_start(JOB, *measured, of(accuracy=0.9)).result == "passed"
+    assert check_start(altered, *measured, of(accuracy=0.9)).result == "failed"
+    assert check_start(altered, *measured, ()).result == "not_measured"
+
+
+def test_the_author_can_publish_a_worse_model_and_older_sites_agree_on_the_terms():
+    anyway = replace(JOB, publish_if_worse=True, is_start_altered=True)
+    assert "publish_if_worse = true" in explain_hold(JOB, ModelCheck("failed", ""), is_noise=False)
+    assert not explain_hold(anyway, ModelCheck("failed", ""), is_noise=True)
+    assert terms_digest(anyway) == terms_digest(JOB)
+
+
+@pytest.mark.parametrize(("accuracy", "wanted"), [(0.5, b"best"), (0.89, None)])
+def test_a_cycle_starts_from_the_published_round_if_the_last_one_is_clearly_worse(accuracy, wanted):
+    best = evaluation(1, b"best", of(accuracy=0.9))
+    value = replace(unbegun(JOB, b"me"), best=best, final=evaluation(3, b"last", of(accuracy=accuracy)))
+    assert find_restart(replace(JOB, patience=1), value) == wanted
+
+
+def count_holds(held_out, working):
+    """Return how many of 200 jobs at one site count as noise."""
+    counts = with_histogram(MetricCounts(working, 0.0, 0.0, *[(working, 0)] * 3), {2 << 15: working})
+    noise = metrics_noise(PRIVATE)
+    rng = Random(0)
+    holds = 0
+    for _ in range(200):
+        replies = [noisy_evaluation(counts, held_out, noise, rng) for _ in range(PRIVATE.rounds + 1)]
+        *rounds, last = [
+            combine_metrics([(9 * held_out, dict(reply.metrics), False)], metrics_from(reply.counts))
+            for reply in replies
+        ]
+        holds += is_only_noise(PRIVATE, Measurement(last.metrics, {b"a": replies[-1].metrics}), rounds)
+    return holds
+
+
+def test_noisy_counts_tell_code_that_always_fails_from_code_that_works():
+    assert count_holds(200, working=0) >= 195
+    assert count_holds(200, working=200) == 0
+    assert count_holds(30, working=30) == 0
