@@ -4,7 +4,7 @@ import asyncio
 import socket
 from contextlib import suppress
 
-from agent.cli.doctor.findings import Finding, fine, fine_if, problem
+from agent.cli.doctor.findings import Finding, fine, fine_if, not_measured, problem
 from agent.cli.doctor.service import may_open_low_ports
 from agent.cli.shared import port_conflicts
 from agent.config.address_detection import LOOPBACK
@@ -73,12 +73,18 @@ def seeds_finding(settings: SiteSettings) -> Finding:
     unknown, until = [], monotonic_s() + LOOK_UP_S
     network = settings.network
     exceptions = Proxy("", 0, no_proxy=network.no_proxy)
+    skipped = 0
     for host, port in settings.seeds:
+        if monotonic_s() >= until:
+            skipped += 1
+            continue
         try:
-            if monotonic_s() < until and not (network.proxy and exceptions.is_for(host)):
+            if not (network.proxy and exceptions.is_for(host)):
                 socket.getaddrinfo(host, port, type=socket.SOCK_DGRAM)
         except OSError as error:
             unknown.append(f"{host} ({error.strerror or error})")
+    if skipped and not unknown:
+        return not_measured(f"{skipped} names were not looked up in {LOOK_UP_S:g} s", "check /etc/resolv.conf")
     if not unknown:
         return fine(f"{len(settings.seeds)} in the settings")
     return fine(
@@ -97,7 +103,7 @@ def proxy_finding(settings: SiteSettings) -> Finding:
         return problem(str(found.unreachable(error)), "correct [network] proxy")
     places = [one for one in settings.seeds if found.is_for(one[0])][:PROXY_SEEDS_MAX]
     if not places:
-        return fine(f"{found} accepts connections; [discovery] has no seed to ask it for")
+        return not_measured(f"{found} accepts connections; [discovery] has no seed to ask it for")
     troubles = []
     for host, port in places:
         try:

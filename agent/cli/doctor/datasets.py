@@ -4,7 +4,7 @@ import json
 import os
 from itertools import islice
 
-from agent.cli.doctor.findings import Finding, fine, problem
+from agent.cli.doctor.findings import Finding, fine, not_measured, problem
 from agent.cli.shared.output import abridged
 from agent.config.sections.datasets import DatasetPart
 from agent.drivers.system.extras import site_advice
@@ -59,7 +59,7 @@ def _read(bound: DatasetPart, form: Format) -> Finding:
     command = module_command("agent.workers.data.dataset_summary", str(bound.path), bound.query, notation)
     done = run_process(command, READ_TIMEOUT_S)
     if done.is_late:
-        return fine(f"{bound.path}, {form}; not read to the end within {READ_TIMEOUT_S:.0f} s")
+        return not_measured(f"{bound.path}, {form}; not read to the end within {READ_TIMEOUT_S:.0f} s")
     if done.failure:
         return problem(f"{bound.path} cannot be read: {done.reason}", site_advice("train"))
     found = json.loads(done.output)

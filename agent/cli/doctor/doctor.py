@@ -6,11 +6,11 @@ the agent up it adds what only the agent knows.
 
 import argparse
 import os
-from dataclasses import asdict, replace
+from dataclasses import replace
 from pathlib import Path
 
 from agent import __version__
-from agent.cli.doctor.findings import Finding, failed_with, read_findings
+from agent.cli.doctor.findings import Finding, failed_with, not_measured, read_findings
 from agent.cli.doctor.machine import machine_findings
 from agent.cli.shared.config_lookup import admin_client, config_path, effective_settings, own_config, settings
 from agent.cli.shared.output import clean, print_json
@@ -47,20 +47,22 @@ def _print(findings: list[Finding], args: argparse.Namespace, **more: str) -> in
     """``more``: further keys for ``--json``."""
     problems = [finding for finding in findings if not finding.ok]
     if args.json:
-        print_json({"checks": [asdict(finding) for finding in findings], **more})
+        print_json({"checks": [finding.as_json() for finding in findings], **more})
         return 1 if problems else 0
     for finding in findings:
         if args.problems and finding.ok and not finding.mend:
             continue
-        word = "ok" if finding.ok and not finding.mend else "advice" if finding.ok else "PROBLEM"
         evidence = "; ".join(map(clean, finding.evidence.split("\n")))
-        print(f"{word:7}  {clean(finding.check)}: {evidence}")
+        print(f"{finding.word:7}  {clean(finding.check)}: {evidence}")
         if finding.mend:
             print(f"         try: {clean(finding.mend)}")
-    advice = sum(1 for finding in findings if finding.ok and finding.mend)
+    advice = sum(finding.word == "advice" for finding in findings)
     found = f"{len(problems)} problem{'' if len(problems) == 1 else 's'}"
     advised = f"{advice} piece{'' if advice == 1 else 's'} of advice"
-    print(f"{len(findings)} checks: {found}, {advised}")
+    summary = f"{len(findings)} checks: {found}, {advised}"
+    if unmeasured := sum(not finding.is_measured for finding in findings):
+        summary += f", {unmeasured} not measured"
+    print(summary)
     return 1 if problems else 0
 
 
@@ -76,6 +78,8 @@ def _without_data(finding: Finding) -> Finding:
     if not finding.check.startswith("dataset "):
         return finding
     evidence = "it can be read" if finding.ok else "jobs cannot use it"
+    if not finding.is_measured:
+        evidence = "it was not read to the end"
     return replace(finding, evidence=evidence, mend=finding.mend and "run `atoll doctor` at the site")
 
 
@@ -126,6 +130,7 @@ def _closed_folder(folder: Path) -> Finding | None:
         ok=False,
         evidence=f"this user may not read {folder}, so the site is not checked",
         mend=f"run `sudo atoll doctor`; if that fails too, make the agent's user the owner: chown -R atoll {folder}",
+        is_measured=False,
     )
 
 
@@ -135,7 +140,8 @@ def _of_other_site(args: argparse.Namespace) -> list[Finding]:
     from agent.wire.questions import DOCTOR, NOTHING  # noqa: PLC0415
 
     checks = SiteAsker(args, args.site).ask(DOCTOR, NOTHING)
-    return read_findings({**checks})
+    machine = not_measured("its machine, files and data sets are checked only by `atoll doctor` at that site")
+    return [*read_findings({**checks}), replace(machine, check="machine")]
 
 
 def _agent(args: argparse.Namespace, query: str) -> tuple[list[Finding], bool]:
@@ -145,8 +151,10 @@ def _agent(args: argparse.Namespace, query: str) -> tuple[list[Finding], bool]:
         status = client.get(f"/1/status{query}")
         checks = read_findings(client.get(f"/1/doctor{query}"))
     except Unreachable as error:
-        # Advice, not a problem: the doctor is also for a machine that is not started yet.
-        return [Finding("agent", ok=True, evidence=f"{error.what}: {error.why}", mend=error.mend)], False
+        # No problem: the doctor is also for a machine that is not started yet.
+        return [
+            Finding("agent", ok=True, evidence=f"{error.what}: {error.why}", mend=error.mend, is_measured=False)
+        ], False
     except (AtollError, ImportError) as error:
         return [Finding("agent", ok=False, evidence=str(error), mend="")], False
     is_well = status["state"] in ("ready", "draining")

@@ -4,6 +4,7 @@ from collections.abc import Callable
 from dataclasses import dataclass, replace
 from typing import Any
 
+from agent.foundation.check_result import CheckResult
 from agent.foundation.errors import AtollError
 
 _NOT_ALLOWED = (
@@ -14,18 +15,45 @@ _NOT_ALLOWED = (
 
 @dataclass(frozen=True, slots=True)
 class Finding:
-    """Passed, passed with advice (``mend`` is set), or failed."""
+    """Passed, passed with advice (``mend`` is set), failed, or not measured."""
 
     check: str
     ok: bool
     evidence: str
     """What was seen, so that a person can judge it too."""
     mend: str = ""
+    is_measured: bool = True
+    """False if the check could not be made. ``ok`` then says whether that leaves the exit code at 0."""
+
+    @property
+    def result(self) -> CheckResult:
+        """Advice counts as passed."""
+        if not self.is_measured:
+            return CheckResult.NOT_MEASURED
+        return CheckResult.PASSED if self.ok else CheckResult.FAILED
+
+    @property
+    def word(self) -> str:
+        """What its line begins with."""
+        if not self.ok:
+            return "PROBLEM"
+        if not self.is_measured:
+            return self.result.text
+        return "advice" if self.mend else "ok"
+
+    def as_json(self) -> dict[str, Any]:
+        """Return its row in ``--json``."""
+        return {"check": self.check, "ok": self.ok, "evidence": self.evidence, "mend": self.mend, "result": self.result}
 
 
 def fine(evidence: str, advice: str = "") -> Finding:
     """A passed check; ``guarded`` adds its name."""
     return Finding("", ok=True, evidence=evidence, mend=advice)
+
+
+def not_measured(evidence: str, advice: str = "") -> Finding:
+    """A check that could not be made, for a reason that need not be a fault of the site."""
+    return Finding("", ok=True, evidence=evidence, mend=advice, is_measured=False)
 
 
 def problem(evidence: str, mend: str) -> Finding:
@@ -46,7 +74,10 @@ def failed_with(check: str, error: AtollError) -> Finding:
 
 def read_findings(answer: dict[str, Any]) -> list[Finding]:
     """The findings in the JSON of an agent, or of ``atoll doctor --json``."""
-    return [Finding(r["check"], r["ok"], r["evidence"], r["mend"]) for r in answer["checks"]]
+    return [
+        Finding(row["check"], row["ok"], row["evidence"], row["mend"], row.get("result") != CheckResult.NOT_MEASURED)
+        for row in answer["checks"]
+    ]
 
 
 def guarded(check: str, look: Callable[[], Finding]) -> Finding:
@@ -57,4 +88,4 @@ def guarded(check: str, look: Callable[[], Finding]) -> Finding:
         return failed_with(check, error)
     except OSError as error:
         mend = _NOT_ALLOWED if isinstance(error, PermissionError) else "check this disk (dmesg)"
-        return Finding(check, ok=False, evidence=f"cannot be checked: {error}", mend=mend)
+        return Finding(check, ok=False, evidence=f"cannot be checked: {error}", mend=mend, is_measured=False)

@@ -7,7 +7,7 @@ from contextlib import closing
 from pathlib import Path
 
 from agent import __version__
-from agent.cli.doctor.findings import Finding, fine, problem
+from agent.cli.doctor.findings import Finding, fine, not_measured, problem
 from agent.cli.doctor.service import lacks_launcher_drop_in
 from agent.config.settings import SiteSettings
 from agent.daemon.jobs.trainer_settings import launcher_of
@@ -37,7 +37,9 @@ def launcher_finding(settings: SiteSettings) -> Finding:
                 _start_ranks(attempt, launcher, settings)
         except QueueTooLong as error:
             waited = f"the hosts were not checked, because only {error.what}{_output(log)}"
-            return fine(waited, "try again when they are free; if they are, check that the command starts each rank")
+            return not_measured(
+                waited, "try again when they are free; if they are, check that the command starts each rank"
+            )
         except AttemptFailed as error:
             return problem("; ".join(filter(None, (error.what, error.why))) + _output(log), MANUAL)
     return _finding(attempt.states.values())

@@ -12,7 +12,7 @@ from functools import partial
 from importlib.metadata import PackageNotFoundError, version
 from pathlib import Path
 
-from agent.cli.doctor.findings import Finding, fine, fine_if, guarded, problem
+from agent.cli.doctor.findings import Finding, fine, fine_if, guarded, not_measured, problem
 from agent.cli.shared.unexpected_errors import INSTALL_AGAIN
 from agent.drivers.processes.file_confinement import why_no_mount_namespace
 from agent.drivers.processes.landlock_version import landlock_abi
@@ -144,9 +144,11 @@ def _gpu() -> Finding:
         )
     done = run_process(module_command("agent.workers.sandbox.cuda_libraries"), GPU_S_MAX)
     if done.is_late:
-        return fine(f"CUDA's libraries did not load within {GPU_S_MAX:.0f} s", "check NVIDIA's driver with nvidia-smi")
+        return not_measured(
+            f"CUDA's libraries did not load within {GPU_S_MAX:.0f} s", "check NVIDIA's driver with nvidia-smi"
+        )
     if done.failure:
-        return fine("there is a GPU, but ONNX Runtime does not start")
+        return not_measured("there is a GPU, but ONNX Runtime does not start")
     missing = done.text.strip()
     if missing == "libcuda.so.1":
         what = "install NVIDIA's driver (docs/operate/install.md)"
@@ -170,6 +172,8 @@ def _cuda_in_sandbox() -> Finding:
     if not (cause := done.reason or done.text):
         return fine("CUDA computes in the sandbox")
     mend = "models and training run on the CPU: docs/operate/gpus.md explains each cause"
+    if done.is_late:
+        return not_measured(cause, mend)
     return problem(cause, mend) if "outside the sandbox" in cause else fine(cause, mend)
 
 
@@ -221,7 +225,9 @@ def _seccomp() -> Finding:
 
 def _clock() -> Finding:
     state = ctypes.CDLL(None, use_errno=True).adjtimex(ctypes.create_string_buffer(_TIMEX_BYTES))
-    if state not in (-1, _TIME_ERROR):
+    if state == -1:
+        return not_measured("the kernel does not tell this process", "check that the machine runs a time service")
+    if state != _TIME_ERROR:
         return fine("synchronised, according to the kernel")
     return fine(
         "not synchronised, as far as the kernel knows",

@@ -13,7 +13,7 @@ from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
 
-from agent.cli.doctor.findings import Finding, fine, guarded, problem, read_findings
+from agent.cli.doctor.findings import Finding, fine, guarded, not_measured, problem, read_findings
 from agent.cli.shared.argument_types import DEFAULT_CONFIG
 from agent.cli.shared.last_failure_file import read_failure
 from agent.cli.shared.output import abridged
@@ -56,6 +56,8 @@ def service_findings(settings: SiteSettings, *, is_running: bool) -> Iterator[Fi
     unit = _unit()
     if unit is not None:
         yield guarded("service", partial(service, unit, is_running=is_running))
+    elif SYSTEMD.exists() and not _output("systemctl", "show", UNIT, "--property=LoadState"):
+        yield guarded("service", partial(not_measured, "systemctl does not answer"))
     if not why_fixed(Path(sys.prefix)):
         yield guarded("upgrades", partial(_upgrades, settings, DEFAULT_CONFIG))
     if floors := [name for name, one in settings.datasets.items() if one.privacy != PrivacyFloor()]:

@@ -7,7 +7,7 @@ from contextlib import closing
 from functools import partial
 from pathlib import Path
 
-from agent.cli.doctor.findings import Finding, fine, guarded
+from agent.cli.doctor.findings import Finding, fine, guarded, not_measured
 from agent.config.admitted_sites import read_admitted
 from agent.config.drawn_shapes import read_drawings
 from agent.config.settings import SiteSettings
@@ -29,7 +29,7 @@ from agent.drivers.system.installer_files import load_journal
 from agent.drivers.system.tensor_memory import list_memories, read_memory
 from agent.drivers.telemetry.recent_log import read_log_origins
 from agent.drivers.training.labelled_residency import MARKS, REWRITE, read_marks
-from agent.foundation.errors import Corruption
+from agent.foundation.errors import Busy, Corruption
 from agent.foundation.magic_numbers import SQLITE
 from agent.wire.internal.learning_messages import LABELLED
 
@@ -42,7 +42,7 @@ def find_damage(settings: SiteSettings) -> Iterator[Finding]:
     """Yield a problem for each damaged file, and advice for each store that was set aside."""
     for read in _list_readers(settings):
         finding = guarded(CHECK, partial(_try_reader, read))
-        if not finding.ok:
+        if not (finding.ok and finding.is_measured):
             yield finding
     for pattern in (settings.totals_path, settings.history_path, settings.streams_dir / "*"):
         for path in sorted(pattern.parent.glob(damaged_path(pattern).name)):
@@ -51,7 +51,10 @@ def find_damage(settings: SiteSettings) -> Iterator[Finding]:
 
 
 def _try_reader(read: Callable[[], object]) -> Finding:
-    read()
+    try:
+        read()
+    except Busy as error:
+        return not_measured(f"{error.what}: {error.why}")
     return fine("")
 
 
@@ -73,7 +76,8 @@ def _list_readers(settings: SiteSettings) -> Iterator[Callable[[], object]]:
     for folder in sorted(settings.samples_dir.glob("*/")):
         yield ErasureRecord(settings.samples_dir, folder.name).check
         yield partial(_check_marks, folder)
-        yield partial(_check_samples, folder)
+        for path in (folder / sample_store.FILE_NAME, *folder.glob(f"*/{sample_store.FILE_NAME}")):
+            yield partial(_check_samples, path)
 
 
 def _check_marks(folder: Path) -> None:
@@ -81,15 +85,12 @@ def _check_marks(folder: Path) -> None:
         raise Corruption(f"{folder / MARKS} is empty", why="jobs get no samples until they are checked", mend=REWRITE)
 
 
-def _check_samples(folder: Path) -> None:
-    for path in (folder / sample_store.FILE_NAME, *folder.glob(f"*/{sample_store.FILE_NAME}")):
-        mend = (
-            f"stop the agent, delete {path.parent}, and start the agent; its samples are lost unless a backup has them"
-        )
-        if sample_store.has_lost_content(path.parent):
-            raise Corruption(f"{path} is damaged", why="it is empty", mend=mend)
-        _check_header(path, mend)
-        _check_pages(path, sample_store.FORMAT, mend)
+def _check_samples(path: Path) -> None:
+    mend = f"stop the agent, delete {path.parent}, and start the agent; its samples are lost unless a backup has them"
+    if sample_store.has_lost_content(path.parent):
+        raise Corruption(f"{path} is damaged", why="it is empty", mend=mend)
+    _check_header(path, mend)
+    _check_pages(path, sample_store.FORMAT, mend)
 
 
 def _check_store(path: Path, form: StoreFormat | None = None) -> None:
@@ -113,6 +114,7 @@ def _check_pages(path: Path, form: StoreFormat, mend: str) -> None:
     except (sqlite3.Error, UnicodeDecodeError) as error:
         if form.is_damage(error):
             raise Corruption(f"{path} is damaged", why="it is cut off, or a page is broken", mend=mend) from None
+        raise Busy(f"{path} was not read to the end in {READING_S_MAX:g} s", why=str(error)) from None
 
 
 def _check_header(path: Path, mend: str) -> None:

@@ -86,8 +86,7 @@ def _from_agent(path: str) -> Part:
 
 def _doctor(args: argparse.Namespace, _: SiteSettings) -> str:
     return "".join(
-        f"{'ok' if one.ok else 'PROBLEM':7}  {one.check}: {one.evidence}\n"
-        + (f"         try: {one.mend}\n" if one.mend else "")
+        f"{one.word:7}  {one.check}: {one.evidence}\n" + (f"         try: {one.mend}\n" if one.mend else "")
         for one in doctor.shareable_checks(args)
     )
 

@@ -5,7 +5,7 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from functools import partial
 
-from agent.cli.doctor.findings import Finding, fine, guarded, problem
+from agent.cli.doctor.findings import Finding, fine, guarded, not_measured, problem
 from agent.cli.shared.output import abridged
 from agent.config.sections.serving import UpstreamPart
 from agent.drivers.network.model_server_client import ModelServer
@@ -23,7 +23,7 @@ def upstream_finding(name: str, part: UpstreamPart) -> Finding:
             f"{part.url} needs ${part.key_variable}, which is set only for the agent: "
             "atoll status shows whether the server answers"
         )
-        return fine(evidence)
+        return not_measured(evidence)
     servers: list[ModelServer] = []
     for url in dict.fromkeys((part.url, *part.more_urls)):
         some = [ModelServer(url, part.key_file, part.key_variable, part.public)]

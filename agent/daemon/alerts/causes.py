@@ -52,7 +52,7 @@ class Causes:
 
     async def find(self) -> list[Cause]:
         """Everything that is wrong now."""
-        found = [cause_of(one) for one in self._core.findings(Reader.ALERTS) if one.severity != "ok"]
+        found = [cause_of(one) for one in self._core.findings(Reader.ALERTS) if one.needs_attention]
         found += gone_sites(self._core.site, [one.site for one, _ in self._core.away()], monotonic_s())
         await self._look_at_gpus()
         if self._gpu_problem:

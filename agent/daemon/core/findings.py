@@ -6,9 +6,10 @@ from dataclasses import dataclass
 from enum import Flag, auto
 from typing import Any, Literal, TypeAlias
 
+from agent.foundation.check_result import CheckResult
 from agent.wire.origin import Origin
 
-Severity: TypeAlias = Literal["ok", "advice", "problem"]
+Severity: TypeAlias = Literal["ok", "not_measured", "advice", "problem"]
 """Advice is about something that works, but not as the operator intended."""
 Scope: TypeAlias = Literal["site", "models", "cluster", "elsewhere"]
 """Who sends the alert. ``site``: this site. ``models``: this site, in one message for all its models. ``cluster``:
@@ -18,7 +19,7 @@ _CLAUSE_END = re.compile(r"[:;,] ")
 
 
 class Reader(Flag):
-    """Where a finding appears. Only the doctor shows findings that are ok."""
+    """Where a finding appears. Only the doctor shows findings that are ok or not measured."""
 
     DOCTOR = auto()
     STATUS = auto()
@@ -57,6 +58,18 @@ class Finding:
     """The data on which the finding depends, if not all that its feature derives from."""
     quote: str = ""
     """Follows the evidence for the site's operator alone, because it may repeat data."""
+
+    @property
+    def needs_attention(self) -> bool:
+        """Whether it becomes an alert, and a reason in the status."""
+        return self.severity in ("advice", "problem")
+
+    @property
+    def result(self) -> CheckResult:
+        """Advice counts as passed."""
+        if self.severity == "not_measured":
+            return CheckResult.NOT_MEASURED
+        return CheckResult.FAILED if self.severity == "problem" else CheckResult.PASSED
 
     @property
     def name(self) -> str:

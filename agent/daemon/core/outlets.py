@@ -92,7 +92,7 @@ def withheld_notice(origins: Iterable[Origin], recipient: Recipient) -> list[Fin
     closed = (origin for origin in origins if origin.kind != "request" and not recipient.may_get([origin]))
     names = ", ".join(sorted({origin.name for origin in closed}))
     evidence = f"any findings about {names} are {WITHHELD}; `atoll doctor` at the site shows them"
-    return [Finding("withheld", "ok", evidence)] if names else []
+    return [Finding("withheld", "not_measured", evidence)] if names else []
 
 
 def told_metrics(render: Outlet[str]) -> str:

@@ -55,6 +55,8 @@ def inbound_reasons(site: Site) -> list[str]:
 def clock_check(site: Site) -> Finding:
     """Whether this site's clock agrees with the members'."""
     ahead_s, heard = site.clock_ahead_s, site.clocks_heard
+    if not heard:
+        return Finding("clock", "not_measured", "no member has told its time")
     evidence = f"{ahead_s:+.0f} s from the median of {heard} members"
     if abs(ahead_s) < DIFFERS_MS / 1000:
         return Finding("clock", "ok", evidence)

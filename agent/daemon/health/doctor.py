@@ -24,13 +24,14 @@ class AdminDoctor:
         self._findings = findings
 
     async def doctor(self) -> list[Json]:
-        """Run all checks. Keys of each: check, ok (bool), evidence, mend."""
+        """Run all checks. Keys of each: check, ok (bool), evidence, mend, result."""
         return [
             {
                 "check": one.name,
                 "ok": one.severity != "problem",
                 "evidence": one.evidence,
                 "mend": "" if one.severity == "ok" else one.remedy,
+                "result": one.result,
             }
             for one in in_order(self._findings(Reader.DOCTOR), RELEASED_ORDER.split())
         ]

@@ -137,5 +137,5 @@ class AdminStatus:
 
 def reasons_of(findings: Iterable[Finding]) -> list[str]:
     """What the status says of these findings. Each sentence stands once, even if two checks find it."""
-    found = in_order((one for one in findings if one.severity != "ok"), RELEASED_ORDER.split())
+    found = in_order((one for one in findings if one.needs_attention), RELEASED_ORDER.split())
     return [*dict.fromkeys(text for one in found for text in one.reasons or [one.evidence])]

@@ -13,7 +13,7 @@ def members_check(site: Site, certificate: Check) -> Finding:
     if not site.is_isolated:
         return Finding("members", "ok", f"{len(others)} other sites known")
     named = ", ".join(name_of(site, one) for one in others[:NAMED_MAX]) + ", ..." * (len(others) > NAMED_MAX)
-    why = [one.evidence for one in certificate() if one.severity != "ok"]
+    why = [one.evidence for one in certificate() if one.needs_attention]
     evidence = "; ".join([f"none of {len(others)} other sites is heard: {named}", *why])
     return Finding("members", "problem", evidence, "look at atoll peers --why")
 
@@ -23,6 +23,8 @@ def outbound_check(site: Site, found: dict[SiteId, str]) -> Finding:
     named = [f"{name_of(site, member)}: {why}" for member, why in list(found.items())[:NAMED_MAX]]
     if len(found) > NAMED_MAX:
         named.append(f"and {len(found) - NAMED_MAX} more")
+    if not found and not any(member.state == "alive" for member in site.swim.members().values()):
+        return Finding("outbound-calls", "not_measured", "not tested, because no other site is alive")
     evidence = "; ".join(named) or "every living member can be called"
     remedy = "see atoll peers --why here, and atoll doctor there"
     return Finding("outbound-calls", problem_if(found), evidence, remedy, readers=Reader.DOCTOR)

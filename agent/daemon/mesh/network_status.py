@@ -117,7 +117,7 @@ class AdminNetwork:
             return Finding(code, "problem", "; ".join([reason, *evidence]), mend, reasons=inbound_reasons(site))
         if not is_hidden(record):
             if not any(one.state in REACHABLE for one in site.swim.members().values()):
-                return Finding(code, "ok", "not tested, because no other site is alive")
+                return Finding(code, "not_measured", "not tested, because no other site is alive")
             return Finding(code, "ok", "other sites can call this one")
         detour = "other sites reach it through its homes" if self._network.homes.homes else "it needs a home"
         if is_by_choice:
@@ -139,7 +139,7 @@ class AdminNetwork:
             return Finding("gossip", "advice", evidence, advice, readers=Reader.DOCTOR)
         living = [one for one in site.swim.members().values() if one.state in REACHABLE]
         if not living:
-            return Finding("gossip", "ok", "not tested, because no other site is alive")
+            return Finding("gossip", "not_measured", "not tested, because no other site is alive")
         # A member with homes needs no UDP.
         faults = [site.reachability.fault(one, now) for one in living if not one.record.homes]
         if blocked := faults.count(UnreachableReason.UDP_BLOCKED):

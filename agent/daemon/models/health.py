@@ -33,7 +33,10 @@ def worker_checks(workers: Workers, now: float) -> Iterator[Finding]:
         yield found
     sandbox, remedy = workers.shared.sandbox, "use a kernel with Landlock (5.13 or later) and seccomp"
     reasons = [f"the model worker is not confined: {sandbox}"]
-    yield Finding("sandbox", problem_if("none" in sandbox), sandbox, remedy, reasons=reasons, needs_ready=True)
+    if sandbox:
+        yield Finding("sandbox", problem_if("none" in sandbox), sandbox, remedy, reasons=reasons, needs_ready=True)
+    else:
+        yield Finding("sandbox", "not_measured", "no model worker has reported yet")
     if "mount namespace:" in sandbox:  # the doctor's own trial runs outside the service, where it may succeed
         remedy = "allow the service user namespaces; under systemd, with the drop-in without-landlock.conf"
         evidence = "the workers are not confined to files, so Python models and jobs with their own code are refused"

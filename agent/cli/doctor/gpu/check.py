@@ -23,7 +23,7 @@ from typing import Any, Final
 
 from agent import __version__
 from agent.cli.demo.cluster import DemoFailed
-from agent.cli.doctor.findings import Finding, fine, fine_if
+from agent.cli.doctor.findings import Finding, fine_if, not_measured
 from agent.cli.doctor.gpu import steps
 from agent.cli.doctor.gpu.trial_site import Sections, TrialSite
 from agent.cli.doctor.machine import machine_findings
@@ -97,7 +97,7 @@ def _trials(gpu: TrialSite, cpu: TrialSite, own: SiteSettings, user: tuple[int, 
         return
     for name, (step, why_not) in planned.items():
         if why_not:
-            yield replace(fine(f"not tested: {why_not}"), check=name)
+            yield replace(not_measured(f"not tested: {why_not}"), check=name)
             continue
         _progress(name)
         try:
@@ -159,6 +159,6 @@ def _report(findings: list[Finding], gpu: TrialSite) -> dict[str, Any]:
         "packages": {one["Name"]: one["Version"] for one in packages if one["Name"].lower().startswith(_PACKAGES)},
         "profile": profile,
         "gpu": {name: one for name, one in facts.values.items() if name.startswith(("gpu.", "firmware.jetson"))},
-        "checks": [asdict(replace(one, evidence=redacted(one.evidence))) for one in findings],
+        "checks": [replace(one, evidence=redacted(one.evidence)).as_json() for one in findings],
         "logs": {name: redacted(text).splitlines()[-LOG_LINES:] for name, text in logs.items()},
     }

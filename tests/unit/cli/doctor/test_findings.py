@@ -2,7 +2,7 @@
 
 import pytest
 
-from agent.cli.doctor.findings import Finding, guarded
+from agent.cli.doctor.findings import Finding, fine, guarded, not_measured, problem, read_findings
 from agent.foundation.errors import ConfigError
 
 
@@ -18,7 +18,7 @@ def test_an_error_of_the_system_is_a_finding() -> None:
         raise PermissionError(13, "Permission denied", "/secret")
 
     found = guarded("x", look)
-    assert not found.ok
+    assert (found.ok, found.result) == (False, "not_measured")
     assert "/secret" in found.evidence
 
 
@@ -28,3 +28,10 @@ def test_a_defect_of_a_check_is_not_hidden() -> None:
 
     with pytest.raises(ZeroDivisionError):
         guarded("x", look)
+
+
+def test_json_has_three_results_and_ok_keeps_its_meaning():
+    findings = [fine("a", "advice"), problem("b", "mend"), not_measured("c")]
+    rows = [finding.as_json() for finding in findings]
+    assert [(row["ok"], row["result"]) for row in rows] == [(True, "passed"), (False, "failed"), (True, "not_measured")]
+    assert read_findings({"checks": rows}) == findings
