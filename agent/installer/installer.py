@@ -56,6 +56,7 @@ SYSTEMCTL_S_MAX = 300.0
 LOOK_S = 1.0
 HEALTH_BYTES_MAX = 4096
 IDENTITY_BYTES_MAX = 64 << 10
+BOOT_ID = Path("/proc/sys/kernel/random/boot_id")
 TAKEN = "order.taken"
 """The order while it is carried out. Whoever is killed finds it at the next start."""
 _log = logging.getLogger("atoll.installer")
@@ -112,6 +113,8 @@ class Installer:
         self._folders.store(StoreJournal(self._machine.journal))  # the agent reads it
         self._carry_out(self._machine.step(Started(), monotonic_s()))
         self._watch()
+        if self._machine.journal.left_s:
+            self._look()  # after a boot, this renews the time in which the agent may give the version up
         taken = self._orders / TAKEN
         # Whatever it is: systemd starts the installer again as long as it is there.
         with suppress(OSError), self._rights_of_agent():
@@ -143,7 +146,7 @@ class Installer:
 
     def _look(self) -> None:
         """Tell the machine how the site is, and pause if it wants to hear more."""
-        seen = Observed(self._why_unhealthy(), self._service.crashes(), int(wall_s()))
+        seen = Observed(self._why_unhealthy(), self._service.crashes(), int(wall_s()), _read_boot_id())
         self._carry_out(self._machine.step(seen, monotonic_s()))
         if self._machine.is_observing or not self._machine.journal.is_settled:
             time.sleep(LOOK_S)
@@ -222,7 +225,7 @@ class Installer:
                     phase=Phase.REFUSED,
                     reason=reason[:REASON_CHARS_MAX],
                 )
-                # The machine keeps its journal: it may still count the crashes of the present version.
+                self._machine.journal = journal  # it goes on counting the crashes of the present version
                 self._folders.store(StoreJournal(journal))
 
     def _root_certificate(self) -> bytes:
@@ -298,6 +301,13 @@ class Installer:
             os.seteuid(0)
             os.setegid(0)
             os.setgroups(groups)
+
+
+def _read_boot_id() -> str:
+    try:
+        return BOOT_ID.read_text(encoding="ascii").strip()
+    except OSError:
+        return ""
 
 
 def _open_plain_file(path: Path) -> BinaryIO:

@@ -6,7 +6,8 @@ rename of ``current``, and each step is on disk before the next one. Whoever is 
 pointing to a complete version, and ``Started`` goes on from there. The new version stays once the site has reported
 that it is healthy. If it does not in time, crashes repeatedly, or takes the machine down with it, the former one is
 back. The agent then observes the version and may give it up, which it cannot do if it keeps crashing. So crashes are
-counted until the version has run for a whole observation without one. The journal has the start of that observation.
+counted until the version has run for a whole observation without one. The journal has the start of that observation,
+and what is left of it, because time in which the machine was off does not count.
 """
 
 from collections.abc import Sequence
@@ -24,6 +25,8 @@ STARTS_MAX = 3
 """After so many restarts of the machine, a version on trial is given up."""
 OBSERVED_MORE_S = 600
 """Time that the agent has after the observation to give the version up."""
+STORE_EVERY_S = 3600
+"""How often the progress of an observation is stored. The agent stores its own more often, and so ends first."""
 
 
 # --- events --------------------------------------------------------------------------------------
@@ -63,6 +66,8 @@ class Observed:
     """Since the version was started."""
     wall_s: int
     """Unix time."""
+    boot: str = ""
+    """Changes when the machine starts; empty: unknown."""
 
 
 SwitchEvent = Started | Unpacked | BackOrdered | Observed
@@ -120,7 +125,7 @@ class VersionSwitch:
     @property
     def is_observing(self) -> bool:
         """Whether crashes of a version that was healthy still bring the former one back."""
-        return self.journal.phase is Phase.KEPT and self._observed_at != NEVER
+        return self.journal.phase in (Phase.KEPT, Phase.REFUSED) and self._observed_at != NEVER
 
     def step(self, event: SwitchEvent, now: float) -> Sequence[SwitchEffect]:
         """Return the effects, to be carried out in this order."""
@@ -167,7 +172,8 @@ class VersionSwitch:
             case Phase.RETURNING:
                 return self._return()
             case _:
-                self._observed_at = now + self.journal.observe_s
+                if self.journal.phase is Phase.KEPT or self.journal.left_s:
+                    self._observed_at = now + (self.journal.left_s or self.journal.observe_s)
                 return [SetSymlink("proven", "")]
 
     def _switch(self, now: float) -> Sequence[SwitchEffect]:
@@ -185,8 +191,8 @@ class VersionSwitch:
 
     def _judge(self, seen: Observed, now: float) -> Sequence[SwitchEffect]:
         if not seen.why:
-            self.journal = replace(self.journal, phase=Phase.KEPT, kept_s=seen.wall_s)
-            self._observed_at, self._crashes = now + self.journal.observe_s, seen.crashes
+            self.journal = replace(self.journal, phase=Phase.KEPT)
+            self._begin_observation(seen, self.journal.observe_s, now)
             kept = (self.journal.version, self.journal.former)
             return [StoreJournal(self.journal), SetSymlink("proven", ""), KeepOnly(kept)]
         if seen.crashes >= CRASHES_MAX:
@@ -197,24 +203,39 @@ class VersionSwitch:
         return []
 
     def _observe(self, seen: Observed, now: float) -> Sequence[SwitchEffect]:
-        journal = self.journal
-        if self._crashes is None and not 0 <= seen.wall_s - journal.kept_s < journal.observe_s:
-            self._observed_at = NEVER  # it was over before the installer started
-        elif seen.crashes >= CRASHES_MAX:
+        before = self.journal
+        if self._crashes is None:
+            self._resume_observation(seen, now)
+        if self.is_observing and seen.crashes >= CRASHES_MAX:
             return self._go_back(f"it crashed {seen.crashes} times after it had been healthy")
-        elif seen.crashes != self._crashes:  # the agent begins its observation anew, too
-            has_restarted = self._crashes is not None
-            self._observed_at, self._crashes = now + journal.observe_s, seen.crashes
-            # Not when the installer starts: the agent can cause that at will, and would never run out of time.
-            if has_restarted:
-                self.journal = replace(journal, kept_s=seen.wall_s)
-                return [StoreJournal(self.journal)]
-        elif now >= self._observed_at:
+        if seen.crashes != self._crashes:  # the agent begins its observation anew, too
+            self._begin_observation(seen, before.observe_s, now)
+            return [StoreJournal(self.journal)]
+        if not self.is_observing or now >= self._observed_at:
             self._observed_at = NEVER
-        return []
+            self.journal = replace(self.journal, left_s=0)
+        elif self._observed_at - now <= before.left_s - STORE_EVERY_S:
+            self.journal = replace(self.journal, left_s=before.left_s - STORE_EVERY_S)
+        return [] if self.journal == before else [StoreJournal(self.journal)]
+
+    def _begin_observation(self, seen: Observed, left_s: int, now: float) -> None:
+        self.journal = replace(self.journal, kept_s=seen.wall_s, left_s=left_s, boot=seen.boot)
+        self._observed_at = now + left_s
+        self._crashes = seen.crashes
+
+    def _resume_observation(self, seen: Observed, now: float) -> None:
+        """Only a boot gives more time: the agent can start the installer at will, and would never run out of it."""
+        journal = self.journal
+        self._crashes = seen.crashes
+        is_same_boot = bool(seen.boot) and seen.boot == journal.boot
+        if journal.left_s and not is_same_boot:
+            self._begin_observation(seen, journal.left_s, now)
+        elif not 0 <= seen.wall_s - journal.kept_s < journal.observe_s:
+            self._observed_at = NEVER
 
     def _go_back(self, reason: str) -> Sequence[SwitchEffect]:
-        self.journal = replace(self.journal, phase=Phase.RETURNING, reason=reason[:REASON_CHARS_MAX])
+        self._observed_at = NEVER
+        self.journal = replace(self.journal, phase=Phase.RETURNING, reason=reason[:REASON_CHARS_MAX], left_s=0)
         return [StoreJournal(self.journal), *self._return()]
 
     def _return(self) -> Sequence[SwitchEffect]:

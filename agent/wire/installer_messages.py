@@ -75,11 +75,15 @@ class Journal:
     observe_s: Counter = 0
     """How long the agent observes the version once it is healthy, seconds."""
     kept_s: Counter = 0
-    """When the version was reported healthy, or crashed last while it was observed, Unix time."""
+    """When the version was reported healthy, or when it crashed or booted last while it was observed, Unix time."""
     removed: Annotated[tuple[Identifier, ...], AtMost(REMOVED_MAX)] = ()
     """Admins that were removed: the agent could show an older trust log the next time."""
     further_removed: Annotated[tuple[Identifier, ...], AtMost(TRUST_ENTRIES_MAX)] = omitted(())
     """Those for which ``removed`` has no room. A trust log cannot remove more."""
+    left_s: Counter = omitted(0)
+    """How much of the observation remains at most; 0: it is over, or an installer before 0.5 has begun it."""
+    boot: Annotated[str, AtMost(64)] = omitted("")
+    """The machine's boot in which ``kept_s`` was set."""
 
     @property
     def all_removed(self) -> tuple[bytes, ...]:

@@ -30,6 +30,7 @@ from agent.workers.learning.local_models import LocalModels
 from agent.workers.learning.observations import Input, Observation
 from agent.workers.learning.pictures import Picture
 from agent.workers.learning.replay import NOT_NOW, Answers, BrokenContract, replay
+from agent.workers.learning.uptime import Uptime
 
 UNLABELLED_MAX: Final = 50
 """Inputs that wait for a labeller."""
@@ -66,6 +67,7 @@ class Shadow:
         )
         self._begun_s: float = (self._store.fact(fact) or {}).get(candidate.holder, max([wall_s(), *newest_s]))
         self._store.set_fact(fact, {candidate.holder: self._begun_s})
+        self._uptime = Uptime(self._store, f"{fact}, time off", candidate.holder, wall_s())
         self._trained = {identity for identity, sample in samples if not self._is_unread(sample)}
         picked = (self._store.fact("picked") or {}).get(candidate.holder, ())
         self._picked = {*picked, *self._store.held(candidate.holder)}
@@ -143,6 +145,7 @@ class Shadow:
         """Take the labels that have come, decide, and renew ``report``."""
         if not self.is_running:
             return
+        self._uptime.note(now_s)
         collector, is_previous = self._collector, self.candidate.is_previous
         if self._revision != collector.revision:
             self._read_labels(now_s)
@@ -176,10 +179,16 @@ class Shadow:
         is_accepted = verdict is Comparison.BETTER and not doubt
         if is_settled and (is_accepted or (verdict is Comparison.NOT_BETTER and not is_previous)):
             self._end(self._decision)
-        elif now_s > self._begun_s + days * DAY_S:
-            self._end(Decision(Comparison.NOT_BETTER, f"it has not proved better within {days:g} days"))
+        elif now_s > self._begun_s + self._uptime.off_s + days * DAY_S:
+            self._time_out(days)
         elif verdict is Comparison.BETTER:  # labels that keep coming must not delay the last check
             self._backlog = deque(stored + labelled)
+
+    def _time_out(self, days: float) -> None:
+        reason = f"it has not proved better within {days:g} days"
+        if not self._labelled:
+            reason += "; it was not measured, because it has had no new labels"
+        self._end(Decision(Comparison.NOT_BETTER, reason))
 
     def _end(self, decision: Decision) -> None:
         if self.is_running:

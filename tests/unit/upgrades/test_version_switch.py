@@ -1,7 +1,8 @@
 """A machine always has a complete version that runs, whoever is killed at which step."""
 
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 
+import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
@@ -125,7 +126,7 @@ def test_the_agent_may_give_a_version_up_while_it_observes_it() -> None:
 def healthy_at_first() -> VersionSwitch:
     switch = VersionSwitch(Journal())
     switch.step(NEW, 0.0)
-    switch.step(Observed("", 0, 5000), 0.0)
+    switch.step(Observed("", 0, 5000, "boot"), 0.0)
     return switch
 
 
@@ -151,17 +152,41 @@ def test_an_installer_that_starts_again_goes_on_only_with_an_observation_under_w
     for wall_s, phase in ((5059, Phase.RETURNED), (5060, Phase.KEPT), (0, Phase.KEPT)):
         switch = VersionSwitch(healthy_at_first().journal)
         switch.step(Started(), 0.0)
-        switch.step(Observed("", CRASHES_MAX, wall_s), 1.0)
+        switch.step(Observed("", CRASHES_MAX, wall_s, "boot"), 1.0)
         assert (switch.journal.phase, switch.is_observing) == (phase, False)
 
 
 def test_an_observation_that_a_crash_has_extended_goes_on_when_the_installer_starts_again() -> None:
     switch = healthy_at_first()
     journal = switch.journal
-    for effect in switch.step(Observed("", 1, 5050), 50.0):
+    for effect in switch.step(Observed("", 1, 5050, "boot"), 50.0):
         journal = effect.journal
     switch = VersionSwitch(journal)
     switch.step(Started(), 0.0)
-    assert switch.step(Observed("", 1, 5070), 0.0) == [], "a start alone extends nothing on disk"
+    assert switch.step(Observed("", 1, 5070, "boot"), 0.0) == [], "a start alone extends nothing on disk"
     assert SetSymlink("current", "1") in switch.step(Observed("", CRASHES_MAX, 5080), 10.0)
     assert may_give_up(journal, 5050 + 60 + OBSERVED_MORE_S), "the agent observes it anew, too"
+
+
+def booted(journal, wall_s):
+    switch = VersionSwitch(journal)
+    switch.step(Started(), 0.0)
+    switch.step(Observed("", 0, wall_s, f"boot at {wall_s}"), 0.0)
+    return switch
+
+
+@pytest.mark.parametrize("phase", [Phase.KEPT, Phase.REFUSED])
+def test_a_machine_that_was_off_during_the_observation_still_goes_back(phase):
+    switch = booted(replace(healthy_at_first().journal, phase=phase), 90_000)
+    assert may_give_up(switch.journal, 90_030) == (phase is Phase.KEPT)
+    assert SetSymlink("current", "1") in switch.step(Observed("", CRASHES_MAX, 90_030), 30.0)
+
+
+def test_an_observation_of_a_day_ends_in_a_shop_that_is_open_for_ten_hours():
+    journal = replace(healthy_at_first().journal, observe_s=86_400, left_s=86_400)
+    for day in range(1, 5):
+        switch = booted(journal, day * 100_000)
+        assert switch.is_observing == may_give_up(switch.journal, day * 100_000) == (day <= 3)
+        for now in range(0, 36_001, 600):
+            for effect in switch.step(Observed("", 0, day * 100_000 + now), now):
+                journal = effect.journal

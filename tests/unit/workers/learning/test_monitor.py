@@ -212,6 +212,16 @@ async def test_a_metric_that_does_not_fit_decides_nothing(rig):
     assert "30 days" in rig.follow(after_s=31 * DAY_S)["reason"]
 
 
+async def test_days_on_which_the_site_was_closed_do_not_count_against_a_candidate(rig, monkeypatch):
+    monkeypatch.setattr("agent.workers.learning.shadow.wall_s", lambda: wall_s() + rig.later_s)
+    rig.follow(COMPARING)
+    rig.follow(after_s=10 * DAY_S)
+    rig.later_s += 100 * DAY_S
+    rig.restart()
+    assert rig.follow(after_s=19 * DAY_S)["verdict"] == Comparison.RUNNING
+    assert "it was not measured" in rig.follow(after_s=2 * DAY_S)["reason"]
+
+
 async def test_similar_pictures_and_neighbouring_frames_count_once(rig):
     one, *others = np.random.default_rng(0).integers(0, 250, (4, 32, 32, 3), np.uint8)
     assert (await rig.send(Picture(one), Picture(one + 1)))["unlabelled"] == 1
