@@ -13,7 +13,11 @@ in its wave, the next site in the order stands in for it, once. Each site measur
 Without evidence there is no progress, and a single reported failure makes all sites go back. A site that fails,
 or learns of a failure, stores that before it acts and never starts again in the same attempt. So a partition,
 restart or late message can stop a rollout but not start one. A site that restarts while it observes keeps the new
-version, and starts its observation again.
+version and goes on (``catalog/rollout_observation.py``), or passes if the rollout has ended meanwhile.
+
+No site passes until each condition that the user has set was measured at some site, so one site that has passed is
+evidence for all. Until then a site is *held*. If it cannot measure accuracy, it stays out of the waves with the
+previous version. If the sites on trial get too few requests, one *volunteer* with enough begins before its wave.
 
 Availability affects only the progress of a rollout, never which sites may hold a model
 (``catalog/deployment_site_matching.py``).
@@ -24,19 +28,27 @@ import math
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from functools import lru_cache
-from typing import Final, Literal
+from typing import ClassVar, Final, Literal
 
+from agent.catalog.rollout_conditions import NO_CONDITIONS, describe_needs, find_measured, find_passed, find_required
 from agent.catalog.rollout_gates import NO_COUNTS, REPORTED_MAX, RequestCounts, evaluate_gates, rounded
+from agent.catalog.rollout_observation import NO_OBSERVATION, Observation, Observer
 from agent.foundation.database_write_requests import Put
 from agent.foundation.ids import SiteId
 from agent.foundation.state_machine_interface import NEVER
 from agent.wire.catalog_documents import Deployment, Rollout
-from agent.wire.membership_records import Comparison, Gate, RolloutProgress, Stage
+from agent.wire.membership_records import Comparison, Condition, Gate, RolloutProgress, Stage
 from agent.wire.messagepack_codec import pack
 
 TABLE = "rollouts"
 FAILED_COUNTS_KEY = "rollout_counts "
 """Followed by a model's name, the key in ``meta`` of ``RolloutState.counts``."""
+OBSERVATION_KEY = "rollout_observation "
+"""The same for ``RolloutState.observation``."""
+STORE_EVERY_S_MAX = 300.0
+"""Most observed time that a power cut may cost."""
+OFFER_S = 10.0
+"""Time in which volunteers hear of each other, so that only the first of them begins."""
 REASON_CHARS_MAX = 400
 PLACES_REMEMBERED_MAX: Final = 65_536
 """Cache size: a thousand sites with sixty rollouts. A hash takes a microsecond."""
@@ -82,6 +94,11 @@ class RolloutPeer:
         """Whether a maintenance window can make it follow later waves, without being slow."""
         return self.trial is not None and self.trial.has_window
 
+    @property
+    def is_held(self) -> bool:
+        """Whether it waits for a measurement."""
+        return self.trial is not None and self.trial.is_held
+
 
 @dataclass(frozen=True, slots=True)
 class LocalVersion:
@@ -94,6 +111,12 @@ class LocalVersion:
     """Counters of the new version, cumulative."""
     former: RequestCounts = NO_COUNTS
     """Counters of the previous version."""
+    tested: Condition = NO_CONDITIONS
+    """The tests that it has passed when it was loaded; if it is ``refused``, the one that it has failed."""
+    why_no_accuracy: str = ""
+    """Why this site cannot measure the accuracy that the rollout asks for."""
+    has_passed_elsewhere: bool = False
+    """Whether any site has passed, even one that is no peer any more because it was stopped."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -105,6 +128,8 @@ class RolloutState:
     reason: str = ""
     counts: RequestCounts = field(default=NO_COUNTS, compare=False)
     """The counters at the moment when the version failed here."""
+    observation: Observation = field(default=NO_OBSERVATION, compare=False)
+    """Only in a state that was read from disk."""
 
 
 def is_rollout(deployment: Deployment) -> bool:
@@ -125,14 +150,16 @@ def continued(wanted: Deployment, present: Deployment | None, established: str, 
     if wanted.rollout is None:
         return wanted
     previous = established
+    waived = b""
     if present is not None and present.is_active and present.version == wanted.version:
         former = present.rollout or Rollout()
         previous, attempt = former.previous, former.attempt
+        waived = former.waived
         if wanted.rollout.better_on and not former.better_on and established == wanted.version:
             previous = ""  # all sites have this version, and comparisons start from it
     if not previous:
         attempt = 0
-    return replace(wanted, rollout=replace(wanted.rollout, previous=previous, attempt=attempt))
+    return replace(wanted, rollout=replace(wanted.rollout, previous=previous, attempt=attempt, waived=waived))
 
 
 def at_once(former: Deployment) -> Deployment:
@@ -141,6 +168,14 @@ def at_once(former: Deployment) -> Deployment:
     if terms is None or not terms.previous:
         return former
     return replace(former, rollout=replace(terms, previous="", attempt=0))
+
+
+def with_waiver(written: Deployment, version: str, previous: str) -> Deployment:
+    """Return the deployment with which this attempt may pass unmeasured; ``version`` may be that of a job."""
+    terms = written.rollout
+    assert terms is not None
+    waived = _hash_attempt(written.model, version, previous, terms.attempt)
+    return replace(written, rollout=replace(terms, waived=waived))
 
 
 def rollout_id(deployment: Deployment) -> bytes:
@@ -184,6 +219,14 @@ def waves(terms: Rollout, version: str, sites: Collection[SiteId]) -> list[list[
 class SiteRollout:
     """This site's state machine for one rollout."""
 
+    DEFAULT_RATIO: ClassVar[float] = 0.0
+    """The ``p99_ratio_max`` of a user who has set none."""
+    LATE_S: ClassVar[float] = 5.0
+    """If a step comes so much later than it was due, the site was off."""
+    STORE_EVERY_S_MIN: ClassVar[float] = 1.0
+    MAY_END_AGENT: ClassVar[bool] = False
+    """Whether a restart may be the doing of the change itself."""
+
     me: SiteId
     id: bytes
     version: str
@@ -191,8 +234,11 @@ class SiteRollout:
     state: RolloutState = RolloutState()
     why_waiting: str = field(default="", init=False)
     """Why it waits, for the operator; else empty."""
-    observed_since: float | None = field(default=None, init=False)
-    """Start of the observation (monotonic); None while the version is not ready here."""
+    observer: Observer = field(init=False)
+    to_store: Observation = field(init=False)
+    """A recent ``observation``. The owner stores it whenever it changes."""
+    why_held: str = field(default="", init=False)
+    """Which measurement it waits for; else empty."""
     counts: RequestCounts = field(default=NO_COUNTS, init=False)
     """Counters of the new version since the observation started."""
     waits_until: float = field(default=NEVER, init=False)
@@ -202,8 +248,34 @@ class SiteRollout:
     _deadlines: dict[int, tuple[int, float]] = field(default_factory=dict, init=False)
     """For each wave that was waited for: the most sites that had passed, and since when."""
     _reported: RequestCounts = field(default=NO_COUNTS, init=False)
-    _base: RequestCounts = field(default=NO_COUNTS, init=False)
+    _measured: Condition = field(init=False)
+    _reported_measured: Condition = field(init=False)
+    _missing: Condition = field(default=NO_CONDITIONS, init=False)
+    """The required conditions that no site has measured."""
+    _former_requests: int | None = field(default=None, init=False)
+    """The previous version's requests when a volunteer was first needed."""
+    _offered_at: float = field(default=NEVER, init=False)
     _wake_at: float = field(default=NEVER, init=False)
+
+    def __post_init__(self) -> None:
+        """Go on with the stored observation."""
+        self.restore(self.state.observation)
+
+    def restore(self, stored: Observation) -> None:
+        """Go on with an observation, or begin a new one if it is not of this attempt."""
+        was_off = stored.observed_s > 0 or (stored.has_served and not self.MAY_END_AGENT)
+        if stored.rollout != self.id:
+            was_off = False
+            stored = Observation(self.id, has_served=self.serves_new)  # an older release may have begun it
+        self.observer = Observer(stored, was_off=was_off)
+        self.to_store = stored
+        self._measured = self._reported_measured = Condition(stored.measured)
+
+    @property
+    def observation(self) -> Observation:
+        """All that was observed so far."""
+        observer = self.observer
+        return Observation(self.id, observer.observed_s, observer.counts, int(self._measured), observer.has_served)
 
     def step(self, terms: Rollout, peers: Mapping[SiteId, RolloutPeer], here: LocalVersion, now: float) -> bool:
         """Update the state; True if it changed. Store it before reporting it or acting on it.
@@ -215,12 +287,19 @@ class SiteRollout:
             now: monotonic seconds.
         """
         before = self.state
-        self._measure(here)
-        self.why_waiting = ""
+        self._measure(here, now)
+        self._missing = NO_CONDITIONS if here.has_passed_elsewhere else self._find_missing(terms, peers)
+        self.why_waiting = self.why_held = ""
         self._wake_at = self.waits_until = NEVER
-        self.state = self._next_state(terms, peers, here, now)
-        if self.state != before or len(peers) < LIVE_COUNTS_SITES_MAX or self._is_count_awaited(terms, peers):
+        self.state = self._next_state(terms, self._as_planned(peers), here, now)
+        is_reported = self.state != before or len(peers) < LIVE_COUNTS_SITES_MAX
+        if is_reported or self._is_count_awaited(terms, peers):
             self._reported = self.counts
+        if is_reported or self._is_measurement_awaited(terms, peers):
+            self._reported_measured = self._measured
+        if self.state != before or self._is_worth_storing(terms):
+            self.to_store = self.observation
+        self.to_store = replace(self.to_store, measured=int(self._measured), has_served=self.observer.has_served)
         return self.state != before
 
     def wake_at(self) -> float:
@@ -241,15 +320,23 @@ class SiteRollout:
     def trial(self) -> RolloutProgress:
         """The state that is reported to other sites."""
         state = self.state
+        trial = RolloutProgress(
+            self.id,
+            state.stage,
+            comparison=self.comparison,
+            measured=int(self._reported_measured),
+            is_held=bool(self.why_held),
+            is_volunteer=self._offered_at != NEVER and state.stage in (*_UNFINISHED, Stage.PASSED),
+        )
         if state.stage in (Stage.ENDED, Stage.UNABLE, Stage.STOPPED):
-            return RolloutProgress(self.id, state.stage, comparison=self.comparison)
+            return trial
         is_final = state.stage in FAILED_HERE  # numbers that change no more need no rounding
         counts = state.counts if is_final else self._reported
         requests, errors, p99_ms = (
             min(round(one), REPORTED_MAX) if is_final else rounded(one)
             for one in (counts.requests, counts.errors, counts.p99_ms)
         )
-        return RolloutProgress(self.id, state.stage, requests, errors, p99_ms, state.gate, comparison=self.comparison)
+        return replace(trial, requests=requests, errors=errors, p99_ms=p99_ms, gate=state.gate)
 
     def as_peer(self, name: str) -> RolloutPeer:
         """Return this site as the others see it."""
@@ -283,13 +370,81 @@ class SiteRollout:
             return RolloutState(Stage.STOPPED, reason=failure[:REASON_CHARS_MAX])
         if self.state.stage is Stage.ENDED:
             return self.state
+        return self._next_before_end(terms, peers, here, now)
+
+    def _next_before_end(
+        self, terms: Rollout, peers: Mapping[SiteId, RolloutPeer], here: LocalVersion, now: float
+    ) -> RolloutState:
         if here.state == "unable":
             self.why_waiting = here.reason
             return RolloutState(Stage.UNABLE)
+        if Condition.ACCURACY in self._missing and here.why_no_accuracy and not self.observer.has_served:
+            self._hold(f"accuracy_min, and this one cannot: {here.why_no_accuracy}")
+            return RolloutState(Stage.UNABLE)
         if self.state.stage in (Stage.WAITING, Stage.UNABLE):
-            self.why_waiting = self._why_not_yet(terms, peers, now)
-            return RolloutState(Stage.WAITING if self.why_waiting else Stage.TRYING)
+            return self._next_before_start(terms, peers, here, now)
         return self._next_after_start(terms, peers, here, now)
+
+    def _next_before_start(
+        self, terms: Rollout, peers: Mapping[SiteId, RolloutPeer], here: LocalVersion, now: float
+    ) -> RolloutState:
+        why = self._why_not_yet(terms, peers, now)
+        if why and not self._volunteer(terms, peers, here, now):
+            self.why_waiting = why
+            return RolloutState(Stage.WAITING)
+        if any(map(_stands_aside, peers.values())):
+            self._offered_at = now
+        return RolloutState(Stage.TRYING)
+
+    def _volunteer(self, terms: Rollout, peers: Mapping[SiteId, RolloutPeer], here: LocalVersion, now: float) -> bool:
+        """Offer to measure what the held sites have too few requests for; returns whether this site is to begin."""
+        is_able = bool(self._missing & find_measured(here.former, here.former)) and not terms.is_paused
+        living = {site: peer.trial for site, peer in peers.items() if is_able and peer.trial and _is_awaited(peer)}
+        trying = [trial for trial in living.values() if trial.stage is Stage.TRYING]
+        # A site that began early to measure accuracy may get no requests, so it does not count.
+        is_taken = any(trial.is_volunteer and not trial.measured & Condition.ACCURACY for trial in trying)
+        is_taken |= sum(trial.is_volunteer for trial in trying) > 1
+        if is_taken or not trying or not all(trial.is_held for trial in trying):
+            self._offered_at = NEVER
+            return False
+        if self._former_requests is None:
+            self._former_requests = here.former.requests
+        if here.former.requests == self._former_requests:  # its requests may have ended long ago
+            return False
+        self._offered_at = min(self._offered_at, now)
+        if now < self._offered_at + OFFER_S:
+            self._wake_at = min(self._wake_at, self._offered_at + OFFER_S)
+            return False
+        offers = [site for site, trial in living.items() if trial.is_volunteer and trial.stage is Stage.WAITING]
+        return in_order(self.version, [self.me, *offers])[0] == self.me
+
+    def _hold(self, conditions: str) -> None:
+        self.why_waiting = self.why_held = f"no site has measured {conditions}"
+
+    def _find_missing(self, terms: Rollout, peers: Mapping[SiteId, RolloutPeer]) -> Condition:
+        missing = find_required(terms, self.DEFAULT_RATIO) & ~self._measured
+        if not missing or terms.waived == self.id or self.state.stage in GONE_ON:
+            return NO_CONDITIONS
+        if any(peer.stage in GONE_ON for peer in peers.values()):
+            return NO_CONDITIONS
+        return missing & ~find_passed(_trials(peers))
+
+    def _as_planned(self, peers: Mapping[SiteId, RolloutPeer]) -> Mapping[SiteId, RolloutPeer]:
+        """Return the peers as the waves count them while some stand aside for lack of a measured accuracy."""
+        if not any(map(_stands_aside, peers.values())):
+            return peers
+        if Condition.ACCURACY not in self._missing:
+            # They all return now. If each took the others for absent, each would be in the first wave.
+            return {site: replace(peer, trial=None) if _stands_aside(peer) else peer for site, peer in peers.items()}
+        # Among the few that remain, a dead site could easily be the whole first wave.
+        return {site: peer for site, peer in peers.items() if peer.presence != "away" or peer.trial is not None}
+
+    def _is_worth_storing(self, terms: Rollout) -> bool:
+        stored = self.to_store
+        observer = self.observer
+        tenth_s = max(terms.observe_s, observer.observed_s) / 10
+        every_s = max(self.STORE_EVERY_S_MIN, min(tenth_s, STORE_EVERY_S_MAX))
+        return observer.is_running and not 0 <= observer.observed_s - stored.observed_s < every_s
 
     def _failure(self, peers: Iterable[RolloutPeer]) -> str | None:
         """Return the first reported failure, preferably from the site where it happened."""
@@ -315,30 +470,75 @@ class SiteRollout:
                 self.counts = RequestCounts(
                     self.counts.all, self.counts.errors + self.counts.invalid, self.counts.times
                 )
+            self._measured = self._blame(terms, gate, here)
             return RolloutState(failed, gate, reason[:REASON_CHARS_MAX], self.counts)
         if self.state.stage is Stage.TRYING:
-            return self._next_while_trying(terms, here, now)
+            return self._next_while_trying(terms, peers, here, now)
         if any(_is_awaited(p) and p.stage not in GONE_ON for p in peers.values()):
             self.why_waiting = self._why_not_yet(terms, peers, now)
+        elif terms.requests_min and terms.waived != self.id:
+            self._await_only_wave(terms, peers)
         return self.state if self.why_waiting else RolloutState(Stage.ENDED)
 
-    def _next_while_trying(self, terms: Rollout, here: LocalVersion, now: float) -> RolloutState:
-        if here.state != "ready":
-            self.observed_since = None
-            return self.state
-        if self.observed_since is None:
-            self.observed_since = now
-            self._base, self.counts = here.tried, RequestCounts()
-        self._wake_at = self.observed_since + terms.observe_s
-        return RolloutState(Stage.PASSED) if now >= self._wake_at else self.state
+    def _await_only_wave(self, terms: Rollout, peers: Mapping[SiteId, RolloutPeer]) -> None:
+        """Hold the end until ``requests_min`` is met, if there is no second wave that has waited for that."""
+        able = [site for site, peer in peers.items() if peer.stage is not Stage.UNABLE]
+        if _has_ended(peers) or len(waves(terms, self.version, [self.me, *able])) > 1:
+            return
+        answered = self.counts.requests + sum(trial.requests for trial in _trials(peers))
+        if answered < terms.requests_min:
+            self.why_waiting = self.why_held = f"wave 1 has answered {answered} requests of {terms.requests_min}"
 
-    def _measure(self, here: LocalVersion) -> None:
-        if self.state.stage is Stage.PASSED and self.observed_since is None:  # after a restart
-            self._base, self.observed_since = here.tried, -math.inf
-        if self.state.stage in FAILED_HERE:
+    def _blame(self, terms: Rollout, gate: Gate, here: LocalVersion) -> Condition:
+        """Return the condition that has failed, where the gate alone does not tell."""
+        if gate is Gate.LATENCY:
+            return Condition.LATENCY if 0 < terms.p99_ms_max < self.counts.p99_ms else Condition.LATENCY_RATIO
+        return here.tested if gate is Gate.REFUSED else NO_CONDITIONS
+
+    def _next_while_trying(
+        self, terms: Rollout, peers: Mapping[SiteId, RolloutPeer], here: LocalVersion, now: float
+    ) -> RolloutState:
+        observer = self.observer
+        if here.state != "ready":
+            # The error that has taken a model down is reported only afterwards. An agent has its own time to recover.
+            observer.interrupt(keeps_counting=not self.MAY_END_AGENT)
+            return self.state
+        if not observer.is_running:
+            observer.begin(here.tried, now)
+        observer.look(terms.observe_s, self.LATE_S, now)
+        self._wake_at = observer.due_at
+        if observer.observed_s < terms.observe_s and not (observer.was_off and _has_ended(peers)):
+            return self.state
+        if self._missing:
+            self._hold(describe_needs(self._missing))
+            return self.state
+        return RolloutState(Stage.PASSED)
+
+    def _measure(self, here: LocalVersion, now: float) -> None:
+        stage = self.state.stage
+        if stage in FAILED_HERE:
             self.counts = self.state.counts
-        elif self.observed_since is not None:
-            self.counts = here.tried.minus(self._base)
+            return
+        if stage is Stage.PASSED and not self.observer.is_running:  # after a restart
+            self.observer.begin(here.tried, now)
+        if stage is Stage.UNABLE:
+            self.observer.interrupt(keeps_counting=False)
+        if self.keeps_previous:
+            self.observer.count(here.tried)
+        self.counts = self.observer.counts
+        if here.state != "refused":
+            self._measured |= here.tested
+        if self._judges_requests:
+            self._measured |= find_measured(self.counts, here.former)
+
+    @property
+    def _judges_requests(self) -> bool:
+        return self.keeps_previous and self.observer.is_counting
+
+    def _is_measurement_awaited(self, terms: Rollout, peers: Mapping[SiteId, RolloutPeer]) -> bool:
+        """Whether this site is the first to have measured a condition that the user has set."""
+        news = self._measured & ~self._reported_measured & find_required(terms, self.DEFAULT_RATIO)
+        return bool(news and news & ~find_passed(_trials(peers)))
 
     def _is_count_awaited(self, terms: Rollout, peers: Mapping[SiteId, RolloutPeer]) -> bool:
         """Whether this site has passed, and its wave has reported too few requests for the next."""
@@ -355,13 +555,14 @@ class SiteRollout:
             return Gate.REFUSED, here.reason
         if here.state == "crashed":
             return Gate.CRASH, here.reason
-        if self.observed_since is None:
+        if not self._judges_requests:
             return Gate.NONE, ""
         return evaluate_gates(terms, self.counts, here.former)
 
     def _vouching(self, planned: list[list[RolloutPeer]], mine: int) -> list[RolloutPeer]:
         """The sites of which one must be alive and have passed before wave ``mine`` starts."""
-        return planned[mine - 1]
+        ended = [peer for wave in planned for peer in wave if peer.stage is Stage.ENDED]
+        return planned[mine - 1] + ended  # a site may be back when the few sites of the wave before it are gone
 
     def _why_not_yet(self, terms: Rollout, peers: Mapping[SiteId, RolloutPeer], now: float) -> str:
         """Return why this site may not start yet or, once it has passed, why the rollout has not ended."""
@@ -421,10 +622,35 @@ class SiteRollout:
             return f"nobody of wave {number} is alive: {names}"
         answered = sum(p.trial.requests for p in before if p.trial is not None)
         # A site that has ended reports no numbers.
-        is_over = any(p.stage is Stage.ENDED for p in before)
-        if answered < terms.requests_min and not is_over:
+        is_over = any(peer.stage is Stage.ENDED for wave in planned for peer in wave)
+        if answered < terms.requests_min and not is_over and terms.waived != self.id:
             return f"wave {number} has answered {answered} requests of {terms.requests_min}"
         return ""
+
+
+def _trials(peers: Mapping[SiteId, RolloutPeer]) -> Iterable[RolloutProgress]:
+    return (peer.trial for peer in peers.values() if peer.trial is not None)
+
+
+def _has_ended(peers: Mapping[SiteId, RolloutPeer]) -> bool:
+    return has_ended_elsewhere({peer.stage for peer in peers.values()})
+
+
+def _stands_aside(peer: RolloutPeer) -> bool:
+    """Whether a site keeps the previous version until another has measured the accuracy."""
+    return peer.is_held and peer.stage is Stage.UNABLE
+
+
+def find_held(sites: Collection[RolloutPeer]) -> list[RolloutPeer]:
+    """Return the living sites that wait for a measurement; none while another site is on its way to making it."""
+    held = [site for site in sites if site.is_held and site.presence != "away"]
+    if on_trial := [site for site in held if not _stands_aside(site)]:
+        return on_trial
+    return [] if any(map(_is_awaited, sites)) else held
+
+
+def _has_begun_in_turn(peer: RolloutPeer) -> bool:
+    return peer.trial is not None and peer.stage in _BEGUN and not peer.trial.is_volunteer
 
 
 def _is_left_behind(planned: list[list[RolloutPeer]], number: int) -> bool:
@@ -449,11 +675,11 @@ def _stand_in(planned: list[list[RolloutPeer]], number: int) -> bool:
 
 def late_sites(planned: Sequence[Sequence[RolloutPeer]]) -> list[RolloutPeer]:
     """The living sites that have not passed although a later wave has begun or the rollout has ended."""
-    begun = [at for at, wave in enumerate(planned) if any(p.stage in _BEGUN for p in wave)]
+    begun = [at for at, wave in enumerate(planned) if any(map(_has_begun_in_turn, wave))]
     has_ended = any(one.stage is Stage.ENDED for wave in planned for one in wave)
     overtaken = planned if has_ended else planned[: max(begun, default=0)]
     unfinished = (peer for wave in overtaken for peer in wave if peer.stage in _UNFINISHED)
-    return [peer for peer in unfinished if _is_awaited(peer) and not peer.has_window]
+    return [peer for peer in unfinished if _is_awaited(peer) and not (peer.has_window or peer.is_held)]
 
 
 def restored(id_: bytes, stored: Mapping[bytes, RolloutState]) -> RolloutState:

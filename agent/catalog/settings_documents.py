@@ -111,6 +111,11 @@ def with_attempt(body: FleetSettings, attempt: int, *, is_urgent: bool = False) 
     return replace(body, rollout=replace(body.rollout, attempt=attempt, is_urgent=is_urgent))
 
 
+def with_waiver(body: FleetSettings) -> FleetSettings:
+    """Return the document with which its present attempt may pass unmeasured."""
+    return replace(body, rollout=replace(body.rollout, waived=attempt_id(body)))
+
+
 def continued(wanted: FleetSettings, present: FleetSettings | None, attempt: int) -> FleetSettings:
     """Add the attempt number to a document that is about to be signed.
 
@@ -119,5 +124,5 @@ def continued(wanted: FleetSettings, present: FleetSettings | None, attempt: int
     if present is not None:
         same = with_attempt(wanted, present.rollout.attempt, is_urgent=present.rollout.is_urgent)
         if attempt_id(same) == attempt_id(present):
-            return same
+            return replace(same, rollout=replace(same.rollout, waived=present.rollout.waived))
     return with_attempt(wanted, attempt)

@@ -28,11 +28,12 @@ Jobs are not part of it: each is submitted once with its own id (``atoll job sub
 import json
 import re
 from collections.abc import Callable, Iterable, Iterator, Mapping
-from dataclasses import asdict, field, fields, is_dataclass, make_dataclass
+from dataclasses import asdict, field, fields, is_dataclass, make_dataclass, replace
 from functools import cache
 from types import GenericAlias
 from typing import Annotated, Any, get_args, get_type_hints
 
+from agent.catalog.rollout_conditions import KEYS, find_checked
 from agent.catalog.settings_documents import packed_values, values_of
 from agent.foundation.errors import ConfigError, Malformed
 from agent.foundation.ids import Digest
@@ -46,10 +47,11 @@ from agent.foundation.toml_reading import (
     parse_toml,
     read_table,
 )
-from agent.wire.catalog_documents import Body, FleetSettings, Job, Key, ModelVersion, Privacy, Rollout
+from agent.wire.catalog_documents import Body, Deployment, FleetSettings, Job, Key, ModelVersion, Privacy, Rollout
 from agent.wire.documents.file_tables import IS_NAME_OR_EMPTY, SettingsRolloutTable, SettingsTable
 from agent.wire.documents.kinds import KINDS, DocumentKind, key_of, kind_of
 from agent.wire.limits import DOCUMENTS_MAX, SETTINGS_CHARS_MAX
+from agent.wire.membership_records import Condition
 
 DOCUMENTS_PER_FILE_MAX = DOCUMENTS_MAX
 """Enough for the whole catalog."""
@@ -128,8 +130,23 @@ def read_named(text: str, source: str, check: CheckSettings) -> tuple[str, dict[
     for kind in _TABLES.values():
         for name, table in getattr(file, kind.name).items():
             is_settings = isinstance(table, SettingsTable)
-            bodies.append(_settings(name, table, sections[name]) if is_settings else _body(kind, name, table))
+            body: Any = _settings(name, table, sections[name]) if is_settings else _body(kind, name, table)
+            if isinstance(body, Deployment | FleetSettings) and body.rollout is not None:
+                written = given[kind.name][name].get("rollout", {})
+                body = replace(body, rollout=_note_written_defaults(body.rollout, written, type(table.rollout)()))
+            bodies.append(body)
     return file.name, {key_of(body): body for body in bodies}
+
+
+def _note_written_defaults(terms: Rollout, written: Mapping[str, object], defaults: object) -> Rollout:
+    """Mark the conditions that a file sets to their default, since their values cannot show that they were set."""
+    bits = 0
+    for condition in find_checked(terms):
+        if written.get(KEYS[condition]) == getattr(defaults, KEYS[condition]):
+            bits |= condition
+    if terms.p99_ms_max:  # its requests measure the errors too, so the document can stay as older releases sign it
+        bits &= ~Condition.ERRORS
+    return replace(terms, written_defaults=int(bits))
 
 
 def _body(kind: DocumentKind[Any], name: str, table: object) -> Any:
@@ -291,10 +308,11 @@ def _values(source: object, table: type, **given: object) -> dict[str, Any]:
 def _table(source: object, table: type, **given: object) -> dict[str, object]:
     """As ``_values``, without those that have their default, and in the types that TOML has."""
     keys, found = keys_of(table), dict[str, object]()
+    written = [KEYS.get(condition) for condition in Condition(getattr(source, "written_defaults", 0))]
     for name, value in _values(source, table, **given).items():
         key = keys[name]
         shown = _table(value, key.kind) if is_dataclass(value) else _text_and_numbers(value)
-        if shown != ({} if is_dataclass(key.entry.default) else key.entry.default):
+        if name in written or shown != ({} if is_dataclass(key.entry.default) else key.entry.default):
             found[name] = shown
     return found
 

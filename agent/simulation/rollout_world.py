@@ -2,14 +2,14 @@
 
 Each site runs the real ``SiteRollout`` of ``catalog/rollout.py``. Around it, as the daemon and membership have it:
 records spread by gossip, newest wins; a site that is not heard of is a suspect, then away; what a part
-decides is told at once and durable a little later; a crash loses what was not durable, and all counters.
+decides is told at once and durable a little later; a crash loses what was not durable, and the gateway's counters.
 What the version is like (``RolloutScenario.version``) and what happens to sites and network follows from the seed.
 """
 
 import math
 from argparse import ArgumentParser, Namespace
 from collections import Counter
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from hashlib import sha256
 from random import Random
 from typing import Literal
@@ -28,7 +28,7 @@ from agent.catalog.rollout_gates import BOUNDS_S, RequestCounts
 from agent.foundation.ids import SiteId
 from agent.simulation.network import Faults, Network
 from agent.wire.catalog_documents import Rollout
-from agent.wire.membership_records import RolloutProgress, Stage
+from agent.wire.membership_records import Condition, RolloutProgress, Stage
 
 ID, VERSION = b"rollout8", "m:2"
 TICK_S = 0.5
@@ -63,6 +63,15 @@ class RolloutScenario:
     slow: tuple[int, ...] = ()
     """Places in the order of the sites that are alive, but load the version only at ``slow_until_s``."""
     slow_until_s: float = math.inf
+    with_requests: tuple[int, ...] | None = None
+    """Places of the only sites that get requests; None: all."""
+    with_holdout: tuple[int, ...] = ()
+    """Places of the sites that can measure accuracy."""
+
+    @property
+    def is_measurable(self) -> bool:
+        """Whether some site can measure each condition."""
+        return self.with_requests != () and bool(self.with_holdout or not self.terms.accuracy_min)
 
 
 def calm(version: Version) -> RolloutScenario:
@@ -92,6 +101,9 @@ class RolloutSite:
     known: dict[SiteId, Rumor] = field(default_factory=dict)
     loading_since: float | None = None
     counts: RequestCounts = RequestCounts()  # noqa: RUF009 - immutable
+    former: RequestCounts = RequestCounts()  # noqa: RUF009 - immutable
+    served_s: float = 0.0
+    """For how long it has really answered with the new version."""
 
 
 class RolloutWorld:
@@ -108,6 +120,8 @@ class RolloutWorld:
         self.odd = self.waves[1][0] if len(self.waves) > 1 else None
         order = [one for wave in self.waves for one in wave]
         self.slow = {order[place] for place in scenario.slow}
+        self.busy = set(order) if scenario.with_requests is None else {order[place] for place in scenario.with_requests}
+        self.measuring = {order[place] for place in scenario.with_holdout}
         self.sites = {one: RolloutSite(one, part(one, ID, VERSION)) for one in ids}
         for site in self.sites.values():
             site.known = {one: Rumor(0, None, 0.0) for one in ids if one != site.id}
@@ -161,11 +175,14 @@ class RolloutWorld:
             return
         self._serve(site)
         before = site.part.state
+        stored = site.part.to_store
         while site.part.step(self.scenario.terms, self._peers(site), self._here(site), now):
             self._moved(site, before)
             before = site.part.state
+        if site.part.to_store != stored:
+            self._store(site)
         site.sequence += 1
-        trial = None if before.stage is Stage.WAITING else site.part.trial
+        trial = None if before.stage is Stage.WAITING and not site.part.trial.is_volunteer else site.part.trial
         news = {other: (rumor.sequence, rumor.trial) for other, rumor in site.known.items()}
         news[one] = (site.sequence, trial)
         for other in self.rng.sample(sorted(site.known), min(FANOUT, len(site.known))):
@@ -194,6 +211,10 @@ class RolloutWorld:
             self.passed.add(site.id)
         if state.stage is Stage.TRYING:
             self.began_at.setdefault(site.id, now)
+        self._store(site)
+
+    def _store(self, site: RolloutSite) -> None:
+        state = replace(site.part.state, observation=site.part.to_store)
         boot = site.boots
 
         def commit() -> None:
@@ -202,18 +223,25 @@ class RolloutWorld:
                 if state.stage in GONE_BACK:
                     self._back.add(site.id)
 
-        self.network.call_at(now + COMMIT_S, commit)
+        self.network.call_at(self.network.now + COMMIT_S, commit)
 
     def _serve(self, site: RolloutSite) -> None:
         """Load the wanted versions, and answer with them once they are ready."""
         if not site.part.serves_new:
             site.loading_since = None
+            if site.id in self.busy:
+                site.former = site.former.plus(RequestCounts(REQUESTS_A_TICK, 0, (REQUESTS_A_TICK,)))
             return
         if site.loading_since is None:
             site.loading_since = self.network.now
         if self._here(site).state != "ready":
             return
         self.exposed.add(site.id)
+        if self.scenario.terms.accuracy_min and not self.exposed & self.measuring and not site.served_s:
+            self.broken.append(f"site {site.id.hex()[:4]} answers before any site has measured the accuracy")
+        site.served_s += TICK_S
+        if site.id not in self.busy:
+            return
         times = [0] * (len(BOUNDS_S) + 1)
         version, errors = self._version_at(site), 0
         times[-1 if version == "slow" else 5] = REQUESTS_A_TICK
@@ -228,6 +256,12 @@ class RolloutWorld:
         return version
 
     def _here(self, site: RolloutSite) -> LocalVersion:
+        here = replace(self._loaded(site), former=site.former)
+        if site.id not in self.measuring:
+            return replace(here, why_no_accuracy="it has no data set")
+        return replace(here, tested=Condition.ACCURACY) if here.state == "ready" else here
+
+    def _loaded(self, site: RolloutSite) -> LocalVersion:
         if site.loading_since is None:
             return LocalVersion("absent", tried=site.counts)
         is_slow = site.id in self.slow and self.network.now < self.scenario.slow_until_s
@@ -266,6 +300,7 @@ class RolloutWorld:
         site.part = self._part(one, ID, VERSION, restored(ID, {ID: site.disk}))
         site.known = {other: Rumor(0, None, now) for other in site.known}
         site.loading_since, site.counts = None, RequestCounts()
+        site.former = RequestCounts()
         site.sequence += 1_000  # its boot epoch
         self._tick(one, site.boots)
 
@@ -288,7 +323,10 @@ class RolloutWorld:
         name = f"site {site.id.hex()[:4]} of wave {wave + 1}"
         if before.stage in GONE_BACK or (site.id in self._back and stage not in GONE_BACK):
             self.broken.append(f"{name} had gone back and is {stage.name}")
-        if stage is not Stage.TRYING or not wave:
+        if stage is Stage.PASSED:
+            self._check_evidence(site, name)
+        is_needed_early = site.id in self.measuring or (site.id in self.busy and not self.busy & set(self.waves[0]))
+        if stage is not Stage.TRYING or not wave or is_needed_early:
             return
         earlier, terms = self.waves[wave - 1], self.scenario.terms
         if len(earlier) == 1 and earlier[0] in self.slow:
@@ -305,12 +343,22 @@ class RolloutWorld:
         if is_half_slow and self.network.now < self.scenario.slow_until_s:
             self.broken.append(f"{name} began although half of the wave before is slow")
 
+    def _check_evidence(self, site: RolloutSite, name: str) -> None:
+        """Check the rules that hold when a site passes."""
+        if not self.exposed & self.busy:
+            self.broken.append(f"{name} passed before any site had a request")
+        if site.served_s < self.scenario.terms.observe_s and Stage.ENDED not in self.stages().values():
+            self.broken.append(f"{name} passed after it had served for only {site.served_s} s")
+
     def _judge(self) -> None:
         """Check the rules that hold at the end."""
         counted = Counter(self.stages().values())
         serving = sum(site.part.serves_new for site in self.sites.values())
         summary = ", ".join(f"{number} {stage.name}" for stage, number in counted.items())
-        if self.scenario.version == "good":
+        if not self.scenario.is_measurable:
+            if self.passed:
+                self.broken.append(f"a version that no site can measure has passed: {summary}")
+        elif self.scenario.version == "good":
             never = self.slow if self.scenario.slow_until_s > self.network.now else set()
             if counted[Stage.ENDED] != len(self.sites) - len(never):
                 self.broken.append(f"a good version has not reached all: {summary}")

@@ -44,6 +44,7 @@ from agent.site.models.blob_garbage_collection import BlobRetention
 from agent.site.models.model_and_blob_reconciliation import SiteBlobs
 from agent.site.restored_state import SiteCapabilities, StoredState
 from agent.site.site_events_and_effects import (
+    AccuracyChecked,
     Ask,
     BlobDamaged,
     BlobFailed,
@@ -395,6 +396,9 @@ class Site:
                 self._outbox += self.site_models.advance(now)
                 self.site_blobs.serving_changed(now)
                 self.site_blobs.schedule_update(now)  # the version before may take its place
+            case AccuracyChecked(key, reason):
+                self.site_models.note_accuracy(key, reason)
+                self.site_blobs.update_models(now)
             case ModelReleased(key):
                 self._outbox += self.site_models.release(key, now)
                 self.site_blobs.serving_changed(now)

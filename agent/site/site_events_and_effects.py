@@ -173,6 +173,15 @@ class ModelFailed:
 
 
 @dataclass(frozen=True, slots=True)
+class AccuracyChecked:
+    """What has become of the test of accuracy that ``LoadModel`` asks for. A failure is a ``ModelFailed``."""
+
+    key: bytes
+    why_skipped: str = ""
+    """Empty: the version has passed, or its worker reports it as ready only if it passes."""
+
+
+@dataclass(frozen=True, slots=True)
 class ModelReleased:
     """The operator asks this site to try a refused or quarantined model version again."""
 
@@ -358,6 +367,7 @@ SiteEvent = (
     | JobEventReceived
     | ModelReady
     | ModelFailed
+    | AccuracyChecked
     | ModelReleased
     | ModelOverridden
     | CodeDecided

@@ -15,6 +15,7 @@ from agent.catalog.catalog import Catalog
 from agent.catalog.deployment_site_matching import as_set
 from agent.catalog.rollout import GONE_BACK, GONE_ON, LocalVersion, RolloutPeer, RolloutState, waves
 from agent.catalog.rollout_gates import NO_COUNTS, RequestCounts
+from agent.catalog.rollout_observation import NO_OBSERVATION, Observation
 from agent.foundation.database_write_requests import Put
 from agent.foundation.errors import Malformed
 from agent.foundation.ids import Digest, SiteId
@@ -78,6 +79,7 @@ class UpgradeState:
     """Number of sites that were alive then."""
     counts: RequestCounts = omitted(NO_COUNTS)
     """Requests to all models before."""
+    observation: Observation = omitted(NO_OBSERVATION)
 
 
 class SiteUpgrade:
@@ -248,6 +250,8 @@ class SiteUpgrade:
         while part.step(release.rollout, self._peers, here, now):
             self._remember(part, before)
             before = part.state
+        if part.serves_new and part.to_store != self._stored.observation:
+            self._store(self._stored, part)
         # The package must be here when the window opens, which may be outside the hours for transfers.
         is_early = part.closed_until is not None and not release.rollout.is_paused
         if part.state.stage is Stage.WAITING and (is_early or part.why_waiting == part.held_back):
@@ -261,7 +265,7 @@ class SiteUpgrade:
         id_ = release_id(release)
         if self.part is None or self.part.id != id_:
             memory = self._stored if self._stored.attempt == id_ else UpgradeState()
-            state = RolloutState(memory.stage, memory.gate, memory.reason)
+            state = RolloutState(memory.stage, memory.gate, memory.reason, observation=memory.observation)
             self.part = ReleasePart(self._me, id_, release.version, state)
             self._known_at, self._ordered_at, self._fetch_at = now, NEVER, now
             self._overtaking = Overtaking()
@@ -368,11 +372,14 @@ class SiteUpgrade:
             met = sum(member.state == "alive" for member in self._swim.members().values())
             counts = self._site_blobs.rollouts.all_counts()
             memory = replace(memory, served=tuple(sorted(self._ready())), met=met, counts=counts)
-        self._stored = memory
-        self._emit(Persist((Put("meta", {"key": MEMORY_KEY, "value": pack(memory)}),)))
+        self._store(memory, part)
         why = f": {state.reason}" if state.reason else ""
         text = f"upgrade to {part.version}: this site is {state.stage.name.lower()}{why}"
         self._emit(Noted(text, state.stage in GONE_BACK))
+
+    def _store(self, memory: UpgradeState, part: ReleasePart) -> None:
+        self._stored = replace(memory, observation=part.to_store)
+        self._emit(Persist((Put("meta", {"key": MEMORY_KEY, "value": pack(self._stored)}),)))
 
     def _act(self, part: ReleasePart, document: Document, release: Release, now: float) -> None:
         """Ask the installer for what has been decided, once in each run of the agent."""

@@ -20,7 +20,7 @@ from agent.foundation.ids import SiteId
 from agent.identity.certificates import Identity
 from agent.membership.member import Member
 from agent.upgrades.maintenance_windows import ClosedUntil, MaintenanceWindows
-from agent.wire.catalog_documents import Release, Rollout
+from agent.wire.catalog_documents import RESTART_P99_RATIO_MAX, Release, Rollout
 from agent.wire.membership_records import Gate, RolloutProgress, Stage
 from agent.wire.messagepack_codec import pack
 
@@ -79,6 +79,13 @@ def why_no_consent(version: str, package: bytes | None, only: str | None) -> str
 class ReleasePart(SiteRollout):
     """This site's state machine for one release."""
 
+    DEFAULT_RATIO = RESTART_P99_RATIO_MAX
+    LATE_S = 20.0
+    """Its owners look less often in a large fleet, and may first wait for calls."""
+    MAY_END_AGENT = True
+    STORE_EVERY_S_MIN = 900.0
+    """A shorter run may have ended because the change crashes the agent, and such runs must not add up to a pass."""
+
     is_up = False
     """Whether the site has restarted with the version and serves again."""
     held_back = ""
@@ -125,7 +132,7 @@ class ReleasePart(SiteRollout):
 
     def _vouching(self, planned: list[list[RolloutPeer]], mine: int) -> list[RolloutPeer]:
         # A site may be back weeks later, when the few sites of the wave before it are gone.
-        return [one for wave in planned[mine - 1 :] for one in wave]
+        return super()._vouching(planned, mine) + [peer for wave in planned[mine:] for peer in wave]
 
     def _why_not_yet(self, terms: Rollout, peers: Mapping[SiteId, RolloutPeer], now: float) -> str:
         if terms.is_paused or now >= self._announced_at:
@@ -137,10 +144,14 @@ class ReleasePart(SiteRollout):
         self.has_turn = not why
         return why if why or self.state.stage is Stage.PASSED else self.held_back
 
+    @property
+    def _judges_requests(self) -> bool:
+        return self.state.stage is Stage.TRYING and self.observer.is_running
+
     def _gate(self, terms: Rollout, here: LocalVersion) -> tuple[Gate, str]:
         if self.state.stage is Stage.PASSED:
             return Gate.NONE, ""
-        if here.state in ("refused", "crashed") or self.observed_since is None:
+        if here.state in ("refused", "crashed") or not self._judges_requests:
             return super()._gate(terms, here)
         return evaluate_gates(limits(terms, self.counts, here.former), self.counts, here.former)
 

@@ -25,6 +25,7 @@ from agent.catalog.rollout import (
     waves,
 )
 from agent.catalog.rollout_gates import NO_COUNTS, RequestCounts
+from agent.catalog.rollout_observation import NO_OBSERVATION
 from agent.catalog.settings_documents import attempt_id, selects_labels, selects_place
 from agent.foundation.ids import SiteId
 from agent.foundation.state_machine_interface import NEVER
@@ -162,7 +163,7 @@ class SettingsRollouts:
     @property
     def progress(self) -> bytes:
         """See ``SiteRecord.settings``."""
-        parts = (attempt.part.trial for attempt in self._attempts.values())
+        parts = [attempt.part.trial for attempt in self._attempts.values()]
         return packed_progress(self.state, is_up=not self.why_unhealthy, parts=parts)
 
     @property
@@ -187,7 +188,7 @@ class SettingsRollouts:
         if (attempt := self._attempts.get(id_)) is None:
             return ""
         why = attempt.part.why_waiting
-        if why and attempt.awaits_reports and not attempt.part.closed_until:
+        if why and attempt.awaits_reports and not (attempt.part.closed_until or attempt.part.why_held):
             why += f" (a site that is silent for {ANNOUNCED_S:g} s takes no part)"
         return why
 
@@ -199,6 +200,14 @@ class SettingsRollouts:
     def failed(self, reason: str) -> None:
         """The running site could not take the change."""
         self.state = gone_back(self.state, reason)
+
+    def stopping(self) -> None:
+        """The agent stops on request. If it is healthy, this run counts for the change and not against it."""
+        trial = self.state.trial
+        if trial is None or self.why_unhealthy or (part := self.part(trial.id)) is None:
+            return
+        outcome = Outcome(trial.name, trial.id, Stage.TRYING, observation=part.observation)
+        self.state = replace(self.state, trial=replace(trial, starts=max(0, trial.starts - 1))).with_outcome(outcome)
 
     def note_newest(self, view: SiteView) -> None:
         """Remember the newest documents for this site, whose protections wait for no wave."""
@@ -297,7 +306,7 @@ class SettingsRollouts:
     def _advance(self, change: _Change, view: SiteView, now: float) -> None:
         name = change.body.name
         if change.id not in self._attempts:
-            part = ReleasePart(self._me, change.id, order_of(change.body))
+            part = ReleasePart(self._me, change.id, order_of(change.body), self._stored(change))
             self._attempts[change.id] = _Attempt(part, now)
         attempt = self._attempts[change.id]
         part = attempt.part
@@ -315,7 +324,8 @@ class SettingsRollouts:
             self._keep(change)
         if change.is_aside and state.stage not in _UNFINISHED:
             self.state = replace(self.state, aside=without(self.state.aside, name))
-        outcome = Outcome(name, change.id, state.stage, state.gate, state.reason)
+        observation = part.to_store if part.serves_new else NO_OBSERVATION
+        outcome = Outcome(name, change.id, state.stage, state.gate, state.reason, observation)
         self.state = self.state.with_outcome(outcome)
 
     def _keep(self, change: _Change) -> None:
@@ -349,6 +359,8 @@ class SettingsRollouts:
     def _step(self, change: _Change, attempt: _Attempt, view: SiteView, now: float) -> None:
         part, terms = attempt.part, change.body.rollout
         peers: dict[SiteId, RolloutPeer] = {}
+        if change.is_aside or change.target is None:  # it returns to settings that it has run with
+            terms = replace(terms, waived=change.id)
         if change.is_aside:
             terms = replace(terms, is_paused=False, is_urgent=True)
         else:
@@ -359,8 +371,12 @@ class SettingsRollouts:
         attempt.awaits_reports = any(one.trial is None for one in peers.values())
         if part.state.stage is not Stage.WAITING:
             here = self._here(change, attempt, view, now)
+            stored_s = part.to_store.observed_s
             while part.step(terms, peers, here, now):
                 pass
+            if part.to_store.observed_s > stored_s and self.state.trial and self._is_tried(change):
+                # It has run for long, so its earlier starts were no crash loop.
+                self.state = replace(self.state, trial=replace(self.state.trial, starts=1))
             return
         part.held_back = self._why_held_back(change, attempt, peers, view, now)
         part.has_turn = False
@@ -370,7 +386,8 @@ class SettingsRollouts:
             is_alone = change.is_aside or has_ended_at_most(peers.values())
             trial = Trial(change.body.name, change.id, change.target, baseline, is_alone)
             self.state, self.why_unhealthy = replace(self.state, trial=trial), _NOT_YET
-            part.observed_since, attempt.unhealthy_s = None, 0.0
+            part.restore(NO_OBSERVATION)
+            attempt.unhealthy_s = 0.0
 
     def _why_held_back(
         self, change: _Change, attempt: _Attempt, peers: Mapping[SiteId, RolloutPeer], view: SiteView, now: float
@@ -407,7 +424,7 @@ class SettingsRollouts:
             return LocalVersion("ready")  # it has passed
         why = self.why_unhealthy = _why_unhealthy(trial.baseline, view)
         if why:
-            attempt.unhealthy_s += max(0.0, now - self._looked_at)
+            attempt.unhealthy_s += min(max(0.0, now - self._looked_at), ReleasePart.LATE_S)
         if attempt.unhealthy_s >= change.body.healthy_s:
             return LocalVersion("refused", why)
         state: Literal["loading", "ready"] = "loading" if why else "ready"

@@ -4,19 +4,20 @@ It is read before the agent starts, and each start is noted in it first. So a ch
 starting, or makes it crash, is taken back without any help from the running agent.
 """
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, replace
 from functools import lru_cache
 from typing import Annotated
 
-from agent.catalog.rollout import REASON_CHARS_MAX, RolloutState
+from agent.catalog.rollout import GONE_ON, REASON_CHARS_MAX, RolloutState
 from agent.catalog.rollout_gates import NO_COUNTS, RequestCounts
+from agent.catalog.rollout_observation import NO_OBSERVATION, Observation
 from agent.foundation.errors import Malformed
 from agent.wire.catalog_documents import Document, FleetSettings
 from agent.wire.documents.kinds import BODIES
 from agent.wire.limits import SETTINGS_PER_SITE_MAX, SETTINGS_PROGRESS_BYTES
-from agent.wire.membership_records import Gate, RolloutProgress, Stage
-from agent.wire.messagepack_codec import AtMost
+from agent.wire.membership_records import Condition, Gate, RolloutProgress, Stage
+from agent.wire.messagepack_codec import AtMost, omitted
 
 STARTS_MAX = 3
 """Starts allowed with a change that has not passed yet: the restart that it may need, and two for power cuts."""
@@ -25,6 +26,14 @@ FAILED_STARTS_MAX = 3
 _ID_BYTES = SETTINGS_PROGRESS_BYTES - 1
 """An entry of ``SiteRecord.settings`` has the start of the attempt's id, then a byte with stage, gate and two flags."""
 _GATE_SHIFT, _UP_SHIFT, _WINDOW_SHIFT, _MASK = 3, 6, 7, 7
+_HELD = 6 << _GATE_SHIFT
+"""Older sites read the gates 6 and 7 as none, so these carry what a site without a failure has to add."""
+_MEASURED = {
+    6 << _GATE_SHIFT: Condition.ERRORS,
+    7 << _GATE_SHIFT: Condition.ERRORS | Condition.LATENCY,
+    7 << _GATE_SHIFT | 1 << _UP_SHIFT: Condition.ERRORS | Condition.LATENCY | Condition.LATENCY_RATIO,
+}
+"""The flags of a site that has passed. Enough requests for one condition are enough for those before it."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -39,11 +48,12 @@ class Outcome:
     stage: Stage = Stage.WAITING
     gate: Gate = Gate.NONE
     reason: Annotated[str, AtMost(REASON_CHARS_MAX)] = ""
+    observation: Observation = omitted(NO_OBSERVATION)
 
     @property
     def state(self) -> RolloutState:
         """As ``SiteRollout`` has it."""
-        return RolloutState(self.stage, self.gate, self.reason)
+        return RolloutState(self.stage, self.gate, self.reason, observation=self.observation)
 
 
 @dataclass(frozen=True, slots=True)
@@ -151,14 +161,19 @@ def to_start_with(state: SettingsState) -> SettingsState:
     return replace(state, unfinished_starts=0)
 
 
-def packed_progress(state: SettingsState, *, is_up: bool = False, parts: Iterable[RolloutProgress] = ()) -> bytes:
+def packed_progress(state: SettingsState, *, is_up: bool = False, parts: Sequence[RolloutProgress] = ()) -> bytes:
     """Return ``SiteRecord.settings``; ``is_up``: the site is healthy with the change under way."""
     entries, with_window = [], {part.rollout: part.stage for part in parts if part.has_window}
+    held = {part.rollout for part in parts if part.is_held}
     for one in state.outcomes[:SETTINGS_PER_SITE_MAX]:
         up = is_up and one.stage is Stage.TRYING
         flags = one.stage | one.gate << _GATE_SHIFT | up << _UP_SHIFT
         if one.id in with_window and one.stage in (Stage.WAITING, Stage.TRYING):
             flags = with_window[one.id] | up << _UP_SHIFT | 1 << _WINDOW_SHIFT
+        if one.stage is Stage.TRYING and one.id in held:
+            flags |= _HELD
+        if one.stage in GONE_ON:
+            flags |= next((bits for bits, measured in _MEASURED.items() if measured == one.observation.measured), 0)
         entries.append(one.id[:_ID_BYTES] + bytes([flags]))
     return b"".join(entries)
 
@@ -168,8 +183,12 @@ def reported(progress: bytes, id_: bytes) -> RolloutProgress | None:
     for at in range(0, len(progress) - _ID_BYTES, SETTINGS_PROGRESS_BYTES):
         if progress[at : at + _ID_BYTES] == id_[:_ID_BYTES]:
             flags = progress[at + _ID_BYTES]
+            stage = Stage(flags & _MASK)
+            if stage in GONE_ON:
+                return RolloutProgress(id_, stage, measured=int(_MEASURED.get(flags & ~_MASK, 0)))
             number = flags >> _GATE_SHIFT & _MASK
             gate = Gate(number) if number < len(Gate) else Gate.NONE
             is_up, has_window = bool(flags >> _UP_SHIFT & 1), bool(flags >> _WINDOW_SHIFT)
-            return RolloutProgress(id_, Stage(flags & _MASK), gate=gate, is_up=is_up, has_window=has_window)
+            is_held = stage is Stage.TRYING and number << _GATE_SHIFT == _HELD
+            return RolloutProgress(id_, stage, gate=gate, is_up=is_up, has_window=has_window, is_held=is_held)
     return None

@@ -66,6 +66,8 @@ class Capability(IntEnum):
     """It moves the weights of a ``start`` whose classes had another order, and answers ``job-readiness``."""
     TABLE_LIBRARIES = 21
     """It serves models of tables with their own library."""
+    MEASURED_CONDITIONS = 22
+    """It reports which conditions of a rollout it has measured, and answers ``accuracy-readiness``."""
 
 
 OWN_LEVEL: Final = int(max(Capability))

@@ -26,7 +26,7 @@ from agent.wire.limits import (
     SETTINGS_CHARS_MAX,
     UPSTREAM_CHARS_MAX,
 )
-from agent.wire.membership_records import Counter, Identifier, Jurisdictions, Name, Port, Site
+from agent.wire.membership_records import ConditionBits, Counter, Identifier, Jurisdictions, Name, Port, Site
 from agent.wire.messagepack_codec import AtMost, Length, Range, omitted
 from agent.wire.model_kinds import ModelKind, stored_kind
 
@@ -153,6 +153,9 @@ class ModelVersion(Body):
 
 WAIT_S_MAX = 604_800.0
 """A week."""
+ERROR_RATE_MAX = 0.01
+RESTART_P99_RATIO_MAX = 2.0
+"""By default, how much slower requests may be answered after an upgrade or a change of settings."""
 PATIENCE_S = 600.0
 """Twice the time that a site has to become healthy after an upgrade; enough for 1 GB at 15 Mbit/s."""
 ATTEMPT_BITS = 53
@@ -178,7 +181,7 @@ class Rollout:
     not covered by the last form one more."""
     observe_s: Annotated[float, Range(1.0, WAIT_S_MAX)] = 60.0
     """How long each site must serve the version without failing a gate."""
-    error_rate_max: Annotated[float, Range(0.0, 1.0)] = 0.01
+    error_rate_max: Annotated[float, Range(0.0, 1.0)] = ERROR_RATE_MAX
     """Largest share of failed requests (status 500 or 504), at each site."""
     p99_ms_max: Annotated[float, Range(0.0, 1e6)] = 0.0
     """Largest 99th percentile of the request time at a site; 0: not checked."""
@@ -215,6 +218,10 @@ class Rollout:
     part of ``better_on``, so that sites which know no metrics find no such data set, and keep their version."""
     is_urgent: bool = omitted(False)
     """Sites restart for this release or these settings also outside their maintenance windows."""
+    written_defaults: ConditionBits = omitted(0)
+    """The conditions that the user has set to their default value. Like all that she sets, they must be measured."""
+    waived: Annotated[bytes, AtMost(8)] = omitted(b"")
+    """The id of the one attempt that may pass with conditions that no site has measured."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -125,6 +125,20 @@ class Gate(IntEnum):
     """It rejects many more requests as invalid than the previous version."""
 
 
+class Condition(IntFlag):
+    """What a rollout measures (``catalog/rollout_conditions.py``)."""
+
+    ERRORS = 1
+    LATENCY = 2
+    LATENCY_RATIO = 4
+    ACCURACY = 8
+    GOLDEN = 16
+
+
+ConditionBits = Annotated[int, Range(0, 2**16 - 1)]
+"""A later release may add conditions."""
+
+
 class Comparison(IntEnum):
     """What a site has found by comparing a rollout's version with its own (``Rollout.better_on``)."""
 
@@ -159,6 +173,12 @@ class RolloutProgress:
     """Unix time of the window that it waits for; 0: not told."""
     is_withheld: bool = omitted(False)
     """``comparison`` says nothing, because the samples have a residency."""
+    measured: ConditionBits = omitted(0)
+    """The conditions that it has measured; after a failure here, only the one that failed. Not sent before 0.5."""
+    is_held: bool = omitted(False)
+    """It waits until some site has measured a condition: ``TRYING``, or ``UNABLE`` if it may not serve until then."""
+    is_volunteer: bool = omitted(False)
+    """It can measure what the sites before it cannot, so it offers to begin before its wave, or has done so."""
 
     @property
     def waits_for_window(self) -> bool:

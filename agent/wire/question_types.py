@@ -248,6 +248,22 @@ class ModelWanted(TypedDict, total=False):
     model: str
 
 
+class AccuracyTest(TypedDict):
+    """``version`` is a packed ``ModelVersion`` in base64; the others are as in ``Rollout``."""
+
+    version: str
+    holdout: str
+    target: str
+
+
+class AccuracyReadiness(TypedDict):
+    """Why the site cannot make the test, or nothing, and the result of the version as it is loaded there."""
+
+    obstacle: str
+    has_passed: bool
+    has_failed: bool
+
+
 class ModelRequests(TypedDict):
     """Figures by ``MODEL:VERSION``."""
 

@@ -82,6 +82,14 @@ COPY_ADMISSIONS = Question("copy-admissions", types.Nothing, types.AdmissionsCop
 
 # Models. The last two answer by MODEL:VERSION.
 MODEL_REQUESTS = Question("model-requests", types.ModelWanted, types.ModelRequests, "members", "load", _SINCE_0_1)
+ACCURACY_READINESS = Question(
+    "accuracy-readiness",
+    types.AccuracyTest,
+    types.AccuracyReadiness,
+    "members",
+    "open to members",
+    Capability.MEASURED_CONDITIONS,
+)
 DOWNLOADS = Question("downloads", types.Nothing, types.SiteDownloads, "members", "no data", _SINCE_0_4)
 ROLLOUT_REASONS = Question("rollout-reasons", types.Nothing, dict[str, str], "members", "open to members", _SINCE_0_4)
 VERDICTS = Question("verdicts", types.Nothing, types.Json, "members", "itemized", _SINCE_0_4)

@@ -54,6 +54,38 @@ def test_a_site_that_fails_in_the_second_wave_takes_all_back() -> None:
     assert world.exposed <= {*world.waves[0], *world.waves[1]}
 
 
+ACCURATE = replace(RolloutScenario().terms, accuracy_min=0.9, holdout="rows")
+
+
+@pytest.mark.parametrize(
+    "scarcity",
+    [
+        {"terms": ACCURATE},
+        {"terms": ACCURATE, "with_holdout": (15,)},
+        {"with_requests": ()},
+        {"with_requests": (4, 12, 17)},
+        {"terms": ACCURATE, "with_holdout": (15, 16), "with_requests": (12,)},
+    ],
+)
+def test_a_version_passes_only_if_some_site_can_measure_each_condition(scarcity):
+    for seed in range(portion(SEEDS, 12)):
+        assert RolloutWorld(seed, RolloutScenario(**scarcity)).run().broken == [], seed
+
+
+class Credulous(SiteRollout):
+    """Takes the absence of a failure for success."""
+
+    def step(self, terms, peers, here, now):
+        return super().step(replace(terms, waived=self.id), peers, here, now)
+
+
+@pytest.mark.parametrize(
+    ("scarcity", "rule"), [({"terms": ACCURATE}, "measured the accuracy"), ({"with_requests": ()}, "had a request")]
+)
+def test_a_site_that_needs_no_measurement_breaks_a_rule(scarcity, rule):
+    assert rule in RolloutWorld(1, replace(calm("good"), sites=4, **scarcity), Credulous).run().broken[0]
+
+
 class Deaf(SiteRollout):
     """Does not go back for others."""
 

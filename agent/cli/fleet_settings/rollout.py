@@ -4,11 +4,11 @@ import argparse
 import secrets
 from dataclasses import replace
 
-from agent.catalog.settings_documents import SETTINGS, with_attempt
+from agent.catalog.settings_documents import SETTINGS, with_attempt, with_waiver
 from agent.cli.shared.catalog_document_submission import find_body, load_signer, submit_bodies
 from agent.cli.shared.config_lookup import admin_client
 from agent.cli.shared.output import clean, print_json
-from agent.cli.shared.wave_tables import print_progress, print_window_hint
+from agent.cli.shared.wave_tables import print_hold_hint, print_progress, print_window_hint
 from agent.foundation.errors import NotFound, UsageError
 from agent.foundation.fleet_answers import merge_unanswered
 from agent.wire.catalog_documents import ATTEMPT_BITS, FleetSettings
@@ -38,6 +38,7 @@ def status(args: argparse.Namespace) -> int:
         for warning in row["warnings"]:
             print(f"  WARNING: {clean(warning)}")
         print_progress(row, ("stage", "why"), lambda site: (site["stage"], clean(site["reason"])))
+        print_hold_hint(row, f"atoll settings resume {row['name']}")
         print_window_hint(row, f"atoll settings resume {row['name']} --now")
     return 0
 
@@ -74,6 +75,8 @@ def _change(args: argparse.Namespace, *, is_paused: bool, is_again: bool) -> int
         changed = with_attempt(changed, secrets.randbits(ATTEMPT_BITS))
     if not is_paused and args.now:
         changed = with_attempt(changed, changed.rollout.attempt, is_urgent=True)
+    if not is_paused and args.unmeasured:
+        changed = with_waiver(changed)
     if changed != body:
         submit_bodies(client, load_signer(args), [changed])
     word = "is paused" if is_paused else "starts again" if is_again else "continues"

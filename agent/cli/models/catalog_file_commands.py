@@ -13,7 +13,7 @@ from typing import Any
 from agent.catalog.immutable_versions import content_differs
 from agent.catalog.pruning import Pruning
 from agent.catalog.rollout import at_once
-from agent.catalog.settings_documents import continued, with_attempt
+from agent.catalog.settings_documents import continued, with_attempt, with_waiver
 from agent.catalog.toml_format import DOCUMENTS_PER_FILE_MAX, changes, read_named, table_of, write
 from agent.cli.models.prune import confirm_pruning, plan_pruning
 from agent.cli.models.push_documents import blobs_in
@@ -21,6 +21,7 @@ from agent.cli.models.removal_confirmation import confirm_losses
 from agent.cli.models.retire import find_version
 from agent.cli.models.rollout import continue_rollouts
 from agent.cli.models.stream_checks import check_streams
+from agent.cli.models.unmeasured_conditions import warn_of_unmeasured
 from agent.cli.shared.catalog_document_submission import load_signer, submit_bodies, submit_packed, unpack_body
 from agent.cli.shared.client import AdminClient
 from agent.cli.shared.config_lookup import admin_client
@@ -72,6 +73,7 @@ def apply(args: argparse.Namespace) -> int:
         # The records come last, so that a command that was interrupted prunes the rest when it is repeated.
         submit_bodies(client, signer, [*bodies, *pruning.records])
     _warn_of_unmatched_sites(client, wanted.values())
+    warn_of_unmeasured(client, bodies)
     if args.json:
         _print_changed_as_json(differing | pruning.pruned, **(_pruning_keys(pruning) if name else {}))
         return 0
@@ -214,9 +216,12 @@ def _previous(documents: list[tuple[dict[str, Any], Body]]) -> tuple[dict[str, A
     """The version that a rollback restores; the present one for settings that have never had other values."""
     (row, present), *former = documents
     for one in former:
-        if not _are_same_settings(one[1], present):
+        if not (_are_same_settings(one[1], present) or _lacks_only_waiver(one[1], present)):
             return one
-    _warn_of_settings(row["name"], "this site knows no earlier values; to withdraw it, apply it with is_active = false")
+    if isinstance(present, FleetSettings):
+        _warn_of_settings(
+            row["name"], "this site knows no earlier values; to withdraw it, apply it with is_active = false"
+        )
     return row, present
 
 
@@ -225,14 +230,24 @@ def _are_same_settings(former: Body, present: Body) -> bool:
     if not (isinstance(former, FleetSettings) and isinstance(present, FleetSettings)):
         return False
     terms = present.rollout
-    rollout = replace(former.rollout, attempt=terms.attempt, is_paused=terms.is_paused, is_urgent=terms.is_urgent)
+    rollout = replace(
+        former.rollout, attempt=terms.attempt, is_paused=terms.is_paused, is_urgent=terms.is_urgent, waived=terms.waived
+    )
     return replace(former, rollout=rollout) == present
+
+
+def _lacks_only_waiver(former: Body, present: Body) -> bool:
+    """Whether only ``resume --unmeasured`` lies between them. Going back there would keep the same version."""
+    if not (isinstance(former, Deployment) and former.rollout and isinstance(present, Deployment) and present.rollout):
+        return False
+    waived = present.rollout.waived
+    return former != present and replace(former, rollout=replace(former.rollout, waived=waived)) == present
 
 
 def _to_sign_again(former: Body) -> Body:
     """A former document without what belonged to its own rollout."""
     if isinstance(former, FleetSettings):
-        return with_attempt(former, secrets.randbits(ATTEMPT_BITS), is_urgent=True)
+        return with_waiver(with_attempt(former, secrets.randbits(ATTEMPT_BITS), is_urgent=True))
     return at_once(former) if isinstance(former, Deployment) else former
 
 

@@ -40,6 +40,7 @@ from agent.cli.models.stream_checks import warn_of_unfit_streams
 from agent.cli.models.table_files import table_library
 from agent.cli.models.table_push import check_no_table_options, prepare_table
 from agent.cli.models.tensor_confirmation import mark_changed_tensors
+from agent.cli.models.unmeasured_conditions import warn_of_unmeasured
 from agent.cli.shared.catalog_document_submission import check_can_publish, load_signer, submit_bodies
 from agent.cli.shared.client import AdminClient
 from agent.cli.shared.config_lookup import admin_client
@@ -360,6 +361,7 @@ def _push(
     if (kind.packages or kind.runs_library) and (older := selected.get("lacking")):
         names = abridged([*map(clean, older)], NAMES_SHOWN_MAX)
         print(f"atoll: sites of earlier releases only forward its requests: {names}", file=sys.stderr)
+    warn_of_unmeasured(client, changed)
     if args.no_wait or not expected or is_rollout(deployment):
         if args.json:
             print_json({"digest": digest, "results": results, **getattr(args, "facts", {})})

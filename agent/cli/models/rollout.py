@@ -6,12 +6,13 @@ from collections.abc import Mapping
 from dataclasses import replace
 from typing import Any
 
-from agent.catalog.rollout import continued
+from agent.catalog.rollout import continued, with_waiver
+from agent.cli.models.unmeasured_conditions import list_first_versions
 from agent.cli.shared.catalog_document_submission import find_body, load_signer, submit_bodies
 from agent.cli.shared.client import AdminClient
 from agent.cli.shared.config_lookup import admin_client
 from agent.cli.shared.output import ROWS_MAX, abridged, clean, print_json, span
-from agent.cli.shared.wave_tables import LATE_SHOWN_MAX, print_progress
+from agent.cli.shared.wave_tables import LATE_SHOWN_MAX, describe_check, print_checks, print_hold_hint, print_progress
 from agent.foundation.errors import NotFound, UsageError
 from agent.foundation.fleet_answers import merge_unanswered
 from agent.wire.catalog_documents import ATTEMPT_BITS, Body, Deployment, Key, Rollout
@@ -23,13 +24,18 @@ def status(args: argparse.Namespace) -> int:
     rows = client.get("/1/rollouts", model=args.model or "", reasons="1")["rollouts"]
     if args.model and not rows:
         raise _no_rollout(client, args.model)
+    first_versions = [] if args.model else list_first_versions(client, "")
     if args.json:
-        print_json({"rollouts": rows, "unanswered": merge_unanswered(rows)})
+        more = {"without_waves": first_versions} if first_versions else {}
+        print_json({"rollouts": rows, "unanswered": merge_unanswered(rows), **more})
         return 0
     if not rows:
         print("There are no rollouts.")
     for row in rows:
         _print_rollout(row)
+    for row in first_versions:
+        print(f"{clean(row['model'])}: version {clean(row['version'])} was deployed without waves")
+        print_checks(row)
     return 0
 
 
@@ -69,11 +75,10 @@ def _established(client: AdminClient, present: Deployment | None) -> str:
 def _no_rollout(client: AdminClient, model: str) -> NotFound:
     deployment = find_body(client, Deployment, "deployment", model)
     if deployment and deployment.is_active and deployment.rollout:
-        return NotFound(
-            f"{model!r} has no rollout yet",
-            why="its terms are applied, and a rollout begins with the next version",
-            mend="push that version, or let a job publish it",
-        )
+        why = "its terms are applied, and a rollout begins with the next version"
+        for row in list_first_versions(client, model):
+            why += f"; version {row['version']}, {describe_check(row['checks'][0])}"
+        return NotFound(f"{model!r} has no rollout yet", why=why, mend="push that version, or let a job publish it")
     return NotFound(
         f"{model!r} has no rollout", mend=f"write [deployment.{model}.rollout], apply it, then publish the next version"
     )
@@ -96,10 +101,15 @@ def _change(args: argparse.Namespace, *, is_paused: bool) -> int:
             mend="push a corrected version, or try this one again with --again",
         )
     changed = replace(body, rollout=replace(terms, is_paused=is_paused))
+    is_waived = not is_paused and args.unmeasured
+    if is_waived:
+        changed = with_waiver(changed, rows[0]["version"], rows[0]["previous"])
     if changed != body:
         submit_bodies(client, load_signer(args), [changed])
     if args.json:
         print_json({"model": body.model, "version": version, "is_paused": is_paused})
+    elif is_waived:
+        print(f"{args.model}:{version} may pass unmeasured; a condition that is measured and fails still stops it")
     elif changed == body:
         word = "paused already" if is_paused else "not paused"
         print(f"the rollout of {args.model}:{version} is {word}")
@@ -114,7 +124,7 @@ def _print_rollout(row: Mapping[str, Any]) -> None:
     paused = ", paused" if terms["is_paused"] else ""
     version, previous = clean(row["version"]), clean(row["previous"])
     print(f"{clean(row['model'])}: version {version} in place of {previous}{paused}")
-    print(f"  each site tries it for {span(terms['observe_s'])}; conditions: {_conditions(terms)}")
+    print(f"  each site tries it for {span(terms['observe_s'])}; conditions: {_conditions(row)}")
     print_progress(
         row,
         ("stage", "requests", "errors", "p99", "failed condition"),
@@ -133,10 +143,15 @@ def _print_rollout(row: Mapping[str, Any]) -> None:
         print(f"  {abridged(names, LATE_SHOWN_MAX)}: {clean(reason)}")
     if any(site["stage"] == "withheld" for wave in row["waves"] for site in wave):
         print("  withheld: that site does not answer, or this one is outside the residency of its samples")
+    print_hold_hint(row, f"atoll rollout resume {clean(row['model'])}")
 
 
-def _conditions(terms: Mapping[str, Any]) -> str:
-    conditions = ["it loads and answers its golden question", f"errors <= {terms['error_rate_max']:.2%}"]
+def _conditions(row: Mapping[str, Any]) -> str:
+    terms = row["terms"]
+    loads = "it loads and answers its golden question"
+    if "checks" in row and not any(check["condition"] == "golden" for check in row["checks"]):
+        loads = "it loads (it has no golden question)"
+    conditions = [loads, f"errors <= {terms['error_rate_max']:.2%}"]
     if terms["p99_ms_max"]:
         conditions.append(f"p99 <= {terms['p99_ms_max']:g} ms")
     if terms["p99_ratio_max"]:

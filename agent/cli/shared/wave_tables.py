@@ -5,6 +5,7 @@ from collections.abc import Callable, Mapping, Sequence
 from typing import Any
 
 from agent.cli.shared.output import ROWS_MAX, abridged, clean, print_table, print_unanswered, span
+from agent.foundation.check_result import CheckResult
 
 LATE_SHOWN_MAX = 10
 _TROUBLED = ("failed", "alone", "refuses")
@@ -23,6 +24,7 @@ def print_progress(
     why = f" - {clean(told)}" if told else ""
     if (left_s := here.get("patience_left_s")) is not None:
         why += f"; slow sites count as late in {span(left_s)}"
+    print_checks(rollout)
     print(f"  this site: {here['stage']}{why}")
     if late:
         print(f"  late, no longer waited for: {abridged(late, LATE_SHOWN_MAX)}; `atoll status SITE` says why")
@@ -44,6 +46,26 @@ def print_progress(
         [(at, clean(site["name"]), site["presence"], *cells(site)) for at, site in sites[:ROWS_MAX]],
         nothing="  no site takes part",
     )
+
+
+def print_checks(rollout: Mapping[str, Any]) -> None:
+    """Print each condition's result."""
+    for check in rollout.get("checks", []):  # older agents send none
+        print(f"  {describe_check(check)}")
+
+
+def describe_check(check: Mapping[str, Any]) -> str:
+    """Return a condition's result in words."""
+    text = f"{check['condition']}: {CheckResult(check['result']).text}"
+    if sites := check["sites"]:
+        text += f" at {sites} site{'' if sites == 1 else 's'}"
+    return f"{text} - {clean(check['why'])}" if check["why"] else text
+
+
+def print_hold_hint(rollout: Mapping[str, Any], resume: str) -> None:
+    """Name the command that lets a rollout pass, if it waits for a measurement."""
+    if rollout.get("is_held"):
+        print(f"  it waits for what is not measured; `{resume} --unmeasured` lets it pass without")
 
 
 def print_window_hint(rollout: Mapping[str, Any], command: str) -> None:

@@ -23,11 +23,16 @@ from agent.distribution.manifest import build, digest_of, encode
 from agent.foundation.errors import NotFound, UsageError
 from agent.upgrades.release_archive import write_archive
 from agent.upgrades.release_rollout import consent_to, is_newer, withdrawn
-from agent.wire.catalog_documents import ATTEMPT_BITS, RELEASE, WAIT_S_MAX, Build, Release, Rollout
+from agent.wire.catalog_documents import (
+    ATTEMPT_BITS,
+    RELEASE,
+    RESTART_P99_RATIO_MAX,
+    WAIT_S_MAX,
+    Build,
+    Release,
+    Rollout,
+)
 from agent.wire.limits import CHUNK_BYTES
-
-P99_RATIO_MAX = 2.0
-"""How much slower requests may be answered than by the version before."""
 
 
 def upgrade(args: argparse.Namespace) -> int:
@@ -78,7 +83,7 @@ def publish(args: argparse.Namespace) -> int:
         attempt=secrets.randbits(ATTEMPT_BITS),
         waves=args.waves,
         observe_s=max(1.0, args.observe),
-        p99_ratio_max=P99_RATIO_MAX,
+        p99_ratio_max=RESTART_P99_RATIO_MAX,
         patience_s=args.patience,
         is_urgent=args.now,
     )

@@ -14,8 +14,9 @@ from typing import Any, TypeVar
 
 from agent.catalog.history import TABLE as FORMER
 from agent.catalog.own_versions import OWN_VERSION_KEY, OwnVersion
-from agent.catalog.rollout import FAILED_COUNTS_KEY, RolloutState
+from agent.catalog.rollout import FAILED_COUNTS_KEY, OBSERVATION_KEY, RolloutState
 from agent.catalog.rollout_gates import NO_COUNTS, RequestCounts
+from agent.catalog.rollout_observation import NO_OBSERVATION, Observation
 from agent.config.field_validators import split_host_port
 from agent.daemon.core.privacy_ledgers import LOSS_KEY
 from agent.daemon.core.store_queries import read_meta, read_rows
@@ -164,7 +165,11 @@ async def restore(store: Store, blobs: BlobStore, me: SiteId) -> StoredState:
     rows["own"] = await read_rows(store, "SELECT * FROM meta WHERE key LIKE ?", f"{OWN_VERSION_KEY}%")
     rows["served"] = await read_rows(store, "SELECT * FROM meta WHERE key LIKE ?", f"{LAST_SERVED_KEY}%")
     rows["rollouts"] = await read_rows(
-        store, "SELECT rollouts.*, value AS counts FROM rollouts LEFT JOIN meta ON key = ? || model", FAILED_COUNTS_KEY
+        store,
+        "SELECT *, (SELECT value FROM meta WHERE key = ? || model) AS counts,"
+        " (SELECT value FROM meta WHERE key = ? || model) AS observation FROM rollouts",
+        FAILED_COUNTS_KEY,
+        OBSERVATION_KEY,
     )
     peers = _decoded(
         rows["peers"],
@@ -200,8 +205,9 @@ def _override(row: Row) -> ModelOverride:
 
 def _rollout_state(row: Row) -> tuple[str, tuple[bytes, RolloutState]]:
     counts = unpack(RequestCounts, row["counts"]) if row["counts"] else NO_COUNTS
+    observation = unpack(Observation, row["observation"]) if row["observation"] else NO_OBSERVATION
     try:
-        state = RolloutState(Stage(row["stage"]), Gate(row["gate"]), row["reason"], counts)
+        state = RolloutState(Stage(row["stage"]), Gate(row["gate"]), row["reason"], counts, observation)
     except ValueError as error:
         raise Malformed(f"rollout of {row['model']}", why=str(error)) from None
     return row["model"], (row["rollout"], state)

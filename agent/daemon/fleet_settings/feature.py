@@ -1,7 +1,7 @@
 """Wires the settings from the catalog."""
 
 from agent.config.stored_documents import StoredDocuments
-from agent.daemon.api.derived import answer_with, no_data
+from agent.daemon.api.derived import answer_with, no_data, open_to_members
 from agent.daemon.api.roles import View
 from agent.daemon.core.feature_interface import Core, Feature
 from agent.daemon.core.findings import for_each
@@ -21,6 +21,7 @@ def wire_fleet_settings(core: Core, stored: StoredDocuments, inference: GatewayP
     admin = AdminSettings(core, trials)
     core.reloading.read = trials.read
     core.effect_runner.on_trust.append(trials.wake)
+    core.lifecycle.close_later(trials.stop)
     trials.protect()
     remedy = "an admin changes the document, or the operator here [fleet]: atoll settings status"
     return Feature(
@@ -32,7 +33,10 @@ def wire_fleet_settings(core: Core, stored: StoredDocuments, inference: GatewayP
             answer_with(SETTINGS_LABELS, admin.own_labels),
         ],
         documents={FleetSettings: trials.protect},
-        checks=[no_data(lambda: for_each("fleet-settings", "advice", admin.reasons(), remedy))],
+        checks=[
+            no_data(lambda: for_each("fleet-settings", "advice", admin.reasons(), remedy)),
+            open_to_members(admin.check_holds),
+        ],
         tasks=[trials.run],
         reconfigure=[lambda _: trials.wake()],
     )

@@ -22,16 +22,17 @@ from agent.daemon.api.many_sites import ask_fleet
 from agent.daemon.api.roles import PageRoute
 from agent.daemon.api.site_listing import LISTED_MAX, by_attention, shortened
 from agent.daemon.core.feature_interface import Core
+from agent.daemon.core.findings import Finding
 from agent.daemon.core.site_names import NAMED_MAX
-from agent.daemon.core.wave_report import own_progress, wave_report
+from agent.daemon.core.wave_report import check_hold, own_progress, report_checks, wave_report
 from agent.daemon.fleet_settings.trials import SettingsTrials, stage_word
 from agent.foundation.errors import Malformed
 from agent.foundation.secret_redaction import redacted
 from agent.identity.admin_names import admin_title
 from agent.upgrades.settings_rollout import SiteView, order_of, peers_of
-from agent.upgrades.settings_state import reported
+from agent.upgrades.settings_state import body_of, reported
 from agent.wire.capability_levels import Capability, supports
-from agent.wire.catalog_documents import FleetSettings
+from agent.wire.catalog_documents import RESTART_P99_RATIO_MAX, FleetSettings
 from agent.wire.limits import SETTINGS_PER_SITE_MAX
 from agent.wire.membership_records import RolloutProgress, Stage
 from agent.wire.question_types import SettingsReasons, SiteLabels
@@ -67,11 +68,20 @@ class AdminSettings:
             found.append(f"settings of the catalog: {self._trials.trouble}")
         return found
 
+    def check_holds(self) -> list[Finding]:
+        """Advise if the change on trial waits for a measurement."""
+        machine = self._trials.machine
+        trial = machine.state.trial
+        if trial is None or trial.document is None or not (part := machine.part(trial.id)) or not part.why_held:
+            return []
+        peers = peers_of(body_of(trial.document), self._trials.view(), is_new=False)
+        return check_hold(part, peers, f"settings.{trial.name}", f"atoll settings resume {trial.name}")
+
     async def own_reasons(self, _: Mapping[str, Any], by: str) -> SettingsReasons:  # noqa: ARG002 - the same for all
         """Answer with ``reasons``: why this site is at its stage of each rollout, by the document's name."""
         machine, layers, found = self._trials.machine, self._trials.layers(), {}
         for one in machine.state.outcomes:
-            waiting = machine.why_waiting(one.id) if one.stage is Stage.WAITING else ""
+            waiting = machine.why_waiting(one.id) if one.stage in (Stage.WAITING, Stage.TRYING) else ""
             trying = machine.why_unhealthy if one.stage is Stage.TRYING else ""
             found[one.name] = redacted(one.reason or waiting or trying or overridden(layers, one.name))
         return {"reasons": found}
@@ -138,8 +148,9 @@ class AdminSettings:
             stage = Stage.WAITING if trial.waits_for_window else trial.stage
             here = own_progress(part) | {
                 "stage": stage_word(stage, trial.gate),
-                "waiting": machine.why_waiting(id_) if stage in (Stage.WAITING, Stage.PASSED) else "",
+                "waiting": machine.why_waiting(id_) if stage in (Stage.WAITING, Stage.TRYING, Stage.PASSED) else "",
             }
+        trials = [peer.trial for peer in peers.values() if peer.trial]
         return {
             "name": body.name,
             "is_active": body.is_active,
@@ -147,6 +158,7 @@ class AdminSettings:
             "observe_s": body.rollout.observe_s,
             "healthy_s": body.healthy_s,
             "here": here,
+            "checks": report_checks(body.rollout, trials, RESTART_P99_RATIO_MAX),
             **wave_report(body.rollout, order_of(body), peers, _details, others=_silent(body, view)),
         }
 

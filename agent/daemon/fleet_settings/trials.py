@@ -5,7 +5,7 @@ import contextlib
 import logging
 from collections.abc import Sequence
 
-from agent.catalog.rollout import GONE_BACK
+from agent.catalog.rollout import GONE_BACK, RolloutState
 from agent.catalog.settings_documents import SETTINGS, attempt_id
 from agent.config.layers import Layers, OwnFile, layered, read_own
 from agent.config.live_settings import changed_keys, is_live
@@ -22,7 +22,7 @@ from agent.foundation.state_machine_interface import NEVER
 from agent.site.site_events_and_effects import SettingsProgressed, SettingsRead
 from agent.upgrades.release_rollout import LOOK_PASSED_S
 from agent.upgrades.settings_rollout import SettingsRollouts, SiteView, Verdict
-from agent.upgrades.settings_state import Outcome, SettingsState, packed_progress
+from agent.upgrades.settings_state import SettingsState, packed_progress
 from agent.wire.catalog_documents import FleetSettings, Key
 from agent.wire.membership_records import Gate, Stage
 
@@ -63,7 +63,7 @@ class SettingsTrials:
         self.machine = SettingsRollouts(core.site.me, stored.state, lambda *change: judge(self._file(), *change))
         self._applied = stored.state.in_effect()
         self._told = SettingsProgressed(packed_progress(stored.state), needs_counts=False)
-        self._logged: tuple[Outcome, ...] = ()
+        self._logged: dict[bytes, RolloutState] = {}
         self._needs_restart = False
         self._protecting = stored.state
         """The state whose protected settings are currently applied."""
@@ -148,6 +148,13 @@ class SettingsTrials:
                 async with asyncio.timeout(None if pause_s == NEVER else pause_s):
                     await self._woken.wait()
 
+    async def stop(self) -> None:
+        """Store how far the observation has come, unless a defect ends the agent."""
+        lifecycle = self._core.lifecycle
+        if lifecycle.is_stopping and not lifecycle.exit_code and self.machine.state.trial is not None:
+            self.machine.stopping()
+            await asyncio.to_thread(self._stored.save, self.machine.state)
+
     async def _look(self) -> None:
         machine, health = self.machine, self._health
         if not machine.has_turn:
@@ -180,12 +187,12 @@ class SettingsTrials:
             self._told = told
             self._core.driver.feed(told)
         for one in machine.state.outcomes:
-            if one not in self._logged:
+            if one.state != self._logged.get(one.id):
                 is_bad = one.stage in GONE_BACK or one.gate is not Gate.NONE
                 word, why = stage_word(one.stage, one.gate), f": {one.reason}" * bool(one.reason)
                 level = logging.WARNING if is_bad else logging.INFO
                 _log.log(level, "settings.%s at this site: %s%s", one.name, word, why)
-        self._logged = machine.state.outcomes
+        self._logged = {outcome.id: outcome.state for outcome in machine.state.outcomes}
 
     async def _apply(self, documents: list[FleetSettings]) -> None:
         reloading, before = self._core.reloading, self.layers().settings

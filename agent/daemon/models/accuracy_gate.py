@@ -28,7 +28,7 @@ from agent.drivers.training.holdout_files import Holdout
 from agent.drivers.training.labelled_residency import OUTDATED, is_outdated
 from agent.foundation.errors import AtollError, Busy, Corruption, NotFound, UsageError
 from agent.serving.named.model_names import needs_code
-from agent.site.site_events_and_effects import BlobDamaged, Judged, LoadModel, ModelFailed
+from agent.site.site_events_and_effects import AccuracyChecked, BlobDamaged, Judged, LoadModel, ModelFailed
 from agent.training.trainer_messages import AttemptFailed
 from agent.wire.accuracy_messages import AccuracyReply, AccuracyRequest, AskedWorker
 from agent.wire.catalog_documents import ModelVersion, Rollout
@@ -84,12 +84,15 @@ class AccuracyGate:
             return
         has_passed = self._passed.get(key) == wanted
         self.forget(key)
-        if judged is None or (not judged.target and wanted.version.kind.is_shared):  # by IDX files
+        if judged is None:
             load(wanted)
         elif has_passed:
             self._pass(wanted, load)
-        elif why := self._why_not(wanted.version, judged):
-            _load_unjudged(wanted, load, why)
+        elif why := probe_obstacle(self._plan, wanted.version, judged):
+            self._skip(wanted, load, why)
+        elif not judged.target:  # the shared workers measure by IDX files
+            self._report(wanted)
+            load(wanted)
         else:
             self._running[key] = wanted, self._site.spawn(self._judge(wanted, judged, load))
 
@@ -116,23 +119,17 @@ class AccuracyGate:
 
     def _pass(self, wanted: LoadModel, load: Callable[[LoadModel], None]) -> None:
         self._passed[wanted.key] = wanted
+        self._report(wanted)
         load(replace(wanted, judged=None))
 
-    def _why_not(self, version: ModelVersion, judged: Judged) -> str:
-        """Why the rows may not go to this version; empty if they may."""
-        if not judged.target:
-            return "its rollout names no target"
-        bound = self._plan.holdouts.get(judged.holdout)
-        if bound is None or not bound.may_judge(version.name):
-            return f"no data set {judged.holdout!r} for it"
-        if version.kind.needs_approval and not bound.may_run(is_approved=judged.is_approved):
-            return f"the setting code of data set {judged.holdout!r} does not allow its code"
-        if not bound.may_ask(version.name, is_approved=judged.is_approved):
-            return f"the setting models of data set {judged.holdout!r} does not list it"
-        server = self._plan.upstreams.get(version.upstream_name)
-        if version.kind.needs_upstream and server is not None and server.is_public:
-            return "its upstream is public, and rows do not leave the site"
-        return ""
+    def _skip(self, wanted: LoadModel, load: Callable[[LoadModel], None], why: str) -> None:
+        _log.info("model %s is not judged by accuracy here: %s", _label(wanted.version), why)
+        self._report(wanted, why)
+        load(replace(wanted, judged=None))
+
+    def _report(self, wanted: LoadModel, why_skipped: str = "") -> None:
+        """Not at once, because the site may still be carrying out the effects that came with ``wanted``."""
+        asyncio.get_running_loop().call_soon(self._site.feed, AccuracyChecked(wanted.key, why_skipped))
 
     async def _judge(self, wanted: LoadModel, judged: Judged, load: Callable[[LoadModel], None]) -> None:
         version, key = wanted.version, wanted.key
@@ -141,7 +138,7 @@ class AccuracyGate:
             found = await self._measure_patiently(wanted, judged)
         except _NotAllowed as error:
             del self._running[key]
-            _load_unjudged(wanted, load, str(error))
+            self._skip(wanted, load, str(error))
             return
         except (AtollError, OSError) as error:
             found = AccuracyReply(problem=getattr(error, "why", "") or str(error))
@@ -202,7 +199,7 @@ class AccuracyGate:
             raise UsageError(
                 "its input needs its job's code; push it under the name and version that the job has published"
             )
-        if why := judged.load_refusal or self._why_not(judged.load, judged):
+        if why := judged.load_refusal or find_obstacle(self._plan, judged.load, judged):
             raise _NotAllowed(why)
         try:
             return await self._start(judged.load, stack)
@@ -243,9 +240,40 @@ class AccuracyGate:
             memory.close()
 
 
-def _load_unjudged(wanted: LoadModel, load: Callable[[LoadModel], None], why: str) -> None:
-    _log.info("model %s is not judged by accuracy here: %s", _label(wanted.version), why)
-    load(replace(wanted, judged=None))
+def find_obstacle(plan: WorkerPlan, version: ModelVersion, judged: Judged) -> str:
+    """Why the settings do not let the rows go to this version; empty if they do."""
+    if not (judged.target or version.kind.is_shared):
+        return "its rollout names no target"
+    bound = plan.holdouts.get(judged.holdout)
+    if bound is None:
+        return f"no data set {judged.holdout!r} for it"
+    if not bound.may_judge(version.name):
+        return f"data set {judged.holdout!r} has a privacy budget, or its setting models does not list it"
+    return _why_rows_may_not_go(plan, bound, version, judged) if judged.target else ""
+
+
+def _why_rows_may_not_go(plan: WorkerPlan, bound: Holdout, version: ModelVersion, judged: Judged) -> str:
+    if version.kind.needs_approval and not bound.may_run(is_approved=judged.is_approved):
+        return f"the setting code of data set {judged.holdout!r} does not allow its code"
+    if not bound.may_ask(version.name, is_approved=judged.is_approved):
+        return f"the setting models of data set {judged.holdout!r} does not list it"
+    server = plan.upstreams.get(version.upstream_name)
+    if version.kind.needs_upstream and server is not None and server.is_public:
+        return "its upstream is public, and rows do not leave the site"
+    return ""
+
+
+def probe_obstacle(plan: WorkerPlan, version: ModelVersion, judged: Judged) -> str:
+    """As ``find_obstacle``, but it also tries to open the IDX files of a test without a target."""
+    why = find_obstacle(plan, version, judged)
+    if why or judged.target:
+        return why
+    try:
+        with closed_afterwards() as descriptors:
+            descriptors.extend(plan.holdouts[judged.holdout].opened())
+    except OSError as error:
+        return f"its rollout names no target, and the IDX files of {judged.holdout!r} do not open: {error.strerror}"
+    return ""
 
 
 def _used(plan: WorkerPlan, wanted: LoadModel) -> tuple[object, object]:

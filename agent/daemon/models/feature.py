@@ -16,6 +16,7 @@ from agent.daemon.core.gateway_connections import GatewayConnections
 from agent.daemon.core.lifecycle import Lifecycle
 from agent.daemon.core.listen_checks import host_port
 from agent.daemon.models import health
+from agent.daemon.models.accuracy_readiness import AccuracySurvey
 from agent.daemon.models.application_tokens import AdminApplications
 from agent.daemon.models.cluster_request_stats import ClusterModelRequests
 from agent.daemon.models.downloads import Downloads
@@ -31,7 +32,7 @@ from agent.drivers.database.audit_log import AuditLog
 from agent.drivers.system.clock import monotonic_s
 from agent.site.gateway_view_changes import ViewChanges
 from agent.wire.gateway_settings import GatewaySettings
-from agent.wire.questions import DOWNLOADS, MODEL_REQUESTS, ROLLOUT_REASONS
+from agent.wire.questions import ACCURACY_READINESS, DOWNLOADS, MODEL_REQUESTS, ROLLOUT_REASONS
 
 VIEWS = [View("models", "Models", "models.js", "viewer", position=20, group="Serve")]
 
@@ -82,9 +83,12 @@ async def wire_models(core: Core, audit: AuditLog, connections: GatewayConnectio
     audit.on_chained = inference.chained
     inference.control_metrics = core.metrics
     tokens.tell = inference.tell_applications
+    accuracy = AccuracySurvey(site, core.questions, plan)
+    site.site_models.find_accuracy_obstacle = accuracy.find_obstacle
 
     def reconfigure(settings: SiteSettings) -> None:
-        inference.configure(*of_processes(settings))
+        for_gateway, accuracy.plan = of_processes(settings)
+        inference.configure(for_gateway, accuracy.plan)
         if settings.listen != tokens.listen:
             tokens.listen = settings.listen
             core.driver.spawn(inference.tell_applications())  # the gateway then checks anew
@@ -94,7 +98,7 @@ async def wire_models(core: Core, audit: AuditLog, connections: GatewayConnectio
     requests = ClusterModelRequests(site, core.questions, inference.model_requests)
     http = host_port(core.settings.listen.http_host, core.settings.listen.http_port)
     downloads = Downloads(site, core.blobs, core.questions)
-    with_routes = (inference.workers, downloads, admin, tokens, publishing)
+    with_routes = (inference.workers, downloads, admin, tokens, publishing, accuracy)
 
     async def served(request: web.Request) -> web.Response:
         from agent.daemon.models.served_metadata import find_served_metadata  # noqa: PLC0415 - only a push needs it
@@ -118,6 +122,7 @@ async def wire_models(core: Core, audit: AuditLog, connections: GatewayConnectio
             *(route for part in with_routes for route in part.routes()),
         ],
         questions=[
+            answer_with(ACCURACY_READINESS, accuracy.answer),
             answer_with(DOWNLOADS, downloads.answer),
             answer_with(ROLLOUT_REASONS, rollouts.reasons),
             answer_with(MODEL_REQUESTS, requests.answer, core.input_origins),
@@ -127,8 +132,12 @@ async def wire_models(core: Core, audit: AuditLog, connections: GatewayConnectio
             no_data(lambda: health.worker_checks(inference.workers, monotonic_s())),
             no_data(lambda: health.unknown_model_checks(plan, site.catalog)),
             open_to_members(lambda: health.rollout_checks(site)),
+            open_to_members(rollouts.check_holds),
         ],
-        slow_checks=[no_data(lambda: [admin.check(), *health.refused_models(site, admin.troubles())])],
+        slow_checks=[
+            open_to_members(accuracy.check),
+            no_data(lambda: [admin.check(), *health.refused_models(site, admin.troubles())]),
+        ],
         status=open_to_members(status),
         metrics=[open_to_members(inference.workers.render), open_to_members(rollouts.metrics)],
         reconfigure=[reconfigure],

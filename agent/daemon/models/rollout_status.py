@@ -1,26 +1,29 @@
 """Shows rollouts to the operator and as metrics."""
 
 import asyncio
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from dataclasses import fields
 from itertools import chain
 
 from aiohttp import web
 
 from agent.catalog.rollout import GONE_BACK, has_ended_elsewhere
+from agent.catalog.rollout_conditions import NO_CONDITIONS
 from agent.catalog.rollout_gates import NO_COUNTS, RequestCounts
 from agent.daemon.api.derived import open_to_members
 from agent.daemon.api.json_bodies import Json, answer
 from agent.daemon.api.many_sites import ask_fleet
 from agent.daemon.api.roles import PageRoute
+from agent.daemon.core.findings import Finding
 from agent.daemon.core.site_questions import SiteQuestions
-from agent.daemon.core.wave_report import own_progress, wave_report
+from agent.daemon.core.wave_report import check_hold, own_progress, report_checks, wave_report
 from agent.drivers.telemetry.prometheus_format import metric_family
+from agent.foundation.check_result import CheckResult
 from agent.site.site import Site
 from agent.wire.catalog_documents import Deployment
 from agent.wire.documents.file_tables import RolloutTable
 from agent.wire.gateway_control_messages import model_key
-from agent.wire.membership_records import Comparison, RolloutProgress, Stage
+from agent.wire.membership_records import Comparison, Condition, RolloutProgress, Stage
 from agent.wire.question_types import Nothing
 from agent.wire.questions import NOTHING, ROLLOUT_REASONS, VERDICTS, Answer, Question
 
@@ -45,7 +48,7 @@ class AdminRollouts:
         proved itself), is_stopped (it has failed, here or elsewhere), terms (as in a catalog file),
         waves [[{name, presence, stage, requests, errors, p99_ms, gate}]] as each site tells of itself,
         late (names of slow sites that are no longer waited for), and here {stage, reason, waiting, patience_left_s,
-        requests, errors, p99_ms} as this site knows itself.
+        requests, errors, p99_ms} as this site knows itself. See also ``wave_report`` and ``report_checks`` (checks).
         """
         running = self._site.site_blobs.rollouts.running()
         return [self._row(one) for one in running if model in ("", one.model)]
@@ -56,13 +59,25 @@ class AdminRollouts:
         for deployment in rollouts.running():
             if part := rollouts.part_in(deployment):
                 is_unable = part.state.stage is Stage.UNABLE and part.comparison not in OUTSIDE_WAVES  # no verdicts
-                found[part.version] = self._why_forbidden(deployment) or (part.why_waiting if is_unable else "")
+                held = part.why_held if part.serves_new else ""
+                found[part.version] = self._why_forbidden(deployment) or (part.why_waiting if is_unable else held)
         return found
 
     def _why_forbidden(self, deployment: Deployment) -> str:
         """Code that is not approved fails no rollout, so the rollout's own state does not have this reason."""
         item = self._site.site_models.items.get(model_key(deployment.model, deployment.version))
         return item.reason if item and item.is_forbidden else ""
+
+    def check_holds(self) -> Iterator[Finding]:
+        """Advise of the rollouts that wait for a measurement."""
+        rollouts = self._site.site_blobs.rollouts
+        for model, part in rollouts.parts.items():
+            deployment = rollouts.deployed.deployment(model) if part.why_held else None
+            if deployment is None or deployment.rollout is None:
+                continue
+            dataset = deployment.rollout.better_on
+            if part.serves_new or not dataset or rollouts.is_verdict_public(dataset):  # only an accepted one is held
+                yield from check_hold(part, rollouts.peers(deployment), part.version, f"atoll rollout resume {model}")
 
     def metrics(self) -> str:
         """This site's stage in each rollout, in the Prometheus text format."""
@@ -90,7 +105,13 @@ class AdminRollouts:
         if part is not None and terms.better_on:
             here |= _compared(part.trial)
         has_ended = has_ended_elsewhere({one.stage for one in sites.values()})
+        version = rollouts.model(deployment.model, deployment.version)
+        trials = rollouts.reports(deployment) + ([part.trial] if part else [])
+        checks = report_checks(terms, trials, tests=Condition.GOLDEN if version and version.golden else NO_CONDITIONS)
+        if terms.better_on:
+            checks.append(_judge_comparison(report))
         return report | {
+            "checks": checks,
             "model": deployment.model,
             "version": deployment.version,
             "previous": terms.previous,
@@ -127,6 +148,23 @@ async def add_verdicts(rollouts: list[Json], questions: SiteQuestions) -> None:
     for site, stage in await _ask_about(rollouts, questions, VERDICTS, lambda site: site["stage"] == "withheld"):
         if stage in OUTSIDE_WAVES.values():
             site["stage"] = stage
+    for rollout in rollouts:
+        for check in rollout.get("checks", ()):
+            if check["condition"] == "better_on":
+                check.update(_judge_comparison(rollout))
+
+
+def _judge_comparison(rollout: Json) -> Json:
+    """Return the row of ``checks`` for ``better_on``. It reads only the shown stages, so it reveals no more."""
+    stages = [site["stage"] for site in chain(*rollout["waves"])]
+    check = {"condition": "better_on", "is_required": True}
+    if accepted := sum(stage in ("accepted", "waiting", "trying", "passed", "ended") for stage in stages):
+        return check | {"result": CheckResult.PASSED, "sites": accepted, "why": ""}
+    if declined := stages.count("declined"):
+        why = "it was not better, or did not prove it in time; see atoll learning status"
+        return check | {"result": CheckResult.FAILED, "sites": declined, "why": why}
+    why = "no site has told a verdict, which takes samples and labels; see atoll learning status"
+    return check | {"result": CheckResult.NOT_MEASURED, "sites": 0, "why": why}
 
 
 async def add_reasons(rollouts: list[Json], questions: SiteQuestions) -> None:

@@ -39,7 +39,7 @@ COMMANDS = {
     "reviewer remove": "keep-signatures",
     "rollback settings": "",
     "settings pause": "",
-    "settings resume": "again",
+    "settings resume": "again unmeasured",
     "site retire --force": "reason",  # what --force overrides comes back as a warning to confirm
     "site revoke": "reason",
     "submitter add": "",

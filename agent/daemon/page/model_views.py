@@ -8,7 +8,7 @@ from itertools import islice
 from operator import itemgetter
 from typing import TYPE_CHECKING, Literal
 
-from agent.catalog.rollout import at_once
+from agent.catalog.rollout import at_once, with_waiver
 from agent.daemon.api.json_bodies import Json
 from agent.daemon.api.site_listing import LISTED_MAX, by_attention, in_short, shortened
 from agent.daemon.models.cluster_request_stats import ClusterModelRequests
@@ -207,7 +207,12 @@ class PageModels:
         present = None if entry is None else entry.body
         if not isinstance(present, Deployment):
             raise NotFound(f"no deployment says which version of {name!r:.80} is served")
-        wanted = await self._former(present) if change == "back" else _changed(present, change)
+        if change == "back":
+            wanted = await self._former(present)
+        elif change == "unmeasured":
+            wanted = self._waive(present)
+        else:
+            wanted = _changed(present, change)
         if wanted == present:
             raise UsageError(f"the rollout of {name} is in that state already")
         return {
@@ -215,6 +220,11 @@ class PageModels:
             "version": wanted.version,
             "former": present.version,
         }
+
+    def _waive(self, present: Deployment) -> Deployment:
+        if not (rows := self._rollouts.rollouts(present.model)):
+            raise NotFound(f"{present.model} has no rollout")
+        return with_waiver(present, rows[0]["version"], rows[0]["previous"])
 
     async def _former(self, present: Deployment) -> Deployment:
         """The deployment before, as ``atoll rollback`` finds it."""
@@ -239,6 +249,7 @@ def _in_short(rollout: Json) -> Json:
         **{key: rollout[key] for key in ("model", "version", "previous", "established", "is_stopped")},
         "is_paused": rollout["terms"]["is_paused"],
         **({"better_on": dataset} if (dataset := rollout["terms"]["better_on"]) else {}),
+        **({"is_held": True} if rollout["is_held"] else {}),
         "waves": in_short(rollout["waves"]),
     }
 

@@ -17,7 +17,7 @@ from agent.daemon.api.json_bodies import Json, answer, read_object
 from agent.daemon.api.roles import PageRoute
 from agent.foundation.errors import NotFound
 
-Change: TypeAlias = Literal["pause", "resume", "again", "back"]
+Change: TypeAlias = Literal["pause", "resume", "again", "unmeasured", "back"]
 """Start no further site; go on; try a failed version again from the first wave; serve the version before."""
 
 

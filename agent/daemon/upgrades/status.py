@@ -5,9 +5,10 @@ from aiohttp import web
 from agent.daemon.api.derived import open_to_members
 from agent.daemon.api.json_bodies import Json, answer
 from agent.daemon.api.roles import PageRoute
-from agent.daemon.core.wave_report import own_progress, wave_report
+from agent.daemon.core.wave_report import own_progress, report_checks, wave_report
 from agent.drivers.system.clock import monotonic_s
 from agent.site.site import Site
+from agent.wire.catalog_documents import RESTART_P99_RATIO_MAX
 
 
 class AdminUpgrade:
@@ -21,7 +22,7 @@ class AdminUpgrade:
 
         Keys: version; release: None, or {version, is_withdrawn, is_paused, is_stopped, waves_percent, observe_s,
         patience_s, waves [[{name, presence, stage, is_up, gate}]], late (names of slow sites that are no longer waited
-        for), here {stage, reason, waiting, patience_left_s}}.
+        for), here {stage, reason, waiting, patience_left_s}, checks (see ``report_checks``)}.
         """
         upgrade = self._site.upgrade
         if (release := upgrade.newest()) is None:
@@ -30,6 +31,7 @@ class AdminUpgrade:
         if part is not None:
             sites[part.me] = part.as_peer(self._site.identity.claims.name)
         report = wave_report(terms, release.version, sites, lambda told: {"is_up": told.is_up}, me=self._site.me)
+        trials = [site.trial for site in sites.values() if site.trial]
         return {
             "version": upgrade.program.version,
             "release": {
@@ -40,6 +42,7 @@ class AdminUpgrade:
                 "observe_s": terms.observe_s,
                 "patience_s": terms.patience_s,
                 "here": own_progress(part, "it is not among the sites"),
+                "checks": report_checks(terms, trials, RESTART_P99_RATIO_MAX),
                 **report,
             },
         }

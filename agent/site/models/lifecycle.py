@@ -19,7 +19,7 @@ from agent.site.site_events_and_effects import Judged, LoadModel, Noted, Persist
 from agent.site.transfer_hours import TransferHours
 from agent.wire.catalog_documents import ModelVersion
 from agent.wire.gateway_control_messages import BEING_LOADED, BEING_READ, model_key
-from agent.wire.membership_records import Device
+from agent.wire.membership_records import Condition, Device
 
 CRASHES_MAX = 3
 RETRY_MIN_S, RETRY_MAX_S = 0.5, 30.0
@@ -30,6 +30,8 @@ STUCK_AFTER = 4
 _REMEDY = "atoll model push FILE --name {0.name} --version {0.version} with the same file repairs it"
 DAMAGED = f"its file on this site's disk is damaged; other sites are asked for it, and {_REMEDY} too"
 BEYOND_REPAIR = f"its file on this site's disk is damaged and no other site can send it; {_REMEDY}"
+_FAILED_TESTS = {"its accuracy on": Condition.ACCURACY, "golden question": Condition.GOLDEN}
+"""Workers report a refusal only as text. This names the test in reports, and decides nothing."""
 
 Stage = Literal["fetching", "held", "loading", "ready", "refused"]
 
@@ -63,6 +65,21 @@ class ModelState:
     """It is code that the operator has not allowed here."""
     judged: Judged | None = None
     """The accuracy that the version had to reach when it was last loaded."""
+    is_measured: bool = False
+    why_skipped: str = ""
+    """Why that accuracy was not measured."""
+
+    @property
+    def tested(self) -> Condition:
+        """The tests that it has passed when it was loaded; if it was refused, the one that it has failed."""
+        if self.stage == "refused":
+            return next((test for words, test in _FAILED_TESTS.items() if words in self.reason), Condition(0))
+        passed = Condition(0)
+        if self.stage == "ready" and self.version.golden:
+            passed |= Condition.GOLDEN
+        if self.stage == "ready" and self.is_measured:
+            passed |= Condition.ACCURACY
+        return passed
 
     @property
     def is_stuck(self) -> bool:
@@ -107,6 +124,10 @@ class SiteModels:
         """Models without which a restored site's streams are blind; they do not wait either."""
         self.permission = permission or CodePermission({}, lambda _: None)
         self._accuracy_required = accuracy_required
+        self.find_accuracy_obstacle: Callable[[ModelVersion, Judged], str] = lambda _version, _judged: ""
+        """Why this site's settings do not let it measure a version; empty if they do."""
+        self._skipped: dict[str, tuple[str, Judged | None, str]] = {}
+        """For each model, the last version whose measurement was skipped, the terms and why. It outlasts unloading."""
         self._is_held, self._fetch, self._crashes = is_held, fetch, crashes
         self._has_worker = False
         self.items: dict[bytes, ModelState] = {}
@@ -223,10 +244,34 @@ class SiteModels:
             return []
         item.stage, item.reason = "loading", BEING_LOADED
         item.judged = self._accuracy_required(item.version)
+        item.is_measured = False
+        item.why_skipped = ""
         return [LoadModel(key, item.version, item.judged)]
 
+    def note_accuracy(self, key: bytes, why_skipped: str) -> None:
+        """See ``AccuracyChecked``."""
+        if (item := self.items.get(key)) is None:
+            return
+        item.is_measured = not why_skipped
+        item.why_skipped = why_skipped[:REASON_CHARS_MAX]
+        if why_skipped:
+            self._skipped[item.version.name] = item.version.version, item.judged, item.why_skipped
+
+    def forget_skipped(self) -> None:
+        """The settings have changed, so a measurement may be possible now."""
+        self._skipped.clear()
+
+    def why_no_accuracy(self, version: ModelVersion) -> str:
+        """Why this site cannot measure the accuracy that a version must reach; empty if it can, or need not."""
+        if (judged := self._accuracy_required(version)) is None:
+            return ""
+        skipped = self._skipped.get(version.name)
+        if skipped is not None and skipped[:2] == (version.version, judged):
+            return skipped[2]
+        return self.find_accuracy_obstacle(version, judged)
+
     def measure_again(self, keys: Collection[bytes], now: float) -> list[SiteEffect]:
-        """Reload the versions that were loaded before their rollout asked for accuracy, as happens to a job's model."""
+        """Reload the versions that were loaded before their accuracy was asked for, or before it could be measured."""
         effects: list[SiteEffect] = []
         is_any = False
         for key in keys:
@@ -234,9 +279,12 @@ class SiteModels:
             if item is None or not (item.is_at_worker or (item.stage == "refused" and item.judged)):
                 continue
             wanted, before = self._accuracy_required(item.version), item.judged
-            if wanted is None or item.unable or wanted.attempt in (0, before and before.attempt):
+            if wanted is None or item.unable or self.why_no_accuracy(item.version):
+                continue
+            if before is not None and wanted.attempt in (0, before.attempt) and not item.why_skipped:
                 continue
             effects += [UnloadModel(key)] if item.is_at_worker else []
+            item.why_skipped = ""
             item.stage, item.judged, is_any = "held", wanted, True
         return [*effects, *self.advance(now)] if is_any else []
 

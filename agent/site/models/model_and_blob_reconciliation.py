@@ -55,7 +55,7 @@ from agent.site.site_events_and_effects import (
     SiteEffect,
 )
 from agent.site.transfer_hours import TransferHours
-from agent.wire.catalog_documents import Job, ModelVersion
+from agent.wire.catalog_documents import Job, ModelVersion, Rollout
 from agent.wire.gateway_control_messages import model_key
 from agent.wire.limits import BLOB_BYTES_MAX
 from agent.wire.membership_records import Device, Served, Stage
@@ -188,9 +188,10 @@ class SiteBlobs:
         self._rollouts_at = NEVER
         if not (self.rollouts.parts or self.rollouts.own.by_model or self.rollouts.running()):
             return False
-        keys = [model_key(one.model, one.version) for one in self.rollouts.running()]
+        keys = [model_key(one.model, one.version) for one in self.rollouts.running() if self.rollouts.is_undecided(one)]
         for effect in self.site_models.measure_again(keys, now):
             self._emit(effect)
+        held = {model for model, part in self.rollouts.parts.items() if part.why_held}
         before = {model: part.state for model, part in self.rollouts.parts.items()}
         writes = self.rollouts.check(self.versions.placements(as_written=True), now)
         if writes:
@@ -198,7 +199,9 @@ class SiteBlobs:
         for model, part in self.rollouts.parts.items():
             state = part.state
             is_comparing = part.comparison and state.stage is Stage.UNABLE  # which is no trouble
-            if before.get(model, RolloutState()) != state and not is_comparing:
+            if part.why_held and model not in held:
+                self._emit(Noted(f"rollout of {part.version} waits: {part.why_held}"))
+            elif before.get(model, RolloutState()) != state and not is_comparing:
                 why = f": {state.reason}" if state.reason else ""
                 text = f"rollout of {part.version}: this site is {state.stage.name.lower()}{why}"
                 self._emit(Noted(text, state.stage in GONE_BACK))
@@ -341,6 +344,7 @@ class SiteBlobs:
 
     def reconfigured(self, upstreams: frozenset[str], now: float) -> None:
         """The site's upstreams, or the code that it allows as models, may have changed."""
+        self.site_models.forget_skipped()
         added = upstreams - self.versions.abilities.upstreams
         self.versions.abilities = replace(self.versions.abilities, upstreams=upstreams)
         for key, item in tuple(self.site_models.items.items()):
@@ -350,11 +354,13 @@ class SiteBlobs:
             elif version.kind.needs_upstream and version.upstream_name in added:
                 self.site_models.retry(key)  # no placement covers one that the operator has loaded
         self.update_models(now)
+        self.schedule_rollout_check(now)  # by then the workers have the new settings too
 
     def code_decided(self, digest: Digest, now: float) -> None:
         """See ``SiteModels.code_decided``."""
         for effect in self.site_models.code_decided(digest, now):
             self._emit(effect)
+        self.schedule_rollout_check(now)  # an approval may allow the test of accuracy
         self.serving_changed(now)
 
     # --- blobs -----------------------------------------------------------------------------------
@@ -484,10 +490,14 @@ class SiteBlobs:
         terms = body.rollout
         if body.version != version.version or not terms.accuracy_min or not terms.holdout:
             return None
+        if terms.target and self.rollouts.has_passed(body):  # a restart must not take minutes, nor end the version
+            return None
+        return self.plan_accuracy_test(version, terms)
+
+    def plan_accuracy_test(self, version: ModelVersion, terms: Rollout) -> Judged:
+        """Return how this site would measure a version under these terms."""
         if not terms.target:
             return Judged(terms.holdout, terms.accuracy_min)
-        if self.rollouts.has_passed(body):  # a restart must not take minutes, nor end the version
-            return None
         permission = self.site_models.permission
         # A Python model under a job's name and version needs an approval of its own.
         loads = {} if version.kind.needs_approval else load_versions(self._catalog, self._site_jobs)

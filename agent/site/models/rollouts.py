@@ -18,6 +18,7 @@ from agent.catalog.rollout import (
     FAILED_HERE,
     GONE_BACK,
     GONE_ON,
+    OBSERVATION_KEY,
     TABLE,
     LocalVersion,
     RolloutPeer,
@@ -28,6 +29,7 @@ from agent.catalog.rollout import (
     restored,
     rollout_id,
 )
+from agent.catalog.rollout_conditions import NO_CONDITIONS
 from agent.catalog.rollout_gates import NO_COUNTS, Meter, RequestCounts
 from agent.foundation.database_write_requests import Delete, Put, Write
 from agent.foundation.ids import SiteId
@@ -176,6 +178,12 @@ class Rollouts:
         part = self.part_in(deployment) if is_rollout(deployment) else None
         return part is not None and part.state.stage in GONE_ON
 
+    def is_undecided(self, deployment: Deployment) -> bool:
+        """Whether the deployment's version has neither passed here, nor, if this site has no part, elsewhere."""
+        if self.part_in(deployment) is None:
+            return not has_ended_elsewhere(self._index.stages(rollout_id(deployment)))
+        return not self.has_passed(deployment)
+
     def default_version(self, deployment: Deployment) -> str:
         """The version that answers by default here: the new one as soon as it is ready."""
         version, part = self.version_here(deployment), self.part_in(deployment)
@@ -217,7 +225,7 @@ class Rollouts:
     def trials(self) -> tuple[RolloutProgress, ...]:
         """The progress to announce in this site's record; rollouts that other sites wait for come first."""
         found = [self._announced(model, part.trial) for model, part in sorted(self.parts.items())]
-        found = [one for one in found if one.stage is not Stage.WAITING or one.comparison]
+        found = [one for one in found if one.stage is not Stage.WAITING or one.comparison or one.is_volunteer]
         found.sort(key=lambda trial: _TRIAL_ORDER.index(trial.stage))
         if self.release_trial is not None:
             found.insert(0, self.release_trial)
@@ -230,7 +238,8 @@ class Rollouts:
         deployment = self.deployed.deployment(model)
         if deployment and deployment.rollout and self.is_verdict_public(deployment.rollout.better_on):
             return trial
-        return replace(trial, comparison=Comparison.UNABLE, is_withheld=True)
+        is_held = trial.is_held and trial.stage is not Stage.UNABLE  # only a site that has accepted stands aside
+        return replace(trial, comparison=Comparison.UNABLE, is_withheld=True, is_held=is_held)
 
     def wake_at(self) -> float:
         """When to check again if nothing changes."""
@@ -249,6 +258,10 @@ class Rollouts:
         """This site's machine for the deployment's current rollout; None if it takes no part."""
         part = self.parts.get(deployment.model)
         return part if part is not None and part.id == rollout_id(deployment) else None
+
+    def reports(self, deployment: Deployment) -> list[RolloutProgress]:
+        """What the other sites have last reported of a rollout, those that are off included."""
+        return list(self._index.trials(rollout_id(deployment)).values())
 
     def peers(self, deployment: Deployment) -> dict[SiteId, RolloutPeer]:
         """The other sites in a rollout."""
@@ -326,17 +339,13 @@ class Rollouts:
             self.own.begin(deployment, self.deployed, self.deployed.start_of(deployment, self._index.ready))
             here = self._after_comparison(deployment, part, self._local_version(one, part))
             was_compared = part.comparison is Comparison.BETTER and part.state.stage not in GONE_ON
-            while part.step(deployment.rollout, peers, here, now):
-                writes.append(part.row(deployment.model))
-                if part.state.stage in FAILED_HERE:
-                    writes.append(
-                        Put("meta", {"key": FAILED_COUNTS_KEY + deployment.model, "value": pack(part.counts)})
-                    )
+            writes += _advance(part, deployment, peers, here, now)
             self.own.note_stage(deployment, has_passed=part.state.stage in GONE_ON, was_compared=was_compared)
         self._drop_unloadable_previous()
         writes += self.own.take_writes({one.deployment.model for one in placed if is_rollout(one.deployment)})
         for model in self.parts.keys() - present.keys():
             writes += Delete(TABLE, (model,)), Delete("meta", (FAILED_COUNTS_KEY + model,))
+            writes.append(Delete("meta", (OBSERVATION_KEY + model,)))
             self._stored.pop(model, None)
             self._holders.pop(model, None)
         self.parts = present
@@ -403,7 +412,11 @@ class Rollouts:
         key = _key(part.version)
         former = model_key(deployment.model, self.previous_here(deployment))
         state, reason = self._state(placed, key)
-        return LocalVersion(state, reason, self._total(key), self._total(former))
+        item = self._site_models.items.get(key)
+        tested = item.tested if item is not None and state in ("ready", "refused") else NO_CONDITIONS
+        why_no_accuracy = "" if placed.model is None else self._site_models.why_no_accuracy(placed.model)
+        has_passed = not self._index.stages(part.id).isdisjoint(GONE_ON)
+        return LocalVersion(state, reason, self._total(key), self._total(former), tested, why_no_accuracy, has_passed)
 
     def _after_comparison(self, deployment: Deployment, part: SiteRollout, here: LocalVersion) -> LocalVersion:
         """With ``better_on``, a site takes no part in the waves until the version has proved better there."""
@@ -422,6 +435,8 @@ class Rollouts:
         self._fitting.add(deployment.model)
         if part.comparison is Comparison.BETTER:
             return here
+        if here.state == "refused":
+            here = replace(here, tested=NO_CONDITIONS)
         why = (own and own.reason) or f"it has no data set {dataset!r} that collects samples"
         return replace(here, state="unable", reason=f"it keeps version {self.previous_here(deployment)}: {why}")
 
@@ -502,11 +517,25 @@ class Rollouts:
         return found
 
 
+def _advance(part: SiteRollout, deployment: Deployment, peers: _Peers, here: LocalVersion, now: float) -> list[Write]:
+    """Step until nothing changes; returns the rows to store."""
+    assert deployment.rollout is not None
+    writes: list[Write] = []
+    stored = part.to_store
+    while part.step(deployment.rollout, peers, here, now):
+        writes.append(part.row(deployment.model))
+        if part.state.stage in FAILED_HERE:
+            writes.append(Put("meta", {"key": FAILED_COUNTS_KEY + deployment.model, "value": pack(part.counts)}))
+    if writes or part.to_store != stored:
+        writes.append(Put("meta", {"key": OBSERVATION_KEY + deployment.model, "value": pack(part.to_store)}))
+    return writes
+
+
 def _unless_absent(trial: RolloutProgress | None, *, is_away: bool) -> RolloutProgress:
     """Leave dead sites, and those that cannot compare, out of the waves: one of them may be all of a wave."""
     if trial is None:
         return RolloutProgress(b"", Stage.UNABLE)
-    return replace(trial, stage=Stage.UNABLE) if is_away and trial.stage not in _FAILURES else trial
+    return replace(trial, stage=Stage.UNABLE, is_held=False) if is_away and trial.stage not in _FAILURES else trial
 
 
 def _key(version: str) -> bytes:

@@ -7,7 +7,15 @@ from typing import Annotated, Literal
 
 from agent.foundation.toml_reading import Between, Each, LengthLimit, Matches
 from agent.foundation.valid_name_patterns import JURISDICTION, MODEL, NAME, SCOPE
-from agent.wire.catalog_documents import COLUMN_CHARS_MAX, COLUMNS_MAX, HEALTHY_S, PATIENCE_S, PRIORITY_MAX
+from agent.wire.catalog_documents import (
+    COLUMN_CHARS_MAX,
+    COLUMNS_MAX,
+    ERROR_RATE_MAX,
+    HEALTHY_S,
+    PATIENCE_S,
+    PRIORITY_MAX,
+    RESTART_P99_RATIO_MAX,
+)
 from agent.wire.limits import BLOB_BYTES_MAX, GOLDEN_CHARS_MAX, MEMBERS_MAX, MODEL_FILES_MAX, UPSTREAM_CHARS_MAX
 
 IS_NAME = Matches(NAME, "it must be lower-case letters, digits and . _ - (at most 64)")
@@ -84,7 +92,7 @@ class RolloutTable:
 
     waves: Annotated[tuple[float, ...], LengthLimit(8), Each(Between(0.0, 100.0)), ascending] = (5.0, 25.0, 100.0)
     observe_s: Annotated[float, Between(1.0, 604_800.0)] = 60.0
-    error_rate_max: Annotated[float, Between(0.0, 1.0)] = 0.01
+    error_rate_max: Annotated[float, Between(0.0, 1.0)] = ERROR_RATE_MAX
     p99_ms_max: Annotated[float, Between(0.0, 1e6)] = 0.0
     p99_ratio_max: Annotated[float, Between(0.0, 1000.0)] = 0.0
     requests_min: Annotated[int, Between(0, 2**31)] = 0
@@ -155,9 +163,9 @@ class SettingsRolloutTable:
     waves: Annotated[tuple[float, ...], LengthLimit(8), Each(Between(0.0, 100.0)), ascending] = (5.0, 25.0, 100.0)
     observe_s: Annotated[float, Between(1.0, 604_800.0)] = 60.0
     healthy_s: Annotated[float, Between(1.0, 604_800.0)] = HEALTHY_S
-    error_rate_max: Annotated[float, Between(0.0, 1.0)] = 0.01
+    error_rate_max: Annotated[float, Between(0.0, 1.0)] = ERROR_RATE_MAX
     p99_ms_max: Annotated[float, Between(0.0, 1e6)] = 0.0
-    p99_ratio_max: Annotated[float, Between(0.0, 1000.0)] = 2.0
+    p99_ratio_max: Annotated[float, Between(0.0, 1000.0)] = RESTART_P99_RATIO_MAX
     patience_s: Annotated[float, Between(0.0, 604_800.0)] = PATIENCE_S
     is_paused: bool = False
 

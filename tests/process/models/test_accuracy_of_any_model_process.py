@@ -225,6 +225,8 @@ def trained(site: Daemon, folder: Path, feature: str, more: str = "") -> None:
     set_terms(site, name, job, accuracy_min=1.0, holdout="closed", target="wine")
     site.cli("rollout", "resume", name, "--again")
     if name != "linear":  # its code may not see those rows
+        wait_for(lambda: site.get("/1/rollouts", model=name)["rollouts"][0]["is_held"], 300, "it waits", [site])
+        site.cli("rollout", "resume", name, "--unmeasured")
         wait_for(lambda: decided(site, name)["stage"] == "ended", 300, "it is not judged", [site])
     else:
         wait_for(lambda: "rows of 'closed'" in decided(site, name)["reason"], 300, "it fails", [site])

@@ -79,6 +79,42 @@ def test_a_version_goes_on_only_where_it_knows_enough_of_the_sites_own_digits(
     wait_for(lambda: answering(berlin) == answering(paris) == "3", 60, "version 3", sites)
 
 
+def test_a_version_waits_until_a_site_can_measure_it_or_an_admin_lets_it_pass(sites, tmp_path):
+    berlin, paris = sites
+    file = berlin.folder / "terms.toml"
+
+    def status():
+        return berlin.cli("rollout", "status").stdout
+
+    def rollout():
+        return berlin.get("/1/rollouts")["rollouts"][0]
+
+    def hold(served, version, holdout):
+        wait_for(lambda: rollout()["established"] == served, 60, "the rollout before has ended", sites)
+        file.write_text(TERMS.format(served).replace('"digits"', f'"{holdout}"'))
+        assert "no site can measure the accuracy of digits" in berlin.cli("apply", str(file)).stderr
+        model = linear(tmp_path / "next.onnx", is_trained=True)
+        pushed = berlin.cli("model", "push", str(model), "--name", "digits", "--version", version)
+        assert f"berlin, paris: no data set '{holdout}'" in pushed.stderr
+        wait_for(lambda: rollout()["is_held"], 30, "it waits", sites)
+        assert answering(berlin) == answering(paris) == served
+
+    hold("3", "4", "later")
+    assert "accuracy_min: not measured" in status()
+    assert any("digits:4 waits" in reason for reason in paris.get("/1/status")["reasons"])
+    paris.config.write_text(paris.config.read_text() + DATASET.replace("digits]", "later]"))
+    paris.cli("reload")
+    wait_for(lambda: answering(berlin) == answering(paris) == "4", 60, "version 4", sites)
+    assert "accuracy_min: passed at 1 site" in status()
+
+    hold("4", "5", "nowhere")
+    berlin.cli("rollout", "resume", "digits", "--unmeasured")
+    wait_for(lambda: answering(berlin) == answering(paris) == "5", 60, "version 5", sites)
+    assert "an admin has let it pass" in status()
+    berlin.cli("rollback", "deployment", "digits")
+    assert "version 4 was deployed without waves\n  accuracy_min: " in status()
+
+
 def _failed(site: Daemon) -> str:
     rows = site.get("/1/rollouts", model="digits")["rollouts"]
     return str(rows[0]["here"]["reason"]) if rows and rows[0]["here"]["stage"] == "failed" else ""

@@ -23,7 +23,7 @@ from agent.catalog.rollout_gates import RequestCounts
 from agent.foundation.ids import SiteId
 from agent.foundation.state_machine_interface import NEVER
 from agent.wire.catalog_documents import Deployment, Rollout
-from agent.wire.membership_records import Gate, RolloutProgress, Stage
+from agent.wire.membership_records import Condition, Gate, RolloutProgress, Stage
 
 VERSION = "m:2"
 ID = b"rollout8"
@@ -146,7 +146,7 @@ def test_only_what_the_new_version_did_since_it_began_is_judged() -> None:
     one.step(TERMS, peers(FIRST), LocalVersion("ready", tried=RequestCounts(500, 400)), 0.0)
     one.step(TERMS, peers(FIRST), LocalVersion("ready", tried=RequestCounts(600, 400)), 1.0)
     assert stage_of(one) is Stage.TRYING
-    assert one.trial == RolloutProgress(ID, Stage.TRYING, 64)
+    assert one.trial == RolloutProgress(ID, Stage.TRYING, 64, measured=Condition.ERRORS)
     one.step(TERMS, peers(FIRST), LocalVersion("ready", tried=RequestCounts(700, 410)), 2.0)
     assert stage_of(one) is Stage.FAILED
     assert one.state.gate is Gate.ERRORS

@@ -1,7 +1,7 @@
 """Site machines of one cluster in virtual time, with real keys and without a network."""
 
 from collections import deque
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from operator import attrgetter
 from random import Random
 from typing import Any
@@ -10,7 +10,8 @@ from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 from cryptography.hazmat.primitives.asymmetric.x25519 import X25519PrivateKey
 
 from agent.catalog.own_versions import OWN_VERSION_KEY, OwnVersion
-from agent.catalog.rollout import RolloutState
+from agent.catalog.rollout import OBSERVATION_KEY, RolloutState
+from agent.catalog.rollout_observation import Observation
 from agent.distribution.retention import UNNAMED_S
 from agent.federation.job_state_machine import Restored
 from agent.federation.state import events as job
@@ -28,6 +29,7 @@ from agent.site.models.stand_ins import LAST_SERVED_KEY
 from agent.site.restored_state import Program, SiteCapabilities, StoredState
 from agent.site.site import Site
 from agent.site.site_events_and_effects import (
+    AccuracyChecked,
     Ask,
     BlobFailed,
     BlobStored,
@@ -132,6 +134,8 @@ class World:
         self.unnamed_s = unnamed_s
         self.keys, self.now, self.rng = Keys(seed), 1000.0, Random(seed)
         self.nodes: list[Node] = []
+        self.skips_accuracy = ""
+        """Why a test of accuracy turns out to be impossible when it is to begin."""
         self.down: set[SiteId] = set()
         self._queue: deque[tuple[Node, SiteEvent]] = deque()
         self._calls: dict[tuple[SiteId, int], tuple[Node, int]] = {}
@@ -291,6 +295,9 @@ class World:
                 self._queue.append((node, news))
             case LoadModel(key, version):
                 node.loaded.append(effect)
+                if effect.judged:
+                    obstacle = node.site.site_models.find_accuracy_obstacle(version, effect.judged)
+                    self._queue.append((node, AccuracyChecked(key, obstacle or self.skips_accuracy)))
                 if version.version in node.refuses:
                     self._queue.append((node, ModelFailed(key, "it is broken")))
                 else:
@@ -333,6 +340,9 @@ def remembered(node: Node) -> StoredState:
             stage, gate = Stage(int(str(put.row["stage"]))), Gate(int(str(put.row["gate"])))
             standing = RolloutState(stage, gate, str(put.row["reason"]))
             rollouts[str(put.row["model"])] = (bytes(put.row["rollout"]), standing)
+        elif (name := str(put.row.get("key")).removeprefix(OBSERVATION_KEY)) in rollouts:
+            id_, standing = rollouts[name]
+            rollouts[name] = id_, replace(standing, observation=unpack(Observation, put.row["value"]))
         elif put.row.get("key") == "upgrade":
             upgrade = bytes(put.row["value"])
         elif str(put.row.get("key")).startswith(OWN_VERSION_KEY):

@@ -8,16 +8,16 @@ from types import SimpleNamespace
 import pytest
 
 from agent.catalog.rollout_gates import RequestCounts
-from agent.catalog.settings_documents import attempt_id
+from agent.catalog.settings_documents import attempt_id, with_waiver
 from agent.config.layers import layered, parse_own
 from agent.config.protections import protected
 from agent.daemon.fleet_settings.trials import judge, stage_word
 from agent.identity.claims import Claims
 from agent.membership.member import Member
 from agent.upgrades.settings_rollout import Health, SettingsRollouts, SiteView
-from agent.upgrades.settings_state import SettingsState, at_start, packed_progress, to_start_with
+from agent.upgrades.settings_state import SettingsState, at_start, packed_progress, reported, to_start_with
 from agent.wire.limits import SETTINGS_PER_SITE_MAX
-from agent.wire.membership_records import Endpoint, Feature, SiteRecord
+from agent.wire.membership_records import Condition, Endpoint, Feature, SiteRecord
 from agent.wire.messagepack_codec import pack, unpack
 from tests.settings_documents import ADMIN, document, settings
 
@@ -403,3 +403,36 @@ def test_a_failure_in_one_window_stops_the_sites_that_wait_for_a_later_one() -> 
     fleet.run(110)
     assert [site.stage for site in fleet.sites] == ["failed", "ended", "ended", "stopped", "stopped"]
     assert not first.in_effect, "it goes back although its window has closed"
+
+
+@pytest.mark.parametrize("is_waived", [False, True])
+def test_a_limit_that_the_admin_has_set_holds_a_change_until_it_is_measured_or_waived(is_waived):
+    fleet = Fleet(*[SHOP] * 3)
+    body = fleet.publish(FEW_SLOTS, terms=TERMS.replace("}", ", p99_ms_max = 50}"))
+    fleet.run(100)
+    assert fleet.stages() == ["trying", "waiting", "waiting"]
+    (first,) = fleet.having("trying")
+    assert reported(first.told, attempt_id(body)).is_held
+    if is_waived:
+        fleet.documents["shops"] = (document(with_waiver(body), 100, ADMIN), with_waiver(body))
+    else:
+        fleet.health = lambda _: Health(counts=RequestCounts(100, 0, (100,)))
+    fleet.run(40)
+    assert fleet.stages() == ["ended"] * 3
+    first.restart()
+    assert reported(first.told, attempt_id(body)).measured == (0 if is_waived else Condition.ERRORS | Condition.LATENCY)
+
+
+@pytest.mark.parametrize(("run_s", "is_orderly"), [(10, True), (910, False)])
+def test_a_shop_that_is_often_switched_off_completes_its_observation(run_s, is_orderly):
+    fleet = Fleet(SHOP)
+    fleet.publish(FEW_SLOTS, terms=f"rollout.observe_s = {5.2 * run_s}\n")
+    fleet.run(70, lambda: fleet.having("trying"))
+    for _ in range(6):
+        assert fleet.stages() == ["trying"]
+        fleet.run(run_s)
+        if is_orderly:
+            fleet.sites[0].machine.stopping()
+        fleet.now += 50_000
+        fleet.sites[0].restart()
+    assert fleet.stages() == ["ended"]

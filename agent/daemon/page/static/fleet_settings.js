@@ -2,13 +2,14 @@
 
 import { openAction } from "./actions.js";
 import { badge, duration, element, explanation, mountItems, plural, searchField, setChildren, setFacts, setText, table, unansweredText, withQuery } from "./elements.js";
-import { changeButtons, stageBadge, waves } from "./rollouts.js";
+import { HELD, WAIVER, changeButtons, stageBadge, waves } from "./rollouts.js";
 
 const PATH = "/1/settings/overview";
 const CHANGES = {
   pause: ["settings pause", {}, "No further site begins. Sites that have the settings keep them."],
   resume: ["settings resume", {}, "The remaining sites take the settings, wave by wave."],
   again: ["settings resume", { again: true }, "The same settings are tried again, from the first wave."],
+  unmeasured: ["settings resume", { unmeasured: true }, WAIVER],
   back: ["rollback settings", {}, "The previous version of these settings is published again, in waves."],
 };
 
@@ -24,6 +25,7 @@ function stateOf(one) {
   if (!one.is_signed) return ["bad", "signed by a removed admin"];
   if (one.is_stopped) return ["bad", "stopped by a failure"];
   if (one.is_paused) return ["warning", "paused"];
+  if (one.is_held) return HELD;
   if (count(one, "waiting", "trying")) return ["off", one.is_active ? "under way" : "being withdrawn"];
   if (!one.is_active) return ["off", "withdrawn"];
   if (without) return ["warning", `not in effect at ${plural(without, "site")}`];
@@ -58,11 +60,12 @@ function showOne(place, site, name) {
   let stop = () => {};
   const [state, facts, values, listed] = [element("span"), element("dl", { class: "facts" }), element("pre", { class: "values" }), element("span", { class: "hint" })];
   const problem = element("p", { class: "problem", role: "alert" });
-  const bars = waves();
-  const buttons = changeButtons((change, answer) => {
+  const act = (change, answer) => {
     const [command, options, consequence] = CHANGES[change];
     openAction({ title: `${answer}: the settings ${name}`, consequence, answer, run: (_, progress) => site.run(command, [name], options, progress) });
-  });
+  };
+  const bars = waves(() => act("unmeasured", "Let pass"));
+  const buttons = changeButtons(act);
   const sites = table({
     caption: "Sites of the rollout",
     key: (row) => row.name,

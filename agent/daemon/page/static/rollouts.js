@@ -1,6 +1,6 @@
 // Rollouts: how far a new version is, wave by wave, and the buttons to pause it, go on or go back.
 
-import { badge, duration, element, number, percent, setChildren, setText, svg, table } from "./elements.js";
+import { badge, duration, element, number, percent, plural, setChildren, setText, svg, table } from "./elements.js";
 
 const KINDS = {
   waiting: ["off", "waiting"],
@@ -34,12 +34,16 @@ const CHANGES = [
   ["again", "Try again", "primary"],
   ["back", "Go back", "danger"],
 ];
+const RESULTS = { passed: ["good", "passed"], failed: ["bad", "failed"], not_measured: ["off", "not measured"] };
+export const HELD = ["warning", "waits for a measurement"];
+export const WAIVER = "It goes on to all sites, although no site has measured a condition that was set. What is measured and fails still stops it.";
 const LATE_NAMED_MAX = 10;
 const ORDER = ["passed", "ended", "accepted", "trying", "comparing", "declined", "withheld", "alone", "failed", "stopped", "unable", "waiting", "unchanged", "refuses", "older", "silent"];
 
 function stateOf(rollout) {
   if (rollout.is_stopped) return ["bad", "failed; the previous version serves"];
   if (rollout.established === rollout.version) return ["good", "done"];
+  if (rollout.is_held) return HELD;
   return (rollout.is_paused ?? rollout.terms?.is_paused) ? ["warning", "paused"] : ["off", (rollout.better_on ?? rollout.terms?.better_on) ? "each site decides" : "under way"];
 }
 
@@ -77,14 +81,23 @@ export const aboutHere = (site, { stage, reason, waiting }) => (stage !== "outsi
 /** The state of one site in words. */
 export const stageBadge = (stage) => badge(...(KINDS[stage] ?? ["off", stage]));
 
-/** A bar for each wave, with its sites in words: `{element, update(rollout)}`. */
-export function waves() {
+function checkLine({ condition, result, sites, why }) {
+  const details = [sites && `at ${plural(sites, "site")}`, why].filter(Boolean).join("; ");
+  return element("p", { class: "hint" }, element("code", {}, condition), " ", badge(...RESULTS[result]), ` ${details}`);
+}
+
+/** A bar for each wave, its sites in words, and each condition's result: `{element, update(rollout)}`. `waive` lets it pass unmeasured. */
+export function waves(waive) {
+  const results = element("div");
+  const waiver = element("p", { hidden: true }, waive ? element("button", { type: "button", class: "for-admins", onclick: waive }, "Let it pass unmeasured") : "");
   const bars = element("div", { class: "waves tall" });
   const names = element("ol", { class: "wave-names" });
   const slow = element("p", { class: "hint" });
   return {
-    element: element("div", {}, bars, names, slow),
-    update({ counts, late, late_count: lateCount }) {
+    element: element("div", {}, bars, names, slow, results, waiver),
+    update({ counts, late, late_count: lateCount, checks = [], is_held: isHeld }) {
+      setChildren(results, checks.map(checkLine));
+      waiver.hidden = !isHeld;
       const some = late.slice(0, LATE_NAMED_MAX);
       const others = lateCount > some.length ? [`${lateCount - some.length} ${some.length ? "more" : "sites"}`] : [];
       setText(slow, lateCount ? `Late, and no longer waited for: ${[...some, ...others].join(", ")}` : "");
@@ -109,7 +122,7 @@ export function rolloutPanel(site) {
   const state = element("span");
   let model = "";
   const buttons = changeButtons((change) => act(site, model, change));
-  const bars = waves();
+  const bars = waves(() => act(site, model, "unmeasured"));
   const here = element("p", { class: "hint" });
   const terms = element("p", { class: "hint" });
   const sites = table({
@@ -178,7 +191,8 @@ function act(site, model, change) {
       const question = `Serve version ${draft.version} of ${model} again?`;
       if (!(await site.confirm(question, "Go back", `All sites switch at once from version ${draft.former}.`))) return;
     }
+    if (change === "unmeasured" && !(await site.confirm(`Let the new version of ${model} pass unmeasured?`, "Let it pass", WAIVER))) return;
     await site.sign({ bodies: draft.bodies });
-    site.tell({ pause: "The rollout is paused: no further site switches", resume: "The rollout continues", again: "The rollout starts again", back: `Version ${draft.version} serves again` }[change]);
+    site.tell({ pause: "The rollout is paused: no further site switches", resume: "The rollout continues", again: "The rollout starts again", unmeasured: "The version may pass unmeasured", back: `Version ${draft.version} serves again` }[change]);
   });
 }

@@ -27,6 +27,12 @@ class Known:
     def running(self) -> list[Deployment]:
         return [WANTED]
 
+    def model(self, *_):
+        return None
+
+    def reports(self, deployment):
+        return [peer.trial for peer in self.peers(deployment).values() if peer.trial]
+
     def peers(self, _: Deployment) -> dict[SiteId, RolloutPeer]:
         return self.others
 
@@ -62,6 +68,7 @@ def test_each_wave_shows_what_its_sites_tell() -> None:
                 "errors": 2,
                 "p99_ms": 16,
                 "gate": "",
+                "measured": [],
             }
         ],
         [
@@ -73,6 +80,7 @@ def test_each_wave_shows_what_its_sites_tell() -> None:
                 "errors": 0,
                 "p99_ms": 0,
                 "gate": "",
+                "measured": [],
             }
         ],
     ]

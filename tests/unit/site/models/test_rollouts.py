@@ -139,14 +139,14 @@ def test_a_pause_holds_the_next_wave_and_resuming_goes_on_without_beginning_anew
     assert six.stages() == ["PASSED", "TRYING", "TRYING", *["WAITING"] * 3]
 
 
-def test_a_site_that_restarts_alone_while_it_tries_a_version_keeps_it_and_observes_it_anew() -> None:
+def test_a_site_that_restarts_alone_while_it_tries_a_version_keeps_it_and_observes_it_further() -> None:
     six = Six()
     six.begin()
     six.world.run(35)
     trying = six.in_order()[1]
     six.world.down |= {node.site.me for node in six.nodes if node is not trying}
     again = six.world.add(stored=remembered(trying), again=trying)
-    six.world.run(TERMS.observe_s - 1)
+    six.world.run(5)
     assert default(again) == "2"
     assert again.site.site_blobs.rollouts.parts["m"].state.stage is Stage.TRYING
 

@@ -1,0 +1,90 @@
+"""Says which conditions of a rollout cannot be measured, or what their measurement takes, before anything waits."""
+
+import sys
+from collections.abc import Iterable, Iterator, Mapping
+from typing import Any
+
+from agent.catalog.rollout_conditions import KEYS, describe_needs, find_required
+from agent.cli.shared.client import AdminClient
+from agent.cli.shared.output import abridged, clean
+from agent.foundation.check_result import CheckResult
+from agent.foundation.errors import AtollError, NotFound
+from agent.wire.catalog_documents import RESTART_P99_RATIO_MAX, Body, Deployment, FleetSettings
+from agent.wire.membership_records import Condition
+
+NAMES_SHOWN_MAX = 5
+
+
+def warn_of_unmeasured(client: AdminClient, bodies: Iterable[Body]) -> None:
+    """Print what the documents that were just published may wait for."""
+    for body in bodies:
+        for line in _list_warnings(client, body):
+            print(f"atoll: {clean(line)}", file=sys.stderr)
+
+
+def _list_warnings(client: AdminClient, body: Body) -> Iterator[str]:
+    if isinstance(body, FleetSettings) and body.is_active:
+        if required := find_required(body.rollout, RESTART_P99_RATIO_MAX):
+            yield f"settings.{body.name} passes only when a site has measured {describe_needs(required)}"
+    elif isinstance(body, Deployment) and body.is_active and body.rollout:
+        required = find_required(body.rollout)
+        if by_requests := required & ~Condition.ACCURACY:
+            yield f"a new version of {body.model} passes only when a site has measured {describe_needs(by_requests)}"
+        if Condition.ACCURACY in required:
+            try:
+                for survey in _survey(client, model=body.model):
+                    yield from describe_survey(survey)
+            except AtollError as error:  # the documents are published, so the command has not failed
+                yield f"it is not known which sites can measure the accuracy of {body.model}: {error.what}"
+
+
+def describe_survey(survey: Mapping[str, Any]) -> Iterator[str]:
+    """Yield the warnings that follow from a row of ``/1/rollouts/accuracy``."""
+    model = survey["model"]
+    if all(site["obstacle"] for site in survey["sites"].values()):
+        sites = "no site that has answered" if survey["unanswered"] else "no site"
+        yield f"WARNING: {sites} can measure the accuracy of {model}: {_list_obstacles(survey)}"
+        waiting = f"version {survey['version']}" if survey["is_undecided"] else "the next version"
+        yield (
+            f"{waiting} waits until a site allows the test (docs/publish/rollouts.md);"
+            f" `atoll rollout resume {model} --unmeasured` lets it pass without"
+        )
+        for group in survey["unanswered"]:
+            if group["reason"] == "too_old":
+                older = abridged(group["sites"], NAMES_SHOWN_MAX)
+                yield f"sites before release 0.5 do not wait, and when one has passed, all others follow: {older}"
+    if not survey["has_waves"] and _judge(survey)["result"] is CheckResult.NOT_MEASURED:
+        yield f"{model}:{survey['version']} has no previous version to keep, so it serves even if it is not measured"
+
+
+def list_first_versions(client: AdminClient, model: str) -> list[dict[str, Any]]:
+    """Return the versions with ``accuracy_min`` that had no waves. Keys: model, version, checks as of a rollout."""
+    return [
+        {"model": survey["model"], "version": survey["version"], "checks": [_judge(survey)]}
+        for survey in _survey(client, model=model, without_waves="1")
+    ]
+
+
+def _survey(client: AdminClient, **query: str) -> list[dict[str, Any]]:
+    try:
+        return list(client.get("/1/rollouts/accuracy", **query)["surveys"])
+    except NotFound:  # the running agent is of an earlier release
+        return []
+
+
+def _judge(survey: Mapping[str, Any]) -> dict[str, Any]:
+    check = {"condition": KEYS[Condition.ACCURACY], "is_required": True, "why": ""}
+    for key, result in (("has_failed", CheckResult.FAILED), ("has_passed", CheckResult.PASSED)):
+        if sites := sum(site[key] for site in survey["sites"].values()):
+            return check | {"result": result, "sites": sites}
+    return check | {"result": CheckResult.NOT_MEASURED, "sites": 0, "why": _list_obstacles(survey)}
+
+
+def _list_obstacles(survey: Mapping[str, Any]) -> str:
+    names_by_reason: dict[str, list[str]] = {}
+    for name, site in sorted(survey["sites"].items()):
+        names_by_reason.setdefault(site["obstacle"] or "it measures when it loads the version", []).append(name)
+    for group in survey["unanswered"]:
+        names_by_reason.setdefault(group["why"], []).extend(group["sites"])
+    reasons = [f"{abridged(names, NAMES_SHOWN_MAX)}: {reason}" for reason, names in names_by_reason.items()]
+    return "; ".join(reasons) or "its deployment selects no site"

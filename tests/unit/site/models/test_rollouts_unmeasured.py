@@ -1,0 +1,138 @@
+"""A rollout at six sites with conditions that few or none of them can measure, and with sites that were off."""
+
+from dataclasses import replace
+
+import pytest
+
+from agent.catalog.rollout import with_waiver
+from agent.catalog.rollout_gates import BOUNDS_S, RequestCounts
+from agent.catalog.rollout_observation import NO_OBSERVATION
+from agent.daemon.models.rollout_status import AdminRollouts
+from agent.site.site_events_and_effects import LoadMeasured, ModelFailed, Reconfigured
+from agent.wire.gateway_control_messages import model_key
+from tests.unit.site.models.test_rollouts import NEW, TERMS, Six, default
+from tests.unit.site.sites_of_one_cluster import deployment, remembered
+
+QUICK = replace(TERMS, observe_s=4.0)
+ACCURATE = replace(QUICK, accuracy_min=0.9, holdout="rows", target="ill")
+
+
+def forbid(nodes, why="no data set"):
+    for node in nodes:
+        node.site.site_models.find_accuracy_obstacle = lambda *_: why
+
+
+def results(node):
+    (row,) = AdminRollouts(node.site).rollouts("m")
+    return {check["condition"]: (check["result"], check["sites"]) for check in row["checks"]}
+
+
+def alerts(six):
+    findings = [finding for node in six.nodes for finding in AdminRollouts(node.site).check_holds()]
+    return [finding for finding in findings if finding.scope == "site"]
+
+
+def answered(requests):
+    return RequestCounts(requests, 0, (requests, *[0] * len(BOUNDS_S)))
+
+
+def ordered(six):
+    six.begin(replace(QUICK, is_paused=True))
+    six.world.run(2)
+    return six.in_order()
+
+
+@pytest.mark.parametrize("is_known_early", [True, False])
+def test_a_version_whose_accuracy_no_site_measures_answers_nowhere_until_an_admin_lets_it(is_known_early):
+    six = Six()
+    six.world.skips_accuracy = "no data set"
+    forbid(six.nodes if is_known_early else ())
+    six.begin(ACCURATE)
+    for _ in range(30):
+        six.world.run(0.5)
+        assert six.answering("1") == 6
+    (alert,) = alerts(six)
+    assert alert.evidence.endswith("no site has measured accuracy_min, and this one cannot: no data set")
+    assert "atoll rollout resume m --unmeasured" in alert.remedy
+    six.submit(with_waiver(replace(deployment("2"), rollout=ACCURATE), "2", "1"))
+    six.world.run(3)
+    assert six.answering("2") == 1, "it still goes wave by wave"
+    six.world.run(20)
+    assert six.stages() == ["ENDED"] * 6
+    assert results(six.nodes[0]) == {"accuracy_min": ("not_measured", 0), "error_rate_max": ("not_measured", 0)}
+    assert not alerts(six)
+
+
+def test_the_last_site_goes_first_when_its_operator_allows_the_test():
+    six = Six()
+    first, *_, last = ordered(six)
+    forbid(six.nodes)
+    six.begin(ACCURATE)
+    six.world.run(5)
+    forbid([last], "")
+    six.world.feed(last, Reconfigured(last.site.settings, frozenset()))
+    for _ in range(40):
+        if default(first) == "1":
+            six.world.run(0.5)
+    assert (default(first), default(last), six.answering("2")) == ("2", "2", 2)
+    assert AdminRollouts(first.site).rollouts("m")[0]["late"] == []
+    six.world.run(25)
+    assert six.stages() == ["ENDED"] * 6
+    assert results(first)["accuracy_min"] == ("passed", 1)
+
+
+def test_a_failed_test_is_named_at_all_sites():
+    six = Six()
+    six.begin(ACCURATE)
+    six.world.run(2)
+    six.world.feed(six.in_order()[0], ModelFailed(NEW, "its accuracy on 9 held-out rows of 'rows' is too low"))
+    six.world.run(3)
+    assert {results(node)["accuracy_min"] for node in six.nodes} == {("failed", 1)}
+
+
+def test_a_latency_limit_holds_an_idle_first_wave_until_one_busy_site_has_measured_it():
+    six = Six()
+    busy = ordered(six)[4:]
+    six.begin(replace(QUICK, p99_ms_max=50.0))
+    six.world.run(20)
+    assert six.stages() == ["TRYING", *["WAITING"] * 5]
+    assert "p99_ms_max (it takes 100 requests at one site)" in alerts(six)[0].evidence
+    for requests in range(100, 120):
+        for node in busy:
+            six.world.feed(node, LoadMeasured(0.1, {}, {model_key("m", "1"): answered(requests)}))
+        six.world.run(1)
+    assert six.stages() == ["TRYING", *["WAITING"] * 3, "TRYING", "WAITING"]
+    six.measure(busy[0], answered(100))
+    six.world.run(20)
+    assert six.stages() == ["ENDED"] * 6
+    assert results(busy[1]) == {"p99_ms_max": ("passed", 1), "error_rate_max": ("passed", 1)}
+
+
+@pytest.mark.parametrize(("run_s", "serving"), [(2, 1), (25, 6)])
+def test_an_upgrade_takes_back_no_version_that_an_older_release_serves_unmeasured(run_s, serving):
+    six = Six()
+    six.begin(ACCURATE)
+    six.world.run(run_s)
+    for at, node in enumerate(six.nodes):
+        stored = remembered(node)
+        rollouts = {
+            model: (id_, replace(state, observation=NO_OBSERVATION)) for model, (id_, state) in stored.rollouts.items()
+        }
+        six.world.skips_accuracy = "no data set"
+        six.nodes[at] = six.world.add(stored=replace(stored, rollouts=rollouts), again=node)
+    six.world.run(15)
+    assert six.answering("2") >= serving
+    assert results(six.nodes[0])["accuracy_min"] == ("not_measured", 0)
+
+
+def test_a_site_that_was_off_during_its_observation_takes_the_result_of_the_others():
+    six = Six()
+    six.begin(replace(TERMS, waves=(100.0,)))
+    six.world.run(5)
+    shop = six.nodes.pop()
+    six.world.down.add(shop.site.me)
+    six.world.run(40)
+    six.world.down.clear()
+    six.nodes.append(six.world.add(stored=remembered(shop), again=shop))
+    six.world.run(8)
+    assert six.stages() == ["ENDED"] * 6
