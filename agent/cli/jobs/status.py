@@ -225,7 +225,11 @@ def outcome(answer: dict[str, Any]) -> list[str]:
     final = answer.get("final") or {}
     if final.get("is_personal"):
         lines.append("PERSONAL: these metrics need tensors that stay at each site; the result's files lack them")
-    lines += map(_describe_check, answer.get("checks", ()))
+    return lines + _describe_publication(answer, final)
+
+
+def _describe_publication(answer: dict[str, Any], final: dict[str, Any]) -> list[str]:
+    lines = [_describe_check(check) for check in answer.get("checks", ())]
     if answer.get("published") and answer.get("is_held_back"):
         lines.append(f"the last published version is still {clean(answer['published'])}")
     elif answer.get("published"):

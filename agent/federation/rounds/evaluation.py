@@ -186,6 +186,8 @@ class Evaluator:
         """The job is over: forget the files, unless the register names one."""
         self._asked, self._missing = None, set()
         self._outbox.emit(*(ForgetBlob(one) for one in self._models if self._context.is_held(one)))
+        # Only fetches that end late are forgotten: ``atoll job result`` may export the same bytes again.
+        self._models = {model: None for model in self._models if not self._context.is_held(model)}
 
     def end_cycle(self) -> None:
         """As ``end``, and take the files of the next cycle."""
