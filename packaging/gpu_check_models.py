@@ -6,6 +6,7 @@ Run: python packaging/gpu_check_models.py
 """
 
 import shutil
+from importlib import import_module
 from pathlib import Path
 
 import numpy as np
@@ -77,6 +78,17 @@ def write_text(path: Path, random: np.random.Generator) -> None:
     writer.close()
 
 
+def write_pipeline(folder: Path) -> None:
+    """Write a BERT that knows a few letters."""
+    words = ["[PAD]", "[UNK]", "[CLS]", "[SEP]", "[MASK]", *"abcdefgh"]
+    transformers = import_module("transformers")  # type checks run without it
+    transformers.set_seed(1)
+    sizes = {"hidden_size": 16, "intermediate_size": 16, "num_hidden_layers": 1, "num_attention_heads": 1}
+    config = transformers.AutoConfig.for_model("bert", vocab_size=len(words), max_position_embeddings=32, **sizes)
+    transformers.AutoModel.from_config(config).save_pretrained(folder)
+    transformers.BertTokenizer(vocab={word: number for number, word in enumerate(words)}).save_pretrained(folder)
+
+
 def main() -> None:
     """Replace the models."""
     shutil.rmtree(FOLDER, ignore_errors=True)
@@ -85,6 +97,7 @@ def main() -> None:
     write_images(FOLDER / "images.onnx", random)
     write_text(FOLDER / "text.gguf", random)
     decoder_export.main(FOLDER / "text.gguf", FOLDER / "text")
+    write_pipeline(FOLDER / "pipeline")
 
 
 if __name__ == "__main__":

@@ -1,7 +1,8 @@
 /* A stand-in for NVIDIA's driver, CUDA's runtime and cuBLAS; see stand_in_cuda.py.
    The GPU's memory is the host's, cuBLAS multiplies on the CPU, and all other kernels do nothing.
    Each GPU has MIB of memory, which its processes share. A product takes RUN_MS longer, whatever its size. The input
-   POISON causes an illegal access, after which all work of the process fails. */
+   POISON causes an illegal access, after which all work of the process fails. So does a byte at the end of the
+   GPU's file of accounts. The driver does not start while FOLDER has a file "late". */
 #define _GNU_SOURCE
 #include <fcntl.h>
 #include <malloc.h>
@@ -14,7 +15,8 @@
 #include <sys/socket.h>
 #include <unistd.h>
 
-enum { OPERATING_SYSTEM = 304, NO_KERNEL_IMAGE = 209, OUT_OF_MEMORY = 2, ILLEGAL_ADDRESS = 700, PROCESSES = 64 };
+enum { OPERATING_SYSTEM = 304, NO_KERNEL_IMAGE = 209, OUT_OF_MEMORY = 2, ILLEGAL_ADDRESS = 700, NOT_READY = 802 };
+enum { PROCESSES = 64, HANDLE_BYTES = 4096 };
 static int started, last_error, orders[2], answers[2], broken, accounts, own;
 static _Atomic size_t *used; /* by each process, which locks one byte of the file while it lives */
 
@@ -64,6 +66,7 @@ int driver_thread_reads(const char *path) {
 int cuInit(unsigned flags) {
     pthread_t thread;
     if (started) return started == getpid() ? 0 : 3;
+    if (can_read(FOLDER "/late")) return NOT_READY;
     if (!can_read("/etc/passwd") || close(socket(AF_UNIX, SOCK_DGRAM, 0))) return OPERATING_SYSTEM;
     if (pipe(orders) || pipe(answers) || pthread_create(&thread, 0, serve, 0)) return OPERATING_SYSTEM;
     if (open_account()) return OPERATING_SYSTEM;
@@ -102,9 +105,12 @@ int cudaGetDeviceProperties(int *properties, int device) { /* cudaDeviceProp of 
 int cudaGetDeviceCount(int *count) { *count = 1; return cuInit(0); }
 int cudaSetDevice(int device) { return cuInit(0); }
 int cudaGetDevice(int *device) { return *device = 0; }
-int cudaDeviceSynchronize(void) { return broken; }
+int cudaDeviceSynchronize(void) { return lseek(accounts, 0, SEEK_END) % 2 == 1 ? ILLEGAL_ADDRESS : broken; }
 int cudaStreamSynchronize(void *stream) { return broken; }
-int cudaMemGetInfo(size_t *unused, size_t *total) { *unused = free_bytes(), *total = (long)MIB << 20; return broken; }
+int cudaMemGetInfo(size_t *unused, size_t *total) {
+    *unused = free_bytes(), *total = (long)MIB << 20;
+    return cudaDeviceSynchronize();
+}
 int cudaMalloc(void **place, size_t size) {
     if (size > free_bytes() || posix_memalign(place, 256, size)) return OUT_OF_MEMORY;
     used[own] += malloc_usable_size(*place);
@@ -115,7 +121,10 @@ int cudaMallocHost(void **place, size_t size) { return posix_memalign(place, 256
 int cudaMemcpy(void *to, const void *from, size_t size) { memmove(to, from, size); return broken; }
 int cudaMemcpyAsync(void *to, const void *from, size_t size) { return cudaMemcpy(to, from, size); }
 int cudaStreamCreateWithFlags(void **stream) { *stream = &started; return 0; }
-int cublasCreate_v2(void **handle) { *handle = &started; return 0; }
+int cublasCreate_v2(void **handle) { *handle = &started; return free_bytes() < HANDLE_BYTES ? 3 : 0; }
+const char *cublasGetStatusString(int status) { return "the resource allocation failed"; }
+int cuGetErrorName(int error, const char **name) { *name = "CUDA_ERROR"; return 0; }
+int cuDevicePrimaryCtxRetain(void **context, int device) { return free_bytes() < HANDLE_BYTES ? OUT_OF_MEMORY : 0; }
 
 int cublasSgemm_v2(void *handle, int turn_a, int turn_b, int m, int n, int k, const float *alpha, const float *a,
                    int step_a, const float *b, int step_b, const float *beta, float *c, int step_c) {

@@ -146,6 +146,11 @@ def error_message(body: bytes) -> str:
         return body[:ERROR_CHARS_MAX].decode("utf-8", "replace")
 
 
+def is_memory_shortage(body: bytes) -> bool:
+    """Whether ``error_body`` has made this for a ``MemoryShortage``."""
+    return body.endswith(f'"code":"{MemoryShortage.code}"}}'.encode())
+
+
 def error_text(text: str) -> str:
     """Return the text as valid UTF-8 with at most ``ERROR_CHARS_MAX`` characters."""
     clean = text.encode("utf-8", "replace").decode()

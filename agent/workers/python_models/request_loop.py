@@ -10,7 +10,8 @@ from threading import current_thread, main_thread
 from typing import Any
 
 from agent.drivers.system.memory_tuning import trim_heap
-from agent.foundation.errors import AtollError, Busy
+from agent.foundation.errors import AtollError
+from agent.serving.error_responses import MemoryShortage
 from agent.serving.request import InferRequest, RequestParser
 from agent.workers.python_models.cancellation import Interruption
 from agent.workers.python_models.code_model import CodeModel
@@ -39,7 +40,7 @@ class CodeRequests:
             except MemoryError:
                 name = self._model.signature.name
                 what = f"the code of model {name!r} needs more memory than it may use"
-                work.fail(Busy(what, mend="raise serving.code.memory_mib"))
+                work.fail(MemoryShortage(what, mend="raise serving.code.memory_mib"))
             except AtollError as error:
                 work.fail(error)
             except Exception as error:  # noqa: BLE001 - what the code has returned or raised may fail when it is read

@@ -12,7 +12,7 @@ from typing import Any, Self
 
 from agent.drivers.processes.shared_memory import SharedSlots
 from agent.foundation.errors import AtollError, Malformed
-from agent.serving.error_responses import DeadlineExceeded, error_body, status_of
+from agent.serving.error_responses import DeadlineExceeded, MemoryShortage, error_body, status_of
 from agent.serving.request import InferRequest, RequestParser
 from agent.serving.shared_memory_doorbell import (
     NOT_RUN,
@@ -278,8 +278,8 @@ class Work:
             error = DeadlineExceeded("the deadline passed before the answer was there")
             status = STATUS_CANCELLED if self.is_cancelled else status_of(error)
         elif isinstance(error, MemoryError):
-            error = AtollError("the model worker is out of memory")
-            status = 503
+            error = MemoryShortage("the model worker is out of memory")
+            status = status_of(error)
         else:
             status = status_of(error)
         body = error_body(str(error), getattr(error, "code", ""))

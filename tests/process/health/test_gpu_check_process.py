@@ -16,7 +16,7 @@ from tests.llama_cpp_programs import program
 
 pytestmark = [pytest.mark.process, pytest.mark.timeout(1800)]
 
-MODELS = ("ONNX model", "language model", "GGUF model")
+MODELS = ("ONNX model", "language model", "GGUF model", "transformers model")
 
 
 @pytest.mark.parametrize("profile", ["generic-nvidia", "generic"][: 1 + PROVES])

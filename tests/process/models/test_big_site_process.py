@@ -6,6 +6,7 @@ from contextlib import contextmanager
 
 import httpx
 import numpy as np
+import onnx
 import pytest
 from daemon_cluster import ATOLL, found, running, scratch, submit_job, wait_for, write_digits
 from onnx import TensorProto, helper, numpy_helper
@@ -22,13 +23,16 @@ PAUSE_S = 0.03
 
 
 @contextmanager
-def big_site(gpus, settings="", **cuda):
+def big_site(gpus, settings="", *, is_late=False, **cuda):
     with scratch() as folder, httpx.Client(trust_env=False, timeout=100) as client:
         site = found(folder, "rack", extra=settings + '\n[hardware]\nprofile = "generic-nvidia"' * bool(gpus))
         variables = [f"LD_PRELOAD={build_cores(folder, 128)}"]
         if gpus:
             visible = ",".join(f"GPU-{number}" for number in range(gpus))
             variables += [f"LD_LIBRARY_PATH={build_cuda(folder, **cuda)}", f"CUDA_VISIBLE_DEVICES={visible}"]
+        if is_late:
+            (folder / "cuda/late").touch()
+        site.driver = folder / "cuda"
         site.program, site.client = ("env", *variables, *ATOLL), client
         with running(site):
             site.start().wait_ready(200)
@@ -111,6 +115,29 @@ def test_a_model_that_runs_out_of_memory_while_it_loads_gets_the_room_of_an_idle
         push(site, ["wide"], 1, rows=300)
         assert (gpus_of(site, "idle"), gpus_of(site, "wide")) == ([], ["GPU-0"]), site.log()
         assert infer(site, "wide", rows=300) == 200
+
+
+def test_a_busy_model_gets_a_late_gpu_stays_within_its_limit_and_returns_memory_for_another():
+    with big_site(1, f"[serving]\ngpu_memory_bytes = {12 << 20}\nqueue_max_s = 60", is_late=True, mib=14) as site:
+        push(site, ["busy"], 1)
+        assert "nvidia-fabricmanager" in site.model("busy", "1")["fallback"]
+        with asked_without_failures(site, "busy", 1, PAUSE_S):
+            (site.driver / "late").unlink()
+            wait_for(lambda: site.model("busy", "1")["device"] == "gpu", 100, "it gets the GPU", [site])
+            statuses = [infer(site, "busy", rows=rows) for rows in (800, 1000, 1200, 4000, 1800)]
+            assert statuses == [200, 200, 200, 503, 200], "only a request beyond the limit fails"
+            push(site, ["new"], 6)
+            assert site.model("new", "1")["device"] == "gpu"
+
+        # CUDA has no kernel for a LinearRegressor.
+        header = '<ir_version: 9, opset_import: ["" : 17, "ai.onnx.ml" : 3]> g (float[N,2] x) => (float[N,1] y)'
+        mean = "y = ai.onnx.ml.LinearRegressor <coefficients = [0.5, 0.5]> (h)"
+        for name, first, device in (("linear", "Identity(x)", "cpu"), ("mixed", "MatMul(x, w)", "gpu and cpu")):
+            model = onnx.parser.parse_model(f"{header} <float[2,2] w = {{1, 0, 0, 1}}> {{ h = {first} {mean} }}")
+            onnx.save(model, path := site.folder / "m.onnx")
+            site.cli("model", "push", str(path), "--name", name, "--version", "1", "--no-check")
+            shown = site.model(name, "1")
+            assert (shown["device"], shown["fallback"], infer(site, name)) == (device, "", 200)
 
 
 @pytest.fixture(scope="module")

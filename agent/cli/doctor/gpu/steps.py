@@ -13,12 +13,19 @@ from agent.cli.demo.cluster import until
 from agent.cli.doctor.findings import Finding, fine, fine_if, problem
 from agent.cli.doctor.gpu.trial_site import LOAD_S, TrialSite
 from agent.foundation.errors import AtollError
+from agent.foundation.memory_shortage import find_shortage
 
 GPU_MEMORY_MIB: Final = 256
 """Of each ONNX model: little, so that the models of a running site keep theirs."""
 IMAGES, IMAGE_SIZE = 32, 32
 LARGE_SIZE: Final = 1100
 """The first layer's output for such an image takes 295 MiB, and the request still fits the default limit."""
+MEDIUM_SIZE: Final = 500
+RETURNED_MIB_MIN: Final = 50
+"""The first layer's output for an image of medium size takes 61 MiB."""
+RETURN_S: Final = 30.0
+"""A model returns its memory after five idle seconds."""
+LOOK_S: Final = 0.25
 DIFFERENCE_MAX: Final = 0.02
 """Of the largest value: TF32 and other kernels round differently."""
 LOGPROB_DIFFERENCE_MAX: Final = 0.4
@@ -88,6 +95,9 @@ def images(gpu: TrialSite, cpu: TrialSite) -> Results:
     yield "answers", fine_if(difference <= DIFFERENCE_MAX, evidence, SEND)
     if model["device"] == "gpu":
         yield "memory limit", memory_limit(gpu)
+        # TensorRT keeps its memory, and a GPU that shares the host's reports none.
+        if model["providers"][0] == "CUDAExecutionProvider" and _free_bytes(gpu):
+            yield "memory return", memory_return(gpu)
 
 
 def memory_limit(gpu: TrialSite) -> Finding:
@@ -103,7 +113,36 @@ def memory_limit(gpu: TrialSite) -> Finding:
         return problem(f"{what} ends the worker", SEND)
     if not refusal:
         return fine(f"{what} is answered", "do not rely on serving.gpu_memory_bytes with this execution provider")
-    return fine_if("memory" in refusal.lower(), f"{what} fails, and the worker goes on: {refusal}", SEND)
+    is_recognized = "status 503" in refusal and find_shortage(refusal) is not None
+    return fine_if(is_recognized, f"{what} fails, and the worker goes on: {refusal}", SEND)
+
+
+def memory_return(gpu: TrialSite) -> Finding:
+    """Send a large image, whose memory must be free again when the model is idle."""
+    _classify(gpu, [0] * 3 * MEDIUM_SIZE**2)
+    least = _free_bytes(gpu)
+    ends_at = time.monotonic() + RETURN_S
+    while time.monotonic() < ends_at:
+        free = _free_bytes(gpu)
+        least = min(least, free)
+        if (free - least) >> 20 >= RETURNED_MIB_MIN:
+            return fine(f"{(free - least) >> 20} MiB are free again after a large image")
+        time.sleep(LOOK_S)
+    evidence = f"the memory of a large image is not free after {RETURN_S:g} s"
+    return problem(evidence, f"repeat the test while nothing else uses the GPU; {SEND}")
+
+
+def pipeline(gpu: TrialSite, cpu: TrialSite) -> Results:
+    """Serve a model with transformers, which needs a PyTorch that is built for CUDA."""
+    features = []
+    for site in (gpu, cpu):
+        site.serve("pipeline", "pipeline", "--task", "feature-extraction", "--defaults", '{"truncation": true}')
+        (tokens,) = site.ask("/v2/models/pipeline/ask", {"text": "a b c d e f g h"})
+        features.append([value for token in tokens for value in token])
+    yield "device", device_finding(gpu.model("pipeline"))
+    difference = output_difference(*features)
+    evidence = f"they differ from the CPU's by {difference:.2g} of the largest value"
+    yield "answers", fine_if(difference <= DIFFERENCE_MAX, evidence, SEND)
 
 
 def texts(name: str, file: str, options: Sequence[str], gpu: TrialSite, cpu: TrialSite) -> Results:
@@ -207,6 +246,10 @@ def _all(ask: Callable[[Any], Any], given: Sequence[Any]) -> tuple[list[Any], fl
     began = time.monotonic()
     with ThreadPoolExecutor(AT_ONCE) as pool:
         return [*pool.map(ask, given)], time.monotonic() - began
+
+
+def _free_bytes(site: TrialSite) -> int:
+    return sum(gpu["free_bytes"] for gpu in site.status()["gpus"])
 
 
 def _workers(site: TrialSite) -> list[dict[str, Any]]:

@@ -59,6 +59,10 @@ class Child:
     def kill(self):
         self.was_killed = True
 
+    def renew(self):
+        self.restarts += 1
+        self.callbacks.gone("killed by SIGKILL")
+
     def skip_backoff(self):
         self.skipped = True
 

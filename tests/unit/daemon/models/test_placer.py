@@ -3,20 +3,27 @@
 import asyncio
 import json
 from dataclasses import replace
-from unittest.mock import Mock
+from unittest.mock import AsyncMock, Mock
 
 import pytest
 
 from agent.daemon.health.status import reasons_of
-from agent.daemon.models import health, placer, shared_workers, workers
-from agent.site.site_events_and_effects import BlobDamaged, LoadModel, ModelFailed, ModelReady
+from agent.daemon.models import health, late_driver, placer, shared_workers, workers
+from agent.site.site_events_and_effects import (
+    BlobDamaged,
+    LoadModel,
+    ModelFailed,
+    ModelReady,
+    ModelReleased,
+    UnloadModel,
+)
 from agent.wire import worker_messages
 from agent.wire.catalog_documents import ModelVersion
 from agent.wire.gateway_control_messages import MovableModels, Traffic, model_key
 from agent.wire.membership_records import Device
-from agent.wire.model_kinds import GGUF, LANGUAGE, ONNX, PIPELINE
+from agent.wire.model_kinds import GGUF, KINDS, LANGUAGE, ONNX, PIPELINE
 from agent.wire.worker_messages import GpuReading, ModelLoaded, Pong, WorkerReady
-from agent.wire.worker_settings import DeviceSettings, LlamaServerSettings, OnnxSettings
+from agent.wire.worker_settings import GPU_REQUIRED, DeviceSettings, LlamaServerSettings, OnnxSettings
 from tests.unit.daemon.models.fake_workers import Supervised
 
 UP = WorkerReady("onnxruntime", "landlock 7, seccomp")
@@ -29,9 +36,9 @@ class Rig(Supervised):
         while not all(task.done() for task in self.tasks):
             await super().settled()
 
-    async def push(self, name, kind, size):
-        version = ModelVersion(name, "1", await self.blobs.put_bytes(name.encode()), size, "onnx", ())
-        self.workers.model(LoadModel(key := model_key(name, "1"), version.as_kind(kind)))
+    async def push(self, name, kind, size, number="1"):
+        version = ModelVersion(name, number, await self.blobs.put_bytes(name.encode()), size, "onnx", ())
+        self.workers.model(LoadModel(key := model_key(name, number), version.as_kind(kind)))
         await self.settled()
         return key
 
@@ -187,3 +194,70 @@ async def test_gpu_settings_for_a_model_that_is_not_published_are_reported(rig):
         "serving.model_gpus names the unknown model lost",
         "hardware.provider_options names the unknown model pinnd",
     ]
+
+
+EACH_GPU_KIND = pytest.mark.parametrize(
+    "kind", [kind for kind in KINDS.values() if kind.is_shared or kind.tries_gpu], ids=lambda kind: kind.name
+)
+AWAITS_DRIVER = Pong(gpu=GpuReading(awaits="driver"))
+
+
+@pytest.fixture
+def driver(monkeypatch):
+    monkeypatch.setattr(late_driver, "PAUSE_MIN_S", 0)
+    monkeypatch.setattr(late_driver, "try_driver", AsyncMock(side_effect=[False, False, True]))
+    return late_driver.try_driver
+
+
+@EACH_GPU_KIND
+async def test_a_worker_is_asked_for_memory_before_its_model_is_unloaded_and_when_a_run_waits(rig, kind):
+    await rig.push("grown", kind, 100)
+    child = rig.shared[1] if kind.is_shared else rig.children[0]
+    await rig.answer(child)
+    child.says(Pong(gpu=GpuReading(550, 1000, can_return=True)))
+    await rig.push("new", ONNX, 500)
+    assert (child.sent[-1], rig.on_gpus()) == (worker_messages.ReturnGpuMemory(), [[], ["grown:1"]])
+    rig.shared[1].says(Pong(gpu=GpuReading(550, 1000, waits=1, can_return=True)))
+    assert child.sent.count(worker_messages.ReturnGpuMemory()) == 2
+
+
+@EACH_GPU_KIND
+async def test_a_model_moves_to_the_gpu_when_the_driver_is_ready(rig, kind, driver):
+    await rig.push("pinned", kind, 100)
+    child = rig.shared[0] if kind.is_shared else rig.children[0]
+    await rig.answer(child, providers=(CPU,), passed_over=("cuInit returns error 802",))
+    child.says(AWAITS_DRIVER)
+    await rig.settled()
+    assert (driver.call_count, child.is_stopped or child.restarts == 1) == (3, True)
+    successor = child if kind.is_shared else rig.children[1]
+    successor.says(Pong(gpu=GpuReading(300, 1000)), UP)
+    await rig.settled()
+    await rig.answer(successor)
+    assert rig.events[-1].device is Device.GPU
+    assert not any(isinstance(event, ModelFailed) or getattr(event, "lost", ()) for event in rig.events)
+
+
+@pytest.mark.usefixtures("driver")
+async def test_a_model_that_demands_the_gpu_is_tried_again_when_the_driver_is_ready(rig):
+    key = await rig.push("chat", LANGUAGE, 100)
+    rig.children[0].says(AWAITS_DRIVER, UP, worker_messages.ModelRefused(key, GPU_REQUIRED))
+    await rig.settled()
+    assert rig.events[-1] == ModelReleased(key)
+
+
+async def test_workers_that_fail_although_the_driver_works_are_not_replaced_for_ever(rig, driver):
+    driver.side_effect = lambda _: True
+    for _ in range(10):
+        rig.shared[0].says(AWAITS_DRIVER, UP)
+        await rig.settled()
+    assert rig.shared[0].restarts == late_driver.FUTILE_MAX
+
+
+async def test_a_gguf_model_that_lacked_room_beside_its_former_version_is_loaded_again(rig):
+    former = await rig.push("chat", GGUF, 100)
+    await rig.answer(rig.children[0])
+    await rig.push("chat", GGUF, 100, "2")
+    await rig.answer(rig.children[1], is_cramped=True)
+    rig.workers.model(UnloadModel(former, is_at_once=True))
+    await rig.settled()
+    assert [child.is_stopped for child in rig.children] == [True, True, False]

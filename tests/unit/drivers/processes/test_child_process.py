@@ -185,3 +185,8 @@ def test_a_child_inherits_no_secret(monkeypatch: pytest.MonkeyPatch) -> None:
     assert "SECRET_TOKEN" not in environment
     assert environment["CUDA_DEVICE_ORDER"] == "PCI_BUS_ID"
     assert environment["ORT_DISABLE_TELEMETRY"] == "1"
+
+
+def test_children_number_gpus_as_nvidia_smi_does(monkeypatch):
+    monkeypatch.delenv("CUDA_DEVICE_ORDER", raising=False)
+    assert bare_environment()["CUDA_DEVICE_ORDER"] == "PCI_BUS_ID"
