@@ -122,8 +122,9 @@ bench-%: system-setup ## one benchmark: bench-mesh runs benchmarks/bench_mesh.py
 
 gpu: ## serving and training on this machine's NVIDIA GPU
 	@test -e /dev/nvidiactl -o -e /dev/nvmap || { echo "there is no NVIDIA GPU here"; exit 1; }
-	@packaging/setup.sh --extras=gpu,train,language
+	@packaging/setup.sh --extras=gpu,train,language,test
 	$(BIN)/atoll doctor --gpu
+	$(BIN)/python -m pytest -q tests/real_gpu.py
 
 clean: ## remove caches and the virtual environment; the data in .cache stays
 	rm -rf $(VENV) .mypy_cache .ruff_cache .pytest_cache .hypothesis .import_linter_cache build dist

@@ -34,7 +34,7 @@ def index_beyond_a_tensor(library):
     ones = torch.ones(2, device="cuda")
     assert library.find_fault() == ""
     DUTIES.begin(ControlChannel(Mock()), library)
-    DUTIES.run(Mock(), lambda: ones[torch.tensor([9], device="cuda")].item())
+    DUTIES.run(Mock(), lambda: float(ones[torch.tensor([9], device="cuda")]))
 
 
 @pytest.mark.parametrize("library", [TorchGpu, CudaContext])

@@ -149,7 +149,8 @@ class ServingPart:
     text_memory_bytes: Annotated[int, AtLeast(0, high=1 << 50)] = setting(0, ANY_ADMIN)
     """Memory for the texts that a language model works on and for conversations that it remembers, bytes. It holds a
     few long texts, or many short ones. It also limits the longest text. Each language model at this site gets this
-    amount. 0: an eighth of the memory of the machine or the control group."""
+    amount. 0: an eighth of the memory of the machine or the control group. On a GPU, a converted model gets half of
+    what its weights leave, or this amount if it is set and smaller."""
 
     shares: Annotated[tuple[str, ...], LengthLimit(APPLICATIONS_MAX), Each(application_weight)] = setting(
         (), ANY_ADMIN, is_live=True

@@ -13,6 +13,7 @@ from typing import Final
 import numpy as np
 import onnxruntime as ort
 
+from agent.foundation.memory_shortage import shortage_of
 from agent.serving.onnx.protobuf_wire_format import delimited
 from agent.wire.worker_settings import DeviceSettings
 from agent.workers.onnx import providers
@@ -86,7 +87,7 @@ def _run(provider: str, operator: str) -> None:
     try:
         session = trial_session(_model(operator), provider)
     except Exception as error:
-        if missing := providers.missing_library(provider):
+        if not shortage_of(error) and (missing := providers.missing_library(provider)):
             raise Unsupported(missing) from error
         raise
     session.run(None, dict.fromkeys("ab", np.ones(_SHAPE, np.float32)))
