@@ -115,12 +115,21 @@ class _Planner:
                 self._add(model)
         for name, device in self._devices.items():
             if device.total_bytes and not device.is_changing:
-                for victim in self._victims(name, device.reserve_bytes, may_evict=device.is_short)[0]:
-                    self._move(*victim, is_load=False)
+                self._free_reserve(name, device)
         for model in self._models:
             if 0 < len(self._copies[model.key]) < model.desired:
                 self._add_standby(model)
         return self._moves
+
+    def _free_reserve(self, name: str, device: DeviceState) -> None:
+        """Make room for runs. The model that was used last keeps its only copy, because the room is for it."""
+        residents = [model for model, _ in self._residents[name] if model.size_bytes]
+        kept = None
+        if residents and residents[-1].idle_s < math.inf and len(self._copies[residents[-1].key]) == 1:
+            kept = residents[-1]
+        victims, _ = self._victims(name, device.reserve_bytes, may_evict=device.is_short, kept=kept)
+        for victim in victims:
+            self._move(*victim, is_load=False)
 
     def _drop_surplus(self, model: ModelState) -> None:
         copies = self._copies[model.key]

@@ -4,7 +4,7 @@ import random
 
 import pytest
 
-from agent.serving.model_placement import OVERFLOW, Place
+from agent.serving.model_placement import OVERFLOW, DeviceState, ModelState, Move, Place, place
 from agent.serving.placement_ledger import Holding, PlacementLedger
 from agent.wire.worker_messages import GpuReading
 
@@ -143,3 +143,10 @@ def test_under_steady_demand_every_model_in_use_is_loaded_and_the_moves_end(seed
         moves = site.run(seconds, used, used[:2]).moves
     assert site.run(15, used, used[:2]).moves == moves
     assert all(map(site.where, used))
+
+
+def test_a_shortage_does_not_unload_the_model_that_was_used_last():
+    at = Place("0")
+    models = [ModelState(key, 30, [at], [at], idle_s=idle_s) for key, idle_s in ((b"last", 20), (b"other", 90))]
+    short = DeviceState(10, 100, reserve_bytes=60, is_short=True)
+    assert place({"0": short}, models) == [Move(b"other", at, is_load=False)]

@@ -84,6 +84,10 @@ def _trials(gpu: TrialSite, cpu: TrialSite, own: SiteSettings, user: tuple[int, 
             partial(steps.texts, "gguf", "text.gguf", ("--as-is",)),
             "" if program else "there is no llama-server",
         ),
+        "transformers model": (
+            steps.pipeline,
+            "" if find_spec("torch") and find_spec("transformers") else "PyTorch or transformers is not installed",
+        ),
         "training": (steps.training, _why_no_training(own)),
     }
     name = "temporary sites"
@@ -132,9 +136,10 @@ def _why_no_training(own: SiteSettings) -> str:
 def _running_site(args: argparse.Namespace) -> Iterator[Finding]:
     """Count the devices of its models. Only they show what the limits of the systemd unit allow."""
     with suppress(AtollError):
-        counts = Counter(one["device"] for one in admin_client(args).get("/1/status")["models"] if one.get("device"))
+        models = admin_client(args).get("/1/status")["models"]
+        counts = Counter(model["device"] for model in models if model.get("device"))
         evidence = ", ".join(f"{count} on {device}" for device, count in sorted(counts.items()))
-        is_fine = counts.keys() <= {"cpu", "gpu"}
+        is_fine = not any(model.get("fallback") for model in models)
         finding = fine_if(is_fine, evidence or "none says what computes it", "`atoll status` names the causes")
         yield replace(finding, check="models of the running site")
 
