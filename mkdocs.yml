@@ -63,6 +63,7 @@ nav:
       - operate/history.md
       - operate/metrics.md
       - operate/alerts.md
+      - operate/failing-models.md
       - operate/overload.md
       - operate/troubleshooting.md
 

@@ -49,6 +49,11 @@ class Member:
         """Keys of the models that it refuses."""
         return keys_of(self.inventory or self.record.serving, is_refused=True)
 
+    @property
+    def failing(self) -> frozenset[bytes]:
+        """Keys of the models that fail their requests there, among those that fit into its record."""
+        return frozenset(served.key for served in self.record.serving if served.is_failing)
+
     def served(self, key: bytes) -> Served | None:
         """The entry of one model, or None."""
         if self.inventory:

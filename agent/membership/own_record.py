@@ -212,6 +212,6 @@ def _stages(record: SiteRecord) -> list[tuple[bytes, int]]:
     return [(trial.rollout, trial.stage) for trial in record.trials]
 
 
-def _models(serving: tuple[Served, ...]) -> list[tuple[bytes, bool, int]]:
-    """Which models are served or refused, and on which devices, without their run times."""
-    return [(served.key, served.is_refused, served.device) for served in serving]
+def _models(serving: tuple[Served, ...]) -> list[tuple[bytes, bool, int, bool]]:
+    """Which models are served, refused or failing, and on which devices, without their run times."""
+    return [(served.key, served.is_refused, served.device, served.is_failing) for served in serving]

@@ -22,7 +22,7 @@ from agent.routing.site_selection import (
 from agent.routing.text_length import TextLength
 from agent.routing.view import View
 from agent.serving.token_authentication import LOCAL
-from agent.wire.gateway_control_messages import KnownModel, LoadKnown, PairKnown, PeerKnown, TextAsked
+from agent.wire.gateway_control_messages import FailingModel, KnownModel, LoadKnown, PairKnown, PeerKnown, TextAsked
 
 REMOVED_IN_TEXT_MAX = 5
 """Sites named in an error message; ``atoll route explain`` lists all."""
@@ -99,11 +99,12 @@ def explain(
     texts: Sequence[TextAsked] = (),
     loads: Sequence[LoadKnown] = (),
     own_waits: Sequence[tuple[bytes, int]] = (),
+    failing: Sequence[FailingModel] = (),
     application: str = LOCAL,
 ) -> Explanation:
     """Explain how a request made now would be routed; among near-equal sites the real choice is random.
 
-    ``peers``, ``pairs`` and ``loads``: what the gateway has learned (``SiteLatency.peers_known`` and so on).
+    ``peers``, ``pairs``, ``loads`` and ``failing``: what the gateway has learned; see ``Traffic``.
     ``own_queues``: models here that have processes of their own, whose run times include the wait or have it in
     ``own_waits``.
     ``texts``: the last request to each language model. The next one is assumed to be like it.
@@ -131,6 +132,9 @@ def explain(
         known, is_worker_up = stand_in, is_worker_up or stand_in.key in own_queues
         request = RoutingRequest(known, label, bounds=bounds, text=text)
         sites = evaluate_sites(view, request, is_worker_up=is_worker_up, obstacles=obstacles)
+    for copy in failing:
+        if copy.key == known.key and copy.rest_s:
+            peer_states[copy.site] = PeerKnown(copy.site, "open", copy.rest_s)
     late = {pair.site: pair for pair in pairs if pair.key == known.key}
     heard = {one.site: one for one in loads if not one.key}
     heard |= {one.site: one for one in loads if one.key == known.key}
@@ -202,6 +206,8 @@ def _is_forwarded(home: SiteExplanation, best: SiteExplanation) -> bool:
     """Whether the request leaves this site although it could answer (as ``Forwarding.is_better``)."""
     if best.breaker != "closed" or best.rest_s:
         return False
+    if home.rest_s:
+        return True
     if home.eligibility.wait_us is not None:
         return is_text_better_away((home.eligibility, home.prediction), (best.eligibility, best.prediction))
     is_waiting = home.prediction.queue_ms > 0
@@ -218,24 +224,30 @@ def removal_reasons(sites: Sequence[Eligibility], unlisted: int = 0) -> str:
 
 
 def no_site_error(
-    model: KnownModel, sites: Sequence[Eligibility], unlisted: int = 0
+    model: KnownModel,
+    sites: Sequence[Eligibility],
+    unlisted: int = 0,
+    *,
+    down_in: Sequence[str] = (),
+    is_served: bool = True,
 ) -> NotFound | Refused | Unreachable:
     """Return the error for a request that no site can answer.
 
     ``NotFound`` if the model was unloaded here or the version was replaced, ``Refused`` if a label or policy
     forbids every site, ``Unreachable`` if a later try may succeed. ``unlisted``: number of further sites, which were
-    removed on the same grounds as some of ``sites``.
+    removed on the same grounds as some of ``sites``. ``down_in``: allowed jurisdictions in which a site should serve
+    the model but does not. ``is_served``: whether any site serves it, allowed or not.
     """
     grounds = {site.removed.ground for site in sites}
     what = f"no site can answer for {model.name!r} version {model.version!r}"
     is_absent = "absent" in grounds and grounds <= {"absent", "policy"}
-    if is_absent and not model.is_default:
+    if is_absent and not (model.is_default or down_in):
         return NotFound(
             what,
             why="the version was replaced or removed, or is not rolled out yet",
             mend="name no version, or one that POST /v2/repository/index lists as ready",
         )
-    if is_absent and model.kind.needs_upstream and not any(site.service_us for site in sites):
+    if is_absent and model.kind.needs_upstream and (down_in or not is_served):
         # A site withdraws the model while its upstream does not answer, and others do not hear why.
         return Unreachable(
             what,
@@ -244,12 +256,16 @@ def no_site_error(
         )
     if "unloaded" in grounds and "temporary" not in grounds:
         return NotFound(what, why=removal_reasons(sites, unlisted))
-    if "policy" in grounds and "temporary" not in grounds:
-        return Refused(what, why=removal_reasons(sites, unlisted))
+    why = removal_reasons(sites, unlisted)
+    is_outage = bool(down_in) or (is_absent and not is_served)
+    if "policy" in grounds and "temporary" not in grounds and not is_outage:
+        return Refused(what, why=why)
+    if down_in:
+        why = f"a site in {', '.join(map(folded, down_in))} that served it is down or has withdrawn it; {why}"
     mend = "try again later"
-    if grounds == {"absent"}:
+    if is_outage or grounds == {"absent"}:
         mend += "; atoll members shows which sites are down"
-    return Unreachable(what, why=removal_reasons(sites, unlisted), mend=mend)
+    return Unreachable(what, why=why, mend=mend)
 
 
 def _site_fields(site: Eligibility) -> dict[str, Any]:

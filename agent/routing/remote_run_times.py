@@ -162,6 +162,11 @@ class RemoteRunTimes:
             if known.stalled_us <= OUTLIER_FACTOR * known.quickest_us:
                 known.abandoned_at = known.stalled_until = -inf
 
+    def forget_stall(self, site: SiteId) -> None:
+        """Note that a site that was set aside answers again."""
+        if (known := self.sites.get(site)) is not None:
+            known.abandoned_at = known.stalled_until = -inf
+
     def sent(self, site: Eligibility, now_s: float) -> float | None:
         """Note a request. If it is long, return its expected end, which the caller must pass to ``ended``."""
         if not 0 < OUTLIER_FACTOR * site.quickest_us < site.service_us or site.site not in self.sites:

@@ -135,11 +135,19 @@ class Router:
         return site in self._restarting and now_s < self._restarting[site][1]
 
     def candidates(
-        self, request: RoutingRequest, in_flight: Mapping[SiteId, int], now_s: float, size: int | None = None
+        self,
+        request: RoutingRequest,
+        in_flight: Mapping[SiteId, int],
+        now_s: float,
+        size: int | None = None,
+        application: str | None = None,
+        *,
+        is_retry: bool = False,
     ) -> list[tuple[Eligibility, Prediction]]:
         """Return the best few other sites that may answer, the best first.
 
         ``in_flight``: unanswered requests from here, by site. ``size``: the request's size class, if it has one.
+        ``application`` and ``is_retry``: see ``SiteLatency.order``.
         """
         # Sites that have read a part of the prompt or have answered quickest may be the best, whatever their rank.
         familiar = [] if request.text is None else list(self._evaluated(request, request.text.known))
@@ -150,7 +158,9 @@ class Router:
         if times is not None and size is not None:
             familiar = [times.sized(size, site, in_flight.get(site.site, 0), now_s) for site in familiar]
             others = (times.sized(size, site, in_flight.get(site.site, 0), now_s) for site in others)
-        found = self.latency.order(request.model.key, others, in_flight, now_s, familiar)
+        found = self.latency.order(
+            request.model.key, others, in_flight, now_s, familiar, application, is_retry=is_retry
+        )
         for one, _ in found[:WATCHED]:
             self.checks.use(one.site, now_s)
         return found
@@ -178,9 +188,19 @@ class Router:
             for site in self._evaluated(request, dict.fromkeys((*times.sites, *ranked)))
             if site.remote is not None
             and not (site.remote.is_metered or site.site == chosen.site or in_flight.get(site.site))
-            and self.latency.is_trusted(site.site, now_s)
+            and self.latency.is_trusted(site.site, now_s, request.model.key)
         )
         return times.choose_trial(chosen, others, now_s)
+
+    def recovered(self, site: SiteId, key: bytes) -> None:
+        """Note that a site that was set aside has answered, so that it competes with its usual times again."""
+        self.latency.forget_delays(site, key)
+        if (times := self.run_times.get(key)) is not None:
+            times.forget_stall(site)
+
+    def eligible_site(self, request: RoutingRequest, site: SiteId) -> Eligibility | None:
+        """Return another site if it may answer the request."""
+        return next(self._evaluated(request, [site]), None)
 
     def forwarding(self, request: RoutingRequest, candidates: Iterable[Eligibility], now_s: float) -> None:
         """Note that a request leaves for the first of its candidates."""
@@ -242,7 +262,11 @@ class Router:
         for kind in kinds:
             some = sorted(islice(index.members(kind), REMOVED_IN_TEXT_MAX), key=lambda one: one.site)
             sites += (evaluate_remote(view, request, one, self.checks.obstacle(one)) for one in some)
-        return no_site_error(request.model, sites, unlisted=len(view.sites) + 1 - len(sites))
+        known = view.known.get(request.model.key, request.model)  # the request may have waited
+        down_in = [place for place in known.down_in if is_allowed_in(view, place, request) and not request.stays_here]
+        is_served = bool(serving) or request.model.key in view.local
+        unlisted = len(view.sites) + 1 - len(sites)
+        return no_site_error(request.model, sites, unlisted, down_in=down_in, is_served=is_served)
 
     def _evaluated(self, request: RoutingRequest, sites: Iterable[SiteId]) -> Iterator[Eligibility]:
         """Yield those of ``sites`` that may answer."""

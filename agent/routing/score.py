@@ -19,6 +19,8 @@ LOAD_FADE_S, LOAD_FADE_S_MAX = 1.0, 30.0
 
 It must fade, because a site that is avoided sends no new reports.
 """
+REMEMBERED_S = 20.0
+"""Older reports and measurements count for nothing. After a long stall, fading alone would take minutes."""
 TEXTS_AT_ONCE = 4
 """Requests that a language model answers together; each one more delays the others a little."""
 SUSPECT_PENALTY_MS = 1000.0
@@ -63,7 +65,7 @@ def predict(site: Eligibility, *, local_wait_ms: float, in_flight: int, heard: L
         own_ms = site.own_wait_ms if site.quickest_us else in_flight * service_ms
     else:
         wait_ms, own_ms = site.wait_us / 1000, in_flight * service_ms / TEXTS_AT_ONCE
-    if heard is not None and (heard.key or site.wait_us is None):
+    if heard is not None and heard.age_s < REMEMBERED_S and (heard.key or site.wait_us is None):
         heard_ms = heard.amount if heard.key else heard.amount * full_queue_ms
         fade_s = min(max(heard_ms / 1000, LOAD_FADE_S), LOAD_FADE_S_MAX)
         wait_ms += (heard_ms - wait_ms) * math.exp(-heard.age_s / fade_s)

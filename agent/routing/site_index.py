@@ -77,7 +77,7 @@ class SiteIndex:
 
     def serving(self, key: bytes) -> int:
         """Return the sites that serve a model."""
-        return _union(self._by_model.get(key, {}).values())
+        return _union(self._by_model[key].values()) if key in self._by_model else 0
 
     def located_in(self, jurisdictions: Iterable[str]) -> int:
         """Return the sites in any of the jurisdictions."""

@@ -12,9 +12,8 @@ Pure: time (monotonic seconds) and randomness are passed in.
   counts those already. It is computed with the run time known now: before the first real requests only the
   warm-up's is known. Where answers report their run time, lateness is only the rest: network and queue.
 - **Metered sites** come after all others that are alive and have room, however much faster they are.
-- **Circuit breaker** of a site: opens after a failure to connect or ``FAILURES_MAX`` broken answers in a row,
-  each time for longer; then half-open: one request tries the site. A site whose breaker is not closed is tried
-  last, not never: it may be the only one that may answer.
+- **Failing sites** are set aside by ``serving.outlier_detection``: for one model, or for all if they cannot be reached.
+  Such a site is tried last, not never: it may be the only one that may answer.
 - **Two choices**: of the sites that are nearly as good as the best, two are drawn and the better one is used
   (Mitzenmacher 2001), so that not all senders choose the same site from the same old reports.
 - **Home first**: this site answers unless another one is better by ``AWAY_SHARE`` and ``AWAY_MS``. Once
@@ -31,8 +30,9 @@ from typing import Final, Literal
 
 from agent.foundation.ids import SiteId
 from agent.foundation.randomness import Rng
-from agent.routing.score import LOAD_FADE_S_MAX, QUEUE_AT_FULL, Prediction, predict
+from agent.routing.score import QUEUE_AT_FULL, REMEMBERED_S, Prediction, predict
 from agent.routing.site_eligibility import Eligibility
+from agent.serving.outlier_detection import OutlierDetection
 from agent.wire.gateway_control_messages import KNOWN_MAX, LoadKnown, PairKnown, PeerKnown
 
 FEW: Final = 5
@@ -41,15 +41,11 @@ LOADS_MAX: Final = 1024
 """Queues of other sites whose load is remembered; the one heard longest ago is dropped."""
 LATENESS_MAX: Final = 4096
 """Measured pairs of site and model; the least recently used is dropped."""
-BREAKERS_MAX: Final = 1024
-"""Sites with a breaker state; the least recently used is dropped."""
+BUSY_MAX: Final = 1024
+"""Sites whose Retry-After is remembered; the least recently used is dropped."""
 FADE_S: Final = 10.0
 """Time constant with which lateness fades: Finagle's default."""
 LATE_IN_A_ROW: Final = 3
-FAILURES_MAX: Final = 5
-OPEN_S: Final = 5.0
-OPEN_S_MAX: Final = 60.0
-"""First and longest time that a breaker stays open; it doubles with each failed try."""
 RETRY_AFTER_S_MAX: Final = 30.0
 """Limit for a site's Retry-After: it may be wrong."""
 FASTER_WEIGHT: Final = 0.1
@@ -75,6 +71,10 @@ REPORTED_WEIGHT_MIN: Final = 0.05
 """Measurements below this weight are not reported."""
 
 Breaker = Literal["closed", "open", "half-open"]
+"""How ``atoll route explain`` says that a site is in use, is set aside, or awaits its trial."""
+Host = tuple[SiteId, bytes]
+"""A site, this one included, and the key of a model there or ``WHOLE_SITE``."""
+WHOLE_SITE: Final = b""
 
 
 @dataclass(frozen=True, slots=True)
@@ -136,22 +136,12 @@ class _Lateness:
     """Estimated 95th percentile of the time beyond round trip and run time."""
 
     def weight(self, now_s: float) -> float:
-        return math.exp(-max(now_s - self.at_s, 0.0) / FADE_S)
+        age_s = max(now_s - self.at_s, 0.0)
+        return math.exp(-age_s / FADE_S) if age_s < REMEMBERED_S else 0.0
 
     def p95(self, service_ms: float) -> float:
         """Return ``p95_ms`` if the run time is ``service_ms`` by newer knowledge."""
         return self.p95_ms - max(service_ms - self.late.service_ms, 0.0) if self.late.runs else self.p95_ms
-
-
-@dataclass(slots=True)
-class _BreakerState:
-    failures: int = 0
-    open_s: float = 0.0
-    """How long the breaker was opened last; 0: closed."""
-    until_s: float = 0.0
-    is_tried: bool = False
-    """Whether the single request of a half-open breaker is in flight."""
-    busy_until_s: float = 0.0
 
 
 def expected(site: Eligibility, own_in_flight: int) -> Expected:
@@ -219,7 +209,8 @@ class SiteLatency:
     def __init__(self, rng: Rng) -> None:
         self._rng = rng
         self._lateness: dict[tuple[SiteId, bytes], _Lateness] = {}
-        self._breakers: dict[SiteId, _BreakerState] = {}
+        self.health = OutlierDetection[Host]()
+        self._busy_until: dict[SiteId, float] = {}
         self._loads: dict[tuple[SiteId, bytes], tuple[float, float]] = {}
         """``LoadKnown.amount`` by site and queue, and when it was heard."""
         self._away: set[bytes] = set()
@@ -233,19 +224,29 @@ class SiteLatency:
         in_flight: Mapping[SiteId, int],
         now_s: float,
         also: Iterable[Eligibility] = (),
+        application: str | None = None,
+        *,
+        is_retry: bool = False,
     ) -> list[tuple[Eligibility, Prediction]]:
         """Return the best of the other eligible sites, in the order in which to try them.
 
         ``sites``: by the time that the view predicts, suspects and metered sites last. They are read only until no
         further one can be clearly better, so beyond ``FEW`` only as many as this sender knows to be failing, busy or
-        late. ``also``: further sites to compare.
+        late. ``also``: further sites to compare. Sites may be set aside only for the request's ``application``.
+        ``is_retry``: the request has failed before, so it is no site's trial.
         """
+
+        def comes_last(site: SiteId) -> bool:
+            if is_retry:
+                return not self.is_trusted(site, now_s, key, application)
+            return bool(self._busy_until or self.health.troubled) and self.rest_s(site, now_s, key, application) > 0
+
         scored = [(one, self.predict(key, one, in_flight.get(one.site, 0), now_s)) for one in also if not one.removed]
         compared, resting, best_ms = 0, 0, math.inf
         for one in sites:
             if one.removed or one.is_local:
                 continue
-            is_last = self._is_last(one.site, now_s)
+            is_last = comes_last(one.site)
             resting += is_last
             if is_last and resting > FEW:
                 continue
@@ -256,10 +257,10 @@ class SiteLatency:
                 floor_ms = prediction.idle_ms + prediction.penalty_ms + (one.wait_us or 0) / 1000
                 if compared >= FEW and best_ms <= near_ms(floor_ms):
                     break
-        scored.sort(key=lambda pair: (self._is_last(pair[0].site, now_s), pair[1].total_ms, pair[0].site))
+        scored.sort(key=lambda pair: (comes_last(pair[0].site), pair[1].total_ms, pair[0].site))
         if len(scored) < 2:  # noqa: PLR2004 - there is no choice
             return scored
-        trusted = [pair for pair in scored if not self._is_last(pair[0].site, now_s)]
+        trusted = [pair for pair in scored if not comes_last(pair[0].site)]
         spared = spared_sites([site for site, _ in trusted])
         first = [pair for pair in trusted if pair[0].site not in spared]
         if first and not prefer_site_with_prefix(first):
@@ -290,7 +291,7 @@ class SiteLatency:
         Args:
             key: the model.
             home_ms: predicted completion here.
-            best_ms: at the best other site; None if there is none or its breaker is not closed.
+            best_ms: at the best other site; None if there is none or it is set aside.
         """
         if best_ms is None:
             is_away = False
@@ -317,30 +318,31 @@ class SiteLatency:
         late_ms = max(found.p95(plain.service_ms), HEDGE_RUN_SHARE * plain.service_ms)
         return max(plain.idle_ms + margin_ms + site.own_wait_ms + late_ms, HEDGE_MS_MIN)
 
-    def breaker(self, site: SiteId, now_s: float) -> Breaker:
-        """Return the state of a site's breaker."""
-        found = self._breakers.get(site)
-        if found is None or not found.open_s:
-            return "closed"
-        return "open" if now_s < found.until_s else "half-open"
+    def rest_s(self, site: SiteId, now_s: float, key: bytes = WHOLE_SITE, application: str | None = None) -> float:
+        """Return for how long a site comes after all others, because it is set aside or has sent a Retry-After."""
+        return max(
+            self._busy_until.get(site, now_s) - now_s,
+            self.health.rest_s((site, WHOLE_SITE), now_s),
+            self.health.rest_s((site, key), now_s, application),
+        )
 
-    def is_trusted(self, site: SiteId, now_s: float) -> bool:
-        """Whether its breaker is closed and no Retry-After is running."""
-        found = self._breakers.get(site)
-        return found is None or not (found.open_s or now_s < found.busy_until_s)
+    def is_trusted(self, site: SiteId, now_s: float, key: bytes = WHOLE_SITE, application: str | None = None) -> bool:
+        """Whether it has recovered from any failures, and no Retry-After is running."""
+        health = self.health
+        if health.troubled and (health.is_out((site, WHOLE_SITE)) or health.is_out((site, key), application)):
+            return False
+        return now_s >= self._busy_until.get(site, now_s)
 
     def peers_known(self, now_s: float) -> tuple[PeerKnown, ...]:
-        """Return the newest sites with an open breaker or a Retry-After, for ``routing.explain``."""
-        peers = [
-            PeerKnown(
-                site,
-                self.breaker(site, now_s),
-                max(0.0, found.busy_until_s - now_s, (found.until_s - now_s) * bool(found.open_s)),
-            )
-            for site, found in self._breakers.items()
-            if not self.is_trusted(site, now_s)
-        ]
-        return tuple(peers[-KNOWN_MAX:])
+        """Return the newest sites that cannot be reached or have sent a Retry-After, for ``routing.explain``."""
+        unreachable = [site for site, key in self.health.troubled if key == WHOLE_SITE]
+        peers = {
+            site: PeerKnown(site, "closed", until - now_s) for site, until in self._busy_until.items() if now_s < until
+        }
+        for site in unreachable:
+            rest_s = self.rest_s(site, now_s)
+            peers[site] = PeerKnown(site, "open" if rest_s else "half-open", rest_s)
+        return tuple(peers.values())[-KNOWN_MAX:]
 
     def pairs_known(self, now_s: float) -> tuple[PairKnown, ...]:
         """Return the newest measurements of lateness, for ``routing.explain``."""
@@ -363,14 +365,14 @@ class SiteLatency:
         return tuple(
             LoadKnown(site, queue, amount, now_s - at_s)
             for (site, queue), (amount, at_s) in islice(reversed(self._loads.items()), KNOWN_MAX)
-            if amount and math.exp((at_s - now_s) / LOAD_FADE_S_MAX) >= REPORTED_WEIGHT_MIN
+            if amount and now_s - at_s < REMEMBERED_S
         )
 
     # --- learning ----------------------------------------------------------------------------------
     def sent(self, site: SiteId, now_s: float) -> None:
-        """Record that a request is sent; it may be the single one of a half-open breaker."""
-        if self.breaker(site, now_s) == "half-open":
-            self._breakers[site].is_tried = True
+        """Record that a request is sent; it may be the trial of a site that could not be reached."""
+        if self.health.troubled:
+            self.health.start_trial((site, WHOLE_SITE), now_s)
 
     def answered(
         self, site: SiteId, key: bytes, sent: Expected, took_ms: float, now_s: float, run_ms: float | None = None
@@ -396,36 +398,30 @@ class SiteLatency:
             del self._loads[next(iter(self._loads))]
 
     def reached(self, site: SiteId) -> None:
-        """Close the breaker after any answer; a Retry-After stays in force."""
-        found = self._breakers.get(site)
-        if found is not None:
-            found.failures, found.open_s, found.is_tried = 0, 0.0, False
+        """Record that the site can be reached; a Retry-After and the failures of its models stay in force."""
+        self.health.forget((site, WHOLE_SITE))
 
-    def failed(self, site: SiteId, now_s: float, *, is_connected: bool) -> bool:
-        """Record a failed or broken connection; True if that opened the breaker."""
-        found = self._breaker_state(site)
-        found.failures += 1
-        was_half_open = bool(found.open_s) and now_s >= found.until_s
-        found.is_tried = False
-        if found.open_s and not was_half_open:
-            return False  # sent before the breaker opened: the same failure
-        if is_connected and found.failures < FAILURES_MAX and not was_half_open:
-            return False
-        found.open_s = min(found.open_s * 2 or OPEN_S, OPEN_S_MAX)
-        found.until_s = now_s + found.open_s
-        return True
+    def unreachable(self, site: SiteId, now_s: float) -> None:
+        """Record that no connection to the site could be made."""
+        self.health.set_aside((site, WHOLE_SITE), "it cannot be reached", now_s)
+        self.health.start_trial((site, WHOLE_SITE), now_s)
+
+    def forget_delays(self, site: SiteId, key: bytes) -> None:
+        """Drop what was measured while the site was failing, which would keep requests away from it."""
+        self._lateness.pop((site, key), None)
 
     def timed_out(self, site: SiteId, key: bytes, sent: Expected, waited_ms: float, now_s: float) -> None:
         """Record that the sender stopped waiting after ``waited_ms``, as an answer that took so long."""
-        if (found := self._breakers.get(site)) is not None:
-            found.is_tried = False
         if waited_ms > sent.idle_ms:
             self._late(site, key, sent, waited_ms, now_s)
 
     def busy(self, site: SiteId, retry_after_s: float, now_s: float) -> None:
         """Record that the site is busy and sent a Retry-After."""
         wait_s = min(max(retry_after_s, 0.0), RETRY_AFTER_S_MAX)
-        self._breaker_state(site).busy_until_s = now_s + wait_s
+        self._busy_until.pop(site, None)
+        self._busy_until[site] = now_s + wait_s
+        if len(self._busy_until) > BUSY_MAX:
+            del self._busy_until[next(iter(self._busy_until))]
 
     def _late(
         self, site: SiteId, key: bytes, sent: Expected, took_ms: float, now_s: float, run_ms: float | None = None
@@ -465,21 +461,6 @@ class SiteLatency:
         self._lateness[site, key] = _Lateness(late, last, now_s, p95_ms)
         if len(self._lateness) > LATENESS_MAX:
             del self._lateness[next(iter(self._lateness))]
-
-    def _breaker_state(self, site: SiteId) -> _BreakerState:
-        found = self._breakers.pop(site, None) or _BreakerState()
-        self._breakers[site] = found
-        if len(self._breakers) > BREAKERS_MAX:
-            del self._breakers[next(iter(self._breakers))]
-        return found
-
-    def _is_last(self, site: SiteId, now_s: float) -> bool:
-        found = self._breakers.get(site)
-        if found is None:
-            return False
-        if now_s < found.busy_until_s:
-            return True
-        return bool(found.open_s) and (now_s < found.until_s or found.is_tried)
 
     def _draw(self, scored: list[tuple[Eligibility, Prediction]]) -> None:
         """Move one site to the front: the better of two drawn from those nearly as good as the best."""

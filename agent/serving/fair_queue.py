@@ -19,6 +19,7 @@ from collections import deque
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field
 from enum import IntEnum
+from operator import attrgetter
 from typing import Generic, NamedTuple, TypeVar
 
 from agent.foundation.errors import UsageError
@@ -32,6 +33,8 @@ DEFAULT_WEIGHT = 1
 APPLICATION_CHARS_MAX = 64
 APPLICATION_PATTERN = rf"[A-Za-z0-9._-]{{1,{APPLICATION_CHARS_MAX}}}"
 
+_TAG = attrgetter("tag")
+"""Quicker than a generator, for every request."""
 Item = TypeVar("Item")
 _NAME = re.compile(APPLICATION_PATTERN)
 _SHARE = re.compile(rf"((?:site )?{APPLICATION_PATTERN})=([1-9][0-9]{{0,3}})")
@@ -232,7 +235,7 @@ class FairQueue(Generic[Item]):
         """
         for application in self._applications.values():
             self._now = max(self._now, application.tag)
-            application.now = max(application.now, *(line.tag for line in application.lines))
+            application.now = max(application.now, *map(_TAG, application.lines))
 
     def _places(self, turn: QueueTurn) -> tuple[_Application[Item], _Line[Item]]:
         application = self._applications.get(turn.application)

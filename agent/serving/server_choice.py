@@ -5,11 +5,12 @@ from collections.abc import Collection, Hashable, Iterable
 from dataclasses import dataclass
 from typing import Final, Generic, TypeVar
 
-REST_S: Final = 5.0
-"""After a server has failed a request, other servers are preferred for this long, even if it lists the model."""
-DOUBT_S: Final = 60.0
-"""A server that has failed a request counts as down for this long, unless it answers one or comes back from an outage.
-"""
+from agent.serving.outlier_detection import Attempt, OutlierDetection
+from agent.serving.request_endings import Ending
+
+PATIENCE_S_MIN: Final = 1.5
+"""Half of the gateway's, so that a late request tries another server before it tries another site."""
+UNTRIED: Final = "; it has had no request for minutes, so it may have recovered"
 
 S = TypeVar("S", bound=Hashable)
 
@@ -22,9 +23,6 @@ class ServerState:
     """Why its last check failed; empty if it passed; None before the first check."""
     lacks_model: bool = False
     """Whether its last list of models was without this one."""
-    failure: str = ""
-    """How it has failed a request, at ``failed_at``."""
-    failed_at: float = -math.inf
     running: int = 0
     taken_at: float = -math.inf
 
@@ -38,6 +36,7 @@ class ServerChoice(Generic[S]):
         self.states: dict[S, ServerState] = {}
         """Also of servers that are no longer listed, until their requests have ended."""
         self.listed: dict[S, ServerState] = {}
+        self.health = OutlierDetection[S](PATIENCE_S_MIN)
 
     def configure(self, urls: Iterable[S]) -> None:
         """Use these URLs from now on. A new one is a single server until it is resolved."""
@@ -59,7 +58,7 @@ class ServerChoice(Generic[S]):
         if (state := self.states.get(server)) is None:
             return
         if state.fault and not fault:  # it is back
-            state.failed_at = -math.inf
+            self.health.forget(server)
         state.fault, state.lacks_model = fault, lacks_model or (state.lacks_model and bool(fault))
 
     @property
@@ -71,33 +70,73 @@ class ServerChoice(Generic[S]):
         """Return the servers that list the model. The others might answer with another model, as llama.cpp does."""
         return [one for one, state in self.listed.items() if state.fault == "" and one not in tried]
 
-    def take(self, tried: Collection[S], now: float) -> S | None:
-        """Count a request at the least busy server; equally busy ones take turns. An only server is always tried."""
+    def take(
+        self, earlier: tuple[Attempt[S], ...], now: float, application: str = "", *, is_stream: bool = False
+    ) -> Attempt[S] | None:
+        """Count a request at the least busy server that is not set aside; equally busy ones take turns.
+
+        ``earlier``: the request's attempts so far. An only server is always tried.
+        """
 
         def rank(server: S) -> tuple[bool, int, float]:
             state = self.states[server]
-            return now < state.failed_at + REST_S, state.running, state.taken_at
+            is_last = self.health.rest_s(server, now, application) > 0
+            if earlier:
+                is_last = self.health.is_out(server, application)
+            return is_last, state.running, state.taken_at
 
-        is_only = len(self.listed) == 1 and not tried
-        found = min(self.listed if is_only else self.usable(tried), key=rank, default=None)
-        if found is not None:
-            self.states[found].running += 1
-            self.states[found].taken_at = now
-        return found
+        is_only = len(self.listed) == 1 and not earlier
+        servers = self.listed if is_only else self.usable([attempt.host for attempt in earlier])
+        found = min(servers, key=rank, default=None)
+        if found is None:
+            return None
+        return self._begin(found, application, now, earlier, is_stream=is_stream)
 
-    def give_back(self, server: S, failure: str | None, now: float) -> None:
-        """End a request. ``failure``: empty if the server has answered; None if the request says nothing about it."""
-        state = self.states[server]
+    def take_hedge(self, late: Attempt[S], deadline: float, now: float) -> Attempt[S] | None:
+        """Count a copy of a request at a second server, if the first is late and a healthy one is left."""
+        earlier = (*late.earlier, late)
+        others = self.usable([attempt.host for attempt in earlier])
+        if all(self.health.is_out(server, late.application) for server in others):
+            return None
+        if not self.health.take_hedge(late, deadline, now):
+            return None
+        return self.take(earlier, now, late.application, is_stream=late.is_stream)
+
+    def take_trials(self, answered: Attempt[S], now: float) -> list[tuple[Attempt[S], float]]:
+        """Count a copy of an answered request at each server whose trial is due; also return how long it may take."""
+        trials = []
+        for server in self.health.due(now, is_stream=answered.is_stream):
+            if server in self.usable([attempt.host for attempt in (*answered.earlier, answered)]):
+                allowed_s = self.health.start_copy(server, now - answered.begun_at, now)
+                trial = self._begin(server, answered.application, now, (), is_stream=answered.is_stream)
+                trials.append((trial, allowed_s))
+        return trials
+
+    def _begin(
+        self, server: S, application: str, now: float, earlier: tuple[Attempt[S], ...], *, is_stream: bool
+    ) -> Attempt[S]:
+        self.states[server].running += 1
+        self.states[server].taken_at = now
+        return self.health.begin(server, application, now, earlier, is_stream=is_stream)
+
+    def give_back(
+        self, attempt: Attempt[S], ending: Ending, now: float, why: str = "", *, is_grave: bool = False
+    ) -> None:
+        """End a request; arguments as for ``OutlierDetection.end``."""
+        self.health.end(attempt, ending, now, why, is_grave=is_grave)
+        state = self.states[attempt.host]
         state.running -= 1
-        if failure is not None:
-            state.failure, state.failed_at = failure, now if failure else -math.inf
-        if not state.running and server not in self.listed:  # it was removed, so its checks must end
-            del self.states[server]
+        if not state.running and attempt.host not in self.listed:  # it was removed, so its checks must end
+            del self.states[attempt.host]
 
     def down(self, now: float) -> dict[S, str]:
         """Return why servers are down. A server that only lacks the model is not: it is there for other models."""
+        failures = {}
+        for outlier in self.health.outliers(now):
+            if not outlier.is_excused:  # if all servers fail, the gateway shows the model as failing
+                failures[outlier.host] = outlier.why + (UNTRIED if outlier.is_outdated else "")
         return {
-            one: state.fault or state.failure
-            for one, state in self.listed.items()
-            if not state.lacks_model and (state.fault or now < state.failed_at + DOUBT_S)
+            server: state.fault or failures[server]
+            for server, state in self.listed.items()
+            if not state.lacks_model and (state.fault or server in failures)
         }

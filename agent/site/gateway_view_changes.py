@@ -14,6 +14,7 @@ from agent.foundation.ids import Digest, SiteId
 from agent.membership.member import Member
 from agent.membership.member_addresses import is_hidden
 from agent.site.gateway_view import known_models, local_models, own_state, policies, remote_site, revoked_sites
+from agent.site.missing_servers import MissingServers
 from agent.site.site import Site
 from agent.wire.catalog_documents import Policy
 from agent.wire.gateway_control_messages import BlobLabel, KnownModel, LocalModel, MovedSite, RemoteSite, ViewChange
@@ -39,6 +40,7 @@ class ViewChanges:
         self._site = site
         self._used: dict[SiteId, None] = {}
         self._sweep: deque[SiteId] = deque()
+        self._missing = MissingServers(site)
         site.labels.on_change = self.blob_changed
         self.restart()
 
@@ -49,7 +51,7 @@ class ViewChanges:
         self._told_own: ViewChange | None = None
         self._told_position: tuple[bool, ...] = ()
         self._told_basis: object = None
-        self._told_ready_changes = 0
+        self._told_ready_changes = 0, 0
         self._is_own_stale = True
         self._members: set[SiteId] = set()
         self._blobs = set(self._site.labels)
@@ -116,8 +118,9 @@ class ViewChanges:
             yield from self._compare("local", {one.key: one for one in local_models(site)}, gone)
         yield from self._member_entries()
         # Default versions depend on whether any member serves a version, not on who does.
-        if is_own_stale or self._told_ready_changes != site.site_blobs.index.ready_changes:
-            self._told_ready_changes = site.site_blobs.index.ready_changes
+        ready_changes = site.site_blobs.index.ready_changes, self._missing.changes
+        if is_own_stale or self._told_ready_changes != ready_changes:
+            self._told_ready_changes = ready_changes
             yield from self._known_entries(gone)
         blobs, self._blobs = self._blobs, set()
         for digest in blobs:
@@ -135,12 +138,16 @@ class ViewChanges:
         return (_entry(name, element) for key, element in table.items() if told.get(key) != element)
 
     def _known_entries(self, gone: list[_Entry]) -> Iterator[_Entry]:
-        basis = self._site.versions.basis(), tuple(self._site.site_blobs.overrides)
+        basis = self._site.versions.basis(), tuple(self._site.site_blobs.overrides), self._missing.changes
         if basis != self._told_basis:
             self._told_basis = basis
             # For a moment, a model may have two default versions, but never none.
             known = sorted(known_models(self._site), key=lambda one: not one.is_default)
-            yield from self._compare("known", {one.key: one for one in known}, gone)
+            table = {model.key: model for model in known}
+            for key, jurisdictions in self._missing.jurisdictions().items():
+                if key in table:
+                    table[key] = replace(table[key], down_in=tuple(sorted(jurisdictions)))
+            yield from self._compare("known", table, gone)
 
     def _member_entries(self) -> Iterator[_Entry]:
         site, told = self._site, self._told["sites"]
@@ -155,6 +162,7 @@ class ViewChanges:
                 if self._told["moved"].get(member) != place:
                     self._told["moved"][member] = place
                     yield _entry("moved", place)
+            self._missing.follow(member)
             before, after = told.get(member), remote_site(site, member)
             if after != before:
                 if before is not None and _is_restarting(site.swim.members().get(member)):

@@ -247,6 +247,8 @@ class LoadMeasured:
     """Requests of the versions in rollouts, since the gateway started."""
     token_times: Mapping[bytes, tuple[int, int]] = field(default_factory=dict)
     """As ``ModelState.token_times``."""
+    failing: frozenset[tuple[SiteId, bytes]] = frozenset()
+    """Sites and keys of the models that fail this site's requests."""
 
 
 @dataclass(frozen=True, slots=True)

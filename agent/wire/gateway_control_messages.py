@@ -96,6 +96,8 @@ class KnownModel:
     """Whether ``ModelVersion.expected_tensors`` is set."""
     tensors_confirmed_ms: Counter = 0
     """See ``ModelVersion``."""
+    down_in: tuple[Text, ...] = ()
+    """The jurisdictions of sites that have served it and still should, but are down or have withdrawn it."""
 
     @property
     def kind(self) -> ModelKind:
@@ -541,6 +543,21 @@ class PeerKnown:
 
 
 @dataclass(frozen=True, slots=True)
+class FailingModel:
+    """A model that fails this site's requests, here or at another site."""
+
+    site: Site
+    key: ModelKey
+    why: Text
+    rest_s: Annotated[float, Range(0.0, 1e6)] = 0.0
+    """How long other sites are preferred."""
+    is_outdated: bool = False
+    """It has had no request for minutes."""
+    is_one_worker: bool = False
+    """Other workers of this site answer for it."""
+
+
+@dataclass(frozen=True, slots=True)
 class PairKnown:
     """How late a site has recently answered requests for one model."""
 
@@ -628,6 +645,7 @@ class Traffic:
     """Expected waits of ``own_queues`` that ``service`` lacks (``GOSSIPED_LOAD_SITES_MAX``), microseconds."""
     demand: Annotated[tuple[tuple[ModelKey, Counter, bool], ...], AtMost(DOCUMENTS_MAX)] = ()
     """The models that have had requests in the last second: how many are unanswered, and whether some have to wait."""
+    failing: Annotated[tuple[FailingModel, ...], AtMost(KNOWN_MAX)] = ()
 
 
 @dataclass(frozen=True, slots=True)

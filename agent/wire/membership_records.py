@@ -90,6 +90,8 @@ class Served:
     """Time to generate a token; 0 if it was not measured."""
     device: Annotated[int, Range(0, 127)] = omitted(0)
     """A ``Device``; a later release may add some."""
+    is_failing: bool = omitted(False)
+    """Its recent requests have failed. This is only shown: each site routes by its own requests."""
 
 
 class Stage(IntEnum):

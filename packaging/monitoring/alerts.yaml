@@ -56,6 +56,24 @@ groups:
           cause: A model crashes it, or the machine lacks memory.
           fix: "`atoll status` names the model; `atoll rollback deployment MODEL` returns to its former version."
 
+      - alert: AtollModelFails
+        expr: atoll_model_failing > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.model }} at {{ $labels.served_by }} fails the requests of {{ $labels.instance }}"
+          cause: The model or its upstream server answers with errors, or hangs.
+          fix: "`atoll model status` says how it fails, and `atoll logs` at the serving site has the errors."
+
+      - alert: AtollUpstreamServerDown
+        expr: atoll_upstream_servers_down > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $value }} servers of {{ $labels.model }} at {{ $labels.instance }} are set aside"
+          cause: They cannot be reached, answer with errors, or hang.
+          fix: "`atoll status` there names each server and its fault."
+
       - alert: AtollModelOnCpu
         expr: atoll_worker_fallbacks > 0
         for: 10m

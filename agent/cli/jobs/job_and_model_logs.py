@@ -38,7 +38,7 @@ def _why_nothing(model: str, known: list[dict[str, Any]]) -> str:
         raise NotFound(f"there is no model {model!r}", mend="atoll model list shows all models")
     if not any(row["is_code"] for row in versions):
         return f"{model} is not Python code, so it prints nothing."
-    sites = {site["name"] for row in versions for site in row["sites"] if site["state"] == "ready"}
+    sites = {site["name"] for row in versions for site in row["sites"] if site["state"] in ("ready", "failing")}
     where = f" It runs at {clean(', '.join(sorted(sites)))}; each site has its own log." if sites else ""
     return f"The model's code has printed nothing at this site.{where}"
 

@@ -87,11 +87,11 @@ class Readiness:
     def is_settled(self) -> bool:
         """Whether waiting longer is of no use: ready everywhere, or refused somewhere."""
         if self.replicas:
-            ready = [place for place in self.places if place["state"] == "ready"]
+            ready = [place for place in self.places if place["state"] in ("ready", "failing")]
             return len(ready) >= self.replicas
         if self.refused and not self.is_up_to_sites:
             return True
-        is_ready = all(place["state"] in ("ready", "refused", "unloaded") for place in self.places)
+        is_ready = all(place["state"] in ("ready", "failing", "refused", "unloaded") for place in self.places)
         return bool(self.places) and not self.missing and is_ready
 
     @property
@@ -510,11 +510,11 @@ def _wait(
         time.sleep(pause_s)  # only this command waits
     if args.json:
         digest = version.manifest.hex()
-        is_ready = state.is_settled and not state.refused
+        is_ready = state.is_settled and not state.refused and all(place["state"] != "failing" for place in places)
         print_json(
             {"digest": digest, "ready": is_ready, "sites": list(places), "paused": paused, **getattr(args, "facts", {})}
         )
-    _print_unloaded(place for place in places if place["name"] in expected and place not in state.refused)
+    _print_not_serving(place for place in places if place["name"] in expected and place not in state.refused)
     _report_refusals(client, state, deployment)
     if paused:
         _report_paused(args, paused, progress)
@@ -541,10 +541,12 @@ def _report_refusals(client: AdminClient, state: Readiness, deployment: Deployme
         print(f"atoll: {clean(place['name'])} does not serve it yet: {refusal.why}", file=sys.stderr)
 
 
-def _print_unloaded(places: Iterable[dict[str, Any]]) -> None:
+def _print_not_serving(places: Iterable[dict[str, Any]]) -> None:
     for place in places:
         if place["state"] == "unloaded":
             print(f"atoll: {clean(place['name'])} does not serve it: {clean(place['reason'])}", file=sys.stderr)
+        elif place["state"] == "failing":
+            print(f"atoll: it is failing at {clean(place['name'])}: {clean(place['reason'])}", file=sys.stderr)
 
 
 def _report_paused(args: argparse.Namespace, paused: Sequence[str], progress: PushProgress) -> None:

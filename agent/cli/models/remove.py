@@ -61,7 +61,7 @@ def _is_served(client: AdminClient, name: str, version: str) -> bool:
     until = time.monotonic() + READY_S_MAX
     while True:
         for row in client.get("/1/models")["models"]:
-            is_ready = any(place["state"] == "ready" for place in row["sites"])
+            is_ready = any(place["state"] in ("ready", "failing") for place in row["sites"])
             if (row["name"], row["version"]) == (name, version) and row["deployed"] and is_ready:
                 return True
         if time.monotonic() > until:
@@ -87,5 +87,5 @@ def _served_at(rows: list[dict[str, Any]], number: str) -> list[str]:
         for row in rows
         if row["version"] == number
         for place in row["sites"]
-        if place["state"] == "ready"
+        if place["state"] in ("ready", "failing")
     ]

@@ -170,7 +170,7 @@ _STYLES = {
     for style, words in {
         "green": ("alive", "ready", "connected", "finished", "ok"),
         "yellow": ("suspect", "waiting", "fetching", "loading", "draining", "running", "starting"),
-        "red": ("dead", "failed", "refused", "isolated", "PROBLEM"),
+        "red": ("dead", "failed", "failing", "refused", "isolated", "PROBLEM"),
         "dim": ("left", "cancelled", "-"),
     }.items()
     for word in words

@@ -20,6 +20,7 @@ from agent.daemon.models.accuracy_readiness import AccuracySurvey
 from agent.daemon.models.application_tokens import AdminApplications
 from agent.daemon.models.cluster_request_stats import ClusterModelRequests
 from agent.daemon.models.downloads import Downloads
+from agent.daemon.models.failing_models import failing_checks
 from agent.daemon.models.gateway_settings import gateway_settings
 from agent.daemon.models.holdings import ModelHoldings
 from agent.daemon.models.idempotency_key_store import IdempotencyKeys
@@ -130,6 +131,7 @@ async def wire_models(core: Core, audit: AuditLog, connections: GatewayConnectio
         checks=[
             no_data(lambda: [tokens.check(), health.process_check("gateway", inference.gateway, monotonic_s())]),
             no_data(lambda: health.worker_checks(inference.workers, monotonic_s())),
+            no_data(lambda: failing_checks(site, inference.traffic)),
             no_data(lambda: health.unknown_model_checks(plan, site.catalog)),
             open_to_members(lambda: health.rollout_checks(site)),
             open_to_members(rollouts.check_holds),

@@ -14,6 +14,7 @@ from agent.daemon.core.effect_runner import EffectRunner
 from agent.daemon.core.findings import Finding, Reader, problem_if
 from agent.daemon.core.reachability import obstacles
 from agent.daemon.core.state_machine_driver import Driver
+from agent.daemon.models.failing_models import why_failing
 from agent.daemon.models.serving_supervisor import GatewayProcess
 from agent.daemon.models.unfit_sites import passed_over, why_unfit
 from agent.drivers.system.clock import monotonic_s
@@ -88,7 +89,7 @@ class AdminModels:
         deployed (bool: this version answers requests that name none),
         sites [{name, state, reason, service_us, device, fallback}] for every member that is to serve it or does;
         device: see ``device_name``; fallback: why this site does not use its GPU for it;
-        state: ``waiting`` | ``fetching`` | ``loading`` | ``ready`` | ``refused`` | ``unloaded``
+        state: ``waiting`` | ``fetching`` | ``loading`` | ``ready`` | ``failing`` | ``refused`` | ``unloaded``
         (by a decision at this site).
         """
         self._inference.view.hurry()
@@ -153,6 +154,7 @@ class AdminModels:
             loads=traffic.loads if traffic is not None else (),
             own_waits=traffic.own_waits if traffic is not None else (),
             texts=traffic.texts if traffic is not None else (),
+            failing=traffic.failing if traffic is not None else (),
             application=application,
         )
         return found.as_dict()
@@ -178,7 +180,9 @@ class AdminModels:
     def _state(self, item: ModelState) -> str:
         site = self._driver.site
         state, key = shown(item, site), model_key(item.version.name, item.version.version)
-        return "candidate" if state == "ready" and key in site.versions.candidates else state
+        if state == "ready" and key in site.versions.candidates:
+            return "candidate"
+        return "failing" if state == "ready" and item.is_failing else state
 
     def _other_holders(self, keys: Collection[bytes]) -> dict[bytes, list[Json]]:
         """The members that serve or refuse each of these versions."""
@@ -192,6 +196,7 @@ class AdminModels:
         for member, served in members:
             if (identity := site.identities.get(member.site)) is None:
                 continue
+            failing = member.failing
             for one in served:
                 name, state, reason = identity.claims.name, "ready", ""
                 if member.state != "alive":
@@ -200,12 +205,21 @@ class AdminModels:
                     state, reason = "refused", f"atoll status at {name} says why"
                 elif why := closed.get(member.site):
                     reason = f"cannot be called from here: {why}"
+                elif why := why_failing(self._inference.traffic, member.site, one.key):
+                    state = "failing"
+                    reason = why
+                elif one.key in failing:
+                    state = "failing"
+                    reason = f"atoll status at {name} says why"
                 place = {"name": name, "state": state, "reason": reason, "service_us": one.service_us}
                 found[one.key].append(place | {"device": device_name(one.device)})
         return found
 
     def _reason(self, item: ModelState) -> str:
         reason = item.reason or self._decided(item.version)
+        if item.is_failing and not item.reason:
+            key = model_key(item.version.name, item.version.version)
+            reason = why_failing(self._inference.traffic, self._driver.site.me, key)
         is_broken = item.stage == "refused" and not (item.unable or item.is_forbidden)
         if is_broken and not item.version.kind.is_attached:
             reason += f"; atoll model remove {_named(item)} takes it out of the catalog"

@@ -218,7 +218,8 @@ class GatewayProcess:
                 load = message.in_flight / message.slots if message.slots else 0.0
                 counts = {one.key: _counts(one) for one in message.counted}
                 token_times = {key: (prompt, answer) for key, prompt, answer in message.token_times}
-                self._feed(LoadMeasured(load, dict(message.service), counts, token_times))
+                failing = frozenset((model.site, model.key) for model in message.failing if not model.is_one_worker)
+                self._feed(LoadMeasured(load, dict(message.service), counts, token_times, failing))
             case _:
                 assert_never(message)
 

@@ -431,7 +431,13 @@ class Workers:
             for group, one in self._dedicated_workers()
             if one.text_bytes
         }
+        down = {
+            f'model="{group.source.version.name}",version="{group.source.version.version}"': len(group.servers_down)
+            for group in self._dedicated.values()
+            if group.source.version.kind.needs_upstream
+        }
         metrics = (
+            ("atoll_upstream_servers_down", "gauge", "Servers of a model that are set aside while others serve", down),
             ("atoll_code_processes", "gauge", "Processes that run the code of models", {"": up}),
             (
                 "atoll_code_process_ends_total",

@@ -36,7 +36,7 @@ VERSIONS_SHOWN_MAX = 2000
 CPU_SHARE = 0.02
 """Part of the event loop that the overview may take; each second somebody asks."""
 _LETTERS = {"ready": "r", "refused": "x"}
-_LETTER_ORDER = b"aulrx"
+_LETTER_ORDER = b"aulrfx"
 """If the sites of a region have different letters, the letter that comes last here is shown."""
 _Place = tuple[str, str, str]
 """Jurisdiction, region and name."""
@@ -150,7 +150,7 @@ class PageModels:
             return [(frozenset(unloaded), ord("u")), *((frozenset([key]), _letter(item)) for key, item in items)]
         if member.state != "alive":
             return [(member.ready, ord("a"))]
-        return [(member.ready, ord("r")), (member.refused, ord("x"))]
+        return [(member.ready, ord("r")), (member.failing, ord("f")), (member.refused, ord("x"))]
 
     # --- requests --------------------------------------------------------------------------------
     async def requests(self) -> Json:
@@ -178,7 +178,7 @@ class PageModels:
         if not rows:
             raise NotFound(f"there is no model {name!r:.80}", mend="it may have been removed")
         places = [place for row in rows for place in row["sites"] if find in place["name"]]
-        places.sort(key=lambda place: (place["state"] != "refused", place["state"] != "ready"))
+        places.sort(key=lambda place: (place["state"] not in ("refused", "failing"), place["state"] != "ready"))
         serving = set(islice(dict.fromkeys(place["name"] for place in places), LISTED_MAX))
         by_site = await self._requests.by_site(name, serving)
         for row in rows:
@@ -264,4 +264,6 @@ def _changed(present: Deployment, change: Literal["pause", "resume", "again"]) -
 
 
 def _letter(item: ModelState) -> int:
+    if item.stage == "ready" and item.is_failing:
+        return ord("f")
     return ord(_LETTERS.get(item.stage, "l"))

@@ -23,7 +23,7 @@ from agent.serving.admission import Admission, QueueTooLong, Ticket, flow_reques
 from agent.serving.error_responses import OK, DeadlineExceeded, RequestLost
 from agent.serving.fair_queue import QueueTurn
 from agent.serving.language.model_interface import UPSTREAM
-from agent.serving.language.token_cost import FADE_S, SLOWING, TokenMeter, TokenTimes
+from agent.serving.language.token_cost import FADE_S, SLOWING, STALL_S, TokenMeter, TokenTimes
 from agent.serving.model_signature import LANGUAGE, signature_of_metadata
 from agent.serving.python_function_signature import kinds_of
 from agent.wire.gateway_control_messages import LocalModel
@@ -83,7 +83,7 @@ class CodeWorkerPool:
         """Whether requests wait until their deadline while there is no process; see ``MovableModels``."""
         self.meter: TokenMeter | None = None
         """Measures the times of a language model; None for code."""
-        self._measured_at, self._has_measured = monotonic_s(), False
+        self._measured_at = monotonic_s()
         self._metadata = ""
         self._places: FairPlaces[CodeProcess] = FairPlaces(flow_max=_flow_processes_max)
         self._servers = servers
@@ -109,7 +109,9 @@ class CodeWorkerPool:
     @property
     def awaits_measurement(self) -> bool:
         """Whether it is idle, and no recent answer has shown how fast it is."""
-        is_known = self._has_measured and monotonic_s() - self._measured_at < FADE_S
+        runs = 0 if self.meter is None else self.meter.runs
+        trusted_s = FADE_S if runs > 1 else STALL_S  # the first answer may have waited for the model to load
+        is_known = runs > 0 and monotonic_s() - self._measured_at < trusted_s
         return not (is_known or self.admission.in_flight)
 
     @property
@@ -119,6 +121,8 @@ class CodeWorkerPool:
             return None
         in_flight = self.admission.in_flight
         idle_s = 0.0 if in_flight else monotonic_s() - self._measured_at
+        if idle_s >= STALL_S:
+            self.meter.forget_stall()
         return self.meter.times(min(in_flight + 1, self.runners), idle_s // IDLE_STEP_S * IDLE_STEP_S)
 
     @property
@@ -150,9 +154,11 @@ class CodeWorkerPool:
     def measure(self, reply: Reply, ticket: Ticket) -> None:
         """Learn from the last answer how long a language model takes."""
         if self.meter is not None and reply.status == OK:
-            self._measured_at, self._has_measured = monotonic_s(), True
+            self._measured_at = monotonic_s()
             running = 1 + sum(one.turn is not None for one in self._processes)
             self.meter.add(reply.ran, min(max(running, 2 - ticket.is_alone), self.runners))
+            if self.meter.runs == 2:  # noqa: PLR2004 - the first with which the cold start can be compared
+                self.meter.forget_stall()
 
     def add(self, process: CodeProcess) -> None:
         """Give requests to a process that has loaded the model, unless it is late and about to be replaced."""
@@ -287,6 +293,11 @@ class CodeWorkerPool:
             if not request.text_until:  # the caller has set the deadline
                 raise
             raise self._busy("the requests before this one take longer than expected") from None
+        if not request.routing.model.kind.is_concurrent:  # otherwise these are connections to a single process
+            avoided = request.avoided_workers
+            if process.link.index in avoided and process in self._processes:
+                process = self._places.exchange(process, lambda other: other.link.index not in avoided)
+            request.worker = process.link.index
         process.turn, process.taken_at, process.server = turn, monotonic_s(), server
         process.calls.begin(request)
         return process

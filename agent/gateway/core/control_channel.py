@@ -565,6 +565,7 @@ class ControlChannel:
             loads=state.site_latency.loads_known(now_s),
             own_waits=state.own_waits_us,
             demand=state.take_demand(),
+            failing=state.health.failing(now_s),
         )
 
 

@@ -92,6 +92,15 @@ class FairPlaces(Generic[Place]):
         if not (self._held or self._waiting):
             self._waiting.clear_debts()
 
+    def exchange(self, place: Place, is_wanted: Callable[[Place], bool]) -> Place:
+        """Return a free place that is wanted instead of one that was just taken; without any, return that one."""
+        for other in self._free:
+            if is_wanted(other):
+                self._free.remove(other)
+                self._free.append(place)
+                return other
+        return place
+
     def add(self, place: Place) -> None:
         """Add a new place."""
         self._resize(1)

@@ -1,13 +1,15 @@
 """An inference request and its response, as the gateway's parts pass them on."""
 
 from collections.abc import Callable, Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Final
 
 from agent.foundation.read_only_dataclass import read_only
 from agent.routing.site_eligibility import RoutingRequest
+from agent.routing.site_selection import Host
 from agent.serving.fair_queue import Priority
 from agent.serving.model_signature import Signature
+from agent.serving.outlier_detection import Attempt
 from agent.serving.shared_memory_doorbell import NOT_RUN, RunStats
 from agent.serving.token_authentication import LOCAL
 from agent.serving.trace_context import Trace
@@ -69,6 +71,14 @@ class InferenceRequest:
     """Called when an answer in pieces has begun; see ``agent.gateway.requests.stand_in_fallback``."""
     is_guarded: bool = False
     """The caller has made the tensors itself, and named no version; see ``agent.gateway.requests.tensor_guard``."""
+    is_stream: bool = False
+    """The caller gets each piece of the answer as it comes."""
+    attempts: list[Attempt[Host]] = field(default_factory=list, compare=False)
+    """Its runs and forwards so far; the copies that are made for them share the list."""
+    avoided_workers: frozenset[int] = frozenset()
+    """The indexes of this site's workers that are set aside for it."""
+    worker: int | None = None
+    """The index of the worker that has got it last."""
 
     @property
     def is_call(self) -> bool:

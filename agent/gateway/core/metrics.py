@@ -45,7 +45,7 @@ DECISIONS = (
 """``away``: forwarded although this site could answer. ``trial copy``: also sent to a site to measure it again.
 
 ``retried``: sent to another site after a failure. ``hedged``: sent to another site as the first was late. ``left
-silent``: the same because the first may be dead. ``broken``: a circuit breaker opened.
+silent``: the same because the first may be dead or hang. ``broken``: a site, or a model at a site, was set aside.
 """
 
 _COUNTERS: Mapping[str, tuple[str, str]] = {

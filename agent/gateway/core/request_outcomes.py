@@ -81,6 +81,12 @@ class RequestOutcome:
     """The last answer has come."""
     is_lost: bool = False
     """The request was lost with a model worker or a connection."""
+    is_unsent: bool = False
+    """No connection to the other site could be made."""
+    is_from_model: bool = False
+    """The answer is a worker's, and not the refusal of a gateway."""
+    on_piece: Callable[[], None] | None = None
+    """Called for each piece of a stream, other than a keepalive."""
 
     begun_s: float = 0.0
     """Monotonic seconds; the other times count from it."""
@@ -140,6 +146,8 @@ class RequestOutcome:
             self.has_begun |= not response.is_last
             self.progress_s = self.heard_s
             self.first_s = self.first_s or self.heard_s
+            if not response.is_last and self.on_piece is not None:
+                self.on_piece()
 
     def add_part(self, response: InferenceResponse) -> None:
         """Add the tokens of one of several requests into which this one is divided."""

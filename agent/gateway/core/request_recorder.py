@@ -6,6 +6,7 @@ from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager
 from dataclasses import dataclass
 
+from agent.drivers.mesh.unreachable_reason import NotConnected
 from agent.drivers.system.clock import wall_s
 from agent.foundation.errors import Unreachable
 from agent.foundation.ids import SiteId
@@ -139,14 +140,19 @@ class RequestRecorder:
             self._state.history.note_label(bound.label)
 
         def record(outcome: RequestOutcome) -> None:
+            if outcome.ending is not Ending.ANSWERED:  # shared workers also decline while they change models
+                outcome.is_from_model = outcome.is_complete and not model.kind.is_shared
+            self._state.health.end_run(attempt, outcome, request.worker)
             if (counts := self._state.version_counts.get(model.key)) is not None:
                 counts.note(outcome)
-            if model.kind.is_attached and outcome.ending is not Ending.ANSWERED:
+            if outcome.ending is not Ending.ANSWERED and model.kind.is_attached:
                 self._count_for_trained_version(model, outcome)
             if outcome.usage is not NO_USAGE:
                 self._state.metrics.of(model.name, model.version).add_tokens(outcome.usage)
 
-        return Measurement(RequestOutcome(request.application), record, request)
+        measurement = Measurement(RequestOutcome(request.application), record, request)
+        attempt = self._state.health.begin(request, self._state.router.view.site, measurement.outcome)
+        return measurement
 
     def _count_for_trained_version(self, code: KnownModel, outcome: RequestOutcome) -> None:
         """A job's code has no rollout of its own, and a request that fails in it never reaches the job's model."""
@@ -174,6 +180,7 @@ class RequestRecorder:
 
         def record(outcome: RequestOutcome) -> None:
             self._trace_forward(request, receiver, outcome)
+            self._state.health.end(attempt, outcome)
 
             def note(written: asyncio.Future[None]) -> None:
                 if not written.cancelled() and written.exception() is None:
@@ -185,11 +192,13 @@ class RequestRecorder:
                 [*entries.values()][-1].add_done_callback(note)
 
         with Measurement(RequestOutcome(request.application), record, request) as outcome:
+            attempt = self._state.health.begin(request, receiver, outcome)
             if request.trace is not None:
                 outcome.trace = request.trace.passed_on(os.urandom(SPAN_BYTES))
             try:
                 yield Forward(write_entry, outcome)
             except Unreachable as error:
+                outcome.is_unsent = isinstance(error, NotConnected)
                 outcome.is_lost = not isinstance(error, CertificateExpired | NoFreeConnection)
                 raise
 

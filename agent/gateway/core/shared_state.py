@@ -16,6 +16,7 @@ from agent.drivers.telemetry.event_loop_lag import EventLoopLag
 from agent.drivers.telemetry.prometheus_format import metric_family
 from agent.foundation.errors import Unreachable
 from agent.foundation.ids import SiteId
+from agent.gateway.core.attempt_health import AttemptHealth
 from agent.gateway.core.code_worker_pool import CodeModels
 from agent.gateway.core.dead_peer_cancellation import PeerFailures
 from agent.gateway.core.history_counts import HistoryCounts
@@ -68,6 +69,7 @@ class SiteState:
         self.shutdown = Shutdown()
         self.router = Router(rng or Random())  # noqa: S311 - a choice among equals
         self.site_latency, self.checks = self.router.latency, self.router.checks
+        self.health = AttemptHealth(self.router)
         self.peer_failures = PeerFailures()
         self.access: TokenAuthenticator | None = None
         """Checks tokens; None until the control process has sent them, which it does before the first view."""
@@ -137,6 +139,7 @@ class SiteState:
                 self.version_counts[model.key] = VersionCounts()
         for key in change.local_gone:
             self.version_counts.pop(key, None)
+            self.health.detection.forget((view.site, key))
         if change.local_gone:
             self.admission.forget(set(view.local))
         if change.local or change.local_gone:
@@ -275,18 +278,21 @@ class SiteState:
         """How many requests all workers together hold at once."""
         return sum(link.slots for link in self.workers.values() if link.is_up)
 
-    def worker_for(self, key: bytes, tried: Collection[WorkerLink] = ()) -> tuple[WorkerLink, bool]:
+    def worker_for(
+        self, key: bytes, tried: Collection[WorkerLink] = (), avoided: Collection[int] = ()
+    ) -> tuple[WorkerLink, bool]:
         """Return the worker for an admitted request, and whether its run may use the idle cores.
 
         At a quiet site that is the first worker that has the model, so that no other needs a second session for it.
-        Otherwise it is the least busy one. ``tried``: workers to leave out.
+        Otherwise it is the least busy one. ``tried``: workers to leave out. ``avoided``: the indexes of those that
+        are used only if there is no other.
 
         Raises:
             Unreachable: there is no such worker.
         """
         best = None
         for link in self.workers.values():
-            if link.is_up and key in link.models and link not in tried:
+            if link.is_up and key in link.models and link not in tried and link.index not in avoided:
                 if best is None and self._is_quiet(link):
                     self._quiet_worker = link
                     return link, True
@@ -294,6 +300,8 @@ class SiteState:
                     best = link
         if best is not None:
             return best, False
+        if avoided:
+            return self.worker_for(key, tried)
         if not self.is_worker_up:
             raise Unreachable("the model worker has stopped", why="it is being restarted")
         raise Unreachable("no model worker has the model now", why="it is being loaded again")
@@ -364,6 +372,7 @@ class SiteState:
 
     def detach(self, index: int, *, is_blameless: bool = False) -> None:
         """Fail the requests of a worker that has ended; ``is_blameless`` if they did not cause that."""
+        self.health.forget_worker(index)
         if index in self.code:
             self.code.detach(index, is_blameless=is_blameless)
         elif (link := self.workers.pop(index, None)) is not None:

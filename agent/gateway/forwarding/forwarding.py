@@ -3,7 +3,8 @@
 Inference is idempotent, so a request may be sent to a second site: after a failure, within the retry budget,
 and while the first site is late, within the hedge budget (Dean and Barroso 2013, "The tail at scale"). The
 budgets keep retries from adding to an overload. Retries cost no budget if the first site has done no work:
-it could not be reached, refused the request, or membership has declared it dead.
+it could not be reached, refused the request, or membership has declared it dead. Nor do they if its model has failed,
+which is no overload, and soon sets the model aside there (``serving.outlier_detection``).
 
 Only sites that the request's labels allow are candidates, and the audit entry is on disk before the first byte
 leaves for any of them. The deadline is never extended.
@@ -24,7 +25,9 @@ from agent.drivers.network.connection_pool import PooledConnection
 from agent.drivers.system.clock import monotonic_s
 from agent.foundation.errors import AtollError, Busy, Unreachable
 from agent.foundation.ids import SiteId
+from agent.foundation.state_machine_interface import NEVER
 from agent.gateway.core import forwarded_answer_framing
+from agent.gateway.core.code_worker_pool import CodeEnded
 from agent.gateway.core.dead_peer_cancellation import PeerGone, PeerMoved
 from agent.gateway.core.inference_dataclasses import InferenceRequest, InferenceResponse, extended_deadline
 from agent.gateway.core.load_reports import note_load, note_run
@@ -37,6 +40,7 @@ from agent.gateway.core.peer_calls import (
     MODEL_BUSY_HEADER,
     PRIORITY_HEADER,
     RESIDENCY_HEADER,
+    SERVED_BY_HEADER,
     CertificateExpired,
     NoFreeConnection,
     PeerClient,
@@ -44,6 +48,7 @@ from agent.gateway.core.peer_calls import (
 )
 from agent.gateway.core.request_recorder import Audited, RequestRecorder
 from agent.gateway.core.shared_state import SiteState
+from agent.gateway.forwarding import failover
 from agent.gateway.forwarding.forwarded_answers import ForwardedAnswers, response_of
 from agent.routing.policy_residency_labels import forwarded_label
 from agent.routing.retry_budget import Budget
@@ -70,7 +75,7 @@ ATTEMPTS_MAX = 3
 SITES_MAX = 12
 """Sites tried for one request, including those that could not be reached."""
 TRY_ELSEWHERE = frozenset({403, 404, 429, 502, 503})
-"""Statuses of a site that may not answer, has lost the model or has no room. Any other error would occur everywhere."""
+"""Statuses of a site that may not answer, has lost the model or has no room."""
 RETRY_SHARE, RETRIES_SAVED_MAX = 0.2, 10.0
 """Retries per request, and how many may be saved up; Finagle's defaults."""
 HEDGE_SHARE, HEDGES_SAVED_MAX = 0.05, 5.0
@@ -94,6 +99,14 @@ class ForwardDeclined(Unreachable):
         why = error_message(response.body)[:300]
         super().__init__(f"site {name} did not take the request", why=why)
         self.status = response.status
+
+
+class ForwardFailed(ForwardDeclined):
+    """The other site's model answered with an error, which the client gets unless a further site does better."""
+
+    def __init__(self, name: str, response: InferenceResponse) -> None:
+        super().__init__(name, response)
+        self.response = replace(response, is_last=True)
 
 
 class _AuditGate:
@@ -135,18 +148,40 @@ class Forwarding:
         self._held = 0
         self._trials: set[asyncio.Task[None]] = set()
 
-    def candidates(self, routing: RoutingRequest, size: int | None = None) -> list[tuple[Eligibility, Prediction]]:
+    def candidates(
+        self, routing: RoutingRequest, size: int | None = None, request: InferenceRequest | None = None
+    ) -> list[tuple[Eligibility, Prediction]]:
         """The best few other sites that may answer, the best first; ``size``: the request's size class."""
-        return self._state.router.candidates(routing, self._peers.under_way, monotonic_s(), size)
+        application = None if request is None else request.application
+        is_retry = request is not None and bool(request.attempts)
+        under_way = self._peers.under_way
+        return self._state.router.candidates(routing, under_way, monotonic_s(), size, application, is_retry=is_retry)
 
-    def is_better(self, routing: RoutingRequest, local: Eligibility, size: int = 0) -> bool:
+    def is_set_aside_here(self, request: InferenceRequest) -> bool:
+        """Whether the model fails at this site, and another site should therefore get the request."""
+        state = self._state
+        if not state.health.detection.troubled or request.routing.hops:  # the first site judges this one itself
+            return False
+        key = request.model.key
+        if (model := state.local(key)) is not None and model.is_counted:
+            return False  # its rollout must see the failures
+        rest_s = partial(self._site_latency.rest_s, now_s=monotonic_s(), key=key, application=request.application)
+        if not rest_s(state.view.site):
+            return False
+        return any(not rest_s(site.site) for site, _ in self.candidates(request.routing, request=request))
+
+    def is_better(
+        self, routing: RoutingRequest, local: Eligibility, size: int = 0, request: InferenceRequest | None = None
+    ) -> bool:
         """Whether another site would answer clearly sooner than this one, which could answer itself."""
         key, state = routing.model.key, self._state
         if routing.hops or routing.stays_here or not state.router.is_served_elsewhere(key):
             return False
         if state.view.is_draining:  # any site is better then, unless it is failing or its link costs money
             return any(
-                site.remote and not site.remote.is_metered and self._site_latency.is_trusted(site.site, monotonic_s())
+                site.remote
+                and not site.remote.is_metered
+                and self._site_latency.is_trusted(site.site, monotonic_s(), key)
                 for site, _ in self.candidates(routing)[:1]
             )
         pool = state.code.pools.get(key) if routing.model.kind.passes_through else None
@@ -162,9 +197,9 @@ class Forwarding:
             # This site's times show how those of sites that have not answered yet grow with size.
             state.router.run_times_reported(local.site, key, times.report, 1, monotonic_s())
         # Generating a text may take long, so forwarding can pay even if this site is idle.
-        if (wait_ms or is_text) and (found := self.candidates(routing, size)):
+        if (wait_ms or is_text) and (found := self.candidates(routing, size, request)):
             candidate, _ = found[0]
-            if self._may_take_extra(candidate):
+            if self._may_take_extra(candidate, routing, request):
                 best = found[0]
         if is_text:
             is_away = best is not None and is_text_better_away((local, home), best)
@@ -199,6 +234,7 @@ class Forwarding:
             partial(self._forward, request),
             may_hedge=request.idempotency_key is None,
             size=size_class(len(request.body), request.header),
+            request=request,
         )
         if isinstance(outcome, InferenceResponse):
             return outcome
@@ -238,9 +274,12 @@ class Forwarding:
             deadline = request.deadline
             if request.wants_last_only:
                 deadline = max(deadline, request.text_until)
-            answer = await self.try_sites(request.routing, deadline, send)
+            answer = await self.try_sites(request.routing, deadline, send, request=request)
             if not isinstance(answer, InferenceResponse):
                 raise answer or self._no_site_error(request.routing)
+            if answer.is_last:
+                yield answer
+                return
             (answers,) = (answers for first, answers in begun if first is answer)
             for other in [one for _, one in begun if one is not answers]:
                 await other.close()
@@ -251,6 +290,14 @@ class Forwarding:
         finally:
             for _, one in begun:
                 await one.close()
+
+    async def send_copy(self, candidate: Eligibility, request: InferenceRequest) -> None:
+        """Have one site run a request, and drop its answers; errors as for ``run``."""
+        assert candidate.remote is not None
+        answers = None
+        if request.is_stream or request.wants_last_only:
+            answers = ForwardedAnswers(candidate.remote, wants_last_only=True)
+        await self._forward(request, request.routing, candidate, answers)
 
     async def fetch(self, routing: RoutingRequest, path: str, request_id: str, deadline: float) -> tuple[int, bytes]:
         """Get a model's metadata from the best site that serves it; status and body.
@@ -271,7 +318,14 @@ class Forwarding:
         raise failure or self._no_site_error(routing)
 
     async def try_sites(
-        self, routing: RoutingRequest, deadline: float, send: Send, *, may_hedge: bool = True, size: int | None = None
+        self,
+        routing: RoutingRequest,
+        deadline: float,
+        send: Send,
+        *,
+        may_hedge: bool = True,
+        size: int | None = None,
+        request: InferenceRequest | None = None,
     ) -> InferenceResponse | AtollError | None:
         """Send the request to one site after the other until one answers; wait if the only one is restarting.
 
@@ -281,6 +335,7 @@ class Forwarding:
             send: sends the request to one site.
             may_hedge: a second site may get the request while the first may still answer.
             size: the size class of a request that has a single answer.
+            request: what ``send`` sends; with it, a model's errors and hangs lead to another site too.
 
         Returns:
             The first good response, else the last failure; None if no other site may answer.
@@ -291,7 +346,7 @@ class Forwarding:
         self._retries.deposit()
         self._hedges.deposit()
         while True:
-            outcome = await self._try_each(routing, deadline, send, size, may_hedge=may_hedge)
+            outcome = await self._try_each(routing, deadline, send, size, request, may_hedge=may_hedge)
             # Two restarting sites must not hold requests for each other: neither stops before its requests end.
             if (
                 outcome is None
@@ -324,46 +379,62 @@ class Forwarding:
         return not _may_have_run(failure) or self._retries.withdraw()
 
     async def _try_each(
-        self, routing: RoutingRequest, deadline: float, send: Send, size: int | None, *, may_hedge: bool
+        self,
+        routing: RoutingRequest,
+        deadline: float,
+        send: Send,
+        size: int | None,
+        request: InferenceRequest | None,
+        *,
+        may_hedge: bool,
     ) -> InferenceResponse | AtollError | None:
         failure: AtollError | None = None
         tried: list[Eligibility] = []
-        worked = 0
+        model_error: InferenceResponse | None = None
+        attempts = [] if request is None else request.attempts
+        worked = int(bool(attempts and attempts[-1].failure))
         excluded = routing.excluded
         while worked < ATTEMPTS_MAX and len(tried) < SITES_MAX:
             if tried:
                 routing = replace(routing, excluded=excluded | {one.site for one in tried})
-            found = [candidate for candidate, _ in self.candidates(routing, size)]
+            found = [candidate for candidate, _ in self.candidates(routing, size, request)]
             if not found:
                 break
             if monotonic_s() >= deadline:
                 raise deadline_exceeded()
-            if failure is not None:
-                if _may_have_run(failure) and not self._retries.withdraw():
-                    self._state.metrics.routing["retry refused"] += 1
-                    break
-                self._state.metrics.routing["retried"] += 1
+            has_failed = bool(attempts and attempts[-1].failure)
+            if failure is not None and _may_have_run(failure) and not (has_failed or self._retries.withdraw()):
+                self._state.metrics.routing["retry refused"] += 1
+                break
+            self._state.metrics.routing["retried"] += has_failed or failure is not None
             self._state.router.forwarding(routing, found, monotonic_s())
             if may_hedge and len(found) > 1:
                 if size is not None and not tried:
-                    self._start_trial(routing, size, found[0], send)
-                outcome = await self._race(routing, found, tried, send)
+                    self._start_trial(routing, size, found[0], send, request)
+                outcome = await self._race(routing, found, tried, send, request)
             else:  # nobody else can get the request meanwhile
                 tried.append(found[0])
-                outcome = await self._attempt(routing, found[0], send)
+                outcome = await self._attempt(routing, found[0], send, request)
             if not isinstance(outcome, AtollError):
                 return outcome
             failure = outcome
             worked += _may_have_run(failure)
-        return failure
+            if isinstance(failure, ForwardFailed):
+                model_error = model_error or failure.response
+        return model_error or failure
 
     async def _race(
-        self, routing: RoutingRequest, found: list[Eligibility], tried: list[Eligibility], send: Send
+        self,
+        routing: RoutingRequest,
+        found: list[Eligibility],
+        tried: list[Eligibility],
+        send: Send,
+        request: InferenceRequest | None,
     ) -> InferenceResponse | AtollError:
         """Return the first good response of the best site and the next ones, and cancel the others.
 
         The next site gets the request too if the first is late and the hedge budget allows it, and whenever a
-        site that has the request is suspected to be dead.
+        site that has the request is suspected to be dead or seems to hang.
         """
         following = deque(found)
         running: set[asyncio.Future[InferenceResponse | AtollError]] = set()
@@ -373,34 +444,38 @@ class Forwarding:
         def begin() -> asyncio.Future[InferenceResponse | AtollError]:
             candidate = following.popleft()
             tried.append(candidate)
-            task = asyncio.ensure_future(self._attempt(routing, candidate, send))
+            task = asyncio.ensure_future(self._attempt(routing, candidate, send, request))
             running.add(task)
             suspicions.add(self._state.peer_failures.suspicion(candidate.site))
             return task
 
         # Generating a text may take long, and twice as long if other sites generate it too.
-        hedge_delay_s = None if routing.text else self._hedge_delay_s(routing, found[0])
-        first = begin()
+        hedge_at = NEVER if routing.text else monotonic_s() + self._hedge_delay_s(routing, found[0])
+        first = latest = begin()
         try:
             while running:
+                hedge_in_s = hedge_at - monotonic_s()
                 done, _ = await asyncio.wait(
-                    running | suspicions, timeout=hedge_delay_s, return_when=asyncio.FIRST_COMPLETED
+                    running | suspicions, timeout=min(hedge_in_s, failover.LOOK_S), return_when=asyncio.FIRST_COMPLETED
                 )
                 for task in running & done:
                     running.discard(task)
                     outcome = task.result()
                     if not isinstance(outcome, AtollError):
                         self._state.metrics.routing["hedge won"] += task is not first
+                        if running and task is latest and request is not None and outcome.status == OK:
+                            self._state.health.overtake(request)
                         return outcome
                 is_silent = not suspicions.isdisjoint(done)
                 suspicions -= done
-                if running and following and len(tried) < SITES_MAX:
-                    if is_silent:
-                        self._state.metrics.routing["left silent"] += 1
-                        begin()
-                    elif not done and self._may_hedge(following[0], tried):
-                        begin()
-                hedge_delay_s = None
+                is_late = not done and hedge_in_s <= failover.LOOK_S
+                if done or is_late:
+                    hedge_at = NEVER
+                has_next = running and following and len(tried) < SITES_MAX
+                if has_next and self._needs_next(
+                    routing, request, following[0], tried, is_silent=is_silent, is_late=is_late
+                ):
+                    latest = begin()
         finally:
             for task in running:
                 task.cancel()
@@ -414,17 +489,47 @@ class Forwarding:
         under_way = self._peers.under_way.get(candidate.site, 0)
         return self._site_latency.hedge_delay_ms(routing.model.key, candidate, under_way) / 1000
 
-    def _may_take_extra(self, site: Eligibility) -> bool:
+    def _needs_next(
+        self,
+        routing: RoutingRequest,
+        request: InferenceRequest | None,
+        following: Eligibility,
+        tried: list[Eligibility],
+        *,
+        is_silent: bool,
+        is_late: bool,
+    ) -> bool:
+        """Decide whether the following site gets the request too, and count that."""
+        counts = self._state.metrics.routing
+        if not is_silent and (len(tried) >= ATTEMPTS_MAX or not self._may_take_extra(following, routing, request)):
+            return False
+        if is_silent or (request and failover.may_repeat(request) and failover.take_hedge(self._state, request)):
+            counts["left silent"] += 1
+            return True
+        if not is_late:
+            return False
+        is_allowed = self._hedges.withdraw()
+        counts["hedged" if is_allowed else "hedge refused"] += 1
+        return is_allowed
+
+    def _may_take_extra(self, site: Eligibility, routing: RoutingRequest, request: InferenceRequest | None) -> bool:
         """Whether a site may get a request that would be answered without it."""
         assert site.remote is not None
-        return not site.remote.pays_for_traffic and self._site_latency.is_trusted(site.site, monotonic_s())
+        application = None if request is None else request.application
+        rest_s = self._site_latency.rest_s(site.site, monotonic_s(), routing.model.key, application)
+        return not (site.remote.pays_for_traffic or rest_s) and self._site_latency.is_trusted(site.site, monotonic_s())
 
-    def _start_trial(self, routing: RoutingRequest, size: int, chosen: Eligibility, send: Send) -> None:
+    def _start_trial(
+        self, routing: RoutingRequest, size: int, chosen: Eligibility, send: Send, request: InferenceRequest | None
+    ) -> None:
         """Send a copy of the request to a site whose run time may be outdated, if that is due."""
 
         async def measure(site: Eligibility) -> None:
             with suppress(AtollError):
-                await send(routing, site)
+                if request is None:
+                    await send(routing, site)
+                else:  # it is none of the request's attempts
+                    await self.send_copy(site, replace(request, attempts=[]))
 
         if len(self._trials) >= TRIALS_MAX or self._state.shutdown.is_begun:
             return
@@ -433,17 +538,8 @@ class Forwarding:
             self._trials.add(task := asyncio.create_task(measure(site)))
             task.add_done_callback(self._trials.discard)
 
-    def _may_hedge(self, following: Eligibility, tried: list[Eligibility]) -> bool:
-        if len(tried) >= ATTEMPTS_MAX:
-            return False
-        if not self._may_take_extra(following):
-            return False
-        is_allowed = self._hedges.withdraw()
-        self._state.metrics.routing["hedged" if is_allowed else "hedge refused"] += 1
-        return is_allowed
-
     async def _attempt(
-        self, routing: RoutingRequest, candidate: Eligibility, send: Send
+        self, routing: RoutingRequest, candidate: Eligibility, send: Send, request: InferenceRequest | None = None
     ) -> InferenceResponse | AtollError:
         """Send to one site, once more if it has moved; return a failure if another site might succeed."""
         try:
@@ -458,6 +554,8 @@ class Forwarding:
             return error
         if response.status in TRY_ELSEWHERE:
             return ForwardDeclined(candidate.name, response)
+        if request is not None and failover.is_failure(response) and failover.may_repeat(request):
+            return ForwardFailed(candidate.name, response)
         return response
 
     async def _forward(
@@ -496,7 +594,8 @@ class Forwarding:
                 )
                 response = response_of(remote, answer)
                 forward.outcome.answered(response)
-                forward.outcome.is_lost = answer.status == UNAVAILABLE and LOST_HEADER in answer.headers
+                forward.outcome.is_lost = LOST_HEADER in answer.headers
+                forward.outcome.is_from_model = SERVED_BY_HEADER in answer.headers
         except Unreachable as error:
             if answers is not None and answers.has_begun:
                 raise RequestLost(
@@ -508,7 +607,9 @@ class Forwarding:
                 f"site {remote.name} has not answered",
                 why="it may have run the request, whose idempotency key forbids a second time",
             ) from error
-        if forward.outcome.is_lost:
+        if forward.outcome.is_lost:  # the request may crash the next site's model too
+            if answer.status != UNAVAILABLE:
+                raise CodeEnded(error_message(answer.body))
             raise RequestLost(f"site {remote.name}: {error_message(answer.body)}")
         return response
 
@@ -568,10 +669,7 @@ class Forwarding:
         except (CertificateExpired, NoFreeConnection):
             raise  # this site's own certificate and limits say nothing about the other site
         except Unreachable as error:
-            now_s, is_connected = monotonic_s(), not isinstance(error, NotConnected)
-            is_broken = site_latency.failed(site, now_s, is_connected=is_connected)
-            self._state.metrics.routing["broken"] += is_broken
-            self._state.router.connection_failed(remote, now_s)
+            self._note_lost_connection(remote, error)
             raise
         except (DeadlineExceeded, asyncio.CancelledError) as error:
             if gate.opened_at is None or (answers is not None and answers.has_begun):
@@ -597,6 +695,12 @@ class Forwarding:
             now_s = monotonic_s()
             site_latency.answered(site, key, expectation, (now_s - gate.opened_at) * 1000, now_s, run_ms)
         return answer
+
+    def _note_lost_connection(self, remote: RemoteSite, error: Unreachable) -> None:
+        now_s = monotonic_s()
+        if isinstance(error, NotConnected):
+            self._site_latency.unreachable(remote.site, now_s)
+        self._state.router.connection_failed(remote, now_s)
 
     def _note_response(self, remote: RemoteSite, key: bytes, answer: PeerResponse) -> None:
         """Note that a site answers, and record its load and Retry-After."""

@@ -179,7 +179,7 @@ def priority_of(headers: Mapping[str, str], header: str | None, body: bytes) -> 
     """
     if (given := headers.get(PRIORITY_HEADER)) is not None:
         return read_priority(given)
-    parameter = _parameter("priority", header, body)
+    parameter = _parameter(b"priority", header, body)
     return read_priority(parameter) if parameter else Priority.NORMAL
 
 
@@ -194,16 +194,16 @@ def limited_deadline(deadline: float, now_s: float, timeout_us: object) -> float
 
 def timeout_of(header: str | None, body: bytes) -> object:
     """Return the request's parameter ``timeout``; None if it has none or its JSON part is large."""
-    return _parameter("timeout", header, body)
+    return _parameter(b"timeout", header, body)
 
 
-def _parameter(name: str, header: str | None, body: bytes) -> object:
+def _parameter(name: bytes, header: str | None, body: bytes) -> object:
     """Return a parameter from a small JSON part; None if there is none or the part is large."""
     json_bytes = len(body) if header is None else header_length(header, len(body)) or 0
-    if json_bytes > PARSED_BYTES_MAX or body.find(b'"%b"' % name.encode(), 0, json_bytes) < 0:
+    if json_bytes > PARSED_BYTES_MAX or body.find(b'"%b"' % name, 0, json_bytes) < 0:
         return None
     try:
-        return orjson.loads(body[:json_bytes])["parameters"].get(name)
+        return orjson.loads(body[:json_bytes])["parameters"].get(name.decode())
     except (orjson.JSONDecodeError, LookupError, TypeError, AttributeError):
         return None  # the worker reports what is wrong
 

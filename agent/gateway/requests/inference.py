@@ -2,16 +2,18 @@
 
 The order: find the model; check whether this site may answer; send the request to another site if that is
 clearly faster; run it here if the queue is short; otherwise forward it; and if no other site takes it, queue it
-here as long as its deadline allows.
+here as long as its deadline allows. If a model fails or hangs before its answer has begun, another site gets the
+request.
 """
 
-from collections.abc import AsyncGenerator
+from collections.abc import AsyncGenerator, Callable
 from contextlib import AsyncExitStack, aclosing, suppress
 from dataclasses import replace
+from functools import partial
 from math import ceil
 
 from agent.drivers.system.clock import monotonic_s
-from agent.foundation.errors import AtollError, Busy, Refused, Unreachable, UsageError
+from agent.foundation.errors import AtollError, Busy, NotFound, Refused, Unreachable, UsageError
 from agent.gateway.core.code_worker_pool import CodeWorkerPool
 from agent.gateway.core.control_channel import ControlChannel
 from agent.gateway.core.inference_dataclasses import InferenceRequest, InferenceResponse
@@ -20,8 +22,10 @@ from agent.gateway.core.request_outcomes import RequestOutcome
 from agent.gateway.core.request_recorder import RequestRecorder
 from agent.gateway.core.shared_state import SiteState
 from agent.gateway.core.worker_link import Reply, WorkerGone, WorkerLink
+from agent.gateway.forwarding.failover import Hedge, is_failure, may_repeat
 from agent.gateway.forwarding.forwarding import TRY_ELSEWHERE, Forwarding
 from agent.gateway.forwarding.prefix_aware_routing import PrefixAwareRouting
+from agent.gateway.requests.health_trials import HealthTrials
 from agent.gateway.requests.idempotency import IdempotencyCache
 from agent.gateway.requests.stand_in_fallback import try_versions
 from agent.gateway.requests.tap import Tap
@@ -39,6 +43,8 @@ WAIT_SHARE_MAX = 0.5
 WORKERS_LOST_MAX = 2
 """Retry on at most one other worker: the request itself may be what crashes them."""
 
+_Answers = AsyncGenerator[InferenceResponse, None]
+
 
 class InferenceHandler:
     """Answers requests by the site's own workers and by other sites."""
@@ -52,6 +58,7 @@ class InferenceHandler:
         self._texts = PrefixAwareRouting(state)
         self.recorder = RequestRecorder(state, control)
         self.forwarding = Forwarding(state, peers, self.recorder)
+        self._trials = HealthTrials(state, self.forwarding, self._run_copy)
 
     async def answer(self, request: InferenceRequest) -> InferenceResponse:
         """Return the response of this site or another one.
@@ -130,41 +137,119 @@ class InferenceHandler:
             return
         if request.idempotency_key is not None:
             raise takes_no_key(request.model.name)
-        failure: InferenceResponse | AtollError | None = None
-        for attempt in self._attempts(request, None if local.removed else pool, local):
-            async with aclosing(attempt) as answers:
-                answer = await _first(answers)
-                if isinstance(answer, AtollError) or _was_declined(answer):
-                    # Prefer this site's ``Busy`` to another site's error: it tells the caller more.
-                    failure = answer if isinstance(answer, Busy) else failure or answer
-                    continue
-                await self._check_tensors(request, answer)
-                if text is not None and answer.status == OK:
-                    self._texts.answered(text, answer.served_by)
+        request.attempts = []
+        request.is_stream = not request.wants_last_only
+        answer, answers = await self._begin_stream(request, None if local.removed else pool, local)
+        async with aclosing(answers):
+            await self._check_tensors(request, answer)
+            if text is not None and answer.status == OK:
+                self._texts.answered(text, answer.served_by)
+            while not answer.is_last:
                 yield answer
-                while not answer.is_last:
-                    answer = await anext(answers)
-                    yield answer
-                return
+                answer = await anext(answers)
+            self._offer_trials(request, answer)
+            yield answer
+
+    async def _begin_stream(
+        self, request: InferenceRequest, pool: CodeWorkerPool | None, local: Eligibility
+    ) -> tuple[InferenceResponse, _Answers]:
+        """Return the first answer, and the further ones, which the caller must close; ``pool``: None if not here."""
+        if pool is None:
+            answers = self.forwarding.stream(request)
+            return await anext(answers), answers
+        failure: tuple[InferenceResponse, _Answers] | AtollError | None = None
+        here = partial(self._stream_here, request, pool, is_patient=True)
+        away = partial(self.forwarding.stream, request)
+        ways = self._ways(request, pool, local)
+        has_failed = False
+        while ways:
+            is_here, way = ways.pop(0)
+            hedge = here
+            if is_here:
+                hedge = partial(self._stream_away, request, _unmetered)
+            try:
+                answer, answers = await self._first_answer(request, way, hedge)
+            except (Busy, Unreachable, Refused, DeadlineExceeded) as error:
+                # Prefer this site's ``Busy`` to another site's error: it tells the caller more.
+                failure = error if isinstance(error, Busy) and not has_failed else failure or error
+                continue
+            if not (_was_declined(answer) or (is_failure(answer) and self._may_fail_over(request))):
+                return answer, answers
+            await answers.aclose()
+            failure = failure or (replace(answer, is_last=True), answers)
+            if not (_was_declined(answer) or has_failed):  # only the other way is left, however long its queue is
+                has_failed = True
+                failure = replace(answer, is_last=True), answers
+                ways = [(False, away)] if is_here else [(True, here)]
         assert failure is not None
         if isinstance(failure, AtollError):
             raise failure
-        yield failure
+        return failure
 
-    def _attempts(
-        self, request: InferenceRequest, pool: CodeWorkerPool | None, local: Eligibility
-    ) -> list[AsyncGenerator[InferenceResponse, None]]:
-        """Return where to try a request for several answers, the best first; ``pool``: None if not here."""
-        if pool is None:
-            return [self.forwarding.stream(request)]
-        attempts = [self._stream_here(request, pool), self.forwarding.stream(_impatient(request))]
-        if self.forwarding.is_better(request.routing, local, size_class(len(request.body), request.header)):
-            attempts.reverse()
+    def _ways(
+        self, request: InferenceRequest, pool: CodeWorkerPool, local: Eligibility
+    ) -> list[tuple[bool, Callable[[], _Answers]]]:
+        """Return the ways to get several answers, the best first, and whether each is this site."""
+        here = partial(self._stream_here, request, pool)
+        away = self.forwarding.stream
+        if self.forwarding.is_set_aside_here(request):
+            return [(False, partial(away, request)), (True, partial(here, is_patient=True))]
+        ways: list[tuple[bool, Callable[[], _Answers]]] = [
+            (True, here),
+            (False, partial(self._stream_away, request, _impatient)),
+        ]
+        if self.forwarding.is_better(request.routing, local, size_class(len(request.body), request.header), request):
+            ways.reverse()
         if request.is_patient:
-            attempts.append(self._stream_here(request, pool, is_patient=True))
+            ways.append((True, partial(here, is_patient=True)))
             if self._state.router.has_metered_server(request.model.key):
-                attempts.append(self.forwarding.stream(request))
-        return attempts
+                ways.append((False, partial(away, request)))
+        return ways
+
+    async def _stream_away(
+        self, request: InferenceRequest, change: Callable[[InferenceRequest], InferenceRequest]
+    ) -> _Answers:
+        """Yield another site's answers. The request is copied only now, because most never leave."""
+        async with aclosing(self.forwarding.stream(change(request))) as answers:
+            async for answer in answers:
+                yield answer
+
+    async def _first_answer(
+        self, request: InferenceRequest, way: Callable[[], _Answers], other_way: Callable[[], _Answers]
+    ) -> tuple[InferenceResponse, _Answers]:
+        """As ``_begin_stream``, by one way, or by the other if that one hangs."""
+        answers = way()
+        if not self._may_fail_over(request):
+            return await anext(answers), answers
+        others = other_way()
+        hedge = Hedge(self._state, request, partial(anext, others))
+        kept = None
+        try:
+            answer = await hedge.race(anext(answers))
+            kept = others if hedge.has_won else answers
+            return answer, kept
+        finally:
+            for stream in (answers, others):
+                if stream is not kept:
+                    await stream.aclose()
+
+    def _may_fail_over(self, request: InferenceRequest) -> bool:
+        return self._state.router.is_served_elsewhere(request.routing.model.key) and may_repeat(request)
+
+    def _offer_trials(self, request: InferenceRequest, last: InferenceResponse) -> None:
+        if last.status == OK and not is_failure(last):
+            self._trials.offer(request)
+
+    async def _run_copy(self, request: InferenceRequest) -> None:
+        """Run a request at this site, and drop its answers."""
+        request.is_own = False  # the original is the sample
+        pool = self._state.code.pools.get(request.model.key)
+        if pool is None or not (request.is_stream or request.wants_last_only):
+            await self._run_here(request, is_patient=True)
+            return
+        async with aclosing(self._stream_here(request, pool, is_patient=True)) as answers:
+            async for _ in answers:
+                pass
 
     async def _stream_here(
         self, request: InferenceRequest, pool: CodeWorkerPool, *, is_patient: bool = False
@@ -185,7 +270,10 @@ class InferenceHandler:
                         self._check_size(request, answer)
                         if answer.is_last:
                             break
-                        yield answer
+                        if request.routing.hops or not request.wants_last_only:
+                            yield answer
+                        elif request.on_answer is not None:  # another site can still take over
+                            request.on_answer()
             if outcome.ending is Ending.ANSWERED:
                 pool.measure(reply, ticket)
             self._state.queue_metrics.note(ticket.application, request.priority, reply.ran.queue_us)
@@ -207,7 +295,10 @@ class InferenceHandler:
 
     async def _answer(self, request: InferenceRequest) -> InferenceResponse:
         request, local = self._with_current_version(request)
+        request.attempts = []
         response = await self._route(request, local)
+        if self._state.health.detection.troubled:
+            self._offer_trials(request, response)
         await self._check_tensors(request, response)
         return response
 
@@ -224,18 +315,44 @@ class InferenceHandler:
                 if (local := self._state.eligibility(request.routing)).removed:
                     raise
         # The code of a model may send a larger body to another model, but only at this site.
-        may_leave = len(request.body) <= self._state.limits.request_bytes_max
-        if may_leave and self.forwarding.is_better(
-            request.routing, local, size_class(len(request.body), request.header)
-        ):
-            with suppress(Busy, Unreachable, Refused):
-                return await self.forwarding.run(_impatient(request))
+        if len(request.body) > self._state.limits.request_bytes_max:
             return await self._run_here(request, is_patient=True)
+        if request.routing.hops or not self._state.router.is_served_elsewhere(request.routing.model.key):
+            return await self._prefer_here(request)
+        return await self._choose_site(request, local)
+
+    async def _choose_site(self, request: InferenceRequest, local: Eligibility) -> InferenceResponse:
+        """Answer a request that both this site and others could answer."""
+        if self.forwarding.is_set_aside_here(request):
+            return await self._prefer_others(request, request)
+        if self.forwarding.is_better(request.routing, local, size_class(len(request.body), request.header), request):
+            return await self._prefer_others(request, _impatient(request))
+        if not may_repeat(request):
+            return await self._prefer_here(request)
+        hedge = Hedge(self._state, request, lambda: self.forwarding.run(_unmetered(request)))
+        response = await hedge.race(self._prefer_here(request))
+        if is_failure(response) and response.served_by == self._state.view.name:
+            with suppress(Busy, Unreachable, Refused, NotFound):
+                second = await self.forwarding.run(request)
+                response = response if is_failure(second) else second
+        return response
+
+    async def _prefer_others(self, request: InferenceRequest, forwarded: InferenceRequest) -> InferenceResponse:
+        """Have another site answer, and this one if that fails; ``forwarded``: the request as others get it."""
+        here = partial(self._run_here, request, is_patient=True)
+        with suppress(Busy, Unreachable, Refused):
+            if not may_repeat(request):
+                return await self.forwarding.run(forwarded)
+            response = await Hedge(self._state, request, here).race(self.forwarding.run(forwarded))
+            if not is_failure(response):
+                return response
+        return await here()
+
+    async def _prefer_here(self, request: InferenceRequest) -> InferenceResponse:
+        """Run the request here if the queue is short, otherwise at another site, and here after all if none can."""
         try:
-            return await self._run_here(request, is_patient=not may_leave)
+            return await self._run_here(request)
         except (Busy, Unreachable) as error:
-            if not may_leave:
-                raise
             may_wait = isinstance(error, QueueTooLong) and request.is_patient
             # If this site or the one before can still answer it, no metered site has to.
             routing = replace(request.routing, spares_metered=may_wait or not request.is_patient)
@@ -257,7 +374,9 @@ class InferenceHandler:
                 reply = await self._ask_workers(request, header_bytes, ticket.turn, is_patient=is_patient)
                 response = self._response(request, reply)
                 outcome.answered(response)
-            if (pool := state.code.pools.get(request.model.key)) is not None and outcome.ending is Ending.ANSWERED:
+            if (
+                pool := state.code.pools.get(request.routing.model.key)
+            ) is not None and outcome.ending is Ending.ANSWERED:
                 pool.measure(reply, ticket)
             run_us = _run_us(outcome, ticket)
             if not request.is_call:
@@ -291,14 +410,14 @@ class InferenceHandler:
     def _response(self, request: InferenceRequest, reply: Reply, run_report: str = "") -> InferenceResponse:
         retry_after = None
         if reply.status == UNAVAILABLE:
-            admission, runners = self._state.queue(request.model.key)
+            admission, runners = self._state.queue(request.routing.model.key)
             retry_after = str(max(1, ceil(admission.wait_s(runners))))
         return InferenceResponse(
             status=reply.status,
             retry_after=retry_after,
             body=reply.body,
             json_bytes=reply.json_bytes,
-            served_by=self._state.view.name,
+            served_by=self._state.router.view.name,
             ran=reply.ran,
             is_last=reply.is_last,
             run_report=run_report,
@@ -307,17 +426,17 @@ class InferenceHandler:
     def _admit(self, request: InferenceRequest, *, is_patient: bool) -> tuple[Admission, Ticket]:
         """Count the request as work of this site; the caller releases the ticket."""
         state = self._state
-        admission, runners = state.queue(request.model.key)
+        admission, runners = state.queue(request.routing.model.key)
         left_s = request.deadline - monotonic_s()
         service_us, size = state.text_us(request.routing), size_class(len(request.body), request.header)
         if request.text_until:
             # Only the first piece of text must arrive by the deadline, but the requests ahead may take longer than
             # expected.
-            service_us = service_us or admission.service_us(request.model.key, size)
+            service_us = service_us or admission.service_us(request.routing.model.key, size)
             left_s = left_s * WAIT_SHARE_MAX + service_us / 1e6
         try:
             ticket = admission.admit(
-                request.model.key,
+                request.routing.model.key,
                 request.application,
                 request.priority,
                 runners=runners,
@@ -344,16 +463,17 @@ class InferenceHandler:
         worker was ended on purpose, so that it cannot crash every worker of the site. With ``is_patient``, it waits
         for a model that is being loaded again.
         """
-        state, key = self._state, request.model.key
+        state, key = self._state, request.routing.model.key
         lost: list[WorkerLink] = []
         while (pool := state.code.pools.get(key)) is None:
             try:
-                link, is_quiet = state.worker_for(key, lost)
+                link, is_quiet = state.worker_for(key, lost, request.avoided_workers)
             except Unreachable:
                 if key not in state.movable:
                     raise
                 await state.wait_for_holders(request.deadline, is_patient=is_patient)
                 continue
+            request.worker = link.index
             state.metrics.rerun += bool(lost)
             try:
                 reply = await link.infer(
@@ -397,6 +517,11 @@ def _impatient(request: InferenceRequest) -> InferenceRequest:
     return replace(request, routing=replace(request.routing, spares_metered=True), is_patient=False)
 
 
+def _unmetered(request: InferenceRequest) -> InferenceRequest:
+    """Return a request that is late at this site, as other sites get it."""
+    return replace(request, routing=replace(request.routing, spares_metered=True))
+
+
 def takes_no_key(model: str) -> UsageError:
     """Return the error for an idempotency key in a request to a model that gives several answers."""
     return UsageError(
@@ -404,14 +529,6 @@ def takes_no_key(model: str) -> UsageError:
         why="its answer may come in pieces",
         mend="send the request without Idempotency-Key",
     )
-
-
-async def _first(answers: AsyncGenerator[InferenceResponse, None]) -> InferenceResponse | AtollError:
-    """Return the first answer, or the error if another site may still be able to answer."""
-    try:
-        return await anext(answers)
-    except (Busy, Unreachable, Refused, DeadlineExceeded) as error:
-        return error
 
 
 def _was_declined(answer: InferenceResponse) -> bool:

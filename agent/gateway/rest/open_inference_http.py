@@ -24,6 +24,7 @@ from aiohttp.typedefs import Handler
 from agent.drivers.system.clock import monotonic_s
 from agent.foundation.errors import AtollError, Busy, Unreachable, UsageError
 from agent.foundation.ids import SiteId
+from agent.gateway.core.code_worker_pool import CodeEnded
 from agent.gateway.core.inference_dataclasses import InferenceRequest, InferenceResponse
 from agent.gateway.core.load_reports import RUN_HEADER
 from agent.gateway.core.long_responses import in_turns, json_list, long_response
@@ -127,7 +128,7 @@ def _error(status: int, text: str, error: AtollError | None = None) -> web.Respo
         response.headers[ACCEPT_ENCODING] = ", ".join(ENCODINGS)
     elif status in (429, 503):
         response.headers[RETRY_AFTER] = "1"
-    if isinstance(error, RequestLost):
+    if isinstance(error, RequestLost | CodeEnded):
         response.headers[LOST_HEADER] = "true"
     return response
 
@@ -176,6 +177,7 @@ class Endpoints:
     async def metrics(self, _: web.Request) -> web.Response:
         """``GET /metrics``: Prometheus text."""
         state = self._state
+        state.metrics.routing["broken"] = state.health.detection.ejections
         gauges = (
             (
                 "nv_inference_pending_request_count",
@@ -187,7 +189,9 @@ class Endpoints:
             ("atoll_wait_seconds", "Predicted wait", state.admission.wait_s(state.runners)),
         )
         parts = chain(
-            state.metrics.render(gauges), (state.render_workers(), state.lag.render()), state.queue_metrics.render()
+            state.metrics.render(gauges),
+            (state.render_workers(), state.health.render(), state.lag.render()),
+            state.queue_metrics.render(),
         )
 
         async def pieces() -> AsyncIterator[bytes]:

@@ -4,6 +4,7 @@ Each site measures the time for both kinds of token and tells the others. Where 
 a language model uses the run time of a standard request.
 """
 
+from collections import deque
 from dataclasses import dataclass
 from math import exp
 from typing import Final, NamedTuple
@@ -23,6 +24,12 @@ FADE_S: Final = 300.0
 """The time constant with which an idle site forgets that it was slow. Otherwise it would get no request that shows that
 it is fast again.
 """
+STALL_FACTOR: Final = 2.0
+STALL_S: Final = 15.0
+"""A site that is slower than usual by ``STALL_FACTOR`` may only have stalled. After ``STALL_S`` without a request, it
+has its usual times again, so that a request finds out."""
+USUAL_RUNS: Final = 32
+"""The usual times are the lower quartile of so many runs."""
 SLOWING: Final = 0.5
 """Each concurrent request makes a token take longer by this fraction of the time that it takes alone. The value is
 typical for CPUs, and is assumed until it has been measured.
@@ -76,6 +83,20 @@ class TokenMeter:
         """Requests that ran together while ``_shared`` was measured."""
         self._slowing = slowing
         self._answers = _Mean(ANSWER_TOKENS)
+        self._recent = [deque[float](maxlen=USUAL_RUNS) for _ in times]
+        self.runs = 0
+
+    def forget_stall(self) -> None:
+        """Return to the usual times where the averages are far above them."""
+        for recent, alone, shared in zip(self._recent, self._alone, self._shared, strict=True):
+            if not recent:
+                continue
+            usual_us = max(sorted(recent)[len(recent) // 4], 1.0)
+            if alone.value > STALL_FACTOR * usual_us:
+                alone.total = usual_us * alone.weight
+            if shared.weight and shared.value > STALL_FACTOR * usual_us * self._together.value:
+                shared.total = 0.0
+                shared.weight = 0.0
 
     @property
     def answer_tokens(self) -> int:
@@ -106,11 +127,14 @@ class TokenMeter:
         if ran.prompt_tokens and not ran.prompt_us:  # its times are not typical
             return
         prompt_us, answer_us = self._alone if together == 1 else self._shared
+        self.runs += 1
         if together > 1:
             self._together.add(together, 1)
         if ran.prompt_tokens and not ran.is_estimate:  # an estimate includes cached tokens
             prompt_us.add(ran.prompt_us, ran.prompt_tokens)
+            self._recent[0].append(ran.prompt_us / ran.prompt_tokens)
         if ran.answer_tokens > 1:  # the first token's time counts as part of the prompt
             answer_us.add(ran.run_us - ran.prompt_us, ran.answer_tokens - 1)
+            self._recent[1].append((ran.run_us - ran.prompt_us) / (ran.answer_tokens - 1))
         if ran.answer_tokens:
             self._answers.add(ran.answer_tokens, 1)

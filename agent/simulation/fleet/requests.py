@@ -9,7 +9,10 @@ from typing import Final
 from agent.foundation.ids import SiteId
 from agent.routing.router import Router
 from agent.routing.site_eligibility import Eligibility, RoutingRequest, resolve
-from agent.routing.site_selection import expected
+from agent.routing.site_selection import Host, expected
+from agent.serving.outlier_detection import Attempt
+from agent.serving.request_endings import Ending
+from agent.serving.token_authentication import LOCAL
 from agent.simulation.fleet.calls import Calls, Exchange
 from agent.simulation.fleet.host import Process
 from agent.simulation.fleet.links import Links
@@ -58,9 +61,9 @@ class Application:
             self._router.checks.reached(remote, self._links.clock.now)
             self._router.latency.reached(remote.site)
 
-    def _attempt(self, request: RoutingRequest, began: float) -> None:
+    def _attempt(self, request: RoutingRequest, began: float, earlier: tuple[Attempt[Host], ...] = ()) -> None:
         now = self._links.clock.now
-        found = self._router.candidates(request, self._in_flight, now)
+        found = self._router.candidates(request, self._in_flight, now, application=LOCAL, is_retry=bool(earlier))
         if not found and self._is_only_here(request.model.key):
             return
         if not found or len(request.excluded) >= SITES_MAX:
@@ -68,7 +71,8 @@ class Application:
             return
         best, _ = found[0]
         self._router.latency.sent(best.site, now)
-        ended = partial(self._ended, request, began, best, self._in_flight[best.site], now)
+        attempt = self._router.latency.health.begin((best.site, request.model.key), LOCAL, now, earlier)
+        ended = partial(self._ended, request, began, best, self._in_flight[best.site], attempt)
         self._in_flight[best.site] += 1
         self._call(best.site, request.model.key, ended)
 
@@ -80,16 +84,24 @@ class Application:
         return servers == [swim.record.site]
 
     def _ended(
-        self, request: RoutingRequest, began: float, site: Eligibility, before: int, sent_at: float, load: object
+        self,
+        request: RoutingRequest,
+        began: float,
+        site: Eligibility,
+        before: int,
+        attempt: Attempt[Host],
+        load: object,
     ) -> None:
         latency, now = self._router.latency, self._links.clock.now
         self._in_flight[site.site] -= 1
         if isinstance(load, float):
-            took_ms = 1000 * (now - sent_at)
+            latency.health.end(attempt, Ending.ANSWERED, now)
+            took_ms = 1000 * (now - attempt.begun_at)
             latency.answered(site.site, request.model.key, expected(site, before), took_ms, now)
             latency.load_reported(site.site, load, self._in_flight[site.site], now)
             self._times_s.append(now - began)
             return
+        latency.health.end(attempt, Ending.OVERLOADED, now)
         if load is None:
-            latency.failed(site.site, now, is_connected=False)
-        self._attempt(replace(request, excluded=request.excluded | {site.site}), began)
+            latency.unreachable(site.site, now)
+        self._attempt(replace(request, excluded=request.excluded | {site.site}), began, (*attempt.earlier, attempt))

@@ -61,6 +61,8 @@ class ModelState:
     """The file on disk is damaged and must be fetched again; a worker may still have it loaded."""
     is_put_off: bool = False
     """It is not fetched yet, because traffic is expensive now."""
+    is_failing: bool = False
+    """It is loaded, but its recent requests have failed."""
     is_forbidden: bool = False
     """It is code that the operator has not allowed here."""
     judged: Judged | None = None

@@ -268,7 +268,7 @@ class SiteBlobs:
     def _serving(self) -> tuple[Served, ...]:
         items = sorted(one for one in self.site_models.items.items() if one[0] not in self.versions.candidates)
         serving = [
-            Served(key, item.service_us, False, *item.token_times, int(item.device))
+            Served(key, item.service_us, False, *item.token_times, int(item.device), item.is_failing)
             for key, item in items
             if item.stage == "ready" and key in self.answered
         ]
@@ -335,6 +335,7 @@ class SiteBlobs:
         for key, item in self.site_models.items.items():
             item.service_us = found.service_us.get(key, item.service_us)
             item.token_times = found.token_times.get(key, item.token_times)
+            item.is_failing = (self._swim.record.site, key) in found.failing
         self._update_record(LocalChanged(load=found.load, serving=self._serving()), now)
 
     def power_measured(self, free_w: float | None, now: float) -> None:

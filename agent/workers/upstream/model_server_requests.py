@@ -2,7 +2,7 @@
 
 A thread for each connection to the gateway handles one request at a time. One more thread ends requests that are over,
 by closing their connection, so that the server stops working on them. It also tells the gateway of requests that take
-long. If a server fails before its answer has begun, the request goes to another server of the upstream.
+long. If a server fails or hangs before its answer has begun, the request goes to another server of the upstream.
 """
 
 import threading
@@ -18,7 +18,7 @@ import orjson
 
 from agent.drivers.network.model_server_client import OK, ModelServer, ServerConnection, refusal
 from agent.foundation.errors import AtollError, Refused, Unreachable, UsageError
-from agent.serving.error_responses import PromptTooLong, error_body, status_of
+from agent.serving.error_responses import SERVER_ERROR, PromptTooLong, error_body, status_of
 from agent.serving.language.model_interface import UPSTREAM
 from agent.serving.language.repeated_turns import has_repeated_turns, joined_turns
 from agent.serving.language.tasks import EMBED, RERANK
@@ -35,7 +35,8 @@ from agent.workers.runtime.exceptions import RunFailed, Terminated
 from agent.workers.runtime.request_state import GatewayConnection, Work
 from agent.workers.runtime.tensors import send_answer
 from agent.workers.upstream.answer_reading import AnswerReading, read_count
-from agent.workers.upstream.server_pool import ServerPool
+from agent.workers.upstream.request_copies import ServerRequest, hedge_if_late, start_trials
+from agent.workers.upstream.server_pool import ServerPool, Turn
 from agent.workers.upstream.server_tokenizer import check_token_ids
 from agent.workers.upstream.stop_sequences import StopSequences
 from agent.workers.upstream.stream_usage import StreamUsage, ask_for_usage, lacks_usage
@@ -52,9 +53,11 @@ NOT_TAKEN: Final = frozenset({401, 403, 404, 429, 502, 503})
 server or site may answer.
 """
 FAULTS: Final = frozenset({401, 502, 503})
-"""Statuses for which a server counts as down. A client could cause the others of ``NOT_TAKEN``."""
-CUT_OFFS_MAX: Final = 3
-"""A request fails once this many servers were lost while they had it, because it may be what crashes them."""
+"""Statuses that are grave failures of a server. A client could cause the others of ``NOT_TAKEN``."""
+FAILURES_MAX: Final = 3
+"""A request fails once this many servers have failed while they ran it, because it may be what makes them fail."""
+HEDGE_BACKOFF: Final = 4
+"""If a hedge was no quicker, the next follows after this many times the request's wait so far."""
 NO_ROUTE: Final = frozenset({404, 405, 501})
 """Statuses of a server that does not have the path."""
 TEMPLATE_REFUSES: Final = frozenset({400, 500})
@@ -73,11 +76,18 @@ class _Attempt:
     request: InferRequest
     tried: tuple[ModelServer, ...]
     """The request's servers so far, the present one last."""
+    turn: Turn
+    may_move: bool
+    """Whether the request may go to another server if this one answers with an error."""
+    sent: ServerRequest | None = None
+    has_error: bool = False
+    """The server has run the request, and answered with an error."""
     is_cut_off: bool = False
     is_final: bool = False
     """Whether the answer has begun, so that no other server may be tried."""
-    failure: str | None = None
-    """As for ``ServerPool.give_back``."""
+    failure: str = "its answers break off or report an error"
+    is_grave: bool = False
+    """This and ``failure``: as for ``ServerPool.give_back``."""
     ending: Ending = Ending.FAILED
     ran: RunStats = NOT_RUN
     """As sent with the latest piece of the answer."""
@@ -92,7 +102,7 @@ class _TooLarge(Unreachable):
 
 
 class _NotTaken(Unreachable):
-    """The server has answered with a status of ``NOT_TAKEN``, and there is another server."""
+    """The server has answered with an error or a status of ``NOT_TAKEN``, and there is another server."""
 
 
 @dataclass(slots=True, eq=False)
@@ -112,6 +122,8 @@ class _Exchange:
     """When the first piece of a stream came."""
     estimated_prompt: int | None = None
     """Tokens; None until an answer needs the estimate."""
+    hedge_at: float = 0.0
+    """No copy goes to another server before this time."""
     is_encoded: bool = False
     """Whether the server has answered with vectors or scores, which have no tokens of their own."""
     is_native: bool = False
@@ -169,6 +181,23 @@ class ServerRequests:
                             one.writing.release()
                     if _is_over(one.work):
                         one.connection.end()
+                    else:
+                        self._hedge(one)
+
+    def _hedge(self, exchange: _Exchange) -> None:
+        """If a request is late, find out whether its server hangs, and end the connection then so that it moves on."""
+        attempt = exchange.attempt
+        now = time.monotonic()
+        if attempt.sent is None or attempt.is_final or not attempt.may_move or now < exchange.hedge_at:
+            return
+
+        def leave() -> None:
+            with exchange.writing:
+                if exchange in self._running and not attempt.is_final:
+                    exchange.connection.end()
+
+        if hedge_if_late(self._pool, attempt.turn, attempt.sent, exchange.work.deadline, leave):
+            exchange.hedge_at = now + HEDGE_BACKOFF * (now - attempt.turn.begun_at)
 
     def end_silent(self, server: ModelServer, since: float) -> None:
         """End a server's connections so that their requests move on, except streams that have flowed since then."""
@@ -239,28 +268,39 @@ class ServerRequests:
         self, work: Work, request: InferRequest, content: dict[str, Any], attempts: list[_Attempt]
     ) -> None:
         """Ask one server after the other until one answers, and append each attempt."""
-        tried, cut_offs, last = tuple[ModelServer, ...](), 0, None
-        while cut_offs < CUT_OFFS_MAX and (server := self._pool.take(tried)) is not None:
-            tried += (server,)
-            attempt = _Attempt(work, request, tried)
+        application = str(work.ring.turn.application)
+        is_stream = content.get("stream") is True
+        failures = 0
+        last = None
+        while failures < FAILURES_MAX:
+            earlier = tuple(attempt.turn for attempt in attempts)
+            if (turn := self._pool.take(earlier, application, is_stream=is_stream)) is None:
+                break
+            tried = (*(attempt.server for attempt in attempts), turn.host)
+            attempt = _Attempt(work, request, tried, turn, may_move=failures + 1 < FAILURES_MAX)
             attempts.append(attempt)
             try:
                 self._try(attempt, dict(content))
             except (Unreachable, Refused) as error:
                 if not isinstance(error, _NotTaken | _TooLarge):
                     attempt.failure = error.what  # other sites read this, and ``why`` may repeat the prompt
+                    attempt.is_grave = True
                 if isinstance(error, _TooLarge):
                     attempt.ending = Ending.INVALID
                 if attempt.is_final or isinstance(error, _TooLarge):
                     raise
-                cut_offs, last = cut_offs + attempt.is_cut_off, error
+                failures += attempt.is_cut_off or attempt.has_error
+                last = error
             except AtollError as error:
                 attempt.ending = _ending_of_error(attempt, error)
                 raise
             else:
+                if attempt.ending is Ending.ANSWERED and attempt.sent is not None:
+                    start_trials(self._pool, turn, attempt.sent)
                 return
             finally:
-                self._pool.give_back(server, attempt.failure)
+                ending = Ending.FAILED if attempt.is_grave else attempt.ending
+                self._pool.give_back(turn, ending, attempt.failure, is_grave=attempt.is_grave)
         raise last or self._pool.unreachable()
 
     def _try(self, attempt: _Attempt, content: dict[str, Any]) -> None:
@@ -334,13 +374,15 @@ class ServerRequests:
         """Answer with what the server says; return False instead if its status is among ``unless``."""
         content["model"] = self._model
         reading = reading or AnswerReading()
+        attempt.sent = ServerRequest(path, orjson.dumps(content))
         with self._exchange(attempt, content, reading) as one:
-            response = one.connection.ask("POST", path, orjson.dumps(content))
+            response = one.connection.ask("POST", path, attempt.sent.body)
             if response.status in unless:
                 return False
             said = f"the model server at {attempt.server.label} answers with status {response.status}"
-            if response.status in FAULTS:
+            if response.status != OK:
                 attempt.failure = said
+                attempt.is_grave = response.status in FAULTS
             if response.status in NOT_TAKEN and self._pool.has_other(attempt.tried):
                 attempt.ending = ending_of(_status_for_client(response.status))
                 raise _NotTaken(said)
@@ -364,8 +406,6 @@ class ServerRequests:
                     reading.read_whole(whole)
                     one.is_encoded = path in PATHS.values() and not reading.error_status
                     self._write(one, text)
-        if response.status == OK and attempt.ending is Ending.ANSWERED:
-            attempt.failure = ""
         return True
 
     def _refuse(self, one: _Exchange, status: int, content: bytes) -> None:
@@ -381,12 +421,20 @@ class ServerRequests:
         elif status < 400:  # noqa: PLR2004 - HTTP's classes
             text = f"the model server answers with status {status}"
         status = _status_for_client(status)
+        self._move_on_error(one.attempt, status)
         one.attempt.ending = ending_of(status)
         body, work = error_body(text, code), one.work
         with one.writing:
             work.wait_until_taken()
             work.slot[: len(body)] = body
             work.answer(status, None, len(body), replace(ran, server=one.attempt.server.label))
+
+    def _move_on_error(self, attempt: _Attempt, status: int) -> None:
+        """Raise ``_NotTaken`` if the status is the server's fault, and another server can take over."""
+        if status >= SERVER_ERROR and attempt.may_move and not attempt.is_final and self._pool.has_other(attempt.tried):
+            attempt.has_error = True
+            attempt.ending = Ending.FAILED
+            raise _NotTaken(f"the model server at {attempt.server.label} reports an error with status {status}")
 
     def _stream_until(self, one: _Exchange, response: HTTPResponse, stop: StopSequences) -> None:
         """Pass the answer on up to a stop sequence."""
@@ -435,7 +483,11 @@ class ServerRequests:
         if work.is_cancelled:
             raise Terminated("the client no longer waits")
         work.ended_at = time.monotonic()
-        one.attempt.is_final |= text is not KEEPALIVE
+        if text is not KEEPALIVE:
+            self._move_on_error(one.attempt, one.reading.error_status)
+            one.attempt.is_final = True
+            if one.reading.answer_tokens and not one.reading.error_status:
+                self._pool.heard(one.attempt.turn)
         native = {NATIVE: True} if one.is_native else {}
         written = element({"written": text.decode("utf-8", "replace"), **native})
         ran = one.attempt.ran = _stats(one)

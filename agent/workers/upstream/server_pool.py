@@ -12,6 +12,8 @@ from typing import Final
 
 from agent.drivers.network.model_server_client import LIST_TIMEOUT_S, LacksModel, ModelServer
 from agent.foundation.errors import AtollError, Unreachable
+from agent.serving.outlier_detection import Attempt
+from agent.serving.request_endings import Ending
 from agent.serving.server_choice import ServerChoice
 from agent.wire.worker_messages import ModelLoaded, ModelRefused
 from agent.wire.worker_settings import FIRST_CONNECTIONS_MAX
@@ -29,6 +31,8 @@ PLACES_MAX: Final = 256
 """Requests of one model at once. Each needs a connection to the gateway, and all are announced in one burst."""
 FILES_PER_PLACE: Final = 16
 """A connection takes four open files in the gateway, and one model may take a quarter of those that are allowed."""
+
+Turn = Attempt[ModelServer]
 
 
 class ServerPool:
@@ -56,24 +60,42 @@ class ServerPool:
             self._choice.configure(urls)
             self._follow()
 
-    def take(self, tried: Collection[ModelServer]) -> ModelServer | None:
-        """Return the server for a request, which must be given back; None if none is left."""
+    def take(self, earlier: tuple[Turn, ...], application: str, *, is_stream: bool) -> Turn | None:
+        """Return a request's turn at a server, which must be given back; None if no server is left."""
+        tried = [turn.host for turn in earlier]
         with self._changed:
             if len(self._choice.listed) > 1 or tried:
                 self._changed.wait_for(lambda: self._choice.usable(tried) or not self._choice.is_checking, SILENT_S)
-            return self._choice.take(tried, time.monotonic())
+            return self._choice.take(earlier, time.monotonic(), application, is_stream=is_stream)
+
+    def take_hedge(self, late: Turn, deadline: float) -> Turn | None:
+        """As ``ServerChoice.take_hedge``."""
+        with self._changed:
+            return self._choice.take_hedge(late, deadline, time.monotonic())
+
+    def take_trials(self, answered: Turn) -> list[tuple[Turn, float]]:
+        """As ``ServerChoice.take_trials``."""
+        with self._changed:
+            return self._choice.take_trials(answered, time.monotonic())
+
+    def heard(self, turn: Turn) -> None:
+        """Note a piece of an answer."""
+        with self._changed:
+            self._choice.health.heard(turn, time.monotonic())
 
     def has_other(self, tried: Collection[ModelServer]) -> bool:
         """Whether a further server has the model."""
         with self._changed:
             return bool(self._choice.usable(tried))
 
-    def give_back(self, server: ModelServer, failure: str | None) -> None:
-        """As ``ServerChoice.give_back``; a server that has failed is checked at once."""
+    def give_back(self, turn: Turn, ending: Ending, why: str, *, is_grave: bool = False) -> None:
+        """As ``ServerChoice.give_back``; after a grave failure, the server is checked at once."""
         with self._changed:
-            self._choice.give_back(server, failure, time.monotonic())
-            if failure and server in self._watched:
-                self._watched[server].set()
+            self._choice.give_back(turn, ending, time.monotonic(), why, is_grave=is_grave)
+            if is_grave and turn.host in self._watched:
+                self._watched[turn.host].set()
+            if self._choice.health.troubled:
+                self._changed.notify_all()
 
     def unreachable(self) -> Unreachable:
         """Return the error that says why no server has the model."""

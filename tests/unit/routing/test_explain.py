@@ -84,6 +84,7 @@ def test_a_queue_at_home_sends_away_unless_the_other_has_trouble() -> None:
 
 def test_a_request_label_changes_the_choice() -> None:
     assert explain(View(VIEW), "m", residency=["FR"]).chosen == "paris"
+    assert isinstance(no_site_error(MODEL, verdicts(LABEL, ABSENT), is_served=False), Unreachable)
     nowhere = explain(View(VIEW), "m", residency=["US"])
     assert nowhere.chosen == ""
     assert len(nowhere.removed) == 3
@@ -113,7 +114,7 @@ def test_a_label_in_the_way_is_a_refusal_and_anything_that_passes_is_not() -> No
 def test_a_model_that_no_site_serves_is_blamed_on_its_upstream_and_not_on_a_label() -> None:
     model = replace(MODEL, kind_name="upstream")
     for sites in (verdicts(ABSENT), verdicts(LABEL, ABSENT)):
-        found = no_site_error(model, sites)
+        found = no_site_error(model, sites, is_served=False)
         assert isinstance(found, Unreachable)
         assert "its upstream model server is down" in str(found)
     forbidden, other = verdicts(LABEL, ABSENT)

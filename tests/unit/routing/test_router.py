@@ -102,7 +102,7 @@ def test_what_hundreds_of_nearer_sites_have_answered_leads_past_them_for_a_while
     router = router_of(*NEAR, FARTHER, FAR)
     for one in NEAR:
         if trouble == "breaker":
-            router.latency.failed(one.site, 0.0, is_connected=False)
+            router.latency.unreachable(one.site, 0.0)
         elif trouble == "busy":
             router.latency.busy(one.site, 1.0, 0.0)
         else:
@@ -199,7 +199,10 @@ def test_after_any_changes_the_choice_and_the_refusal_are_those_of_looking_at_al
             best_ms = min(prediction.total_ms for _, prediction in found)
             assert best_ms <= 1.35 * everyone[0].prediction.total_ms + 1.0
         else:
-            expected = no_site_error(MODEL, evaluate_sites(router.view, request, is_worker_up=True))
+            is_served = any(remote.served(MODEL.key) for remote in router.view.sites.values())
+            expected = no_site_error(
+                MODEL, evaluate_sites(router.view, request, is_worker_up=True), is_served=is_served
+            )
             error = router.no_site_error(request, is_worker_up=True)
             assert type(error) is type(expected)
             assert error.why.partition("; and ")[2] == expected.why.partition("; and ")[2]

@@ -11,16 +11,14 @@ from agent.routing import site_selection as module
 from agent.routing.score import Prediction
 from agent.routing.site_eligibility import ALLOWED, Eligibility, Removal
 from agent.routing.site_selection import (
-    FAILURES_MAX,
     LATE_IN_A_ROW,
-    OPEN_S,
-    OPEN_S_MAX,
     RETRY_AFTER_S_MAX,
     Expected,
     SiteLatency,
     expected,
     is_text_better_away,
 )
+from agent.serving.outlier_detection import COPY_WAIT_S, PAUSE_S
 from agent.wire.gateway_control_messages import PairKnown, PeerKnown, RemoteSite
 from agent.wire.messagepack_codec import pack, unpack
 
@@ -88,44 +86,22 @@ def test_a_removed_site_is_never_asked_however_good(site_latency: SiteLatency) -
     assert order(site_latency, 0, out, TWO) == ["s2"]
 
 
-def test_a_breaker_opens_at_one_failure_to_connect_and_lets_one_request_try(site_latency: SiteLatency) -> None:
-    assert site_latency.failed(ONE.site, 0, is_connected=False)
-    assert site_latency.breaker(ONE.site, OPEN_S - 0.1) == "open"
-    assert order(site_latency, OPEN_S - 0.1) == ["s2", "s1"]
-    assert site_latency.breaker(ONE.site, OPEN_S) == "half-open"
-    assert order(site_latency, OPEN_S) == ["s1", "s2"]
-    site_latency.sent(ONE.site, OPEN_S)
-    assert order(site_latency, OPEN_S) == ["s2", "s1"], "one is under way"
+def test_a_site_that_cannot_be_reached_comes_last_until_one_request_tries_it(site_latency: SiteLatency) -> None:
+    site_latency.unreachable(ONE.site, 0)
+    rest_s = PAUSE_S + COPY_WAIT_S
+    assert order(site_latency, rest_s - 0.1) == ["s2", "s1"]
+    assert order(site_latency, rest_s) == ["s1", "s2"]
+    site_latency.sent(ONE.site, rest_s)
+    assert order(site_latency, rest_s) == ["s2", "s1"], "one is under way"
     site_latency.reached(ONE.site)
-    assert site_latency.breaker(ONE.site, OPEN_S) == "closed"
+    assert order(site_latency, rest_s) == ["s1", "s2"]
 
 
-def test_a_failed_try_opens_it_for_twice_as_long_up_to_a_bound(site_latency: SiteLatency) -> None:
-    now_s, lasted_s = 0.0, OPEN_S
-    site_latency.failed(ONE.site, now_s, is_connected=False)
-    for _ in range(10):
-        assert site_latency.breaker(ONE.site, now_s + lasted_s - 0.01) == "open"
-        now_s += lasted_s
-        assert site_latency.breaker(ONE.site, now_s) == "half-open"
-        assert site_latency.failed(ONE.site, now_s, is_connected=True)
-        lasted_s = min(lasted_s * 2, OPEN_S_MAX)
-
-
-def test_a_try_that_was_given_up_leaves_room_for_the_next(site_latency: SiteLatency) -> None:
-    site_latency.failed(ONE.site, 0, is_connected=False)
-    site_latency.sent(ONE.site, OPEN_S)
-    site_latency.timed_out(ONE.site, KEY, sent(15.0), 1.0, OPEN_S)
-    assert order(site_latency, OPEN_S) == ["s1", "s2"]
-
-
-def test_broken_answers_open_a_breaker_only_in_a_row(site_latency: SiteLatency) -> None:
+def test_a_long_stall_keeps_no_request_away_after_20_seconds(site_latency: SiteLatency) -> None:
     for _ in range(3):
-        for _ in range(FAILURES_MAX - 1):
-            assert not site_latency.failed(ONE.site, 0, is_connected=True)
-        site_latency.reached(ONE.site)
-    for _ in range(FAILURES_MAX - 1):
-        site_latency.failed(ONE.site, 0, is_connected=True)
-    assert site_latency.failed(ONE.site, 0, is_connected=True)
+        site_latency.answered(ONE.site, KEY, sent(15.0), 60_000, 0)
+    site_latency.wait_reported(ONE.site, KEY, 60_000, 0)
+    assert [order(site_latency, now_s)[0] for now_s in (1, 20)] == ["s2", "s1"]
 
 
 def test_a_site_that_names_a_time_is_left_alone_until_then(site_latency: SiteLatency) -> None:
@@ -159,7 +135,7 @@ def test_lateness_stands_in_the_place_of_the_gossiped_queue_and_fades_into_it(si
     assert site_latency.predict(KEY, loaded, 1, 0).queue_ms == 50.0
     late(site_latency, 215.0)
     assert site_latency.predict(KEY, loaded, 1, 0).queue_ms == 210.0
-    assert 50.0 < site_latency.predict(KEY, loaded, 1, 30).queue_ms < 60.0
+    assert 50.0 < site_latency.predict(KEY, loaded, 1, 19).queue_ms < 80.0
 
 
 def test_a_site_that_answers_sooner_than_its_distance_is_nearer(site_latency: SiteLatency) -> None:
@@ -176,15 +152,15 @@ def test_near_equals_share_the_requests_and_the_worst_of_them_gets_none(site_lat
 
 def test_memory_is_bounded(site_latency: SiteLatency, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(module, "LATENESS_MAX", 8)
-    monkeypatch.setattr(module, "BREAKERS_MAX", 4)
+    monkeypatch.setattr(module, "BUSY_MAX", 4)
     rng = Random(7)
     for step in range(2000):
         site, key = SiteId(rng.randbytes(32)), rng.randbytes(32)
         site_latency.answered(site, key, sent(1.0), 2.0, step)
-        site_latency.failed(site, step, is_connected=rng.random() < 0.5)
+        site_latency.busy(site, 1.0, step)
         site_latency.busy(site, 1.0, step)
         site_latency.is_better_away(key, 100.0, 1.0)
-    sizes = [len(site_latency._lateness), len(site_latency._breakers), len(site_latency._away)]
+    sizes = [len(site_latency._lateness), len(site_latency._busy_until), len(site_latency._away)]
     assert sizes == [8, 4, 8]
 
 
@@ -220,9 +196,9 @@ def test_patience_is_longer_for_a_run_time_that_no_answer_has_shown(site_latency
 
 def test_what_was_learned_can_be_told_and_is_worth_telling_only_for_a_while(site_latency: SiteLatency) -> None:
     late(site_latency, 515.0)
-    site_latency.failed(TWO.site, 0, is_connected=False)
+    site_latency.unreachable(TWO.site, 0)
     assert (site_latency.peers_known(1.0), site_latency.pairs_known(1.0)) == (
-        (PeerKnown(TWO.site, "open", OPEN_S - 1.0),),
+        (PeerKnown(TWO.site, "open", PAUSE_S + COPY_WAIT_S - 1.0),),
         (PairKnown(ONE.site, KEY, 500.0, 0.9, 10.0, 1.0),),
     )
     site_latency.reached(TWO.site)
@@ -280,7 +256,7 @@ def test_a_conversation_returns_unless_another_site_is_clearly_better(site_laten
     for service_us, first in ((190_000, "s2"), (100_000, "s1")):
         other = replace(ONE, wait_us=0, service_us=service_us)
         assert order(site_latency, 0.0, other, knowing)[0] == first
-    site_latency.failed(knowing.site, 0.0, is_connected=False)
+    site_latency.unreachable(knowing.site, 0.0)
     assert order(site_latency, 0.0, other, knowing) == ["s1", "s2"]
 
 

@@ -99,7 +99,7 @@ export function trial(site, name) {
     element: form,
     /** Offer these versions; called again whenever they may have changed. */
     versions(rows) {
-      const serving = rows.filter((one) => one.sites.some((place) => place.state === "ready"));
+      const serving = rows.filter((one) => one.sites.some((place) => ["ready", "failing"].includes(place.state)));
       const now = JSON.stringify(serving.map((one) => one.version));
       if (now !== known) {
         const chosen = version.value;

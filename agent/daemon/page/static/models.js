@@ -12,7 +12,7 @@ const DEPLOY = "-deploy"; // no model can have this name
 const ROWS = 60;
 const LINES = 8;
 const KINDS = { onnx: "ONNX", code: "Python", language: "language model", upstream: "other server", gguf: "GGUF", pipeline: "pipeline", transformers: "transformers", library: "library for tables" };
-const STATES = { ready: "good", loading: "off", fetching: "off", waiting: "off", unloaded: "off", refused: "bad" };
+const STATES = { ready: "good", loading: "off", fetching: "off", waiting: "off", unloaded: "off", failing: "bad", refused: "bad" };
 
 export const mount = (root, site) => mountItems(root, site, showAll, (place, _, name) => (name === DEPLOY && site.isAdmin() ? deployment(place, site) : showModel(place, site, name)));
 
@@ -197,7 +197,7 @@ export function grouped(versions) {
         return other ? "o" : letter;
       })
       .join("");
-    model.trouble = [...model.letters].filter((letter) => letter === "x" || letter === "a").length;
+    model.trouble = [...model.letters].filter((letter) => "fxa".includes(letter)).length;
     if (!/[ro]/.test(model.letters) && !model.shown.is_retired) model.trouble += 1000;
   }
   return [...found.values()];

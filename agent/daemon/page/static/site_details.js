@@ -86,7 +86,7 @@ export function siteDetails(aside, name, site, near) {
     setChildren(causes, row.causes.map((one) => element("li", {}, one)));
     setFacts(facts, factsOf(row, report, problem, near()));
     const rows = report ? report.models.map((one) => [`${one.name}:${one.version}`, one.state]) : serving.map((one) => [one, "ready"]);
-    const items = rows.map(([model, how]) => element("li", {}, how === "ready" ? badge("good", model) : badge(how === "refused" ? "bad" : "off", `${model}, ${how}`)));
+    const items = rows.map(([model, how]) => element("li", {}, how === "ready" ? badge("good", model) : badge(["refused", "failing"].includes(how) ? "bad" : "off", `${model}, ${how}`)));
     setChildren(models, items.length ? items : [element("li", { class: "empty" }, "None")]);
   });
 

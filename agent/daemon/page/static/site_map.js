@@ -9,6 +9,7 @@ const WORDS = {
   o: ["good", "another version"],
   l: ["off", "loading"],
   u: ["off", "unloaded"],
+  f: ["bad", "failing"],
   x: ["bad", "refused"],
   a: ["bad", "away"],
 };
@@ -21,6 +22,7 @@ const SHAPES = {
   o: (x, y, size) => `M${x} ${y + size}h${size}v${-size}z`,
   l: (x, y, size) => square(x + size / 4, y + size / 4, size / 2),
   u: (x, y, size) => `M${x} ${y + size / 2 - 1}h${size}v2h${-size}z`,
+  f: (x, y, size) => `M${x} ${y}h${size}l${-size / 2} ${size}z`,
   x: (x, y, size) => `M${x + size / 2} ${y}l${size / 2} ${size / 2}l${-size / 2} ${size / 2}l${-size / 2} ${-size / 2}z`,
   a: (x, y, size) => `${square(x, y, size)}M${x + 1.5} ${y + 1.5}v${size - 3}h${size - 3}v${-(size - 3)}z`,
   ".": (x, y, size) => square(x + size / 2 - 0.5, y + size / 2 - 0.5, 1),

@@ -258,7 +258,7 @@ async def test_a_site_with_many_long_requests_does_not_count_as_broken(world: Wo
     world.members.call = AsyncMock(side_effect=NoFreeConnection("it is busy"))
     with pytest.raises(NoFreeConnection):
         await call(world, first)
-    assert +world.state.metrics.routing == {}
+    assert not world.state.health.detection.ejections
 
 
 async def test_a_site_that_cannot_be_connected_or_is_full_comes_last(world: World) -> None:
@@ -266,7 +266,7 @@ async def test_a_site_that_cannot_be_connected_or_is_full_comes_last(world: Worl
     world.members.call = member(side_effect=NotConnected("no"))
     with pytest.raises(NotConnected):
         await call(world, first)
-    assert +world.state.metrics.routing == {"broken": 1}
+    assert world.state.health.detection.ejections == 1
     assert [v.name for v, _ in world.forwarding.candidates(IN_DE)] == ["s2", "s1"]
     world.members.call = member(return_value=PeerResponse(200, {}, b""))
     await call(world, first)

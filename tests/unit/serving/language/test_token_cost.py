@@ -57,3 +57,12 @@ def test_a_run_without_a_time_for_its_prompt_teaches_nothing() -> None:
     before = meter.times(), meter.answer_tokens
     meter.add(RunStats(run_us=9_000_000, prompt_tokens=300, answer_tokens=2))
     assert (meter.times(), meter.answer_tokens) == before
+
+
+@pytest.mark.parametrize(("slow_runs", "expected"), [(3, (500, 2000)), (40, (50_000, 200_000))])
+def test_a_stall_is_forgotten_but_lasting_slowness_is_not(slow_runs, expected) -> None:
+    meter = TokenMeter(1_000_000)
+    for times in [TokenTimes(500, 2000)] * 5 + [TokenTimes(50_000, 200_000)] * slow_runs:
+        meter.add(ran(100, 100, times))
+    meter.forget_stall()
+    assert tuple(meter.times()) == pytest.approx(expected, rel=0.01)

@@ -10,6 +10,7 @@ import pytest
 from agent.drivers.network import model_server_client
 from agent.drivers.network.model_server_client import ModelServer
 from agent.foundation.errors import Unreachable
+from agent.serving.outlier_detection import HANGS, PATIENCE_S_UNKNOWN, PAUSE_S
 from agent.workers.upstream import server_pool
 from tests.process.certificates import certificate
 from tests.unit.drivers.small_model_server import Handler, SmallModelServer
@@ -83,6 +84,31 @@ async def test_a_server_that_answers_with_a_fault_is_named_and_fails_no_request(
         assert (found.requests, found.servers_down) == (1, ((two[0].url, why),))
         two[1].refusal = two[0].refusal
         assert await statuses(worker) == {status}
+
+
+@pytest.mark.parametrize("is_stream", [True, False])
+async def test_a_server_that_answers_500_is_set_aside_until_it_answers_a_copy(two, is_stream, virtual_clock) -> None:
+    two[0].refusal = 500, b"secret"
+    async with with_both(two[0].url, two[1].url) as worker:
+        assert await statuses(worker, 8, stream=is_stream) == {200}
+        found = await told(worker, lambda report: report.servers_down)
+        assert found.servers_down == ((two[0].url, f"the model server at {two[0].url} answers with status 500"),)
+        two[0].refusal = None
+        virtual_clock.advance(PAUSE_S)
+        assert await statuses(worker, 1, stream=is_stream) == {200}
+        await told(worker, lambda report: not report.servers_down)
+
+
+@pytest.mark.parametrize("is_stream", [True, False])
+async def test_a_request_leaves_a_server_that_hangs_but_lists_its_model(two, is_stream, virtual_clock) -> None:
+    over = threading.Event()
+    two[0].routes["/v1/chat/completions"] = lambda _: (virtual_clock.advance(PATIENCE_S_UNKNOWN), over.wait())
+    try:
+        async with with_both(two[0].url, two[1].url) as worker:
+            assert await statuses(worker, 1, stream=is_stream) == {200}
+            assert (await told(worker, lambda report: report.servers_down)).servers_down == ((two[0].url, HANGS),)
+    finally:
+        over.set()
 
 
 async def test_a_stream_moves_on_only_before_its_first_event(two) -> None:

@@ -1,0 +1,56 @@
+"""Shows the operator which models fail their requests, as the gateway has found (``serving.outlier_detection``)."""
+
+from collections.abc import Iterator
+
+from agent.daemon.core.findings import Finding, Reader, Severity
+from agent.foundation.ids import SiteId
+from agent.site.site import Site
+from agent.wire.gateway_control_messages import FailingModel, Traffic, model_key
+
+REMEDY = "atoll logs, atoll model logs and an upstream's own log have the errors; an answered request clears this"
+
+
+def why_failing(traffic: Traffic | None, site: SiteId, key: bytes) -> str:
+    """Return how a model at a site fails the requests from here; empty if it does not."""
+    for failing in () if traffic is None else traffic.failing:
+        if failing.site == site and failing.key == key and not failing.is_one_worker:
+            return _reason(failing)
+    return ""
+
+
+def failing_checks(site: Site, traffic: Traffic | None) -> Iterator[Finding]:
+    """A model that fails here is a problem. One that fails at another site is advice, since that site must act."""
+    if traffic is None or not traffic.failing:
+        return
+    names = {model_key(*version): ":".join(version) for version in site.versions.all_versions()}
+    for failing in traffic.failing:
+        if (name := names.get(failing.key)) is None:
+            continue
+        if failing.is_one_worker:
+            yield _finding("advice", f"a worker of the model {name} is set aside", failing, REMEDY)
+        elif failing.site == site.me:
+            what = f"the model {name} is failing here"
+            if failing.is_outdated:  # its alert stays open, since nothing has shown that it is over
+                yield _finding("not_measured", what, failing, REMEDY, Reader.DOCTOR)
+                yield _finding("advice", what, failing, REMEDY, ~Reader.DOCTOR)
+            else:
+                yield _finding("problem", what, failing, REMEDY)
+        elif (identity := site.identities.get(failing.site)) is not None:
+            other = identity.claims.name
+            member = site.swim.members().get(failing.site)
+            is_known_there = member is not None and failing.key in member.failing  # then that site sends the alert
+            readers = ~Reader.ALERTS if is_known_there else Reader.ALL
+            what = f"the model {name} is failing at {other}, which is set aside while another site can answer"
+            yield _finding("advice", what, failing, f"atoll doctor --site {other}", readers)
+
+
+def _finding(
+    severity: Severity, what: str, failing: FailingModel, remedy: str, readers: Reader = Reader.ALL
+) -> Finding:
+    return Finding("failing-models", severity, f"{what}: {_reason(failing)}", remedy, readers=readers, alert_key=what)
+
+
+def _reason(failing: FailingModel) -> str:
+    if failing.is_outdated:
+        return f"{failing.why}; not measured since, because it has had no request for minutes"
+    return failing.why
