@@ -111,6 +111,7 @@ nav:
       - train/predict.md
       - train/running-jobs.md
       - train/experiments.md
+      - train/model-checks.md
       - train/learning.md
       - train/quality.md
       - train/standing-jobs.md

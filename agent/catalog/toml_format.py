@@ -86,6 +86,8 @@ _JOB_KEYS_ADDED = (
     "submitted_ms",
     "repeat",
     "contract",
+    "publish_if_worse",
+    "is_start_altered",
 )
 """Omitted if they have their default, because programs compare the output of `atoll get` with earlier ones."""
 _TABLES = {name: kind for name, kind in KINDS.items() if kind.table is not None}

@@ -22,5 +22,12 @@ def test_every_number_is_a_term_but_those_that_pausing_and_cancelling_change() -
             if terms_digest(changed(replace(of, **{name: value}))) == terms_digest(JOB)
         }
 
-    assert idle(JOB, lambda one: one) == {"is_paused", "is_cancelled", "begin_by_s", "submitted_ms"}
+    assert idle(JOB, lambda one: one) == {
+        "is_paused",
+        "is_cancelled",
+        "begin_by_s",
+        "submitted_ms",
+        "publish_if_worse",
+        "is_start_altered",
+    }
     assert idle(JOB.privacy, lambda one: replace(JOB, privacy=one)) == set()
