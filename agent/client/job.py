@@ -112,9 +112,14 @@ class Job:
             if not late:
                 return
             if time.monotonic() >= give_up_at:
-                warn(f"atoll: {len(late)} sites do not serve {name}:{version} yet; see atoll model status")
+                warn(f"atoll: {len(late)} sites do not serve {name}:{version} yet; {self._explain_delay(name)}")
                 return
             time.sleep(POLL_S)
+
+    def _explain_delay(self, model: str) -> str:
+        if any(rollout.get("is_held") for rollout in self._admin.get("/1/rollouts", model=model)["rollouts"]):
+            return f"its rollout waits for a condition that is not measured, see atoll rollout status {model}"
+        return "see atoll model status"
 
     def _status_by(self, give_up_at: float) -> tuple[Json, float]:
         """Return the status and the time that its answer took; the site may be restarting."""

@@ -21,6 +21,10 @@ MARKUP = "<img src=x onerror=alert(1)><b>bold</b>"
 LABELS = {"DE": ([], ["EU"], ["DE", "FR"]), "FR": ([], ["EU"], ["DE", "FR"]), "GB": ([],)}
 """Those that allow a country; the others are in the EU."""
 WAVES = [{"passed": 2}, {"passed": 4, "trying": 6}, {"waiting": 40}]
+CHECKS = [
+    {"condition": "error_rate_max", "result": "passed", "sites": 2, "why": ""},
+    {"condition": "p99_ms_max", "result": "not_measured", "sites": 0, "why": "it takes 100 requests at one site"},
+]
 TERMS = {
     "previous": "6",
     "is_paused": False,
@@ -48,6 +52,7 @@ class SimulatedViews:
         self.shapes: list[list[int]] = []
         """Shapes of the tensors that models were asked with."""
         self.has_rollouts = True
+        self.is_held = False
         self.minute = 0
         """Figures of requests change with it."""
         self._versions: list[dict[str, Any]] = []
@@ -134,6 +139,8 @@ class SimulatedViews:
             "previous": "6",
             "established": "6",
             "is_stopped": False,
+            "is_held": self.is_held,
+            "checks": CHECKS,
             "terms": TERMS,
             "waves": [sites[:2], sites[2:]],
             "counts": in_short([sites[:2], sites[2:]]),

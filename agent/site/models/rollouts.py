@@ -113,6 +113,8 @@ class Rollouts:
         self._fitting: set[str] = set()
         """The models whose new version this site has the means to serve."""
         self._meters: dict[bytes, Meter] = {}
+        self._passed: set[bytes] = set()
+        """The rollouts in which some site has passed. A site stops reporting that when its replica moves away."""
         self._crashed: dict[bytes, str] = {}
         self._checked_at = -LOOK_INTERVAL_S
         self._peers_seen = 0
@@ -316,6 +318,7 @@ class Rollouts:
         followed: set[str] = set()
         self._peers_seen = 0
         self._fitting.clear()
+        self._note_passed(placed)
         for one in placed:
             deployment = one.deployment
             if not is_rollout(deployment):
@@ -353,6 +356,12 @@ class Rollouts:
         self._index.changed_for_rollouts.clear()
         self._forget_counts()
         return writes
+
+    def _note_passed(self, placed: Sequence[Placement]) -> None:
+        running = {rollout_id(placement.deployment) for placement in placed if is_rollout(placement.deployment)}
+        self._passed.update(part.id for part in self.parts.values() if part.state.stage in GONE_ON)
+        self._passed.update(id_ for id_ in running - self._passed if self._index.stages(id_).intersection(GONE_ON))
+        self._passed &= running
 
     def _drop_unloadable_previous(self) -> None:
         for version in self.own.looked_back_at():
@@ -415,7 +424,7 @@ class Rollouts:
         item = self._site_models.items.get(key)
         tested = item.tested if item is not None and state in ("ready", "refused") else NO_CONDITIONS
         why_no_accuracy = "" if placed.model is None else self._site_models.why_no_accuracy(placed.model)
-        has_passed = not self._index.stages(part.id).isdisjoint(GONE_ON)
+        has_passed = part.id in self._passed
         return LocalVersion(state, reason, self._total(key), self._total(former), tested, why_no_accuracy, has_passed)
 
     def _after_comparison(self, deployment: Deployment, part: SiteRollout, here: LocalVersion) -> LocalVersion:

@@ -439,6 +439,18 @@ async def test_a_rollout_that_begins_moves_nothing(browser: Chromium, page: Simu
 
 
 @with_few_sites
+async def test_a_rollout_shows_what_is_not_measured_and_can_be_let_pass(browser, page):
+    page.views.is_held = True
+    await page.open("models/model-11")
+    await browser.until("document.body.innerText.includes('waits for a measurement')")
+    assert "p99_ms_max not measured it takes 100 requests" in await browser.run("document.body.textContent")
+    await browser.click("p > button.for-admins")
+    await browser.click("dialog .primary")
+    await browser.choose_file("#signing-key", page.key)
+    await browser.until("told.includes('The version may pass unmeasured')")
+
+
+@with_few_sites
 async def test_a_job_is_followed_and_cancelled(browser: Chromium, page: SimulatedPage) -> None:
     await page.open("training")
     await browser.until("document.querySelectorAll('tbody tr').length === 30")

@@ -3,7 +3,7 @@
 import pytest
 from daemon_cluster import wait_for
 from nat_networks import NEEDS_ROUTERS, internet
-from network_scenarios import all_meet, all_train, answers, push_doubling, with_data
+from network_scenarios import ROOT, all_meet, all_train, answers, push_doubling, with_data
 from released_sites import ReleasedSite, released_program
 from rounds_faults import view
 
@@ -54,6 +54,24 @@ def test_an_upgraded_hub_and_a_released_shop_serve_train_and_report_to_each_othe
     wait_for(lambda: shop.admin.post("/1/sites/hub/report"), 60, "the hub reports", sites)
 
 
+def has_ended_rollout(site):
+    return site.get("/1/rollouts", model="both")["rollouts"][0]["here"]["stage"] == "ended"
+
+
+def test_an_upgraded_hub_follows_a_released_shop_that_does_not_say_what_it_has_measured(sites):
+    hub, _ = sites
+    push = ("model", "push", str(ROOT / "examples/double.onnx"), "--name", "both", "--everywhere", "--no-check")
+    hub.cli(*push, "--version", "1")
+    (hub.folder / "terms.toml").write_text(
+        '[deployment.both]\nversion = "1"\n[deployment.both.rollout]\nobserve_s = 1\n'
+        'error_rate_max = 0.01\naccuracy_min = 0.9\nholdout = "nowhere"\n'
+    )
+    assert "all others follow: shop" in hub.cli("apply", str(hub.folder / "terms.toml")).stderr
+    hub.cli(*push, "--version", "2")
+    wait_for(lambda: all(map(has_ended_rollout, sites)), 60, "the rollout ends", sites)
+    assert "accuracy_min: not measured" in hub.cli("rollout", "status").stdout
+
+
 def test_an_upgraded_shop_has_its_model_job_and_audit_log_without_the_hub(sites, job_of_both_releases):
     hub, shop = sites
     job = job_of_both_releases["id"]
@@ -62,6 +80,7 @@ def test_an_upgraded_shop_has_its_model_job_and_audit_log_without_the_hub(sites,
     shop.upgrade()
     assert is_upgraded(shop)
     answers(shop, shop)
+    assert has_ended_rollout(shop), "the upgrade takes back no version"
     after = wait_for(lambda: view(shop, job), 30, "the job is listed", [shop])
     assert (after["state"], after["round"]) == ("finished", before["round"])
     hub.start().wait_ready()

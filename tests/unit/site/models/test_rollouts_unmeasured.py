@@ -8,7 +8,7 @@ from agent.catalog.rollout import with_waiver
 from agent.catalog.rollout_gates import BOUNDS_S, RequestCounts
 from agent.catalog.rollout_observation import NO_OBSERVATION
 from agent.daemon.models.rollout_status import AdminRollouts
-from agent.site.site_events_and_effects import LoadMeasured, ModelFailed, Reconfigured
+from agent.site.site_events_and_effects import DrainRequested, LoadMeasured, ModelFailed, Reconfigured
 from agent.wire.gateway_control_messages import model_key
 from tests.unit.site.models.test_rollouts import NEW, TERMS, Six, default
 from tests.unit.site.sites_of_one_cluster import deployment, remembered
@@ -79,6 +79,19 @@ def test_the_last_site_goes_first_when_its_operator_allows_the_test():
     six.world.run(25)
     assert six.stages() == ["ENDED"] * 6
     assert results(first)["accuracy_min"] == ("passed", 1)
+
+
+def test_a_replica_that_has_passed_may_move_to_a_site_that_cannot_measure():
+    six = Six()
+    six.submit(replace(deployment("2"), replicas=1, rollout=ACCURATE))
+    six.world.run(15)
+    (holder,) = (node for node in six.nodes if node.stage("2") == "ready")
+    others = [node for node in six.nodes if node is not holder]
+    forbid(others)
+    six.world.feed(holder, DrainRequested(True))
+    six.world.run(20)
+    assert {default(node) for node in others} == {"2"}
+    assert not alerts(six)
 
 
 def test_a_failed_test_is_named_at_all_sites():
