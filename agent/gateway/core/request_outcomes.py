@@ -11,16 +11,18 @@ from dataclasses import dataclass
 from typing import Final
 
 from agent.drivers.system.clock import monotonic_s
-from agent.foundation.errors import AtollError
+from agent.foundation.errors import AtollError, Unreachable
 from agent.foundation.read_only_dataclass import read_only
 from agent.gateway.core.inference_dataclasses import InferenceRequest, InferenceResponse, extended_deadline
 from agent.serving.error_responses import (
     CANCELLED,
     CLIENT_ERROR,
     SERVER_ERROR,
+    UNAVAILABLE,
     RequestLost,
     deadline_exceeded,
     error_message,
+    is_memory_shortage,
     status_of,
 )
 from agent.serving.request_endings import Ending, ending_of
@@ -31,6 +33,24 @@ from agent.wire.gateway_control_messages import KnownModel
 EARLY_S_MAX: Final = 0.5
 EARLY_SHARE_MAX: Final = 0.1
 """A caller that leaves so shortly before the deadline has timed out: its own clock has started sooner."""
+
+
+class Declined(Unreachable):
+    """An error response for which others were asked in vain. The client gets 503, even if a model has failed."""
+
+    def __init__(self, what: str, *, why: str, response: InferenceResponse) -> None:
+        super().__init__(what, why=why)
+        self.failure_status = _find_hidden_failure(response)
+
+
+def _find_hidden_failure(response: InferenceResponse) -> int:
+    """Return the status for a failure that an error response presents as an overload; otherwise 0.
+
+    A version that always lacks memory must not pass its rollout.
+    """
+    if response.status == UNAVAILABLE and is_memory_shortage(response.body):
+        return SERVER_ERROR
+    return response.work.error_status
 
 
 @read_only
@@ -138,6 +158,7 @@ class RequestOutcome:
                 self.usage = NO_USAGE.plus(work)
 
         if response.status >= CLIENT_ERROR:
+            self.status = _find_hidden_failure(response) or response.status
             is_failure = response.status >= SERVER_ERROR or self.has_begun
             self.error = error_message(response.body) if is_failure else ""
             return
@@ -156,7 +177,9 @@ class RequestOutcome:
 
     def fail(self, error: AtollError) -> None:
         """Take the error that ends the request."""
-        if self.status < CLIENT_ERROR:
+        if isinstance(error, Declined) and error.failure_status:
+            self.status = error.failure_status
+        elif self.status < CLIENT_ERROR:
             self.status = status_of(error)
         self.error = str(error)
         self.is_lost |= isinstance(error, RequestLost)
@@ -194,7 +217,7 @@ class Measurement:
             outcome.model = self.request.routing.model  # a stand-in may have taken over
         if error is not None:
             self._note_exception(error)
-        outcome.ending = ending_of(outcome.status, is_broken=outcome.is_broken)
+        outcome.ending = ending_of(outcome.status, is_broken=outcome.status >= CLIENT_ERROR and outcome.is_broken)
         if outcome.status < SERVER_ERROR and outcome.ending is Ending.FAILED:
             outcome.status = SERVER_ERROR
         self._record(outcome)

@@ -46,6 +46,7 @@ from agent.gateway.core.peer_calls import (
     PeerClient,
     PeerResponse,
 )
+from agent.gateway.core.request_outcomes import Declined
 from agent.gateway.core.request_recorder import Audited, RequestRecorder
 from agent.gateway.core.shared_state import SiteState
 from agent.gateway.forwarding import failover
@@ -91,13 +92,13 @@ TRIALS_MAX = 4
 Send = Callable[[RoutingRequest, Eligibility], Awaitable[InferenceResponse]]
 
 
-class ForwardDeclined(Unreachable):
+class ForwardDeclined(Declined):
     """The other site answered that it does not take the request."""
 
     def __init__(self, name: str, response: InferenceResponse) -> None:
         """``name``: the site's name."""
         why = error_message(response.body)[:300]
-        super().__init__(f"site {name} did not take the request", why=why)
+        super().__init__(f"site {name} did not take the request", why=why, response=response)
         self.status = response.status
 
 

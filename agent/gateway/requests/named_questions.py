@@ -8,7 +8,7 @@ from agent.gateway.core.shared_state import SiteState
 from agent.gateway.requests.inference import InferenceHandler
 from agent.gateway.requests.metadata import ServerMetadata
 from agent.routing.site_eligibility import RoutingRequest
-from agent.serving.error_responses import OK, error_message, error_of
+from agent.serving.error_responses import OK
 from agent.serving.form_data import FormField
 from agent.serving.named.model_names import load_version
 from agent.serving.named.questions import Message, Question
@@ -47,6 +47,8 @@ class NamedQuestions:
             while True:
                 if not isinstance(step, Message):
                     of_code, reply = await self._ask_code(question, asked, step)
+                    if of_code.status != OK:
+                        return of_code, None
                     answered, step = answered or of_code, steps.send(reply)
                     continue
                 asked.header, asked.body = str(step.json_bytes), step.body
@@ -72,7 +74,7 @@ class NamedQuestions:
             replace(asked, routing=routing, header=str(json_bytes), body=body, idempotency_key=None)
         )
         if answered.status != OK:
-            raise error_of(answered.status, error_message(answered.body))
+            return answered, b""
         return answered, plain_response(answered.body, answered.json_bytes, signature).body
 
     def _routing(self, question: Question, asked: InferenceRequest) -> RoutingRequest:

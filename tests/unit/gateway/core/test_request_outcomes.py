@@ -12,10 +12,11 @@ from agent.drivers.system.clock import monotonic_s
 from agent.foundation.errors import Unreachable
 from agent.gateway.core.inference_dataclasses import InferenceRequest, InferenceResponse
 from agent.gateway.core.metrics import VersionCounts
-from agent.gateway.core.request_outcomes import Usage
+from agent.gateway.core.request_outcomes import Declined, Usage
 from agent.gateway.core.request_recorder import RequestRecorder
 from agent.gateway.core.shared_state import SiteState
 from agent.routing.site_eligibility import RoutingRequest
+from agent.serving.error_responses import MemoryShortage, error_body
 from agent.serving.request_endings import Ending
 from agent.serving.shared_memory_doorbell import RunStats
 from agent.wire.gateway_control_messages import KnownModel, model_key
@@ -151,6 +152,14 @@ def test_a_stream_fails_if_it_breaks_and_keeps_its_tokens_however_it_ends(state,
 
 def test_a_run_that_is_cancelled_at_its_deadline_has_hung(state):
     assert play(start_run(state, left_s=0), [piece(1), asyncio.CancelledError]).ending is Ending.HUNG
+
+
+@pytest.mark.parametrize(("code", "ending"), [("", Ending.OVERLOADED), (MemoryShortage.code, Ending.FAILED)])
+def test_lack_of_memory_is_a_failure_and_no_overload(state, code, ending):
+    response = InferenceResponse(503, error_body("no", code), None, "home")
+    assert play(start_run(state), [response]).ending is ending
+    request = RequestRecorder(state, Mock()).request("r-1", "camera")
+    assert play(request, [Declined("no", why="", response=response)]).ending is ending
 
 
 def test_a_keepalive_is_not_the_first_token(state):
