@@ -36,6 +36,10 @@ class Notation(IntFlag):
     MONTH_FIRST = 512
     LARGE_INTEGERS = 1024
     """The rows of a push had whole numbers up to the thousands, so ``12.500`` is hardly twelve and a half."""
+    SMALL_FRACTIONS = 2048
+    """They had fractions and nothing from 1000 up, so ``12,500`` is hardly 12500."""
+    NO_SHARES = 4096
+    """They had numbers well above 1, so ``35 %`` may mean 35."""
 
 
 NUMBER_RIVALS: Final = (POINT, COMMA)
@@ -133,7 +137,8 @@ def choose_for_points(shown: Collection[Reading], trained: int, separator: str) 
         return None
     if trained & Notation.COMMA and not had_groups:  # such data do not tell what a point means
         trained &= Notation.UNKNOWN
-    if separator != ";" and COMMA not in shown and not had_groups and not trained & Notation.UNKNOWN:
+    are_points_usual = separator != ";" or trained & Notation.SMALL_FRACTIONS
+    if are_points_usual and COMMA not in shown and not had_groups and not trained & Notation.UNKNOWN:
         return POINT
     return choose_reading(NUMBER_RIVALS, Notation.NONE, shown, trained, separator)
 
@@ -144,6 +149,8 @@ def choose_for_commas(shown: Collection[Reading], trained: int, separator: str) 
     Beside semicolons, a ``2.1`` in another column is more likely a version than a sign that this means 5125.
     Cells between tabs are pasted from any spreadsheet, so there ``50,000`` may be the training data's ``50.000``.
     """
+    if trained & Notation.SMALL_FRACTIONS and separator == ";" and POINT not in shown:
+        return COMMA
     reading = choose_reading(NUMBER_RIVALS, Notation.NONE, shown, trained, separator)
     if reading is POINT and separator == ";" and not trained & Notation.POINT_BESIDE_SEMICOLONS:
         return None

@@ -18,7 +18,7 @@ DIGITS_MIN: Final = 3
 TOLERANCE: Final = 1e-5
 """Relative; it covers the rounding of float32."""
 _NAME: Final = re.compile(
-    r"(?:(?:grand )?totals?|totale|totaal|totalt|total général|sum|summe|summa|suma|somme|somma|soma"
+    r"(?:(?:grand |sub|sous-)?totals?|totaux|totale|totaal|totalt|total général|sum|summe|summa|suma|somme|somma|soma"
     r"|gesamt(?:summe|ergebnis)?|insgesamt|ergebnis|razem|итого|合计|总计|合計|합계) ?:?"
 )
 

@@ -91,7 +91,7 @@ class ModelCalls:
             return []
         batches = []
         ask = partial(self._ask_batch, partial(self._send_columns, self._model))
-        with closing(ask_ahead(ask, _split(table, batch_rows(names)))) as asked:
+        with closing(ask_ahead(ask, self._split(table, batch_rows(names)))) as asked:
             for batch in chain.from_iterable(asked):
                 batches.append(batch)
                 progress.add(len(batch.rows), time.monotonic())
@@ -116,14 +116,30 @@ class ModelCalls:
             return batches
         return unified
 
+    def _split(self, table: Any, rows: int) -> Iterator[Any]:
+        if len(table) > rows:
+            self._check_divisible(f"a request takes {rows:,} rows")
+        return (table.iloc[start : start + rows] for start in range(0, len(table), rows))
+
+    def _check_divisible(self, cause: str) -> None:
+        names = read_names(self._notes.get(NOTE, ""))
+        if names is not None and names.mixes_rows:
+            raise UsageError(
+                "dividing the rows would change their answers",
+                why=f"{cause}, and the model's answer for a row depends on the other rows of its request",
+                mend="divide them yourself, and ask for each part",
+            )
+
     def _ask_by_record(self, table: Any, progress: RowProgress) -> Any:
         answers: list[Any] = []
-        for batch in _split(table, BATCH_ROWS_MAX):
+        for batch in self._split(table, BATCH_ROWS_MAX):
             answers += chain.from_iterable(self._ask_batch(self._send_records, batch))
             progress.add(len(batch), time.monotonic())
         return frames.of_answers(answers)
 
     def _ask_each(self, table: Any, requests: Sequence[object], keys: Sequence[object], progress: RowProgress) -> Any:
+        if len(table) > 1:
+            self._check_divisible("each row with an id or a person is a request of its own")
         answers = []
         for label, row, request, key in zip(table.index, _rows(table), requests, keys, strict=True):
             try:
@@ -210,6 +226,7 @@ class ModelCalls:
             if found := re.match(r"row (\d+): ", error.why):  # the site counts within the batch
                 raise _about_row(error, table.index[int(found[1]) - 1], error.why[found.end() :]) from None
             raise
+        self._check_divisible("they are too large for one request")
         half = len(table) // 2
         return [*self._ask_batch(send, table.iloc[:half]), *self._ask_batch(send, table.iloc[half:])]
 
@@ -242,10 +259,6 @@ class ModelCalls:
 
 def _has_texts(array: Any) -> bool:
     return array.dtype.kind in "OU" and any(isinstance(cell, str) for cell in array.flat)
-
-
-def _split(table: Any, rows: int) -> Iterator[Any]:
-    return (table.iloc[start : start + rows] for start in range(0, len(table), rows))
 
 
 def _check_size(body: bytes, table: Any) -> None:

@@ -83,7 +83,7 @@ def read_csv(body: bytes, reader: RowReader, stated: int = 0) -> Columns:
     values: dict[str, Sequence[Any]] = dict(written)
     for name, column in columns.items():
         if not is_unicode and name in texts:
-            _check_letters(column, written[name], table.lines)
+            _check_letters(column, written[name], table.lines, "".join(columns))
         values[name] = read_written(column, written[name], value_reader)
     _check_total([values[name] for name, column in columns.items() if column.type in (NUMBER, INTEGER)], table)
     return values
@@ -134,11 +134,12 @@ def _name_columns(table: TextTable, reader: RowReader) -> dict[str, Sequence[str
     return named
 
 
-def _check_letters(column: Column, cells: Sequence[str], lines: Sequence[int]) -> None:
-    """In a file that is not Unicode, only a known class proves that its letters were decoded rightly."""
+def _check_letters(column: Column, cells: Sequence[str], lines: Sequence[int], headings: str) -> None:
+    """In a file that is not Unicode, only a known class or heading proves that its letters were decoded rightly."""
+    proven = dict.fromkeys(map(ord, headings))
     classes = set(map(column_name, column.classes))
     for line, cell in zip(lines, cells, strict=True):
-        if not cell.isascii() and column_name(cell) not in classes:
+        if not cell.translate(proven).isascii() and column_name(cell) not in classes:
             raise UsageError(
                 f"line {line} of the CSV: {cell!r:.60} may be other letters",
                 why="the file does not tell its code page",
@@ -148,8 +149,8 @@ def _check_letters(column: Column, cells: Sequence[str], lines: Sequence[int]) -
 
 def _check_total(columns: Sequence[Sequence[Any]], table: TextTable) -> None:
     filled = sum(bool(cells[-1].strip()) for cells in table.columns)
-    is_lone_cell = filled == 1 and len(table.columns) > 1
-    sums_min = 1 if is_lone_cell else COLUMNS_SUMMED_MIN
+    is_half_empty = 2 * filled <= len(table.columns)
+    sums_min = 1 if is_half_empty else COLUMNS_SUMMED_MIN
     ending = [values for values in columns if isinstance(values[-1], float)]
     numbers = ([value if isinstance(value, float) else nan for value in values] for values in ending)
     if ends_with_bare_total(numbers, sums_min) and any(is_beyond_chance(values[-1]) for values in ending):

@@ -73,9 +73,13 @@ class Column:
 
     @cached_property
     def code_width(self) -> int:
-        """The length of its classes of digits if they all have the same, as postcodes do; otherwise 0."""
-        widths = {len(name) for name in self.classes if name.isdecimal()}
-        return widths.pop() if len(widths) == 1 else 0
+        """The length of its shortest class of digits, to which zeros fill codes such as postcodes."""
+        return min((len(name) for name in self.classes if name.isdecimal()), default=0)
+
+    @cached_property
+    def has_padded_codes(self) -> bool:
+        """Whether it has a class such as 01."""
+        return any(name.isdecimal() and name.startswith("0") and name != "0" for name in self.classes)
 
     @cached_property
     def numbers(self) -> ClassNumbers:
@@ -173,6 +177,8 @@ class ModelNames:
     """The numbers of an answer are not rounded to the digits of float32."""
     has_text_labels: bool = False
     """The library's own labels are texts, even if they look like numbers."""
+    mixes_rows: bool = False
+    """The answer for a row depends on the other rows of its request, so a client must not divide a table."""
 
     @cached_property
     def fields(self) -> list[tuple[tuple[str, ...], str, tuple[str, ...]]]:
@@ -305,6 +311,7 @@ def read_names(note: str) -> ModelNames | None:
             class_type=str(found.get("class_type", "")),
             keeps_digits=bool(found.get("keeps_digits")),
             has_text_labels=bool(found.get("has_text_labels")),
+            mixes_rows=bool(found.get("mixes_rows")),
         )
         return names if _is_consistent(names) else None
     except (AttributeError, LookupError, TypeError, ValueError, zlib.error):

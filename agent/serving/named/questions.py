@@ -407,11 +407,21 @@ class _Body:
             return None
         if isinstance(value, list):
             return value if {*map(type, value)} == {dict} else [*map(self._row, value)]
+        if self._is_saved_frame(value):
+            raise UsageError("the JSON has no records", mend='with pandas, use to_json(orient="records")')
         if self._are_columns(value):
             if len({*map(len, value.values())}) > 1:
                 raise UsageError("the columns have different lengths", mend="send null for a value that is not known")
             return ByColumn(value)
         return self._row(value)
+
+    def _is_saved_frame(self, value: Any) -> bool:
+        """Whether it is a DataFrame as ``to_json`` writes it by default, or with ``orient="split"``."""
+        if not isinstance(value, dict) or len(self._names.columns) <= 1 or IMAGE in self._names.column_types:
+            return False
+        if "columns" in value and "data" in value:
+            return not RowReader(self._names).knows("columns")
+        return {*map(type, value.values())} == {dict}
 
     def _are_columns(self, value: Any) -> bool:
         """Whether it has a list of cells for each column. For an image, a list would be its bytes."""

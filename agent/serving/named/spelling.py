@@ -6,16 +6,23 @@ from typing import Any, Final
 
 WITHOUT_ZONE: Final = "without"
 WITH_ZONE: Final = "with"
+TIME_FORMATS: Final = ("%Y-%m-%d", "%Y-%m-%d %H:%M:%S", "%Y-%m-%dT%H:%M:%S", "%Y-%m-%d %H:%M", "%Y-%m-%dT%H:%M")
 
 
 @dataclass(frozen=True, slots=True)
 class Spelling:
-    """The first five fields describe categories that the library gets as texts."""
+    """All but the last two fields describe categories that the library gets as texts."""
 
     is_trimmed: bool = False
     """None has blanks around it."""
     digits: int = 0
     """Those that are whole numbers are filled with zeros to this length; 0 if there are none."""
+    bare_digits: int = 0
+    """The length of the shortest whole number if none begins with a zero; otherwise 0."""
+    truth_words: tuple[str, ...] = ()
+    """How false and true are written, if the column has nothing else."""
+    time_format: str = ""
+    """For ``strftime``, if all are dates or times in ISO 8601."""
     words_like_gaps: tuple[str, ...] = ()
     """Those that look like a missing value, such as ``NA`` for Namibia."""
     has_float_texts: bool = False
@@ -33,9 +40,13 @@ UNKNOWN_SPELLING: Final = Spelling()
 
 def read_spelling(found: Mapping[str, Any]) -> Spelling:
     """Return the spelling in a column's JSON; raises ``TypeError`` or ``ValueError``."""
+    time_format = found.get("time_format", "")
     return Spelling(
         is_trimmed=bool(found.get("is_trimmed")),
         digits=int(found.get("digits", 0)),
+        bare_digits=int(found.get("bare_digits", 0)),
+        truth_words=tuple(map(str, found.get("truth_words", ()))),
+        time_format=time_format if time_format in TIME_FORMATS else "",
         words_like_gaps=tuple(map(str, found.get("words_like_gaps", ()))),
         has_float_texts=bool(found.get("has_float_texts")),
         doubts_gap_words=bool(found.get("doubts_gap_words")),

@@ -5,9 +5,9 @@ from collections.abc import Sequence
 from datetime import datetime
 from typing import Any, Final
 
-from agent.bundles.cell_values import END, OTHERS, composed
+from agent.bundles.cell_values import END, OTHERS, TRUTH, composed
 from agent.bundles.column_values import TWO_MEANINGS, AmbiguousCell, ValueReader
-from agent.bundles.notation import parse_notation
+from agent.bundles.notation import Notation, parse_notation
 from agent.bundles.number_and_date_parsing import POINT
 from agent.foundation.errors import UsageError
 from agent.serving.named.model_names import CLASS, DATE, INTEGER, NUMBER, Column
@@ -15,6 +15,9 @@ from agent.serving.named.model_names import CLASS, DATE, INTEGER, NUMBER, Column
 MISSING_IN_PANDAS: Final = frozenset(("NA", "N/A", "n/a", "#N/A", "<NA>", "NaN", "nan", "NULL", "null", "None"))
 """A pushed model was fitted on what pandas had read, where ``?`` or ``-`` is a category like any other."""
 _ISO_TIMES: Final = re.compile(rf"(?:\d{{4}}-\d\d-\d\d(?:[T ]\d\d:\d\d(?::\d\d)?Z?)?(?:{END}|\Z))++", re.ASCII)
+_ISO_DATE: Final = re.compile(r"\d{4}-\d\d-\d\d")
+_SPACED_NUMBER: Final = re.compile(r"[1-9][0-9]{0,2}(?:\s[0-9]{3}){1,5}")
+_PADDED_NUMBER: Final = re.compile(r"0{1,17}([1-9][0-9]{0,17}|0)")
 _WHOLE_NUMBER: Final = re.compile(r"(0|[1-9][0-9]{0,17})(?:[.,]0)?")
 _FLOAT: Final = re.compile(r"-?(?:0|[1-9][0-9]{0,14})(?:,[0-9]{1,15})?")
 _PARAMETER: Final = re.compile(r';\s*(decimal|dates)\s*=\s*"?([^;"\s]*)')
@@ -33,11 +36,14 @@ def read_written(column: Column, cells: Sequence[str], reader: ValueReader) -> S
     """
     try:
         if column.type in (NUMBER, INTEGER):
+            _check_percent_signs(column, cells)
             return reader.read_numbers(cells, column.notation)
         if column.type == DATE:
             return _read_dates(column, cells, reader)
         if column.type == CLASS:
             return _read_classes(column, cells, reader)
+        if column.spelling.time_format:
+            cells = _respell_times(column, cells, reader)
     except AmbiguousCell as error:
         where = f"row {error.row + 1}: " if len(cells) > 1 else ""
         words = "dates=dmy or dates=mdy" if error.is_date else "decimal=point or decimal=comma"
@@ -50,6 +56,31 @@ def read_written(column: Column, cells: Sequence[str], reader: ValueReader) -> S
         spellings = {cell: _respell_text(column, cell) for cell in set(cells)}
         return [spellings[cell] for cell in cells]
     return cells
+
+
+def _check_percent_signs(column: Column, cells: Sequence[str]) -> None:
+    if column.notation & Notation.NO_SHARES and "%" in "".join(cells):
+        raise UsageError(
+            f"column {column.name!r}: a number with a percent sign has two meanings",
+            why="35 % is 0.35, but the model's rows had numbers above 2 there",
+            mend="write the number as those rows did, without the sign",
+        )
+
+
+def _respell_times(column: Column, cells: Sequence[str], reader: ValueReader) -> list[str]:
+    """A spreadsheet saves the text 2024-12-05 as 05/12/2024, which pandas would take for 12 May."""
+    texts = []
+    for cell, time in zip(cells, reader.read_times(cells), strict=True):
+        if time is None or _ISO_DATE.match(cell):
+            texts.append(cell)
+        elif isinstance(time, datetime) and time.tzinfo is None:
+            texts.append(time.strftime(column.spelling.time_format))
+        else:
+            raise UsageError(
+                f"column {column.name!r}: expected a date such as 2024-12-31, given {cell!r:.60}",
+                mend="send any other text as JSON",
+            )
+    return texts
 
 
 def _read_dates(column: Column, cells: Sequence[str], reader: ValueReader) -> Sequence[str | None]:
@@ -81,12 +112,17 @@ def _respell_category(column: Column, cell: str) -> str | None:
         return text
     if text in MISSING_IN_PANDAS:
         return None
+    if text.lower() in TRUTH:
+        return _respell_truth(text, column.classes)
     if column.has_mixed_codes:
         return text
     number = _restore_whole_number(text)
     spellings = [_restore_float(text), str(number)]
     if isinstance(number, int):
         spellings.append(str(number).zfill(column.code_width))
+    padded = _PADDED_NUMBER.fullmatch(text)
+    if padded and not column.has_padded_codes:  # pandas has read the codes as numbers before they became texts
+        spellings += [padded[1], _restore_float(padded[1])]
     return next((spelling for spelling in spellings if spelling in column.exact_numbers), text)
 
 
@@ -100,9 +136,27 @@ def _respell_text(column: Column, cell: str) -> str | int | None:
                 mend="leave a missing cell empty; send a category as JSON, or push the model with rows that have it",
             )
         return None
+    if text.lower() in TRUTH:
+        return _respell_truth(text, column.spelling.truth_words)
+    padded = _PADDED_NUMBER.fullmatch(text)
+    if padded and 0 < column.spelling.bare_digits <= len(padded[1]):
+        raise UsageError(
+            f"column {column.name!r}: the model may know {text!r} as {padded[1]!r}",
+            why="its rows had such codes only without leading zeros",
+            mend="leave out the zeros; if they belong to the category, send it as JSON",
+        )
     if column.spelling.has_float_texts:
         return _restore_float(text)
-    return _restore_whole_number(text) if column.spelling.digits else text
+    if column.spelling.digits:
+        return _restore_whole_number(text)
+    return text
+
+
+def _respell_truth(text: str, categories: Sequence[str]) -> str:
+    """A spreadsheet saves the category True as TRUE or VRAI."""
+    meant = TRUTH[text.lower()]
+    alike = [category for category in categories if TRUTH.get(category.lower()) == meant]
+    return alike[0] if len(alike) == 1 else text
 
 
 def _restore_float(text: str) -> str:
@@ -114,5 +168,7 @@ def _restore_float(text: str) -> str:
 
 def _restore_whole_number(text: str) -> str | int:
     """A spreadsheet saves the postcode 01067 as 1067, and pandas as 1067.0. JSON would have a number for these."""
+    if _SPACED_NUMBER.fullmatch(text):
+        return int("".join(text.split()))
     found = _WHOLE_NUMBER.fullmatch(text)
     return int(found[1]) if found else text

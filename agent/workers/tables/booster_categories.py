@@ -2,7 +2,7 @@
 
 import json
 import re
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from itertools import pairwise
 from typing import Any, Final
 
@@ -35,6 +35,10 @@ def _read_stored(column: TableColumn, stored: Mapping[str, Any]) -> Any:
         return np.array(values, _INTEGERS[stored["type"]])
     text = bytes(value % 256 for value in values)
     is_named = bool(text) and text.isascii()
+    if text and not is_named:
+        names = _complete_names(text, stored["offsets"], column.stated or column.seen)
+        if names:
+            return names
     if column.stated and not (is_named and column.has_categories):  # a few rows may lack some categories
         count = len(stored.get("offsets", ())) - 1
         if column.has_categories and len(column.stated) < count:
@@ -48,6 +52,26 @@ def _read_stored(column: TableColumn, stored: Mapping[str, Any]) -> Any:
         why = "XGBoost cuts off names that are not ASCII" if values else "only XGBoost 3.1 and later saves them"
         raise UsageError(f"the model does not name the categories of {column.name!r}", why=why, mend=_STATE)
     return [text[start:end].decode() for start, end in pairwise(stored["offsets"])]
+
+
+def _complete_names(text: bytes, offsets: Sequence[int], known: Iterable[Any]) -> list[str]:
+    """XGBoost counts characters but saves as many bytes, so the last names lack their ends. Find those among ``known``.
+
+    Return nothing if one stays open.
+    """
+    letters = text.decode(errors="ignore")
+    unplaced = set(map(str, known))
+    names = []
+    for start, end in pairwise(offsets):
+        name = letters[start:end]
+        if len(name) < end - start:
+            fitting = [other for other in unplaced if len(other) == end - start and other.startswith(name)]
+            if len(fitting) != 1:
+                return []
+            name = fitting[0]
+        unplaced.discard(name)
+        names.append(name)
+    return names
 
 
 def read_feature_ranges(booster: Any) -> list[str]:

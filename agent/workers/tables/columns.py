@@ -1,6 +1,6 @@
 """The columns of a model, with what the conversion finds out about them."""
 
-from collections.abc import Sequence
+from collections.abc import Collection, Sequence
 from dataclasses import dataclass, field
 from numbers import Real
 from typing import Any, Final
@@ -31,6 +31,8 @@ class TableColumn:
     """The categories that the user has named, in the order of their codes."""
     has_categories: bool | None = None
     """What the user's rows show; None if there are none, or their file has no types."""
+    seen: Collection[str] = ()
+    """The texts that the user's rows have in it."""
     categories: dict[str, Any] = field(default_factory=dict)
     """What the original gets for each class of a request; empty for numbers."""
     dtype: Any = float

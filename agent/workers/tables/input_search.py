@@ -129,6 +129,7 @@ def _note_categories(column: TableColumn, cells: Any) -> None:
     if cells.dtype == CATEGORY:
         column.stated = cells.cat.categories.tolist()
     column.has_categories = cells.dtype == CATEGORY or _has_texts(cells)
+    column.seen = {cell for cell in cells if isinstance(cell, str)}
 
 
 def _has_texts(cells: Any) -> bool:

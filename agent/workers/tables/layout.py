@@ -220,6 +220,8 @@ class Layout:
     answers: AnswerForm
     missing: float | None = None
     """See ``Predictor``."""
+    mixes_rows: bool = False
+    """See ``ModelNames``."""
 
     def add_types(self, names: ModelNames) -> ModelNames:
         """Have the note of a converted model read numbers and write answers as that of the library does."""

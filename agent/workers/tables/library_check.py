@@ -68,6 +68,8 @@ def ask_directly(model: Any, sample: Sample, options: TableOptions) -> Sample:
     predictor = Predictor(model, options.missing)
     with _explain("the model does not answer your rows", "give rows that its predict takes without their index"):
         form, frame = find_inputs(model, sample, options, [])
+        if sample.texts is not None:  # CSV does not keep this type, without which a booster takes no categories
+            frame = frame.astype({column.label: CATEGORY for column in form.columns if column.dtype == CATEGORY})
         predictor.find_targets(fill_container(frame, form.container))
         return add_answers(sample, predictor, fill_container(frame, form.container))
 
@@ -100,9 +102,16 @@ def check_library(model: Any, sample: Sample | None, options: TableOptions) -> C
         form = _mark_integers(form, predictor, records[:ROWS_RETYPED])
     layout = Layout(name_format(model), try_odd_cells(form, predictor, records), answer_form, options.missing)
     checked = CheckedModel(layout, predictor, records, remarks)
-    if _depends_on_other_rows(checked, answers):
-        remarks.append("its answer for a row depends on the other rows of the request, or on chance")
-    return checked
+    if not _depends_on_other_rows(checked, answers):
+        return checked
+    if describe_difference(checked.answer(records), answers, TOLERANCES["float32"]):
+        remarks.append("its answers depend on chance")
+        return checked
+    remarks.append(
+        "WARNING: its answer for a row depends on the other rows of the request. Unless you mean that, let a step learn"
+        " medians, codes and the like in fit, as SimpleImputer and OrdinalEncoder do"
+    )
+    return replace(checked, layout=replace(layout, mixes_rows=True))
 
 
 @contextmanager
@@ -138,9 +147,16 @@ def _mark_integers(form: InputForm, predictor: Predictor, records: Sequence[Reco
 
 
 def _depends_on_other_rows(checked: CheckedModel, together: Answers) -> bool:
-    for at, record in enumerate(checked.records[:ROWS_ASKED_ALONE]):
-        with _explain("the model answers your rows together, but not one alone", "correct the step that fails"):
-            alone = checked.answer([record])
+    every_row = range(len(checked.records))
+    with_gaps = [at for at in every_row if None in checked.records[at].values()]
+    for at in sorted({*every_row[:ROWS_ASKED_ALONE], *with_gaps[:ROWS_ASKED_ALONE]}):
+        try:
+            with _explain("the model answers your rows together, but not one alone", "correct the step that fails"):
+                alone = checked.answer([checked.records[at]])
+        except UsageError:
+            if at in with_gaps:  # it fills them from the other rows
+                return True
+            raise
         numbers = together.numbers.copy()
         places = together.places.copy()
         numbers[at] = alone.numbers[0]

@@ -1,6 +1,7 @@
 """A model of tables that its library runs, with the tensors and the note of a converted one."""
 
 from collections.abc import Mapping
+from dataclasses import replace
 from typing import Any, Final
 
 import numpy as np
@@ -22,7 +23,8 @@ class ServedTable:
 
     def __init__(self, model: Any, layout: Layout) -> None:
         self.layout = layout
-        self.names = layout.answers.name_outputs(layout.inputs.name_inputs())
+        names = layout.answers.name_outputs(layout.inputs.name_inputs())
+        self.names = replace(names, mixes_rows=layout.mixes_rows)
         self._predictor = Predictor(model, layout.missing)
         targets = len(layout.answers.classes)
         if targets > len(self._predictor.classes):  # see ``Predictor.find_targets``

@@ -32,6 +32,8 @@ def test_ids_and_persons_must_match_the_rows_before_anything_is_sent(calls, ids,
 
 
 def test_a_batch_that_is_too_large_is_divided(calls, monkeypatch):
+    calls._notes = {}
+
     def echo(body, *_):
         if len(rows := json.loads(body)) > 1:
             raise TooLarge("this model takes 1")
@@ -97,3 +99,13 @@ def test_one_version_answers_all_rows_or_the_user_is_told(calls, monkeypatch, ca
     monkeypatch.setattr(calls, "_send", send)
     assert [*pd.concat(calls.ask_rows(ROWS, None, None))["value"]] == values
     assert ("the versions 1 and 2" in capsys.readouterr().err) == is_gone
+
+
+@pytest.mark.parametrize("ids", [None, ["a", "b"]])
+def test_rows_whose_answers_depend_on_each_other_are_not_divided(calls, monkeypatch, ids):
+    names = ModelNames(
+        (Column("age", NUMBER),), Prediction(0), {"features": (Term("age"),)}, rows_max=1, mixes_rows=True
+    )
+    monkeypatch.setattr(calls, "_send", lambda *_: {"parameters": {NOTE: names.written(), TAKES_COLUMNS: "1"}})
+    with pytest.raises(UsageError, match="dividing the rows"):
+        calls.ask_rows(ROWS, ids, None)

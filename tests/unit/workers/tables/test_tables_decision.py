@@ -17,39 +17,19 @@ from sklearn.compose import make_column_transformer
 from sklearn.feature_extraction import DictVectorizer
 from sklearn.feature_extraction.text import HashingVectorizer
 from sklearn.pipeline import make_pipeline
-from threadpoolctl import threadpool_limits
 
 from agent.client import frames
 from agent.client.fitted_models import save_fitted
 from agent.foundation.errors import UsageError
 from agent.serving.named.answers import inherited_answer
 from agent.serving.named.model_names import NOTE, ModelNames, names_of
-from agent.serving.named.questions import read_question
 from agent.streams.answers import class_names
 from agent.streams.predictions import read_prediction
 from agent.workers.tables.saved_models import load
 from tests.served_tables import ask_library, check_answers, push
+from tests.unit.workers.tables.example_rows import AMOUNT, CAT, GRADE, LGB, NUMBERS, ROWS, encode
 
 pytestmark = pytest.mark.filterwarnings("ignore")
-
-random = np.random.default_rng(0)
-NUMBERS = pd.DataFrame({"age": random.normal(50, 9, 200).round(1), "visits": random.poisson(1, 200)})
-ROWS = NUMBERS.assign(city=random.choice(["Rome", "Oslo", "007"], 200))
-AMOUNT = ROWS.age / 9 + 2 * ROWS.visits + 3 * (ROWS.city == "Rome")
-GRADE = np.digitize(AMOUNT, [7, 10])
-LGB = {"n_estimators": 5, "verbose": -1, "n_jobs": 1, "min_data_per_group": 2}
-CAT = {"iterations": 5, "verbose": 0, "allow_writing_files": False, "thread_count": 1}
-
-
-@pytest.fixture(autouse=True, scope="module")
-def one_thread():
-    with threadpool_limits(1):
-        yield
-
-
-def encode(last):
-    encoder = pre.OneHotEncoder(handle_unknown="ignore")
-    return make_pipeline(make_column_transformer((encoder, ["city"]), remainder="passthrough"), last)
 
 
 def test_both_ways_have_the_same_tensors_and_answers():
@@ -168,59 +148,6 @@ def test_a_refusal_names_its_cause(model, options, reason):
         push(model.fit(NUMBERS, GRADE), **options)
 
 
-POLICIES = NUMBERS.assign(
-    zip=np.array(["01067", "10115", "80331"])[GRADE],
-    cover=np.array(["None", "Partial", "Total"])[ROWS.visits % 3],
-    km=random.integers(1, 60, 200) * 500,
-)[["zip", "cover", "km", "age"]]
-HEAD = b"zip,cover,km,age\n"
-TWO_POLICIES = pd.DataFrame([["01067", "None", 9000, 40], ["10115", "Total", 500, 60]], columns=POLICIES.columns)
-
-
-@pytest.fixture(scope="module", params=["onnx", "library"])
-def premiums(request):
-    encoder = pre.OneHotEncoder(handle_unknown="ignore")
-    columns = make_column_transformer((encoder, ["zip", "cover"]), remainder="passthrough")
-    model = make_pipeline(columns, lightgbm.LGBMRegressor(**LGB)).fit(POLICIES, AMOUNT)
-    return push(model, rows=POLICIES, runtime=request.param)
-
-
-@pytest.mark.parametrize("end", [b"", b"Total,,9500,\n", b",,,\nExported 2027-01-01,,,\n,,,\n"])
-def test_a_spreadsheets_postcodes_total_and_footer_change_no_answer(premiums, end):
-    assert premiums.ask(HEAD + b"1067,None,9000,40\n10115.0,Total,500,60\n" + end) == premiums.ask(TWO_POLICIES)
-
-
-def test_a_point_in_a_column_of_large_integers_is_not_taken_for_a_decimal_point(premiums):
-    with pytest.raises(UsageError, match="two meanings"):
-        premiums.ask(HEAD + b"01067,None,12.500,40\n")
-
-
-def test_rows_show_how_the_categories_of_catboost_are_written():
-    model = catboost.CatBoostRegressor(**CAT, cat_features=["zip", "cover"]).fit(POLICIES, AMOUNT)
-    served = push(model, rows=POLICIES)
-    answers = served.ask(HEAD + b"01067 , None,9000,40\n10115.0,Total ,500,60\n")
-    check_answers(answers, ask_library(model, TWO_POLICIES))
-    for request in (HEAD + b"1067,None,9000,40\n", TWO_POLICIES.assign(zip=1067)):
-        with pytest.raises(UsageError, match="leading zeros"):
-            served.ask(request)
-    empty = TWO_POLICIES.assign(cover="")
-    check_answers(served.ask(empty), ask_library(model, empty))
-    with pytest.raises(UsageError, match="given null"):
-        served.ask(TWO_POLICIES.assign(cover=None))
-    padded = POLICIES.assign(cover=" " + POLICIES.cover)
-    served = push(model.fit(padded, AMOUNT), rows=padded)
-    check_answers(served.ask(padded.to_csv(index=False).encode()), ask_library(model, padded))
-
-
-def test_a_request_can_name_its_code_page():
-    rows = ROWS.replace({"Rome": "Łódź"})
-    signature = push(encode(linear_model.Ridge()).fit(rows, AMOUNT), rows=rows).signature
-    for encoding in ("iso-8859-2", "utf-8"):
-        body = "age,visits,city\n40,1,Łódź\n".encode(encoding)
-        (row,) = read_question(body, "text/csv; charset=ISO-8859-2", signature).given
-        assert row["city"] == "Łódź"
-
-
 def test_decimals_of_a_database_are_numbers():
     rows = NUMBERS.assign(age=NUMBERS.age.map(Decimal))
     model = linear_model.Ridge().fit(rows, AMOUNT)
@@ -235,28 +162,11 @@ def test_labels_that_are_texts_of_digits_stay_texts_in_the_clients_data_frame():
     assert answers["class"].tolist() == model.predict(NUMBERS).tolist()
 
 
-def cross(rows):
-    return pd.DataFrame({"kind": rows.cover + rows.visits.astype(str), "hour": rows.when.dt.hour})
-
-
-@pytest.mark.parametrize(("zone", "other_time"), [(None, "2025-06-01T03:00+02:00"), ("Europe/Berlin", "2025-06-01")])
-def test_an_own_function_gets_its_cells_as_the_rows_had_them_or_none(zone, other_time):
-    rows = NUMBERS.assign(cover=POLICIES.cover, when=pd.date_range("2025-06-01", periods=200, freq="h", tz=zone))
-    encoder = pre.OneHotEncoder(handle_unknown="ignore")
-    model = make_pipeline(pre.FunctionTransformer(cross), encoder, linear_model.Ridge()).fit(rows, AMOUNT)
-    served = push(model, rows=rows)
-    check_answers(served.ask(rows.to_csv(index=False).encode()), ask_library(model, rows))
-    with pytest.raises(UsageError, match="row 2: column 'visits'"):
-        served.ask(rows[:2].assign(visits=[1, None]))
-    with pytest.raises(UsageError, match="a zone"):
-        served.ask(rows.assign(when=other_time))
-
-
 def test_rows_that_lack_a_category_whose_name_xgboost_has_lost_are_refused():
     rows = ROWS.replace({"Rome": "Łódź"})
     model = xgboost.XGBRegressor(n_estimators=2, enable_categorical=True).fit(rows.astype({"city": "category"}), AMOUNT)
     with pytest.raises(UsageError, match="3 categories of 'city', and the rows only 2"):
-        push(model, rows=rows[rows.city != "Oslo"].astype({"city": "category"}))
+        push(model, rows=rows[rows.city != "Łódź"].astype({"city": "category"}))
 
 
 def test_classes_that_fit_dense_and_sparse_rows_do_not_count_as_a_check(tmp_path):
@@ -285,66 +195,11 @@ def test_the_user_chooses_the_rounds_of_a_booster_that_has_stopped_early():
         assert values == pytest.approx(chosen.predict(matrix), rel=1e-5)
 
 
-@pytest.mark.parametrize("dtype", [bool, str, "category"])
-def test_true_and_false_as_categories_of_catboost_need_rows(dtype):
-    rows = NUMBERS.assign(roman=(ROWS.city == "Rome").astype(dtype))
-    model = catboost.CatBoostRegressor(**CAT, cat_features=["roman"]).fit(rows, AMOUNT)
-    served = push(model, rows=rows)
-    for request in rows, rows.to_csv(index=False).encode():
-        check_answers(served.ask(request), ask_library(model, rows))
-    with pytest.raises(UsageError, match="true or false"):
-        push(model).ask(rows)
-
-
-@pytest.mark.parametrize("runtime", ["onnx", "library"])
-def test_categories_that_are_numbers_are_read_as_numbers(runtime):
-    rows = pd.DataFrame({"excess": GRADE * 500, "garage": ROWS.visits > 0})
-    model = make_pipeline(pre.OneHotEncoder(handle_unknown="ignore"), linear_model.Ridge()).fit(rows, AMOUNT)
-    served = push(model, rows=rows, runtime=runtime)
-    meant = pd.DataFrame({"excess": [1000, 7], "garage": [True, False]})
-    assert served.ask("excess;garage\n1000,00 €;WAHR\n7;False\n".encode()) == served.ask(meant)
-    for line in b"500;yes", b"#REF!;True":
-        with pytest.raises(UsageError, match="expected one of"):
-            served.ask(b"excess;garage\n" + line)
-
-
 def test_a_gap_among_small_integers_does_not_change_the_other_rows():
     rows = NUMBERS.astype({"age": "float32", "visits": "int16"})
     model = make_pipeline(pre.StandardScaler(), xgboost.XGBRegressor(n_estimators=9, n_jobs=1)).fit(rows, AMOUNT)
     answers = push(model, rows=rows).ask(rows.assign(visits=rows.visits.mask(rows.index == 0)))
     check_answers(answers[1:], ask_library(model, rows[1:]))
-
-
-def test_codes_beside_a_word_and_floats_as_texts_keep_their_category():
-    rows = pd.DataFrame({"zip": np.array(["0101", "5001", "unknown"])[GRADE], "size": (ROWS.visits * 1.5).astype(str)})
-    model = catboost.CatBoostRegressor(**CAT, cat_features=[*rows], one_hot_max_size=20).fit(rows, AMOUNT)
-    served = push(model, rows=rows)
-    meant = pd.DataFrame({"zip": ["5001", "0101"], "size": ["0.0", "1.5"]})
-    for request in b"zip;size\n5001.0;0\n0101;1,5\n", meant.astype({"size": float}):
-        check_answers(served.ask(request), ask_library(model, meant))
-    with pytest.raises(UsageError, match="leading zeros"):
-        served.ask(b"zip;size\n101;0\n")
-
-
-def test_a_number_gets_zeros_only_among_codes_of_one_length():
-    rows = ROWS.replace({"Rome": "10"})
-    model = encode(linear_model.Ridge()).fit(rows, AMOUNT)
-    unseen = rows.assign(city="7")
-    check_answers(push(model, rows=rows).ask(unseen.to_csv(index=False).encode()), ask_library(model, unseen))
-
-
-def read_month(rows):
-    return pd.DataFrame({"month": [day.month for day in rows.day], "is_rome": rows.city == "Rome"})
-
-
-def test_an_own_function_gets_dates_as_dates_and_no_guess_for_na():
-    rows = ROWS[["city"]].assign(day=pd.date_range("2025-09-02", periods=200).date)
-    model = make_pipeline(pre.FunctionTransformer(read_month), linear_model.Ridge()).fit(rows, AMOUNT)
-    served = push(model, rows=rows)
-    check_answers(served.ask(rows), ask_library(model, rows))
-    check_answers(served.ask(b"city;day\nRome;02.09.2025\n"), ask_library(model, rows[:1].assign(city="Rome")))
-    with pytest.raises(UsageError, match="a category or a missing value"):
-        served.ask(b"city;day\nNA;2025-09-02\n")
 
 
 def test_a_saved_pipeline_remembers_that_its_steps_return_data_frames(tmp_path):
@@ -356,12 +211,21 @@ def test_a_saved_pipeline_remembers_that_its_steps_return_data_frames(tmp_path):
     assert load("skops", path.read_bytes(), ()).predict(NUMBERS) == pytest.approx(wanted)
 
 
-@pytest.mark.parametrize(
-    "model",
-    [encode(linear_model.Ridge()), catboost.CatBoostRegressor(**CAT, cat_features=["city"], one_hot_max_size=9)],
-)
-def test_codes_with_and_without_a_point_are_never_respelt(model):
-    rows = ROWS.replace({"Rome": "428.0", "Oslo": "486"})
-    served = push(model.fit(rows, AMOUNT), rows=rows)
-    asked = rows[:4].assign(city=["428.0", "428", "486", "486.0"])
-    check_answers(served.ask(asked.to_csv(index=False).encode()), ask_library(model, asked))
+def test_the_order_of_names_that_xgboost_has_cut_off_comes_from_its_file(tmp_path):
+    rows = ROWS.replace({"007": "Besançon"}).astype({"city": "category"})
+    model = xgboost.XGBRegressor(n_estimators=5, enable_categorical=True).fit(rows, AMOUNT)
+    rows.to_csv(tmp_path / "rows.csv", index=False)
+    for options in {"rows": tmp_path / "rows.csv"}, {"categories": {"city": ["Rome", "Oslo", "Besançon"]}}:
+        values = [answer["value"] for answer in push(model, **options).ask(rows)]
+        assert values == pytest.approx(model.predict(rows), rel=1e-5)
+
+
+def fill_gaps(rows):
+    return rows.fillna(rows.median())
+
+
+def test_a_step_that_fills_gaps_from_the_other_rows_is_noticed():
+    rows = NUMBERS.assign(age=NUMBERS.age.mask(NUMBERS.index == 50))
+    served = push(make_pipeline(pre.FunctionTransformer(fill_gaps), linear_model.Ridge()).fit(rows, AMOUNT), rows=rows)
+    assert "WARNING: its answer for a row depends" in "\n".join(served.decision.report)
+    assert names_of(served.signature).mixes_rows
