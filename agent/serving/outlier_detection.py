@@ -23,7 +23,7 @@ Source: Envoy, "Outlier detection": consecutive errors, failure percentage, and 
 """
 
 from collections import deque
-from collections.abc import Hashable, Iterator
+from collections.abc import Hashable, Iterable, Iterator
 from dataclasses import dataclass, field
 from itertools import pairwise
 from math import inf
@@ -47,6 +47,9 @@ With ``PAUSE_S_MAX``, it leaves a recovered host 9 s to answer and be back withi
 COPY_S_MIN: Final = 10.0
 COPY_FACTOR: Final = 20
 """A copy may take this many times as long as its original, since a host without a GPU is slow but healthy."""
+COLD_S: Final = 240.0
+WARM_UP_S: Final = 180.0
+"""A server that was idle for ``COLD_S`` may have unloaded the model, and stop loading it when its client leaves."""
 PATIENCE_FACTOR: Final = 4
 """An answer is late after this many times the upper quartile of the host's recent times."""
 PATIENCE_S_MIN: Final = 3.0
@@ -208,6 +211,11 @@ class OutlierDetection(Generic[H]):
                     found.append(host)
                     break
         return found
+
+    def cold_hosts(self, attempts: Iterable[Attempt[H]], now: float) -> list[H]:
+        """Return the hosts that a request has left while they may have been loading; their copy gets ``WARM_UP_S``."""
+        left = {attempt.host: self._host(attempt.host) for attempt in attempts if attempt.failure == HANGS}
+        return [host for host, state in left.items() if not state.waiting and now - state.heard_at >= COLD_S]
 
     def patience_s(self, host: H, *, is_stream: bool, left_s: float = inf) -> float:
         """Return after how long a request is late; ``left_s``: the time that it had until its deadline."""

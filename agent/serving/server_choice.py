@@ -5,7 +5,7 @@ from collections.abc import Collection, Hashable, Iterable
 from dataclasses import dataclass
 from typing import Final, Generic, TypeVar
 
-from agent.serving.outlier_detection import Attempt, OutlierDetection
+from agent.serving.outlier_detection import WARM_UP_S, Attempt, OutlierDetection
 from agent.serving.request_endings import Ending
 
 PATIENCE_S_MIN: Final = 1.5
@@ -104,13 +104,15 @@ class ServerChoice(Generic[S]):
 
     def take_trials(self, answered: Attempt[S], now: float) -> list[tuple[Attempt[S], float]]:
         """Count a copy of an answered request at each server whose trial is due; also return how long it may take."""
-        trials = []
+        allowed_s = dict.fromkeys(self.health.cold_hosts(answered.earlier, now), WARM_UP_S)
         for server in self.health.due(now, is_stream=answered.is_stream):
             if server in self.usable([attempt.host for attempt in (*answered.earlier, answered)]):
-                allowed_s = self.health.start_copy(server, now - answered.begun_at, now)
-                trial = self._begin(server, answered.application, now, (), is_stream=answered.is_stream)
-                trials.append((trial, allowed_s))
-        return trials
+                allowed_s[server] = self.health.start_copy(server, now - answered.begun_at, now)
+        return [
+            (self._begin(server, answered.application, now, (), is_stream=answered.is_stream), seconds)
+            for server, seconds in allowed_s.items()
+            if server in self.listed
+        ]
 
     def _begin(
         self, server: S, application: str, now: float, earlier: tuple[Attempt[S], ...], *, is_stream: bool

@@ -13,10 +13,11 @@ from typing import Final
 from agent.drivers.system.clock import monotonic_s
 from agent.foundation.errors import AtollError
 from agent.foundation.ids import SiteId
-from agent.gateway.core.inference_dataclasses import PAUSE_S, InferenceRequest
+from agent.gateway.core.inference_dataclasses import InferenceRequest
 from agent.gateway.core.shared_state import SiteState
 from agent.gateway.forwarding.failover import may_repeat
 from agent.gateway.forwarding.forwarding import Forwarding
+from agent.serving.outlier_detection import WARM_UP_S
 
 TRIALS_MAX: Final = 16
 """Copies that are under way at once; each keeps a body in memory."""
@@ -41,16 +42,21 @@ class HealthTrials:
             return
         now_s = monotonic_s()
         asked = {attempt.host for attempt in request.attempts}
-        for host in state.health.detection.due(now_s, is_stream=request.is_stream):
+        detection = state.health.detection
+        due = [host for host in detection.due(now_s, is_stream=request.is_stream) if host not in asked]
+        cold = detection.cold_hosts(request.attempts, now_s) if request.model.kind.passes_through else []
+        for host in (*cold, *due):
             site, key = host
-            if key != request.model.key or host in asked or len(self._tasks) >= TRIALS_MAX:
+            if key != request.model.key or len(self._tasks) >= TRIALS_MAX:
                 continue
             if (run := self._way_to(site, request)) is None:
                 continue
-            allowed_s = state.health.detection.start_copy(host, now_s - request.attempts[-1].begun_at, now_s)
+            allowed_s = detection.start_copy(host, now_s - request.attempts[-1].begun_at, now_s)
+            if host in cold:
+                allowed_s = WARM_UP_S
             copy = replace(request, body=bytes(request.body), attempts=[], on_answer=None)
-            copy.deadline = now_s + min(allowed_s, PAUSE_S)
-            if request.text_until:
+            copy.deadline = now_s + min(allowed_s, state.limits.deadline_max_s)
+            if request.text_until or host in cold:
                 copy.text_until = now_s + allowed_s
             state.metrics.routing["trial copy"] += 1
             task = asyncio.create_task(_drop_answer(run, copy, allowed_s))

@@ -21,6 +21,8 @@ from agent.workers.upstream.server_pool import ServerPool, Turn
 PIECE_BYTES_MAX: Final = 64 << 10
 ANSWER_BYTES_MAX: Final = 1 << 20
 """A server that has written so much without an error has passed."""
+OTHER_DIALECT: Final = frozenset({400, 404, 405, 422, 501})
+"""A server may not take a request in the form that suited another. It is awake, and real requests tell the rest."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -62,6 +64,8 @@ def _send(pool: ServerPool, turn: Turn, request: ServerRequest, allowed_s: float
             response = connection.ask("POST", request.path, request.body)
             if response.status == OK:
                 ending = _read(pool, turn, response, turn.begun_at + allowed_s, on_piece)
+            elif response.status in OTHER_DIALECT and not turn.earlier:
+                ending = Ending.ANSWERED
             else:
                 ending = ending_of(response.status)
                 why = f"the model server at {turn.host.label} answers with status {response.status}"

@@ -40,3 +40,15 @@ def test_a_removed_server_is_forgotten_when_its_last_request_ends():
     assert "old" in choice.states
     choice.give_back(turns[1], Ending.ANSWERED, 1.0)
     assert [*choice.states] == ["new"], "the pool keeps calling every server that has a state"
+
+
+def test_a_server_that_may_have_been_loading_gets_time_to_finish():
+    choice = ServerChoice()
+    choice.configure("ab")
+    for server in "ab":
+        choice.checked(server, "")
+    late = choice.take((), 0)
+    second = choice.take_hedge(late, 60, 10)
+    choice.give_back(second, Ending.ANSWERED, 11)
+    choice.give_back(late, Ending.STOPPED, 11)
+    assert [(trial.host, allowed_s) for trial, allowed_s in choice.take_trials(second, 11)] == [("a", 180)]

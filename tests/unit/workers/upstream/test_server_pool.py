@@ -102,7 +102,8 @@ async def test_a_server_that_answers_500_is_set_aside_until_it_answers_a_copy(tw
 @pytest.mark.parametrize("is_stream", [True, False])
 async def test_a_request_leaves_a_server_that_hangs_but_lists_its_model(two, is_stream, virtual_clock) -> None:
     over = threading.Event()
-    two[0].routes["/v1/chat/completions"] = lambda _: (virtual_clock.advance(PATIENCE_S_UNKNOWN), over.wait())
+    waits_s = iter([PATIENCE_S_UNKNOWN])
+    two[0].routes["/v1/chat/completions"] = lambda _: (virtual_clock.advance(next(waits_s, 0)), over.wait())
     try:
         async with with_both(two[0].url, two[1].url) as worker:
             assert await statuses(worker, 1, stream=is_stream) == {200}
