@@ -234,7 +234,7 @@ class Client:
         return path
 
     def _push_fitted(self, model: object, scratch: str, options: dict[str, Any]) -> str:
-        context = {"client_had_rows": options.get("rows") is not None}
+        context = {"client_options": [name for name, value in options.items() if value is not None]}
         path, decision = _import_fitted_models().save_fitted(model, Path(scratch), options)
         self._say(*decision.report)
         if decision.unchecked:

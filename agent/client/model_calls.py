@@ -12,6 +12,7 @@ from itertools import chain
 from typing import Any, NamedTuple
 from urllib.parse import quote
 
+from agent.bundles.cell_values import OTHERS
 from agent.bundles.column_kinds import column_name
 from agent.cli.models.gateway_request import ANSWER_BYTES_MAX, endpoint_of, gateway_response
 from agent.cli.models.infer import model_path, streamed_answers
@@ -23,7 +24,7 @@ from agent.client.values import JSON, body_of, is_a, is_missing, key_text, reque
 from agent.foundation.errors import AtollError, Busy, NotFound, UsageError
 from agent.serving.error_responses import TooLarge
 from agent.serving.named.column_tensors import TAKES_COLUMNS
-from agent.serving.named.model_names import NOTE, PERSON_FIELDS, read_names
+from agent.serving.named.model_names import NOTE, PERSON_FIELDS, ModelNames, read_names
 from agent.serving.named.questions import Message
 from agent.serving.named.rows import RowReader
 from agent.serving.request import HEADER_NAME
@@ -73,12 +74,25 @@ class ModelCalls:
         if [*table.columns] == [*range(table.shape[1])]:
             table = table.set_axis(self._name_numbered_columns(table.shape[1]) or table.columns, axis=1)
         table = table.drop(columns=self._unused(table.columns, has_person=persons is not None))
+        if not is_quiet:
+            self._warn_of_unseen_categories(table)
         with closing(Progress(is_quiet=is_quiet)) as bar:
             progress = RowProgress(bar, len(table), time.monotonic())
             if ids is not None or persons is not None or NOTE not in self._notes:
                 return [self._ask_each(table, requests, keys, progress)]
             batches = self._ask_by_column(table, progress)
             return batches or [self._ask_by_record(table, progress)]
+
+    def _warn_of_unseen_categories(self, table: Any) -> None:
+        """The libraries answer for a misspelt category without a word."""
+        reader = RowReader(read_names(self._notes.get(NOTE, "")) or ModelNames())
+        for label, cells in table.items():
+            column = reader.find_column(str(label))
+            if column is None or not column.is_exact or OTHERS not in column.classes:
+                continue
+            unseen = {cell for cell in cells if isinstance(cell, str)} - column.exact_numbers.keys() - {""}
+            if unseen:
+                warn(f"atoll: the model does not know these categories of {label!r}: {sorted(unseen)!r:.200}")
 
     def _ask_by_column(self, table: Any, progress: RowProgress) -> list[Any]:
         """Return nothing if the site or the model needs records."""

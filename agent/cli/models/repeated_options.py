@@ -20,13 +20,16 @@ from agent.serving.language.tasks import EMBED
 from agent.wire.catalog_documents import Deployment, ModelVersion
 
 PREFIX_OPTIONS: Final = ("query-prefix", "document-prefix")
+CLIENT_OPTIONS: Final = ("rows", "classes", "target")
+"""The client uses them up when it converts a model. They count only with rows, since 0.4 let a program drop them."""
 
 
 def given_options(args: argparse.Namespace) -> tuple[str, ...]:
     """Return ``ModelVersion.pushed_with`` for this push."""
     names = [name for name in ("defaults", *TABLE_OPTIONS) if getattr(args, name)]
-    if getattr(args, "client_had_rows", False) and not args.rows:
-        names.append("rows")
+    client_options = getattr(args, "client_options", ())
+    if "rows" in client_options:
+        names += [name for name in CLIENT_OPTIONS if name in client_options and name not in names]
     names += [f"{role}-prefix" for role in given_prefixes(args)]
     return (f"task {args.task}", *names) if args.task else tuple(names)
 
@@ -48,7 +51,8 @@ def check_options_repeated(client: AdminClient, args: argparse.Namespace) -> Non
     if former is None:
         return
     given = given_options(args)
-    if missing := [f"--{option}" for option in former.pushed_with if option not in given and _matters(option, args)]:
+    missing = [f"--{option}" for option in former.pushed_with if option not in given and _matters(option, args, former)]
+    if missing:
         options = clean(" and ".join(missing))
         raise UsageError(
             f"{args.name}:{former.version} was pushed with {options}, which this push lacks",
@@ -57,11 +61,11 @@ def check_options_repeated(client: AdminClient, args: argparse.Namespace) -> Non
         )
 
 
-def _matters(option: str, args: argparse.Namespace) -> bool:
+def _matters(option: str, args: argparse.Namespace, former: ModelVersion) -> bool:
     if option in getattr(args, "stated_by_folder", ()):  # by MLflow's signature
         return False
-    if option == "rows" and "client_had_rows" in args:
-        return True
+    if option in CLIENT_OPTIONS and "client_options" in args and "rows" in former.pushed_with:
+        return option not in args.client_options
     if option in TABLE_OPTIONS:
         return bool(table_library(args.file))
     task = args.task or _chosen_task(args)

@@ -334,7 +334,8 @@ def _class(column: Column, value: Any) -> int | None:
     if column.is_exact and isinstance(value, str | None):
         return column.exact_numbers.get(value or "", column.exact_numbers.get(OTHERS))
     number = column.numbers.number("" if value is None else composed(str(value)))
-    if column.spelling.has_number_classes and isinstance(value, str) and column.numbers.is_for_others(number):
+    has_wrong_type = column.spelling.has_number_classes if isinstance(value, str) else column.spelling.has_word_classes
+    if has_wrong_type and value is not None and column.numbers.is_for_others(number):
         return None
     return number if number >= 0 else None
 

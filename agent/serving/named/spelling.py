@@ -11,7 +11,7 @@ TIME_FORMATS: Final = ("%Y-%m-%d", "%Y-%m-%d %H:%M:%S", "%Y-%m-%dT%H:%M:%S", "%Y
 
 @dataclass(frozen=True, slots=True)
 class Spelling:
-    """All but the last two fields describe categories that the library gets as texts."""
+    """All but the last three fields describe categories that the library gets as texts."""
 
     is_trimmed: bool = False
     """None has blanks around it."""
@@ -31,6 +31,8 @@ class Spelling:
     """Nothing has shown whether a further word such as ``NA`` is a category or a missing value."""
     has_number_classes: bool = False
     """The library has the classes as numbers or booleans, so any other text is a mistake and no unseen class."""
+    has_word_classes: bool = False
+    """No class has a digit, so a number is a code that was sent by mistake, and no unseen class."""
     zone: str = ""
     """``WITHOUT_ZONE`` or ``WITH_ZONE`` if the library gets local times; otherwise a time without one is UTC."""
 
@@ -51,5 +53,6 @@ def read_spelling(found: Mapping[str, Any]) -> Spelling:
         has_float_texts=bool(found.get("has_float_texts")),
         doubts_gap_words=bool(found.get("doubts_gap_words")),
         has_number_classes=bool(found.get("has_number_classes")),
+        has_word_classes=bool(found.get("has_word_classes")),
         zone=str(found.get("zone", "")),
     )

@@ -15,6 +15,7 @@ from agent.serving.named.model_names import CLASS, DATE, INTEGER, NUMBER, Column
 MISSING_IN_PANDAS: Final = frozenset(("NA", "N/A", "n/a", "#N/A", "<NA>", "NaN", "nan", "NULL", "null", "None"))
 """A pushed model was fitted on what pandas had read, where ``?`` or ``-`` is a category like any other."""
 _ISO_TIMES: Final = re.compile(rf"(?:\d{{4}}-\d\d-\d\d(?:[T ]\d\d:\d\d(?::\d\d)?Z?)?(?:{END}|\Z))++", re.ASCII)
+_FORMULA_ERROR: Final = re.compile(r"#[A-Z/0]{3,9}[!?]")
 _ISO_DATE: Final = re.compile(r"\d{4}-\d\d-\d\d")
 _SPACED_NUMBER: Final = re.compile(r"[1-9][0-9]{0,2}(?:\s[0-9]{3}){1,5}")
 _PADDED_NUMBER: Final = re.compile(r"0{1,17}([1-9][0-9]{0,17}|0)")
@@ -112,12 +113,13 @@ def _respell_category(column: Column, cell: str) -> str | None:
         return text
     if text in MISSING_IN_PANDAS:
         return None
+    _check_formula(column, text)
     if text.lower() in TRUTH:
         return _respell_truth(text, column.classes)
     if column.has_mixed_codes:
         return text
     number = _restore_whole_number(text)
-    spellings = [_restore_float(text), str(number)]
+    spellings = [_restore_float(text), str(number), text.replace("\N{NO-BREAK SPACE}", " ")]
     if isinstance(number, int):
         spellings.append(str(number).zfill(column.code_width))
     padded = _PADDED_NUMBER.fullmatch(text)
@@ -129,6 +131,7 @@ def _respell_category(column: Column, cell: str) -> str | None:
 def _respell_text(column: Column, cell: str) -> str | int | None:
     """Read a category that the model's library gets as a text."""
     text = cell.strip() if column.spelling.is_trimmed else cell
+    _check_formula(column, text)
     if column.may_be_missing and text in MISSING_IN_PANDAS and text not in column.spelling.words_like_gaps:
         if column.spelling.doubts_gap_words:
             raise UsageError(
@@ -150,6 +153,11 @@ def _respell_text(column: Column, cell: str) -> str | int | None:
     if column.spelling.digits:
         return _restore_whole_number(text)
     return text
+
+
+def _check_formula(column: Column, text: str) -> None:
+    if _FORMULA_ERROR.fullmatch(text):
+        raise UsageError(f"column {column.name!r}: {text!r} is a spreadsheet's error", mend="correct or empty the cell")
 
 
 def _respell_truth(text: str, categories: Sequence[str]) -> str:

@@ -45,6 +45,18 @@ def compare_with_user(found: Answers, table: Any, predictor: Predictor, given: S
     return describe_difference(found, wanted, TOLERANCES["float32"], next(roundings, 0))
 
 
+def check_class_order(headings: Sequence[str], given: Sequence[str]) -> None:
+    """Raise ``UsageError`` if the user's probabilities stand below her classes, but in another order."""
+    named = [heading.strip() for heading in headings if heading.strip() in given]
+    is_default = named == [*map(str, range(len(named)))]  # pandas numbers the columns of an array
+    if sorted(named) == sorted(given) and named != [*given] and not is_default:
+        raise UsageError(
+            "the answers have the classes in another order",
+            why=f"their columns are {','.join(named):.200}",
+            mend="give both in the order of the model's classes_",
+        )
+
+
 def _is_rounded(numbers: Any, decimals: int) -> bool:
     is_shown = bool((abs(numbers) >= 10**-decimals).any())
     return is_shown and np.allclose(numbers.round(decimals), numbers, rtol=1e-12, atol=0)

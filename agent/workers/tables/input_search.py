@@ -199,6 +199,8 @@ def _add_spelling(column: InputColumn, cells: Any) -> InputColumn:
     if column.type == CLASS and not _has_texts(column.categories):
         notation = describe_numbers(pd.Series(column.categories))
         return replace(column, notation=notation, spelling=Spelling(has_number_classes=True))
+    if column.type == CLASS and not any(re.search(r"\d", str(category)) for category in column.categories):
+        return replace(column, spelling=Spelling(has_word_classes=True))
     if column.type == DATE:
         return replace(column, spelling=describe_times(cells))
     if column.type == NUMBER and cells.dtype.kind in "fiu":

@@ -1,6 +1,6 @@
 """Works out how sites call a model's library, and checks that they then give the user's answers."""
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass, replace
 from functools import partial
@@ -12,7 +12,7 @@ import numpy as np
 from agent.bundles.column_kinds import column_name
 from agent.foundation.errors import UsageError
 from agent.serving.named.model_names import NUMBER
-from agent.workers.tables.agreement import TOLERANCES, compare_with_user, describe_difference
+from agent.workers.tables.agreement import TOLERANCES, check_class_order, compare_with_user, describe_difference
 from agent.workers.tables.answer_form import choose_form
 from agent.workers.tables.input_search import (
     TRIED_COLUMNS_MAX,
@@ -23,7 +23,15 @@ from agent.workers.tables.input_search import (
     try_odd_cells,
 )
 from agent.workers.tables.layout import CATEGORY, SPARSE, InputForm, Layout, fill_container
-from agent.workers.tables.model_parts import LIBRARIES, is_kind, library_of, summarize_error, walk_parts
+from agent.workers.tables.model_parts import (
+    LIBRARIES,
+    derives_from,
+    is_kind,
+    library_of,
+    steps_of,
+    summarize_error,
+    walk_parts,
+)
 from agent.workers.tables.naming import GIVE_ROWS
 from agent.workers.tables.options import TableOptions
 from agent.workers.tables.predictor import Answers, Predictor, count_used_rounds
@@ -95,9 +103,11 @@ def check_library(model: Any, sample: Sample | None, options: TableOptions) -> C
     answer_form = choose_form(predictor, answers, options.classes, options.target, has_rows=sample is not None)
 
     if sample is not None and sample.answers is not None:
+        check_class_order(sample.answer_names, options.classes)
         difference = compare_with_user(answers, sample.answers, predictor, options.classes)
         if difference:
             raise UsageError("its answers are not yours", why=difference, mend=_find_cause(model, sample, options))
+    remarks += _describe_classes(model, predictor, options.classes)
     if any(map(_is_own_step, walk_parts(model))):
         form = _mark_integers(form, predictor, records[:ROWS_RETYPED])
     layout = Layout(name_format(model), try_odd_cells(form, predictor, records), answer_form, options.missing)
@@ -112,6 +122,19 @@ def check_library(model: Any, sample: Sample | None, options: TableOptions) -> C
         " medians, codes and the like in fit, as SimpleImputer and OrdinalEncoder do"
     )
     return replace(checked, layout=replace(layout, mixes_rows=True))
+
+
+def _describe_classes(model: Any, predictor: Predictor, given: Sequence[str]) -> list[str]:
+    remarks = []
+    if given and len(predictor.classes) == 1:
+        pairs = zip(predictor.classes[0], given, strict=True)
+        renamed = ", ".join(f"{label} is called {name!r}" for label, name in pairs)
+        remarks.append(f"of its classes, {renamed:.300}")
+    if derives_from(steps_of(model)[-1], "ClusterMixin", "BaseMixture"):
+        remarks.append(
+            "WARNING: every fit numbers its clusters anew, so a class may mean another group in each version"
+        )
+    return remarks
 
 
 @contextmanager
@@ -172,6 +195,20 @@ def try_other_options(model: Any, sample: Sample, options: TableOptions) -> dict
     if name_format(model) == "xgboost":
         numbers = sample.frame.select_dtypes("number").to_numpy(float, na_value=np.nan)
         trials |= {f"--missing={mark}": replace(options, missing=mark) for mark in USUAL_MARKS if mark in numbers}
+    return _try_options(model, sample, trials)
+
+
+def _try_codes_as_numbers(model: Any, sample: Sample, options: TableOptions) -> dict[str, Answers]:
+    """``pandas.read_csv`` makes the number 1 of a code ``01``, and CatBoost does not tell which it was fitted with."""
+    if sample.texts is None:
+        return {}
+    integers = sample.frame.select_dtypes("integer")
+    types = [f"{label}=int64" for label in integers if sample.texts[label].str.match(r"0\d").any()]
+    changed = replace(options, types=[*options.types, *types])
+    return _try_options(model, sample, {f"--types {','.join(changed.types)}": changed})
+
+
+def _try_options(model: Any, sample: Sample, trials: Mapping[str, TableOptions]) -> dict[str, Answers]:
     fitting = {}
     for option, changed in trials.items():
         with suppress(Exception):  # the model may not take such rows at all
@@ -180,14 +217,14 @@ def try_other_options(model: Any, sample: Sample, options: TableOptions) -> dict
             rows = decode_records(form, list_records(form, frame))
             predictor.find_targets(rows)
             answers = predictor.answer(rows)
-            if not compare_with_user(answers, sample.answers, predictor, options.classes):
+            if not compare_with_user(answers, sample.answers, predictor, changed.classes):
                 fitting[option] = answers
     return fitting
 
 
 def _find_cause(model: Any, sample: Sample, options: TableOptions) -> str:
     """Say what may give the user's answers."""
-    for option in try_other_options(model, sample, options):
+    for option in try_other_options(model, sample, options) or _try_codes_as_numbers(model, sample, options):
         return f"with {option} they are the same; give that if it is how you call the model"
     for label, cells in sample.frame.select_dtypes(exclude=["number", CATEGORY]).items():
         if len({repr(cell) for cell in cells if cell is None or str(cell) in ("", "nan", "<NA>")}) > 1:

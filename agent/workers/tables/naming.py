@@ -1,6 +1,7 @@
 """Names a model's columns and classes: as the user says, or else as the model does."""
 
 import re
+from collections import Counter
 from collections.abc import Mapping, Sequence
 from typing import Any, Final
 
@@ -48,9 +49,14 @@ def name_columns(
     if labels is not None:
         own_names = [str(label) for label in labels]
     names = rename("columns", own_names, given)
-    distinct_names = {column_name(name) for name in names} - {""}
-    if len(distinct_names) < count:
-        raise UsageError("columns have no name, or differ only in case or blanks", mend="rename them with --columns")
+    counts = Counter(map(column_name, names))
+    unclear = [name for name in names if counts[column_name(name)] > 1 or not column_name(name)]
+    if unclear:
+        raise UsageError(
+            "columns have no name, or differ only in case or blanks",
+            why=f"{unclear!r:.200}",
+            mend="rename them with --columns",
+        )
     columns = [TableColumn(name) for name in names]
     for name, stated in categories.items():
         find_column(columns, name).stated = stated

@@ -53,6 +53,8 @@ def _read_file(path: Path) -> tuple[Any, Any]:
             return pd.read_parquet(path), None
         if content.startswith(b"\x93NUMPY"):
             return np.load(path, allow_pickle=False), None
+        if path.suffix.lower() in (".xlsx", ".xls", ".ods"):
+            raise UsageError(f"{path.name} is a workbook", mend="save its sheet as CSV")
         if content.startswith(ZIP):
             return load_npz(path), None
     except (ImportError, OSError, ValueError, *ZIP_ERRORS) as error:

@@ -1,7 +1,7 @@
 """The user's own rows and answers. They stay on the pushing machine."""
 
 import json
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, replace
 from datetime import date
 from decimal import Decimal
@@ -31,11 +31,13 @@ class Sample:
     """An array with a row for each row: the result of ``predict``, of ``predict_proba``, or both side by side."""
     texts: Any = None
     """For a file without types: its cells as they are written."""
+    answer_names: Sequence[str] = ()
+    """Those of the answers' columns, if they have any."""
 
     def write(self) -> str:
         """Return it as JSON, which keeps the types across versions of pandas."""
         columns = [{"label": label, **_write_column(cells)} for label, cells in self.frame.items()]
-        found = {"columns": columns, "container": self.container, "answers": None}
+        found = {"columns": columns, "container": self.container, "answers": None, "names": self.answer_names}
         if self.answers is not None:
             found["answers"] = self.answers.tolist()
         return json.dumps(found, default=_write_cell)
@@ -46,7 +48,7 @@ class Sample:
         found = json.loads(text, object_hook=lambda value: GAPS[value["gap"]] if "gap" in value else value)
         frame = pd.DataFrame({column["label"]: _read_column(column) for column in found["columns"]})
         answers = None if found["answers"] is None else np.array(found["answers"], object)
-        return cls(frame, found["container"], answers)
+        return cls(frame, found["container"], answers, answer_names=found["names"])
 
 
 def take_sample(rows: Any, answers: Any = None, texts: Any = None) -> Sample:
@@ -68,11 +70,12 @@ def take_sample(rows: Any, answers: Any = None, texts: Any = None) -> Sample:
     for label, cells in frame.items():
         if cells.dtype.kind == "O" and {*map(type, cells.dropna())} == {Decimal}:  # requests have these as floats
             frame[label] = cells.astype(float)
+    answer_names = [*map(str, getattr(answers, "columns", ()))]
     if answers is not None:
         answers = np.asarray(answers, object).reshape(count, -1)[chosen]
     if texts is not None:
         texts = texts.iloc[chosen].reset_index(drop=True)
-    return Sample(frame, container, answers, texts)
+    return Sample(frame, container, answers, texts, answer_names)
 
 
 def add_answers(sample: Sample, predictor: Predictor, rows: Any) -> Sample:

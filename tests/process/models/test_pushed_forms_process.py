@@ -17,6 +17,7 @@ from sklearn.pipeline import make_pipeline
 from sklearn.preprocessing import OneHotEncoder
 
 from agent.client import Client
+from agent.foundation.errors import UsageError
 from tests.unit.workers.small_encoder import encoder_folder
 
 pytestmark = [pytest.mark.process, pytest.mark.timeout(600), pytest.mark.filterwarnings("ignore")]
@@ -101,6 +102,12 @@ def test_the_refusal_lasts_until_the_codes_return_or_are_confirmed(sites):
     assert all("the code of 'Lodz' at element 0 is now 0" in infer_rent(site) for site in sites)
     hub.cli("model", "confirm", "rent:1")
     wait_for(lambda: [*map(infer_rent, sites)] == [2000, 2000])
+
+
+def test_the_client_refuses_a_push_that_forgets_the_name_of_the_answer(sites):
+    push_rents(sites, RENTS, target="rent")
+    with pytest.raises(UsageError, match="--target, which this push lacks"):
+        push_rents(sites, RENTS)
 
 
 def test_a_push_without_rows_warns_of_new_codes_and_its_tensors_are_answered(sites, capfd):

@@ -109,3 +109,11 @@ def test_rows_whose_answers_depend_on_each_other_are_not_divided(calls, monkeypa
     monkeypatch.setattr(calls, "_send", lambda *_: {"parameters": {NOTE: names.written(), TAKES_COLUMNS: "1"}})
     with pytest.raises(UsageError, match="dividing the rows"):
         calls.ask_rows(ROWS, ids, None)
+
+
+def test_the_user_is_told_of_categories_that_the_model_does_not_know(calls, monkeypatch, capsys):
+    names = ModelNames((Column("make", "class", classes=("Fendt", "*"), is_exact=True),), code="ab")
+    metadata = {"parameters": {NOTE: names.written()}}
+    monkeypatch.setattr(calls, "_send", lambda _, body, *__: json.loads(body) if body else metadata)
+    calls.ask_rows(pd.DataFrame({"make": ["Fendt", "FENDT", None]}), None, None, is_quiet=False)
+    assert "categories of 'make': ['FENDT']" in capsys.readouterr().err

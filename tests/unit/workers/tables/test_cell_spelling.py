@@ -197,3 +197,24 @@ def test_a_french_spreadsheet_reaches_catboost_like_the_rows_or_is_refused():
     for orient in "columns", "split":
         with pytest.raises(UsageError, match='orient="records"'):
             read(rows.to_json(orient=orient), "application/json")
+
+
+def test_the_code_of_a_word_is_no_unseen_category(premiums):
+    with pytest.raises(UsageError, match="column 'cover'"):
+        premiums.ask(TWO_POLICIES.assign(cover=[0, 2]))
+
+
+def test_the_error_of_a_formula_is_no_unseen_category(premiums):
+    with pytest.raises(UsageError, match="a spreadsheet's error"):
+        premiums.ask(HEAD + b"01067,#REF!,9000,40\n")
+
+
+def test_a_refusal_names_the_codes_that_pandas_has_made_numbers(tmp_path):
+    files = {"rows": tmp_path / "rows.csv", "answers": tmp_path / "answers.csv"}
+    POLICIES[["zip", "age"]].to_csv(files["rows"], index=False)
+    rows = pd.read_csv(files["rows"])
+    model = catboost.CatBoostRegressor(**CAT, cat_features=["zip"], one_hot_max_size=9).fit(rows, AMOUNT)
+    pd.Series(model.predict(rows)).to_csv(files["answers"], index=False)
+    with pytest.raises(UsageError, match="--types zip=int64"):
+        push(model, **files)
+    check_answers(push(model, **files, types="zip=int64").ask(rows), ask_library(model, rows))

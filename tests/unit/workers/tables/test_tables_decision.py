@@ -229,3 +229,20 @@ def test_a_step_that_fills_gaps_from_the_other_rows_is_noticed():
     served = push(make_pipeline(pre.FunctionTransformer(fill_gaps), linear_model.Ridge()).fit(rows, AMOUNT), rows=rows)
     assert "WARNING: its answer for a row depends" in "\n".join(served.decision.report)
     assert names_of(served.signature).mixes_rows
+
+
+def test_classes_must_have_the_order_of_the_answers_columns():
+    model = lightgbm.LGBMClassifier(**LGB).fit(NUMBERS, np.where(GRADE, "élevé", "faible"))
+    given = {"rows": NUMBERS, "answers": pd.DataFrame(model.predict_proba(NUMBERS), columns=model.classes_)}
+    check_answers(push(model.booster_, classes="faible,élevé", **given).ask(NUMBERS), ask_library(model, NUMBERS))
+    with pytest.raises(UsageError, match="another order"):
+        push(model.booster_, classes="élevé,faible", **given)
+
+
+def test_the_push_of_a_clustering_says_that_its_numbers_may_change():
+    assert "numbers its clusters anew" in "\n".join(push(cluster.KMeans(2).fit(NUMBERS)).decision.report)
+
+
+def test_the_push_says_which_name_the_outliers_get():
+    served = push(ensemble.IsolationForest(n_estimators=3).fit(NUMBERS), classes=["odd", "usual"])
+    assert "of its classes, -1 is called 'odd', 1 is called 'usual'" in served.decision.report
