@@ -384,8 +384,8 @@ class InferenceHandler:
         finally:
             admission.release(ticket, run_us, monotonic_s())
         if reply.status == UNAVAILABLE and admission is state.admission:
-            # the worker lacks the model or memory
-            raise Busy("the model worker cannot take the request now", why="it is changing models")
+            why = outcome.error if outcome.ending is Ending.FAILED else "it is changing models"
+            raise Busy("the model worker cannot take the request now", why=why)
         self._check_size(request, response)
         if run_us and request.routing.hops:
             report = f"{run_us};{state.queue(ticket.key)[1]};{admission.run_times[ticket.key].report}"
