@@ -131,6 +131,10 @@ class SimulatedContext:
         """See ``JobContext``."""
         return self._world.sites[self._world.index[site]].is_metered
 
+    def would_replace(self, job: Job) -> bool:  # noqa: ARG002 - the protocol's shape
+        """Nothing else makes models here."""
+        return False
+
     def metrics_of_start(self, job: Job) -> Metrics:  # noqa: ARG002 - the protocol's shape
         """The simulated job is the only one."""
         return ()

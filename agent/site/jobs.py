@@ -42,7 +42,7 @@ from agent.training.job_terms import terms_digest, with_terms
 from agent.training.privacy_floor import PrivacyFloor, floor_refusal
 from agent.training.trees_permission import trees_refusal
 from agent.wire.capability_levels import Capability, supports
-from agent.wire.catalog_documents import Job, Key
+from agent.wire.catalog_documents import Job, Key, ModelVersion
 from agent.wire.documents.kinds import capability_for_job
 from agent.wire.membership_records import SiteRecord
 from agent.wire.messagepack_codec import pack
@@ -209,6 +209,12 @@ class SiteJobContext:
 
     def _loss_refusal(self, job: Job) -> str:
         return FORGOTTEN_SUMS if job.privacy.secure_sum and self.may_have_forgotten(job) else ""
+
+    def would_replace(self, job: Job) -> bool:
+        """See ``JobContext``."""
+        is_pushed = any(version.name == job.publish for version in self._catalog.of_kind(ModelVersion))
+        others = (other for other in self._catalog.of_kind(Job) if other.id != job.id)
+        return is_pushed or any(other.publish == job.publish for other in others)
 
     def metrics_of_start(self, job: Job) -> Metrics:
         """See ``JobContext``."""

@@ -457,7 +457,9 @@ class Aggregator:
             of_cycle = (known for known in self._history.rounds.values() if known.round > self._value.cycle.after)
             rounds = [known.round_metrics for known in of_cycle if known.round_metrics]
             is_noise = is_only_noise(self._job, Measurement(metrics, evaluation.by_site), rounds)
-            reason = UNPUBLISHED + why if why else explain_hold(self._job, start_check, is_noise=is_noise)
+            replaces = start_check and (self._value.cycle.versions or self._context.would_replace(self._job))
+            held_because = explain_hold(self._job, start_check if replaces else None, is_noise=is_noise)
+            reason = UNPUBLISHED + why if why else held_because
             if reason:
                 digest = None
                 size = 0

@@ -235,7 +235,8 @@ def find_restart(job: Job, value: JobValue) -> Digest | None:
     if job.trees or job.privacy.secure_sum or job.publish_if_worse:
         return None
     check = value.final.start_check if value.final else None
-    if value.is_held_back or (check is not None and check.result == CheckResult.FAILED):
+    is_worse = check is not None and check.result == CheckResult.FAILED
+    if value.is_held_back or (is_worse and value.is_unpublished):
         return value.cycle.fallback
     if job.publish and job.patience and value.best and value.final:
         check = compare(job, value.best.all_metrics, value.final.all_metrics)

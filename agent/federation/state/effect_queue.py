@@ -104,6 +104,10 @@ class JobContext(Signer, Protocol):
         """Whether the site's traffic costs money."""
         ...
 
+    def would_replace(self, job: Job) -> bool:
+        """Whether a push or another job may have made a version of the model that ``job`` publishes."""
+        ...
+
     def metrics_of_start(self, job: Job) -> Metrics:
         """What ``job.start_job`` has reported of its model, if that had the same data set or name; else empty."""
         ...

@@ -159,6 +159,10 @@ class RegionContext:
         """See ``JobContext``."""
         return self._around.is_metered(site)
 
+    def would_replace(self, job: Job) -> bool:  # noqa: ARG002 - the protocol's shape
+        """As for the whole job."""
+        return self._around.would_replace(self._whole)
+
     def metrics_of_start(self, job: Job) -> Metrics:  # noqa: ARG002 - the protocol's shape
         """As for the whole job."""
         return self._around.metrics_of_start(self._whole)
