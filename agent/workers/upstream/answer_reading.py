@@ -14,6 +14,7 @@ from agent.workers.upstream.token_estimates import estimate_piece
 
 TOKENS_MAX: Final = 1 << 30
 """Larger numbers are nonsense."""
+FIRST_EVENTS: Final = ("message_start", "response.created")
 LAST_EVENTS: Final = ("message_stop", "response.completed", "response.incomplete")
 ERROR_EVENTS: Final = ("error", "response.failed")
 BROKEN_OFF: Final = ("error", "abort")
@@ -46,8 +47,12 @@ class AnswerReading:
         self._hides_usage = hides_usage
         self._hides_null_usage = hides_null_usage
         self.has_null_usage = False
+        self.has_data = False
+        """Whether anything has come but comments and ``[DONE]``."""
         self.has_end = False
         """Whether the server has said that the answer is over."""
+        self.expects_end = False
+        """Whether it has said that more will follow."""
         self.error_status = 0
         """The status that stands for an error inside the answer; 0 if there is none."""
         self.prompt_tokens = 0
@@ -91,6 +96,7 @@ class AnswerReading:
             is_error |= name == b"error" or (name == b"event" and value.strip() == b"error")
         data = b"\n".join(lines).strip()
         content = _parse(data or event)
+        self.has_data |= is_error or bool(content) or data not in (b"", b"[DONE]")
         if is_error:
             self._note_error(content.get("error") or content)
         elif data == b"[DONE]":
@@ -106,11 +112,13 @@ class AnswerReading:
         kind = content.get("type") or content.get("object")
         if content.get("error") or kind in ERROR_EVENTS:
             self._note_error(_object(content, "error") or content)
+        self.expects_end |= kind in FIRST_EVENTS
         self.has_end |= kind in LAST_EVENTS
         self.unreported_tokens += estimate_piece(content.get("delta"))
         for choice in _choices(content):
             self.unreported_tokens += estimate_piece(choice.get("delta") or choice.get("message") or choice.get("text"))
             reason = choice.get("finish_reason")
+            self.expects_end |= "finish_reason" in choice
             self.has_end |= bool(reason)
             if reason in BROKEN_OFF:
                 self._note_error(choice)

@@ -161,6 +161,8 @@ class ServerRequests:
         self._is_upstream = UPSTREAM in dict(signature.notes)
         """Whether the operator runs the server. Any other gets no request in the client's API."""
         self._stream_usage = lru_cache(SERVERS_KNOWN_MAX)(lambda _server, _path: StreamUsage())
+        self._marks_ends = not self._is_upstream
+        """Whether some stream has shown that the server says when it is over."""
         self._running: set[_Exchange] = set()
         self._has_begun = threading.Event()
         """Set when a request begins."""
@@ -255,6 +257,8 @@ class ServerRequests:
     def _answer(self, work: Work, request: InferRequest, content: Any) -> None:
         if not isinstance(content, dict):
             raise UsageError("the request is not a JSON object")
+        if content.get("stream"):
+            content["stream"] = True  # the gateway also takes 1 for that
         self._prepare(content)
         attempts: list[_Attempt] = []
         try:
@@ -466,11 +470,26 @@ class ServerRequests:
             if is_last:
                 events += waiting
             events = one.reading.read_events(events)
-            # A last chunk proves nothing: a proxy also sends it after it has lost the server.
-            if is_last and not (one.reading.has_end or response.length == 0):
-                raise IncompleteRead(waiting)
-            if events or is_last:
+            if is_last:
+                self._check_end(one, response)
+            is_page = not one.reading.has_data and response.headers.get_content_type() == "text/html"
+            if is_last or (events and not is_page):
                 yield events, is_last
+
+    def _check_end(self, exchange: _Exchange, response: HTTPResponse) -> None:
+        """Raise or note an error unless the stream was a whole answer."""
+        reading = exchange.reading
+        if not reading.has_data:
+            raise Unreachable("the model server's stream has no answer", why="a proxy may have sent a page of its own")
+        self._marks_ends |= reading.has_end or reading.expects_end
+        if reading.has_end or response.length == 0:
+            return
+        # A last chunk proves nothing: a proxy also sends it after it has lost the server.
+        if self._marks_ends or not response.chunked:
+            raise IncompleteRead(b"")
+        # This server may never mark an end, and an error event would spoil all of its answers.
+        reading.error_status = BAD_GATEWAY
+        exchange.attempt.failure = "its streams end without a finish_reason or [DONE]"
 
     def _write(self, one: _Exchange, text: bytes, *, is_last: bool = True) -> None:
         """Send what the server has written, with the numbers of tokens so far.

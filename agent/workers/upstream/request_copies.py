@@ -97,7 +97,7 @@ def _read(pool: ServerPool, turn: Turn, response: HTTPResponse, until: float, on
             break
     else:
         reading.read_events(waiting)
-        if reading.error_status or not reading.has_end:
+        if reading.error_status or not reading.has_end or not reading.has_data:
             return Ending.FAILED
     pool.heard(turn)
     on_piece()

@@ -249,6 +249,40 @@ async def test_a_stream_that_has_its_announced_length_needs_no_end_mark(small, m
         assert {"written": "data: {}\n\n"} in pieces
 
 
+def answer_with_chunk(monkeypatch, chunk, content_type="text/event-stream"):
+    def answer(handler):
+        handler.rfile.read(int(handler.headers["Content-Length"]))
+        handler.send_response(200)
+        handler.send_header("Content-Type", content_type)
+        handler.send_header("Transfer-Encoding", "chunked")
+        handler.end_headers()
+        handler.wfile.write(b"%x\r\n%b\r\n0\r\n\r\n" % (len(chunk), chunk))
+
+    monkeypatch.setattr(Handler, "do_POST", answer)
+
+
+@pytest.mark.parametrize(("more", "status"), [(b"", 200), (b', "finish_reason": null', 503)])
+async def test_clients_of_a_server_that_never_marks_an_end_get_no_error(small, monkeypatch, more, status):
+    answer_with_chunk(monkeypatch, b'data: {"choices": [{"delta": {"content": "a"}%b}]}\n\n' % more)
+    async with answering(small) as (worker, _), aclosing(worker.ask(**QUESTION, stream=True)) as replies:
+        *_, last = [reply async for reply in replies]
+        assert (last.status, last.ran.error_status) == (status, 502)
+
+
+@pytest.mark.parametrize("answer", [(b"<html>\n\nMaintenance</html>", "text/html"), (b"data: [DONE]\n\n",)])
+async def test_a_stream_without_an_answer_is_an_error(small, monkeypatch, answer):
+    answer_with_chunk(monkeypatch, *answer)
+    async with answering(small) as (worker, _):
+        ((status, found),) = await worker.answer(**QUESTION, stream=True)
+        assert (status, "has no answer" in found["error"]) == (503, True)
+
+
+async def test_the_number_one_asks_for_a_stream(small):
+    async with answering(small) as (worker, _):
+        *_, (status, found) = await worker.answer(**QUESTION, stream=1)
+        assert (status, "[DONE]" in found["written"]) == (200, True)
+
+
 def translated(path="/messages", **more):
     asked = {"model": "llama", "messages": QUESTION["messages"], **more}
     is_stream = more.get("stream", False)
