@@ -175,8 +175,7 @@ class _Preparation:
         if lacked := self._find_lacking():
             self._check_may_run(lacked)
             why = f"packages are missing: {lacked}; {obstacle}"
-            advice = "install them with pip" if "xgboost" in lacked else install_advice("tables")
-            raise UsageError(self._what, why=why, mend=f"{advice}, or give --wheels")
+            raise UsageError(self._what, why=why, mend=f"{install_advice('tables')}, or give --wheels")
         return self._check_with_installed(obstacle)
 
     def _check_with_installed(self, obstacle: str) -> dict[str, Any]:

@@ -11,6 +11,8 @@ def version_of(package: str) -> str | None:
     try:
         return version(package)
     except PackageNotFoundError:
+        if package == "xgboost-cpu":  # the full build computes the same
+            return version_of("xgboost")
         return None
 
 
