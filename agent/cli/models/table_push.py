@@ -138,7 +138,7 @@ class _Preparation:
             blobs = self._stack.enter_context(open_blobs(self._bundle, self._wheels or self._lock_wheels(), fitted))
             prepared = PreparedTable(LIBRARY, blobs, result | {"has_code": self._bundle.has_code})
             report += describe_library(prepared.facts)
-        if "client_had_rows" not in self._args:  # otherwise the client has checked the model, and reports that
+        if "client_options" not in self._args:  # otherwise the client has checked the model, and reports that
             print(*map(clean, report), sep="\n", file=sys.stderr if self._args.json else sys.stdout)
             if result["unchecked"]:
                 print(clean(describe_unchecked(result["unchecked"])), file=sys.stderr)
