@@ -2,7 +2,7 @@
 
 A gate fails as soon as the result is certain. The error rate is relative to the requests so far, but at least
 ``ERRORS_OF_MIN``, so that a single early error does not count as 100 percent. Latency is checked from
-``P99_OF_MIN`` requests on. Requests with status 400 are errors of the callers and are ignored, unless there are
+``P99_OF_MIN`` requests on. Requests with a status like 400 are errors of the callers and are ignored, unless there are
 many more than for the previous version: then the new one probably expects other inputs.
 """
 
@@ -33,7 +33,7 @@ class RequestCounts:
     times: tuple[int, ...] = ()
     """Requests by duration, for ``BOUNDS_S`` and above; empty: none."""
     invalid: int = 0
-    """Status 400; not included in ``requests``."""
+    """Status 400 and the like; not included in ``requests``."""
 
     def minus(self, former: "RequestCounts") -> "RequestCounts":
         """Return the increase since ``former``, or everything if the counters were reset in between."""

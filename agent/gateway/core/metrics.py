@@ -11,7 +11,6 @@ from agent.drivers.telemetry.prometheus_format import metric_family, metric_part
 from agent.gateway.core.request_outcomes import RequestOutcome, Usage
 from agent.serving import fair_queue
 from agent.serving.admission import OTHERS
-from agent.serving.error_responses import CLIENT_ERROR
 from agent.serving.fair_queue import PRIORITY_WEIGHTS, Priority
 from agent.serving.request_endings import FAULTS, Ending
 from agent.serving.shared_memory_doorbell import RunStats
@@ -238,7 +237,7 @@ class VersionCounts:
         elif outcome.ending is Ending.ANSWERED:
             self.requests += 1
             self.times.note(outcome.took_s)
-        elif outcome.status == CLIENT_ERROR:  # the input does not fit the model
+        elif outcome.ending is Ending.INVALID:  # the input does not fit the model
             self.invalid += 1
 
 

@@ -35,7 +35,7 @@ from agent.workers.runtime.exceptions import RunFailed, Terminated
 from agent.workers.runtime.request_state import GatewayConnection, Work
 from agent.workers.runtime.tensors import send_answer
 from agent.workers.upstream.answer_reading import AnswerReading, read_count
-from agent.workers.upstream.request_copies import ServerRequest, hedge_if_late, start_trials
+from agent.workers.upstream.request_copies import NO_ROUTE, ServerRequest, hedge_if_late, start_trials
 from agent.workers.upstream.server_pool import ServerPool, Turn
 from agent.workers.upstream.server_tokenizer import check_token_ids
 from agent.workers.upstream.stop_sequences import StopSequences
@@ -58,8 +58,6 @@ FAILURES_MAX: Final = 3
 """A request fails once this many servers have failed while they ran it, because it may be what makes them fail."""
 HEDGE_BACKOFF: Final = 4
 """If a hedge was no quicker, the next follows after this many times the request's wait so far."""
-NO_ROUTE: Final = frozenset({404, 405, 501})
-"""Statuses of a server that does not have the path."""
 TEMPLATE_REFUSES: Final = frozenset({400, 500})
 """Statuses with which servers tell that the chat template has raised an error."""
 SERVERS_KNOWN_MAX: Final = 1024
@@ -82,6 +80,8 @@ class _Attempt:
     sent: ServerRequest | None = None
     has_error: bool = False
     """The server has run the request, and answered with an error."""
+    is_gone: bool = False
+    """The server lacks the model or the path, and the request is not to blame."""
     is_cut_off: bool = False
     is_final: bool = False
     """Whether the answer has begun, so that no other server may be tried."""
@@ -161,6 +161,7 @@ class ServerRequests:
         self._is_upstream = UPSTREAM in dict(signature.notes)
         """Whether the operator runs the server. Any other gets no request in the client's API."""
         self._stream_usage = lru_cache(SERVERS_KNOWN_MAX)(lambda _server, _path: StreamUsage())
+        self._answered_paths: set[str] = set()
         self._marks_ends = not self._is_upstream
         """Whether some stream has shown that the server says when it is over."""
         self._running: set[_Exchange] = set()
@@ -384,11 +385,14 @@ class ServerRequests:
             if response.status in unless:
                 return False
             said = f"the model server at {attempt.server.label} answers with status {response.status}"
-            if response.status != OK:
+            if response.status == OK:
+                self._answered_paths.add(path)
+            else:
+                attempt.is_gone = self._is_gone(path, response.status)
                 attempt.failure = said
                 attempt.is_grave = response.status in FAULTS
             if response.status in NOT_TAKEN and self._pool.has_other(attempt.tried):
-                attempt.ending = ending_of(_status_for_client(response.status))
+                attempt.ending = ending_of(_status_for_client(response.status), is_broken=attempt.is_gone)
                 raise _NotTaken(said)
             one.is_native = is_native
             if response.status != OK:
@@ -412,6 +416,10 @@ class ServerRequests:
                     self._write(one, text)
         return True
 
+    def _is_gone(self, path: str, status: int) -> bool:
+        """The site chooses model and path. A client is to blame only if it wants another task than the model has."""
+        return status in NO_ROUTE and (path in self._answered_paths or not self._answered_paths)
+
     def _refuse(self, one: _Exchange, status: int, content: bytes) -> None:
         """Answer with the server's status and text."""
         ran = NOT_RUN if status in NOT_TAKEN else one.work.stats()
@@ -425,8 +433,10 @@ class ServerRequests:
         elif status < 400:  # noqa: PLR2004 - HTTP's classes
             text = f"the model server answers with status {status}"
         status = _status_for_client(status)
-        self._move_on_error(one.attempt, status)
-        one.attempt.ending = ending_of(status)
+        if one.attempt.is_gone:
+            ran = replace(ran, error_status=BAD_GATEWAY)
+        self._move_on_error(one.attempt, ran.error_status or status)
+        one.attempt.ending = ending_of(ran.error_status or status)
         body, work = error_body(text, code), one.work
         with one.writing:
             work.wait_until_taken()

@@ -12,6 +12,7 @@ from typing import Final
 
 from agent.drivers.network.model_server_client import OK
 from agent.foundation.errors import AtollError
+from agent.serving.language.translation.routes import ROUTES
 from agent.serving.outlier_detection import HANGS
 from agent.serving.request_endings import Ending, ending_of
 from agent.workers.runtime.control_channel import start_thread
@@ -21,7 +22,9 @@ from agent.workers.upstream.server_pool import ServerPool, Turn
 PIECE_BYTES_MAX: Final = 64 << 10
 ANSWER_BYTES_MAX: Final = 1 << 20
 """A server that has written so much without an error has passed."""
-OTHER_DIALECT: Final = frozenset({400, 404, 405, 422, 501})
+NO_ROUTE: Final = frozenset({404, 405, 501})
+"""Statuses of a server that does not have the path."""
+OTHER_DIALECT: Final = NO_ROUTE | {400, 422}
 """A server may not take a request in the form that suited another. It is awake, and real requests tell the rest."""
 
 
@@ -64,6 +67,8 @@ def _send(pool: ServerPool, turn: Turn, request: ServerRequest, allowed_s: float
             response = connection.ask("POST", request.path, request.body)
             if response.status == OK:
                 ending = _read(pool, turn, response, turn.begun_at + allowed_s, on_piece)
+            elif response.status in NO_ROUTE and request.path not in ROUTES:  # a path that every server has
+                why = f"the model server at {turn.host.label} answers with status {response.status}"
             elif response.status in OTHER_DIALECT and not turn.earlier:
                 ending = Ending.ANSWERED
             else:

@@ -249,6 +249,20 @@ async def test_a_stream_that_has_its_announced_length_needs_no_end_mark(small, m
         assert {"written": "data: {}\n\n"} in pieces
 
 
+async def test_status_404_is_the_servers_failure_unless_the_client_wants_another_task(small):
+    async def read_failure(**request):
+        small.refusal = 404, {"error": "no route"}
+        async with aclosing(worker.ask(**request)) as replies:
+            return (await anext(replies)).ran.error_status
+
+    async with answering(small) as (worker, _):
+        assert await read_failure(**QUESTION) == 502
+        small.refusal = None
+        await worker.answer(**QUESTION)
+        assert await read_failure(task="embedding", input="a") == 0
+        assert await read_failure(**QUESTION) == 502
+
+
 def answer_with_chunk(monkeypatch, chunk, content_type="text/event-stream"):
     def answer(handler):
         handler.rfile.read(int(handler.headers["Content-Length"]))
