@@ -57,6 +57,8 @@ PATIENCE_S_UNKNOWN: Final = 10.0
 """For a host that has not answered yet, and may have to load the model."""
 HURRIED_S_MIN: Final = 0.5
 """A request with a near deadline is hedged earlier, but not before this time; scheduling alone causes such delays."""
+GIVEN_UP_S_MIN: Final = 1.5
+"""Clients that leave sooner say nothing about a host, however many they are."""
 HEDGE_PAUSE_S: Final = 0.5
 """Least time between hedges of one host's requests, until it is found to hang. More would add to an overload."""
 SILENT_S: Final = 60.0
@@ -177,8 +179,8 @@ class _Host:
     """Requests that it has."""
     waiting_since: float = 0.0
     hedged_at: float = -inf
-    overtaken_since: float = inf
-    """Since then, other hosts have answered its late requests, and it has answered none."""
+    unanswered_since: float = inf
+    """Since then, its requests have been given up or refused, and it has answered none."""
 
 
 class OutlierDetection(Generic[H]):
@@ -211,6 +213,11 @@ class OutlierDetection(Generic[H]):
                     found.append(host)
                     break
         return found
+
+    def keeps_failing(self, host: H) -> bool:
+        """Whether a host has failed so often that it is no accident."""
+        records = self.troubled.get(host, {})
+        return any(record.is_shown and self._is_shown(host, name, record) for name, record in records.items())
 
     def cold_hosts(self, attempts: Iterable[Attempt[H]], now: float) -> list[H]:
         """Return the hosts that a request has left while they may have been loading; their copy gets ``WARM_UP_S``."""
@@ -284,7 +291,7 @@ class OutlierDetection(Generic[H]):
 
     def _hear(self, state: _Host, attempt: Attempt[H], now: float) -> None:
         state.heard_at = now
-        state.overtaken_since = inf
+        state.unanswered_since = inf
         attempt.heard_at = now
         if attempt.has_begun:
             return
@@ -312,7 +319,7 @@ class OutlierDetection(Generic[H]):
         elif ending is Ending.FAILED:
             attempt.is_grave = is_grave or attempt.has_begun
             self._add_failure(attempt, why or "it has failed", now)
-        elif ending in (Ending.HUNG, Ending.STOPPED) and self._was_silent(attempt, now):
+        elif ending in (Ending.HUNG, Ending.STOPPED) and self._has_hung(attempt, now):
             self._add_failure(attempt, HANGS, now)
         elif ending is Ending.STOPPED and attempt.has_begun:
             self._add_answer(attempt, now)
@@ -327,6 +334,18 @@ class OutlierDetection(Generic[H]):
         """Drop the failures of a host that is gone, or is known to be back."""
         self.troubled.pop(host, None)
 
+    def note_refusal(self, attempt: Attempt[H], now: float) -> bool:
+        """Note that a host has said it is overloaded; return whether it has long had no other work and no answer."""
+        state = self._host(attempt.host)
+        state.unanswered_since = min(state.unanswered_since, attempt.begun_at)
+        return state.waiting <= 1 and now - state.unanswered_since >= PATIENCE_S_UNKNOWN
+
+    def _has_hung(self, attempt: Attempt[H], now: float) -> bool:
+        if self._was_silent(attempt, now):
+            return True
+        is_mute = self._host(attempt.host).heard_at <= attempt.begun_at and not attempt.has_begun
+        return is_mute and self._note_wait(attempt, GIVEN_UP_S_MIN, now)
+
     def _was_silent(self, attempt: Attempt[H], now: float) -> bool:
         """The client chooses how long it waits, so only a long silence says something about the host."""
         is_at_work = not attempt.has_begun and self._host(attempt.host).heard_at > attempt.begun_at
@@ -337,23 +356,23 @@ class OutlierDetection(Generic[H]):
         times_s = sorted(state.times_s[is_stream]) if state else []
         return times_s[(len(times_s) - 1) * 3 // 4] if times_s else None
 
-    def _note_overtaken(self, attempt: Attempt[H], other_took_s: float, now: float) -> bool:
-        """Return whether it counts as a failure that another host has answered first.
+    def _note_wait(self, attempt: Attempt[H], least_s: float, now: float) -> bool:
+        """Return whether it counts as a failure that an attempt was given up, after at least ``least_s``.
 
         Short deadlines and early hedges end each wait soon. Such waits add up while the host answers nothing.
         """
         waited_s = now - attempt.begun_at
         usual_s = self._usual_s(attempt.host, is_stream=attempt.is_stream) or 0.0
-        if waited_s < max(PATIENCE_FACTOR * usual_s, 2 * other_took_s):
+        if waited_s < max(PATIENCE_FACTOR * usual_s, least_s):
             return False
         state = self._host(attempt.host)
-        state.overtaken_since = min(state.overtaken_since, attempt.begun_at)
-        return now - state.overtaken_since >= self.patience_s(attempt.host, is_stream=attempt.is_stream)
+        state.unanswered_since = min(state.unanswered_since, attempt.begun_at)
+        return now - state.unanswered_since >= self.patience_s(attempt.host, is_stream=attempt.is_stream)
 
     def _blame(self, attempt: Attempt[H], other_took_s: float, now: float) -> None:
         """Another host has answered the attempt's request."""
         if not attempt.failure:
-            if attempt.is_over or attempt.has_begun or not self._note_overtaken(attempt, other_took_s, now):
+            if attempt.is_over or attempt.has_begun or not self._note_wait(attempt, 2 * other_took_s, now):
                 return
             attempt.is_grave = self._was_silent(attempt, now)
             self._add_failure(attempt, HANGS, now)

@@ -67,6 +67,8 @@ class AttemptHealth:
             ending = Ending.OVERLOADED  # the site as a whole is set aside, until a health check reaches it
         elif outcome.status == UNAVAILABLE and outcome.is_from_model:
             ending = Ending.FAILED  # the site had room for it
+        elif ending is Ending.OVERLOADED and outcome.is_from_model and self.detection.note_refusal(attempt, now_s):
+            ending = Ending.FAILED
         self.detection.end(attempt, ending, now_s, _describe(outcome), is_grave=outcome.is_lost)
 
     def overtake(self, request: InferenceRequest) -> None:

@@ -230,15 +230,19 @@ class VersionCounts:
         return found
 
     def note(self, outcome: RequestOutcome) -> None:
-        """Count a run. One that was stopped, or refused because of load, says nothing about the version."""
+        """Count a run. One that was stopped, or refused because of load, by itself says nothing about the version."""
         if outcome.ending in FAULTS:
-            self.requests += 1
-            self.errors += 1
+            self.note_failure()
         elif outcome.ending is Ending.ANSWERED:
             self.requests += 1
             self.times.note(outcome.took_s)
         elif outcome.ending is Ending.INVALID:  # the input does not fit the model
             self.invalid += 1
+
+    def note_failure(self) -> None:
+        """Count a run as an error. A version also fails if it only refuses, or all its clients give up."""
+        self.requests += 1
+        self.errors += 1
 
 
 @dataclass(slots=True)

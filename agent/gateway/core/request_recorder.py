@@ -144,7 +144,10 @@ class RequestRecorder:
                 outcome.is_from_model = outcome.is_complete and not model.kind.is_shared
             self._state.health.end_run(attempt, outcome, request.worker)
             if (counts := self._state.version_counts.get(model.key)) is not None:
-                counts.note(outcome)
+                if attempt.failure and self._state.health.detection.keeps_failing(attempt.host):
+                    counts.note_failure()
+                else:
+                    counts.note(outcome)
             if outcome.ending is not Ending.ANSWERED and model.kind.is_attached:
                 self._count_for_trained_version(model, outcome)
             if outcome.usage is not NO_USAGE:

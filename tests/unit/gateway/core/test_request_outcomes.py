@@ -191,3 +191,20 @@ def test_the_tokens_of_a_divided_request_are_those_of_its_parts(state):
         outcome.add_part(piece(4, is_last=True))
         outcome.answered(piece(3, is_last=True))
     assert outcome.usage == Usage(20, 4, 7)
+
+
+@pytest.mark.parametrize("status", [503, 429, None])
+@pytest.mark.parametrize("answers_too", [False, True])
+def test_a_version_that_only_refuses_or_hangs_has_errors_in_its_rollout(state, virtual_clock, status, answers_too):
+    counts = state.version_counts[MODEL.key] = VersionCounts()
+    routing = RoutingRequest(Mock(key=MODEL.key, kind=UPSTREAM))
+    for _ in range(5):
+        for answer in [status and refusal(status), *[piece(3, is_last=True)] * answers_too]:
+            request = InferenceRequest("r-1", routing, None, b"", monotonic_s() + 3600)
+            with RequestRecorder(state, Mock()).run(request) as outcome:
+                virtual_clock.advance(6)
+                if answer:
+                    outcome.answered(answer)
+                else:
+                    outcome.stop()
+    assert (counts.errors > 0) != answers_too
