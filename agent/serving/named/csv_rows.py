@@ -143,7 +143,7 @@ def _check_letters(column: Column, cells: Sequence[str], lines: Sequence[int], h
             raise UsageError(
                 f"line {line} of the CSV: {cell!r:.60} may be other letters",
                 why="the file does not tell its code page",
-                mend="save the file as UTF-8; in Excel: Save as, CSV UTF-8",
+                mend="save the file as UTF-8 (in Excel: Save as, CSV UTF-8), or name its charset in the Content-Type",
             )
 
 

@@ -294,6 +294,8 @@ def _spell_category(column: Column, value: Any) -> Any:
     """Return the text for a category that is missing or a whole number; pandas often turns 17 into 17.0."""
     if value is None and column.may_be_missing:
         return ""
+    if column.spelling.has_word_classes and not isinstance(value, bool):
+        return value
     if column.spelling.has_float_texts and isinstance(value, int | float) and abs(value) <= FLOAT32_MAX:
         return str(float(value))
     if isinstance(value, float) and value.is_integer():

@@ -1,7 +1,7 @@
 """Describes how the user's rows write a column, without any of their values. Sites read CSV with that."""
 
 import re
-from collections.abc import Sequence
+from collections.abc import Collection, Sequence
 from datetime import datetime
 from typing import Any, Final
 
@@ -53,8 +53,14 @@ def describe_texts(cells: Any, categories: Sequence[Any]) -> Spelling:
         time_format=_find_time_format(filled),
         words_like_gaps=tuple(sorted(texts & MISSING_IN_PANDAS)),
         has_float_texts=not codes and any(text.endswith(".0") for text in fractions),
+        has_word_classes=are_words(filled),
         doubts_gap_words=not categories and not cells.hasnans,
     )
+
+
+def are_words(categories: Collection[Any]) -> bool:
+    """Whether there are categories, and none has a digit."""
+    return bool(categories) and not any(re.search(r"\d", str(category)) for category in categories)
 
 
 def _find_time_format(texts: set[str]) -> str:

@@ -15,7 +15,7 @@ from agent.foundation.errors import UsageError
 from agent.serving.named.model_names import CLASS, DATE, NUMBER, TEXT, fits, packed
 from agent.serving.named.rows import RowReader
 from agent.serving.named.spelling import Spelling
-from agent.workers.tables.cell_spelling import describe_numbers, describe_texts, describe_times
+from agent.workers.tables.cell_spelling import are_words, describe_numbers, describe_texts, describe_times
 from agent.workers.tables.column_uses import ColumnUse, name_gap, trace_columns
 from agent.workers.tables.columns import MISSING_CODE, TableColumn, build_input, class_name
 from agent.workers.tables.layout import (
@@ -199,7 +199,7 @@ def _add_spelling(column: InputColumn, cells: Any) -> InputColumn:
     if column.type == CLASS and not _has_texts(column.categories):
         notation = describe_numbers(pd.Series(column.categories))
         return replace(column, notation=notation, spelling=Spelling(has_number_classes=True))
-    if column.type == CLASS and not any(re.search(r"\d", str(category)) for category in column.categories):
+    if column.type == CLASS and are_words(column.categories):
         return replace(column, spelling=Spelling(has_word_classes=True))
     if column.type == DATE:
         return replace(column, spelling=describe_times(cells))

@@ -56,6 +56,8 @@ def test_rows_show_how_the_categories_of_catboost_are_written():
     check_answers(served.ask(empty), ask_library(model, empty))
     with pytest.raises(UsageError, match="given null"):
         served.ask(TWO_POLICIES.assign(cover=None))
+    with pytest.raises(UsageError, match="column 'cover': expected a text"):
+        served.ask(TWO_POLICIES.assign(cover=[0, 2]))
     padded = POLICIES.assign(cover=" " + POLICIES.cover)
     served = push(model.fit(padded, AMOUNT), rows=padded)
     check_answers(served.ask(padded.to_csv(index=False).encode()), ask_library(model, padded))
