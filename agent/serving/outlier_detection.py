@@ -52,6 +52,8 @@ WARM_UP_S: Final = 180.0
 """A server that was idle for ``COLD_S`` may have unloaded the model, and stop loading it when its client leaves."""
 PATIENCE_FACTOR: Final = 4
 """An answer is late after this many times the upper quartile of the host's recent times."""
+LONGEST_FACTOR: Final = 1.5
+"""Nor is it hedged before this many times the longest recent time: long answers cost most when written twice."""
 PATIENCE_S_MIN: Final = 3.0
 PATIENCE_S_UNKNOWN: Final = 10.0
 """For a host that has not answered yet, and may have to load the model."""
@@ -240,6 +242,10 @@ class OutlierDetection(Generic[H]):
         if now - attempt.begun_at < self.patience_s(attempt.host, is_stream=attempt.is_stream, left_s=left_s):
             return False
         state = self._host(attempt.host)
+        longest_s = max(state.times_s[attempt.is_stream], default=0.0)
+        is_within_range = now - attempt.begun_at < min(LONGEST_FACTOR * longest_s, left_s / 2)
+        if is_within_range and attempt.host not in self.troubled:
+            return False
         if now < state.hedged_at + HEDGE_PAUSE_S and not self.is_out(attempt.host):
             return False
         state.hedged_at = now

@@ -153,3 +153,11 @@ def test_hosts_and_applications_are_limited(world, monkeypatch):
     assert len(world.health.troubled["a"]) == outlier_detection.APPLICATIONS_MAX
     world.ask("defgh")
     assert set(world.health.troubled) == set("fgh")
+
+
+def test_an_answer_as_long_as_a_recent_one_is_not_hedged():
+    detection = OutlierDetection()
+    for took_s in (10, *[1] * 12):
+        detection.end(detection.begin("a", "app", 0), Ending.ANSWERED, took_s)
+    attempt = detection.begin("a", "app", 100)
+    assert [detection.take_hedge(attempt, 400, now) for now in (112, 116)] == [False, True]

@@ -158,6 +158,7 @@ async def test_a_long_silence_does_not_end_a_request(small, monkeypatch, virtual
             monkeypatch.setattr(ServerConnection, "end", late)
         assert await asyncio.to_thread(small.left.wait, 5)
         small.pause.set()
+        monkeypatch.setattr(request_state, "SILENCE_S", 0.2)
         assert [status for status, _ in await worker.answer(**QUESTION)] == [200]
 
 
