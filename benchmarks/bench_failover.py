@@ -12,7 +12,9 @@ site has answered 16, or the server 4. That includes the 3 s in which those requ
 """
 
 import http.client
+import itertools
 import json
+import math
 import random
 import sys
 import time
@@ -32,7 +34,8 @@ from tests.unit.drivers.small_model_server import Handler, SmallModelServer
 FAULTS = ("errors", "errors for half of the requests", "stall", "broken streams")
 PAUSE_S = 0.2
 TIMEOUT_S = 20.0
-BEFORE_S = 10.0
+BEFORE_S_MAX = 60.0
+"""The fault begins when the faulty server and site have their traffic, which takes a while on a busy machine."""
 FAULT_S = 60.0
 AFTER_S = 40.0
 LAST = 20
@@ -57,8 +60,8 @@ class Fault:
     """What the faulty server and site do."""
 
     name: str = ""
-    begins_at: float = 0.0
-    ends_at: float = 0.0
+    begins_at: float = math.inf
+    ends_at: float = math.inf
     rng: random.Random = field(default_factory=random.Random)
 
     @property
@@ -94,10 +97,13 @@ class Client:
             result = None
         self.results.append((sent_at, time.monotonic() - sent_at, result))
 
+    def has_traffic(self, until: float) -> bool:
+        before = [result for sent_at, _, result in sorted(self.results) if sent_at < until]
+        return len(before) >= 2 * LAST and before[-LAST:].count(True) >= self.back_at_count
+
     def rows(self, fault: Fault) -> list[Row]:
         results = sorted(self.results)
-        before = [result for sent_at, _, result in results if sent_at < fault.begins_at]
-        if before[-LAST:].count(True) < self.back_at_count:
+        if not self.has_traffic(fault.begins_at):
             leave_out(f"{fault.name}, {self.name}: it had no traffic to lose")
             return []
         during = [(took_s, result) for sent_at, took_s, result in results if fault.begins_at <= sent_at < fault.ends_at]
@@ -178,6 +184,26 @@ def infer(site: Daemon, quick: list[int], fault: Fault, _number: int) -> bool:
     return post(site, "/v2/models/tensors/ask", content)[1] == "a"
 
 
+def send_requests(clients: list[Client], fault: Fault, faulty: Daemon, quick: list[int]) -> None:
+    """Ask before, during and after the fault. ``quick`` follows the ids of the faulty site's processes."""
+    began_at = time.monotonic()
+    with ThreadPoolExecutor(round(len(clients) * TIMEOUT_S / PAUSE_S)) as threads:
+        for number in itertools.count():
+            time.sleep(max(began_at + number * PAUSE_S - time.monotonic(), 0))
+            now = time.monotonic()
+            if now >= fault.ends_at + AFTER_S:
+                break
+            if now < fault.begins_at and (
+                now >= began_at + BEFORE_S_MAX or all(client.has_traffic(now) for client in clients)
+            ):
+                fault.ends_at = now + FAULT_S
+                fault.begins_at = now
+            if number % 5 == 0:  # a process that hangs is replaced
+                quick[:] = [process.pid for process in faulty.children()]
+            for client in clients:
+                threads.submit(client.send, number)
+
+
 def measure(name: str) -> list[Row]:
     """Take a new cluster through one fault."""
     fault = Fault(name)
@@ -207,16 +233,7 @@ def measure(name: str) -> list[Row]:
             clients.append(Client(f"text, {where}", partial(chat, site, "text")))
             if name != "broken streams":
                 clients.append(Client(f"tensors, {where}", partial(infer, site, quick, fault)))
-        began_at = time.monotonic()
-        fault.begins_at = began_at + BEFORE_S
-        fault.ends_at = fault.begins_at + FAULT_S
-        with ThreadPoolExecutor(round(len(clients) * TIMEOUT_S / PAUSE_S)) as threads:
-            for number in range(round((BEFORE_S + FAULT_S + AFTER_S) / PAUSE_S)):
-                time.sleep(max(began_at + number * PAUSE_S - time.monotonic(), 0))
-                if number % 5 == 0:  # a process that hangs is replaced
-                    quick[:] = [process.pid for process in faulty.children()]
-                for client in clients:
-                    threads.submit(client.send, number)
+        send_requests(clients, fault, faulty, quick)
     return [figure for client in clients for figure in client.rows(fault)]
 
 
