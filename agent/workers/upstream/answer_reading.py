@@ -47,6 +47,8 @@ class AnswerReading:
         self._hides_usage = hides_usage
         self._hides_null_usage = hides_null_usage
         self.has_null_usage = False
+        self.whole: dict[str, Any] = {}
+        """The answer, if it is no stream."""
         self.has_data = False
         """Whether anything has come but comments and ``[DONE]``."""
         self.has_end = False
@@ -81,6 +83,7 @@ class AnswerReading:
 
     def read_whole(self, content: dict[str, Any]) -> None:
         """Read an answer that is no stream."""
+        self.whole = content
         self.has_end = True
         self.unreported_tokens += estimate_piece(content.get("content") or content.get("output"))
         self._read_object(content)

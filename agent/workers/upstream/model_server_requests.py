@@ -35,6 +35,7 @@ from agent.workers.runtime.exceptions import RunFailed, Terminated
 from agent.workers.runtime.request_state import GatewayConnection, Work
 from agent.workers.runtime.tensors import send_answer
 from agent.workers.upstream.answer_reading import AnswerReading, read_count
+from agent.workers.upstream.hollow_answers import is_hollow
 from agent.workers.upstream.request_copies import NO_ROUTE, ServerRequest, hedge_if_late, start_trials
 from agent.workers.upstream.server_pool import ServerPool, Turn
 from agent.workers.upstream.server_tokenizer import check_token_ids
@@ -409,12 +410,20 @@ class ServerRequests:
                     with one.writing:
                         self._write(one, events, is_last=is_last)
             else:
-                text, whole = _read_body(response, one.work.link.slots.slot_bytes)
-                with one.writing:
-                    reading.read_whole(whole)
-                    one.is_encoded = path in PATHS.values() and not reading.error_status
-                    self._write(one, text)
+                self._pass_whole(one, path, response)
         return True
+
+    def _pass_whole(self, exchange: _Exchange, path: str, response: HTTPResponse) -> None:
+        """Pass on an answer that is no stream."""
+        reading = exchange.reading
+        text, whole = _read_body(response, exchange.work.link.slots.slot_bytes)
+        with exchange.writing:
+            reading.read_whole(whole)
+            if not reading.error_status and is_hollow(path, exchange.content, whole):
+                reading.error_status = BAD_GATEWAY
+                exchange.attempt.failure = "its answers are empty or have null for numbers"
+            exchange.is_encoded = path in PATHS.values() and not reading.error_status
+            self._write(exchange, text)
 
     def _is_gone(self, path: str, status: int) -> bool:
         """The site chooses model and path. A client is to blame only if it wants another task than the model has."""

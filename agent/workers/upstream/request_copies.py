@@ -10,6 +10,8 @@ from dataclasses import dataclass
 from http.client import HTTPException, HTTPResponse
 from typing import Final
 
+import orjson
+
 from agent.drivers.network.model_server_client import OK
 from agent.foundation.errors import AtollError
 from agent.serving.language.translation.routes import ROUTES
@@ -17,6 +19,7 @@ from agent.serving.outlier_detection import HANGS
 from agent.serving.request_endings import Ending, ending_of
 from agent.workers.runtime.control_channel import start_thread
 from agent.workers.upstream.answer_reading import AnswerReading
+from agent.workers.upstream.hollow_answers import is_hollow
 from agent.workers.upstream.server_pool import ServerPool, Turn
 
 PIECE_BYTES_MAX: Final = 64 << 10
@@ -66,7 +69,7 @@ def _send(pool: ServerPool, turn: Turn, request: ServerRequest, allowed_s: float
         with turn.host.connect(allowed_s) as connection:
             response = connection.ask("POST", request.path, request.body)
             if response.status == OK:
-                ending = _read(pool, turn, response, turn.begun_at + allowed_s, on_piece)
+                ending = _read(pool, turn, request, response, turn.begun_at + allowed_s, on_piece)
             elif response.status in NO_ROUTE and request.path not in ROUTES:  # a path that every server has
                 why = f"the model server at {turn.host.label} answers with status {response.status}"
             elif response.status in OTHER_DIALECT and not turn.earlier:
@@ -83,7 +86,14 @@ def _send(pool: ServerPool, turn: Turn, request: ServerRequest, allowed_s: float
         pool.give_back(turn, ending, why)
 
 
-def _read(pool: ServerPool, turn: Turn, response: HTTPResponse, until: float, on_piece: Callable[[], bool]) -> Ending:
+def _read(
+    pool: ServerPool,
+    turn: Turn,
+    request: ServerRequest,
+    response: HTTPResponse,
+    until: float,
+    on_piece: Callable[[], bool],
+) -> Ending:
     reading = AnswerReading()
     waiting = b""
     size = 0
@@ -103,6 +113,8 @@ def _read(pool: ServerPool, turn: Turn, response: HTTPResponse, until: float, on
     else:
         reading.read_events(waiting)
         if reading.error_status or not reading.has_end or not reading.has_data:
+            return Ending.FAILED
+        if not turn.is_stream and reading.whole and is_hollow(request.path, orjson.loads(request.body), reading.whole):
             return Ending.FAILED
     pool.heard(turn)
     on_piece()
