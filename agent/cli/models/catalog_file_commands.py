@@ -12,7 +12,8 @@ from typing import Any
 
 from agent.catalog.immutable_versions import content_differs
 from agent.catalog.pruning import Pruning
-from agent.catalog.rollout import at_once
+from agent.catalog.rollout import at_once, is_rollout
+from agent.catalog.rollout import continued as continue_deployment
 from agent.catalog.settings_documents import continued, with_attempt, with_waiver
 from agent.catalog.toml_format import DOCUMENTS_PER_FILE_MAX, changes, read_named, table_of, write
 from agent.cli.models.prune import confirm_pruning, plan_pruning
@@ -198,7 +199,7 @@ def rollback(args: argparse.Namespace) -> int:
         )
     # Scripts roll back with this command in an emergency: it must never wait for a person.
     confirm_losses(client, args, [found], is_needed=False)
-    if found != (changed := _to_sign_again(found)):
+    if found != (changed := _to_sign_again(found, present)):
         found = changed
         submit_bodies(client, load_signer(args), [found])
     else:
@@ -215,9 +216,10 @@ def rollback(args: argparse.Namespace) -> int:
 def _previous(documents: list[tuple[dict[str, Any], Body]]) -> tuple[dict[str, Any], Body]:
     """The version that a rollback restores; the present one for settings that have never had other values."""
     (row, present), *former = documents
-    for one in former:
-        if not (_are_same_settings(one[1], present) or _lacks_only_waiver(one[1], present)):
-            return one
+    unproven = _find_unproven([body for _, body in former], present)
+    for former_row, body in former:
+        if not (_are_same_settings(body, present) or _is_same_rollout(body, present) or body in unproven):
+            return former_row, body
     if isinstance(present, FleetSettings):
         _warn_of_settings(
             row["name"], "this site knows no earlier values; to withdraw it, apply it with is_active = false"
@@ -236,19 +238,36 @@ def _are_same_settings(former: Body, present: Body) -> bool:
     return replace(former, rollout=rollout) == present
 
 
-def _lacks_only_waiver(former: Body, present: Body) -> bool:
-    """Whether only ``resume --unmeasured`` lies between them. Going back there would keep the same version."""
+def _is_same_rollout(former: Body, present: Body) -> bool:
+    """Whether only ``rollout pause`` or ``resume`` lies between them. Going back there would keep the same version."""
     if not (isinstance(former, Deployment) and former.rollout and isinstance(present, Deployment) and present.rollout):
         return False
-    waived = present.rollout.waived
-    return former != present and replace(former, rollout=replace(former.rollout, waived=waived)) == present
+    terms = replace(former.rollout, waived=present.rollout.waived)
+    if is_rollout(present):
+        terms = replace(terms, attempt=present.rollout.attempt, is_paused=present.rollout.is_paused)
+    return former != present and replace(former, rollout=terms) == present
 
 
-def _to_sign_again(former: Body) -> Body:
+def _find_unproven(former: list[Body], present: Body) -> list[Body]:
+    """Return the deployments of versions that have failed or waited since the last one that has passed."""
+    if not (isinstance(present, Deployment) and present.rollout and is_rollout(present)):
+        return []
+    established = present.rollout.previous
+    deployments = [body for body in former if isinstance(body, Deployment)]
+    if not any(deployment.version == established for deployment in deployments):
+        return []
+    return [deployment for deployment in deployments if deployment.version not in (established, present.version)]
+
+
+def _to_sign_again(former: Body, present: Body) -> Body:
     """A former document without what belonged to its own rollout."""
     if isinstance(former, FleetSettings):
         return with_waiver(with_attempt(former, secrets.randbits(ATTEMPT_BITS), is_urgent=True))
-    return at_once(former) if isinstance(former, Deployment) else former
+    if not (isinstance(former, Deployment) and isinstance(present, Deployment)):
+        return former
+    if former.version == present.version and is_rollout(present):  # undoing another change must not skip its waves
+        return continue_deployment(former, present, "", 0)
+    return at_once(former)
 
 
 # --- reading ------------------------------------------------------------------------------------------

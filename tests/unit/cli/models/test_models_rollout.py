@@ -169,6 +169,22 @@ def test_a_rollback_is_at_once_whatever_waves_the_former_document_had(run: Run, 
     assert submitted(canned) == replace(older, rollout=Rollout("", 0, (50.0,), observe_s=5.0))
 
 
+def test_a_rollback_skips_a_pause_and_versions_that_never_passed(run, canned):
+    served = Deployment("m", TERMS.previous, ("berlin",))
+    held = Deployment("m", "8", ("berlin",), rollout=TERMS)
+    latest = replace(held, version="9")
+    canned.known = [replace(latest, rollout=replace(TERMS, is_paused=True)), latest, held, served]
+    assert run("rollback", "deployment", "m").code == 0
+    assert submitted(canned) == served
+
+
+def test_undoing_a_change_of_sites_keeps_the_waves_of_the_version(run, canned):
+    held = Deployment("m", "8", ("berlin",), rollout=TERMS)
+    canned.known = [replace(held, sites=("berlin", "paris")), held]
+    assert run("rollback", "deployment", "m").code == 0
+    assert submitted(canned) == held
+
+
 def test_scripts_get_json_whether_or_not_something_changes(run: Run, canned: "CannedSite") -> None:
     assert json.loads(run("rollout", "resume", "m", "--json").out)["is_paused"] is False
     rollback = ("rollback", "deployment", "m", "--json")
