@@ -117,6 +117,8 @@ class LocalVersion:
     """Why this site cannot measure the accuracy that the rollout asks for."""
     has_passed_elsewhere: bool = False
     """Whether any site has passed, even one that is no peer any more because it was stopped."""
+    is_failing: bool = False
+    """By the rule of health, which also sees requests that have not ended yet."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -511,6 +513,9 @@ class SiteRollout:
             return self.state
         if self._missing:
             self._hold(describe_needs(self._missing))
+            return self.state
+        if here.is_failing and not self.counts.requests and terms.error_rate_max < 1:
+            self.why_waiting = "it has requests, and has answered none"
             return self.state
         return RolloutState(Stage.PASSED)
 

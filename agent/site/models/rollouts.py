@@ -425,7 +425,10 @@ class Rollouts:
         tested = item.tested if item is not None and state in ("ready", "refused") else NO_CONDITIONS
         why_no_accuracy = "" if placed.model is None else self._site_models.why_no_accuracy(placed.model)
         has_passed = part.id in self._passed
-        return LocalVersion(state, reason, self._total(key), self._total(former), tested, why_no_accuracy, has_passed)
+        is_failing = item is not None and item.is_failing
+        return LocalVersion(
+            state, reason, self._total(key), self._total(former), tested, why_no_accuracy, has_passed, is_failing
+        )
 
     def _after_comparison(self, deployment: Deployment, part: SiteRollout, here: LocalVersion) -> LocalVersion:
         """With ``better_on``, a site takes no part in the waves until the version has proved better there."""

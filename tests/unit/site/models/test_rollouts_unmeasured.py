@@ -149,3 +149,17 @@ def test_a_site_that_was_off_during_its_observation_takes_the_result_of_the_othe
     six.nodes.append(six.world.add(stored=remembered(shop), again=shop))
     six.world.run(8)
     assert six.stages() == ["ENDED"] * 6
+
+
+def test_a_version_whose_first_requests_all_still_wait_does_not_pass():
+    six = Six()
+    first, *_ = ordered(six)
+    six.begin(QUICK)
+    six.world.run(3)
+    key = model_key("m", "2")
+    six.world.feed(first, LoadMeasured(0.1, {}, failing=frozenset({(first.site.me, key)})))
+    six.world.run(20)
+    assert sorted(six.stages()) == ["TRYING", *["WAITING"] * 5]
+    six.world.feed(first, LoadMeasured(0.1, {}, {key: answered(3)}))
+    six.world.run(30)
+    assert six.stages() == ["ENDED"] * 6
