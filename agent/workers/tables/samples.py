@@ -48,7 +48,7 @@ class Sample:
         found = json.loads(text, object_hook=lambda value: GAPS[value["gap"]] if "gap" in value else value)
         frame = pd.DataFrame({column["label"]: _read_column(column) for column in found["columns"]})
         answers = None if found["answers"] is None else np.array(found["answers"], object)
-        return cls(frame, found["container"], answers, answer_names=found["names"])
+        return cls(frame, found["container"], answers, answer_names=found.get("names", ()))
 
 
 def take_sample(rows: Any, answers: Any = None, texts: Any = None) -> Sample:
