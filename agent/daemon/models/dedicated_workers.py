@@ -224,8 +224,8 @@ class DedicatedWorkers:
             case _:
                 assert_never(message)
 
-    async def replace(self, worker: WorkerProcess) -> None:
-        """As ``WorkerGroup.replace``. A placed worker finishes its requests, while the model is placed again."""
+    async def replace_worker(self, worker: WorkerProcess) -> None:
+        """As ``WorkerGroup.replace_worker``. A placed worker finishes its requests, while the model is placed again."""
         if worker not in self.workers:
             return
         if worker in self.places:

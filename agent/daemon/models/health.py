@@ -47,7 +47,9 @@ def worker_checks(workers: Workers, now: float) -> Iterator[Finding]:
     yield from for_each("fallback", "advice", workers.fallbacks(), remedy, needs_ready=True)
     broken = [f"GPU {gpu} does not work, so models use the others" for gpu in workers.placer.ledger.broken_gpus()]
     yield from for_each("gpu-faults", "advice", broken + workers.set_apart(), remedy, needs_ready=True)
-    remedy = "start that server, or correct its address in [upstreams]; for llama-server see atoll model logs"
+    remedy = (
+        "repair that server or its address in [upstreams], then ask the model; for llama-server see atoll model logs"
+    )
     yield from for_each("model-servers", "advice", workers.waiting() + workers.servers_down(), remedy, needs_ready=True)
 
 

@@ -275,8 +275,8 @@ class SharedWorkers:
             case _:
                 assert_never(message)
 
-    async def replace(self, worker: WorkerProcess) -> None:
-        """As ``WorkerGroup.replace``."""
+    async def replace_worker(self, worker: WorkerProcess) -> None:
+        """As ``WorkerGroup.replace_worker``."""
         await worker.renew()
 
     def _lacks_room(self, index: int, message: ModelLoaded | ModelRefused) -> bool:

@@ -88,7 +88,7 @@ class WorkerGroup(Protocol):
         """Handle the end of a worker; the gateway has already been told."""
         ...
 
-    async def replace(self, worker: "WorkerProcess") -> None:
+    async def replace_worker(self, worker: "WorkerProcess") -> None:
         """Have a new process take over the models of a worker, which stay ready."""
         ...
 
@@ -165,8 +165,8 @@ class WorkerProcess:
         self.child.kill()
 
     def replace(self) -> Awaitable[None]:
-        """As ``WorkerGroup.replace``."""
-        return self._group.replace(self)
+        """As ``WorkerGroup.replace_worker``."""
+        return self._group.replace_worker(self)
 
     async def renew(self) -> None:
         """End the process between two requests, and wait for its end; it is started again."""

@@ -406,7 +406,7 @@ class Workers:
     def servers_down(self) -> list[str]:
         """The servers of upstreams that are down while others serve, one sentence each."""
         found = {
-            f"server {server} of upstream {group.source.version.upstream_name} is down": why
+            f"server {server} of upstream {group.source.version.upstream_name} is down": f"{why} (model {group.label})"
             for group in self._dedicated.values()
             for server, why in group.servers_down.items()
         }

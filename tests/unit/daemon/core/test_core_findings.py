@@ -27,9 +27,15 @@ async def test_a_new_finding_reaches_every_reader_and_follows_the_released_ones(
         Feature(checks=[no_data(lambda: [CAMERA])]), Feature(checks=[no_data(lambda: [TOKENS, CLOCK])])
     )
     assert await AdminDoctor(findings).doctor() == [
-        {"check": "clock", "ok": False, "evidence": "+45 s", "mend": "set it"},
-        {"check": "tokens", "ok": True, "evidence": "1 valid token", "mend": ""},
-        {"check": "camera streams", "ok": False, "evidence": CAMERA.evidence, "mend": "check its cable"},
+        {"check": "clock", "ok": False, "evidence": "+45 s", "mend": "set it", "result": "failed"},
+        {"check": "tokens", "ok": True, "evidence": "1 valid token", "mend": "", "result": "passed"},
+        {
+            "check": "camera streams",
+            "ok": False,
+            "evidence": CAMERA.evidence,
+            "mend": "check its cable",
+            "result": "failed",
+        },
     ]
     assert reasons_of(findings(Reader.STATUS)) == ["the clock here is 45 s ahead", CAMERA.evidence]
     assert cause_of(findings(Reader.ALERTS)[0]).key == "camera streams"

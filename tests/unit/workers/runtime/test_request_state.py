@@ -41,7 +41,7 @@ def test_an_answer_has_all_that_the_run_has_measured(ends: Ends) -> None:
     ends.ring(1)
     work = ends.link.receive()
     assert work is not None
-    ran = replace(RunStats(*range(2, 2 + len(fields(RunStats)))), is_first=False)
+    ran = replace(RunStats(*range(2, 2 + len(fields(RunStats)))), is_first=False, is_estimate=True, server="rack:80")
     work.input_us, work.rows = 70, 80
     work.answer(200, None, 0, ran)
     found = ends.answer()[0].ran
