@@ -31,7 +31,7 @@ def list_checks(job: Job, value: JobValue | None) -> list[Json]:
         if has_trained_start(job, value.cycle.number):
             checks["start"] = _read_start_check(value.final)
         checks["export"] = _check_export(job, value, findings)
-        if job.code and findings.answers != TENSORS:
+        if job.code:
             checks["answers"] = _check_answers(findings)
     return [{"name": name, "result": str(check.result), "reason": check.reason} for name, check in checks.items()]
 
@@ -88,6 +88,8 @@ def _check_export(job: Job, value: JobValue, findings: Findings) -> ModelCheck:
 
 
 def _check_answers(findings: Findings) -> ModelCheck:
+    if findings.answers == TENSORS:
+        return ModelCheck(CheckResult.NOT_MEASURED, "the model takes only tensors, and refuses requests by column name")
     if findings.refuted_by or not findings.rows:
         return ModelCheck(CheckResult.NOT_MEASURED, "it is not confirmed that requests get what was evaluated")
     if findings.rows == SOME_HELD_OUT:

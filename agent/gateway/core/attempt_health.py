@@ -115,6 +115,8 @@ class AttemptHealth:
 
 def _describe(outcome: RequestOutcome) -> str:
     """Say how an attempt has failed. The error's own text may quote the request."""
+    if outcome.lacks_memory:
+        return "its runs lack memory"
     if outcome.has_begun:
         return "its answers break off"
     if outcome.is_lost:

@@ -101,6 +101,7 @@ class RequestOutcome:
     """The last answer has come."""
     is_lost: bool = False
     """The request was lost with a model worker or a connection."""
+    lacks_memory: bool = False
     is_unsent: bool = False
     """No connection to the other site could be made."""
     is_from_model: bool = False
@@ -159,6 +160,7 @@ class RequestOutcome:
 
         if response.status >= CLIENT_ERROR:
             self.status = _find_hidden_failure(response) or response.status
+            self.lacks_memory = is_memory_shortage(response.body)
             is_failure = response.status >= SERVER_ERROR or self.has_begun
             self.error = error_message(response.body) if is_failure else ""
             return

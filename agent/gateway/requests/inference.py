@@ -383,9 +383,8 @@ class InferenceHandler:
                 state.queue_metrics.note(ticket.application, request.priority, reply.ran.queue_us)
         finally:
             admission.release(ticket, run_us, monotonic_s())
-        if reply.status == UNAVAILABLE and admission is state.admission:
-            why = outcome.error if outcome.ending is Ending.FAILED else "it is changing models"
-            raise Busy("the model worker cannot take the request now", why=why)
+        if reply.status == UNAVAILABLE and admission is state.admission and not outcome.lacks_memory:
+            raise Busy("the model worker cannot take the request now", why="it is changing models")
         self._check_size(request, response)
         if run_us and request.routing.hops:
             report = f"{run_us};{state.queue(ticket.key)[1]};{admission.run_times[ticket.key].report}"

@@ -29,9 +29,9 @@ function card(title, view, none) {
 function modelItems({ models, sites, unit }) {
   return [...grouped(models.filter((model) => !model.is_retired), (model) => model.name)].map(([name, versions]) => {
     const count = (letter) => sites.filter((_, index) => versions.some((version) => version.sites[index] === letter)).length;
-    const [ready, refused, loading] = [..."rxl"].map(count);
-    const text = [ready ? `ready at ${plural(ready, unit ?? "site")}` : "ready nowhere", loading && `loading at ${loading}`, refused && `refused at ${refused}`];
-    const kind = refused ? (ready ? "warning" : "bad") : ready ? "good" : "off";
+    const [ready, refused, loading, failing] = [..."rxlf"].map(count);
+    const text = [ready ? `ready at ${plural(ready, unit ?? "site")}` : "ready nowhere", loading && `loading at ${loading}`, refused && `refused at ${refused}`, failing && `failing at ${failing}`];
+    const kind = refused || failing ? (ready ? "warning" : "bad") : ready ? "good" : "off";
     return { name, kind, text: text.filter(Boolean).join(", "), href: `#/models/${encodeURIComponent(name)}` };
   });
 }

@@ -4,6 +4,7 @@ from dataclasses import replace
 
 import pytest
 
+from agent.bundles.answer_checks import TENSORS
 from agent.daemon.jobs.model_checks import list_checks
 from agent.federation.state.job_register_transitions import Findings, ModelCheck, evaluation, unbegun
 from agent.wire.catalog_documents import Job, Privacy
@@ -23,6 +24,10 @@ def measured(**metrics):
 def test_nothing_passes_without_metrics():
     assert results(None) == dict.fromkeys(("learning", "start", "export", "answers"), "not_measured")
     assert list_checks(JOB, unbegun(JOB, b"me")) == []
+
+
+def test_the_answers_of_a_model_that_takes_only_tensors_are_not_measured():
+    assert results(replace(measured(accuracy=0.9), findings=Findings(answers=TENSORS)))["answers"] == "not_measured"
 
 
 def test_the_start_is_not_measured_if_an_older_site_has_aggregated():

@@ -162,6 +162,12 @@ def test_lack_of_memory_is_a_failure_and_no_overload(state, code, ending):
     assert play(request, [Declined("no", why="", response=response)]).ending is ending
 
 
+def test_the_operator_learns_that_a_failing_model_lacks_memory(state):
+    for _ in range(3):
+        play(start_run(state), [InferenceResponse(503, error_body("no", MemoryShortage.code), None, "home")])
+    assert [outlier.why for outlier in state.health.detection.outliers(monotonic_s())] == ["its runs lack memory"]
+
+
 def test_a_keepalive_is_not_the_first_token(state):
     outcome = play(start_run(state), [piece(0), refusal(503)])
     assert (outcome.ending, outcome.first_s) == (Ending.OVERLOADED, 0)
