@@ -7,7 +7,7 @@ from agent.foundation.ids import SiteId
 from agent.site.site import Site
 from agent.wire.gateway_control_messages import FailingModel, Traffic, model_key
 
-REMEDY = "atoll logs, atoll model logs and an upstream's own log have the errors; an answered request clears this"
+REMEDY = "atoll logs, atoll model logs and an upstream's own log have the errors; answered requests clear this"
 
 
 def why_failing(traffic: Traffic | None, site: SiteId, key: bytes) -> str:

@@ -12,7 +12,7 @@ from agent.routing.router import Router
 from agent.routing.site_selection import Host
 from agent.serving.error_responses import UNAVAILABLE
 from agent.serving.outlier_detection import Attempt, OutlierDetection
-from agent.serving.request_endings import FAULTS, Ending
+from agent.serving.request_endings import BAD_GATEWAY, FAULTS, Ending
 from agent.serving.token_authentication import LOCAL
 from agent.wire.gateway_control_messages import KNOWN_MAX, FailingModel
 
@@ -121,6 +121,8 @@ def _describe(outcome: RequestOutcome) -> str:
         return "its answers break off"
     if outcome.is_lost:
         return "its process or the connection ends during requests"
+    if outcome.server and outcome.status == BAD_GATEWAY:
+        return f"the model server at {outcome.server[:200]} refuses this site, lacks the model, or has no usable answer"
     if outcome.server:
         return f"requests to the model server at {outcome.server[:200]} end with status {outcome.status}"
     return f"it answers with status {outcome.status}"

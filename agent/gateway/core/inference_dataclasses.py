@@ -69,6 +69,8 @@ class InferenceRequest:
     """The ids and persons that the tap has read from the body, once for all calls that the request causes."""
     on_answer: Callable[[], None] | None = None
     """Called when an answer in pieces has begun; see ``agent.gateway.requests.stand_in_fallback``."""
+    has_failed_before: bool = False
+    """It was forwarded after an error at another site, so a further error says nothing about this one."""
     is_guarded: bool = False
     """The caller has made the tensors itself, and named no version; see ``agent.gateway.requests.tensor_guard``."""
     is_stream: bool = False

@@ -4,7 +4,7 @@ import asyncio
 import os
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 
 from agent.drivers.mesh.unreachable_reason import NotConnected
 from agent.drivers.system.clock import wall_s
@@ -142,7 +142,10 @@ class RequestRecorder:
         def record(outcome: RequestOutcome) -> None:
             if outcome.ending is not Ending.ANSWERED:  # shared workers also decline while they change models
                 outcome.is_from_model = outcome.is_complete and not model.kind.is_shared
-            self._state.health.end_run(attempt, outcome, request.worker)
+            judged = outcome
+            if request.has_failed_before and outcome.ending is Ending.FAILED and not outcome.is_broken:
+                judged = replace(outcome, ending=Ending.INVALID)
+            self._state.health.end_run(attempt, judged, request.worker)
             if (counts := self._state.version_counts.get(model.key)) is not None:
                 if attempt.failure and self._state.health.detection.keeps_failing(attempt.host):
                     counts.note_failure()

@@ -33,6 +33,7 @@ from agent.gateway.core.inference_dataclasses import InferenceRequest, Inference
 from agent.gateway.core.load_reports import note_load, note_run
 from agent.gateway.core.peer_calls import (
     DEPTH_HEADER,
+    FAILED_HEADER,
     HOPS_HEADER,
     ID_HEADER,
     IMPATIENT_HEADER,
@@ -751,6 +752,8 @@ def _headers(
         headers[PRIORITY_HEADER] = str(int(request.priority))
     if not request.is_patient:
         headers[IMPATIENT_HEADER] = "true"
+    if len(request.attempts) > 1 and any(attempt.failure and attempt.is_over for attempt in request.attempts):
+        headers[FAILED_HEADER] = "true"
     if request.depth:
         headers[DEPTH_HEADER] = str(request.depth)
     if label:

@@ -29,7 +29,14 @@ from agent.gateway.core.inference_dataclasses import InferenceRequest, Inference
 from agent.gateway.core.load_reports import RUN_HEADER
 from agent.gateway.core.long_responses import in_turns, json_list, long_response
 from agent.gateway.core.outcome_reports import OUTCOME_HEADER, write_report
-from agent.gateway.core.peer_calls import ID_HEADER, IMPATIENT_HEADER, LOST_HEADER, MODEL_BUSY_HEADER, SERVED_BY_HEADER
+from agent.gateway.core.peer_calls import (
+    FAILED_HEADER,
+    ID_HEADER,
+    IMPATIENT_HEADER,
+    LOST_HEADER,
+    MODEL_BUSY_HEADER,
+    SERVED_BY_HEADER,
+)
 from agent.gateway.core.request_outcomes import RequestOutcome
 from agent.gateway.core.request_spans import trace_of
 from agent.gateway.core.shared_state import SiteState
@@ -335,6 +342,7 @@ class Endpoints:
             is_default=version is None,
             is_guarded=version is None,
             is_patient=not is_received or IMPATIENT_HEADER not in headers,
+            has_failed_before=is_received and FAILED_HEADER in headers,
             idempotency_key=None if is_received else read_idempotency_key(headers),
             depth=read_depth(headers) if is_received else 0,
             is_own=not is_received,

@@ -214,3 +214,12 @@ def test_a_version_that_only_refuses_or_hangs_has_errors_in_its_rollout(state, v
                 else:
                     outcome.stop()
     assert (counts.errors > 0) != answers_too
+
+
+@pytest.mark.parametrize("has_failed_before", [False, True])
+def test_requests_that_have_failed_elsewhere_do_not_make_this_site_a_failing_one(state, has_failed_before):
+    for _ in range(3):
+        run = start_run(state)
+        run.request.has_failed_before = has_failed_before
+        play(run, [refusal(500)])
+    assert any(state.health.detection.outliers(monotonic_s())) != has_failed_before
