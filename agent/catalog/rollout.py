@@ -31,12 +31,12 @@ from functools import lru_cache
 from typing import ClassVar, Final, Literal
 
 from agent.catalog.rollout_conditions import NO_CONDITIONS, describe_needs, find_measured, find_passed, find_required
-from agent.catalog.rollout_gates import NO_COUNTS, REPORTED_MAX, RequestCounts, evaluate_gates, rounded
+from agent.catalog.rollout_gates import ERRORS_OF_MIN, NO_COUNTS, REPORTED_MAX, RequestCounts, evaluate_gates, rounded
 from agent.catalog.rollout_observation import NO_OBSERVATION, Observation, Observer
 from agent.foundation.database_write_requests import Put
 from agent.foundation.ids import SiteId
 from agent.foundation.state_machine_interface import NEVER
-from agent.wire.catalog_documents import Deployment, Rollout
+from agent.wire.catalog_documents import Body, Deployment, Rollout
 from agent.wire.membership_records import Comparison, Condition, Gate, RolloutProgress, Stage
 from agent.wire.messagepack_codec import pack
 
@@ -162,6 +162,17 @@ def continued(wanted: Deployment, present: Deployment | None, established: str, 
     if not previous:
         attempt = 0
     return replace(wanted, rollout=replace(wanted.rollout, previous=previous, attempt=attempt, waived=waived))
+
+
+def find_unproven(former: list[Body], present: Body) -> list[Body]:
+    """Return the deployments of versions that have failed or waited since the last one that has passed."""
+    if not (isinstance(present, Deployment) and present.rollout and is_rollout(present)):
+        return []
+    established = present.rollout.previous
+    deployments = [body for body in former if isinstance(body, Deployment)]
+    if not any(deployment.version == established for deployment in deployments):
+        return []
+    return [deployment for deployment in deployments if deployment.version not in (established, present.version)]
 
 
 def at_once(former: Deployment) -> Deployment:
@@ -511,11 +522,15 @@ class SiteRollout:
         self._wake_at = observer.due_at
         if observer.observed_s < terms.observe_s and not (observer.was_off and _has_ended(peers)):
             return self.state
-        if self._missing:
-            self._hold(describe_needs(self._missing))
+        is_asked_in_vain = not self.counts.requests and (here.is_failing or self.counts.invalid >= ERRORS_OF_MIN)
+        if is_asked_in_vain and terms.error_rate_max < 1 and terms.waived != self.id and not self.MAY_END_AGENT:
+            self.why_waiting = self.why_held = "it has answered no request; all are refused as invalid, or still wait"
             return self.state
-        if here.is_failing and not self.counts.requests and terms.error_rate_max < 1:
-            self.why_waiting = "it has requests, and has answered none"
+        if self._missing:
+            needs = describe_needs(self._missing)
+            if Condition.LATENCY_RATIO in self._missing and not here.former.p99_ms:
+                needs += "; too few came before the change, so this site can no longer measure the ratio"
+            self._hold(needs)
             return self.state
         return RolloutState(Stage.PASSED)
 

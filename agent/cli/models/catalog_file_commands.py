@@ -12,7 +12,7 @@ from typing import Any
 
 from agent.catalog.immutable_versions import content_differs
 from agent.catalog.pruning import Pruning
-from agent.catalog.rollout import at_once, is_rollout
+from agent.catalog.rollout import at_once, find_unproven, is_rollout
 from agent.catalog.rollout import continued as continue_deployment
 from agent.catalog.settings_documents import continued, with_attempt, with_waiver
 from agent.catalog.toml_format import DOCUMENTS_PER_FILE_MAX, changes, read_named, table_of, write
@@ -216,7 +216,7 @@ def rollback(args: argparse.Namespace) -> int:
 def _previous(documents: list[tuple[dict[str, Any], Body]]) -> tuple[dict[str, Any], Body]:
     """The version that a rollback restores; the present one for settings that have never had other values."""
     (row, present), *former = documents
-    unproven = _find_unproven([body for _, body in former], present)
+    unproven = find_unproven([body for _, body in former], present)
     for former_row, body in former:
         if not (_are_same_settings(body, present) or _is_same_rollout(body, present) or body in unproven):
             return former_row, body
@@ -246,17 +246,6 @@ def _is_same_rollout(former: Body, present: Body) -> bool:
     if is_rollout(present):
         terms = replace(terms, attempt=present.rollout.attempt, is_paused=present.rollout.is_paused)
     return former != present and replace(former, rollout=terms) == present
-
-
-def _find_unproven(former: list[Body], present: Body) -> list[Body]:
-    """Return the deployments of versions that have failed or waited since the last one that has passed."""
-    if not (isinstance(present, Deployment) and present.rollout and is_rollout(present)):
-        return []
-    established = present.rollout.previous
-    deployments = [body for body in former if isinstance(body, Deployment)]
-    if not any(deployment.version == established for deployment in deployments):
-        return []
-    return [deployment for deployment in deployments if deployment.version not in (established, present.version)]
 
 
 def _to_sign_again(former: Body, present: Body) -> Body:

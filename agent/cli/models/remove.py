@@ -6,7 +6,7 @@ from collections.abc import Iterator
 from dataclasses import replace
 from typing import Any
 
-from agent.catalog.rollout import at_once
+from agent.catalog.rollout import at_once, find_unproven
 from agent.cli.models.push import POLL_S
 from agent.cli.models.removal_confirmation import confirm, plan_changes
 from agent.cli.models.retire import find_version, refuse_if_deployed
@@ -70,13 +70,14 @@ def _is_served(client: AdminClient, name: str, version: str) -> bool:
 
 
 def _former(client: AdminClient, present: Deployment, rows: list[dict[str, Any]], gone: str) -> Iterator[Deployment]:
-    """Former deployments of versions that are still there, the newest first, as they were then."""
+    """Former deployments of versions that are still there, the newest first, and those that never passed last."""
     known = {row["version"] for row in rows} - {gone}
     versions = find_bodies(client, ModelVersion, "model")
     retired = {one.version for one in versions if one.name == present.model and one.is_retired}
     history = client.get("/1/documents/history", kind="deployment", name=present.model)["history"]
-    for row in history[1:]:
-        body = unpack_body(row["body"])
+    bodies = [unpack_body(row["body"]) for row in history[1:]]
+    unproven = find_unproven(bodies, present)
+    for body in sorted(bodies, key=unproven.__contains__):
         if isinstance(body, Deployment) and body.is_active and body.version in known - retired:
             yield at_once(body)
 

@@ -151,13 +151,15 @@ def test_a_site_that_was_off_during_its_observation_takes_the_result_of_the_othe
     assert six.stages() == ["ENDED"] * 6
 
 
-def test_a_version_whose_first_requests_all_still_wait_does_not_pass():
+@pytest.mark.parametrize("hangs", [True, False])
+def test_a_version_whose_requests_all_wait_or_are_invalid_does_not_pass(hangs):
     six = Six()
     first, *_ = ordered(six)
     six.begin(QUICK)
     six.world.run(3)
     key = model_key("m", "2")
-    six.world.feed(first, LoadMeasured(0.1, {}, failing=frozenset({(first.site.me, key)})))
+    waiting = LoadMeasured(0.1, {}, failing=frozenset({(first.site.me, key)}))
+    six.world.feed(first, waiting if hangs else LoadMeasured(0.1, {}, {key: RequestCounts(invalid=20)}))
     six.world.run(20)
     assert sorted(six.stages()) == ["TRYING", *["WAITING"] * 5]
     six.world.feed(first, LoadMeasured(0.1, {}, {key: answered(3)}))
