@@ -221,6 +221,23 @@ class Router:
         best = next(self._eligible(request, set(), now_s), None)  # suspects and metered sites come last
         return request if best and best.is_better_than_stand_in else replace(request, model=stand_in)
 
+    def with_version_on_trial(self, request: RoutingRequest, now_s: float, *, is_keyed: bool = False) -> RoutingRequest:
+        """Give a request that names no version to the new one, if the site that would answer it tries that.
+
+        Otherwise a rollout at hubs would never see the requests of the sites around them. ``is_keyed``: a repetition
+        with the same idempotency key should meet the same version, so chance has no part in the choice.
+        """
+        model = self.view.on_trial.get(request.model.name)
+        local = self.view.local.get(request.model.key)
+        if model is None or (local is not None and local.is_ready):
+            return request
+        if is_keyed:
+            best = next(self._eligible(request, set(), now_s), None)
+        else:
+            best = next((site for site, _ in self.candidates(request, {}, now_s)), None)
+        tried = replace(request, model=model)
+        return tried if best is not None and self.eligible_site(tried, best.site) else request
+
     def expects_server(self, request: RoutingRequest, now_s: float) -> bool:
         """Whether a site that could have answered the request is about to be reachable again."""
         if (key := request.model.key) not in self._expected:

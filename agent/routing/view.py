@@ -19,6 +19,8 @@ class View:
         self.known: dict[bytes, KnownModel] = {}
         self.stand_ins: dict[str, bytes] = {}
         """The keys of the local models with ``is_stand_in``, by name."""
+        self.on_trial: dict[str, KnownModel] = {}
+        """The versions with ``is_on_trial``, by name."""
         self.sites: dict[SiteId, RemoteSite] = {}
         self.moved: dict[SiteId, str] = {}
         """The jurisdictions of sites that have moved, whether they run or not."""
@@ -81,6 +83,8 @@ class View:
             if name not in self._versions:
                 insort(self._names, name)
             self._versions[name] = found
+            self.on_trial.pop(name, None)
+            self.on_trial.update((name, model) for model in found if model.is_on_trial)
             if not found:
                 del self._versions[name], self._names[bisect_left(self._names, name)]
 

@@ -103,6 +103,7 @@ def known_models(site: Site) -> tuple[KnownModel, ...]:
     versions = site.versions.all_versions()
     default = site.versions.defaults(versions.values())
     overrides = site.site_blobs.overrides
+    on_trial = site.site_blobs.rollouts.tried_elsewhere()
     found = []
     for (name, number), version in sorted(versions.items()):
         decided = overrides.get(name, number)
@@ -120,6 +121,7 @@ def known_models(site: Site) -> tuple[KnownModel, ...]:
                 version.name_at_upstream,
                 changes_tensors=bool(version.expected_tensors),
                 tensors_confirmed_ms=version.tensors_confirmed_ms,
+                is_on_trial=key in on_trial and not is_default,
             )
         )
     return tuple(found)

@@ -138,7 +138,9 @@ class ViewChanges:
         return (_entry(name, element) for key, element in table.items() if told.get(key) != element)
 
     def _known_entries(self, gone: list[_Entry]) -> Iterator[_Entry]:
-        basis = self._site.versions.basis(), tuple(self._site.site_blobs.overrides), self._missing.changes
+        blobs = self._site.site_blobs
+        on_trial = blobs.rollouts.tried_elsewhere()
+        basis = self._site.versions.basis(), tuple(blobs.overrides), self._missing.changes, on_trial
         if basis != self._told_basis:
             self._told_basis = basis
             # For a moment, a model may have two default versions, but never none.

@@ -98,6 +98,8 @@ class KnownModel:
     """See ``ModelVersion``."""
     down_in: tuple[Text, ...] = ()
     """The jurisdictions of sites that have served it and still should, but are down or have withdrawn it."""
+    is_on_trial: bool = False
+    """Other sites try it in a rollout in which this site has no part. It answers for the default at those sites."""
 
     @property
     def kind(self) -> ModelKind:

@@ -96,6 +96,8 @@ def read_routing(
     routing = RoutingRequest(model, residency, hops, excluded, bounds, origin)
     if caller is not None:
         check_received(view, routing, caller)
+    elif name in view.on_trial and name not in view.stand_ins and version is None and is_data:
+        return state.router.with_version_on_trial(routing, monotonic_s(), is_keyed=IDEMPOTENCY_HEADER in headers)
     elif view.stand_ins and version is None:
         return state.router.with_stand_in(routing, monotonic_s())
     return routing

@@ -288,7 +288,7 @@ class InferenceHandler:
         if local.removed.ground == "absent" and request.is_default:
             # Another version may have become the default while the body was received.
             model = resolve(self._state.view, request.model.name, None)
-            if model != request.model:
+            if model != request.model and self._state.view.on_trial.get(model.name) != request.model:
                 request = replace(request, routing=replace(request.routing, model=model))
                 local = self._state.eligibility(request.routing)
         return request, local

@@ -174,7 +174,9 @@ def routing_of_call(
     known = resolve(view, name, version or None)
     policies = applicable_policies(view.policies, view.groups, name, origin)
     routing = RoutingRequest(known, residency, bounds=policy_labels(policies), origin=origin, stays_here=stays_here)
-    if view.stand_ins and not version:
+    if name in view.on_trial and name not in view.stand_ins and not version and is_data:
+        routing = state.router.with_version_on_trial(routing, monotonic_s())
+    elif view.stand_ins and not version:
         routing = state.router.with_stand_in(routing, monotonic_s())
     if is_data and stays_here and routing.model.kind.needs_upstream:
         raise Refused(f"model {name!r} runs on an upstream server", why="this request may not leave the site")

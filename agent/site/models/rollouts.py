@@ -194,6 +194,19 @@ class Rollouts:
         is_ready = self._site_models.can_answer(deployment.model, version)
         return version if is_ready else self.previous_here(deployment)
 
+    def tried_elsewhere(self) -> set[bytes]:
+        """Keys of the versions with ``KnownModel.is_on_trial``; with ``better_on``, a site's choice is only its own."""
+        keys = set()
+        for deployment in self.running():
+            assert deployment.rollout is not None
+            part = self.part_in(deployment)
+            if deployment.rollout.better_on or (part is not None and part.state.stage is not Stage.UNABLE):
+                continue
+            stages = self._index.stages(rollout_id(deployment))
+            if stages & {Stage.TRYING, Stage.PASSED} and stages.isdisjoint(_FAILURES):
+                keys.add(model_key(deployment.model, deployment.version))
+        return keys
+
     def previous_versions(self) -> list[ModelVersion]:
         """Previous versions that stay loaded beside the new ones."""
         found = []

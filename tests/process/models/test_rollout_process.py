@@ -239,3 +239,21 @@ def test_a_version_with_other_inputs_than_clients_send_is_taken_back(sites: list
     wait_for(lambda: sum(load.seen.values()) > 30, 20, "some more are answered", sites)
     load.stop()
     assert {(value, status) for _, value, status in load.seen} == {("2.0", 200)}
+
+
+def test_the_requests_of_a_site_that_only_forwards_measure_the_new_version(sites):
+    berlin, _, bremen = sites
+    terms = berlin.folder / "terms.toml"
+    deployment = '[deployment.m]\nversion = "2"\nsites = ["berlin", "munich"]\n'
+    for rollout in "", "[deployment.m.rollout]\nwaves = [50]\nobserve_s = 2\nerror_rate_max = 0.05\n":
+        terms.write_text(deployment + rollout)
+        berlin.cli("apply", str(terms), "--yes")
+    load = Load([bremen])
+    load.start()
+    try:
+        push(berlin, times_model(berlin.folder, 6), "6")
+        wait_for(lambda: stages(sites[:2], "6") == ["ended", "ended"], 90, "it is measured", sites)
+    finally:
+        load.stop()
+    assert [check["result"] for check in row(berlin)["checks"]] == ["passed"]
+    assert {status for _, _, status in load.seen} == {200}
