@@ -60,13 +60,16 @@ class AdminRollouts:
             if part := rollouts.part_in(deployment):
                 is_unable = part.state.stage is Stage.UNABLE and part.comparison not in OUTSIDE_WAVES  # no verdicts
                 held = part.why_held if part.serves_new else ""
-                found[part.version] = self._why_forbidden(deployment) or (part.why_waiting if is_unable else held)
+                found[part.version] = self._why_not_served(deployment) or (part.why_waiting if is_unable else held)
         return found
 
-    def _why_forbidden(self, deployment: Deployment) -> str:
-        """Code that is not approved fails no rollout, so the rollout's own state does not have this reason."""
+    def _why_not_served(self, deployment: Deployment) -> str:
+        """Unapproved code, or a server that lacks the model, fails no rollout, so its own state has no such reason."""
         item = self._site.site_models.items.get(model_key(deployment.model, deployment.version))
-        return item.reason if item and item.is_forbidden else ""
+        if item is None:
+            return ""
+        lacks_server = item.version.kind.needs_upstream and item.stage == "loading"
+        return item.reason if item.is_forbidden or lacks_server else ""
 
     def check_holds(self) -> Iterator[Finding]:
         """Advise of the rollouts that wait for a measurement."""
@@ -101,7 +104,7 @@ class AdminRollouts:
         if part is not None and part.state.stage in GONE_BACK:
             here["waiting"] = ""
         elif part is not None:
-            here["waiting"] = self._why_forbidden(deployment) or here["waiting"]
+            here["waiting"] = self._why_not_served(deployment) or here["waiting"]
         if part is not None and terms.better_on:
             here |= _compared(part.trial)
         has_ended = has_ended_elsewhere({one.stage for one in sites.values()})
