@@ -2,12 +2,12 @@
 
 import asyncio
 from collections.abc import Callable, Iterator, Mapping
-from dataclasses import fields
+from dataclasses import fields, replace
 from itertools import chain
 
 from aiohttp import web
 
-from agent.catalog.rollout import GONE_BACK, has_ended_elsewhere
+from agent.catalog.rollout import GONE_BACK, RolloutPeer, has_ended_elsewhere, rollout_id
 from agent.catalog.rollout_conditions import NO_CONDITIONS
 from agent.catalog.rollout_gates import NO_COUNTS, RequestCounts
 from agent.daemon.api.derived import open_to_members
@@ -23,6 +23,7 @@ from agent.site.site import Site
 from agent.wire.catalog_documents import Deployment
 from agent.wire.documents.file_tables import RolloutTable
 from agent.wire.gateway_control_messages import model_key
+from agent.wire.limits import TRIALS_PER_RECORD_MAX
 from agent.wire.membership_records import Comparison, Condition, RolloutProgress, Stage
 from agent.wire.question_types import Nothing
 from agent.wire.questions import NOTHING, ROLLOUT_REASONS, VERDICTS, Answer, Question
@@ -96,6 +97,9 @@ class AdminRollouts:
         part, sites = rollouts.part_in(deployment), rollouts.peers(deployment)
         if part is not None:
             sites = sites | {part.me: part.as_peer(self._site.identity.claims.name)}
+        has_ended = has_ended_elsewhere({site.stage for site in sites.values()})
+        if has_ended:
+            sites = {id_: self._complete_report(site, deployment) for id_, site in sites.items()}
         order = f"{deployment.model}:{deployment.version}"
         report = wave_report(
             terms, order, sites, _compared if terms.better_on else _counts, me=None if part is None else part.me
@@ -107,7 +111,6 @@ class AdminRollouts:
             here["waiting"] = self._why_not_served(deployment) or here["waiting"]
         if part is not None and terms.better_on:
             here |= _compared(part.trial)
-        has_ended = has_ended_elsewhere({one.stage for one in sites.values()})
         version = rollouts.model(deployment.model, deployment.version)
         trials = rollouts.reports(deployment) + ([part.trial] if part else [])
         checks = report_checks(terms, trials, tests=Condition.GOLDEN if version and version.golden else NO_CONDITIONS)
@@ -122,6 +125,15 @@ class AdminRollouts:
             "terms": {one.name: getattr(terms, one.name) for one in fields(RolloutTable)},
             "here": here | _counts(NO_COUNTS if part is None else part.counts),
         }
+
+    def _complete_report(self, site: RolloutPeer, deployment: Deployment) -> RolloutPeer:
+        """A site with many rollouts has no room to announce the ended ones, but it does announce what it serves."""
+        member = self._site.swim.members().get(site.site)
+        if site.trial is not None or member is None or len(member.record.trials) < TRIALS_PER_RECORD_MAX:
+            return site
+        if model_key(deployment.model, deployment.version) not in member.ready:
+            return site
+        return replace(site, trial=RolloutProgress(rollout_id(deployment), Stage.ENDED))
 
     def add_stopped(self, rows: list[Json]) -> None:
         """Add to each rollout's ``unanswered`` the stopped sites, which its waves leave out."""

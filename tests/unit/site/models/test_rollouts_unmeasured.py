@@ -8,8 +8,11 @@ from agent.catalog.rollout import with_waiver
 from agent.catalog.rollout_gates import BOUNDS_S, RequestCounts
 from agent.catalog.rollout_observation import NO_OBSERVATION
 from agent.daemon.models.rollout_status import AdminRollouts
+from agent.site.models.rollouts import Rollouts
 from agent.site.site_events_and_effects import DrainRequested, LoadMeasured, ModelFailed, Reconfigured
 from agent.wire.gateway_control_messages import model_key
+from agent.wire.limits import TRIALS_PER_RECORD_MAX
+from agent.wire.membership_records import RolloutProgress, Stage
 from tests.unit.site.models.test_rollouts import NEW, TERMS, Six, default
 from tests.unit.site.sites_of_one_cluster import deployment, remembered
 
@@ -165,3 +168,18 @@ def test_a_version_whose_requests_all_wait_or_are_invalid_does_not_pass(hangs):
     six.world.feed(first, LoadMeasured(0.1, {}, {key: answered(3)}))
     six.world.run(30)
     assert six.stages() == ["ENDED"] * 6
+
+
+def test_sites_without_room_to_announce_an_ended_rollout_are_not_shown_as_late(monkeypatch):
+    six = Six()
+    six.begin(QUICK)
+    six.world.run(30)
+    failures = tuple(RolloutProgress(bytes([number] * 8), Stage.FAILED) for number in range(TRIALS_PER_RECORD_MAX))
+    monkeypatch.setattr(Rollouts, "trials", lambda _: failures)
+    for node in six.nodes:
+        six.world.feed(node, Reconfigured(node.site.settings, frozenset()))
+    six.world.run(10)
+    site = six.nodes[0].site
+    assert {member.record.trials for member in site.swim.members().values()} == {failures}
+    (row,) = AdminRollouts(site).rollouts("m")
+    assert {peer["stage"] for wave in row["waves"] for peer in wave} == {"ended"}
