@@ -214,7 +214,8 @@ def outcome(answer: dict[str, Any]) -> list[str]:
             f"{listed(metrics, means=means_in(answer))} on {one['images']} samples held out,"
             f" parameters {clean(one['parameters'])[:12]}"
         )
-        if "result" in label and one["is_at_chance"]:
+        results = {check["name"]: check["result"] for check in answer.get("checks", ())}
+        if "result" in label and one["is_at_chance"] and results.get("learning") != "passed":
             lines.append(
                 f"NOTHING WAS LEARNED: guessing would be right for {one['chance']:.4f} of the"
                 " samples; try another learning_rate, more rounds, or outer = 'none', and look at the data's labels"

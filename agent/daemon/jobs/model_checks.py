@@ -51,19 +51,31 @@ def _check_learning(job: Job, value: JobValue) -> ModelCheck:
     metrics = dict(result.all_metrics)
     if job.privacy.epsilon:
         return _check_noisy_learning(job, metrics)
+    return _check_exact_learning(job, metrics, is_at_chance=result.is_at_chance)
+
+
+def _check_exact_learning(job: Job, metrics: dict[str, float], *, is_at_chance: bool) -> ModelCheck:
     if "accuracy" not in metrics or metrics.get("chance", 1.0) >= 1:
         return ModelCheck(CheckResult.NOT_MEASURED, "only a classifier's built-in metrics tell what guessing reaches")
     figures = f"accuracy is {metrics['accuracy']:.4g}, and guessing reaches {metrics['chance']:.4g}"
-    if result.is_at_chance and metrics["accuracy"] - metrics["chance"] > SKILL_LEAST * (1 - metrics["chance"]):
+    if is_at_chance and _ranks_well(job, metrics):  # with a rare class, accuracy hardly moves
+        return ModelCheck(CheckResult.PASSED, f"auc is {metrics['auc']:.4g}, although {figures}")
+    if is_at_chance and metrics["accuracy"] - metrics["chance"] > SKILL_LEAST * (1 - metrics["chance"]):
         return ModelCheck(CheckResult.NOT_MEASURED, f"{figures}, on too few held-out rows to tell")
-    return ModelCheck(CheckResult.FAILED if result.is_at_chance else CheckResult.PASSED, figures)
+    return ModelCheck(CheckResult.FAILED if is_at_chance else CheckResult.PASSED, figures)
+
+
+def _ranks_well(job: Job, metrics: dict[str, float]) -> bool:
+    if "auc" not in metrics:
+        return False
+    return metrics["auc"] - AUC_OF_GUESSES > DEVIATIONS * sqrt(share_variance(job, "auc", metrics))
 
 
 def _check_noisy_learning(job: Job, metrics: dict[str, float]) -> ModelCheck:
     if "auc" not in metrics:
         return ModelCheck(CheckResult.NOT_MEASURED, "these noisy counts do not tell what guessing reaches")
     figure = f"auc is {metrics['auc']:.4g}"
-    if metrics["auc"] - AUC_OF_GUESSES > DEVIATIONS * sqrt(share_variance(job, "auc", metrics)):
+    if _ranks_well(job, metrics):
         return ModelCheck(CheckResult.PASSED, f"{figure}, and guessing reaches {AUC_OF_GUESSES}")
     return ModelCheck(CheckResult.NOT_MEASURED, f"{figure}, which noise alone may explain; test the model before use")
 

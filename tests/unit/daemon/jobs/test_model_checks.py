@@ -47,3 +47,8 @@ def test_learning_is_judged_against_guessing(accuracy, rows, wanted):
 def test_good_metrics_that_noise_may_explain_do_not_pass(rows, wanted):
     final = measured(accuracy=0.9, f1=0.9, auc=0.95, holdout=rows)
     assert results(final, replace(JOB, privacy=Privacy(epsilon=3.0)))["learning"] == wanted
+
+
+@pytest.mark.parametrize(("auc", "wanted"), [(0.82, "passed"), (0.52, "failed")])
+def test_a_model_that_ranks_a_rare_class_well_has_learned(auc, wanted):
+    assert results(measured(accuracy=0.88, chance=0.88, auc=auc, holdout=1170))["learning"] == wanted
