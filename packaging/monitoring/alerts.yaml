@@ -74,6 +74,15 @@ groups:
           cause: They cannot be reached, answer with errors, or hang.
           fix: "`atoll status` there names each server and its fault."
 
+      - alert: AtollUpstreamDown
+        expr: atoll_upstream_down > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "No server of {{ $labels.instance }} has {{ $labels.model }}"
+          cause: They cannot be reached, or do not list the model.
+          fix: "`atoll status` there names each server and its fault."
+
       - alert: AtollModelOnCpu
         expr: atoll_worker_fallbacks > 0
         for: 10m

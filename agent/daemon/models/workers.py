@@ -431,12 +431,15 @@ class Workers:
             for group, one in self._dedicated_workers()
             if one.text_bytes
         }
-        down = {
-            f'model="{group.source.version.name}",version="{group.source.version.version}"': len(group.servers_down)
+        upstreams = {
+            f'model="{group.source.version.name}",version="{group.source.version.version}"': group
             for group in self._dedicated.values()
             if group.source.version.kind.needs_upstream
         }
+        down = {labels: len(group.servers_down) for labels, group in upstreams.items()}
+        unserved = {labels: int(bool(group.waits_because)) for labels, group in upstreams.items()}
         metrics = (
+            ("atoll_upstream_down", "gauge", "1 if no server of a model's upstream has it", unserved),
             ("atoll_upstream_servers_down", "gauge", "Servers of a model that are set aside while others serve", down),
             ("atoll_code_processes", "gauge", "Processes that run the code of models", {"": up}),
             (

@@ -147,7 +147,13 @@ class RequestRecorder:
                 judged = replace(outcome, ending=Ending.INVALID)
             self._state.health.end_run(attempt, judged, request.worker)
             if (counts := self._state.version_counts.get(model.key)) is not None:
-                if attempt.failure and self._state.health.detection.keeps_failing(attempt.host):
+                # Code also passes on the 503 of a model that it calls. Its rollout then only waits.
+                may_be_blameless = model.kind.calls_models and outcome.ending is Ending.OVERLOADED
+                if (
+                    attempt.failure
+                    and not may_be_blameless
+                    and self._state.health.detection.keeps_failing(attempt.host)
+                ):
                     counts.note_failure()
                 else:
                     counts.note(outcome)

@@ -9,6 +9,7 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, closing
 from pathlib import Path
 
+import httpx
 import pytest
 from daemon_cluster import Daemon, that_met, wait_for
 
@@ -67,7 +68,7 @@ def test_two_llama_servers_share_the_requests_and_the_loss_of_one_fails_none(tmp
             wait_for(lambda: answers(urls[index]), 120)
             return server
 
-        lost, _ = start(0), start(1)
+        lost, kept = start(0), start(1)
         (site,) = stack.enter_context(that_met({"berlin": "DE"}, settings))
         site.cli("model", "push", "tiny", "--upstream", "rack", "--name", "tiny")
         wait_for(lambda: site.get("/1/models")["models"][0]["sites"][0]["state"] == "ready", 60)
@@ -83,6 +84,15 @@ def test_two_llama_servers_share_the_requests_and_the_loss_of_one_fails_none(tmp
         down = f"server {urls[0]} of upstream rack is down"
         wait_for(lambda: down in site.cli("status").stdout, 60)
 
-        start(0)
+        returned = start(0)
         wait_for(lambda: ask(site) and tokens(urls[0]), 60)
         wait_for(lambda: down not in site.cli("status").stdout, 90)
+
+        def read_outage():
+            lines = httpx.get(f"http://{site.http}/metrics", trust_env=False, timeout=60).text.splitlines()
+            return [float(line.split()[1]) for line in lines if line.startswith("atoll_upstream_down")]
+
+        wait_for(lambda: read_outage() == [0], 60)
+        returned.kill()
+        kept.kill()
+        wait_for(lambda: read_outage() == [1], 60)

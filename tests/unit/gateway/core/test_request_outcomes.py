@@ -223,3 +223,11 @@ def test_requests_that_have_failed_elsewhere_do_not_make_this_site_a_failing_one
         run.request.has_failed_before = has_failed_before
         play(run, [refusal(500)])
     assert any(state.health.detection.outliers(monotonic_s())) != has_failed_before
+
+
+def test_the_outage_of_a_called_model_is_no_error_of_the_calling_version(state):
+    counts = state.version_counts[MODEL.key] = VersionCounts()
+    for _ in range(5):
+        play(start_run(state, model=Mock(key=MODEL.key, kind=CODE)), [refusal(503)])
+    assert any(state.health.detection.outliers(monotonic_s()))
+    assert counts.errors == 0
