@@ -46,6 +46,7 @@ PACKAGES = (
     "rich",
     "sqlite-utils",
     "tokenizers",
+    "tzdata",
     "uvloop",
     "zeroconf",
 )

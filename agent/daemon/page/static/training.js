@@ -284,7 +284,7 @@ function drawResult(place, job) {
       job.metrics_noise === 0 && element("li", {}, "With this kind of noise, no metrics leave a site."),
       job.metrics_noise > 0 && element("li", {}, `Metrics and samples are estimates: each count of each site is off by about ${Math.max(1, Math.round(job.metrics_noise))} of its held-out rows.`),
       job.final?.is_personal && element("li", {}, "These metrics need tensors that stay at each site; the result's files lack them."),
-      ...job.checks.map((check) => element("li", {}, `Check of ${check.name}: `, badge(RESULTS[check.result] ?? "off", check.result.replace("_", " ")), ` ${check.reason}`)),
+      ...(job.checks ?? []).map((check) => element("li", {}, `Check of ${check.name}: `, badge(RESULTS[check.result] ?? "off", check.result.replace("_", " ")), ` ${check.reason}`)),
       job.is_held_back && element("li", {}, job.reason),
       job.published && element("li", {}, job.is_held_back ? "The last published version is still " : "Published as ", element("a", { href: `#/models/${encodeURIComponent(job.published.split(":")[0])}` }, job.published)),
       !job.final?.is_personal && link("model", "Save the model (ONNX)"),
