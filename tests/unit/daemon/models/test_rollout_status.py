@@ -11,6 +11,7 @@ from agent.site.site import Site
 from agent.wire.catalog_documents import Deployment, Rollout
 from agent.wire.gateway_control_messages import model_key
 from agent.wire.membership_records import Comparison, Gate, RolloutProgress, Stage
+from agent.wire.model_kinds import CODE, UPSTREAM
 
 OTHER, ME = in_order("m:2", [SiteId(b"a" * 32), SiteId(b"b" * 32)])
 WANTED = Deployment("m", "2", (), rollout=Rollout("1", 1, (50.0,), observe_s=5.0))
@@ -46,7 +47,10 @@ def admin(stage: Stage | None, told: RolloutProgress | None, reason: str = "") -
         known.parts["m"] = SiteRollout(ME, ID, "m:2", RolloutState(stage, reason=reason))
     claims = SimpleNamespace(claims=SimpleNamespace(name="berlin"))
     site = SimpleNamespace(
-        site_blobs=SimpleNamespace(rollouts=known), identity=claims, site_models=SimpleNamespace(items={})
+        site_blobs=SimpleNamespace(rollouts=known),
+        identity=claims,
+        site_models=SimpleNamespace(items={}),
+        swim=SimpleNamespace(members=dict),
     )
     return AdminRollouts(cast("Site", site))
 
@@ -146,5 +150,11 @@ async def test_a_site_tells_why_it_cannot_try_a_version_but_not_its_verdict():
     assert await seen_from_hub() == "it keeps version 1"
     part.comparison = Comparison.NOT_BETTER
     assert await seen_from_hub() is None
-    paris._site.site_models.items[model_key("m", "2")] = SimpleNamespace(is_forbidden=True, reason="not approved")
+    items = paris._site.site_models.items
+    key = model_key("m", "2")
+    items[key] = SimpleNamespace(
+        is_forbidden=False, stage="loading", reason="no server", version=SimpleNamespace(kind=UPSTREAM)
+    )
+    assert await seen_from_hub() == "no server"
+    items[key] = SimpleNamespace(is_forbidden=True, reason="not approved", version=SimpleNamespace(kind=CODE))
     assert await seen_from_hub() == row(paris)["here"]["waiting"] == "not approved"
