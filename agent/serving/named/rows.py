@@ -62,8 +62,7 @@ class RowReader:
         self._types = names.column_types
         self._unused = {one.name for one, _ in names.unused}
         self._unread = {*names.unread}
-        self.assumes_points = not names.is_strict
-        """As for ``ValueReader``."""
+        self.is_strict = names.is_strict
         self._renamed = {names.argument: names.columns[0].name} if names.argument else {}
 
     def knows(self, name: str) -> bool:

@@ -131,8 +131,15 @@ def test_a_sensors_text_is_no_fraction_where_the_pushed_rows_had_thousands():
 
 
 def test_a_single_sum_below_a_column_gets_no_answer():
-    signature = model(ModelNames((Column("x", "number"), Column("y", "number", may_be_missing=True)), code="ab"))
+    names = ModelNames((Column("x", "number"), Column("y", "number", may_be_missing=True)), code="ab")
+    signature = model(replace(names, keeps_digits=True))
     rows = "x,y\n101,1\n202,2\n303,3\n"
     assert ask(signature, rows + "606,4") == ask(signature, rows + "607,") == 101
     with pytest.raises(UsageError, match="line 5 of the CSV has the sums"):
         ask(signature, rows + "606,")
+    assert ask(model(names), rows + "606,") == 101, "a model without rows answers as in 0.4"
+
+
+def test_the_error_of_a_formula_is_an_unseen_category_for_a_model_without_rows():
+    columns = (Column("x", "class", classes=("a", "*"), is_exact=True), Column("y", "number"))
+    assert ask(model(ModelNames(columns, code="ab")), "x,y\n#REF!,1") == 1
