@@ -1,34 +1,87 @@
 """Recognizes a model server's answer that has status 200, but lacks what the request has asked for."""
 
-from typing import Any
+import base64
+import math
+from array import array
+from collections.abc import Sequence
+from typing import Any, Final
+
+from agent.serving.outlier_detection import OUTDATED_S
+
+OTHER_ENCODINGS: Final = ("embed_dtype", "endianness", "output_dtype", "embedding_type")
+"""With these fields of a request, base64 may hold other numbers than OpenAI's float32."""
+PLAIN_FIELDS: Final = frozenset({"model", "input", "encoding_format", "user", "cache_salt"})
+"""Any other field may change the length of the vectors."""
 
 
 def is_hollow(path: str, request: dict[str, Any], answer: dict[str, Any]) -> bool:
     """Whether an answer that is no stream is useless. JSON has null where a broken model has computed NaN."""
     if path == "/embeddings":
-        return _lacks_vectors(request.get("input"), answer.get("data"))
+        return _lacks_vectors(request, answer.get("data"))
     if path == "/rerank":
-        return bool(request.get("documents")) and _lacks_scores(answer.get("results", answer.get("data")))
+        wants_scores = bool(request.get("documents")) and request.get("top_n") != 0
+        return wants_scores and _lacks_scores(answer.get("results", answer.get("data")))
     return path.endswith("/completions") and not answer.get("choices")
 
 
-def _lacks_vectors(inputs: Any, rows: Any) -> bool:
+def _lacks_vectors(request: dict[str, Any], rows: Any) -> bool:
+    inputs = request.get("input")
     if not inputs:
         return False
     if not isinstance(rows, list) or not rows:
         return True
     are_texts = isinstance(inputs, list) and isinstance(inputs[0], str)
-    return (are_texts and len(rows) != len(inputs)) or not all(map(_has_vector, rows))
+    if are_texts and len(rows) != len(inputs):
+        return True
+    vectors = [_read_vector(row, request) for row in rows]
+    if not all(vectors):
+        return True
+    # Some models give an empty text a vector of zeros.
+    return not any(map(any, vectors)) and (not are_texts or any(inputs))
 
 
-def _has_vector(row: Any) -> bool:
+def _read_vector(row: Any, request: dict[str, Any]) -> Sequence[Any]:
+    """Return a row's numbers; none if it is damaged."""
     vector = row.get("embedding") if isinstance(row, dict) else None
-    if isinstance(vector, list) and None in vector:
-        return False
-    return bool(vector)
+    if isinstance(vector, list | dict) and None not in vector:
+        return list(vector)
+    if not isinstance(vector, str):
+        return []
+    try:
+        packed = base64.b64decode(vector)
+        if not request.keys().isdisjoint(OTHER_ENCODINGS):
+            return packed
+        numbers = array("f", packed)
+    except ValueError:
+        return []
+    return numbers if math.isfinite(sum(numbers)) else []
 
 
 def _lacks_scores(rows: Any) -> bool:
     if not isinstance(rows, list):  # this route has no standard
         return False
     return not rows or any(isinstance(row, dict) and row.get("relevance_score", 0) is None for row in rows)
+
+
+class VectorLengths:
+    """Notices a server whose vectors are not as long as the others', because it has another model under that name.
+
+    Nobody knows which length is right. The first one stays, since applications have stored such vectors by now.
+    """
+
+    def __init__(self) -> None:
+        self._usual = ("", 0, -math.inf)
+        """A server, its length, and when it gave that; one value, because several threads write it."""
+
+    def find_mismatch(self, server: str, request: dict[str, Any], answer: dict[str, Any], now: float) -> str:
+        """Take an answer that is not hollow, and describe what is wrong with its length; empty if nothing is."""
+        if not request.get("input") or not request.keys() <= PLAIN_FIELDS:
+            return ""
+        vector = _read_vector(answer["data"][0], request)
+        if not isinstance(vector[0], int | float):  # a vector for each token, or a sparse one
+            return ""
+        usual_server, usual_length, seen_at = self._usual
+        if len(vector) != usual_length and server != usual_server and now - seen_at < OUTDATED_S:
+            return f"its vectors have {len(vector)} numbers, but those of {usual_server} have {usual_length}"
+        self._usual = (server, len(vector), now)
+        return ""

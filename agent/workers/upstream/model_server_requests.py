@@ -35,7 +35,7 @@ from agent.workers.runtime.exceptions import RunFailed, Terminated
 from agent.workers.runtime.request_state import GatewayConnection, Work
 from agent.workers.runtime.tensors import send_answer
 from agent.workers.upstream.answer_reading import AnswerReading, read_count
-from agent.workers.upstream.hollow_answers import is_hollow
+from agent.workers.upstream.hollow_answers import VectorLengths, is_hollow
 from agent.workers.upstream.request_copies import NO_ROUTE, ServerRequest, hedge_if_late, start_trials
 from agent.workers.upstream.server_pool import ServerPool, Turn
 from agent.workers.upstream.server_tokenizer import check_token_ids
@@ -55,6 +55,8 @@ server or site may answer.
 """
 FAULTS: Final = frozenset({401, 502, 503})
 """Statuses that are grave failures of a server. A client could cause the others of ``NOT_TAKEN``."""
+OWN_TROUBLE: Final = frozenset({402, 407, 408, 424})
+"""Statuses below 500 for a server's own trouble: no credit, a proxy's refusal, a time-out, a broken backend."""
 FAILURES_MAX: Final = 3
 """A request fails once this many servers have failed while they ran it, because it may be what makes them fail."""
 HEDGE_BACKOFF: Final = 4
@@ -82,7 +84,7 @@ class _Attempt:
     has_error: bool = False
     """The server has run the request, and answered with an error."""
     is_gone: bool = False
-    """The server lacks the model or the path, and the request is not to blame."""
+    """The server lacks the model or the path, or has ``OWN_TROUBLE``; the request is not to blame."""
     is_cut_off: bool = False
     is_final: bool = False
     """Whether the answer has begun, so that no other server may be tried."""
@@ -162,6 +164,7 @@ class ServerRequests:
         self._is_upstream = UPSTREAM in dict(signature.notes)
         """Whether the operator runs the server. Any other gets no request in the client's API."""
         self._stream_usage = lru_cache(SERVERS_KNOWN_MAX)(lambda _server, _path: StreamUsage())
+        self._vector_lengths = VectorLengths()
         self._answered_paths: set[str] = set()
         self._marks_ends = not self._is_upstream
         """Whether some stream has shown that the server says when it is over."""
@@ -389,7 +392,7 @@ class ServerRequests:
             if response.status == OK:
                 self._answered_paths.add(path)
             else:
-                attempt.is_gone = self._is_gone(path, response.status)
+                attempt.is_gone = response.status in OWN_TROUBLE or self._is_gone(path, response.status)
                 attempt.failure = said
                 attempt.is_grave = response.status in FAULTS
             if response.status in NOT_TAKEN and self._pool.has_other(attempt.tried):
@@ -419,11 +422,19 @@ class ServerRequests:
         text, whole = _read_body(response, exchange.work.link.slots.slot_bytes)
         with exchange.writing:
             reading.read_whole(whole)
-            if not reading.error_status and is_hollow(path, exchange.content, whole):
+            if not reading.error_status and (defect := self._find_defect(exchange, path, whole)):
                 reading.error_status = BAD_GATEWAY
-                exchange.attempt.failure = "its answers are empty or have null for numbers"
+                exchange.attempt.failure = defect
             exchange.is_encoded = path in PATHS.values() and not reading.error_status
             self._write(exchange, text)
+
+    def _find_defect(self, exchange: _Exchange, path: str, answer: dict[str, Any]) -> str:
+        if is_hollow(path, exchange.content, answer):
+            return "its answers are empty, or have NaN or only zeros for numbers"
+        if path != PATHS[EMBED]:
+            return ""
+        server = exchange.attempt.server.label
+        return self._vector_lengths.find_mismatch(server, exchange.content, answer, time.monotonic())
 
     def _is_gone(self, path: str, status: int) -> bool:
         """The site chooses model and path. A client is to blame only if it wants another task than the model has."""

@@ -5,6 +5,7 @@ from contextlib import aclosing
 import pytest
 
 from agent.serving.language.tasks import RERANK
+from agent.workers.upstream.hollow_answers import VectorLengths
 from tests.unit.drivers.small_model_server import SmallModelServer
 from tests.unit.workers.upstream.test_model_server_requests import QUESTION, answering
 
@@ -23,6 +24,10 @@ VECTOR = {"embedding": [0.0, 1.0]}
         (TEXTS, {"data": [VECTOR, {"embedding": [None, None]}]}, 502),
         (DOCUMENTS, {"results": [{"relevance_score": 0}]}, 0),
         (DOCUMENTS, {"results": [{"relevance_score": None}]}, 502),
+        (DOCUMENTS | {"top_n": 0}, {"results": []}, 0),
+        (TEXTS, {"data": [VECTOR, {"embedding": "AADAfwAAwH8="}]}, 502),
+        (TEXTS | {"embed_dtype": "fp8_e4m3"}, {"data": [VECTOR, {"embedding": "AADAfwAAwH8="}]}, 0),
+        (TEXTS, {"data": [{"embedding": [0.0, 0.0]}] * 2}, 502),
         (QUESTION, {"choices": []}, 502),
     ],
 )
@@ -31,3 +36,23 @@ async def test_an_answer_without_its_vectors_scores_or_choices_has_failed(questi
         small.refusal = 200, answer
         async with answering(small) as (worker, _), aclosing(worker.ask(**question)) as replies:
             assert (await anext(replies)).ran.error_status == failure
+
+
+@pytest.mark.parametrize(("status", "failure"), [(402, 502), (408, 502), (424, 502), (422, 0)])
+async def test_a_status_below_500_can_be_the_fault_of_the_server(status, failure):
+    with SmallModelServer("llama3.2:3b") as small:
+        small.refusal = status, {"error": "no"}
+        async with answering(small) as (worker, _), aclosing(worker.ask(**QUESTION)) as replies:
+            reply = await anext(replies)
+    assert (reply.status, reply.ran.error_status) == (status, failure)
+
+
+def test_servers_must_agree_on_the_length_of_vectors():
+    lengths = VectorLengths()
+    text = {"input": "a"}
+    longer = {"data": [{"embedding": [1.0, 2.0, 3.0]}]}
+    assert not lengths.find_mismatch("first", text, {"data": [VECTOR]}, 0)
+    assert "3 numbers, but those of first have 2" in lengths.find_mismatch("second", text, longer, 1)
+    assert not lengths.find_mismatch("second", text | {"dimensions": 3}, longer, 1)
+    assert not lengths.find_mismatch("first", text, longer, 2)
+    assert not lengths.find_mismatch("second", text, longer, 3)
