@@ -68,6 +68,8 @@ class Capability(IntEnum):
     """It serves models of tables with their own library."""
     MEASURED_CONDITIONS = 22
     """It reports which conditions of a rollout it has measured, and answers ``accuracy-readiness``."""
+    APPLICATIONS = 23
+    """It enforces the entries of applications, and tells other sites whose request it forwards."""
 
 
 OWN_LEVEL: Final = int(max(Capability))

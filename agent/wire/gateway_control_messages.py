@@ -8,6 +8,7 @@ from dataclasses import dataclass
 from typing import Annotated, Literal
 
 from agent.wire.catalog_documents import BlobDigest, Policy
+from agent.wire.documents.application import ApplicationEntry
 from agent.wire.gateway_settings import GatewaySettings
 from agent.wire.history_points import Requests
 from agent.wire.limits import DOCUMENTS_MAX, INVENTORY_MAX
@@ -313,7 +314,7 @@ class ApplicationToken:
 
 @dataclass(frozen=True, slots=True)
 class Applications:
-    """All valid tokens; replaces the former ones. Sent before the first view.
+    """All valid tokens and active entries; replaces the former ones. Sent before the first view.
 
     The gateway confirms with ``ApplicationsTaken``, so that an operator who revokes a token knows
     when it is refused.
@@ -322,7 +323,8 @@ class Applications:
     call: Counter
     tokens: Annotated[tuple[ApplicationToken, ...], AtMost(TOKENS_AT_ONCE)]
     has_more: bool = False
-    """The next message has further tokens of the same ``call``."""
+    """The next message has further ones of the same ``call``."""
+    entries: Annotated[tuple[ApplicationEntry, ...], AtMost(TOKENS_AT_ONCE)] = ()
 
 
 @dataclass(frozen=True, slots=True)

@@ -24,8 +24,10 @@ from agent.foundation.valid_name_patterns import NAME
 from agent.serving.cluster_wide_application_tokens import valid_here
 from agent.serving.token_authentication import EVERY_MODEL, MAKE_ONE, SECRET_BYTES, check_scopes, mint
 from agent.serving.token_store import TABLE, KeptToken, TokenChange, TokenStore
+from agent.site.application_entries import list_entries
 from agent.site.site import Site
 from agent.wire.catalog_documents import Scope
+from agent.wire.documents.application import ApplicationEntry
 from agent.wire.gateway_control_messages import ApplicationToken
 
 LIFE_S = (60.0, 10 * 365 * 86_400.0)
@@ -33,6 +35,8 @@ LIFE_S = (60.0, 10 * 365 * 86_400.0)
 
 PAGE = "page"
 """Name of the page as an application."""
+Admitted = tuple[tuple[ApplicationToken, ...], tuple[ApplicationEntry, ...]]
+"""The valid tokens, and the active entries."""
 Tell = Callable[[], Awaitable[bool]]
 
 
@@ -91,6 +95,11 @@ class AdminApplications:
     def valid(self) -> tuple[ApplicationToken, ...]:
         """All valid tokens, for the gateway; this site's own take precedence over the fleet's."""
         return (*self._book.valid(wall_s()), *self._of_fleet(), *self._of_page)
+
+    def list_admitted(self) -> Admitted:
+        """Return all that the gateway knows of applications."""
+        entries = {} if self._site is None else list_entries(self._site)
+        return self.valid(), tuple(entries.values())
 
     def _of_fleet(self) -> tuple[ApplicationToken, ...]:
         if self._site is None:

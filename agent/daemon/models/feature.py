@@ -75,7 +75,7 @@ async def wire_models(core: Core, audit: AuditLog, connections: GatewayConnectio
         once_keys=await IdempotencyKeys.open(core.store),
         connections=connections,
         changes=ViewChanges(site),
-        applications=tokens.valid,
+        applications=tokens.list_admitted,
         feed=core.driver.feed,
         spawn=core.driver.spawn,
     )

@@ -10,6 +10,7 @@ from agent.audit.refusals import RefusedRequests, decision_about
 from agent.audit.write_ahead_journal_format import decision_of
 from agent.catalog.rollout_gates import RequestCounts
 from agent.daemon.core.gateway_connections import GatewayConnections
+from agent.daemon.models.application_tokens import Admitted
 from agent.daemon.models.idempotency_key_store import IdempotencyKeys
 from agent.daemon.models.recent_requests import RecentModelRequests
 from agent.daemon.models.view_sending import ViewSender
@@ -91,14 +92,14 @@ class GatewayProcess:
         once_keys: IdempotencyKeys,
         connections: GatewayConnections,
         changes: ViewChanges,
-        applications: Callable[[], tuple[gateway_control_messages.ApplicationToken, ...]],
+        applications: Callable[[], Admitted],
         feed: Feed,
         spawn: Callable[..., "asyncio.Task[object]"],
     ) -> None:
         """Start nothing yet.
 
         ``settings``: of the gateway; the caller keeps the sockets open that they name. ``plan``: of the workers.
-        ``applications`` returns the tokens that are valid now.
+        ``applications`` returns the tokens and entries that are valid now.
         """
         self._once_keys, self._connections = once_keys, connections
         connections.post = self._post
@@ -106,7 +107,7 @@ class GatewayProcess:
         connections.record = lambda decision: audit.note(decision, int(wall_s() * 1000))
         self._audit_log, self._feed, self._spawn = audit, feed, spawn
         self._applications = applications
-        self._applications_sent: tuple[gateway_control_messages.ApplicationToken, ...] | None = None
+        self._applications_sent: Admitted | None = None
         """The tokens that the gateway has; None until the first gateway starts."""
         self._applications_number = 0
         self._taken: dict[int, asyncio.Future[bool]] = {}
@@ -306,15 +307,17 @@ class GatewayProcess:
 
     def _post_applications(self) -> bool:
         self._applications_number += 1
-        tokens = self._applications_sent = self._applications()
+        self._applications_sent = self._applications()
+        tokens, entries = self._applications_sent
+        count = max(len(tokens), len(entries), 1)
         size = gateway_control_messages.TOKENS_AT_ONCE
         return all(
             self._post(
                 gateway_control_messages.Applications(
-                    self._applications_number, tokens[at : at + size], at + size < len(tokens)
+                    self._applications_number, tokens[at : at + size], at + size < count, entries[at : at + size]
                 )
             )
-            for at in range(0, max(len(tokens), 1), size)
+            for at in range(0, count, size)
         )
 
     def _applications_taken(self, number: int) -> None:

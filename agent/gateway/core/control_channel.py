@@ -32,6 +32,7 @@ from agent.gateway.core.shared_state import SiteState
 from agent.gateway.core.worker_link import WorkerLink
 from agent.serving.error_responses import error_of, site_starting
 from agent.serving.token_authentication import TokenAuthenticator
+from agent.wire.documents.application import ApplicationEntry
 from agent.wire.gateway_control_messages import (
     FROM_GATEWAY,
     KNOWN_MAX,
@@ -124,7 +125,7 @@ class ControlChannel:
         self._last_metrics = ""
         self._reported_view: ViewInUse | None = None
         """What the control process knows of the view in use."""
-        self._tokens: dict[int, TokenAuthenticator] = {}
+        self._tokens: dict[int, tuple[TokenAuthenticator, dict[str, ApplicationEntry]]] = {}
         """The tokens of the call whose last message is still to come."""
         self._frozen_entries = 0
         self._number = 0
@@ -266,13 +267,15 @@ class ControlChannel:
 
     async def _take_tokens(self, message: Applications) -> None:
         is_required = self._state.limits.is_token_required
-        access = self._tokens.get(message.call) or TokenAuthenticator(is_required=is_required)
+        access, entries = self._tokens.get(message.call) or (TokenAuthenticator(is_required=is_required), {})
         access.add(message.tokens)
-        self._tokens = {message.call: access} if message.has_more else {}
+        entries.update((entry.name, entry) for entry in message.entries)
+        self._tokens = {message.call: (access, entries)} if message.has_more else {}
         if message.has_more:
             await asyncio.sleep(0)
             return
         self._state.access = access
+        self._state.applications = entries
         with contextlib.suppress(Busy):  # a control process that is behind no longer waits
             await self._channel.send(FROM_GATEWAY.pack(ApplicationsTaken(message.call)))
 

@@ -33,7 +33,7 @@ class InferenceRequest:
     deadline: float
     """Monotonic seconds."""
     application: str = LOCAL
-    """Name of the calling application; see ``agent.gateway.requests.authorization``."""
+    """The caller's name for display, which it may merely have claimed; see ``account`` and ``tenant``."""
     priority: Priority = Priority.NORMAL
     trace: Trace | None = None
     """Trace context sent by the caller."""
@@ -81,6 +81,10 @@ class InferenceRequest:
     """The indexes of this site's workers that are set aside for it."""
     worker: int | None = None
     """The index of the worker that has got it last."""
+    account: str = ""
+    """The application's name if a token has proven it, at this site or the first one; otherwise empty."""
+    tenant: str = LOCAL
+    """Requests share a queue, or anything that is remembered, only if this is the same."""
 
     @property
     def is_call(self) -> bool:

@@ -90,6 +90,8 @@ class RequestOutcome:
     server: str = ""
     """The model server that has answered there."""
     trace: Trace | None = None
+    account: str = ""
+    """See ``InferenceRequest.account``."""
 
     ending: Ending = Ending.FAILED
     status: int = 0
@@ -202,6 +204,8 @@ class Measurement:
         self, outcome: RequestOutcome, record: Callable[[RequestOutcome], None], request: InferenceRequest | None = None
     ) -> None:
         outcome.begun_s = monotonic_s()
+        if request is not None:
+            outcome.account = request.account
         self.outcome = outcome
         self._record = record
         self.request = request

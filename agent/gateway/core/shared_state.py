@@ -30,6 +30,7 @@ from agent.routing.view import View
 from agent.serving.admission import RESERVED_PART, Admission, QueueTooLong
 from agent.serving.error_responses import deadline_exceeded, site_starting
 from agent.serving.token_authentication import TokenAuthenticator
+from agent.wire.documents.application import ApplicationEntry
 from agent.wire.gateway_control_messages import (
     GOSSIPED_LOAD_SITES_MAX,
     KNOWN_MAX,
@@ -73,6 +74,8 @@ class SiteState:
         self.peer_failures = PeerFailures()
         self.access: TokenAuthenticator | None = None
         """Checks tokens; None until the control process has sent them, which it does before the first view."""
+        self.applications: Mapping[str, ApplicationEntry] = {}
+        """The active entries by name. Each change replaces the whole mapping."""
         self.lag = EventLoopLag("atoll_loop_lag_seconds", "Delay of the gateway's event loop")
         self.workers: dict[int, WorkerLink] = {}
         self.movable: Mapping[bytes, bool] = {}

@@ -412,6 +412,8 @@ class GrpcServer:
         begun = monotonic_s()
         measurement = self._inference.recorder.request(request_id, application)
         with measurement as outcome:
+            if application != LOCAL:
+                outcome.account = application
             routing = self._routing(request.model_name, request.model_version, headers, application)
             outcome.model, outcome.trace = routing.model, trace_of(headers, self._state.spans)
             body, json_bytes = body_of(request)
@@ -428,6 +430,7 @@ class GrpcServer:
                 text_until=limited_deadline(until, begun, timeout),
                 trace=outcome.trace,
                 application=application_of(application, headers),
+                account=outcome.account,
                 priority=_priority(request, headers),
                 is_default=not request.model_version,
                 is_guarded=not request.model_version,

@@ -51,6 +51,8 @@ class _Caller:
     origin: RequestOrigin
     deadline: float
     application: str = LOCAL
+    account: str = ""
+    tenant: str = LOCAL
     priority: Priority = Priority.NORMAL
     trace: Trace | None = None
     depth: int = 0
@@ -110,6 +112,8 @@ class ModelCallServer:
             body=call.body,
             deadline=caller.deadline,
             application=caller.application,
+            account=caller.account,
+            tenant=caller.tenant,
             priority=caller.priority,
             trace=None if caller.trace is None else caller.trace.passed_on(os.urandom(SPAN_BYTES)),
             is_default=not version,
@@ -155,6 +159,8 @@ class ModelCallServer:
             origin=replace(routing.origin, is_call=True),
             deadline=request.deadline,
             application=request.application,
+            account=request.account,
+            tenant=request.tenant,
             priority=request.priority,
             trace=request.trace,
             depth=request.depth + 1,

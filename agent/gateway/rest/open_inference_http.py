@@ -88,6 +88,7 @@ from agent.serving.plain_input_conversion import infer_request
 from agent.serving.plain_output_conversion import JSON, plain_response
 from agent.serving.python_function_signature import kinds_of
 from agent.serving.request import HEADER_NAME
+from agent.serving.token_authentication import LOCAL
 
 CALLER: web.RequestKey[SiteId] = web.RequestKey("caller", SiteId)
 """The site that sent the request; not set for applications."""
@@ -306,6 +307,8 @@ class Endpoints:
         caller, application = request.get(CALLER), request[APPLICATION]
         measurement = self._inference.recorder.request(request_id, application, is_received=caller is not None)
         outcome = measurement.outcome
+        if caller is None and application != LOCAL:
+            outcome.account = application
         try:
             with measurement:
                 asked = self._begin(request, request_id, caller, application, outcome)
@@ -339,6 +342,7 @@ class Endpoints:
             text_until=until,
             trace=outcome.trace,
             application=application_of(application, headers),
+            account=outcome.account,
             is_default=version is None,
             is_guarded=version is None,
             is_patient=not is_received or IMPATIENT_HEADER not in headers,

@@ -11,6 +11,7 @@ from agent.wire import catalog_documents as bodies
 from agent.wire.capability_levels import Capability
 from agent.wire.catalog_documents import Body, Job, Key, ProtectedJob, StandingJob, StandingTrees, UnknownDocument
 from agent.wire.documents import file_tables as tables
+from agent.wire.documents.application import APPLICATION, ApplicationEntry, ApplicationTable
 from agent.wire.documents.applied_file import FILE, AppliedFile
 from agent.wire.documents.retired_issuer import RETIREMENT, RetiredIssuer
 from agent.wire.documents.site_move import MOVE, SiteMove
@@ -222,6 +223,16 @@ _ROWS: Final[tuple[DocumentKind[Any], ...]] = (
         is_in_use=lambda file: bool(file.entries),
         effect="other",
         summary=lambda file: f"file {file.name} was applied from {file.path!r}: atoll diff --prune",
+    ),
+    DocumentKind[ApplicationEntry](
+        17,
+        APPLICATION,
+        ApplicationEntry,
+        names=lambda entry: (entry.name,),
+        models=lambda entry: _examples(*entry.models),
+        jurisdictions=lambda entry: entry.residency,
+        effect="restricts",
+        table=ApplicationTable,
     ),
 )
 PROTECTED_JOB_TAG: Final = 12
