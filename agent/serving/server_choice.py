@@ -1,16 +1,26 @@
 """Chooses among the servers of an upstream for the requests of one model, and says which servers are down."""
 
 import math
-from collections.abc import Collection, Hashable, Iterable
-from dataclasses import dataclass
+from collections import deque
+from collections.abc import Collection, Hashable, Iterable, Sequence
+from dataclasses import dataclass, field
 from typing import Final, Generic, TypeVar
 
 from agent.serving.outlier_detection import WARM_UP_S, Attempt, OutlierDetection
 from agent.serving.request_endings import Ending
+from agent.serving.server_prefixes import Match, Prefix, ServerPrefixes
 
 PATIENCE_S_MIN: Final = 1.5
 """Half of the gateway's, so that a late request tries another server before it tries another site."""
 UNTRIED: Final = "; it has had no request for minutes, so it may have recovered"
+LOAD_FACTOR_MAX: Final = 2.0
+"""A conversation waits at its full server only while that has less than this multiple of the mean load."""
+WORTH_WAITING_BYTES: Final = 1024
+"""A shorter text is read again sooner than a place becomes free."""
+LEAD_MAX: Final = 4
+STARTS_KEPT: Final = 64
+"""A common prefix attracts a server at most ``LEAD_MAX`` more of the last ``STARTS_KEPT`` new conversations than
+another server has got. Otherwise one server's cache would have to hold them all."""
 
 S = TypeVar("S", bound=Hashable)
 
@@ -23,15 +33,24 @@ class ServerState:
     """Why its last check failed; empty if it passed; None before the first check."""
     lacks_model: bool = False
     """Whether its last list of models was without this one."""
-    running: int = 0
+    applications: list[str] = field(default_factory=list)
+    """One for each request that it has."""
     taken_at: float = -math.inf
+
+    @property
+    def running(self) -> int:
+        """The number of its requests."""
+        return len(self.applications)
 
 
 class ServerChoice(Generic[S]):
     """The servers that the operator's URLs lead to."""
 
-    def __init__(self) -> None:
-        """Begin without servers."""
+    def __init__(self, places: int = 1) -> None:
+        """Begin without servers. ``places``: the requests that each handles at once."""
+        self._places = places
+        self._prefixes = ServerPrefixes[S]()
+        self._starts: deque[S] = deque(maxlen=STARTS_KEPT)
         self.by_url: dict[S, tuple[S, ...]] = {}
         self.states: dict[S, ServerState] = {}
         """Also of servers that are no longer listed, until their requests have ended."""
@@ -71,11 +90,18 @@ class ServerChoice(Generic[S]):
         return [one for one, state in self.listed.items() if state.fault == "" and one not in tried]
 
     def take(
-        self, earlier: tuple[Attempt[S], ...], now: float, application: str = "", *, is_stream: bool = False
+        self,
+        earlier: tuple[Attempt[S], ...],
+        now: float,
+        application: str = "",
+        *,
+        is_stream: bool = False,
+        prefixes: Sequence[Prefix] = (),
     ) -> Attempt[S] | None:
-        """Count a request at the least busy server that is not set aside; equally busy ones take turns.
+        """Count a request at the server that has its conversation, or else at the least busy one.
 
-        ``earlier``: the request's attempts so far. An only server is always tried.
+        Equally busy servers take turns, and those that are set aside come last. An only server is always tried.
+        ``earlier``: the request's attempts so far.
         """
 
         def rank(server: S) -> tuple[bool, int, float]:
@@ -90,7 +116,33 @@ class ServerChoice(Generic[S]):
         found = min(servers, key=rank, default=None)
         if found is None:
             return None
+        if prefixes:
+            healthy = [server for server in servers if not self.health.is_out(server, application)]
+            if found in healthy:  # otherwise the request is its trial, or no server is healthy
+                found = self._follow_prefix(self._prefixes.find(prefixes), sorted(healthy, key=rank), application)
+            self._prefixes.add(prefixes, found, set(servers))
         return self._begin(found, application, now, earlier, is_stream=is_stream)
+
+    def _follow_prefix(self, match: Match[S], servers: list[S], application: str) -> S:
+        """Return the server that knows most of a prompt and is not too busy; ``servers``: the least busy first."""
+        known = {server: match.known_bytes.get(server, 0) for server in servers}
+        running = {server: self.states[server].running for server in servers}
+        idlest = servers[0]
+        if match.is_continued:
+            load_max = LOAD_FACTOR_MAX * (sum(running.values()) + 1) / len(servers)
+            for server in sorted(servers, key=known.__getitem__, reverse=True):
+                may_wait = known[server] - known[idlest] >= WORTH_WAITING_BYTES and running[server] < load_max
+                # An application does not wait at a server that only its neighbours have filled.
+                may_wait &= application in self.states[server].applications
+                if running[server] < self._places or may_wait:
+                    return server
+            return idlest
+        starts = {server: self._starts.count(server) for server in servers if running[server] == running[idlest]}
+        starts_max = min(starts.values()) + LEAD_MAX
+        candidates = [server for server in starts if starts[server] < starts_max]
+        found = max(candidates, key=lambda server: (known[server], -starts[server]))
+        self._starts.append(found)
+        return found
 
     def take_hedge(self, late: Attempt[S], deadline: float, now: float) -> Attempt[S] | None:
         """Count a copy of a request at a second server, if the first is late and a healthy one is left."""
@@ -117,7 +169,7 @@ class ServerChoice(Generic[S]):
     def _begin(
         self, server: S, application: str, now: float, earlier: tuple[Attempt[S], ...], *, is_stream: bool
     ) -> Attempt[S]:
-        self.states[server].running += 1
+        self.states[server].applications.append(application)
         self.states[server].taken_at = now
         return self.health.begin(server, application, now, earlier, is_stream=is_stream)
 
@@ -127,7 +179,7 @@ class ServerChoice(Generic[S]):
         """End a request; arguments as for ``OutlierDetection.end``."""
         self.health.end(attempt, ending, now, why, is_grave=is_grave)
         state = self.states[attempt.host]
-        state.running -= 1
+        state.applications.remove(attempt.application)
         if not state.running and attempt.host not in self.listed:  # it was removed, so its checks must end
             del self.states[attempt.host]
 

@@ -41,7 +41,7 @@ class ModelServerWorker:
     def __init__(self, control: ControlChannel, urls: Iterable[ModelServer], requests: int = 1) -> None:
         """``urls`` lead to the servers, each of which handles ``requests`` at once."""
         self._control, self._requests_each = control, requests
-        self.pool = ServerPool(urls)
+        self.pool = ServerPool(urls, requests)
         self._requests: ServerRequests | None = None
         self._links: list[GatewayConnection] = []
         """Connections to the gateway that were made before the model was known."""

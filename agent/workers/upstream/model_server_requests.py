@@ -283,7 +283,7 @@ class ServerRequests:
         last = None
         while failures < FAILURES_MAX:
             earlier = tuple(attempt.turn for attempt in attempts)
-            if (turn := self._pool.take(earlier, application, is_stream=is_stream)) is None:
+            if (turn := self._pool.take(earlier, application, content, is_stream=is_stream)) is None:
                 break
             tried = (*(attempt.server for attempt in attempts), turn.host)
             attempt = _Attempt(work, request, tried, turn, may_move=failures + 1 < FAILURES_MAX)

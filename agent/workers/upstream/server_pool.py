@@ -5,16 +5,17 @@ import math
 import resource
 import threading
 import time
-from collections.abc import Callable, Collection, Iterable
+from collections.abc import Callable, Collection, Iterable, Mapping
 from contextlib import suppress
 from dataclasses import replace
-from typing import Final
+from typing import Any, Final
 
 from agent.drivers.network.model_server_client import LIST_TIMEOUT_S, LacksModel, ModelServer
 from agent.foundation.errors import AtollError, Unreachable
 from agent.serving.outlier_detection import Attempt
 from agent.serving.request_endings import Ending
 from agent.serving.server_choice import ServerChoice
+from agent.serving.server_prefixes import find_prefixes
 from agent.wire.worker_messages import ModelLoaded, ModelRefused
 from agent.wire.worker_settings import FIRST_CONNECTIONS_MAX
 from agent.workers.runtime.control_channel import TEXT_CHARS_MAX, refusal, start_thread
@@ -38,9 +39,9 @@ Turn = Attempt[ModelServer]
 class ServerPool:
     """The servers of one model; any thread may call it."""
 
-    def __init__(self, urls: Iterable[ModelServer]) -> None:
-        """Check nothing before ``watch``."""
-        self._choice = ServerChoice[ModelServer]()
+    def __init__(self, urls: Iterable[ModelServer], places: int) -> None:
+        """Check nothing before ``watch``. ``places``: the requests that each server handles at once."""
+        self._choice = ServerChoice[ModelServer](places)
         self._choice.configure(urls)
         self._changed = threading.Condition()
         self._watched: dict[ModelServer, threading.Event] = {}
@@ -60,13 +61,16 @@ class ServerPool:
             self._choice.configure(urls)
             self._follow()
 
-    def take(self, earlier: tuple[Turn, ...], application: str, *, is_stream: bool) -> Turn | None:
+    def take(
+        self, earlier: tuple[Turn, ...], application: str, content: Mapping[str, Any], *, is_stream: bool
+    ) -> Turn | None:
         """Return a request's turn at a server, which must be given back; None if no server is left."""
         tried = [turn.host for turn in earlier]
+        prefixes = find_prefixes(application, content) if len(self._choice.listed) > 1 else []
         with self._changed:
             if len(self._choice.listed) > 1 or tried:
                 self._changed.wait_for(lambda: self._choice.usable(tried) or not self._choice.is_checking, SILENT_S)
-            return self._choice.take(earlier, time.monotonic(), application, is_stream=is_stream)
+            return self._choice.take(earlier, time.monotonic(), application, is_stream=is_stream, prefixes=prefixes)
 
     def take_hedge(self, late: Turn, deadline: float) -> Turn | None:
         """As ``ServerChoice.take_hedge``."""
