@@ -15,7 +15,7 @@ PATIENCE_S_MIN: Final = 1.5
 UNTRIED: Final = "; it has had no request for minutes, so it may have recovered"
 LOAD_FACTOR_MAX: Final = 2.0
 """A conversation waits at its full server only while that has less than this multiple of the mean load."""
-WORTH_WAITING_BYTES: Final = 1024
+WORTH_WAITING_BYTES: Final = 512
 """A shorter text is read again sooner than a place becomes free."""
 LEAD_MAX: Final = 4
 STARTS_KEPT: Final = 64

@@ -29,7 +29,7 @@ def prefixes(*texts, application="shop"):
 def test_four_servers_read_little_twice_and_share_the_work(system, at_once):
     rng = random.Random(1)
     choice = rack()
-    waiting = [(system, f"{number:2000}") for number in range(48)]
+    waiting = [(system, f"{number:<2000}") for number in range(48)]
     places = {server: [0.0] * 4 for server in "abcd"}
     running = []
     read = set()
