@@ -31,7 +31,16 @@ from functools import lru_cache
 from typing import ClassVar, Final, Literal
 
 from agent.catalog.rollout_conditions import NO_CONDITIONS, describe_needs, find_measured, find_passed, find_required
-from agent.catalog.rollout_gates import ERRORS_OF_MIN, NO_COUNTS, REPORTED_MAX, RequestCounts, evaluate_gates, rounded
+from agent.catalog.rollout_gates import (
+    ERRORS_OF_MIN,
+    NO_COUNTS,
+    REPORTED_MAX,
+    RequestCounts,
+    describe_shared_errors,
+    evaluate_at_end,
+    evaluate_gates,
+    rounded,
+)
 from agent.catalog.rollout_observation import NO_OBSERVATION, Observation, Observer
 from agent.foundation.database_write_requests import Put
 from agent.foundation.ids import SiteId
@@ -522,9 +531,8 @@ class SiteRollout:
         self._wake_at = observer.due_at
         if observer.observed_s < terms.observe_s and not (observer.was_off and _has_ended(peers)):
             return self.state
-        is_asked_in_vain = not self.counts.requests and (here.is_failing or self.counts.invalid >= ERRORS_OF_MIN)
-        if is_asked_in_vain and terms.error_rate_max < 1 and terms.waived != self.id and not self.MAY_END_AGENT:
-            self.why_waiting = self.why_held = "it has answered no request; all are refused as invalid, or still wait"
+        if why := self._why_unproven(terms, peers, here):
+            self.why_waiting = self.why_held = why
             return self.state
         if self._missing:
             needs = describe_needs(self._missing)
@@ -533,6 +541,20 @@ class SiteRollout:
             self._hold(needs)
             return self.state
         return RolloutState(Stage.PASSED)
+
+    def _why_unproven(self, terms: Rollout, peers: Mapping[SiteId, RolloutPeer], here: LocalVersion) -> str:
+        """Return why the requests so far speak neither for the version nor against it."""
+        if terms.error_rate_max >= 1 or terms.waived == self.id or self.MAY_END_AGENT:
+            return ""
+        counts = self.counts
+        if why := describe_shared_errors(terms, counts, here.former):
+            return why
+        # In a large fleet, some quiet site always gets nothing but a stray request.
+        is_proven = any(trial.stage in GONE_ON and trial.requests > trial.errors for trial in _trials(peers))
+        is_asked = counts.missed > 0 or (counts.asked > 0 and not (is_proven or _has_ended(peers)))
+        if counts.requests == counts.errors and (is_asked or here.is_failing or counts.invalid >= ERRORS_OF_MIN):
+            return "it has answered no request; they were refused, failed, were given up, or still wait"
+        return ""
 
     def _measure(self, here: LocalVersion, now: float) -> None:
         stage = self.state.stage
@@ -577,7 +599,10 @@ class SiteRollout:
             return Gate.CRASH, here.reason
         if not self._judges_requests:
             return Gate.NONE, ""
-        return evaluate_gates(terms, self.counts, here.former)
+        gate, reason = evaluate_gates(terms, self.counts, here.former)
+        if gate is Gate.NONE and self.observer.observed_s >= terms.observe_s and not self.MAY_END_AGENT:
+            return evaluate_at_end(terms, self.counts)
+        return gate, reason
 
     def _vouching(self, planned: list[list[RolloutPeer]], mine: int) -> list[RolloutPeer]:
         """The sites of which one must be alive and have passed before wave ``mine`` starts."""

@@ -14,6 +14,10 @@ from agent.wire.membership_records import Gate
 ERRORS_OF_MIN = 20
 INVALID_MORE_MAX = 0.2
 """Allowed increase of the share of invalid requests, since some callers are wrong now and then."""
+MISSED_MIN = 2
+"""A version that has answered nothing when its observation ends fails with so many missed requests."""
+ODD_REQUESTS_MAX = 2
+"""Failures of both versions that never hold a rollout, however quiet the site is."""
 P99_OF_MIN = 100
 """Fewest requests for a 99th percentile."""
 BOUNDS_S = tuple(0.0005 * 1.25**step for step in range(53))
@@ -34,6 +38,12 @@ class RequestCounts:
     """Requests by duration, for ``BOUNDS_S`` and above; empty: none."""
     invalid: int = 0
     """Status 400 and the like; not included in ``requests``."""
+    asked: int = 0
+    """Requests that have begun, except those that turned out to say nothing about the version; so it can fall."""
+    missed: int = 0
+    """Requests that it refused or whose clients gave up, and that the previous version then answered."""
+    shared_errors: int = 0
+    """Requests on which the previous version failed too; not included in ``requests``."""
 
     def minus(self, former: "RequestCounts") -> "RequestCounts":
         """Return the increase since ``former``, or everything if the counters were reset in between."""
@@ -45,6 +55,9 @@ class RequestCounts:
             max(0, self.errors - former.errors),
             tuple(max(0, b - a) for a, b in zip(before, self.times, strict=True)),
             max(0, self.invalid - former.invalid),
+            self.asked - former.asked,
+            max(0, self.missed - former.missed),
+            max(0, self.shared_errors - former.shared_errors),
         )
 
     def plus(self, more: "RequestCounts") -> "RequestCounts":
@@ -52,7 +65,13 @@ class RequestCounts:
         a, b = self.times or (0,) * len(more.times), more.times or (0,) * len(self.times)
         times = tuple(x + y for x, y in zip(a, b, strict=True))
         return RequestCounts(
-            self.requests + more.requests, self.errors + more.errors, times, self.invalid + more.invalid
+            self.requests + more.requests,
+            self.errors + more.errors,
+            times,
+            self.invalid + more.invalid,
+            max(0, self.asked + more.asked),
+            self.missed + more.missed,
+            self.shared_errors + more.shared_errors,
         )
 
     @property
@@ -105,6 +124,8 @@ def evaluate_gates(terms: Rollout, tried: RequestCounts, former: RequestCounts) 
         return Gate.ERRORS, (
             f"{tried.errors} of {tried.requests} requests failed; {terms.error_rate_max:.2%} are allowed"
         )
+    if tried.missed > max(INVALID_MORE_MAX, terms.error_rate_max) * max(tried.all, tried.asked, ERRORS_OF_MIN):
+        return _blame_missed(tried)
     if former.all >= ERRORS_OF_MIN:
         share = former.invalid / former.all
         if tried.invalid > (share + INVALID_MORE_MAX) * max(tried.all, ERRORS_OF_MIN):
@@ -122,6 +143,38 @@ def evaluate_gates(terms: Rollout, tried: RequestCounts, former: RequestCounts) 
             f"{terms.p99_ratio_max:g} times that is allowed"
         )
     return Gate.NONE, ""
+
+
+def evaluate_at_end(terms: Rollout, tried: RequestCounts) -> tuple[Gate, str]:
+    """As ``evaluate_gates``, for what only a whole observation can show."""
+    if tried.requests > tried.errors or tried.errors + tried.missed < MISSED_MIN or not tried.missed:
+        return Gate.NONE, ""
+    return _blame_missed(tried) if terms.error_rate_max < 1 else (Gate.NONE, "")
+
+
+def _blame_missed(tried: RequestCounts) -> tuple[Gate, str]:
+    if tried.invalid >= tried.missed:
+        return (
+            Gate.INVALID,
+            f"{tried.missed} of {tried.all} requests do not fit it (status 400), but fit the previous version",
+        )
+    return (
+        Gate.ERRORS,
+        f"it refused {tried.missed} requests or kept them waiting, and the previous version answered them",
+    )
+
+
+def describe_shared_errors(terms: Rollout, tried: RequestCounts, former: RequestCounts) -> str:
+    """Say why too many failures of both versions leave the new one unproven; empty if they do not."""
+    failed = tried.errors + tried.shared_errors
+    total = tried.requests + tried.shared_errors
+    allowed = terms.error_rate_max + former.errors / max(former.requests, ERRORS_OF_MIN)
+    if tried.shared_errors <= ODD_REQUESTS_MAX or failed <= allowed * total:
+        return ""
+    return (
+        f"{failed} of {total} requests failed, {tried.shared_errors} of them with the previous version too; it goes on"
+        f" once that is at most {allowed:.2%}"
+    )
 
 
 def rounded(number: float) -> int:

@@ -19,6 +19,8 @@ class View:
         self.known: dict[bytes, KnownModel] = {}
         self.stand_ins: dict[str, bytes] = {}
         """The keys of the local models with ``is_stand_in``, by name."""
+        self.previous_keys: dict[bytes, bytes] = {}
+        """``previous_key`` of the local models that have one, by their own keys."""
         self.on_trial: dict[str, KnownModel] = {}
         """The versions with ``is_on_trial``, by name."""
         self.sites: dict[SiteId, RemoteSite] = {}
@@ -62,6 +64,8 @@ class View:
         self.local.update((model.key, model) for model in change.local)
         keys = (*self.stand_ins.values(), *(model.key for model in change.local))
         self.stand_ins = {model.name: model.key for model in map(self.local.get, keys) if model and model.is_stand_in}
+        tried = map(self.local.get, (*self.previous_keys, *(model.key for model in change.local)))
+        self.previous_keys = {model.key: model.previous_key for model in tried if model and model.previous_key}
         self._apply_known(change.known, change.known_gone)
         self._apply_sites(change.sites, change.sites_gone)
         for digest in change.blobs_gone:

@@ -58,6 +58,7 @@ def own_state(site: Site) -> ViewChange:
 def local_models(site: Site) -> tuple[LocalModel, ...]:
     """The versions that this site is to serve."""
     watched = site.site_blobs.rollouts.counted_models()
+    previous_keys = _find_previous_keys(site)
     return tuple(
         LocalModel(
             key,
@@ -75,9 +76,19 @@ def local_models(site: Site) -> tuple[LocalModel, ...]:
             awaits_code=key in site.versions.stand_ins.versions
             and item.stage == "ready"
             and not site.site_models.can_answer(item.version.name, item.version.version),
+            previous_key=previous_keys.get(key),
         )
         for key, item in sorted(site.site_models.items.items())
     )
+
+
+def _find_previous_keys(site: Site) -> dict[bytes, bytes]:
+    rollouts = site.site_blobs.rollouts
+    keys = {}
+    for previous in rollouts.previous_versions():
+        name, _, version = rollouts.parts[previous.name].version.partition(":")
+        keys[model_key(name, version)] = model_key(name, previous.version)
+    return keys
 
 
 def revoked_sites(site: Site) -> tuple[SiteId, ...]:

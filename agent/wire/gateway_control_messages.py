@@ -71,6 +71,8 @@ class LocalModel:
     """It answers for the default version, which is not ready here, if a request cannot go to another site."""
     awaits_code: bool = False
     """It is a stand-in that is ready, but the worker with its job's code is still starting."""
+    previous_key: ModelKey | None = None
+    """The version to which this site returns if this one fails its rollout."""
 
     @property
     def is_about_to_be_ready(self) -> bool:
@@ -614,6 +616,10 @@ class Counted:
     """Requests in each interval of ``catalog.rollout_gates.BOUNDS_S``."""
     invalid: Counter = 0
     """Status 400; not included in ``requests``."""
+    asked: Counter = 0
+    missed: Counter = 0
+    shared_errors: Counter = 0
+    """These three as in ``catalog.rollout_gates.RequestCounts``."""
 
 
 @dataclass(frozen=True, slots=True)

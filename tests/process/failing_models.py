@@ -71,7 +71,7 @@ UNKNOWN_LETTER = "\N{SNOWMAN}"
 
 
 class FailingServer(SmallModelServer):
-    """An upstream that fails as the question says."""
+    """An upstream whose second model fails as the question says."""
 
     def __init__(self):
         super().__init__("first", "second")
@@ -83,6 +83,9 @@ class FailingServer(SmallModelServer):
         body = self.asked[-1][2]
         question = body["messages"][-1]["content"]
         error = {"error": {"message": "the engine has failed", "code": 500}}
+        if body["model"] == "first":
+            handler.whole(body, [question])
+            return
         self.is_awake.wait()
         if question == "fail":
             handler.answer(500, error)

@@ -364,4 +364,4 @@ class GatewayProcess:
 
 
 def _counts(one: gateway_control_messages.Counted) -> RequestCounts:
-    return RequestCounts(one.requests, one.errors, one.times, one.invalid)
+    return RequestCounts(one.requests, one.errors, one.times, one.invalid, one.asked, one.missed, one.shared_errors)

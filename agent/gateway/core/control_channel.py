@@ -543,7 +543,16 @@ class ControlChannel:
             counts = self._state.version_counts.get(model.key)
             if model.is_counted and counts is not None:
                 times = tuple(counts.times.counts)
-                yield Counted(model.key, counts.requests, counts.errors, times, counts.invalid)
+                yield Counted(
+                    model.key,
+                    counts.requests,
+                    counts.errors,
+                    times,
+                    counts.invalid,
+                    counts.asked,
+                    counts.missed,
+                    counts.shared_errors,
+                )
 
     def _traffic(self) -> Traffic:
         state = self._state

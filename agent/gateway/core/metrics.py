@@ -214,12 +214,16 @@ _UNUSED = ModelMetrics()
 class VersionCounts:
     """Requests that one model version has run at this site; rollouts are judged by them."""
 
-    __slots__ = ("_taken", "errors", "invalid", "requests", "times")
+    __slots__ = ("_taken", "asked", "errors", "invalid", "missed", "requests", "running", "shared_errors", "times")
 
     def __init__(self) -> None:
         self.requests = 0
         self.errors = 0
         self.invalid = 0
+        self.asked = 0
+        self.missed = 0
+        self.shared_errors = 0
+        self.running = 0
         self.times = Histogram(BOUNDS_S)
         self._taken = NO_COUNTS
 
@@ -229,9 +233,11 @@ class VersionCounts:
         found, self._taken = counts.minus(self._taken), counts
         return found
 
-    def note(self, outcome: RequestOutcome) -> None:
+    def note(self, outcome: RequestOutcome, *, keeps_failing: bool = False) -> None:
         """Count a run. One that was stopped, or refused because of load, by itself says nothing about the version."""
-        if outcome.ending in FAULTS:
+        # Code also passes on the 503 of a model that it calls.
+        may_be_blameless = outcome.ending is Ending.OVERLOADED and outcome.model and outcome.model.kind.calls_models
+        if outcome.ending in FAULTS or (keeps_failing and not may_be_blameless):
             self.note_failure()
         elif outcome.ending is Ending.ANSWERED:
             self.requests += 1

@@ -127,6 +127,8 @@ class RequestOutcome:
     answer_bytes: int = 0
     ran: RunStats = NOT_RUN
     """Of the latest answer, if this site has run it."""
+    last: InferenceResponse | None = None
+    """The latest answer."""
 
     @property
     def silent_s(self) -> float:
@@ -149,6 +151,7 @@ class RequestOutcome:
         self.status = work.error_status or response.status
         self.site = response.served_by
         self.ran = response.ran
+        self.last = response
         self.is_complete = response.is_last
         self.is_entry &= not response.is_replayed
         self.answer_bytes += len(response.body)

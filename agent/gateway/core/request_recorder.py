@@ -17,6 +17,8 @@ from agent.gateway.core.peer_calls import CertificateExpired, NoFreeConnection
 from agent.gateway.core.request_outcomes import NO_USAGE, Measurement, RequestOutcome
 from agent.gateway.core.request_spans import Kind
 from agent.gateway.core.shared_state import SiteState
+from agent.gateway.core.version_blame import RunCopy, VersionBlame
+from agent.routing.site_eligibility import RoutingRequest
 from agent.serving.error_responses import CLIENT_ERROR, FORBIDDEN, OK, SERVER_ERROR
 from agent.serving.named.model_names import load_version
 from agent.serving.request_endings import Ending
@@ -45,7 +47,8 @@ class Forward:
 class RequestRecorder:
     """Measures requests, their runs at this site, and their forwards to others."""
 
-    def __init__(self, state: SiteState, audit: ControlChannel) -> None:
+    def __init__(self, state: SiteState, audit: ControlChannel, run_copy: RunCopy | None = None) -> None:
+        self._blame = None if run_copy is None else VersionBlame(state, run_copy)
         self._state = state
         self._audit = audit
         self._log = RequestLog()
@@ -121,6 +124,9 @@ class RequestRecorder:
             by_model.succeeded(outcome.took_s, wall_s(), outcome.ran)
         else:
             by_model.failed(outcome.ending, outcome.took_s, wall_s())
+            is_unfit = outcome.status == CLIENT_ERROR and not outcome.is_complete
+            if is_unfit and model.key in self._state.version_counts:  # the gateway has refused it in the model's name
+                self._state.version_counts[model.key].asked += 1
         self._log.answered(
             request_id,
             f"{model.name}:{model.version}",
@@ -134,31 +140,28 @@ class RequestRecorder:
         """Count a run in this site's workers for or against the model version, and its tokens."""
         routing = request.routing
         model = routing.model
-        if routing.residency:
-            self._state.history.note_label(routing.residency)
-        for bound in routing.bounds:
-            self._state.history.note_label(bound.label)
+        blame = self._blame
+        if blame is not None and blame.copies and id(request) in blame.copies:
+            return Measurement(RequestOutcome(request.application), blame.copies[id(request)].append, request)
+        count = None
+        if blame is not None and model.key in self._state.router.view.previous_keys:
+            count = blame.begin(request, self._state.version_counts[model.key])
+        if routing.residency or routing.bounds:
+            self._note_labels(routing)
 
         def record(outcome: RequestOutcome) -> None:
             if outcome.ending is not Ending.ANSWERED:  # shared workers also decline while they change models
                 outcome.is_from_model = outcome.is_complete and not model.kind.is_shared
+                self._count_for_trained_version(model, outcome)
             judged = outcome
             if request.has_failed_before and outcome.ending is Ending.FAILED and not outcome.is_broken:
                 judged = replace(outcome, ending=Ending.INVALID)
             self._state.health.end_run(attempt, judged, request.worker)
-            if (counts := self._state.version_counts.get(model.key)) is not None:
-                # Code also passes on the 503 of a model that it calls. Its rollout then only waits.
-                may_be_blameless = model.kind.calls_models and outcome.ending is Ending.OVERLOADED
-                if (
-                    attempt.failure
-                    and not may_be_blameless
-                    and self._state.health.detection.keeps_failing(attempt.host)
-                ):
-                    counts.note_failure()
-                else:
-                    counts.note(outcome)
-            if outcome.ending is not Ending.ANSWERED and model.kind.is_attached:
-                self._count_for_trained_version(model, outcome)
+            keeps_failing = bool(attempt.failure) and self._state.health.detection.keeps_failing(attempt.host)
+            if count is not None:
+                count(outcome, keeps_failing)
+            elif model.key in self._state.version_counts:
+                self._state.version_counts[model.key].note(outcome, keeps_failing=keeps_failing)
             if outcome.usage is not NO_USAGE:
                 self._state.metrics.of(model.name, model.version).add_tokens(outcome.usage)
 
@@ -166,8 +169,16 @@ class RequestRecorder:
         attempt = self._state.health.begin(request, self._state.router.view.site, measurement.outcome)
         return measurement
 
+    def _note_labels(self, routing: RoutingRequest) -> None:
+        if routing.residency:
+            self._state.history.note_label(routing.residency)
+        for bound in routing.bounds:
+            self._state.history.note_label(bound.label)
+
     def _count_for_trained_version(self, code: KnownModel, outcome: RequestOutcome) -> None:
         """A job's code has no rollout of its own, and a request that fails in it never reaches the job's model."""
+        if not code.kind.is_attached:
+            return
         for model in self._state.view.versions(code.name):
             if load_version(model.version) == code.version and model.key in self._state.version_counts:
                 self._state.version_counts[model.key].note(outcome)

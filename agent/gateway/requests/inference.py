@@ -56,7 +56,7 @@ class InferenceHandler:
         self._state = state
         self._idempotency = IdempotencyCache(control)
         self._texts = PrefixAwareRouting(state)
-        self.recorder = RequestRecorder(state, control)
+        self.recorder = RequestRecorder(state, control, self._run_copy)
         self.forwarding = Forwarding(state, peers, self.recorder)
         self._trials = HealthTrials(state, self.forwarding, self._run_copy)
 

@@ -1,0 +1,106 @@
+"""Version 2 is being tried, and version 1 gets copies of what it does not answer."""
+
+import asyncio
+from contextlib import suppress
+from dataclasses import replace
+from unittest.mock import Mock
+
+import pytest
+
+from agent.catalog.rollout import LocalVersion, RolloutState, SiteRollout
+from agent.catalog.rollout_gates import RequestCounts
+from agent.drivers.system.clock import monotonic_s
+from agent.gateway.core.inference_dataclasses import InferenceRequest, InferenceResponse
+from agent.gateway.core.request_recorder import RequestRecorder
+from agent.gateway.core.shared_state import SiteState
+from agent.routing.site_eligibility import RoutingRequest
+from agent.serving.error_responses import RequestLost
+from agent.wire.catalog_documents import Rollout
+from agent.wire.gateway_control_messages import KnownModel
+from agent.wire.gateway_settings import GatewayLimits
+from agent.wire.membership_records import Stage
+from tests.unit.gateway.requests.test_inference import HOME, KEY, NEXT, VIEW
+from tests.views import show
+
+OLD = KnownModel(KEY, "m", "1", False, (), kind_name="code")
+NEW = KnownModel(NEXT, "m", "2", True, (), kind_name="code")
+GOOD = [(200, 200)]
+
+
+class TryingSite:
+    def __init__(self):
+        self.state = SiteState(GatewayLimits())
+        self.state.is_up = lambda _: True
+        tried = replace(VIEW.local[0], key=NEXT, version="2", previous_key=KEY)
+        show(self.state, replace(VIEW, local=(*VIEW.local, tried), known=(OLD, NEW)))
+        self.recorder = RequestRecorder(self.state, Mock(), self.run)
+        self.endings = {}
+
+    async def run(self, request):
+        ending = self.endings.pop(request.model)
+        with suppress(RequestLost), self.recorder.run(request) as outcome:
+            if ending == "crash":
+                raise RequestLost("the worker has stopped")
+            if ending == "hang":
+                outcome.begun_s -= 2
+                outcome.stop()
+            elif ending == "nan":
+                outcome.answered(InferenceResponse(200, b'{"outputs":[{"datatype":"FP32","data":[NaN]}]}', None, ""))
+            else:
+                outcome.answered(InferenceResponse(ending, b"{}", None, "home"))
+
+    async def ask(self, new, old, **fields):
+        self.endings = {NEW: new, OLD: old}
+        await self.run(InferenceRequest("r", RoutingRequest(NEW), None, b"{}", monotonic_s() + 60, **fields))
+        await asyncio.gather(*self.recorder._blame._tasks)
+
+    def judge(self):
+        found = self.state.version_counts[NEXT]
+        names = ("requests", "errors", "invalid", "asked", "missed", "shared_errors")
+        counts = RequestCounts(**{name: getattr(found, name) for name in names})
+        rollout = SiteRollout(HOME, bytes(8), "m:2", RolloutState(Stage.TRYING))
+        terms = Rollout("1", observe_s=2)
+        rollout.step(terms, {}, LocalVersion("ready"), 0)
+        for now in range(1, 5):
+            rollout.step(terms, {}, LocalVersion("ready", tried=counts), now)
+        return rollout.state.stage
+
+
+@pytest.mark.parametrize(
+    ("requests", "stage"),
+    [
+        ([], Stage.ENDED),
+        ([*GOOD * 6, (500, 200)], Stage.FAILED),
+        ([*GOOD * 6, (500, 400)], Stage.FAILED),
+        ([*GOOD * 6, ("crash", "crash")], Stage.FAILED),
+        ([*GOOD * 6, (500, 500)], Stage.ENDED),
+        (GOOD * 6 + [(500, 500)] * 4, Stage.TRYING),
+        ([(500, 500)] * 4 + GOOD * 400, Stage.ENDED),
+        (GOOD * 9 + [(400, 400)] * 6, Stage.ENDED),
+        (GOOD * 9 + [(400, 200)] * 6, Stage.FAILED),
+        ([(400, 400)], Stage.ENDED),
+        ([(422, 200)], Stage.TRYING),
+        ([(422, 200)] * 2, Stage.FAILED),
+        ([("hang", 200)] * 2, Stage.FAILED),
+        ([("hang", "hang")] * 2, Stage.TRYING),
+        ([*GOOD, ("hang", 200)], Stage.ENDED),
+        ([(503, 200)] * 3, Stage.FAILED),
+        ([(503, 503)] * 9, Stage.TRYING),
+        ([("nan", 200)], Stage.FAILED),
+        ([("nan", "nan")], Stage.ENDED),
+    ],
+)
+async def test_a_version_goes_back_only_if_the_previous_one_does_better(requests, stage):
+    site = TryingSite()
+    for new, old in requests:
+        await site.ask(new, old)
+    assert site.judge() is stage
+    assert site.state.version_counts[KEY].requests == 0
+    assert (HOME, KEY) not in site.state.health.detection.troubled
+
+
+async def test_a_request_with_an_idempotency_key_is_not_copied():
+    site = TryingSite()
+    await site.ask(500, 500, idempotency_key="once")
+    assert OLD in site.endings
+    assert site.judge() is Stage.FAILED
