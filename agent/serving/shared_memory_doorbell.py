@@ -20,7 +20,7 @@ _PRIORITIES = {int(one): one for one in Priority}
 _ANSWER = struct.Struct("<BBHHH q Q Q I I I I I I I I I I ? H")
 """The name of a model server may follow."""
 _MORE = struct.Struct("<BxxxxxxxQd")
-_CALL = struct.Struct("<BxHHxx Q I I I")
+_CALL = struct.Struct("<BxHHxx Q I I I Q ?")
 _US_MAX = 0xFFFFFFFF
 SERVER_BYTES_MAX = 112
 """A longer name of a model server loses its beginning: the end tells the servers of one URL apart."""
@@ -199,11 +199,23 @@ class CallRing:
     """0 if the code asks for the model's metadata."""
     header_bytes: int
     """Length of the body's JSON part."""
+    stream: int = 0
+    """The code's number for an answer in pieces; 0: none. A call with a body begins it, and others take its pieces."""
+    is_stop: bool = False
+    """The code leaves ``stream``. This takes no slot, and gets no answer."""
 
     def pack(self) -> bytes:
         """The ring as bytes."""
         return _CALL.pack(
-            _CALL_TAG, self.slot, self.name_bytes, self.number, self.offset, self.body_bytes, self.header_bytes
+            _CALL_TAG,
+            self.slot,
+            self.name_bytes,
+            self.number,
+            self.offset,
+            self.body_bytes,
+            self.header_bytes,
+            self.stream,
+            self.is_stop,
         )
 
 
@@ -263,6 +275,6 @@ def unpack_ring(data: bytes) -> Ring:
     if tag == _MORE_TAG and len(data) == _MORE.size:
         return MoreRing(*_MORE.unpack(data)[1:])
     if tag == _CALL_TAG and len(data) == _CALL.size:
-        _, slot, name_bytes, number, offset, body_bytes, header_bytes = _CALL.unpack(data)
-        return CallRing(number, slot, name_bytes, offset, body_bytes, header_bytes)
+        _, slot, name_bytes, number, *rest = _CALL.unpack(data)
+        return CallRing(number, slot, name_bytes, *rest)
     raise Malformed(f"doorbell packet of {len(data)} bytes with tag {tag}")

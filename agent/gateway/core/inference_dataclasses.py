@@ -5,6 +5,7 @@ from dataclasses import dataclass, field
 from typing import Final
 
 from agent.foundation.read_only_dataclass import read_only
+from agent.gateway.core.called_tokens import CalledTokens
 from agent.routing.site_eligibility import RoutingRequest
 from agent.routing.site_selection import Host
 from agent.serving.fair_queue import Priority
@@ -81,6 +82,8 @@ class InferenceRequest:
     """The indexes of this site's workers that are set aside for it."""
     worker: int | None = None
     """The index of the worker that has got it last."""
+    called: CalledTokens | None = None
+    """Set when the code of a model gets the request."""
     account: str = ""
     """The application's name if a token has proven it, at this site or the first one; otherwise empty."""
     tenant: str = LOCAL

@@ -14,10 +14,14 @@ from functools import partial
 
 from agent.drivers.processes.shared_memory import SharedSlots
 from agent.foundation.errors import AtollError, Malformed, Refused
+from agent.gateway.core.called_tokens import CalledTokens
 from agent.gateway.core.idle_slot_memory import IdleSlotMemory
 from agent.gateway.core.inference_dataclasses import InferenceRequest, InferenceResponse
 from agent.serving.error_responses import CANCELLED, INTERNAL_ERROR, SERVER_ERROR, TooLarge, error_body, status_of
 from agent.serving.shared_memory_doorbell import RING_BYTES_MAX, AnswerRing, CallRing, unpack_ring
+
+STREAMS_MAX = 16
+"""Streams that one process may have open; each takes a place of a language model."""
 
 _log = logging.getLogger(__name__)
 
@@ -42,6 +46,29 @@ class Call:
     """Where the calls of code that is being loaded may be answered."""
     stays_here: bool = False
     """See ``AttachWorker``."""
+    send_piece: Callable[[InferenceResponse], Awaitable[None]] | None = None
+    """Takes each answer before the last; None if the code wants only the last."""
+
+
+class _Stream:
+    """A call whose pieces the code takes one by one. It holds no slot in between."""
+
+    def __init__(self, call: Call, answer: Callable[[Call], Awaitable[InferenceResponse]]) -> None:
+        self._pieces: asyncio.Queue[InferenceResponse | Exception] = asyncio.Queue(1)
+        call = replace(call, body=bytes(call.body), send_piece=self._pieces.put)
+        self.task = asyncio.create_task(self._run(call, answer))
+
+    async def _run(self, call: Call, answer: Callable[[Call], Awaitable[InferenceResponse]]) -> None:
+        try:
+            await self._pieces.put(await answer(call))
+        except Exception as error:  # noqa: BLE001 - ``take`` raises it
+            await self._pieces.put(error)
+
+    async def take(self) -> InferenceResponse:
+        piece = await self._pieces.get()
+        if isinstance(piece, Exception):
+            raise piece
+        return piece
 
 
 class CallsLink:
@@ -66,6 +93,7 @@ class CallsLink:
         self._residency, self._answer, self._stays_here = residency, answer, stays_here
         self._running: dict[int, asyncio.Task[InferenceResponse]] = {}
         """Calls by slot."""
+        self._streams: dict[int, _Stream] = {}
         self._request: InferenceRequest | None = None
         self._is_loading = True
         self._number = 0
@@ -81,6 +109,8 @@ class CallsLink:
     def begin(self, request: InferenceRequest) -> None:
         """Attribute all further calls to ``request``."""
         self._request, self._number = request, 0
+        if request.routing.model.kind.calls_models:
+            request.called = CalledTokens()
 
     def extend(self, deadline: float) -> None:
         """Extend the deadline of further calls to that of their request."""
@@ -92,6 +122,12 @@ class CallsLink:
         self._request, self._is_loading = None, False
         for task in self._running.values():
             task.cancel()
+        while self._streams:
+            self._stop(next(iter(self._streams)))
+
+    def _stop(self, number: int) -> None:
+        if (stream := self._streams.pop(number, None)) is not None:
+            stream.task.cancel()
 
     def close(self) -> None:
         """Cancel all calls and release the memory."""
@@ -120,7 +156,11 @@ class CallsLink:
             _log.warning("the code of a model sent an invalid call, and may call no more: %s", error)
             self.close()
             return
-        self._number += 1
+        if ring.is_stop:
+            self._stop(ring.stream)
+            return
+        if ring.body_bytes or not ring.stream:
+            self._number += 1
         task = self._running[ring.slot] = self._loop.create_task(self._run(ring, self._number))
         task.add_done_callback(partial(self._ended, ring))
 
@@ -128,6 +168,8 @@ class CallsLink:
         ring = unpack_ring(packet)
         if not isinstance(ring, CallRing):
             raise Malformed("it is not a call")
+        if ring.is_stop:
+            return ring
         if ring.slot >= self._slots.slots or ring.slot in self._running:
             raise Malformed(f"slot {ring.slot} does not exist or is in use")
         end = max(ring.name_bytes, ring.offset + ring.body_bytes)
@@ -139,21 +181,25 @@ class CallsLink:
         """Write the answer into the call's slot and announce it."""
         del self._running[ring.slot]
         json_bytes: int | None = None
+        is_last = True
         if task.cancelled():
             status, body = CANCELLED, error_body("the request that made this call has ended")
         elif (error := task.exception()) is None:
             response = task.result()
             status, json_bytes, body = response.status, response.json_bytes, response.body
+            is_last = response.is_last
         elif isinstance(error, AtollError):
             status, body = status_of(error), error_body(str(error))
         else:
             _log.error("a call of another model failed", exc_info=error)
             status, body = SERVER_ERROR, error_body(INTERNAL_ERROR)
+        if ring.stream and is_last:
+            self._stop(ring.stream)
         if not self._is_closed:
             if isinstance(body, bytes):  # else it is there already
                 self._slots.slot(ring.slot)[: len(body)] = body
             self._memory.left(ring.slot, max(ring.offset + ring.body_bytes, len(body)))
-            answer = AnswerRing(ring.number, ring.slot, status, json_bytes, len(body))
+            answer = AnswerRing(ring.number, ring.slot, status, json_bytes, len(body), is_last=is_last)
             with contextlib.suppress(OSError):  # the closed doorbell ends the connection
                 self._doorbell.send(answer.pack())
 
@@ -176,7 +222,20 @@ class CallsLink:
             self._residency,
             self._stays_here,
         )
-        response = await self._answer(call)
+        if ring.stream:
+            response = await self._find_stream(ring.stream, call).take()
+        else:
+            response = await self._answer(call)
         if len(response.body) > self._slots.slot_bytes:
             raise TooLarge(f"the answer of model {name!r} is too large")
         return response
+
+    def _find_stream(self, number: int, call: Call) -> _Stream:
+        """Return the stream that a call begins or continues."""
+        if number not in self._streams:
+            if not call.body:
+                raise Refused("the stream has ended with the request that began it")
+            if len(self._streams) >= STREAMS_MAX:
+                raise Refused(f"the code has {STREAMS_MAX} open streams", mend="read one to its end first")
+            self._streams[number] = _Stream(call, self._answer)
+        return self._streams[number]

@@ -158,7 +158,10 @@ class RequestOutcome:
         self.heard_s = monotonic_s() - self.begun_s
         has_news = bool(response.body)
         if work.is_text:
-            has_news = work.answer_tokens > self.usage.answer_tokens
+            if work.answer_tokens <= self.usage.answer_tokens:  # code has only the tokens of its calls
+                has_news = has_news and self.model is not None and self.model.kind.calls_models
+            else:
+                has_news = True
             self.server = work.server
             if not self.has_parts:
                 self.usage = NO_USAGE.plus(work)
@@ -209,6 +212,7 @@ class Measurement:
         outcome.begun_s = monotonic_s()
         if request is not None:
             outcome.account = request.account
+            outcome.model = request.routing.model
         self.outcome = outcome
         self._record = record
         self.request = request

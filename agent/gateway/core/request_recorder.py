@@ -162,7 +162,7 @@ class RequestRecorder:
                 count(outcome, keeps_failing)
             elif model.key in self._state.version_counts:
                 self._state.version_counts[model.key].note(outcome, keeps_failing=keeps_failing)
-            if outcome.usage is not NO_USAGE:
+            if outcome.usage is not NO_USAGE and request.called is None:  # a called model counts its own
                 self._state.metrics.of(model.name, model.version).add_tokens(outcome.usage)
 
         measurement = Measurement(RequestOutcome(request.application), record, request)

@@ -417,7 +417,7 @@ class InferenceHandler:
             body=reply.body,
             json_bytes=reply.json_bytes,
             served_by=self._state.router.view.name,
-            ran=reply.ran,
+            ran=reply.ran if request.called is None else request.called.add_to(reply.ran),
             is_last=reply.is_last,
             run_report=run_report,
         )

@@ -11,12 +11,14 @@ The models that it needs may still be loading themselves, so its calls are repea
 
 import asyncio
 import os
+from contextlib import aclosing
 from dataclasses import dataclass, replace
 
 from agent.drivers.system.clock import monotonic_s
-from agent.foundation.errors import Busy, Refused, Unreachable, UsageError
+from agent.foundation.errors import AtollError, Busy, Refused, Unreachable, UsageError
 from agent.gateway.core.inference_dataclasses import InferenceRequest, InferenceResponse
 from agent.gateway.core.model_to_model_connection import Call
+from agent.gateway.core.request_outcomes import RequestOutcome
 from agent.gateway.core.shared_state import SiteState
 from agent.gateway.requests.headers import REQUEST_ID_CHARS_MAX
 from agent.gateway.requests.inference import InferenceHandler
@@ -30,6 +32,7 @@ from agent.routing.policy_residency_labels import (
     require_label,
 )
 from agent.routing.site_eligibility import RoutingRequest, resolve
+from agent.serving.error_responses import OK
 from agent.serving.fair_queue import Priority
 from agent.serving.token_authentication import LOCAL
 from agent.serving.trace_context import SPAN_BYTES, Trace
@@ -124,11 +127,34 @@ class ModelCallServer:
             is_own=call.request is not None and call.request.is_own,
             cause=call.request and (call.request.cause or call.request),
         )
-        answer = self._inference.answer_here if call.stays_here else self._inference.answer
         with self._inference.recorder.call(request) as outcome:
-            response = await answer(request)
-            outcome.answered(response)
-            return response
+            return await self._run(call, outcome, request)
+
+    async def _run(self, call: Call, outcome: RequestOutcome, request: InferenceRequest) -> InferenceResponse:
+        if request.model.kind.takes_text:
+            return await self._run_language(call, outcome, request)
+        if call.send_piece is not None:
+            raise UsageError(f"model {request.model.name!r} is no language model, so a call takes one answer")
+        answer = self._inference.answer_here if call.stays_here else self._inference.answer
+        response = await answer(request)
+        _note_answer(call, outcome, response)
+        return response
+
+    async def _run_language(self, call: Call, outcome: RequestOutcome, request: InferenceRequest) -> InferenceResponse:
+        request.body = bytes(request.body)
+        request.wants_last_only = call.send_piece is None
+        if call.stays_here:
+            request.routing = replace(request.routing, stays_here=True)
+        async with aclosing(self._inference.stream(request)) as answers:
+            while True:
+                response = await anext(answers)
+                _note_answer(call, outcome, response)
+                if response.status == OK and response.work.error_status:
+                    raise AtollError(outcome.error)
+                if response.is_last:
+                    return response
+                if call.send_piece is not None:
+                    await call.send_piece(response)
 
     def _check_here(self, routing: RoutingRequest) -> None:
         """Refuse a call through which a data set's rows could leave the site, or reach code that goes on running."""
@@ -169,6 +195,12 @@ class ModelCallServer:
     def _operator(self, call: Call, deadline: float) -> _Caller:
         origin = RequestOrigin(self._state.view.jurisdiction, LOCAL, is_call=True)
         return _Caller(os.urandom(8).hex(), call.residency, origin, deadline, depth=1)
+
+
+def _note_answer(call: Call, outcome: RequestOutcome, response: InferenceResponse) -> None:
+    outcome.answered(response)
+    if call.request is not None and call.request.called is not None:
+        call.request.called.note(call.number, response.work)
 
 
 def routing_of_call(

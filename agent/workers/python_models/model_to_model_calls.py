@@ -10,8 +10,9 @@ make every call wait for a switch of threads.
 import socket
 import threading
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass, replace
+from itertools import count
 from math import prod
 from typing import Any, TypeVar
 
@@ -22,11 +23,13 @@ from agent.drivers.processes.shared_memory import ALIGNMENT, SharedSlots
 from agent.foundation.errors import Malformed
 from agent.serving.datatypes import DATATYPES
 from agent.serving.error_responses import error_message
-from agent.serving.model_signature import FREE, PYTHON, Signature, TensorSpec, signature_of_metadata
+from agent.serving.language.model_interface import REQUEST, RESPONSE
+from agent.serving.model_signature import FREE, LANGUAGE, PYTHON, Signature, TensorSpec, signature_of_metadata
 from agent.serving.python_function_signature import Kinds, kinds_of
 from agent.serving.request import InputTensor
 from agent.serving.shared_memory_doorbell import RING_BYTES_MAX, AnswerRing, CallRing, unpack_ring
 from agent.workers.python_models.cancellation import CHECK_EVERY_S
+from agent.workers.python_models.language_calls import LanguageCall
 from agent.workers.runtime.code_values import NotAsDeclared, numbers_of_bfloat16, read_value, write_tensor, write_value
 from agent.workers.runtime.tensors import Array, array_of, binary_form, elements_of
 
@@ -54,6 +57,15 @@ class _CalledModel:
     kinds: Kinds
 
 
+@dataclass(frozen=True, slots=True)
+class _Piece:
+    """One answer of a language model."""
+
+    model: str
+    content: dict[str, Any]
+    is_last: bool
+
+
 class Models:
     """Other models by name: ``models.det(x=array)``, or ``models["det-v2:3"](x=array)``."""
 
@@ -61,10 +73,10 @@ class Models:
         """``is_over``: whether the request was answered that these calls belong to."""
         self._calls, self._is_over = calls, is_over
 
-    def __getitem__(self, name: str) -> Callable[..., Mapping[str, Any]]:
+    def __getitem__(self, name: str) -> Callable[..., Any]:
         """Return a function that calls the model with its inputs by name and returns its outputs by name."""
 
-        def call(**inputs: Any) -> Mapping[str, Any]:
+        def call(**inputs: Any) -> Any:
             if self._is_over():  # a later request may have another residency label
                 text = (
                     f"model {name!r} is called for a request that was answered; use the models that each request gets"
@@ -74,7 +86,7 @@ class Models:
 
         return call
 
-    def __getattr__(self, name: str) -> Callable[..., Mapping[str, Any]]:
+    def __getattr__(self, name: str) -> Callable[..., Any]:
         """As ``__getitem__``, for names that are Python identifiers, such as ``models.det``."""
         if name.startswith("__"):
             raise AttributeError(name)
@@ -89,6 +101,7 @@ class ModelCallClient:
         self._check = check
         self._link: _Link | None = None
         self._known: dict[str, _CalledModel] = {}
+        self._streams = count(1)
 
     def attach(self, doorbell: socket.socket, slots: SharedSlots) -> None:
         """Use a new gateway; calls that wait for the former one fail."""
@@ -97,8 +110,8 @@ class ModelCallClient:
         if former is not None:
             former.end()
 
-    def call(self, name: str, inputs: Mapping[str, Any]) -> Mapping[str, Any]:
-        """Call a model; return its outputs by name.
+    def call(self, name: str, inputs: Mapping[str, Any]) -> Any:
+        """Call a model; return its outputs by name, or a language model's answer or chunks.
 
         Raises:
             TypeError, ValueError: the model does not take these inputs.
@@ -123,9 +136,41 @@ class ModelCallClient:
         signature = signature_of_metadata(self._exchange(name, b"", (), lambda body, _: bytes(body)))
         return _CalledModel(signature, kinds_of(signature))
 
-    def _run(self, name: str, called: _CalledModel, inputs: Mapping[str, Any]) -> Mapping[str, Any]:
+    def _run(self, name: str, called: _CalledModel, inputs: Mapping[str, Any]) -> Any:
+        if called.signature.platform == LANGUAGE:
+            return self._run_language(name, called, LanguageCall(name, inputs))
         if called.kinds.is_stream:
             raise TypeError(f"model {name!r} gives several answers, and a call takes one")
+        header, parts = self._encode(name, called, inputs)
+        return self._exchange(name, header, parts, lambda body, ring: _outputs(body, ring, called.kinds))
+
+    def _run_language(self, name: str, called: _CalledModel, call: LanguageCall) -> Any:
+        header, parts = self._encode(name, called, {REQUEST: call.content})
+
+        def read(body: memoryview, ring: AnswerRing) -> _Piece:
+            model = orjson.loads(body[: ring.json_bytes])["model_name"]
+            return _Piece(model, _outputs(body, ring, called.kinds)[RESPONSE], ring.is_last)
+
+        if not call.is_stream:
+            whole = self._exchange(name, header, parts, read)
+            return call.read_answer(whole.model, whole.content)
+        stream = next(self._streams)
+
+        def take_chunks(piece: _Piece) -> Iterator[Any]:
+            try:
+                yield from call.read_chunks(piece.model, piece.content)
+                while not piece.is_last:
+                    piece = self._exchange(name, b"", (), read, stream)
+                    yield from call.read_chunks(piece.model, piece.content)
+            finally:
+                if self._link is not None:
+                    self._link.stop(stream)
+
+        # It begins now, because a later request with another residency label might be the first to iterate.
+        return take_chunks(self._exchange(name, header, parts, read, stream))
+
+    def _encode(self, name: str, called: _CalledModel, inputs: Mapping[str, Any]) -> tuple[bytes, list[Array]]:
+        """Return the JSON part of a request, and its tensors."""
         specs = {spec.name: spec for spec in called.signature.inputs}
         missing = specs.keys() - inputs.keys() - called.kinds.optional
         if missing or (unknown := inputs.keys() - specs.keys()):
@@ -154,10 +199,17 @@ class ModelCallClient:
                 }
             )
         header = orjson.dumps({"inputs": described, "parameters": {"binary_data_output": True}})
-        return self._exchange(name, header, parts, lambda body, json_bytes: _outputs(body, json_bytes, called.kinds))
+        return header, parts
 
-    def _exchange(self, name: str, header: bytes, parts: Sequence[Array], read: Callable[[memoryview, int], T]) -> T:
-        """Send a request and return what ``read`` makes of the answer and the length of its JSON part."""
+    def _exchange(
+        self,
+        name: str,
+        header: bytes,
+        parts: Sequence[Array],
+        read: Callable[[memoryview, AnswerRing], T],
+        stream: int = 0,
+    ) -> T:
+        """Send a request and return what ``read`` makes of the answer; ``stream``: see ``CallRing``."""
         link = self._link  # a new gateway may take its place meanwhile
         if link is None:
             raise ModelCallFailed("no gateway runs at this site", 503)
@@ -178,13 +230,12 @@ class ModelCallClient:
                 # One copy, also of an array whose dimensions were transposed.
                 np.ndarray(part.shape, part.dtype, slot, at)[...] = part
                 at += part.nbytes
-            answer = link.ask(index, len(encoded), offset, body_bytes, len(header))
+            answer = link.ask(index, len(encoded), offset, body_bytes, len(header), stream)
             body = slot[: answer.body_bytes]
             if answer.status != 200:  # noqa: PLR2004 - HTTP's OK
                 text = error_message(bytes(body))
                 raise ModelCallFailed(f"model {name!r}: {text}", answer.status)
-            json_bytes = answer.body_bytes if answer.json_bytes is None else answer.json_bytes
-            return read(body, json_bytes)
+            return read(body, answer)
 
 
 class _Link:
@@ -225,12 +276,19 @@ class _Link:
                     self._free.append(index)
                     self._changed.notify_all()
 
-    def ask(self, slot: int, name_bytes: int, offset: int, body_bytes: int, header_bytes: int) -> AnswerRing:
+    def stop(self, stream: int) -> None:
+        """Leave a stream. It takes no lock, because the garbage collector may call it."""
+        with suppress(OSError):  # the stream has ended with the gateway
+            self._doorbell.send(CallRing(0, 0, 0, 0, 0, 0, stream, is_stop=True).pack())
+
+    def ask(
+        self, slot: int, name_bytes: int, offset: int, body_bytes: int, header_bytes: int, stream: int
+    ) -> AnswerRing:
         """Tell the gateway of the request in a slot, and wait for the answer."""
         with self._changed:
             self._number = number = self._number + 1
             self._waiting[number] = None
-            ring = CallRing(number, slot, name_bytes, offset, body_bytes, header_bytes)
+            ring = CallRing(number, slot, name_bytes, offset, body_bytes, header_bytes, stream)
             try:
                 self._doorbell.send(ring.pack())
             except OSError:
@@ -296,8 +354,9 @@ def _describe_tensor(spec: TensorSpec) -> str:
     return f"{spec.name} ({spec.datatype.name} {list(spec.shape)})"
 
 
-def _outputs(body: memoryview, json_bytes: int, kinds: Kinds) -> Mapping[str, Any]:
+def _outputs(body: memoryview, ring: AnswerRing, kinds: Kinds) -> Mapping[str, Any]:
     """Copy the outputs out of the slot."""
+    json_bytes = ring.body_bytes if ring.json_bytes is None else ring.json_bytes
     at, found = json_bytes, {}
     for item in orjson.loads(body[:json_bytes])["outputs"]:
         name, shape = item["name"], tuple(item["shape"])
