@@ -13,6 +13,7 @@ from functools import lru_cache
 from agent.foundation.errors import Refused
 from agent.foundation.read_only_dataclass import read_only
 from agent.wire.catalog_documents import Policy
+from agent.wire.documents.application import ApplicationEntry
 from agent.wire.residency_matching import Group, covers, is_within
 
 PATTERNS_CACHED_MAX = 4096
@@ -50,6 +51,13 @@ def applicable_policies(
 def policy_labels(policies: Iterable[Policy]) -> tuple[PolicyLabel, ...]:
     """Return the residency labels of the policies."""
     return tuple(PolicyLabel(one.name, one.answer_in) for one in policies if one.answer_in)
+
+
+def application_labels(entry: ApplicationEntry | None) -> tuple[PolicyLabel, ...]:
+    """Return the residency of an application's entry, which acts like a policy."""
+    if entry is None or not entry.residency:
+        return ()
+    return (PolicyLabel(f"application.{entry.name}", entry.residency),)
 
 
 def require_label(policies: Iterable[Policy], label: Sequence[str]) -> None:

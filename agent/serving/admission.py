@@ -17,12 +17,12 @@ from collections import defaultdict
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 from math import sqrt
-from types import MappingProxyType
 from typing import NamedTuple
 
 from agent.foundation.errors import Busy
 from agent.serving.fair_queue import APPLICATIONS_MAX, DEFAULT_WEIGHT, PRIORITY_WEIGHTS, Priority, QueueTurn
 from agent.serving.run_times import RunTimes
+from agent.serving.tenants import Tenants, has_room
 
 SERVICE_US_UNKNOWN = 10_000
 """Run time assumed for a model that has not run yet, microseconds."""
@@ -30,7 +30,7 @@ MARGIN_DEVIATIONS = 4
 """Margin for one run, in mean deviations of its time, as in TCP's retransmission timer (RFC 6298)."""
 RETRY_AFTER_S_MIN = 0.05
 OTHERS = "others"
-"""Common name of all applications beyond ``APPLICATIONS_MAX``."""
+"""Common name of the applications that have no queue or metrics of their own."""
 RESERVED_PART = 8
 """A single flow must leave one in this many places free, so that no flow holds all of them."""
 
@@ -44,7 +44,7 @@ class Ticket(NamedTuple):
 
     key: bytes
     application: str
-    """Name under which it is counted: its own, or ``OTHERS``."""
+    """Its tenant, or ``OTHERS``."""
     turn: QueueTurn
     is_alone: bool = False
     """True if no other request was admitted at the time."""
@@ -58,6 +58,7 @@ class _Share:
 
     number: int
     weight: int
+    salt: bytes
     requests: list[int] = field(default_factory=lambda: [0] * len(PRIORITY_WEIGHTS))
     """By priority."""
     work_us: list[int] = field(default_factory=lambda: [0] * len(PRIORITY_WEIGHTS))
@@ -77,34 +78,28 @@ class _Share:
 class Admission:
     """Admitted work of one site, and the measured run time of each model."""
 
-    def __init__(
-        self, *, queue_max_s: float, waiting_max: int, weights: Mapping[str, int] = MappingProxyType({})
-    ) -> None:
-        """Limit the wait to ``queue_max_s`` seconds and the admitted requests to ``waiting_max``.
-
-        ``weights``: of applications by name, at most ``APPLICATIONS_MAX``; all others have ``DEFAULT_WEIGHT``.
-        """
+    def __init__(self, *, queue_max_s: float, waiting_max: int, tenants: Tenants | None = None) -> None:
+        """Limit the wait to ``queue_max_s`` seconds and the admitted requests to ``waiting_max``."""
         self.queue_max_s = queue_max_s
         self._waiting_max = waiting_max
         self._flow_max = flow_requests_max(waiting_max)
         self._work_us = 0
         self._in_flight = 0
         self._by_model: defaultdict[bytes, int] = defaultdict(int)
-        self._weights: Mapping[str, int] = {}
+        self._tenants = tenants or Tenants(b"")
+        self.keeps_runners = False
+        """Whether no application may take all runners; see ``application_requests_max``."""
         self._shares: dict[str, _Share] = {}
-        self._others = _Share(APPLICATIONS_MAX, DEFAULT_WEIGHT)
+        self._others = _Share(APPLICATIONS_MAX, DEFAULT_WEIGHT, b"")
         self._longest_us = 0
         """The cost of the longest admitted request; less once a longer one has ended."""
         self.run_times: dict[bytes, RunTimes] = {}
-        self.set_weights(weights)
 
-    def set_weights(self, weights: Mapping[str, int]) -> None:
-        """Use these weights for further requests; requests that are already admitted keep their weights."""
-        self._weights = weights
-        for name, share in self._shares.items():
-            share.weight = weights.get(name, DEFAULT_WEIGHT)
-        for name in weights:
-            self._share(name)  # so that unnamed applications cannot take all places
+    def follow_tenants(self) -> None:
+        """Use the present weights for further requests; requests that are already admitted keep theirs."""
+        for tenant, share in self._shares.items():
+            share.weight = self._tenants.find_weight(tenant)
+            self._tenants.note(tenant)
 
     @property
     def in_flight(self) -> int:
@@ -116,10 +111,6 @@ class Admission:
         found = self._by_model
         self._by_model = defaultdict(int, {key: count for key, count in found.items() if count})
         return found
-
-    def name_of(self, application: str) -> str:
-        """Return the name under which an application is counted now."""
-        return application if application in self._shares else OTHERS
 
     def wait_s(self, runners: int) -> float:
         """Return how long all admitted work takes, seconds, with ``runners`` in parallel."""
@@ -148,7 +139,7 @@ class Admission:
     def admit(
         self,
         key: bytes,
-        application: str,
+        tenant: str,
         priority: Priority,
         *,
         runners: int,
@@ -170,20 +161,22 @@ class Admission:
             QueueTooLong: only a request with ``is_patient`` may wait that long.
             Busy: the wait is too long; ``retry_after_s`` says when to try again.
         """
-        name, share = self._share(application)
+        name, share = self._share(tenant)
         deviation_us = 0.0
         if service_us is None:
             times = self.run_times.get(key)
             service_us, deviation_us = (SERVICE_US_UNKNOWN, 0.0) if times is None else times.expected_us(size)
         wait_s = rest_s = 0.0
-        if self._in_flight >= max(runners, 1):  # else a runner is free
+        if self._in_flight >= max(runners, 1) and not self._has_kept_runner(share, runners):
             wait_s = self._ahead_us(share, priority) / max(runners, 1) / 1e6
             rest_s = self._work_us / self._in_flight / (runners + 1) / 1e6
             if runners > 1:  # one long request holds up only one runner
                 others_s = (self._work_us - self._longest_us) / (runners - 1) / 1e6
                 wait_s, rest_s = min(wait_s, others_s), min(rest_s, others_s)
         spare_s = left_s - service_us / 1e6 - _margin_s(wait_s, service_us, deviation_us)
-        is_full = self._in_flight >= self._waiting_max or share.requests[priority] >= self._flow_max
+        is_full = share.requests[priority] >= self._flow_max
+        if self._in_flight >= self._waiting_max:
+            is_full = not has_room(self._in_flight, share.in_flight, self._waiting_max)
         is_late = self._in_flight > 0 and max(wait_s, rest_s) > spare_s
         is_long = self._in_flight > 0 and wait_s > self.queue_max_s
         if is_full or is_late or (is_long and not is_patient):
@@ -199,7 +192,8 @@ class Admission:
         self._count(share, priority, 1, service_us)
         self._by_model[key] += 1
         self._longest_us = max(self._longest_us, service_us)
-        turn = QueueTurn(share.number, share.weight, priority, service_us)
+        salt = share.salt or self._tenants.make_salt(tenant)
+        turn = QueueTurn(share.number, share.weight, priority, service_us, salt, self._tenants.are_several)
         return Ticket(key, name, turn, self._in_flight == 1, size)
 
     def release(self, ticket: Ticket, run_us: int | None = None, now_s: float = 0.0) -> None:
@@ -229,21 +223,27 @@ class Admission:
                 ahead_us += min(other.total_us, own_us * other.weight / share.weight)
         return ahead_us
 
-    def _share(self, application: str) -> tuple[str, _Share]:
-        """Return the name and share under which an application is counted."""
-        share = self._shares.get(application)
+    def _has_kept_runner(self, share: _Share, runners: int) -> bool:
+        """Whether a runner is free for this application, although requests of others wait."""
+        if not self.keeps_runners or share.in_flight >= flow_requests_max(runners):
+            return False
+        most = application_requests_max(runners, flow_requests_max(runners))
+        return sum(min(other.in_flight, most) for other in (*self._shares.values(), self._others)) < runners
+
+    def _share(self, tenant: str) -> tuple[str, _Share]:
+        """Return the name and share under which a tenant is counted."""
+        share = self._shares.get(tenant)
         if share is not None:
-            return application, share
-        if application == OTHERS:
+            return tenant, share
+        if len(self._shares) >= APPLICATIONS_MAX:
+            self._shares = {name: other for name, other in self._shares.items() if other.in_flight}
+        if tenant == OTHERS or (len(self._shares) >= APPLICATIONS_MAX and self._tenants.is_unknown(tenant)):
             return OTHERS, self._others
-        number = len(self._shares)
-        if number >= APPLICATIONS_MAX:
-            idle = (name for name, one in self._shares.items() if not one.in_flight and name not in self._weights)
-            if (former := next(idle, None)) is None:
-                return OTHERS, self._others
-            number = self._shares.pop(former).number
-        share = self._shares[application] = _Share(number, self._weights.get(application, DEFAULT_WEIGHT))
-        return application, share
+        self._tenants.note(tenant)
+        salt = self._tenants.make_salt(tenant)
+        share = _Share(int.from_bytes(salt[:8]), self._tenants.find_weight(tenant), salt)
+        self._shares[tenant] = share
+        return tenant, share
 
     def _count(self, share: _Share, priority: Priority, requests: int, work_us: int) -> None:
         share.requests[priority] += requests
@@ -269,3 +269,8 @@ def _margin_s(wait_s: float, service_us: int, deviation_us: float) -> float:
 def flow_requests_max(places: int) -> int:
     """Return how many of ``places`` one flow (an application's requests of one priority) may hold."""
     return max(1, places - max(1, places // RESERVED_PART))
+
+
+def application_requests_max(places: int, flow_max: int) -> int:
+    """Return how many places one of several applications may hold: its other priorities get half of the reserve."""
+    return flow_max + max(0, places - flow_max) // 2

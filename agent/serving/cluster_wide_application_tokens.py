@@ -20,7 +20,7 @@ def valid_here(scopes: Iterable[Scope], jurisdiction: str, groups: Sequence[Grou
     Tokens beyond ``FLEET_TOKENS_MAX`` are ignored. Every site ignores the same tokens.
     """
     found = [
-        ApplicationToken(one.name, digest, one.scopes, float(one.expires_at_s))
+        ApplicationToken(one.name, digest, one.scopes, float(one.expires_at_s), is_fleet=True)
         for one in sorted(scopes, key=lambda scope: scope.name)
         if one.is_active and one.name not in RESERVED and is_within(jurisdiction, one.jurisdictions, groups)
         for digest in one.tokens

@@ -25,10 +25,13 @@ from typing import Generic, NamedTuple, TypeVar
 from agent.foundation.errors import UsageError
 
 APPLICATIONS_MAX = 64
-"""The most applications with their own share; all others share one. ``pop`` looks at each of them."""
+"""Beyond this many applications, idle ones are forgotten, and further names without a token have one share together."""
 WEIGHT_MAX = 1000
 DEFAULT_WEIGHT = 1
 """Weight of an application that the settings do not name."""
+
+NO_SALT = bytes(16)
+"""The cache salt of clients with neither token nor name."""
 
 APPLICATION_CHARS_MAX = 64
 APPLICATION_PATTERN = rf"[A-Za-z0-9._-]{{1,{APPLICATION_CHARS_MAX}}}"
@@ -110,12 +113,16 @@ class QueueTurn(NamedTuple):
     """The properties of a request that decide its place in the queue."""
 
     application: int
-    """Number of the application; ``APPLICATIONS_MAX`` for all that share one place."""
+    """Number of the application's queue, of 64 bits; the same for all models of a site."""
     weight: int
     """Weight of the application: 1 to ``WEIGHT_MAX``."""
     priority: Priority
     cost_us: int
     """Typical run time of the model, microseconds."""
+    cache_salt: bytes = NO_SALT
+    """Only requests with the same salt may reuse each other's prompts."""
+    is_shared: bool = False
+    """Whether the site has other applications, for which places must stay free. Workers are not told."""
 
 
 @dataclass(slots=True)
@@ -137,10 +144,7 @@ class _Application(Generic[Item]):
 
 
 class FairQueue(Generic[Item]):
-    """Waiting requests; the caller limits their number.
-
-    Memory for applications is bounded by the range of their numbers.
-    """
+    """Waiting requests; the caller limits their number."""
 
     def __init__(self) -> None:
         self._now = 0.0
@@ -240,8 +244,17 @@ class FairQueue(Generic[Item]):
     def _places(self, turn: QueueTurn) -> tuple[_Application[Item], _Line[Item]]:
         application = self._applications.get(turn.application)
         if application is None:
+            if len(self._applications) >= APPLICATIONS_MAX:
+                self._forget_idle()
             application = self._applications[turn.application] = _Application(self._now)
         return application, application.lines[turn.priority]
+
+    def _forget_idle(self) -> None:
+        """Forget the applications that do not wait, except those with the largest debts."""
+        idle = [number for number, application in self._applications.items() if not application.waiting]
+        idle.sort(key=lambda number: self._applications[number].tag)
+        for number in idle[: -APPLICATIONS_MAX // 2]:
+            del self._applications[number]
 
     def _charge_next(self, turn: QueueTurn, application: _Application[Item], line: _Line[Item]) -> None:
         self._now = max(self._now, application.tag)

@@ -15,7 +15,7 @@ from agent.foundation.errors import Malformed
 from agent.foundation.read_only_dataclass import read_only
 from agent.serving.fair_queue import Priority, QueueTurn
 
-_INFER = struct.Struct("<BBHII q Q 8s d d HHI???")
+_INFER = struct.Struct("<BBHII q Q 8s d d QHI 16s ???")
 _PRIORITIES = {int(one): one for one in Priority}
 _ANSWER = struct.Struct("<BBHHH q Q Q I I I I I I I I I I ? H")
 """The name of a model server may follow."""
@@ -76,6 +76,7 @@ class InferRing:
             turn.application,
             turn.weight,
             min(turn.cost_us, _US_MAX),
+            turn.cache_salt,
             self.takes_several,
             self.is_quiet,
             self.is_call,
@@ -244,11 +245,12 @@ def unpack_ring(data: bytes) -> Ring:
             application,
             weight,
             cost_us,
+            cache_salt,
             takes_several,
             is_quiet,
             is_call,
         ) = _INFER.unpack(data)
-        turn = QueueTurn(application, weight, _PRIORITIES[priority], cost_us)
+        turn = QueueTurn(application, weight, _PRIORITIES[priority], cost_us, cache_salt)
         return InferRing(
             number,
             slot,

@@ -21,6 +21,7 @@ from base64 import urlsafe_b64encode
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 from datetime import UTC, datetime
+from fnmatch import fnmatchcase
 from typing import Final
 
 from agent.foundation.errors import UsageError
@@ -36,6 +37,8 @@ SCOPES_MAX: Final = 64
 SECRET_BYTES: Final = 32
 LOCAL: Final = "local"
 """Application name of requests without a token, where none is required."""
+PAGE: Final = "page"
+"""Application name of the web UI."""
 MAKE_ONE: Final = "the site's operator makes one: atoll app token create NAME --scope infer:MODEL"
 
 _TOKEN = re.compile(r"atoll_[A-Za-z0-9_-]{43}")
@@ -95,14 +98,18 @@ class Application:
 
     name: str
     scopes: frozenset[str] | None = None
+    models: tuple[str, ...] = ()
+    """Patterns of the only models that its entry allows; empty: any."""
 
     def require(self, needs: Sequence[str]) -> None:
-        """Check that the token has one of the scopes ``needs``.
+        """Check that the token has one of the scopes ``needs``, and that the application's entry allows it.
 
         Raises:
             ScopeLacking: names the scopes.
         """
         has = self.scopes
+        if self.models:
+            needs = self._narrow(needs)
         if has is None or not has.isdisjoint(needs):
             return
         if EVERY_MODEL in has and any(need.startswith("infer:") for need in needs):
@@ -114,6 +121,25 @@ class Application:
             mend="the site's operator makes one that has it (atoll app token create)",
             scope=needs[0][:80],
         )
+
+    def _narrow(self, needs: Sequence[str]) -> list[str]:
+        """Return the scopes without those of models that the entry does not allow."""
+        allowed = [need for need in needs if self._allows(need)]
+        if len(allowed) < len(needs) and (self.scopes or frozenset()).isdisjoint(allowed):
+            refused = next(need for need in needs if need not in allowed)[:80]
+            raise ScopeLacking(
+                f"the application {self.name!r} may not use the model {refused.partition(':')[2]!r}",
+                why=f"its models are {', '.join(self.models)[:200]}",
+                mend=f"an admin adds it to models in [application.{self.name}]",
+                scope=refused,
+            )
+        return allowed
+
+    def _allows(self, scope: str) -> bool:
+        kind, _, model = scope.partition(":")
+        if kind != "infer" or model in self.models:
+            return True
+        return any(fnmatchcase(model, pattern) for pattern in self.models)
 
 
 _NO_TOKEN = Application(LOCAL)
@@ -131,8 +157,13 @@ class TokenAuthenticator:
     def add(self, tokens: Iterable[ApplicationToken]) -> None:
         """Accept further tokens."""
         self._by_start |= {
-            token.hash[:_START_BYTES]: (token, Application(token.name, frozenset(token.scopes))) for token in tokens
+            token.hash[:_START_BYTES]: (token, Application(token.name, frozenset(token.scopes), token.models))
+            for token in tokens
         }
+
+    def list_tokens(self) -> list[ApplicationToken]:
+        """Return all that it accepts."""
+        return [token for token, _ in self._by_start.values()]
 
     def authenticate(self, authorizations: Sequence[str], now: float) -> Application:
         """Return the application that sent a request.
@@ -157,7 +188,7 @@ class TokenAuthenticator:
         digest = _hash(text)
         token, application = self._by_start.get(digest[:_START_BYTES], (None, _NO_TOKEN))
         if token is None or not hmac.compare_digest(token.hash, digest):
-            why = "it was revoked, belongs to another site, or is mistyped"
+            why = "it was revoked, belongs to another site or a removed application, or is mistyped"
             raise _invalid("unknown", "the token is not known at this site", why)
         if token.expires_at and now >= token.expires_at:
             ended = datetime.fromtimestamp(token.expires_at, UTC)

@@ -312,6 +312,10 @@ class ApplicationToken:
     """See ``agent.serving.token_authentication``."""
     expires_at: float
     """Unix seconds; 0: never."""
+    is_fleet: bool = False
+    """It is from the catalog, so its name means the same at all sites."""
+    models: tuple[str, ...] = ()
+    """``ApplicationEntry.models``, which narrow its scopes."""
 
 
 @dataclass(frozen=True, slots=True)

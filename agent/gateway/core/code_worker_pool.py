@@ -150,6 +150,7 @@ class CodeWorkerPool:
                 self._server()
                 # Generating a text may take an hour, so one place stays free for other flows even if there are few.
                 self._places.limit_flows(flow_requests_max)
+                self.admission.keeps_runners = True
 
     def measure(self, reply: Reply, ticket: Ticket) -> None:
         """Learn from the last answer how long a language model takes."""

@@ -274,8 +274,7 @@ class ControlChannel:
         if message.has_more:
             await asyncio.sleep(0)
             return
-        self._state.access = access
-        self._state.applications = entries
+        self._state.set_applications(access, entries)
         with contextlib.suppress(Busy):  # a control process that is behind no longer waits
             await self._channel.send(FROM_GATEWAY.pack(ApplicationsTaken(message.call)))
 

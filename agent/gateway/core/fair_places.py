@@ -2,7 +2,8 @@
 
 A place is a slot of a model worker, or a process that runs the code of a model. No flow (one application at one
 priority) may hold all slots: one in eight stays free for urgent requests and other applications. It may hold all of a
-few processes, because each idle one wastes a large part of the site's computing power.
+few processes, because each idle one wastes a large part of the site's computing power. At a site with
+several applications, one application's further priorities may take only half of what stays free.
 """
 
 import asyncio
@@ -12,7 +13,7 @@ from collections.abc import Callable, Iterable
 from typing import Generic, TypeVar
 
 from agent.drivers.system.clock import monotonic_s
-from agent.serving.admission import flow_requests_max
+from agent.serving.admission import application_requests_max, flow_requests_max
 from agent.serving.error_responses import deadline_exceeded
 from agent.serving.fair_queue import FairQueue, Priority, QueueTurn
 
@@ -36,6 +37,7 @@ class FairPlaces(Generic[Place]):
         self._held_max = flow_max(self._total)
         self._held: dict[int, int] = {}
         """Places by flow."""
+        self._is_shared = False
         self._waiting: FairQueue[asyncio.Future[Place]] = FairQueue()
 
     def __len__(self) -> int:
@@ -58,6 +60,7 @@ class FairPlaces(Generic[Place]):
             DeadlineExceeded: there was none in time.
             Exception: what ``fail`` was given.
         """
+        self._is_shared |= turn.is_shared
         if self._free and self._may_hold(turn.application, turn.priority):
             # no waiting request is allowed to take this place
             self._waiting.charge_unqueued(turn)
@@ -130,6 +133,10 @@ class FairPlaces(Generic[Place]):
         self._held_max = max(self._held_max, self._flow_max(self._total))
 
     def _may_hold(self, application: int, priority: Priority) -> bool:
+        if self._is_shared and len(self._free) <= self._total - self._held_max:  # only the reserve is left
+            held = sum(self._held.get(_flow(application, other), 0) for other in Priority)
+            if held >= application_requests_max(self._total, self._held_max):
+                return False
         return self._held.get(_flow(application, priority), 0) < self._held_max
 
     def _assign(self) -> None:

@@ -87,7 +87,7 @@ class InferenceRequest:
     account: str = ""
     """The application's name if a token has proven it, at this site or the first one; otherwise empty."""
     tenant: str = LOCAL
-    """Requests share a queue, or anything that is remembered, only if this is the same."""
+    """Requests share a queue, or anything that is remembered, only if this is the same (``agent.serving.tenants``)."""
 
     @property
     def is_call(self) -> bool:

@@ -37,6 +37,7 @@ from agent.foundation.errors import Malformed, Refused, Unreachable
 from agent.foundation.ids import SiteId, short
 from agent.foundation.private_addresses import is_private
 from agent.gateway.core import forwarded_answer_framing
+from agent.gateway.core.fair_places import add_count
 from agent.gateway.core.forwarded_answer_framing import read_frame
 from agent.gateway.core.inference_dataclasses import extended_deadline
 from agent.gateway.core.outcome_reports import OUTCOME_HEADER
@@ -44,6 +45,7 @@ from agent.gateway.core.relay_watch import RelayWatch
 from agent.identity.certificates import Identity, check_standing, read_verified_leaf
 from agent.serving.error_responses import FORBIDDEN, DeadlineExceeded, error_message
 from agent.serving.request import HEADER_NAME
+from agent.serving.tenants import has_room
 from agent.site.unreachable_reason_codes import UnreachableReason
 from agent.wire.gateway_control_messages import RemoteSite, ViewChange
 
@@ -61,6 +63,8 @@ takes. Further requests are refused at once.
 """
 LONG_SHARING_PER_SITE_MAX, LONG_SHARING_MAX = CONNECTIONS_PER_SITE_MAX // 4, CONNECTIONS_MAX // 4
 """Long requests may take a quarter of the common pool, which often has a connection open."""
+OVERTAKING_MAX = CONNECTIONS_PER_SITE_MAX // 2
+"""While others keep the connections to a site busy, a tenant gets further ones for this many requests."""
 END_S = 0.1
 """Time for the end of a response after its last answer; without the end, its connection is not used again."""
 FEWER_AT_ONCE = "send fewer requests at once, or send them to a site that serves the model"
@@ -71,6 +75,8 @@ DEADLINE_HEADER = "Atoll-Deadline-Ms"
 PRIORITY_HEADER = "Atoll-Priority"
 RESIDENCY_HEADER = "Atoll-Residency"
 SERVED_BY_HEADER = "Atoll-Served-By"
+TENANT_HEADER = "Atoll-Tenant"
+"""Whose request it is (``agent.serving.tenants``). It counts only on the data port, where the sender is a member."""
 DEPTH_HEADER = "Atoll-Call-Depth"
 """Number of model-to-model calls that have led to the request; missing if an application sent it."""
 IMPATIENT_HEADER = "Atoll-Impatient"
@@ -202,6 +208,8 @@ class PeerClient:
         """Limited by ``_long``."""
         self._long = Counter[SiteId]()
         """Long requests under way to each site."""
+        self._by_tenant: dict[tuple[SiteId, str], int] = {}
+        """Requests under way to each site for each tenant."""
         self._relays = RelayWatch((self._pool, self._long_pool), doubt)
 
     def close_refused(self) -> int:
@@ -256,15 +264,28 @@ class PeerClient:
         """
         self._require_certificate(remote)
         _ROUTED_TO.set(remote)
-        with self._long_request(remote) if is_long else nullcontext(self._pool) as pool:
-            send = partial(self._call, pool, remote, method, path, headers, body, deadline, on_answer, text_until)
-            return await self._sent(send, remote, deadline, before_sending, may_repeat=may_repeat)
+        flow = remote.site, headers.get(TENANT_HEADER, "")
+        own = self._by_tenant.get(flow, 0)
+        if self.under_way.get(remote.site, 0) >= CONNECTIONS_PER_SITE_MAX and own < OVERTAKING_MAX:
+            # The common pool serves in the order of arrival, but the other site's queue is fair.
+            is_long = is_long or self._has_long_room(remote.site, own)
+        self._by_tenant[flow] = own + 1
+        try:
+            with self._long_request(remote, own) if is_long else nullcontext(self._pool) as pool:
+                send = partial(self._call, pool, remote, method, path, headers, body, deadline, on_answer, text_until)
+                return await self._sent(send, remote, deadline, before_sending, may_repeat=may_repeat)
+        finally:
+            add_count(self._by_tenant, flow, -1)
+
+    def _has_long_room(self, site: SiteId, own: int) -> bool:
+        """``own``: the requests that the tenant has under way to that site."""
+        return has_room(self._long[site], own, LONG_PER_SITE_MAX) and has_room(self._long.total(), own, LONG_MAX)
 
     @contextmanager
-    def _long_request(self, remote: RemoteSite) -> Iterator[SitePool]:
+    def _long_request(self, remote: RemoteSite, own: int) -> Iterator[SitePool]:
         """Count a long request, and return a pool in which it neither waits nor makes others wait."""
         site = remote.site
-        if self._long[site] >= LONG_PER_SITE_MAX or self._long.total() >= LONG_MAX:
+        if not self._has_long_room(site, own):
             raise NoFreeConnection(
                 f"site {remote.name} is busy",
                 why=f"this site has forwarded {self._long[site]} requests for language models or code to it, and"

@@ -5,6 +5,7 @@ busy.
 """
 
 import asyncio
+import os
 from collections.abc import Collection, Mapping
 from dataclasses import replace
 from itertools import islice
@@ -29,7 +30,8 @@ from agent.routing.site_eligibility import Eligibility, RoutingRequest, evaluate
 from agent.routing.view import View
 from agent.serving.admission import RESERVED_PART, Admission, QueueTooLong
 from agent.serving.error_responses import deadline_exceeded, site_starting
-from agent.serving.token_authentication import TokenAuthenticator
+from agent.serving.tenants import Tenants
+from agent.serving.token_authentication import SECRET_BYTES, TokenAuthenticator
 from agent.wire.documents.application import ApplicationEntry
 from agent.wire.gateway_control_messages import (
     GOSSIPED_LOAD_SITES_MAX,
@@ -54,6 +56,7 @@ class SiteState:
 
     def __init__(self, limits: GatewayLimits, rng: Random | None = None) -> None:
         self.limits = limits
+        self.tenants = Tenants(os.urandom(SECRET_BYTES), limits.weights)
         self.admission = self._new_admission()
         """Admission control of the model workers; each model with code has its own."""
         self.waiting_for_stand_ins = 0
@@ -100,14 +103,25 @@ class SiteState:
 
     def _new_admission(self) -> Admission:
         limits = self.limits
-        return Admission(queue_max_s=limits.queue_max_s, waiting_max=WAITING_MAX, weights=dict(limits.weights))
+        return Admission(queue_max_s=limits.queue_max_s, waiting_max=WAITING_MAX, tenants=self.tenants)
 
     def set_limits(self, limits: GatewayLimits) -> None:
         """Use these limits for further requests; only their live fields may have changed."""
         self.limits = limits
+        self.tenants.shares = dict(limits.weights)
+        self._update_queues()
+
+    def set_applications(self, access: TokenAuthenticator, entries: Mapping[str, ApplicationEntry]) -> None:
+        """Use these tokens and entries for further requests."""
+        self.access = access
+        self.applications = entries
+        self.tenants.set_applications(access.list_tokens(), entries)
+        self._update_queues()
+
+    def _update_queues(self) -> None:
         for admission in (self.admission, *(one.admission for one in self.code.pools.values())):
-            admission.queue_max_s = limits.queue_max_s
-            admission.set_weights(dict(limits.weights))
+            admission.queue_max_s = self.limits.queue_max_s
+            admission.follow_tenants()
 
     @property
     def has_view(self) -> bool:

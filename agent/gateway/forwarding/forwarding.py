@@ -42,6 +42,7 @@ from agent.gateway.core.peer_calls import (
     PRIORITY_HEADER,
     RESIDENCY_HEADER,
     SERVED_BY_HEADER,
+    TENANT_HEADER,
     CertificateExpired,
     NoFreeConnection,
     PeerClient,
@@ -68,6 +69,7 @@ from agent.serving.error_responses import (
 from agent.serving.fair_queue import Priority
 from agent.serving.request import HEADER_NAME
 from agent.serving.run_times import size_class
+from agent.serving.token_authentication import LOCAL
 from agent.serving.trace_context import Trace
 from agent.wire.gateway_control_messages import RemoteSite
 from agent.wire.residency_matching import spelled_for
@@ -754,6 +756,8 @@ def _headers(
         headers[IMPATIENT_HEADER] = "true"
     if len(request.attempts) > 1 and any(attempt.failure and attempt.is_over for attempt in request.attempts):
         headers[FAILED_HEADER] = "true"
+    if request.tenant != LOCAL:
+        headers[TENANT_HEADER] = request.tenant
     if request.depth:
         headers[DEPTH_HEADER] = str(request.depth)
     if label:

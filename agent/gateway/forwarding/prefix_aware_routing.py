@@ -34,7 +34,7 @@ class PrefixAwareRouting:
         key, texts = request.model.key, self._state.texts
         found = outline(request.body, header_length(request.header, len(request.body)))
         prompt = found.prompt if found.is_generated else b""
-        beginnings = self._affinity.beginnings(request.application, key, prompt)
+        beginnings = self._affinity.beginnings(request.tenant, key, prompt)
         pool = self._state.code.pools.get(key)
         meter = None if pool is None else pool.meter
         answer = ANSWER_TOKENS if meter is None else meter.answer_tokens

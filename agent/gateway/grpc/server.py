@@ -46,11 +46,11 @@ from agent.gateway.requests.authorization import (
 )
 from agent.gateway.requests.headers import (
     IDEMPOTENCY_HEADER,
-    application_of,
     limited_deadline,
     read_deadline,
     read_idempotency_key,
     read_request_id,
+    read_requester,
     read_routing,
     text_until,
 )
@@ -412,8 +412,8 @@ class GrpcServer:
         begun = monotonic_s()
         measurement = self._inference.recorder.request(request_id, application)
         with measurement as outcome:
-            if application != LOCAL:
-                outcome.account = application
+            requester = read_requester(self._state.tenants, application, headers)
+            outcome.account = requester.account
             routing = self._routing(request.model_name, request.model_version, headers, application)
             outcome.model, outcome.trace = routing.model, trace_of(headers, self._state.spans)
             body, json_bytes = body_of(request)
@@ -429,8 +429,9 @@ class GrpcServer:
                 deadline=limited_deadline(self._deadline(context, headers), begun, timeout),
                 text_until=limited_deadline(until, begun, timeout),
                 trace=outcome.trace,
-                application=application_of(application, headers),
-                account=outcome.account,
+                application=requester.application,
+                account=requester.account,
+                tenant=requester.tenant,
                 priority=_priority(request, headers),
                 is_default=not request.model_version,
                 is_guarded=not request.model_version,

@@ -143,6 +143,8 @@ class OpenAiApi:
             application = self._authorizer.authenticate(given, request.remote)
             request[APPLICATION] = application.name
             token = "" if application.scopes is None else given[0].split()[-1]
+            if application.name in self._state.applications:  # its conversations outlive the change of a token
+                token = f"application {application.name}"
             request[CALLER_TOKEN] = hashlib.sha256(token.encode()).digest()
             return await handler(request, Client(application, scope))
 

@@ -26,7 +26,7 @@ ENVELOPE_BYTES: Final = 1024
 """An upper bound for the bytes that the tensor's JSON adds to a request."""
 EXPIRE_EVERY_S: Final = 60.0
 CALLER_TOKEN: Final[web.RequestKey[bytes]] = web.RequestKey("caller_token", bytes)
-"""The hash of the request's token; all requests without a token share one value.
+"""The hash of the request's token, or of its application's entry; all requests without a token share one value.
 
 A token's name would not identify the caller, because names can be reused.
 """

@@ -2,7 +2,7 @@
 
 Every admitted request has the name of an application: that of its token, ``local`` if no token is required and none
 was sent, and ``site NAME`` if another site sent it. Tokens never leave this site: a forwarded request is authenticated
-by the certificate of this site instead.
+by the certificate of this site instead, which tells whose it is (``agent.serving.tenants``).
 
 A wrong token costs one SHA-256 and is refused before the body is read. Tokens have 2^256 possible values, so there is
 no lock-out after wrong ones, which would also affect other clients with the same address. Refusals are counted, and

@@ -6,7 +6,8 @@ not decode large JSON bodies, so it reads parameters only from a JSON part of at
 with binary tensors stay below that. With a larger JSON body, clients must use the header; the worker only checks that
 the parameter is valid.
 
-The application is the one that the token names. A client that needs no token may name itself.
+The application is the one that the token names. A client that needs no token may name itself, which proves
+nothing (``serving.tenants``).
 """
 
 import os
@@ -24,18 +25,21 @@ from agent.gateway.core.peer_calls import (
     ID_HEADER,
     PRIORITY_HEADER,
     RESIDENCY_HEADER,
+    TENANT_HEADER,
 )
 from agent.gateway.core.shared_state import SiteState
 from agent.routing.policy_residency_labels import (
     PolicyLabel,
     RequestOrigin,
     applicable_policies,
+    application_labels,
     policy_labels,
     require_label,
 )
 from agent.routing.site_eligibility import RoutingRequest, check_received, parse_residency, resolve
 from agent.serving.fair_queue import APPLICATION_CHARS_MAX, Priority, is_application_name, read_priority
 from agent.serving.request import header_length
+from agent.serving.tenants import ANONYMOUS, Requester, Tenants
 from agent.serving.token_authentication import LOCAL
 
 APPLICATION_HEADER = "Atoll-Application"
@@ -59,6 +63,7 @@ def read_routing(
     application: str = LOCAL,
     *,
     is_data: bool = False,
+    account: str = "",
 ) -> RoutingRequest:
     """Find the model and the limits on where the request may be answered.
 
@@ -70,6 +75,7 @@ def read_routing(
         caller: the site that forwarded the request; None for an application.
         application: the name that its token gives the application; ``LOCAL`` without a token.
         is_data: the request carries data for the model, so policies that require a label apply.
+        account: for a forwarded request, the name that a token has proven at its first site.
 
     Raises:
         NotFound: unknown model or version.
@@ -85,13 +91,15 @@ def read_routing(
     else:
         hops = _number(headers, HOPS_HEADER, 1)
         remote = state.remote(caller) if hops == 1 else None
-        origin = RequestOrigin("" if remote is None else remote.jurisdiction, None)
+        origin = RequestOrigin("" if remote is None else remote.jurisdiction, account or None)
     bounds: tuple[PolicyLabel, ...] = ()
     if view.policies:
         policies = applicable_policies(view.policies, view.groups, name, origin)
         if is_data:
             require_label(policies, residency)
         bounds = policy_labels(policies)
+    if origin.application in state.applications:
+        bounds += application_labels(state.applications[origin.application])
     excluded = frozenset(() if caller is None else (caller,))
     routing = RoutingRequest(model, residency, hops, excluded, bounds, origin)
     if caller is not None:
@@ -210,21 +218,30 @@ def _parameter(name: bytes, header: str | None, body: bytes) -> object:
         return None  # the worker reports what is wrong
 
 
-def application_of(application: str, headers: Mapping[str, str]) -> str:
-    """Return the application name under which a request is queued and counted.
+def read_requester(
+    tenants: Tenants, application: str, headers: Mapping[str, str], *, is_received: bool = False
+) -> Requester:
+    """Return whose request it is.
 
     Args:
-        application: the name that its token gives; ``LOCAL`` without a token.
+        tenants: those of this site.
+        application: the name that its token gives; ``LOCAL`` without a token; ``site NAME`` for a member.
         headers: HTTP headers or gRPC metadata.
+        is_received: a member has sent it to the data port.
 
     Raises:
         UsageError: the client names itself, and the name is not valid.
     """
-    if application != LOCAL or (name := headers.get(APPLICATION_HEADER)) is None:
-        return application
+    if is_received:
+        return tenants.identify_forwarded(application, headers.get(TENANT_HEADER))
+    if application != LOCAL:
+        return Requester(application, application, application)
+    name = headers.get(APPLICATION_HEADER)
+    if name is None:
+        return ANONYMOUS
     if not is_application_name(name):
         raise UsageError(
             f"{APPLICATION_HEADER} is not a name",
             why=f"given {name[:40]!r}; it has letters, digits, '.', '_' and '-', {APPLICATION_CHARS_MAX} at most",
         )
-    return name
+    return tenants.identify_claim(name)

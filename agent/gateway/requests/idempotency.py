@@ -6,7 +6,8 @@ or there was no room). A request with a key continues when its caller disconnect
 not hedged, and not given to a second worker or site if the first may have begun to run it (``inference``).
 
 If the response is no longer kept, a repeated request is refused (409) and does not run again. After ``ONCE_KEYS_MAX``
-newer keys, a key is forgotten, and its request would run again.
+newer keys, a key is forgotten, and its request would run again. When keys or responses have to go, the tenant that has
+the most loses its oldest.
 
 Source: draft-ietf-httpapi-idempotency-key-header-07.
 """
@@ -20,9 +21,11 @@ from dataclasses import dataclass, replace
 from agent.drivers.system.clock import monotonic_s
 from agent.foundation.errors import AtollError, Busy, Unreachable
 from agent.gateway.core.control_channel import ControlChannel
+from agent.gateway.core.fair_places import add_count
 from agent.gateway.core.inference_dataclasses import InferenceRequest, InferenceResponse
 from agent.serving.error_responses import CLIENT_ERROR, SERVER_ERROR, KeyReused, KeySpent, deadline_exceeded, status_of
 from agent.serving.shared_memory_doorbell import RunStats
+from agent.serving.tenants import has_room
 from agent.wire.limits import ONCE_KEYS_MAX
 
 RUNNING_MAX = 256
@@ -35,6 +38,7 @@ KEY_BYTES = 16
 
 @dataclass(slots=True)
 class _KeyRecord:
+    tenant: str
     digest: bytes
     """Hash of the request."""
     running: "asyncio.Task[InferenceResponse] | None"
@@ -54,6 +58,9 @@ class IdempotencyCache:
         self._answers_bytes = 0
         self._expiry: asyncio.TimerHandle | None = None
         self._running = 0
+        self._running_by_tenant: dict[str, int] = {}
+        self._ended_by_tenant: dict[str, int] = {}
+        self._bytes_by_tenant: dict[str, int] = {}
         self.replayed = 0
         """Requests that were answered with an earlier response."""
 
@@ -68,10 +75,11 @@ class IdempotencyCache:
             AtollError: as ``run``.
         """
         key = _digest(request.application, request.idempotency_key)
-        digest = _digest(request.model.key, request.header, request.body)
+        # With the tenant, a header cannot fetch the answers of a token that was just revoked.
+        digest = _digest(request.tenant, request.model.key, request.header, request.body)
         known = self._known.get(key)
         if known is None:
-            return await _await_even_if_cancelled(self._begin(key, digest, run))
+            return await _await_even_if_cancelled(self._begin(request.tenant, key, digest, run))
         if known.digest != digest:
             raise KeyReused(
                 "the idempotency key was used for another request",
@@ -87,18 +95,25 @@ class IdempotencyCache:
         return replace(answered, ran=RunStats(is_first=False), is_replayed=True)
 
     def _begin(
-        self, key: bytes, digest: bytes, run: Callable[[], Awaitable[InferenceResponse]]
+        self, tenant: str, key: bytes, digest: bytes, run: Callable[[], Awaitable[InferenceResponse]]
     ) -> "asyncio.Task[InferenceResponse]":
-        if self._running >= RUNNING_MAX:
+        if not has_room(self._running, self._running_by_tenant.get(tenant, 0), RUNNING_MAX):
             raise Busy("too many requests with idempotency keys at once", why=f"the limit is {RUNNING_MAX}")
         if len(self._known) >= ONCE_KEYS_MAX:
-            oldest = next(key for key, known in self._known.items() if known.running is None)
-            del self._known[oldest]
-            self._forget_answer(oldest)
+            self._forget_key(self._choose_key_to_forget())
         self._running += 1
+        add_count(self._running_by_tenant, tenant, 1)
         running = asyncio.create_task(self._run(key, run))
-        self._known[key] = _KeyRecord(digest, running)
+        self._known[key] = _KeyRecord(tenant, digest, running)
         return running
+
+    def _choose_key_to_forget(self) -> bytes:
+        tenant = _find_largest(self._ended_by_tenant)
+        return next(key for key, known in self._known.items() if known.tenant == tenant and known.running is None)
+
+    def _forget_key(self, key: bytes) -> None:
+        self._forget_answer(key)
+        add_count(self._ended_by_tenant, self._known.pop(key).tenant, -1)
 
     async def _run(self, key: bytes, run: Callable[[], Awaitable[InferenceResponse]]) -> InferenceResponse:
         may_have_run = True
@@ -115,9 +130,12 @@ class IdempotencyCache:
             raise
         finally:
             self._running -= 1
-            self._known[key].running = None
+            known = self._known[key]
+            known.running = None
+            add_count(self._running_by_tenant, known.tenant, -1)
+            add_count(self._ended_by_tenant, known.tenant, 1)
             if not may_have_run:
-                del self._known[key]
+                self._forget_key(key)
                 self._keys.release(key)
         return answered
 
@@ -126,6 +144,10 @@ class IdempotencyCache:
         known.answer, known.kept_until = answered, monotonic_s() + ANSWER_LIFE_S
         self._answers[key] = len(answered.body)
         self._answers_bytes += len(answered.body)
+        add_count(self._bytes_by_tenant, known.tenant, len(answered.body))
+        while self._answers_bytes > ANSWERS_BYTES_MAX:
+            tenant = _find_largest(self._bytes_by_tenant)
+            self._forget_answer(next(kept for kept in self._answers if self._known[kept].tenant == tenant))
         self._drop_answers()
 
     def _drop_answers(self) -> None:
@@ -134,14 +156,21 @@ class IdempotencyCache:
             self._expiry.cancel()
         while (oldest := next(iter(self._answers), None)) is not None:
             left_s = self._known[oldest].kept_until - monotonic_s()
-            if left_s > 0 and self._answers_bytes <= ANSWERS_BYTES_MAX:
+            if left_s > 0:
                 self._expiry = asyncio.get_running_loop().call_later(left_s, self._drop_answers)
                 return
-            self._known[oldest].answer = None
             self._forget_answer(oldest)
 
     def _forget_answer(self, key: bytes) -> None:
-        self._answers_bytes -= self._answers.pop(key, 0)
+        known = self._known[key]
+        known.answer = None
+        size = self._answers.pop(key, 0)
+        self._answers_bytes -= size
+        add_count(self._bytes_by_tenant, known.tenant, -size)
+
+
+def _find_largest(counts: dict[str, int]) -> str:
+    return max(counts, key=counts.__getitem__)
 
 
 def _spent() -> KeySpent:

@@ -276,7 +276,7 @@ class InferenceHandler:
                             request.on_answer()
             if outcome.ending is Ending.ANSWERED:
                 pool.measure(reply, ticket)
-            self._state.queue_metrics.note(ticket.application, request.priority, reply.ran.queue_us)
+            self._state.queue_metrics.note(request.application, request.priority, reply.ran.queue_us)
         finally:
             admission.release(ticket, _run_us(measurement.outcome, ticket), monotonic_s())
         # Yield outside the blocks above: callers stop after the last answer, which would count as a cancellation there.
@@ -380,7 +380,7 @@ class InferenceHandler:
                 pool.measure(reply, ticket)
             run_us = _run_us(outcome, ticket)
             if not request.is_call:
-                state.queue_metrics.note(ticket.application, request.priority, reply.ran.queue_us)
+                state.queue_metrics.note(request.application, request.priority, reply.ran.queue_us)
         finally:
             admission.release(ticket, run_us, monotonic_s())
         if reply.status == UNAVAILABLE and admission is state.admission and not outcome.lacks_memory:
@@ -436,7 +436,7 @@ class InferenceHandler:
         try:
             ticket = admission.admit(
                 request.routing.model.key,
-                request.application,
+                request.tenant,
                 request.priority,
                 runners=runners,
                 left_s=left_s,
@@ -448,8 +448,7 @@ class InferenceHandler:
             raise
         except Busy:
             if not request.is_call:
-                name = admission.name_of(request.application)
-                state.queue_metrics.refuse(name, request.priority)
+                state.queue_metrics.refuse(request.application, request.priority)
             raise
         return admission, ticket
 

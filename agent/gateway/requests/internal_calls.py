@@ -31,6 +31,7 @@ from agent.serving.named.questions import read_question
 from agent.serving.onnx.ultralytics_signature import signature_for_body
 from agent.serving.plain_input_conversion import infer_request
 from agent.serving.plain_output_conversion import JSON, plain_response
+from agent.serving.tenants import OWN_PROCESS
 from agent.wire.internal.calls import InternalCall, InternalReply
 from agent.wire.messagepack_codec import pack, unpack
 
@@ -136,6 +137,7 @@ class InternalCallServer:
             body=body,
             deadline=monotonic_s() + self._state.limits.deadline_max_s,
             application=caller.application,
+            tenant=OWN_PROCESS + caller.application,
             priority=Priority[caller.priority.upper()],
             is_default=":" not in caller.pinned(call.model),
             caller=caller,

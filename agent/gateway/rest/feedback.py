@@ -5,7 +5,7 @@ from typing import Final
 from aiohttp import web
 
 from agent.gateway.requests.authorization import APPLICATION, RUN_MODEL
-from agent.gateway.requests.headers import application_of
+from agent.gateway.requests.headers import read_requester
 from agent.gateway.rest.gateway_parts import Gateway
 from agent.gateway.rest.open_inference_schemas import MODEL_ERRORS, MODEL_HEADERS
 from agent.gateway.rest.openapi import BODY_ERRORS, COUNT, NAME, Component, as_json, list_of, object_of, operation
@@ -39,7 +39,7 @@ def feedback_routes(gateway: Gateway) -> list[Route]:
     """Return the route for feedback."""
 
     async def feedback(request: web.Request) -> web.Response:
-        application = application_of(request[APPLICATION], request.headers)
+        application = read_requester(gateway.state.tenants, request[APPLICATION], request.headers).application
         async with gateway.bodies.body(request, application, FEEDBACK_BODY_BYTES_MAX) as body:
             taken = await gateway.inference.tap.feedback(request.match_info["model"], application, bytes(body))
         return web.Response(body=taken, content_type=JSON)

@@ -44,13 +44,13 @@ from agent.gateway.requests.authorization import APPLICATION, describe_caller
 from agent.gateway.requests.bodies import ENCODINGS, BodyReader
 from agent.gateway.requests.headers import (
     REPLAYED_HEADER,
-    application_of,
     limited_deadline,
     priority_of,
     read_deadline,
     read_depth,
     read_idempotency_key,
     read_request_id,
+    read_requester,
     read_routing,
     text_until,
     timeout_of,
@@ -88,7 +88,6 @@ from agent.serving.plain_input_conversion import infer_request
 from agent.serving.plain_output_conversion import JSON, plain_response
 from agent.serving.python_function_signature import kinds_of
 from agent.serving.request import HEADER_NAME
-from agent.serving.token_authentication import LOCAL
 
 CALLER: web.RequestKey[SiteId] = web.RequestKey("caller", SiteId)
 """The site that sent the request; not set for applications."""
@@ -307,8 +306,6 @@ class Endpoints:
         caller, application = request.get(CALLER), request[APPLICATION]
         measurement = self._inference.recorder.request(request_id, application, is_received=caller is not None)
         outcome = measurement.outcome
-        if caller is None and application != LOCAL:
-            outcome.account = application
         try:
             with measurement:
                 asked = self._begin(request, request_id, caller, application, outcome)
@@ -327,8 +324,13 @@ class Endpoints:
         """Return the request as its headers have it, without the body."""
         headers, path = request.headers, request.match_info
         version = path.get("version")
-        routing = read_routing(self._state, path["model"], version, headers, caller, application, is_data=True)
-        until, is_received = 0.0, caller is not None
+        is_received = caller is not None
+        requester = read_requester(self._state.tenants, application, headers, is_received=is_received)
+        outcome.account = requester.account
+        routing = read_routing(
+            self._state, path["model"], version, headers, caller, application, is_data=True, account=requester.account
+        )
+        until = 0.0
         trace = trace_of(headers, self._state.spans, is_forwarded=is_received)
         outcome.model, outcome.trace = routing.model, trace
         if routing.model.kind.takes_text or is_received:
@@ -341,8 +343,9 @@ class Endpoints:
             deadline=read_deadline(self._state, headers),
             text_until=until,
             trace=outcome.trace,
-            application=application_of(application, headers),
-            account=outcome.account,
+            application=requester.application,
+            account=requester.account,
+            tenant=requester.tenant,
             is_default=version is None,
             is_guarded=version is None,
             is_patient=not is_received or IMPATIENT_HEADER not in headers,
@@ -360,7 +363,7 @@ class Endpoints:
         if len(headers.getall(HEADER_NAME, ())) > 1:
             raise UsageError(f"{HEADER_NAME} is given more than once")
         header = headers.get(HEADER_NAME)
-        async with self._bodies.body(request, asked.application, deadline=asked.deadline) as body:
+        async with self._bodies.body(request, asked.tenant, deadline=asked.deadline) as body:
             if (timeout := timeout_of(header, body)) is not None:
                 asked.deadline = limited_deadline(asked.deadline, begun, timeout)
                 asked.text_until = limited_deadline(asked.text_until, begun, timeout)
@@ -392,7 +395,7 @@ class Endpoints:
         return response
 
     async def _ask(self, request: web.Request, asked: InferenceRequest, outcome: RequestOutcome) -> web.StreamResponse:
-        async with self._bodies.body(request, asked.application, deadline=asked.deadline) as body:
+        async with self._bodies.body(request, asked.tenant, deadline=asked.deadline) as body:
             attempt = partial(self._ask_version, request, body, outcome)
             return await try_versions(self._state, asked, attempt)
 

@@ -8,7 +8,8 @@ import pytest
 
 from agent.foundation.errors import Busy
 from agent.serving.admission import OTHERS, SERVICE_US_UNKNOWN, Admission, QueueTooLong, Ticket, flow_requests_max
-from agent.serving.fair_queue import APPLICATIONS_MAX, Priority, QueueTurn
+from agent.serving.fair_queue import APPLICATIONS_MAX, Priority
+from agent.serving.tenants import Tenants
 
 KEY = b"k" * 8
 HIGH, NORMAL, LOW = Priority
@@ -37,7 +38,7 @@ def fill(admission: Admission, application: str = "local", priority: Priority = 
 
 
 def busy(service_us: int = 10_000, **weights: int) -> Admission:
-    admission = Admission(queue_max_s=1.0, waiting_max=1000, weights=weights)
+    admission = Admission(queue_max_s=1.0, waiting_max=1000, tenants=Tenants(b"", weights.items()))
     admission.seed(KEY, service_us)
     return admission
 
@@ -191,26 +192,48 @@ def test_low_priority_is_not_refused_because_of_higher_ones() -> None:
 
 def test_a_ticket_says_whose_turn_it_is() -> None:
     admission = busy(camera=3)
-    assert admit(admission, "camera", LOW) == Ticket(KEY, "camera", QueueTurn(0, 3, LOW, 10_000), is_alone=True)
-    assert admit(admission, "else").turn == QueueTurn(1, 1, NORMAL, 10_000)
+    camera = admit(admission, "camera", LOW)
+    other = admit(admission, "else")
+    assert (camera.application, camera.turn[1:4], camera.is_alone) == ("camera", (3, LOW, 10_000), True)
+    assert other.turn[1:4] == (1, NORMAL, 10_000)
+    assert other.turn.application != camera.turn.application
 
 
-def test_applications_beyond_the_bound_share_one_place() -> None:
-    admission = Admission(queue_max_s=1000.0, waiting_max=1000, weights={"camera": 3})
-    tickets = [admit(admission, f"a{number}") for number in range(APPLICATIONS_MAX + 2)]
-    assert [one.application for one in tickets[-3:]] == [OTHERS] * 3
-    assert tickets[-1].turn.application == APPLICATIONS_MAX
-    assert len({one.turn.application for one in tickets[:-3]}) == APPLICATIONS_MAX - 1
-    assert admission.name_of("a65") == OTHERS
-    assert admission.name_of("a0") == "a0"
-    assert admit(admission, "camera").turn.weight == 3, "what the operator names keeps its place"
-    admission.release(tickets[5])  # who rests gives its place away
-    again = admit(admission, "late")
-    assert (again.application, again.turn.application) == ("late", tickets[5].turn.application)
-    assert admission.name_of("a5") == OTHERS
-    for one in (*tickets[:5], *tickets[6:], again):
-        admission.release(one)
-    assert admission.in_flight == 1
+def test_an_application_has_one_number_for_all_models_that_share_a_server():
+    first = busy()
+    admit(first, "batch")
+    assert admit(first, "voice").turn.application == admit(busy(), "voice").turn.application
+
+
+def test_only_made_up_names_beyond_the_bound_share_a_queue_and_never_a_cache():
+    admission = Admission(queue_max_s=1000.0, waiting_max=2000, tenants=Tenants(b"", [("camera", 3)]))
+    claimed = [admit(admission, f"~a{number}") for number in range(APPLICATIONS_MAX + 2)]
+    assert [ticket.application for ticket in claimed[-3:]] == ["~a63", OTHERS, OTHERS]
+    proven = [admit(admission, f"a{number}") for number in range(1000)]
+    assert len({ticket.turn.application for ticket in proven}) == 1000
+    assert admit(admission, "~camera").turn.weight == 3
+    tickets = claimed + proven
+    for ticket in tickets:
+        admission.release(ticket)
+    tickets.append(admit(admission, "~late"))
+    assert tickets[-1].application == "~late"
+    assert len({ticket.turn.cache_salt for ticket in tickets}) == len(tickets)
+
+
+def test_an_application_that_fills_the_queue_at_all_priorities_keeps_no_other_out():
+    admission = Admission(queue_max_s=1000.0, waiting_max=64)
+    assert sum(fill(admission, "batch", priority) for priority in Priority) == 64
+    admit(admission, "voice")
+
+
+def test_the_long_texts_of_another_application_are_no_wait_while_a_runner_is_kept():
+    admission = busy()
+    admission.keeps_runners = True
+    for _ in range(8):
+        admission.admit(KEY, "batch", NORMAL, runners=4, left_s=9000, is_patient=True, service_us=600_000_000)
+    admit(admission, "voice", runners=4, left_s=1)
+    with pytest.raises(Busy):
+        admit(admission, "third", runners=4, left_s=1)
 
 
 def test_a_name_that_stands_for_the_rest_belongs_to_the_rest() -> None:
@@ -261,15 +284,12 @@ def test_varying_run_times_at_most_halve_the_wait_that_a_deadline_allows():
 
 
 def test_weights_change_while_requests_are_admitted() -> None:
-    admission = Admission(queue_max_s=60, waiting_max=1000, weights={"camera": 4})
-    names = ["camera", *(f"a{number}" for number in range(APPLICATIONS_MAX - 1))]
-    tickets = [admit(admission, name) for name in names]
-    admission.set_weights({"a0": 2, "till": 3})
-    assert [admit(admission, name).turn.weight for name in ("camera", "a0")] == [1, 2]
-    assert admit(admission, "till").application == OTHERS, "all places are in use"
-    for ticket in tickets:
-        admission.release(ticket)
-    assert admit(admission, "till").turn.weight == 3
+    tenants = Tenants(b"", [("camera", 4)])
+    admission = Admission(queue_max_s=60, waiting_max=1000, tenants=tenants)
+    assert [admit(admission, name).turn.weight for name in ("camera", "a0")] == [4, 1]
+    tenants.shares = {"a0": 2, "till": 3}
+    admission.follow_tenants()
+    assert [admit(admission, name).turn.weight for name in ("camera", "a0", "till")] == [1, 2, 3]
 
 
 def test_a_long_list_on_one_runner_does_not_get_short_requests_refused():

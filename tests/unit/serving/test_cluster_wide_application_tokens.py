@@ -14,7 +14,7 @@ SHOP = Scope("scope", "shop", (HASH,), ("infer:m", "read"), 500)
 
 def test_a_scope_lets_its_application_in_until_it_ends() -> None:
     found = valid_here([SHOP], "DE", ())
-    assert found == (ApplicationToken("shop", HASH, ("infer:m", "read"), 500.0),)
+    assert found == (ApplicationToken("shop", HASH, ("infer:m", "read"), 500.0, is_fleet=True),)
     assert valid_here([replace(SHOP, is_active=False)], "DE", ()) == ()
 
 

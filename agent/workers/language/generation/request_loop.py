@@ -216,7 +216,7 @@ class LanguageRequests:
         self._answers.append(one)
 
     def _join(self, one: _Answer) -> None:
-        owner = one.work.ring.turn.application
+        owner = int.from_bytes(one.work.ring.turn.cache_salt)
         one.sequences.append(self._generation.join(one.completion.start, owner))
 
     def _add_sequences(self, one: _Answer) -> None:

@@ -3,6 +3,8 @@
 import asyncio
 import time
 
+import pytest
+
 from agent.gateway.core.fair_places import FairPlaces
 from agent.serving.fair_queue import Priority, QueueTurn
 
@@ -50,3 +52,15 @@ async def test_nobody_has_to_make_up_for_having_used_idle_places() -> None:
         places.give_back(other, held[0])
     assert order[:4].count(one) in (2, 3)
     places.give_back(other, held[1])
+
+
+@pytest.mark.parametrize(("total", "is_shared", "taken"), [(4, True, 3), (16, True, 15), (1, True, 1), (4, False, 4)])
+async def test_several_priorities_do_not_take_the_place_that_is_kept_for_others(total, is_shared, taken):
+    places = FairPlaces(range(total))
+    turns = [QueueTurn(0, 1, priority, 1000, is_shared=is_shared) for priority in Priority] * total
+    tasks = [asyncio.create_task(places.take(turn, time.monotonic() + 60)) for turn in turns]
+    await asyncio.sleep(0)
+    assert sum(task.done() for task in tasks) == taken
+    for task in tasks:
+        task.cancel()
+    await asyncio.gather(*tasks, return_exceptions=True)

@@ -75,9 +75,9 @@ async def raw_site(keys: SiteKeys, accept, *, has_tls=True) -> AsyncIterator[Rem
         yield replace(REMOTE, site=keys.site, data_port=server.sockets[0].getsockname()[1])
 
 
-async def call(peers, remote, path="/", *, body=None, within_s=5.0, **options) -> PeerResponse:
+async def call(peers, remote, path="/", *, body=None, within_s=5.0, headers=(), **options) -> PeerResponse:
     method, deadline = "POST" if body else "GET", clock.monotonic_s() + within_s
-    return await peers.call(remote, method, path, headers={}, body=body, deadline=deadline, **options)
+    return await peers.call(remote, method, path, headers=dict(headers), body=body, deadline=deadline, **options)
 
 
 async def failure(peers: PeerClient) -> str:
@@ -236,6 +236,8 @@ async def test_long_requests_wait_for_no_connection_and_leave_some_to_others(key
         assert (await call(peers, remote, "/short", within_s=50.0)).status == 200
         with pytest.raises(NoFreeConnection, match=f"site rome is busy.*limits are {many} and 512"):
             await call(peers, remote, "/slow", is_long=True)
+        other_tenant = {peer_calls.TENANT_HEADER: "voice"}
+        assert (await call(peers, remote, "/short", headers=other_tenant, within_s=50.0, is_long=True)).status == 200
 
 
 async def test_a_site_whose_connections_are_all_in_use_is_busy_not_unreachable(keys, peers, monkeypatch) -> None:
@@ -244,6 +246,8 @@ async def test_a_site_whose_connections_are_all_in_use_is_busy_not_unreachable(k
         with pytest.raises(NoFreeConnection, match="site rome is busy; all 16 connections"):
             await call(peers, remote)
         monkeypatch.setattr(peer_calls, "CONNECT_TIMEOUT_S", 30.0)
+        other_tenant = {peer_calls.TENANT_HEADER: "voice"}
+        assert (await call(peers, remote, "/short", headers=other_tenant, within_s=20.0)).status == 200
 
 
 async def test_a_site_that_completes_no_connection_cannot_be_reached_by_many_requests(peers, monkeypatch) -> None:
@@ -258,7 +262,7 @@ async def test_a_site_that_completes_no_connection_cannot_be_reached_by_many_req
 async def test_long_requests_to_many_sites_do_not_fill_the_common_pool(peers) -> None:
     sites = [SiteId(number.to_bytes(32)) for number in range(peer_calls.CONNECTIONS_MAX)]
     with ExitStack() as stack:
-        pools = [stack.enter_context(peers._long_request(replace(REMOTE, site=one))) for one in sites]
+        pools = [stack.enter_context(peers._long_request(replace(REMOTE, site=one), 0)) for one in sites]
     assert 0 < pools.count(peers._pool) <= peer_calls.CONNECTIONS_MAX // 2
     assert not peers._long
 

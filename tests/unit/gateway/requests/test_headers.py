@@ -5,8 +5,9 @@ import json
 import pytest
 
 from agent.foundation.errors import UsageError
-from agent.gateway.requests.headers import PARSED_BYTES_MAX, application_of, limited_deadline, priority_of, timeout_of
+from agent.gateway.requests.headers import PARSED_BYTES_MAX, limited_deadline, priority_of, read_requester, timeout_of
 from agent.serving.fair_queue import Priority
+from agent.serving.tenants import Tenants
 from agent.serving.token_authentication import LOCAL
 
 
@@ -62,12 +63,14 @@ def test_a_length_that_is_none_is_refused() -> None:
 
 
 def test_who_needs_no_token_may_say_a_name() -> None:
-    assert application_of(LOCAL, {}) == LOCAL
-    assert application_of(LOCAL, {"Atoll-Application": "line-2"}) == "line-2"
-    assert application_of("by-token", {"Atoll-Application": "line-2"}) == "by-token"
+    tenants = Tenants(b"")
+    named = {"Atoll-Application": "line-2"}
+    assert read_requester(tenants, LOCAL, {"Atoll-Tenant": "by-token"}) == (LOCAL, "", LOCAL)
+    assert read_requester(tenants, LOCAL, named) == ("line-2", "", "~line-2")
+    assert read_requester(tenants, "by-token", named) == ("by-token",) * 3
     for wrong in ("", "site paris", "x" * 65, 'a"b'):
         with pytest.raises(UsageError, match="Atoll-Application is not a name"):
-            application_of(LOCAL, {"Atoll-Application": wrong})
+            read_requester(tenants, LOCAL, {"Atoll-Application": wrong})
 
 
 def test_a_timeout_ends_a_request_before_its_deadline_and_never_after() -> None:

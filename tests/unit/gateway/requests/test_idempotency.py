@@ -23,7 +23,14 @@ ANSWER = InferenceResponse(200, b"{}", None, "home", ran=RunStats(run_us=5))
 
 def asked(key: str = "k", body: bytes = b"{}", application: str = "local", left_s: float = 5) -> InferenceRequest:
     return InferenceRequest(
-        "r", RoutingRequest(MODEL, ()), None, body, time.monotonic() + left_s, application, idempotency_key=key
+        "r",
+        RoutingRequest(MODEL, ()),
+        None,
+        body,
+        time.monotonic() + left_s,
+        application,
+        idempotency_key=key,
+        tenant=application,
     )
 
 
@@ -195,3 +202,20 @@ async def test_each_answer_leaves_the_memory_after_ten_minutes_without_another_r
         await asyncio.sleep(151)
     with pytest.raises(KeySpent):
         await world.ask(asked("second"))
+
+
+@pytest.mark.parametrize("limit", ["ONCE_KEYS_MAX", "ANSWERS_BYTES_MAX"])
+async def test_many_keys_of_one_application_do_not_push_out_those_of_another(monkeypatch, limit):
+    monkeypatch.setattr(module, limit, 8)
+    world = World()
+    await world.ask(asked(application="voice"))
+    for number in range(20):
+        await world.ask(asked(str(number), application="batch"))
+    assert (await world.ask(asked(application="voice"))).is_replayed
+
+
+async def test_a_claimed_name_does_not_get_the_answer_of_a_revoked_token():
+    world = World()
+    await world.ask(asked(application="voice"))
+    with pytest.raises(KeyReused):
+        await world.ask(replace(asked(application="voice"), tenant="~voice"))

@@ -444,7 +444,7 @@ async def test_a_long_queue_is_joined_where_no_other_site_takes_the_request(stat
     state.workers = {0: worker(0, *[ANSWER] * 3)}
     occupy(state, 2)
     routing = read_routing(state, "m", None, {}, None)
-    asked = InferenceRequest("r", routing, None, b"{}", time.monotonic() + 30, "x")
+    asked = InferenceRequest("r", routing, None, b"{}", time.monotonic() + 30, tenant="x")
     inference = alone(state, Keys())
     with pytest.raises(Busy, match=r"the limit is 1\.\d\d s"):
         await inference.answer(replace(asked, deadline=time.monotonic() + 3.5))
@@ -460,7 +460,7 @@ async def test_a_site_that_can_answer_itself_asks_others_not_to_let_the_request_
     state.workers = {0: worker(0, ANSWER)}
     occupy(state, 1)
     routing = read_routing(state, "m", None, {}, None)
-    asked = InferenceRequest("r", routing, None, b"{}", time.monotonic() + 30, "x")
+    asked = InferenceRequest("r", routing, None, b"{}", time.monotonic() + 30, tenant="x")
     assert (await handler(state, members, Willing(), Keys()).answer(asked)).served_by == "home"
     assert members.answer.await_args.kwargs["headers"]["Atoll-Impatient"] == "true"
 

@@ -96,6 +96,7 @@ class Site:
             b"{}",
             time.monotonic() + left_s,
             application="camera",
+            tenant="camera",
             priority=Priority.HIGH,
             trace=Trace("a" * 32, "b" * 16, 1, ""),
             depth=depth,
@@ -149,7 +150,7 @@ async def test_a_call_runs_here_with_the_properties_of_its_request(site: Site) -
     ring = await site.det()
     assert bytes(site.slots.slot(ring.slot)[ring.offset :][: ring.body_bytes]) == b"{}tensor"
     assert (ring.key, ring.turn.priority, ring.deadline) == (DET, Priority.HIGH, request.deadline)
-    assert site.state.admission.name_of("camera") == "camera", "its share here, too"
+    assert ring.turn.cache_salt == site.state.tenants.make_salt("camera")
     site.answer_det(ring, b"{}found")
     assert await site.code.called() == (200, b"{}found")
     site.code.answer(request, b"text")
