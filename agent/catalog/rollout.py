@@ -16,8 +16,9 @@ restart or late message can stop a rollout but not start one. A site that restar
 version and goes on (``catalog/rollout_observation.py``), or passes if the rollout has ended meanwhile.
 
 No site passes until each condition that the user has set was measured at some site, so one site that has passed is
-evidence for all. Until then a site is *held*. If it cannot measure accuracy, it stays out of the waves with the
-previous version. If the sites on trial get too few requests, one *volunteer* with enough begins before its wave.
+evidence for all, unless its release is older than this rule. Until then a site is *held*. If it cannot measure
+accuracy, it stays out of the waves with the previous version. If the sites on trial get too few requests, one
+*volunteer* with enough begins before its wave.
 
 Availability affects only the progress of a rollout, never which sites may hold a model
 (``catalog/deployment_site_matching.py``).
@@ -45,7 +46,7 @@ from agent.catalog.rollout_observation import NO_OBSERVATION, Observation, Obser
 from agent.foundation.database_write_requests import Put
 from agent.foundation.ids import SiteId
 from agent.foundation.state_machine_interface import NEVER
-from agent.wire.catalog_documents import Body, Deployment, Rollout
+from agent.wire.catalog_documents import Deployment, Rollout
 from agent.wire.membership_records import Comparison, Condition, Gate, RolloutProgress, Stage
 from agent.wire.messagepack_codec import pack
 
@@ -92,6 +93,8 @@ class RolloutPeer:
     draining sites (away)."""
     trial: RolloutProgress | None = None
     """Its reported state; None: waiting."""
+    is_older: bool = False
+    """Its release passes a change whether or not the conditions were measured."""
 
     @property
     def stage(self) -> Stage:
@@ -171,17 +174,6 @@ def continued(wanted: Deployment, present: Deployment | None, established: str, 
     if not previous:
         attempt = 0
     return replace(wanted, rollout=replace(wanted.rollout, previous=previous, attempt=attempt, waived=waived))
-
-
-def find_unproven(former: list[Body], present: Body) -> list[Body]:
-    """Return the deployments of versions that have failed or waited since the last one that has passed."""
-    if not (isinstance(present, Deployment) and present.rollout and is_rollout(present)):
-        return []
-    established = present.rollout.previous
-    deployments = [body for body in former if isinstance(body, Deployment)]
-    if not any(deployment.version == established for deployment in deployments):
-        return []
-    return [deployment for deployment in deployments if deployment.version not in (established, present.version)]
 
 
 def at_once(former: Deployment) -> Deployment:
@@ -267,6 +259,11 @@ class SiteRollout:
     """When it stops waiting for slow sites (monotonic); ``NEVER`` if it waits for something else, or for too many."""
     comparison: Comparison = field(default=Comparison.NONE, init=False)
     """Set by the owner, and reported with the stage."""
+    all_heard_at: float = field(default=0.0, init=False)
+    """Set by the owner: by then, the sites that are unable to take part have said so."""
+    was_unable: bool = field(default=False, init=False)
+    """Set by the owner: this site knew of the rollout before its restart, and stayed out of the waves."""
+    _came_after_end: bool = field(default=False, init=False)
     _deadlines: dict[int, tuple[int, float]] = field(default_factory=dict, init=False)
     """For each wave that was waited for: the most sites that had passed, and since when."""
     _reported: RequestCounts = field(default=NO_COUNTS, init=False)
@@ -310,6 +307,8 @@ class SiteRollout:
         """
         before = self.state
         self._measure(here, now)
+        if before.stage is Stage.WAITING and not self.was_unable and _has_ended(peers):
+            self._came_after_end |= not any(peer.is_held for peer in peers.values())
         self._missing = NO_CONDITIONS if here.has_passed_elsewhere else self._find_missing(terms, peers)
         self.why_waiting = self.why_held = ""
         self._wake_at = self.waits_until = NEVER
@@ -350,10 +349,12 @@ class SiteRollout:
             is_held=bool(self.why_held),
             is_volunteer=self._offered_at != NEVER and state.stage in (*_UNFINISHED, Stage.PASSED),
         )
-        if state.stage in (Stage.ENDED, Stage.UNABLE, Stage.STOPPED):
+        if state.stage is Stage.UNABLE:
             return trial
-        is_final = state.stage in FAILED_HERE  # numbers that change no more need no rounding
-        counts = state.counts if is_final else self._reported
+        is_final = state.stage in (*GONE_BACK, Stage.ENDED)  # numbers that change no more need no rounding
+        counts = self.observer.counts if is_final else self._reported
+        if state.stage in FAILED_HERE:
+            counts = state.counts
         requests, errors, p99_ms = (
             min(round(one), REPORTED_MAX) if is_final else rounded(one)
             for one in (counts.requests, counts.errors, counts.p99_ms)
@@ -410,13 +411,24 @@ class SiteRollout:
     def _next_before_start(
         self, terms: Rollout, peers: Mapping[SiteId, RolloutPeer], here: LocalVersion, now: float
     ) -> RolloutState:
-        why = self._why_not_yet(terms, peers, now)
+        why = self._why_not_yet(terms, peers, now) or self._why_wave_is_uncertain(terms, peers, now)
         if why and not self._volunteer(terms, peers, here, now):
             self.why_waiting = why
             return RolloutState(Stage.WAITING)
         if any(map(_stands_aside, peers.values())):
             self._offered_at = now
         return RolloutState(Stage.TRYING)
+
+    def _why_wave_is_uncertain(self, terms: Rollout, peers: Mapping[SiteId, RolloutPeer], now: float) -> str:
+        """The first wave shrinks with each site that turns out to be unable, so only its first site begins at once."""
+        if now >= self.all_heard_at or any(peer.stage in GONE_ON for peer in peers.values()):
+            return ""
+        able = [site for site, peer in peers.items() if peer.stage is not Stage.UNABLE]
+        planned = waves(terms, self.version, [self.me, *able])
+        if len(planned) == 1 or planned[0][0] == self.me:
+            return ""
+        self._wake_at = min(self._wake_at, self.all_heard_at)
+        return "it learns which other sites can take the version"
 
     def _volunteer(self, terms: Rollout, peers: Mapping[SiteId, RolloutPeer], here: LocalVersion, now: float) -> bool:
         """Offer to measure what the held sites have too few requests for; returns whether this site is to begin."""
@@ -447,7 +459,7 @@ class SiteRollout:
         missing = find_required(terms, self.DEFAULT_RATIO) & ~self._measured
         if not missing or terms.waived == self.id or self.state.stage in GONE_ON:
             return NO_CONDITIONS
-        if any(peer.stage in GONE_ON for peer in peers.values()):
+        if self._came_after_end or any(peer.stage in GONE_ON and not peer.is_older for peer in peers.values()):
             return NO_CONDITIONS
         return missing & ~find_passed(_trials(peers))
 
@@ -666,7 +678,7 @@ class SiteRollout:
             names = ", ".join(peer.name for peer in before[:NAMES_SHOWN])
             return f"nobody of wave {number} is alive: {names}"
         answered = sum(p.trial.requests for p in before if p.trial is not None)
-        # A site that has ended reports no numbers.
+        # Before 0.5, a site that has ended reports no numbers.
         is_over = any(peer.stage is Stage.ENDED for wave in planned for peer in wave)
         if answered < terms.requests_min and not is_over and terms.waived != self.id:
             return f"wave {number} has answered {answered} requests of {terms.requests_min}"
@@ -691,7 +703,7 @@ def find_held(sites: Collection[RolloutPeer]) -> list[RolloutPeer]:
     held = [site for site in sites if site.is_held and site.presence != "away"]
     if on_trial := [site for site in held if not _stands_aside(site)]:
         return on_trial
-    return [] if any(map(_is_awaited, sites)) else held
+    return [] if any(_is_awaited(site) and not site.is_older for site in sites) else held
 
 
 def _has_begun_in_turn(peer: RolloutPeer) -> bool:

@@ -4,6 +4,7 @@
 """
 
 from collections.abc import Iterable, Sequence
+from dataclasses import replace
 
 from agent.catalog.rollout_gates import ERRORS_OF_MIN, P99_OF_MIN, RequestCounts
 from agent.foundation.check_result import CheckResult
@@ -63,6 +64,18 @@ def find_measured(tried: RequestCounts, former: RequestCounts) -> Condition:
     if tried.p99_ms and former.p99_ms:
         measured |= Condition.LATENCY_RATIO
     return measured
+
+
+def infer_measured(trial: RolloutProgress) -> RolloutProgress:
+    """Complete the report of a site before 0.5 with the conditions that its numbers prove to be measured."""
+    if trial.stage in _FAILED_HERE:
+        return trial
+    measured = NO_CONDITIONS
+    if trial.requests >= ERRORS_OF_MIN:
+        measured |= Condition.ERRORS
+    if trial.p99_ms or trial.requests >= P99_OF_MIN:
+        measured |= Condition.LATENCY
+    return replace(trial, measured=int(measured))
 
 
 def find_passed(trials: Iterable[RolloutProgress]) -> Condition:

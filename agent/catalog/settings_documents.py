@@ -102,7 +102,7 @@ def precedence(body: FleetSettings) -> tuple[int, bool, str]:
 def attempt_id(body: FleetSettings) -> bytes:
     """Return an 8-byte id of one attempt to roll out a change; pausing it or changing its gates keeps the id."""
     terms = Rollout(attempt=body.rollout.attempt, waves=())
-    named = replace(body, rollout=terms, healthy_s=HEALTHY_S)
+    named = replace(body, rollout=terms, healthy_s=HEALTHY_S, replaces_unproven=False)
     return hashlib.sha256(b"atoll settings\0" + pack(named)).digest()[:8]
 
 

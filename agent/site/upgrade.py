@@ -31,6 +31,7 @@ from agent.site.restored_state import Program
 from agent.site.site_events_and_effects import Noted, OrderInstaller, Persist, ReportHealth, SiteEffect
 from agent.site.transfer_hours import TransferHours
 from agent.upgrades.maintenance_windows import ALWAYS, MaintenanceWindows
+from agent.upgrades.model_requests import RequestsByModel
 from agent.upgrades.release_rollout import (
     ANNOUNCED_S,
     BASELINE_S_MAX,
@@ -80,6 +81,8 @@ class UpgradeState:
     counts: RequestCounts = omitted(NO_COUNTS)
     """Requests to all models before."""
     observation: Observation = omitted(NO_OBSERVATION)
+    failing: Annotated[tuple[str, ...], AtMost(INVENTORY_MAX)] = omitted(())
+    """The models that were failing before, whose requests do not count."""
 
 
 class SiteUpgrade:
@@ -273,7 +276,6 @@ class SiteUpgrade:
 
     def _here(self, part: ReleasePart, release: Release, now: float) -> LocalVersion:
         """The state of the release at this site."""
-        counts = self._site_blobs.rollouts.all_counts()
         is_done = (self._program.version == release.version) != release.is_withdrawn
         is_exempt = release.is_withdrawn or (is_done and part.state.stage is not Stage.TRYING)
         part.follow_windows(ALWAYS if is_exempt else self._windows(), release.rollout, self._wall_s(now), now)
@@ -284,6 +286,9 @@ class SiteUpgrade:
         if is_done:
             why = self._why_unhealthy()
             part.is_up = not why
+            requests = self._site_blobs.rollouts.requests_by_model()
+            part.failed_models = requests.name_failed(RequestsByModel(), self._stored.failing)
+            counts = requests.add_up(self._stored.failing)
             return LocalVersion("loading" if why else "ready", why, counts, self._stored.counts)
         journal = self._journal
         if journal is not None and journal.attempt == part.id and journal.is_settled:
@@ -370,8 +375,11 @@ class SiteUpgrade:
         memory = replace(self._stored, attempt=part.id, stage=state.stage, gate=state.gate, reason=state.reason)
         if state.stage is Stage.TRYING and before.stage is not Stage.TRYING:
             met = sum(member.state == "alive" for member in self._swim.members().values())
-            counts = self._site_blobs.rollouts.all_counts()
-            memory = replace(memory, served=tuple(sorted(self._ready())), met=met, counts=counts)
+            requests = self._site_blobs.rollouts.requests_by_model()
+            counts = requests.add_up(requests.failing)
+            memory = replace(
+                memory, served=tuple(sorted(self._ready())), met=met, counts=counts, failing=requests.failing
+            )
         self._store(memory, part)
         why = f": {state.reason}" if state.reason else ""
         text = f"upgrade to {part.version}: this site is {state.stage.name.lower()}{why}"

@@ -90,6 +90,8 @@ class ReleasePart(SiteRollout):
     """Whether the site has restarted with the version and serves again."""
     held_back = ""
     """Why it must not restart now."""
+    failed_models = ""
+    """Names the models whose requests have failed with the change."""
     has_turn = False
     """Whether its wave has begun."""
     closed_until: ClosedUntil | None = None
@@ -153,7 +155,13 @@ class ReleasePart(SiteRollout):
             return Gate.NONE, ""
         if here.state in ("refused", "crashed") or not self._judges_requests:
             return super()._gate(terms, here)
-        return evaluate_gates(limits(terms, self.counts, here.former), self.counts, here.former)
+        relaxed = limits(terms, self.counts, here.former)
+        gate, reason = evaluate_gates(relaxed, self.counts, here.former)
+        if gate is Gate.ERRORS and relaxed.error_rate_max != terms.error_rate_max:
+            reason += f", which is {terms.error_rate_max:.2%} more than failed before"
+        if gate is Gate.ERRORS and self.failed_models:
+            reason += f"; most errors are of {self.failed_models}"
+        return gate, reason
 
 
 def limits(terms: Rollout, tried: RequestCounts, former: RequestCounts) -> Rollout:

@@ -24,7 +24,6 @@ from agent.catalog.rollout import (
     has_ended_at_most,
     waves,
 )
-from agent.catalog.rollout_gates import NO_COUNTS, RequestCounts
 from agent.catalog.rollout_observation import NO_OBSERVATION
 from agent.catalog.settings_documents import attempt_id, selects_labels, selects_place
 from agent.foundation.ids import SiteId
@@ -33,6 +32,7 @@ from agent.identity.certificates import Identity
 from agent.identity.claims import Claims
 from agent.membership.member import Member
 from agent.upgrades.maintenance_windows import ALWAYS, MaintenanceWindows
+from agent.upgrades.model_requests import RequestsByModel
 from agent.upgrades.release_rollout import (
     ANNOUNCED_S,
     BASELINE_S_MAX,
@@ -94,7 +94,7 @@ class Health:
     """
     models: Mapping[bytes, str] = field(default_factory=dict)
     """Why each model that it is to serve is not ready; empty if it is."""
-    counts: RequestCounts = NO_COUNTS
+    requests: RequestsByModel = field(default_factory=RequestsByModel)
     is_known: bool = True
     """False while it starts, or does not run with the settings in effect yet."""
 
@@ -138,6 +138,7 @@ class _Attempt:
     known_at: float
     overtaking: Overtaking = field(default_factory=Overtaking)
     unhealthy_s: float = 0.0
+    requests_before: RequestsByModel = field(default_factory=RequestsByModel)
     awaits_reports: bool = False
     """Whether a site that may take part has not said so yet."""
 
@@ -382,7 +383,10 @@ class SettingsRollouts:
         part.has_turn = False
         if part.step(terms, peers, LocalVersion("absent"), now) and part.serves_new:
             health = view.health
-            baseline = Baseline(tuple(health.problems), _ready(health), _met(view), health.counts)
+            attempt.requests_before = health.requests
+            failing = health.requests.failing
+            counts = health.requests.add_up(failing)
+            baseline = Baseline(tuple(health.problems), _ready(health), _met(view), counts, failing)
             is_alone = change.is_aside or has_ended_at_most(peers.values())
             trial = Trial(change.body.name, change.id, change.target, baseline, is_alone)
             self.state, self.why_unhealthy = replace(self.state, trial=trial), _NOT_YET
@@ -428,7 +432,9 @@ class SettingsRollouts:
         if attempt.unhealthy_s >= change.body.healthy_s:
             return LocalVersion("refused", why)
         state: Literal["loading", "ready"] = "loading" if why else "ready"
-        return LocalVersion(state, why, view.health.counts, trial.baseline.counts)
+        requests = view.health.requests
+        attempt.part.failed_models = requests.name_failed(attempt.requests_before, trial.baseline.failing)
+        return LocalVersion(state, why, requests.add_up(trial.baseline.failing), trial.baseline.counts)
 
 
 def _is_for_me(body: FleetSettings, view: SiteView) -> bool:
@@ -466,7 +472,8 @@ def peers_of(body: FleetSettings, view: SiteView, *, is_new: bool) -> dict[SiteI
         presence: Literal["alive", "suspect", "away"] = "suspect" if is_awaited else "away"
         if member.state == "alive" and member.record.status == "alive":
             presence = "alive"
-        found[site] = RolloutPeer(site, identity.claims.name, presence, trial)
+        is_older = not supports(member.record, Capability.MEASURED_CONDITIONS)
+        found[site] = RolloutPeer(site, identity.claims.name, presence, trial, is_older)
     return found
 
 

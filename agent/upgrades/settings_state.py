@@ -65,6 +65,8 @@ class Baseline:
     served: tuple[bytes, ...] = ()
     met: int = 0
     counts: RequestCounts = NO_COUNTS
+    failing: tuple[str, ...] = omitted(())
+    """The models whose requests count neither here nor against the change."""
 
 
 @dataclass(frozen=True, slots=True)

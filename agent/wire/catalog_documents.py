@@ -250,6 +250,8 @@ class Deployment(Body):
     """None: all sites change at once."""
     power_free_w_min: Annotated[float, Range(0.0, 1e6)] = omitted(0.0)
     """Only on sites with at least this much free power, watts; 0: no limit."""
+    replaces_unproven: bool = omitted(False, compare=False)
+    """The version before this one had not passed its rollout (``catalog/rollout_history.py``)."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -666,6 +668,8 @@ class FleetSettings(Body):
     """For how long in total a site that tries the settings may be cut off or unhealthy before it takes them back."""
     is_active: bool = True
     """False withdraws them, also in waves; documents are never deleted."""
+    replaces_unproven: bool = omitted(False, compare=False)
+    """The settings before these had failed, or waited for a measurement (``catalog/rollout_history.py``)."""
 
 
 @dataclass(frozen=True, slots=True)

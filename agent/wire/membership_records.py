@@ -160,7 +160,7 @@ class RolloutProgress:
     """``catalog.rollout.rollout_id``."""
     stage: Stage
     requests: Annotated[int, Range(0, 2**32 - 1)] = omitted(0)
-    """Requests to the new version here since the start; rounded down to a power of two unless it has failed."""
+    """Requests to the new version here since the start; rounded down to a power of two until its rollout is over."""
     errors: Annotated[int, Range(0, 2**32 - 1)] = omitted(0)
     p99_ms: Annotated[int, Range(0, 2**32 - 1)] = omitted(0)
     """0: too few requests."""

@@ -67,9 +67,9 @@ class AtMost:
 _ANY = Range(-math.inf, math.inf)
 
 
-def omitted(default: Any) -> Any:
+def omitted(default: Any, *, compare: bool = True) -> Any:
     """A trailing field that is only sent if it differs from ``default``."""
-    return field(default=default, metadata={"is_omitted": True})
+    return field(default=default, compare=compare, metadata={"is_omitted": True})
 
 
 def pack(message: object) -> bytes:

@@ -268,6 +268,8 @@ class ModelRequests(TypedDict):
     """Figures by ``MODEL:VERSION``."""
 
     models: Json
+    timed: NotRequired[dict[str, int]]
+    """If a model is named: each version's requests since the agent started. Not sent before 0.5."""
 
 
 class SiteDownloads(TypedDict):

@@ -12,15 +12,16 @@ from typing import Any
 
 from agent.catalog.immutable_versions import content_differs
 from agent.catalog.pruning import Pruning
-from agent.catalog.rollout import at_once, find_unproven, is_rollout
+from agent.catalog.rollout import at_once, is_rollout
 from agent.catalog.rollout import continued as continue_deployment
+from agent.catalog.rollout_history import find_unproven, is_same_change
 from agent.catalog.settings_documents import continued, with_attempt, with_waiver
 from agent.catalog.toml_format import DOCUMENTS_PER_FILE_MAX, changes, read_named, table_of, write
 from agent.cli.models.prune import confirm_pruning, plan_pruning
 from agent.cli.models.push_documents import blobs_in
 from agent.cli.models.removal_confirmation import confirm_losses
 from agent.cli.models.retire import find_version
-from agent.cli.models.rollout import continue_rollouts
+from agent.cli.models.rollout import continue_rollouts, note_outcome
 from agent.cli.models.stream_checks import check_streams
 from agent.cli.models.unmeasured_conditions import warn_of_unmeasured
 from agent.cli.shared.catalog_document_submission import load_signer, submit_bodies, submit_packed, unpack_body
@@ -66,7 +67,8 @@ def apply(args: argparse.Namespace) -> int:
     pruning = plan_pruning(client, args, name, wanted, present)
     wanted = trained | wanted
     differing = {key: body for key, body in wanted.items() if present.get(key) != body}
-    bodies = sorted((differing | pruning.pruned).values(), key=_submit_order)
+    bodies = [note_outcome(client, body, present.get(key)) for key, body in (differing | pruning.pruned).items()]
+    bodies.sort(key=_submit_order)
     check_streams(client, bodies)
     if bodies or pruning.records:
         signer = load_signer(args)
@@ -199,7 +201,10 @@ def rollback(args: argparse.Namespace) -> int:
         )
     # Scripts roll back with this command in an emergency: it must never wait for a person.
     confirm_losses(client, args, [found], is_needed=False)
-    if found != (changed := _to_sign_again(found, present)):
+    _warn_if_unproven(found, [body for _, body in documents])
+    restored = _to_sign_again(found, present)
+    changed = note_outcome(client, restored, present)
+    if restored != found or changed is not restored:
         found = changed
         submit_bodies(client, load_signer(args), [found])
     else:
@@ -214,17 +219,30 @@ def rollback(args: argparse.Namespace) -> int:
 
 
 def _previous(documents: list[tuple[dict[str, Any], Body]]) -> tuple[dict[str, Any], Body]:
-    """The version that a rollback restores; the present one for settings that have never had other values."""
+    """The version that a rollback restores; the present one if no other has passed."""
     (row, present), *former = documents
-    unproven = find_unproven([body for _, body in former], present)
+    unproven = find_unproven([body for _, body in documents])
+    has_skipped = False
     for former_row, body in former:
-        if not (_are_same_settings(body, present) or _is_same_rollout(body, present) or body in unproven):
+        has_skipped |= body in unproven
+        is_restored = has_skipped and _is_restored(body, present)
+        if not (
+            _are_same_settings(body, present) or _is_same_rollout(body, present) or body in unproven or is_restored
+        ):
             return former_row, body
     if isinstance(present, FleetSettings):
         _warn_of_settings(
-            row["name"], "this site knows no earlier values; to withdraw it, apply it with is_active = false"
+            row["name"],
+            "this site knows no earlier values that have passed; to withdraw it, apply it with is_active = false",
         )
+    elif has_skipped:
+        print("atoll: WARNING: this site knows no other version that has passed its rollout", file=sys.stderr)
     return row, present
+
+
+def _is_restored(former: Body, present: Body) -> bool:
+    """Whether the deployment has already gone back to this version, so that a further rollback goes beyond it."""
+    return isinstance(former, Deployment) and is_same_change(former, present)
 
 
 def _are_same_settings(former: Body, present: Body) -> bool:
@@ -463,6 +481,11 @@ def _warn_of_unmatched_sites(client: AdminClient, bodies: Iterable[Body]) -> Non
         for row in client.get("/1/settings/rollouts", warnings="1")["documents"]:
             for warning in row["warnings"] if row["name"] in names else ():
                 _warn_of_settings(row["name"], warning)
+
+
+def _warn_if_unproven(body: Body, history: list[Body]) -> None:
+    if body in find_unproven(history):
+        print("atoll: WARNING: that version has never passed its rollout", file=sys.stderr)
 
 
 def _warn_if_paused(body: Body) -> None:

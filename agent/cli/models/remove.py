@@ -6,10 +6,12 @@ from collections.abc import Iterator
 from dataclasses import replace
 from typing import Any
 
-from agent.catalog.rollout import at_once, find_unproven
+from agent.catalog.rollout import at_once
+from agent.catalog.rollout_history import find_unproven
 from agent.cli.models.push import POLL_S
 from agent.cli.models.removal_confirmation import confirm, plan_changes
 from agent.cli.models.retire import find_version, refuse_if_deployed
+from agent.cli.models.rollout import note_outcome
 from agent.cli.shared.catalog_document_submission import find_bodies, find_body, load_signer, submit_bodies, unpack_body
 from agent.cli.shared.client import AdminClient
 from agent.cli.shared.config_lookup import admin_client
@@ -31,7 +33,7 @@ def remove(args: argparse.Namespace) -> int:
     deployment = find_body(client, Deployment, "deployment", name)
     if deployment is not None and deployment.is_active and deployment.version == number:
         former = next(_former(client, deployment, rows, number), None)
-        changed.append(replace(deployment, is_active=False) if former is None else former)
+        changed.append(note_outcome(client, former or replace(deployment, is_active=False), deployment))
         successor = "" if former is None else former.version
     elif not any(row["deployed"] and row["version"] == number for row in rows):
         refuse_if_deployed(client, name, number)  # it may be what serves until a rollout has ended
@@ -76,7 +78,7 @@ def _former(client: AdminClient, present: Deployment, rows: list[dict[str, Any]]
     retired = {one.version for one in versions if one.name == present.model and one.is_retired}
     history = client.get("/1/documents/history", kind="deployment", name=present.model)["history"]
     bodies = [unpack_body(row["body"]) for row in history[1:]]
-    unproven = find_unproven(bodies, present)
+    unproven = find_unproven([present, *bodies])
     for body in sorted(bodies, key=unproven.__contains__):
         if isinstance(body, Deployment) and body.is_active and body.version in known - retired:
             yield at_once(body)

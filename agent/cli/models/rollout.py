@@ -6,16 +6,18 @@ from collections.abc import Mapping
 from dataclasses import replace
 from typing import Any
 
-from agent.catalog.rollout import continued, with_waiver
+from agent.catalog.rollout import continued, is_rollout, with_waiver
+from agent.catalog.rollout_conditions import find_required
+from agent.catalog.rollout_history import is_revert, is_same_change
 from agent.cli.models.unmeasured_conditions import list_first_versions
-from agent.cli.shared.catalog_document_submission import find_body, load_signer, submit_bodies
+from agent.cli.shared.catalog_document_submission import find_body, load_signer, submit_bodies, unpack_body
 from agent.cli.shared.client import AdminClient
 from agent.cli.shared.config_lookup import admin_client
 from agent.cli.shared.output import ROWS_MAX, abridged, clean, print_json, span
 from agent.cli.shared.wave_tables import LATE_SHOWN_MAX, describe_check, print_checks, print_hold_hint, print_progress
 from agent.foundation.errors import NotFound, UsageError
 from agent.foundation.fleet_answers import merge_unanswered
-from agent.wire.catalog_documents import ATTEMPT_BITS, Body, Deployment, Key, Rollout
+from agent.wire.catalog_documents import ATTEMPT_BITS, Body, Deployment, FleetSettings, Key, Rollout
 
 
 def status(args: argparse.Namespace) -> int:
@@ -57,9 +59,39 @@ def continue_rollouts(client: AdminClient, wanted: Mapping[Key, Body], present: 
             former = present.get(key)
             former = former if isinstance(former, Deployment) else None
             established = _established(client, former)
+            unmarked = replace(body, replaces_unproven=False)  # a push copies the present document
             number = secrets.randbits(ATTEMPT_BITS)
-            found[key] = continued(body, former, established, number)
+            found[key] = _waive_revert(client, continued(unmarked, former, established, number))
     return found
+
+
+def _waive_revert(client: AdminClient, wanted: Deployment) -> Deployment:
+    """A return to an earlier version keeps its waves, but must not leave a bad one serving for lack of measurements."""
+    if not (wanted.rollout and is_rollout(wanted) and find_required(wanted.rollout)):
+        return wanted
+    rows = client.get("/1/documents/history", kind="deployment", name=wanted.model)["history"]
+    if is_revert([unpack_body(row["body"]) for row in rows], wanted.version):
+        return with_waiver(wanted, wanted.version, wanted.rollout.previous)
+    return wanted
+
+
+def note_outcome(client: AdminClient, wanted: Body, present: Body | None) -> Body:
+    """Record in a new document whether the one that it replaces has passed, which the sites then forget."""
+    if not isinstance(wanted, Deployment | FleetSettings) or present is None or is_same_change(present, wanted):
+        return wanted
+    is_unproven = _is_unproven(client, present)
+    if is_unproven == wanted.replaces_unproven:
+        return wanted
+    return replace(wanted, replaces_unproven=is_unproven)
+
+
+def _is_unproven(client: AdminClient, present: Body) -> bool:
+    if isinstance(present, FleetSettings):
+        rows = client.get("/1/settings/rollouts", name=present.name)["documents"]
+        return any(row["is_stopped"] or row.get("is_held") for row in rows)
+    if isinstance(present, Deployment) and present.rollout and is_rollout(present):
+        return _established(client, present) == present.rollout.previous
+    return False
 
 
 def _established(client: AdminClient, present: Deployment | None) -> str:
@@ -128,13 +160,7 @@ def _print_rollout(row: Mapping[str, Any]) -> None:
     print_progress(
         row,
         ("stage", "requests", "errors", "p99", "failed condition"),
-        lambda site: (
-            site["stage"],
-            f"{site['requests']}",
-            f"{site['errors']}",
-            f"{site['p99_ms']} ms" if site["p99_ms"] else "-",
-            site["gate"] or "-",
-        ),
+        lambda site: (site["stage"], *_format_counts(site), site["gate"] or "-"),
     )
     names_by_reason: dict[str, list[str]] = {}
     for site in (site for wave in row["waves"] for site in wave if site.get("reason")):
@@ -144,6 +170,16 @@ def _print_rollout(row: Mapping[str, Any]) -> None:
     if any(site["stage"] == "withheld" for wave in row["waves"] for site in wave):
         print("  withheld: that site does not answer, or this one is outside the residency of its samples")
     print_hold_hint(row, f"atoll rollout resume {clean(row['model'])}")
+
+
+def _format_counts(site: Mapping[str, Any]) -> tuple[str, str, str]:
+    """Return requests, errors and p99. Other sites round them down until their rollout is over."""
+    is_other = site["presence"] != "this site"
+    if is_other and not site["requests"] and site["stage"] in ("ended", "stopped"):
+        return "-", "-", "-"  # releases before 0.5 no longer report them
+    more = "+" if is_other and site["stage"] in ("trying", "passed") else ""
+    requests, errors = (f"{site[key]}{more}" if site[key] else "0" for key in ("requests", "errors"))
+    return requests, errors, f"{site['p99_ms']}{more} ms" if site["p99_ms"] else "-"
 
 
 def _conditions(row: Mapping[str, Any]) -> str:

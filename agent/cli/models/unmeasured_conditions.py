@@ -4,12 +4,14 @@ import sys
 from collections.abc import Iterable, Iterator, Mapping
 from typing import Any
 
+from agent.catalog.rollout import rollout_id
 from agent.catalog.rollout_conditions import KEYS, describe_needs, find_required
+from agent.catalog.rollout_gates import P99_OF_MIN
 from agent.cli.shared.client import AdminClient
 from agent.cli.shared.output import abridged, clean
 from agent.foundation.check_result import CheckResult
 from agent.foundation.errors import AtollError, NotFound
-from agent.wire.catalog_documents import RESTART_P99_RATIO_MAX, Body, Deployment, FleetSettings
+from agent.wire.catalog_documents import RESTART_P99_RATIO_MAX, Body, Deployment, FleetSettings, Rollout
 from agent.wire.membership_records import Condition
 
 NAMES_SHOWN_MAX = 5
@@ -27,15 +29,40 @@ def _list_warnings(client: AdminClient, body: Body) -> Iterator[str]:
         if required := find_required(body.rollout, RESTART_P99_RATIO_MAX):
             yield f"settings.{body.name} passes only when a site has measured {describe_needs(required)}"
     elif isinstance(body, Deployment) and body.is_active and body.rollout:
-        required = find_required(body.rollout)
-        if by_requests := required & ~Condition.ACCURACY:
-            yield f"a new version of {body.model} passes only when a site has measured {describe_needs(by_requests)}"
-        if Condition.ACCURACY in required:
-            try:
-                for survey in _survey(client, model=body.model):
-                    yield from describe_survey(survey)
-            except AtollError as error:  # the documents are published, so the command has not failed
-                yield f"it is not known which sites can measure the accuracy of {body.model}: {error.what}"
+        try:
+            yield from _list_model_warnings(client, body, body.rollout)
+        except AtollError as error:  # the documents are published, so the command has not failed
+            yield f"it is not known which sites can measure the conditions of {body.model}: {error.what}"
+
+
+def _list_model_warnings(client: AdminClient, body: Deployment, terms: Rollout) -> Iterator[str]:
+    required = find_required(terms)
+    if required and terms.waived == rollout_id(body):
+        yield f"{body.model}:{body.version} may pass unmeasured: it has served before, or an admin has allowed that"
+        return
+    if by_requests := required & ~Condition.ACCURACY:
+        yield f"a new version of {body.model} passes only when a site has measured {describe_needs(by_requests)}"
+    if Condition.ACCURACY in required:
+        for survey in _survey(client, model=body.model):
+            yield from describe_survey(survey)
+    if Condition.LATENCY_RATIO in required:
+        yield from _check_baseline(client, body)
+
+
+def _check_baseline(client: AdminClient, body: Deployment) -> Iterator[str]:
+    """A site that has switched sends the previous version no more requests, so it must have had enough before."""
+    rows = client.get("/1/rollouts", model=body.model)["rollouts"]
+    served = rows[0]["established"] if rows else body.version
+    baseline = client.get("/1/rollouts/baseline", model=body.model, version=served)
+    if baseline["requests"] >= P99_OF_MIN:
+        return
+    sites = "no site" if baseline["is_complete"] else "no site that has answered"
+    waiting = "the next version" if served == body.version else f"version {body.version}"
+    yield (
+        f"WARNING: {sites} can measure p99_ratio_max yet: until a few seconds ago, {body.model}:{served} had at most"
+        f" {baseline['requests']} of the {P99_OF_MIN} requests that it needs at one site"
+    )
+    yield f"without them, {waiting} waits for `atoll rollout resume {body.model} --unmeasured`"
 
 
 def describe_survey(survey: Mapping[str, Any]) -> Iterator[str]:
@@ -52,7 +79,7 @@ def describe_survey(survey: Mapping[str, Any]) -> Iterator[str]:
         for group in survey["unanswered"]:
             if group["reason"] == "too_old":
                 older = abridged(group["sites"], NAMES_SHOWN_MAX)
-                yield f"sites before release 0.5 do not wait, and when one has passed, all others follow: {older}"
+                yield f"sites before release 0.5 take it without waiting, and their tests do not count: {older}"
     if not survey["has_waves"] and _judge(survey)["result"] is CheckResult.NOT_MEASURED:
         yield f"{model}:{survey['version']} has no previous version to keep, so it serves even if it is not measured"
 

@@ -53,12 +53,12 @@ class SiteHealth:
         models = {
             key: ""
             if item.stage == "ready"
-            else f"{item.version.name}:{item.version.version} is {item.stage} {item.reason}"
+            else f"{item.version.name}:{item.version.version} is {item.stage}: {item.reason}".removesuffix(": ")
             for key, item in site.site_models.items.items()
             # A change may mean to forbid code, or to remove an upstream.
             if not (item.is_forbidden or item.unable)
         }
         # A site that does not become ready must still take the change that repairs it.
         is_starting = bool(lifecycle.why_not_ready) and now < lifecycle.started_at + START_S_MAX
-        counts = site.site_blobs.rollouts.all_counts()
-        return Health(problems, models, counts, is_known=is_applied and not is_starting)
+        requests = site.site_blobs.rollouts.requests_by_model()
+        return Health(problems, models, requests, is_known=is_applied and not is_starting)

@@ -1,4 +1,4 @@
-"""Asks the sites of a deployment whether they can measure its accuracy, so that a command can say so at once."""
+"""Asks the sites of a deployment whether they can measure its conditions, so that a command can say so at once."""
 
 import asyncio
 import base64
@@ -23,7 +23,7 @@ from agent.wire.gateway_control_messages import model_key
 from agent.wire.membership_records import Condition
 from agent.wire.messagepack_codec import pack, unpack
 from agent.wire.question_types import AccuracyReadiness
-from agent.wire.questions import ACCURACY_READINESS
+from agent.wire.questions import ACCURACY_READINESS, MODEL_REQUESTS
 
 ASKING_S_MAX = 5.0
 """A person is waiting."""
@@ -81,6 +81,22 @@ class AccuracySurvey:
             "unanswered": found.list_unanswered(),
         }
 
+    async def count_baseline(self, model: str, number: str) -> Json:
+        """Keys: requests (the most that a site has had for this version), is_complete (all sites have told theirs)."""
+        deployed = self._site.site_blobs.rollouts.deployed
+        deployment = deployed.deployment(model)
+        version = deployed.model(model, number)
+        if deployment is None or version is None:
+            return {"requests": 0, "is_complete": False}
+        is_alive = dict(self._list_sites(deployment, version))
+        found = await ask_fleet(
+            sort_for_sample(name for name in is_alive if is_alive[name]),
+            lambda name: self._questions.ask(name, MODEL_REQUESTS, MODEL_REQUESTS.arguments(model=model)),
+            wait_s=ASKING_S_MAX,
+        )
+        counts = [reply["timed"].get(number, 0) for reply in found.answers.values() if "timed" in reply]
+        return {"requests": max(counts, default=0), "is_complete": len(counts) == len(is_alive)}
+
     def _list_sites(self, deployment: Deployment, version: ModelVersion) -> Iterator[tuple[str, bool]]:
         """Yield the name of each site that the deployment selects, and whether it is alive."""
         site = self._site
@@ -117,4 +133,7 @@ class AccuracySurvey:
             ]
             return answer({"surveys": await asyncio.gather(*surveys)})
 
-        return [web.get("/1/rollouts/accuracy", show)]
+        async def show_baseline(request: web.Request) -> web.Response:
+            return answer(await self.count_baseline(request.query.get("model", ""), request.query.get("version", "")))
+
+        return [web.get("/1/rollouts/accuracy", show), web.get("/1/rollouts/baseline", show_baseline)]

@@ -45,13 +45,16 @@ class ClusterModelRequests:
         name, now = arguments.get("model"), monotonic_s()
         versions = {model_key(*one): one for one in self._site.versions.all_versions() if name in (None, one[0])}
         used = [key for key in self._recent.used(now) if key in versions][:MODELS_TOLD_MAX]
-        return {
+        reply: ModelRequests = {
             "models": {
                 ":".join(versions[key]): _figures(self._recent.total(key, now))
                 | ({} if name is None else _series(self._recent.series(key, now)))
                 for key in used
             }
         }
+        if name is not None:
+            reply["timed"] = {versions[key][1]: count for key, count in self._recent.timed.items() if key in versions}
+        return reply
 
     def asked(self) -> list[str]:
         """The other sites that are asked about all models: of a large fleet a sample, the same each time."""

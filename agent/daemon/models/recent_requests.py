@@ -28,18 +28,23 @@ class RecentModelRequests:
 
     def __init__(self) -> None:
         self._samples: dict[bytes, deque[Sample]] = {}
+        self.timed: dict[bytes, int] = {}
+        """Of the same models, the requests whose duration was measured since the agent started."""
 
     def note(self, counts: Mapping[bytes, RequestCounts], now: float) -> None:
         """Add what was counted since the last time; ``now``: monotonic seconds."""
         at = int(now / SAMPLE_S)
         for key, more in counts.items():
+            self.timed[key] = self.timed.get(key, 0) + sum(more.times)
             samples = self._samples.pop(key, None) or deque(maxlen=SAMPLES)
             if samples and samples[-1].at == at:
                 more = samples.pop().counts.plus(more)  # noqa: PLW2901
             samples.append(Sample(at, more))
             self._samples[key] = samples  # last, as the most recently used
         while len(self._samples) > MODELS_MAX:
-            del self._samples[next(iter(self._samples))]
+            oldest = next(iter(self._samples))
+            del self._samples[oldest]
+            del self.timed[oldest]
 
     def total(self, key: bytes, now: float) -> RequestCounts:
         """Sum of a model's requests in the last ``SAMPLES`` times ``SAMPLE_S``."""

@@ -96,8 +96,11 @@ class AdminRollouts:
         assert terms is not None
         part, sites = rollouts.part_in(deployment), rollouts.peers(deployment)
         if part is not None:
-            sites = sites | {part.me: part.as_peer(self._site.identity.claims.name)}
+            counts = part.counts
+            exact = replace(part.trial, requests=counts.requests, errors=counts.errors, p99_ms=round(counts.p99_ms))
+            sites = sites | {part.me: RolloutPeer(part.me, self._site.identity.claims.name, "alive", exact)}
         has_ended = has_ended_elsewhere({site.stage for site in sites.values()})
+        has_ended = has_ended and not rollouts.is_held_despite_older(deployment)
         if has_ended:
             sites = {id_: self._complete_report(site, deployment) for id_, site in sites.items()}
         order = f"{deployment.model}:{deployment.version}"

@@ -8,8 +8,8 @@ what has happened and promises nothing.
 
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass, replace
-from functools import reduce
 from typing import Literal
+from zlib import crc32
 
 from agent.catalog.deployment_site_matching import Placement, SiteProperties, place_of, selects
 from agent.catalog.own_versions import OwnVersions
@@ -29,7 +29,7 @@ from agent.catalog.rollout import (
     restored,
     rollout_id,
 )
-from agent.catalog.rollout_conditions import NO_CONDITIONS
+from agent.catalog.rollout_conditions import NO_CONDITIONS, infer_measured
 from agent.catalog.rollout_gates import NO_COUNTS, Meter, RequestCounts
 from agent.foundation.database_write_requests import Delete, Put, Write
 from agent.foundation.ids import SiteId
@@ -41,6 +41,7 @@ from agent.site.model_load_overrides import ModelOverrides
 from agent.site.models.lifecycle import SiteModels
 from agent.site.models.member_index import MemberIndex
 from agent.site.models.trained_versions import DeployedCatalog
+from agent.upgrades.model_requests import RequestsByModel
 from agent.wire.capability_levels import Capability, supports
 from agent.wire.catalog_documents import Deployment, ModelVersion
 from agent.wire.gateway_control_messages import model_key
@@ -52,16 +53,13 @@ LOOK_INTERVAL_S = 0.5
 """Many members change at once when a cluster is in trouble; a rollback still takes only seconds."""
 PEERS_PER_S = 2000
 """Checking one peer takes one or two microseconds, so checks never use more than half a percent of the event loop."""
-_TRIAL_ORDER = (
-    Stage.FAILED,
-    Stage.STOPPED,
-    Stage.TRYING,
-    Stage.PASSED,
-    Stage.UNABLE,
-    Stage.ALONE,
-    Stage.ENDED,
-    Stage.WAITING,
-)
+HEARD_S = 5.0
+"""Time in which the sites get a deployment, and hear which of them are unable to serve it."""
+NEWS_S = 60.0
+"""For so long, a new stage goes before older ones in a full record."""
+FAILING_ERRORS_MIN = 3
+"""After so many errors in a row, a model is no measure for a change of the site."""
+_UNDER_WAY = (Stage.TRYING, Stage.PASSED)
 _FAILURES = (Stage.FAILED, Stage.STOPPED)
 _SETTLED = (*GONE_BACK, Stage.ENDED)
 _Peers = dict[SiteId, RolloutPeer]
@@ -113,6 +111,9 @@ class Rollouts:
         self._fitting: set[str] = set()
         """The models whose new version this site has the means to serve."""
         self._meters: dict[bytes, Meter] = {}
+        self._errors_in_a_row: dict[bytes, int] = {}
+        self._news_until: dict[bytes, float] = {}
+        """The rollouts whose stage here has changed lately."""
         self._passed: set[bytes] = set()
         """The rollouts in which some site has passed. A site stops reporting that when its replica moves away."""
         self._crashed: dict[bytes, str] = {}
@@ -169,11 +170,31 @@ class Rollouts:
             return deployment.version
         assert deployment.rollout is not None
         part = self.part_in(deployment)
-        if part is not None:
-            is_new = part.serves_new
-        else:
-            is_new = has_ended_elsewhere(self._index.stages(rollout_id(deployment)))
+        is_new = self._has_ended_elsewhere(deployment) if part is None else part.serves_new
         return deployment.version if is_new else self.previous_here(deployment)
+
+    def _has_ended_elsewhere(self, deployment: Deployment) -> bool:
+        stages = self._index.stages(rollout_id(deployment))
+        return has_ended_elsewhere(stages) and not self.is_held_despite_older(deployment)
+
+    def is_held_despite_older(self, deployment: Deployment) -> bool:
+        """Whether a site waits for a measurement, and none has passed except those that never wait."""
+        id_ = rollout_id(deployment)
+        part = self.part_in(deployment)
+        if id_ in self._passed or self._has_proof(id_):
+            return False
+        return bool(part and part.why_held) or any(trial.is_held for trial in self._index.trials(id_).values())
+
+    def _has_proof(self, rollout: bytes) -> bool:
+        """Whether a site that waits for measurements has passed."""
+        if self._index.stages(rollout).isdisjoint(GONE_ON):
+            return False
+        trials = self._index.trials(rollout)
+        return any(trial.stage in GONE_ON and not self._is_older(site) for site, trial in trials.items())
+
+    def _is_older(self, site: SiteId) -> bool:
+        member = self._swim.members().get(site)
+        return member is not None and not supports(member.record, Capability.MEASURED_CONDITIONS)
 
     def has_passed(self, deployment: Deployment) -> bool:
         """Whether the deployment's version has passed all gates at this site."""
@@ -183,7 +204,7 @@ class Rollouts:
     def is_undecided(self, deployment: Deployment) -> bool:
         """Whether the deployment's version has neither passed here, nor, if this site has no part, elsewhere."""
         if self.part_in(deployment) is None:
-            return not has_ended_elsewhere(self._index.stages(rollout_id(deployment)))
+            return not self._has_ended_elsewhere(deployment)
         return not self.has_passed(deployment)
 
     def default_version(self, deployment: Deployment) -> str:
@@ -241,10 +262,34 @@ class Rollouts:
         """The progress to announce in this site's record; rollouts that other sites wait for come first."""
         found = [self._announced(model, part.trial) for model, part in sorted(self.parts.items())]
         found = [one for one in found if one.stage is not Stage.WAITING or one.comparison or one.is_volunteer]
-        found.sort(key=lambda trial: _TRIAL_ORDER.index(trial.stage))
-        if self.release_trial is not None:
-            found.insert(0, self.release_trial)
-        return tuple(found[:TRIALS_PER_RECORD_MAX])
+        release = [] if self.release_trial is None else [self.release_trial]
+        room = TRIALS_PER_RECORD_MAX - len(release)
+        if len(found) > room:
+            chosen = sorted(found, key=self._urgency, reverse=True)[:room]
+            found = [trial for trial in found if trial in chosen]
+        return (*release, *found)
+
+    def _urgency(self, trial: RolloutProgress) -> tuple[float, ...]:
+        """Rank a report for a full record. An old failure needs no room until a site that has missed it begins."""
+        has_failed = trial.stage in _FAILURES
+        stages = self._index.stages(trial.rollout)
+        return (
+            has_failed and self._is_any_living_at(trial.rollout, (*_UNDER_WAY, Stage.ENDED)),
+            trial.stage in _UNDER_WAY and not trial.is_held,
+            trial.rollout in self._news_until,
+            trial.stage in _UNDER_WAY or self._is_any_living_at(trial.rollout, _UNDER_WAY),
+            self._news_until.get(trial.rollout, 0.0),
+            not has_failed or not stages.isdisjoint((*_UNDER_WAY, Stage.ENDED)),
+            trial.stage in (Stage.UNABLE, Stage.ALONE),
+            crc32(self._swim.record.site + trial.rollout),  # sites choose differently, and together report more
+        )
+
+    def _is_any_living_at(self, rollout: bytes, stages: Collection[Stage]) -> bool:
+        if self._index.stages(rollout).isdisjoint(stages):
+            return False
+        members = self._swim.members()
+        sites = (site for site, trial in self._index.trials(rollout).items() if trial.stage in stages)
+        return any(site in members and members[site].state in ("alive", "suspect") for site in sites)
 
     def _announced(self, model: str, trial: RolloutProgress) -> RolloutProgress:
         """Leave out a verdict that has a residency. The waves need only the stage and the counts."""
@@ -258,7 +303,10 @@ class Rollouts:
 
     def wake_at(self) -> float:
         """When to check again if nothing changes."""
-        return min((max(part.wake_at(), self._checked_at) for part in self.parts.values()), default=NEVER)
+        times = [part.wake_at() for part in self.parts.values()]
+        if len(self.parts) >= TRIALS_PER_RECORD_MAX:
+            times += self._news_until.values()
+        return max(min(times, default=NEVER), self._checked_at)
 
     def next_check_at(self, now: float) -> float:
         """When to check after a change ``now``; ``NEVER`` if this site has no part in a rollout."""
@@ -276,7 +324,8 @@ class Rollouts:
 
     def reports(self, deployment: Deployment) -> list[RolloutProgress]:
         """What the other sites have last reported of a rollout, those that are off included."""
-        return list(self._index.trials(rollout_id(deployment)).values())
+        trials = self._index.trials(rollout_id(deployment))
+        return [infer_measured(trial) if self._is_older(site) else trial for site, trial in trials.items()]
 
     def peers(self, deployment: Deployment) -> dict[SiteId, RolloutPeer]:
         """The other sites in a rollout."""
@@ -285,12 +334,25 @@ class Rollouts:
     # --- changes ---------------------------------------------------------------------------------
     def count_requests(self, counts: Mapping[bytes, RequestCounts]) -> None:
         """Take the gateway's request counts of the ``counted_models``."""
-        for key, one in counts.items():
-            self._meters.setdefault(key, Meter()).note(one)
+        for key, total in counts.items():
+            meter = self._meters.setdefault(key, Meter())
+            before = meter.total
+            meter.note(total)
+            errors = meter.total.errors - before.errors
+            has_answered = meter.total.requests - before.requests > errors
+            self._errors_in_a_row[key] = 0 if has_answered else self._errors_in_a_row.get(key, 0) + errors
 
-    def all_counts(self) -> RequestCounts:
+    def requests_by_model(self) -> RequestsByModel:
         """The requests to all counted versions since this process started."""
-        return reduce(RequestCounts.plus, (meter.total for meter in self._meters.values()), NO_COUNTS)
+        counts = {}
+        failing = []
+        for key, item in self._site_models.items.items():
+            name = f"{item.version.name}:{item.version.version}"
+            if key in self._meters:
+                counts[name] = self._meters[key].total
+            if item.is_failing or self._errors_in_a_row.get(key, 0) >= FAILING_ERRORS_MIN:
+                failing.append(name)
+        return RequestsByModel(counts, tuple(failing))
 
     def crashed(self, key: bytes, reason: str) -> None:
         """A model crashed its worker."""
@@ -331,13 +393,14 @@ class Rollouts:
         followed: set[str] = set()
         self._peers_seen = 0
         self._fitting.clear()
+        self._news_until = {id_: until for id_, until in self._news_until.items() if until > now}
         self._note_passed(placed)
         for one in placed:
             deployment = one.deployment
             if not is_rollout(deployment):
                 continue
             assert deployment.rollout is not None
-            part = self.part_in(deployment) or self._begin(deployment)
+            part = self.part_in(deployment) or self._begin(deployment, now)
             if not self._is_included(one):
                 if part.state.stage in GONE_BACK:  # keep the result after a replica moved away
                     present[deployment.model] = part
@@ -355,7 +418,10 @@ class Rollouts:
             self.own.begin(deployment, self.deployed, self.deployed.start_of(deployment, self._index.ready))
             here = self._after_comparison(deployment, part, self._local_version(one, part))
             was_compared = part.comparison is Comparison.BETTER and part.state.stage not in GONE_ON
+            stage_before = part.state.stage
             writes += _advance(part, deployment, peers, here, now)
+            if part.state.stage is not stage_before:
+                self._news_until[part.id] = now + NEWS_S
             self.own.note_stage(deployment, has_passed=part.state.stage in GONE_ON, was_compared=was_compared)
         self._drop_unloadable_previous()
         writes += self.own.take_writes({one.deployment.model for one in placed if is_rollout(one.deployment)})
@@ -373,7 +439,7 @@ class Rollouts:
     def _note_passed(self, placed: Sequence[Placement]) -> None:
         running = {rollout_id(placement.deployment) for placement in placed if is_rollout(placement.deployment)}
         self._passed.update(part.id for part in self.parts.values() if part.state.stage in GONE_ON)
-        self._passed.update(id_ for id_ in running - self._passed if self._index.stages(id_).intersection(GONE_ON))
+        self._passed.update(id_ for id_ in running - self._passed if self._has_proof(id_))
         self._passed &= running
 
     def _drop_unloadable_previous(self) -> None:
@@ -404,18 +470,22 @@ class Rollouts:
             return []
         return [site for site, one in self._index.trials(part.id).items() if one.stage in _FAILURES]
 
-    def _begin(self, deployment: Deployment) -> SiteRollout:
+    def _begin(self, deployment: Deployment, now: float) -> SiteRollout:
         id_ = rollout_id(deployment)
         stored = dict([self._stored[deployment.model]] if deployment.model in self._stored else [])
         key = model_key(deployment.model, deployment.version)
         self._crashed.pop(key, None)
-        return SiteRollout(
+        part = SiteRollout(
             self._swim.record.site, id_, f"{deployment.model}:{deployment.version}", restored(id_, stored)
         )
+        part.all_heard_at = now + HEARD_S
+        part.was_unable = id_ in stored
+        return part
 
     def _forget_counts(self) -> None:
         watched = self.counted_models()
         self._meters = {key: one for key, one in self._meters.items() if key in watched}
+        self._errors_in_a_row = {key: errors for key, errors in self._errors_in_a_row.items() if key in watched}
         self._crashed = {key: one for key, one in self._crashed.items() if key in watched}
 
     # --- what a part sees ------------------------------------------------------------------------
@@ -538,7 +608,10 @@ class Rollouts:
                 presence = "alive" if member.state == "alive" else "suspect"
             if deployment.rollout is not None and deployment.rollout.better_on:
                 trial = _unless_absent(trial, is_away=not is_taking)
-            found[site] = RolloutPeer(site, identity.claims.name, presence, trial)
+            is_older = self._is_older(site)
+            if is_older and trial is not None:
+                trial = infer_measured(trial)
+            found[site] = RolloutPeer(site, identity.claims.name, presence, trial, is_older)
         return found
 
 

@@ -11,6 +11,7 @@ from pathlib import Path
 from typing import Any, TypeVar
 
 import pytest
+from aiohttp import web
 
 from agent import __version__
 from agent.cli.main import main
@@ -77,6 +78,7 @@ class CannedSite:
         self.author_key = None
         """The author of all documents."""
         self.rollout_rows: list[Json] = []
+        self.settings_rows: list[Json] = []
         self.upgrade_row: Json = {"version": "0.1.0", "release": None}
         self.committee_calls: list[tuple[Any, ...]] = []
         self.inclusion_findings: list[str] = []
@@ -332,6 +334,9 @@ class CannedSite:
     def rollouts(self, model: str) -> list[Json]:
         return [row for row in self.rollout_rows if model in ("", row["model"])]
 
+    async def show_settings(self, _):
+        return web.json_response({"documents": self.settings_rows})
+
     def upgrade(self) -> Json:
         return self.upgrade_row
 
@@ -514,6 +519,7 @@ def socket_path(canned: CannedSite, loop_thread: LoopThread, tmp_path: Path) -> 
     more = (
         *AdminCatalog.routes(canned),
         *AdminRollouts.routes(canned),
+        web.get("/1/settings/rollouts", canned.show_settings),
         *AdminUpgrade.routes(canned),
         *basic_routes(canned),
         *AdminCommittees.routes(canned),

@@ -14,8 +14,10 @@ from agent.config.protections import protected
 from agent.daemon.fleet_settings.trials import judge, stage_word
 from agent.identity.claims import Claims
 from agent.membership.member import Member
+from agent.upgrades.model_requests import RequestsByModel
 from agent.upgrades.settings_rollout import Health, SettingsRollouts, SiteView
 from agent.upgrades.settings_state import SettingsState, at_start, packed_progress, reported, to_start_with
+from agent.wire.capability_levels import OWN_LEVEL
 from agent.wire.limits import SETTINGS_PER_SITE_MAX
 from agent.wire.membership_records import Condition, Endpoint, Feature, SiteRecord
 from agent.wire.messagepack_codec import pack, unpack
@@ -125,6 +127,7 @@ def member(site: Shop, state: str) -> Member:
         bytes(8),
         features=Feature.SETTINGS,
         settings=site.told,
+        level=OWN_LEVEL,
     )
     return Member(site.id, state, record, None, None, 0.0, is_relayed=False)
 
@@ -194,14 +197,14 @@ def test_sites_that_refuse_or_override_a_change_are_no_evidence_for_it() -> None
     [
         (Health({"gateway": "gateway: it ended"}, {b"m": ""}), "gateway"),
         (Health(models={b"m": "m:1 is refused"}), "m:1"),
-        (None, "requests failed"),
+        (None, "requests failed; 1.00% are allowed; most errors are of m:1"),
     ],
 )
 def test_a_site_that_becomes_unhealthy_or_fails_requests_goes_back(worse, told) -> None:
     def health(site: Shop) -> Health:
         is_changed = site.settings.serving.slots == 2
         site.counts = site.counts.plus(RequestCounts(50, 10 * is_changed))
-        well = Health({"calls": "it never could"}, {b"m": ""}, site.counts)
+        well = Health({"calls": "it never could"}, {b"m": ""}, RequestsByModel({"m:1": site.counts}))
         return worse if is_changed and worse else well
 
     fleet = Fleet(SHOP, SHOP)
@@ -416,7 +419,7 @@ def test_a_limit_that_the_admin_has_set_holds_a_change_until_it_is_measured_or_w
     if is_waived:
         fleet.documents["shops"] = (document(with_waiver(body), 100, ADMIN), with_waiver(body))
     else:
-        fleet.health = lambda _: Health(counts=RequestCounts(100, 0, (100,)))
+        fleet.health = lambda _: Health(requests=RequestsByModel({"m:1": RequestCounts(100, 0, (100,))}))
     fleet.run(40)
     assert fleet.stages() == ["ended"] * 3
     first.restart()
@@ -437,3 +440,15 @@ def test_a_shop_that_is_often_switched_off_completes_its_observation(run_s, is_o
         fleet.now += 50_000
         fleet.sites[0].restart()
     assert fleet.stages() == ["ended"]
+
+
+def test_a_model_that_was_failing_before_a_change_does_not_count_against_it():
+    def health(site):
+        site.counts = site.counts.plus(RequestCounts(5, 5))
+        return Health(requests=RequestsByModel({"good:1": RequestCounts(900), "bad:1": site.counts}, ("bad:1",)))
+
+    fleet = Fleet(SHOP, SHOP)
+    fleet.health = health
+    fleet.publish(FEW_SLOTS)
+    fleet.run(60)
+    assert fleet.stages() == ["ended"] * 2

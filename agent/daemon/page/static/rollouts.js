@@ -132,9 +132,9 @@ export function rolloutPanel(site) {
       { title: "Wave", value: (row) => row.wave, numeric: true },
       { title: "Site", value: (row) => row.name },
       { title: "State", value: (row) => row.stage, show: (row) => stageBadge(row.stage) },
-      { title: "Requests", value: (row) => row.requests, numeric: true },
-      { title: "Errors", value: (row) => row.errors, numeric: true },
-      { title: "p99", value: (row) => row.p99_ms, show: (row) => (row.p99_ms ? number(row.p99_ms, "ms") : "–"), numeric: true },
+      { title: "Requests", value: (row) => row.requests, show: (row) => counted(row, row.requests), numeric: true },
+      { title: "Errors", value: (row) => row.errors, show: (row) => counted(row, row.errors), numeric: true },
+      { title: "p99", value: (row) => row.p99_ms, show: (row) => (row.p99_ms ? counted(row, row.p99_ms, "ms") : "–"), numeric: true },
       { title: "Why", value: (row) => failure(row.gate) },
     ],
   });
@@ -195,4 +195,12 @@ function act(site, model, change) {
     await site.sign({ bodies: draft.bodies });
     site.tell({ pause: "The rollout is paused: no further site switches", resume: "The rollout continues", again: "The rollout starts again", unmeasured: "The version may pass unmeasured", back: `Version ${draft.version} serves again` }[change]);
   });
+}
+
+/** Formats a site's figure. Other sites round it down until their rollout is over; older ones then report none. */
+function counted(row, value, unit) {
+  const text = number(value, unit);
+  if (row.presence === "this site") return text;
+  if (!row.requests && ["ended", "stopped"].includes(row.stage)) return "–";
+  return value && ["trying", "passed"].includes(row.stage) ? `≥ ${text}` : text;
 }

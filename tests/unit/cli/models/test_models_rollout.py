@@ -297,3 +297,44 @@ def test_the_status_names_the_silent_sites_of_all_rollouts_at_its_top(run: Run, 
     canned.rollout_rows = [row(unanswered=[group | {"sites": sites}]) for sites in (["a", "b"], ["b", "c"])]
     assert json.loads(run("rollout", "status", "--json").out)["unanswered"] == [group | {"sites": ["a", "b", "c"]}]
     assert "a, b: each is offline" in run("rollout", "status").out
+
+
+def roll_back(run, canned, *words):
+    """Return the document that is in effect afterwards."""
+    canned.bodies.clear()
+    assert run("rollback", *words).code == 0
+    canned.known = [*canned.bodies, *canned.known]
+    return canned.known[0]
+
+
+@pytest.mark.parametrize(("established", "second"), [("1", "0"), ("2", "2")])
+def test_a_second_rollback_returns_only_to_a_version_that_has_passed(run, canned, established, second):
+    canned.known = [TRIED, OLD, replace(OLD, version="0")]
+    canned.rollout_rows = [row(established=established)]
+    assert [roll_back(run, canned, "deployment", "m").version for _ in range(2)] == ["1", second]
+
+
+def test_a_rollback_does_not_publish_settings_that_have_failed(run, canned):
+    good, failed = (settings(f"serving.slots = {slots}", "all") for slots in (1, 2))
+    canned.known = [failed, good]
+    canned.settings_rows = [{"is_stopped": True}]
+    assert [roll_back(run, canned, "settings", "all").values for _ in range(2)] == [good.values] * 2
+
+
+@pytest.mark.parametrize(("version", "is_waived"), [("1", True), ("3", False)])
+def test_a_revert_waits_for_no_measurement(run, canned, file, monkeypatch, version, is_waived):
+    async def history(_):
+        bodies = (TRIED, replace(TRIED, version="3"), OLD)
+        return [{"body": base64.b64encode(BODIES.pack(body)).decode()} for body in bodies]
+
+    monkeypatch.setattr(canned, "history", history)
+    canned.rollout_rows = [row(established="2")]
+    path = file(version)
+    path.write_text(path.read_text() + "p99_ms_max = 9\n")
+    assert run("apply", path).code == 0
+    assert bool(submitted(canned).rollout.waived) == is_waived
+
+
+def test_rounded_counts_are_marked(run, canned):
+    canned.rollout_rows[0]["waves"][1][0]["stage"] = "passed"
+    assert "paris alive passed 64+ 0" in " ".join(run("rollout", "status", "m").out.split())

@@ -31,6 +31,9 @@ class Known:
     def model(self, *_):
         return None
 
+    def is_held_despite_older(self, _):
+        return False
+
     def reports(self, deployment):
         return [peer.trial for peer in self.peers(deployment).values() if peer.trial]
 

@@ -4,7 +4,8 @@ from dataclasses import replace
 
 import pytest
 
-from agent.catalog.rollout import with_waiver
+from agent.catalog.rollout import SiteRollout, with_waiver
+from agent.catalog.rollout_conditions import NO_CONDITIONS
 from agent.catalog.rollout_gates import BOUNDS_S, RequestCounts
 from agent.catalog.rollout_observation import NO_OBSERVATION
 from agent.daemon.models.rollout_status import AdminRollouts
@@ -14,7 +15,7 @@ from agent.wire.gateway_control_messages import model_key
 from agent.wire.limits import TRIALS_PER_RECORD_MAX
 from agent.wire.membership_records import RolloutProgress, Stage
 from tests.unit.site.models.test_rollouts import NEW, TERMS, Six, default
-from tests.unit.site.sites_of_one_cluster import deployment, remembered
+from tests.unit.site.sites_of_one_cluster import deployment, model, remembered
 
 QUICK = replace(TERMS, observe_s=4.0)
 ACCURATE = replace(QUICK, accuracy_min=0.9, holdout="rows", target="ill")
@@ -183,3 +184,69 @@ def test_sites_without_room_to_announce_an_ended_rollout_are_not_shown_as_late(m
     assert {member.record.trials for member in site.swim.members().values()} == {failures}
     (row,) = AdminRollouts(site).rollouts("m")
     assert {peer["stage"] for wave in row["waves"] for peer in wave} == {"ended"}
+
+
+def roll_out_others(six, count):
+    for name in "abcdefgh"[:count]:
+        versions = model("1", name), model("3", name)
+        for node in six.nodes:
+            node.site.held |= {version.manifest for version in versions}
+        six.world.submit(six.nodes[0], *versions, replace(deployment("3", name), rollout=QUICK))
+    six.world.run(30)
+
+
+@pytest.mark.parametrize("refused", [{"3"}, set()])
+def test_six_failed_or_ended_rollouts_do_not_block_the_next(refused):
+    six = Six()
+    for node in six.nodes:
+        node.refuses |= refused
+    roll_out_others(six, TRIALS_PER_RECORD_MAX)
+    six.begin(QUICK)
+    six.world.run(25)
+    assert six.stages() == ["ENDED"] * 6
+
+
+def test_a_site_that_is_unable_does_not_enlarge_the_first_wave():
+    six = Six()
+    *_, fifth, sixth = ordered(six)
+    for node in (fifth, sixth):
+        node.site.site_blobs.rollouts._state = lambda *_: ("unable", "it lacks the upstream")
+    six.begin(replace(TERMS, attempt=2, waves=(50.0,)))
+    six.world.run(10)
+    assert six.stages() == ["TRYING", "TRYING", "WAITING", "WAITING", "UNABLE", "UNABLE"]
+
+
+def test_the_pass_of_an_older_site_is_no_measurement(monkeypatch):
+    six = Six()
+    older, *upgraded = ordered(six)
+    find_missing = SiteRollout._find_missing
+    monkeypatch.setattr(Rollouts, "_is_older", lambda _, site: site == older.site.me)
+
+    def find_missing_unless_older(part, *given):
+        return NO_CONDITIONS if part.me == older.site.me else find_missing(part, *given)
+
+    monkeypatch.setattr(SiteRollout, "_find_missing", find_missing_unless_older)
+    forbid(six.nodes)
+    six.begin(ACCURATE)
+    six.world.run(20)
+    assert six.stages() == ["ENDED", *["UNABLE"] * 5]
+    (row,) = AdminRollouts(upgraded[0].site).rollouts("m")
+    assert (row["established"], row["is_held"], len(alerts(six))) == ("1", True, 1)
+    six.submit(with_waiver(replace(deployment("2"), rollout=ACCURATE), "2", "1"))
+    six.world.run(25)
+    assert six.stages() == ["ENDED"] * 6
+
+
+def test_counts_are_exact_for_this_site_and_for_all_after_the_end():
+    def shown_at(node):
+        return AdminRollouts(node.site).rollouts("m")[0]["waves"][0][0]["requests"]
+
+    six = Six()
+    first, second, *_ = ordered(six)
+    six.begin(QUICK)
+    six.world.run(3)
+    six.measure(first, answered(27))
+    six.world.run(2)
+    assert (shown_at(first), shown_at(second)) == (27, 16)
+    six.world.run(25)
+    assert shown_at(second) == 27
