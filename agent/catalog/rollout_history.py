@@ -19,23 +19,25 @@ def is_same_change(former: Body, later: Body) -> bool:
 
 def find_unproven(history: Sequence[Body]) -> list[Body]:
     """Return the documents whose rollout had failed, or had not passed, when another change replaced them."""
+    deployed = {body.version for body in history if isinstance(body, Deployment)}
     unproven = []
     is_unproven = False
     for later, former in pairwise(history):
         if not is_same_change(former, later):
-            is_unproven = _was_given_up(former, later)
+            is_unproven = _was_given_up(former, later, deployed)
         if is_unproven:
             unproven.append(former)
     return unproven
 
 
-def _was_given_up(former: Body, later: Body) -> bool:
+def _was_given_up(former: Body, later: Body, deployed: set[str]) -> bool:
     if isinstance(later, FleetSettings):
         return later.replaces_unproven
     if not (isinstance(later, Deployment) and isinstance(former, Deployment) and former.rollout and is_rollout(former)):
         return False
+    # Commands before 0.5 record no outcome, but they begin the next rollout at the last version that has passed.
     has_same_start = later.is_active and later.rollout is not None and later.rollout.previous == former.rollout.previous
-    return later.replaces_unproven or has_same_start
+    return later.replaces_unproven or (has_same_start and former.rollout.previous in deployed)
 
 
 def is_revert(history: Sequence[Body], version: str) -> bool:

@@ -59,9 +59,9 @@ def continue_rollouts(client: AdminClient, wanted: Mapping[Key, Body], present: 
             former = present.get(key)
             former = former if isinstance(former, Deployment) else None
             established = _established(client, former)
-            unmarked = replace(body, replaces_unproven=False)  # a push copies the present document
             number = secrets.randbits(ATTEMPT_BITS)
-            found[key] = _waive_revert(client, continued(unmarked, former, established, number))
+            deployment = _waive_revert(client, continued(body, former, established, number))
+            found[key] = note_outcome(client, deployment, former)
     return found
 
 

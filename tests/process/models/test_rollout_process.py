@@ -257,3 +257,20 @@ def test_the_requests_of_a_site_that_only_forwards_measure_the_new_version(sites
         load.stop()
     assert [check["result"] for check in row(berlin)["checks"]] == ["passed"]
     assert {status for _, _, status in load.seen} == {200}
+
+
+def test_a_push_warns_of_a_ratio_that_no_site_can_measure_and_no_rollback_returns_to_that_version(sites):
+    berlin = sites[0]
+
+    def push_quiet(factor):
+        file = times_model(berlin.folder, factor)
+        return berlin.cli("model", "push", str(file), "--name", "quiet", "--version", str(factor))
+
+    push_quiet(1)
+    terms = berlin.folder / "quiet.toml"
+    terms.write_text('[deployment.quiet]\nversion = "1"\nrollout.p99_ratio_max = 1.5\n')
+    berlin.cli("apply", str(terms))
+    assert "quiet:1 had at most 0 of the 100 requests" in push_quiet(2).stderr
+    assert '"2" -> "1"' in berlin.cli("rollback", "deployment", "quiet").stdout
+    assert "is unchanged" in berlin.cli("rollback", "deployment", "quiet").stdout
+    assert berlin.get("/1/rollouts/baseline?model=m&version=2")["requests"] > 0

@@ -35,6 +35,7 @@ class NewerDeployment:
     memory_bytes_min: int = 0
     rollout: None = None
     power_free_w_min: float = 0.0
+    replaces_unproven: bool = False
     colour: str = "green"
 
 

@@ -219,13 +219,18 @@ def test_a_site_that_is_unable_does_not_enlarge_the_first_wave():
 def test_the_pass_of_an_older_site_is_no_measurement(monkeypatch):
     six = Six()
     older, *upgraded = ordered(six)
+    as_planned = SiteRollout._as_planned
     find_missing = SiteRollout._find_missing
     monkeypatch.setattr(Rollouts, "_is_older", lambda _, site: site == older.site.me)
 
     def find_missing_unless_older(part, *given):
         return NO_CONDITIONS if part.me == older.site.me else find_missing(part, *given)
 
+    def as_planned_unless_older(part, peers):
+        return peers if part.me == older.site.me else as_planned(part, peers)
+
     monkeypatch.setattr(SiteRollout, "_find_missing", find_missing_unless_older)
+    monkeypatch.setattr(SiteRollout, "_as_planned", as_planned_unless_older)
     forbid(six.nodes)
     six.begin(ACCURATE)
     six.world.run(20)
