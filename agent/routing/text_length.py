@@ -62,6 +62,8 @@ class TextOutline:
     """Number of answers that the client wants."""
     is_generated: bool = True
     """Whether the model writes a text, and keeps what it has read for the next one."""
+    task: str = ""
+    is_stream: bool = False
 
 
 def outline(body: bytes, header_bytes: int | None) -> TextOutline:
@@ -86,10 +88,11 @@ def outline(body: bytes, header_bytes: int | None) -> TextOutline:
         answers = content.get("n")
     except (UsageError, ValueError, LookupError, TypeError, AttributeError):
         return TextOutline(bytes(body), None)
+    is_stream = bool(content.get("stream"))
     if isinstance(content.get("task"), str):  # such as an embedding
-        return TextOutline(prompt, 1, is_generated=False)
+        return TextOutline(prompt, 1, is_generated=False, task=content["task"], is_stream=is_stream)
     answer_max = next(filter(_is_number, limits), None)
-    return TextOutline(prompt, answer_max, answers if _is_number(answers) else 1)
+    return TextOutline(prompt, answer_max, answers if _is_number(answers) else 1, is_stream=is_stream)
 
 
 def _is_number(value: Any) -> bool:

@@ -6,9 +6,11 @@ from dataclasses import replace
 from agent.foundation.ids import SiteId
 from agent.hardware.load_shedding import ALL
 from agent.membership.member_addresses import has_one_port, is_hidden
+from agent.serving.fallback_fit import identify_weights
 from agent.site.mesh.inbound_reachability import closed_reason, unreachable_reason
 from agent.site.site import Site
 from agent.wire.catalog_documents import Policy
+from agent.wire.documents.fallback import Fallback
 from agent.wire.gateway_control_messages import (
     GOSSIPED_LOAD_SITES_MAX,
     KnownModel,
@@ -115,6 +117,8 @@ def known_models(site: Site) -> tuple[KnownModel, ...]:
     default = site.versions.defaults(versions.values())
     overrides = site.site_blobs.overrides
     on_trial = site.site_blobs.rollouts.tried_elsewhere()
+    fallbacks = {fallback.name: fallback for fallback in site.catalog.of_kind(Fallback) if fallback.is_active}
+    paired = {*fallbacks, *(fallback.model for fallback in fallbacks.values())}
     found = []
     for (name, number), version in sorted(versions.items()):
         decided = overrides.get(name, number)
@@ -133,6 +137,9 @@ def known_models(site: Site) -> tuple[KnownModel, ...]:
                 changes_tensors=bool(version.expected_tensors),
                 tensors_confirmed_ms=version.tensors_confirmed_ms,
                 is_on_trial=key in on_trial and not is_default,
+                fallback=fallbacks[name].model if name in fallbacks else "",
+                fallback_after_s=fallbacks[name].after_s if name in fallbacks else 0.0,
+                weights_id=identify_weights(version) if name in paired else b"",
             )
         )
     return tuple(found)

@@ -17,6 +17,7 @@ from agent.site.gateway_view import known_models, local_models, own_state, polic
 from agent.site.missing_servers import MissingServers
 from agent.site.site import Site
 from agent.wire.catalog_documents import Policy
+from agent.wire.documents.fallback import Fallback
 from agent.wire.gateway_control_messages import BlobLabel, KnownModel, LocalModel, MovedSite, RemoteSite, ViewChange
 from agent.wire.membership_records import INVENTORY_ENTRY_BYTES
 from agent.wire.model_inventory import offset_of
@@ -140,7 +141,8 @@ class ViewChanges:
     def _known_entries(self, gone: list[_Entry]) -> Iterator[_Entry]:
         blobs = self._site.site_blobs
         on_trial = blobs.rollouts.tried_elsewhere()
-        basis = self._site.versions.basis(), tuple(blobs.overrides), self._missing.changes, on_trial
+        fallbacks = tuple(self._site.catalog.of_kind(Fallback))
+        basis = self._site.versions.basis(), tuple(blobs.overrides), self._missing.changes, on_trial, fallbacks
         if basis != self._told_basis:
             self._told_basis = basis
             # For a moment, a model may have two default versions, but never none.

@@ -9,6 +9,7 @@ from typing import Annotated, Literal
 
 from agent.wire.catalog_documents import BlobDigest, Policy
 from agent.wire.documents.application import ApplicationEntry
+from agent.wire.documents.fallback import AFTER_S_MAX
 from agent.wire.gateway_settings import GatewaySettings
 from agent.wire.history_points import Requests
 from agent.wire.limits import DOCUMENTS_MAX, INVENTORY_MAX
@@ -103,6 +104,11 @@ class KnownModel:
     """The jurisdictions of sites that have served it and still should, but are down or have withdrawn it."""
     is_on_trial: bool = False
     """Other sites try it in a rollout in which this site has no part. It answers for the default at those sites."""
+    fallback: Text = ""
+    fallback_after_s: Annotated[float, Range(0.0, AFTER_S_MAX)] = 0.0
+    """From the model's ``Fallback``, if it has one."""
+    weights_id: Annotated[bytes, AtMost(8)] = b""
+    """See ``identify_weights``; only for models that have or are a fallback."""
 
     @property
     def kind(self) -> ModelKind:

@@ -17,6 +17,7 @@ from agent.catalog.rollout import continued as continue_deployment
 from agent.catalog.rollout_history import find_unproven, is_same_change
 from agent.catalog.settings_documents import continued, with_attempt, with_waiver
 from agent.catalog.toml_format import DOCUMENTS_PER_FILE_MAX, changes, read_named, table_of, write
+from agent.cli.models.fallback_checks import check_fallbacks
 from agent.cli.models.prune import confirm_pruning, plan_pruning
 from agent.cli.models.push_documents import blobs_in
 from agent.cli.models.removal_confirmation import confirm_losses
@@ -70,6 +71,7 @@ def apply(args: argparse.Namespace) -> int:
     bodies = [note_outcome(client, body, present.get(key)) for key, body in (differing | pruning.pruned).items()]
     bodies.sort(key=_submit_order)
     check_streams(client, bodies)
+    check_fallbacks(client, bodies, present)
     if bodies or pruning.records:
         signer = load_signer(args)
         confirm_pruning(args, pruning.pruned, confirm_losses(client, args, bodies))

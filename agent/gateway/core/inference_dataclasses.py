@@ -1,8 +1,8 @@
 """An inference request and its response, as the gateway's parts pass them on."""
 
-from collections.abc import Callable, Mapping
+from collections.abc import AsyncGenerator, Callable, Mapping
 from dataclasses import dataclass, field
-from typing import Final
+from typing import Final, Protocol
 
 from agent.foundation.read_only_dataclass import read_only
 from agent.gateway.core.called_tokens import CalledTokens
@@ -19,6 +19,22 @@ from agent.wire.internal.calls import Caller
 
 PAUSE_S: Final = 60.0
 """Longest time between two pieces of a text: to generate the next one, and for the client to read the last."""
+
+
+class AttemptWatch(Protocol):
+    """Follows a request that another model could take over; see ``agent.gateway.requests.fallback_watch``."""
+
+    @property
+    def is_late(self) -> bool:
+        """Whether the attempt is cancelled for its delay."""
+
+    def check(self, request: "InferenceRequest") -> None:
+        """Take a request for one answer, or raise."""
+
+    def follow(
+        self, request: "InferenceRequest", answers: AsyncGenerator["InferenceResponse", None]
+    ) -> AsyncGenerator["InferenceResponse", None]:
+        """Pass on the answers to a request for several."""
 
 
 @dataclass(slots=True)
@@ -84,6 +100,9 @@ class InferenceRequest:
     """The index of the worker that has got it last."""
     called: CalledTokens | None = None
     """Set when the code of a model gets the request."""
+    watch: AttemptWatch | None = None
+    is_fallback: bool = False
+    """``model`` answers in place of the one that the caller has named."""
     account: str = ""
     """The application's name if a token has proven it, at this site or the first one; otherwise empty."""
     tenant: str = LOCAL

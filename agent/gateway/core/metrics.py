@@ -282,6 +282,8 @@ class GatewayMetrics:
         self.workers_lost = 0
         self.routing: Counter[str] = Counter(dict.fromkeys(DECISIONS, 0))
         """Routing decisions, see ``DECISIONS``."""
+        self.fallbacks: Counter[tuple[str, str]] = Counter()
+        """Requests by the model that they named and the one that has answered."""
         self.turned_away: Counter[str] = Counter()
         """Refused requests by what was wrong with their token."""
         self._models: dict[tuple[str, str], ModelMetrics] = {}
@@ -358,6 +360,8 @@ class GatewayMetrics:
             yield metric_family(f"atoll_application_{column}_total", "counter", text, counts)
         counts = {f'reason="{reason}"': count for reason, count in self.turned_away.items()}
         yield metric_family("atoll_turned_away_total", "counter", "Requests without a valid token", counts)
+        counts = {f'model="{model}",fallback="{other}"': count for (model, other), count in self.fallbacks.items()}
+        yield metric_family("atoll_fallbacks_total", "counter", "Requests that a fallback has answered", counts)
 
 
 class QueueMetrics:

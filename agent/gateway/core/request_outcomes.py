@@ -256,6 +256,8 @@ class Measurement:
         request = self.request
         if request is None or outcome.is_complete:
             return math.inf
+        if request.watch is not None and request.watch.is_late:
+            return 0.0
         deadline = request.deadline
         if outcome.heard_s:
             deadline = extended_deadline(deadline, request.text_until, outcome.begun_s + outcome.heard_s)

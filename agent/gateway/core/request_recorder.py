@@ -21,7 +21,7 @@ from agent.gateway.core.version_blame import RunCopy, VersionBlame
 from agent.routing.site_eligibility import RoutingRequest
 from agent.serving.error_responses import CLIENT_ERROR, FORBIDDEN, OK, SERVER_ERROR
 from agent.serving.named.model_names import load_version
-from agent.serving.request_endings import Ending
+from agent.serving.request_endings import Ending, ending_of
 from agent.serving.trace_context import SPAN_BYTES
 from agent.wire.gateway_control_messages import KnownModel
 from agent.wire.history_points import WHOLE_SITE
@@ -93,6 +93,12 @@ class RequestRecorder:
             self._span("internal", "call", request.id, request.model, outcome, {})
 
         return Measurement(RequestOutcome(request.application, trace=request.trace), record, request)
+
+    def note_failed_model(self, request_id: str, outcome: RequestOutcome, status: int) -> None:
+        """Count the failure of a model whose request has also gone to another, for that model only."""
+        ending = ending_of(status)
+        if outcome.model is not None and ending is not Ending.INVALID:
+            self._record(request_id, outcome.model, replace(outcome, status=status, ending=ending))
 
     def _span(
         self,

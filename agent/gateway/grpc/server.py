@@ -25,6 +25,7 @@ from multidict import CIMultiDict
 from agent.drivers.network.gateway_certificate import ServedCertificate
 from agent.drivers.system.clock import monotonic_s
 from agent.foundation.errors import AtollError, Busy, ConfigError
+from agent.foundation.state_machine_interface import NEVER
 from agent.gateway.core.inference_dataclasses import InferenceRequest, InferenceResponse
 from agent.gateway.core.peer_calls import ID_HEADER, PRIORITY_HEADER, SERVED_BY_HEADER
 from agent.gateway.core.request_outcomes import RequestOutcome
@@ -56,6 +57,7 @@ from agent.gateway.requests.headers import (
 )
 from agent.gateway.requests.inference import InferenceHandler
 from agent.gateway.requests.metadata import ServerMetadata
+from agent.gateway.requests.model_fallback import ModelFallback, fallback_headers
 from agent.gateway.requests.model_repository import FilesInLoad, Repository
 from agent.gateway.requests.named_columns import NamedColumns
 from agent.gateway.rest.http_listeners import Port, listen
@@ -181,6 +183,7 @@ class GrpcServer:
         """Needs a running loop."""
         self._state, self._authorizer = state, authorizer
         self._inference, self._metadata = inference, server_metadata
+        self._fallback = ModelFallback(state, inference, server_metadata)
         self._columns = NamedColumns(state, inference, server_metadata)
         self._repository = repository
         self._largest = state.limits.request_bytes_max + FRAME_BYTES
@@ -299,7 +302,11 @@ class GrpcServer:
     async def _signature(self, request: Any, context: Context) -> Signature:
         headers = _headers(context)
         routing = self._routing(request.name, request.version, headers)
-        return await self._metadata.signature(routing, read_request_id(headers), is_default=not request.version)
+        asked = InferenceRequest(read_request_id(headers), routing, None, b"", NEVER, headers=headers)
+        asked.is_default = not request.version
+        if (application := self._authorizer.authenticate(_tokens(context), self._host(context)).name) != LOCAL:
+            asked.account = application
+        return await self._fallback.signature(asked)
 
     async def _model_config(self, request: Any, context: Context) -> Any:
         signature = await self._signature(request, context)
@@ -355,10 +362,11 @@ class GrpcServer:
         request_id = read_request_id(headers)
         await context.send_initial_metadata(((ID_HEADER.lower(), request_id),))
         with self._received(request, context, headers, request_id) as (converted, outcome):
-            answered = await self._columns.answer(converted)
+            answered = await self._fallback.answer(converted, outcome, self._columns.answer)
             outcome.answered(answered)
             response = _response(answered)
-        context.set_trailing_metadata(((SERVED_BY_HEADER.lower(), answered.served_by),))
+        trailers = {SERVED_BY_HEADER: answered.served_by, **fallback_headers(converted)}
+        context.set_trailing_metadata(tuple((name.lower(), value) for name, value in trailers.items()))
         return response
 
     async def _infer_stream(self, requests: AsyncIterator[Any], context: Context) -> Any:
@@ -385,7 +393,7 @@ class GrpcServer:
             request_id = read_request_id(CIMultiDict())
             with self._connections.asking(context.peer()), self._state.shutdown.request(has_begun=True):
                 with self._received(request, context, headers, request_id) as (converted, outcome):
-                    async with aclosing(self._columns.stream(converted)) as answers:
+                    async with aclosing(self._fallback.stream(converted, outcome, self._columns.stream)) as answers:
                         async for answered in answers:
                             outcome.answered(answered)
                             response = _response(answered)

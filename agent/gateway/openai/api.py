@@ -224,14 +224,14 @@ class OpenAiApi:
             for key in ("task", ONLY_FIRST):  # the gateway instructs the model with these
                 if key in content:
                     raise UsageError(f"{key!r} is not supported", mend="leave it out")
-            model = content["model"]
-            self._choose_language(request, client, model)
+            self._choose_language(request, client, content["model"])
 
             async def answer(
                 content: dict[str, Any], request: web.Request, asked: InferenceRequest, outcome: RequestOutcome
             ) -> web.StreamResponse:
                 if task == EMBED and has_several_texts(content):
                     return await self._many_embeddings.answer(content, request, asked, outcome)
+                model = content["model"]
                 asked = with_content(request, asked, content, task=task)
                 return await self._answer_at_end(asked, outcome, lambda text: list_response(text, model))
 
@@ -286,19 +286,27 @@ class OpenAiApi:
             return await self._respond_to_json(request, body, content, partial(self._answer, is_chat=is_chat))
 
     async def _respond(self, request: web.Request, answer: Responder) -> web.StreamResponse:
-        """Return what ``answer`` makes of the request, with the default version or else with its stand-in."""
+        """Return what ``answer`` makes of the request, with the default version, its stand-in or a fallback."""
 
         async def respond(_: web.Request, asked: InferenceRequest, outcome: RequestOutcome) -> web.StreamResponse:
-            return await try_versions(self._state, asked, lambda attempt: answer(request, attempt, outcome))
+            try_model = partial(try_versions, self._state, attempt=lambda attempt: answer(request, attempt, outcome))
+            return await self._endpoints.fallback.answer(asked, outcome, try_model)
 
         return await self._endpoints.recorded(request, respond)
 
     async def _respond_to_json(
         self, request: web.Request, body: bytes, content: dict[str, Any], answer: _JsonResponder
     ) -> web.StreamResponse:
-        """As ``_respond``. ``answer`` empties ``content``, so the body is read again for a stand-in."""
+        """As ``_respond``. ``answer`` empties ``content``, so the body is read again for each further attempt."""
         unused = [content]
-        return await self._respond(request, lambda *parts: answer(unused.pop() if unused else _read(body), *parts))
+
+        def attempt(_: web.Request, asked: InferenceRequest, outcome: RequestOutcome) -> Awaitable[web.StreamResponse]:
+            given = unused.pop() if unused else _read(body)
+            if asked.is_fallback:
+                given["model"] = asked.model.name
+            return answer(given, request, asked, outcome)
+
+        return await self._respond(request, attempt)
 
     async def _answer(
         self,

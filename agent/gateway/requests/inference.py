@@ -66,6 +66,8 @@ class InferenceHandler:
         Raises:
             AtollError: no site may or can answer; the error's type determines the status.
         """
+        if request.watch is not None:
+            request.watch.check(request)
         return await try_versions(self._state, request, self._answer_once)
 
     async def _answer_once(self, request: InferenceRequest) -> InferenceResponse:
@@ -98,6 +100,8 @@ class InferenceHandler:
         Raises:
             AtollError: as ``answer``; also after some answers.
         """
+        if request.watch is not None:
+            return request.watch.follow(request, self._stream_any_version(request))
         if self._state.view.stand_ins or request.on_answer is not None:
             return self._stream_any_version(request)
         return self._stream(request)

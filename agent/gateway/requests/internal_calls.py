@@ -18,9 +18,9 @@ from agent.drivers.system.clock import monotonic_s
 from agent.foundation.errors import AtollError, Malformed, Unreachable
 from agent.gateway.core.inference_dataclasses import InferenceRequest, InferenceResponse
 from agent.gateway.core.shared_state import SiteState
+from agent.gateway.requests.call_routing import routing_of_call
 from agent.gateway.requests.inference import InferenceHandler
 from agent.gateway.requests.metadata import ServerMetadata
-from agent.gateway.requests.model_to_model_calls import routing_of_call
 from agent.gateway.requests.named_questions import NamedQuestions
 from agent.gateway.requests.stand_in_fallback import try_versions
 from agent.routing.policy_residency_labels import RequestOrigin

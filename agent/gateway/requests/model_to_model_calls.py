@@ -13,6 +13,7 @@ import asyncio
 import os
 from contextlib import aclosing
 from dataclasses import dataclass, replace
+from functools import partial
 
 from agent.drivers.system.clock import monotonic_s
 from agent.foundation.errors import AtollError, Busy, Refused, Unreachable, UsageError
@@ -20,18 +21,13 @@ from agent.gateway.core.inference_dataclasses import InferenceRequest, Inference
 from agent.gateway.core.model_to_model_connection import Call
 from agent.gateway.core.request_outcomes import RequestOutcome
 from agent.gateway.core.shared_state import SiteState
+from agent.gateway.requests.call_routing import routing_of_call
 from agent.gateway.requests.headers import REQUEST_ID_CHARS_MAX
 from agent.gateway.requests.inference import InferenceHandler
 from agent.gateway.requests.metadata import ServerMetadata
-from agent.routing.policy_residency_labels import (
-    PolicyLabel,
-    RequestOrigin,
-    applicable_policies,
-    forwarded_label,
-    policy_labels,
-    require_label,
-)
-from agent.routing.site_eligibility import RoutingRequest, resolve
+from agent.gateway.requests.model_fallback import ModelFallback
+from agent.routing.policy_residency_labels import PolicyLabel, RequestOrigin, forwarded_label
+from agent.routing.site_eligibility import RoutingRequest
 from agent.serving.error_responses import OK
 from agent.serving.fair_queue import Priority
 from agent.serving.token_authentication import LOCAL
@@ -66,6 +62,7 @@ class ModelCallServer:
 
     def __init__(self, state: SiteState, inference: InferenceHandler, server_metadata: ServerMetadata) -> None:
         self._state, self._inference, self._metadata = state, inference, server_metadata
+        self._fallback = ModelFallback(state, inference, server_metadata)
 
     async def answer(self, call: Call) -> InferenceResponse:
         """Return the response of the called model, or its metadata.
@@ -105,9 +102,6 @@ class ModelCallServer:
             )
         if call.stays_here:
             self._check_here(routing)
-        if not call.body:
-            signature = await self._metadata.signature(routing, caller.request_id, is_default=not version)
-            return InferenceResponse(200, signature.metadata(), None, self._state.view.name)
         request = InferenceRequest(
             id=caller.request_id,
             routing=routing,
@@ -127,7 +121,17 @@ class ModelCallServer:
             is_own=call.request is not None and call.request.is_own,
             cause=call.request and (call.request.cause or call.request),
         )
+        # The site's own processes compare and label with the very model that they name.
+        may_fall_back = internal is None and not call.stays_here
+        if not call.body:
+            if may_fall_back:
+                signature = await self._fallback.signature(request)
+            else:
+                signature = await self._metadata.signature(routing, caller.request_id, is_default=not version)
+            return InferenceResponse(200, signature.metadata(), None, self._state.view.name)
         with self._inference.recorder.call(request) as outcome:
+            if may_fall_back:
+                return await self._fallback.answer(request, outcome, partial(self._run, call, outcome))
             return await self._run(call, outcome, request)
 
     async def _run(self, call: Call, outcome: RequestOutcome, request: InferenceRequest) -> InferenceResponse:
@@ -201,23 +205,3 @@ def _note_answer(call: Call, outcome: RequestOutcome, response: InferenceRespons
     outcome.answered(response)
     if call.request is not None and call.request.called is not None:
         call.request.called.note(call.number, response.work)
-
-
-def routing_of_call(
-    state: SiteState, model: str, origin: RequestOrigin, residency: tuple[str, ...], *, is_data: bool, stays_here: bool
-) -> RoutingRequest:
-    """Find the model ``NAME`` or ``NAME:VERSION``, and the limits on where a call of it may be answered."""
-    name, _, version = model.partition(":")
-    view = state.view
-    known = resolve(view, name, version or None)
-    policies = applicable_policies(view.policies, view.groups, name, origin)
-    routing = RoutingRequest(known, residency, bounds=policy_labels(policies), origin=origin, stays_here=stays_here)
-    if name in view.on_trial and name not in view.stand_ins and not version and is_data:
-        routing = state.router.with_version_on_trial(routing, monotonic_s())
-    elif view.stand_ins and not version:
-        routing = state.router.with_stand_in(routing, monotonic_s())
-    if is_data and stays_here and routing.model.kind.needs_upstream:
-        raise Refused(f"model {name!r} runs on an upstream server", why="this request may not leave the site")
-    if is_data and not stays_here:
-        require_label(policies, residency)
-    return routing

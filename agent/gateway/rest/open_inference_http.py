@@ -24,6 +24,7 @@ from aiohttp.typedefs import Handler
 from agent.drivers.system.clock import monotonic_s
 from agent.foundation.errors import AtollError, Busy, Unreachable, UsageError
 from agent.foundation.ids import SiteId
+from agent.foundation.state_machine_interface import NEVER
 from agent.gateway.core.code_worker_pool import CodeEnded
 from agent.gateway.core.inference_dataclasses import InferenceRequest, InferenceResponse
 from agent.gateway.core.load_reports import RUN_HEADER
@@ -57,6 +58,7 @@ from agent.gateway.requests.headers import (
 )
 from agent.gateway.requests.inference import InferenceHandler, last_answer
 from agent.gateway.requests.metadata import ServerMetadata
+from agent.gateway.requests.model_fallback import ModelFallback, fallback_headers
 from agent.gateway.requests.model_repository import PUSH, Repository, read_parameters, read_ready_only
 from agent.gateway.requests.named_columns import NamedColumns
 from agent.gateway.requests.named_questions import NamedQuestions
@@ -88,6 +90,7 @@ from agent.serving.plain_input_conversion import infer_request
 from agent.serving.plain_output_conversion import JSON, plain_response
 from agent.serving.python_function_signature import kinds_of
 from agent.serving.request import HEADER_NAME
+from agent.serving.token_authentication import LOCAL
 
 CALLER: web.RequestKey[SiteId] = web.RequestKey("caller", SiteId)
 """The site that sent the request; not set for applications."""
@@ -163,6 +166,7 @@ class Endpoints:
         self._server_metadata = server_metadata
         self._named = NamedQuestions(state, inference, server_metadata)
         self._columns = NamedColumns(state, inference, server_metadata)
+        self.fallback = ModelFallback(state, inference, server_metadata)
         self._repository = repository
         self._control_metrics = control_metrics
 
@@ -286,9 +290,11 @@ class Endpoints:
 
     async def _signature(self, request: web.Request, form: Callable[[Signature], bytes]) -> web.Response:
         request_id = read_request_id(request.headers)
-        signature = await self._server_metadata.signature(
-            self._routing(request), request_id, is_default="version" not in request.match_info
-        )
+        asked = InferenceRequest(request_id, self._routing(request), None, b"", NEVER, headers=request.headers)
+        asked.is_default = "version" not in request.match_info
+        if request[APPLICATION] != LOCAL:
+            asked.account = request[APPLICATION]
+        signature = await self.fallback.signature(asked)
         return web.Response(body=form(signature), content_type=JSON)
 
     # --- inference -------------------------------------------------------------------------------
@@ -311,6 +317,8 @@ class Endpoints:
                 asked = self._begin(request, request_id, caller, application, outcome)
                 measurement.request = asked
                 response = await answer(request, asked, outcome)
+                if asked.is_fallback:
+                    response.headers.update(fallback_headers(asked))
         except AtollError as error:
             response = _error(status_of(error), str(error), error)
             if isinstance(error, Busy | Unreachable) and self._state.has_own_queue(outcome.model):
@@ -374,7 +382,7 @@ class Endpoints:
                 asked.wants_last_only = pool is not None and not pool.is_stream
                 frames = REPORTING_FRAMES if OUTCOME_HEADER in headers else FRAMES
                 return await self._stream(request, asked, frames, outcome)
-            answered = await self._columns.answer(asked)
+            answered = await self.fallback.answer(asked, outcome, self._columns.answer)
         outcome.answered(answered)
         return _response(answered, is_for_site=not asked.is_own)
 
@@ -388,7 +396,7 @@ class Endpoints:
             is_for_site = encoding.content_type == FRAMES.content_type
             if first.status != OK or (is_for_site and first.is_last):
                 return _response(first, is_for_site=is_for_site)
-            headers = {SERVED_BY_HEADER: first.served_by, ID_HEADER: asked.id}
+            headers = {SERVED_BY_HEADER: first.served_by, ID_HEADER: asked.id, **fallback_headers(asked)}
             response = web.StreamResponse(headers=headers)
             shutdown = self._state.shutdown
             await send_answers(request, response, first, answers, encoding, outcome, asked, shutdown)
@@ -397,7 +405,7 @@ class Endpoints:
     async def _ask(self, request: web.Request, asked: InferenceRequest, outcome: RequestOutcome) -> web.StreamResponse:
         async with self._bodies.body(request, asked.tenant, deadline=asked.deadline) as body:
             attempt = partial(self._ask_version, request, body, outcome)
-            return await try_versions(self._state, asked, attempt)
+            return await self.fallback.answer(asked, outcome, partial(try_versions, self._state, attempt=attempt))
 
     async def _ask_version(
         self, request: web.Request, body: bytes, outcome: RequestOutcome, asked: InferenceRequest

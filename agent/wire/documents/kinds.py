@@ -13,6 +13,7 @@ from agent.wire.catalog_documents import Body, Job, Key, ProtectedJob, StandingJ
 from agent.wire.documents import file_tables as tables
 from agent.wire.documents.application import APPLICATION, ApplicationEntry, ApplicationTable
 from agent.wire.documents.applied_file import FILE, AppliedFile
+from agent.wire.documents.fallback import FALLBACK, Fallback, FallbackTable
 from agent.wire.documents.retired_issuer import RETIREMENT, RetiredIssuer
 from agent.wire.documents.site_move import MOVE, SiteMove
 from agent.wire.documents.stream import Stream, StreamTable
@@ -233,6 +234,14 @@ _ROWS: Final[tuple[DocumentKind[Any], ...]] = (
         jurisdictions=lambda entry: entry.residency,
         effect="restricts",
         table=ApplicationTable,
+    ),
+    DocumentKind[Fallback](
+        19,
+        FALLBACK,
+        Fallback,
+        models=lambda fallback: (fallback.name, fallback.model),
+        table=FallbackTable,
+        table_name=tables.IS_MODEL,
     ),
 )
 PROTECTED_JOB_TAG: Final = 12

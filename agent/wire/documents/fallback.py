@@ -1,0 +1,44 @@
+"""Names the model that answers when another cannot.
+
+It is no part of the deployment, which every push signs again, also with a release that would drop the field.
+"""
+
+from dataclasses import dataclass
+from typing import Annotated, Final, Literal
+
+from agent.foundation.toml_reading import Between
+from agent.wire.catalog_documents import Body
+from agent.wire.documents.file_tables import IS_MODEL
+from agent.wire.membership_records import Name
+from agent.wire.messagepack_codec import Range
+
+FALLBACK: Literal["fallback"] = "fallback"
+AFTER_S_MIN: Final = 2.0
+"""Shorter waits do not count against a model's health, so its hang would go unnoticed."""
+AFTER_S_MAX: Final = 3600.0
+FALLBACKS_MAX: Final = 3
+"""Models that a request tries after the first; the request itself may be what makes them fail."""
+
+
+@dataclass(frozen=True, slots=True)
+class Fallback(Body):
+    """The fallback of one model, for all its versions."""
+
+    kind: Literal["fallback"]
+    name: Name
+    """The model that applications ask for."""
+    model: Name
+    """The model that answers in its place."""
+    after_s: Annotated[float, Range(0.0, AFTER_S_MAX)] = 0.0
+    """How long a request waits for the first model's answer to begin; 0: it depends on the request."""
+    is_active: bool = True
+    """False withdraws it; documents are never deleted."""
+
+
+@dataclass(frozen=True, slots=True)
+class FallbackTable:
+    """``[fallback.MODEL]``."""
+
+    model: Annotated[str, IS_MODEL]
+    after_s: Annotated[float, Between(AFTER_S_MIN, AFTER_S_MAX)] = 0.0
+    is_active: bool = True
