@@ -61,6 +61,7 @@ nav:
       - operate/web-ui.md
       - operate/reverse-proxy.md
       - operate/history.md
+      - operate/usage.md
       - operate/metrics.md
       - operate/alerts.md
       - operate/failing-models.md

@@ -18,6 +18,7 @@ from agent.client.commands import Commands
 from agent.client.job import Job
 from agent.client.model_calls import ModelCalls
 from agent.client.progress import Progress, warn
+from agent.client.usage_reports import read_own_usage, spell_parameters, usage_frame
 from agent.client.values import is_a
 from agent.drivers.system.extras import require
 from agent.foundation.errors import Unreachable, UsageError
@@ -143,6 +144,19 @@ class Client:
         warn(*(f"atoll: {site['site']}: {note}" for site in found["sites"] for note in site["notes"]))
         return frames.counts(count_rows(found["sites"], found["silent"]))
 
+    def usage(self, *, partial: bool = False, **options: object) -> "DataFrame":
+        """Return the rows of ``atoll usage``, with the report's other keys in ``attrs``.
+
+        A client with a ``token`` or a ``url`` reads the usage of its own application. If the report lacks a site, that
+        raises ``Unreachable``, unless ``partial`` is set.
+        """
+        parameters = spell_parameters(options)
+        if self._site.token or (self._site.url and not (self._site.config or self._site.socket)):
+            report = read_own_usage(self._site, parameters)
+        else:
+            report = admin_client(self._site).get("/1/usage", **parameters)
+        return usage_frame(report, may_be_partial=partial)
+
     def describe(self, dataset: str, **options: Any) -> "DataFrame":
         """Return ``atoll dataset describe`` with a row for each column; ``attrs`` has ``sites`` and ``rows``."""
         frames.pandas()  # before any privacy budget is spent
@@ -216,7 +230,7 @@ class Client:
         if self._site.url and not (self._site.config or self._site.socket):  # the installed site may be another one
             raise UsageError(
                 "this needs a site on this machine",
-                why="a URL serves only ask, feedback, events and watch",
+                why="a URL serves only ask, feedback, events, watch and usage",
                 mend="give Client the site's settings file",
             )
         return self._commands

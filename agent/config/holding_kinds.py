@@ -209,6 +209,17 @@ TOTALS: Final = HoldingKind(
     restore=KEEP,
     paths=lambda settings: settings.state_dir.glob(settings.totals_path.name),
 )
+USAGE: Final = HoldingKind(
+    name="usage",
+    title="usage of applications without a copy",
+    deploy=KEEP,
+    drain=KEEP,
+    move=PLAN,
+    retire=Outcome("warn", "reports will lack it; save it there with atoll usage --since DAY --csv"),
+    backup=KEEP,
+    restore=KEEP,
+    paths=lambda settings: settings.state_dir.glob(settings.usage_path.name),
+)
 DRAWINGS: Final = HoldingKind(
     name="drawings",
     depends_on_data=False,

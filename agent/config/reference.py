@@ -41,6 +41,7 @@ _TAIL = """\
 |---|---|
 | keys and certificates (mode 0700) | `<state_dir>/identity` |
 | database | `<state_dir>/atoll.db` |
+| usage of applications | `<state_dir>/usage.db` |
 | history of requests and load | `<state_dir>/history.db` |
 | models, parameters, updates | `<state_dir>/blobs` |
 | files of training jobs | `<state_dir>/jobs` |

@@ -114,6 +114,11 @@ class SiteSettings:
         return self.state_dir / StateFile.TOTALS
 
     @property
+    def usage_path(self) -> Path:
+        """The usage of applications, with the copies for other sites."""
+        return self.state_dir / StateFile.USAGE
+
+    @property
     def streams_dir(self) -> Path:
         """The outbox of events, and how far sources have been read."""
         return self.state_dir / StateFolder.STREAMS

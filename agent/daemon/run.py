@@ -33,6 +33,7 @@ from agent.daemon.storage.feature import wire_storage
 from agent.daemon.streams.feature import wire_streams
 from agent.daemon.trust.feature import wire_trust
 from agent.daemon.upgrades.feature import wire_upgrades
+from agent.daemon.usage.feature import wire_usage
 from agent.drivers.network import harmless_exceptions, tls
 from agent.drivers.system import memory_tuning
 from agent.drivers.telemetry.recent_log import keep_recent
@@ -118,6 +119,7 @@ async def _start(
     core.add(wire_learning(core, audit.log))
     core.add(wire_moves(core, trust, audit.log))
     core.add(wire_fleet_settings(core, stored, models.inference))
+    core.add(wire_usage(core, models.inference))
 
     # These need each other, so they start once all are wired: timers, child processes, renewal, discovery.
     core.driver.start()

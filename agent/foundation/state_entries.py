@@ -21,6 +21,7 @@ class StateFile(StrEnum):
     RECENT_LOG = "recent.log"
     RESTRICTIONS = "restrictions"
     TOTALS = "totals.db"
+    USAGE = "usage.db"
 
 
 class StateFolder(StrEnum):

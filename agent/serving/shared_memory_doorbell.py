@@ -17,7 +17,7 @@ from agent.serving.fair_queue import Priority, QueueTurn
 
 _INFER = struct.Struct("<BBHII q Q 8s d d QHI 16s ???")
 _PRIORITIES = {int(one): one for one in Priority}
-_ANSWER = struct.Struct("<BBHHH q Q Q I I I I I I I I I I ? H")
+_ANSWER = struct.Struct("<BBHHH q Q Q I I I I I I I I I I I ? H")
 """The name of a model server may follow."""
 _MORE = struct.Struct("<BxxxxxxxQd")
 _CALL = struct.Struct("<BxHHxx Q I I I Q ?")
@@ -116,6 +116,8 @@ class RunStats:
     """The status that the request counts with if the answer's own hides a failure, as that of an error event does."""
     server: str = ""
     """The model server that had the request."""
+    compute_us: int = 0
+    """The request's share of ``run_us``, which is less if the model has worked on others at the same time."""
 
     @property
     def is_text(self) -> bool:
@@ -154,6 +156,7 @@ class AnswerRing:
             header,
             self.number,
             self.body_bytes,
+            min(ran.compute_us, _US_MAX),
             min(ran.queue_us, _US_MAX),
             min(ran.run_us, _US_MAX),
             min(ran.input_us, _US_MAX),
@@ -267,9 +270,9 @@ def unpack_ring(data: bytes) -> Ring:
         )
     if tag == _ANSWER_TAG and len(data) >= _ANSWER.size:
         _, marks, slot, status, together, header, *rest = _ANSWER.unpack_from(data)
-        number, body_bytes, queue_us, run_us, *more = rest
-        if server := data[_ANSWER.size :]:
-            more.append(server.decode("ascii", "replace"))
+        number, body_bytes, compute_us, queue_us, run_us, *more = rest
+        server = data[_ANSWER.size :]
+        more += (server.decode("ascii", "replace") if server else "", compute_us)
         ran = RunStats(queue_us, run_us, together, bool(marks & _IS_FIRST), *more)
         return AnswerRing(
             number, slot, status, None if header < 0 else header, body_bytes, ran, is_last=not marks & _IS_PART

@@ -121,6 +121,7 @@ from agent.wire.mesh_calls import (
 )
 from agent.wire.secure_sum_messages import MaskWanted
 from agent.wire.statistics_messages import MaskedSumsWanted, StatisticsWanted
+from agent.wire.usage_records import KeepUsage
 
 CLOCKS_MIN = 2
 """With fewer other clocks to compare with, nobody can say whose clock is wrong."""
@@ -636,6 +637,7 @@ class Site:
                 | Testify()
                 | ReceiptWanted()
                 | SiteAsked()
+                | KeepUsage()
                 | StatisticsWanted()
                 | MaskedSumsWanted()
             ):

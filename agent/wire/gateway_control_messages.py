@@ -28,6 +28,7 @@ from agent.wire.model_inventory import find_model
 from agent.wire.model_kinds import KINDS, ONNX, ModelKind
 from agent.wire.origin import ORIGINS_MAX, Origin
 from agent.wire.residency_matching import GROUPS_MAX, Group, RulesDigest
+from agent.wire.usage_records import UsageCounted, UsageReportAsked, UsageReportMade, UsageWanted
 from agent.wire.worker_messages import LivenessCheck, ModelKey, Pong, Text
 
 IdempotencyKey = Annotated[bytes, Length(16)]
@@ -716,6 +717,8 @@ TO_GATEWAY = Tagged(
         17: RelayStarted,
         18: GatewaySettings,
         19: MovableModels,
+        40: UsageWanted,
+        41: UsageReportMade,
     }
 )
 FROM_GATEWAY = Tagged(
@@ -740,6 +743,8 @@ FROM_GATEWAY = Tagged(
         18: RelayEnded,
         19: RelayDoubted,
         20: RequestsEnded,
+        40: UsageCounted,
+        41: UsageReportAsked,
     }
 )
 

@@ -48,6 +48,7 @@ from agent.wire.secure_sum_messages import (
     SurvivorsSigned,
 )
 from agent.wire.statistics_messages import MaskedSums, MaskedSumsWanted, NoSumsYet, StatisticsOffer, StatisticsWanted
+from agent.wire.usage_records import KeepUsage, UsageKept
 
 JobName = Annotated[str, AtMost(80)]
 Metrics = Annotated[tuple[tuple[Annotated[str, AtMost(32)], float], ...], AtMost(16)]
@@ -785,6 +786,7 @@ Call = (
     | ModelReasonWanted
     | CohortWanted
     | SiteAsked
+    | KeepUsage
     | LetFetch
     | Volunteer
     | Nominate
@@ -815,6 +817,7 @@ Reply = (
     | DialedBack
     | CohortReport
     | SiteAnswered
+    | UsageKept
     | StatisticsOffer
     | MaskedSums
     | NoSumsYet
@@ -854,6 +857,7 @@ _CALLS: dict[int, tuple[type, DerivesFrom]] = {
     50: (MaskWanted, "job"),
     51: (SignatureWanted, "job"),
     52: (SharesWanted, "job"),
+    70: (KeepUsage, "open to members"),
 }
 CALLS = Tagged({tag: call for tag, (call, _) in _CALLS.items()})
 CALL_DERIVES_FROM = dict(_CALLS.values())
@@ -887,5 +891,6 @@ REPLIES = Tagged(
         51: SurvivorsSigned,
         52: SharesReleased,
         53: SumRefused,
+        70: UsageKept,
     }
 )

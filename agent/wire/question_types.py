@@ -393,6 +393,12 @@ class LatestEvents(TypedDict):
     utc_offset_s: Any
 
 
+class Packed(TypedDict):
+    """A record in MessagePack and base64."""
+
+    packed: str
+
+
 def has_type(value: object, kind: Any) -> bool:
     """Whether decoded JSON has one of these types. It may have further keys, which a later release has added."""
     if is_typeddict(kind):

@@ -94,6 +94,10 @@ DOWNLOADS = Question("downloads", types.Nothing, types.SiteDownloads, "members",
 ROLLOUT_REASONS = Question("rollout-reasons", types.Nothing, dict[str, str], "members", "open to members", _SINCE_0_4)
 VERDICTS = Question("verdicts", types.Nothing, types.Json, "members", "itemized", _SINCE_0_4)
 
+# Usage; ``agent.wire.usage_records`` has the records.
+USAGE_LEDGERS = Question("usage-ledgers", types.Packed, types.Packed, "members", "itemized", Capability.APPLICATIONS)
+USAGE_SUMS = Question("usage-sums", types.Packed, types.Packed, "members", "itemized", Capability.APPLICATIONS)
+
 # Jobs
 CODE_WAITING = Question("code-waiting", types.Nothing, types.WaitingCode, "members", "no data", _SINCE_0_2)
 DATASET_NAMES = Question("dataset-names", types.Nothing, types.DatasetNames, "members", "no data", _SINCE_0_3)

@@ -13,7 +13,7 @@ from agent.config.drawn_shapes import read_drawings
 from agent.config.settings import SiteSettings
 from agent.config.stored_documents import read_state
 from agent.daemon.core.restrictions_copy import read_copy
-from agent.drivers.database import deferred_audit_entries, outbox, sample_store, totals_store
+from agent.drivers.database import deferred_audit_entries, outbox, sample_store, totals_store, usage_store
 from agent.drivers.database.erasure_record import ErasureRecord
 from agent.drivers.database.open_erasures import OpenErasures
 from agent.drivers.database.sqlite_files import (
@@ -44,7 +44,7 @@ def find_damage(settings: SiteSettings) -> Iterator[Finding]:
         finding = guarded(CHECK, partial(_try_reader, read))
         if not (finding.ok and finding.is_measured):
             yield finding
-    for pattern in (settings.totals_path, settings.history_path, settings.streams_dir / "*"):
+    for pattern in (settings.totals_path, settings.usage_path, settings.history_path, settings.streams_dir / "*"):
         for path in sorted(pattern.parent.glob(damaged_path(pattern).name)):
             evidence = f"a damaged store was set aside as {path}"
             yield Finding(CHECK, ok=True, evidence=evidence, mend="check this disk (dmesg), then delete that file")
@@ -71,6 +71,7 @@ def _list_readers(settings: SiteSettings) -> Iterator[Callable[[], object]]:
     for file in list_memories(settings.tensors_dir):
         yield partial(read_memory, file)
     yield partial(_check_store, settings.totals_path, totals_store.FORMAT)
+    yield partial(_check_store, settings.usage_path, usage_store.FORMAT)
     for path in (settings.history_path, settings.streams_dir / outbox.FILE_NAME):
         yield partial(_check_store, path)
     for folder in sorted(settings.samples_dir.glob("*/")):

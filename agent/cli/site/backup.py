@@ -30,6 +30,7 @@ from agent.config.settings import SiteSettings
 from agent.drivers.database.deferred_audit_entries import defer_entry
 from agent.drivers.database.sqlite_files import DamagedContent, check_pages, is_empty, open_copy
 from agent.drivers.database.totals_store import existing_totals
+from agent.drivers.database.usage_store import UsageStore
 from agent.drivers.system import keystore
 from agent.drivers.system.clock import wall_s
 from agent.drivers.system.state_files import open_replacement
@@ -63,6 +64,7 @@ def back_up(args: argparse.Namespace) -> int:
         "samples": samples,
         "has_totals": found.totals_path.exists(),
         "has_tensor_meanings": bool(memories),
+        "has_usage": found.usage_path.exists(),
     }
     # The file gets its name last: the database's files are checked when ``stack`` is left.
     with _new_file(args.file) as file, ExitStack() as stack:
@@ -77,6 +79,8 @@ def back_up(args: argparse.Namespace) -> int:
                 for path in others
             ),
         ]
+        if about["has_usage"]:
+            parts.append((STATE + found.usage_path.name, stack.enter_context(_copy_usage(found))))
         head = database[0][1].read(_SCHEMA.stop) if database else b""  # a new site has none yet
         about["database"] = int.from_bytes(head[_SCHEMA])
         of_samples = (part for dataset in samples for part in sample_parts(found, dataset))
@@ -111,6 +115,17 @@ def _totals(found: SiteSettings) -> Iterator[tuple[str, BinaryIO]]:
     if found.totals_path.exists():
         with existing_totals(found.totals_path) as store:
             yield STATE + found.totals_path.name, BytesIO(store.copy())
+
+
+@contextmanager
+def _copy_usage(found: SiteSettings) -> Iterator[BinaryIO]:
+    """The copy is a file, because a hub's usage may not fit into its memory."""
+    with TemporaryDirectory(prefix="atoll-") as folder:
+        copy = Path(folder, found.usage_path.name)
+        with closing(UsageStore(found.usage_path)) as store:
+            store.copy_to(copy)
+        with copy.open("rb") as file:
+            yield file
 
 
 def _holdings(args: argparse.Namespace, found: SiteSettings) -> list[Json]:

@@ -3,7 +3,7 @@
 ===============  =====================================================================
 ``backup.json``  version of this format, of Atoll and of the database; site; time
 ``atoll.toml``   the site's settings
-``state/``       database, audit journal, keys, certificates, totals and meanings of tensors; samples if chosen
+``state/``       database, audit journal, keys, certificates, totals, usage and meanings of tensors; samples if chosen
 ===============  =====================================================================
 
 Without Atoll, ``age --decrypt FILE | tar --extract --gzip`` unpacks it.
@@ -31,14 +31,14 @@ FORMAT = 1
 FORMAT_WITH_DATA = 2
 """With samples, or totals of streams. Earlier releases refuse it as newer, and still restore a backup without them."""
 FORMAT_WITH_TENSORS = 3
-"""With the meanings of tensors, which 0.4 would take for damage."""
+"""With the meanings of tensors or with usage, which 0.4 would take for damage."""
 ABOUT = "backup.json"
 SETTINGS = "atoll.toml"
 STATE = "state/"
 ABOUT_BYTES_MAX = 1 << 16
 
 _STATE_FILE = re.compile(
-    r"state/(atoll\.db(-wal)?|totals\.db|audit\.journal|(identity|samples|tensor-meanings)(/[^/.][^/]*)+)"
+    r"state/(atoll\.db(-wal)?|(totals|usage)\.db|audit\.journal|(identity|samples|tensor-meanings)(/[^/.][^/]*)+)"
 )
 """Files that may be unpacked. None is outside the state folder, whoever made the archive."""
 _MADE_AT_MAX = 1e11
@@ -65,7 +65,7 @@ class Part:
 def write_backup(file: BinaryIO, passphrase: str, about: dict[str, Any], parts: Iterable[tuple[str, BinaryIO]]) -> int:
     """Write a backup with ``parts`` (name in the archive, open file); return the number of its files."""
     form = FORMAT_WITH_DATA if about.get("samples") or about.get("has_totals") else FORMAT
-    if about.get("has_tensor_meanings"):
+    if about.get("has_tensor_meanings") or about.get("has_usage"):
         form = FORMAT_WITH_TENSORS
     head = io.BytesIO(json.dumps({"format": form, **about}).encode())
     with (

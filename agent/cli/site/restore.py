@@ -26,6 +26,7 @@ from agent.cli.site.new_site_files import keep_root_certificate, make_state_dir,
 from agent.cli.site.packaged_service import is_packaged
 from agent.cli.site.restored_audit_log import copy_later_entries, keep_audit_log
 from agent.cli.site.restored_totals import restore_totals
+from agent.cli.site.restored_usage import restore_usage
 from agent.config.holding_kinds import AUDIT_LOG, KINDS, LOCAL_MODELS
 from agent.config.read import FILE_BYTES_MAX, load, parse
 from agent.config.settings import SiteSettings
@@ -87,6 +88,7 @@ def restore(args: argparse.Namespace) -> int:
             about["samples_locked"] = [name for name, count in erased.items() if count is None]
             about["samples_erased"] = {name: count for name, count in erased.items() if count is not None}
             about["totals"] = restore_totals(staged / found.totals_path.name, found.totals_path)
+            about["usage"] = restore_usage(staged / found.usage_path.name, found.usage_path)
             restore_memories(staged / found.tensors_dir.name, found.tensors_dir)
             former = _move(staged, found)
         except OSError as error:
@@ -270,5 +272,7 @@ def _print_kept(about: dict[str, Any], found: SiteSettings) -> None:
         print(f"samples    those of {clean(name)} are back, without later labels; {count} stay erased or expired")
     if about["totals"]:
         print(f"totals     {clean(about['totals'])}")
+    if about["usage"]:
+        print(f"usage      {clean(about['usage'])}")
     if about["audit_log_kept"]:
         print("audit log  it keeps the entries that this machine has written since the backup")

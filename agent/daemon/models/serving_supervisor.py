@@ -36,6 +36,7 @@ from agent.site.site_events_and_effects import (
 from agent.wire import gateway_control_messages, worker_messages
 from agent.wire.gateway_settings import GatewaySettings
 from agent.wire.live_settings import updated
+from agent.wire.usage_records import UsageCounted, UsageReportAsked, UsageReportMade, UsageWanted
 
 GATEWAY_END_S = 3.0
 """Time for the gateway to end after its last response: clients read it, and ports close."""
@@ -121,6 +122,7 @@ class GatewayProcess:
         self.model_requests = RecentModelRequests()
         self.on_requests: Callable[[gateway_control_messages.RequestsEnded], None] = lambda _: None
         """Called with each report of ended requests, to add them to the site's history."""
+        self.on_usage: Callable[[UsageCounted | UsageReportAsked], None] = lambda _: None
         self._settings = settings
         self.gateway = ChildProcess(
             "gateway",
@@ -213,6 +215,8 @@ class GatewayProcess:
                 self.model_requests.note(counts, monotonic_s())
             case gateway_control_messages.RequestsEnded():
                 self.on_requests(message)
+            case UsageCounted() | UsageReportAsked():
+                self.on_usage(message)
             case gateway_control_messages.Traffic():
                 self.traffic = message
                 self.workers.placer.take_traffic(message)
@@ -228,6 +232,10 @@ class GatewayProcess:
         await self._connections.dial(message)
         self.view.changes.used(message.site)
         self.view.changed(message.site)
+
+    def post_usage(self, message: UsageWanted | UsageReportMade) -> bool:
+        """Send a message about usage; return False if no gateway runs."""
+        return self._post(message)
 
     def chained(self, journaled: int, error: str) -> None:
         """Tell the gateway that the audit chain has the journal's records up to ``journaled``, or why not."""

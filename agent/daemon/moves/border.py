@@ -146,6 +146,8 @@ def _forbidden_records(core: Core, place: str) -> Iterator[tuple[str, list[Path]
         yield "any snapshots of events", [core.settings.snapshots_dir]
     if core.settings.totals_path.exists():
         yield f"any totals of lines and zones whose source's residency excludes {place}", []
+    if core.settings.usage_path.exists():
+        yield f"any usage of applications whose residency excludes {place}; copies at other sites remain", []
     if devices := [*core.settings.streams_dir.glob(f"{core.settings.devices_path.name}*")]:
         yield "the names of the devices that have sent readings", devices
     if lists := former_file_lists(core.settings, (stream.name for stream in core.site.catalog.of_kind(Stream))):

@@ -8,18 +8,21 @@ import asyncio
 import logging
 import sqlite3
 from collections.abc import Sequence
+from contextlib import closing
 from dataclasses import dataclass
 from pathlib import Path
 
 from agent.config.settings import SiteSettings
 from agent.drivers.blobs.blob_store import BlobStore
 from agent.drivers.database.sqlite_files import damaged_path
+from agent.drivers.database.usage_store import DamagedUsage, UsageStore
 from agent.drivers.system import keystore
 from agent.drivers.system.directory_fsync_and_listing import synced
 from agent.drivers.system.disk_errors import as_store_fault
 from agent.drivers.telemetry.recent_log import forget_quotes
 from agent.foundation.errors import Malformed, StoreFault
 from agent.foundation.ids import Digest
+from agent.serving.usage.copy_plan import may_keep
 from agent.wire.messagepack_codec import pack, unpack
 from agent.wire.residency_matching import Group, is_within
 
@@ -62,6 +65,7 @@ async def clean_up_after_move(settings: SiteSettings, place: str, groups: Sequen
             await asyncio.to_thread(_delete_all, [settings.state_dir / path for path in cleanup.paths])
             await asyncio.to_thread(_delete_events, settings.streams_dir, place, groups)
             await asyncio.to_thread(_delete_totals, settings.totals_path, place, groups)
+            await asyncio.to_thread(_delete_usage, settings.usage_path, place, groups)
             if any(Path(path).parent.name == settings.samples_dir.name for path in cleanup.paths):
                 from agent.daemon.core.printed_data import empty_logs  # noqa: PLC0415 - only after a move
 
@@ -113,6 +117,15 @@ def _delete_totals(path: Path, place: str, groups: Sequence[Group]) -> None:
         try:
             store.keep_only(lambda residency: is_within(place, residency, groups))
         except DamagedTotals:
+            store.set_aside()
+    _delete_all([damaged_path(path)])
+
+
+def _delete_usage(path: Path, place: str, groups: Sequence[Group]) -> None:
+    with closing(UsageStore(path)) as store:
+        try:
+            store.keep_only(lambda ledger: may_keep(ledger, place, groups))
+        except DamagedUsage:
             store.set_aside()
     _delete_all([damaged_path(path)])
 

@@ -77,6 +77,7 @@ from agent.wire.gateway_control_messages import (
 )
 from agent.wire.gateway_settings import GatewaySettings
 from agent.wire.membership_records import Address
+from agent.wire.usage_records import REPORT_S_MAX, UsageCounted, UsageReportAsked, UsageReportMade, UsageWanted
 from agent.wire.worker_messages import LivenessCheck, Pong
 
 AUDIT_TIMEOUT_S = 5.0
@@ -100,7 +101,7 @@ REPOSITORY_TIMEOUT_S = 58.0
 _log = logging.getLogger(__name__)
 
 T = TypeVar("T")
-_Reply = RepositoryAnswered | KeyClaimed
+_Reply = RepositoryAnswered | KeyClaimed | UsageReportMade
 
 
 @dataclass(frozen=True, slots=True)
@@ -231,7 +232,9 @@ class ControlChannel:
                     assert self.on_relay is not None, "set before the first message"
                     near, far = _sockets(descriptors)
                     self.on_relay(message, near, far)
-                case KeyClaimed() | RepositoryAnswered():
+                case UsageWanted():
+                    self._report_usage(message.call)
+                case KeyClaimed() | RepositoryAnswered() | UsageReportMade():
                     _answer(self._calls.get(message.call), message)
                 case ViewChange():
                     self._apply(message)
@@ -457,7 +460,9 @@ class ControlChannel:
         except (Busy, Unreachable) as error:
             _log.warning("an idempotency key stays claimed although its request did not run: %s", error)
 
-    async def _ask(self, make: Callable[[int], RepositoryAsked | ClaimKey], timeout_s: float) -> _Reply | None:
+    async def _ask(
+        self, make: Callable[[int], RepositoryAsked | ClaimKey | UsageReportAsked], timeout_s: float
+    ) -> _Reply | None:
         """Send the message that ``make`` returns for the number of the call; return the reply, or None if it is late.
 
         Raises:
@@ -495,12 +500,32 @@ class ControlChannel:
         reported: Traffic | None = None
         while True:
             self._report_view()
+            self._report_usage()
             traffic = self._traffic()
             if traffic != reported:
                 with contextlib.suppress(Busy):  # a control process that is behind gets the next
                     await self._channel.send(FROM_GATEWAY.pack(traffic))
                     reported = traffic
             await asyncio.sleep(TRAFFIC_EVERY_S)
+
+    def _report_usage(self, call: int = 0) -> None:
+        with contextlib.suppress(Busy, Unreachable):  # the counts stay for the next time
+            self._state.usage.hand_over(lambda counted: self._channel.post(FROM_GATEWAY.pack(counted)))
+            if call:
+                self._channel.post(FROM_GATEWAY.pack(UsageCounted((), call)))
+
+    async def flush_usage(self) -> None:
+        """Send the last usage, and return when it has left this process."""
+        self._report_usage()
+        with contextlib.suppress(Busy, Unreachable, TimeoutError):
+            await asyncio.wait_for(self._channel.send(FROM_GATEWAY.pack(UsageCounted(()))), TRAFFIC_EVERY_S)
+
+    async def ask_usage(self, query: dict[str, str]) -> UsageReportMade:
+        """Return the fleet's report for these parameters, or raise ``Unreachable``."""
+        answer = await self._ask(partial(UsageReportAsked, query=tuple(query.items())), REPORT_S_MAX + 1)
+        if not isinstance(answer, UsageReportMade):
+            raise Unreachable("the control process does not answer", why="it is busy, or its disk is slow")
+        return answer
 
     async def report_models(self) -> None:
         """Send each model's request counts since the last report, and the refusals, until cancelled."""

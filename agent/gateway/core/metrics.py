@@ -128,6 +128,14 @@ class ModelMetrics:
     """Runs by number of rows; beyond ``BATCH_SIZES_MAX`` sizes, a run counts for the next smaller one."""
     times: tuple[Histogram, ...] = field(default_factory=lambda: tuple(Histogram(REQUEST_BOUNDS_S) for _ in _TIMES))
     """Histograms in the order of ``_TIMES``."""
+    first_tokens: Histogram | None = None
+    """Only for models that stream."""
+
+    def note_first_token(self, first_s: float) -> None:
+        """Count the time to the first piece of a stream, however the stream has ended."""
+        if self.first_tokens is None:
+            self.first_tokens = Histogram(REQUEST_BOUNDS_S)
+        self.first_tokens.note(first_s)
 
     def succeeded(self, took_s: float, now_s: float, ran: RunStats) -> None:
         """Count a request that was answered at ``now_s`` (Unix seconds).
@@ -260,6 +268,8 @@ class ApplicationMetrics:
     prompt_tokens: int = 0
     answer_tokens: int = 0
     estimated_tokens: int = 0
+    target_met: int = 0
+    target_missed: int = 0
 
     def add_tokens(self, usage: Usage) -> None:
         """Count the tokens of a request that the application has sent to this site, wherever it ran."""
@@ -340,6 +350,9 @@ class GatewayMetrics:
         for place, (name, text) in enumerate(_TIMES):
             times = {labels: one.times[place] for labels, one in models.items()}
             yield from metric_parts(name, "histogram", text, times)
+        firsts = {labels: model.first_tokens for labels, model in models.items() if model.first_tokens is not None}
+        text = "Time from a stream's arrival to its first token"
+        yield from metric_parts("atoll_model_first_token_seconds", "histogram", text, firsts)
         runs = {
             f'{labels},requests="{size}"': count for labels, one in models.items() for size, count in one.sizes.items()
         }
@@ -353,6 +366,8 @@ class GatewayMetrics:
             ("prompt_tokens", "Tokens of the prompts that the application sent to this site, cached ones included"),
             ("answer_tokens", "Tokens of the answers to these prompts"),
             ("estimated_tokens", "Of the tokens of prompts and answers, those that are estimates"),
+            ("target_met", "Requests that have met the application's latency target"),
+            ("target_missed", "Requests that have missed it, or have failed"),
         ):
             counts = {
                 f'application="{_escape(name)}"': getattr(one, column) for name, one in self._applications.items()

@@ -1,4 +1,4 @@
-"""Tells the site that has forwarded a request what the answer's status does not: its tokens, and an error inside it.
+"""Tells the site that has forwarded a request what the answer's status does not: its usage, and an error inside it.
 
 The report is a header of an ordinary response, or part of each frame of a stream.
 """
@@ -16,11 +16,11 @@ _NOT_IN_NAMES: Final = re.compile(r"[^ -~]|;")
 
 
 def write_report(ran: RunStats) -> str:
-    """Return the report, in ASCII; it is empty for a model without tokens."""
+    """Return the report, in ASCII; it is empty if the model has not run."""
     if not ran.is_text:
-        return ""
+        return f"{ran.compute_us};0;0;0;0;0;" if ran.compute_us else ""
     tokens = f"{ran.prompt_tokens};{ran.cached_tokens};{ran.answer_tokens};{ran.is_estimate:d}"
-    return f"{ran.run_us};{tokens};{ran.error_status};{_spell_name(ran.server)}"
+    return f"{ran.compute_us};{tokens};{ran.error_status};{_spell_name(ran.server)}"
 
 
 def read_report(report: str | None) -> RunStats:
@@ -29,7 +29,7 @@ def read_report(report: str | None) -> RunStats:
     if found is None:
         return NOT_RUN
     return RunStats(
-        run_us=int(found[1]),
+        compute_us=int(found[1]),
         prompt_tokens=int(found[2]),
         cached_tokens=int(found[3]),
         answer_tokens=int(found[4]),

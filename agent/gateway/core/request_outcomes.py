@@ -14,6 +14,7 @@ from agent.drivers.system.clock import monotonic_s
 from agent.foundation.errors import AtollError, Unreachable
 from agent.foundation.read_only_dataclass import read_only
 from agent.gateway.core.inference_dataclasses import InferenceRequest, InferenceResponse, extended_deadline
+from agent.routing.site_eligibility import RoutingRequest
 from agent.serving.error_responses import (
     CANCELLED,
     CLIENT_ERROR,
@@ -92,6 +93,8 @@ class RequestOutcome:
     trace: Trace | None = None
     account: str = ""
     """See ``InferenceRequest.account``."""
+    routing: RoutingRequest | None = None
+    """Set at the end, if the request was read."""
 
     ending: Ending = Ending.FAILED
     status: int = 0
@@ -104,6 +107,8 @@ class RequestOutcome:
     is_lost: bool = False
     """The request was lost with a model worker or a connection."""
     lacks_memory: bool = False
+    is_limited: bool = False
+    """One of the application's own limits has refused it."""
     is_unsent: bool = False
     """No connection to the other site could be made."""
     is_from_model: bool = False
@@ -123,6 +128,8 @@ class RequestOutcome:
     """Time to the end."""
 
     usage: Usage = NO_USAGE
+    compute_us: int = 0
+    """See ``RunStats``; wherever it ran."""
     has_parts: bool = False
     answer_bytes: int = 0
     ran: RunStats = NOT_RUN
@@ -156,6 +163,8 @@ class RequestOutcome:
         self.is_entry &= not response.is_replayed
         self.answer_bytes += len(response.body)
         self.heard_s = monotonic_s() - self.begun_s
+        if work.compute_us and not self.has_parts:
+            self.compute_us = work.compute_us
         has_news = bool(response.body)
         if work.is_text:
             if work.answer_tokens <= self.usage.answer_tokens:  # code has only the tokens of its calls
@@ -183,6 +192,7 @@ class RequestOutcome:
     def add_part(self, response: InferenceResponse) -> None:
         """Add the tokens of one of several requests into which this one is divided."""
         self.has_parts = True
+        self.compute_us += response.work.compute_us
         self.usage = self.usage.plus(response.work)
 
     def fail(self, error: AtollError) -> None:
@@ -227,6 +237,7 @@ class Measurement:
         outcome = self.outcome
         outcome.took_s = monotonic_s() - outcome.begun_s
         if self.request is not None:
+            outcome.routing = self.request.routing
             outcome.model = self.request.routing.model  # a stand-in may have taken over
         if error is not None:
             self._note_exception(error)

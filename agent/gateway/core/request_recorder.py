@@ -13,6 +13,7 @@ from agent.foundation.ids import SiteId
 from agent.gateway.core.control_channel import ControlChannel
 from agent.gateway.core.failed_and_slow_request_log import RequestLog
 from agent.gateway.core.inference_dataclasses import InferenceRequest
+from agent.gateway.core.metrics import ApplicationMetrics
 from agent.gateway.core.peer_calls import CertificateExpired, NoFreeConnection
 from agent.gateway.core.request_outcomes import NO_USAGE, Measurement, RequestOutcome
 from agent.gateway.core.request_spans import Kind
@@ -23,6 +24,7 @@ from agent.serving.error_responses import CLIENT_ERROR, FORBIDDEN, OK, SERVER_ER
 from agent.serving.named.model_names import load_version
 from agent.serving.request_endings import Ending, ending_of
 from agent.serving.trace_context import SPAN_BYTES
+from agent.serving.usage.latency_targets import meets_target
 from agent.wire.gateway_control_messages import KnownModel
 from agent.wire.history_points import WHOLE_SITE
 
@@ -70,8 +72,8 @@ class RequestRecorder:
             self._state.history.note(WHOLE_SITE, status, outcome.took_s, is_received=is_received)
             metrics.errors += is_failed
             by_application.errors += is_failed
-            if outcome.is_entry and outcome.usage is not NO_USAGE:
-                by_application.add_tokens(outcome.usage)
+            if outcome.is_entry:
+                self._count_usage(outcome, by_application)
             if outcome.status == FORBIDDEN:
                 model = outcome.model
                 subject = "a request" if model is None else f"{model.name}:{model.version}"
@@ -84,6 +86,17 @@ class RequestRecorder:
                     self._span("server", "infer", request_id, outcome.model, outcome, attributes)
 
         return Measurement(RequestOutcome(application, is_entry=not is_received), record)
+
+    def _count_usage(self, outcome: RequestOutcome, metrics: ApplicationMetrics) -> None:
+        if outcome.usage is not NO_USAGE:
+            metrics.add_tokens(outcome.usage)
+        has_met = None
+        if outcome.account in self._state.applications and not outcome.is_limited:
+            entry = self._state.applications[outcome.account]
+            has_met = meets_target(entry, outcome.ending, outcome.first_s, outcome.took_s)
+            metrics.target_met += has_met is True
+            metrics.target_missed += has_met is False
+        self._state.usage.note(outcome, wall_s(), has_met_target=has_met)
 
     def call(self, request: InferenceRequest) -> Measurement:
         """Count a call by the code of another model, for its model only: the application's request counts already."""
@@ -126,6 +139,8 @@ class RequestRecorder:
     ) -> None:
         self._state.history.note(model.name, _counted_status(outcome), outcome.took_s, is_received=is_received)
         by_model = self._state.metrics.of(model.name, model.version)
+        if outcome.has_begun:
+            by_model.note_first_token(outcome.first_s)
         if outcome.ending is Ending.ANSWERED:
             by_model.succeeded(outcome.took_s, wall_s(), outcome.ran)
         else:

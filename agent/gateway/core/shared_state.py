@@ -24,6 +24,7 @@ from agent.gateway.core.history_counts import HistoryCounts
 from agent.gateway.core.metrics import GatewayMetrics, QueueMetrics, VersionCounts
 from agent.gateway.core.request_spans import RequestSpans
 from agent.gateway.core.shutdown import Shutdown
+from agent.gateway.core.usage_counts import UsageCounts
 from agent.gateway.core.worker_link import WorkerLink
 from agent.routing.router import Router
 from agent.routing.site_eligibility import Eligibility, RoutingRequest, evaluate_local
@@ -67,6 +68,7 @@ class SiteState:
         self.version_counts: dict[bytes, VersionCounts] = {}
         """Runs of the models that this site is to serve, by key."""
         self.history = HistoryCounts(monotonic_s())
+        self.usage = UsageCounts()
         self.queue_metrics = QueueMetrics()
         self.batch_max: dict[str, int] = {}
         """``max_batch_size`` of models for which a load has set it."""

@@ -24,6 +24,7 @@ from agent.serving.shared_memory_doorbell import (
     RunStats,
     unpack_ring,
 )
+from agent.workers.runtime.busy_time import TimeShare, get_busy_time
 from agent.workers.runtime.exceptions import Terminated
 
 STATUS_CANCELLED = 499
@@ -176,6 +177,8 @@ class Work:
     """The gateway has not taken the last piece of the answer yet, so nothing may be written into the slot."""
     sent_at: float = 0.0
     """When the last piece of the answer was sent, or the run began."""
+    time_share: TimeShare | None = None
+    """None for a run in a batch, whose time is divided by rows."""
 
     @property
     def slot(self) -> memoryview:
@@ -211,10 +214,13 @@ class Work:
             self.deadline = min(self.deadline, ring.received_at + request.timeout_us / 1e6)
         return request, body
 
-    def begin_run(self) -> None:
-        """Record that the model begins to work on it."""
+    def begin_run(self, server: str = "") -> None:
+        """Record that the model begins to work on it, in this process or at a model server."""
         self.run_at = self.sent_at = time.monotonic()
         self.mark_running(True)
+        if self.time_share is not None:  # an earlier attempt has failed
+            self.time_share.busy.leave(self.time_share, self.run_at)
+        self.time_share = get_busy_time(server).join(self.run_at)
 
     def mark_running(self, is_running: bool) -> None:  # noqa: FBT001 - the only argument
         """Note in shared memory whether its model runs, so that a crash is blamed on the right model."""
@@ -246,6 +252,13 @@ class Work:
         now = time.monotonic()
         queue_us = max(0, round(((self.run_at or now) - ring.received_at) * 1e6) - self.input_us)
         output_us = round((now - self.ended_at) * 1e6) if self.ended_at else 0
+        compute_us = ran.run_us
+        if (share := self.time_share) is not None:
+            compute_us = min(compute_us, int(1e6 * abs(share.busy.read(now) - share.first_reading_s)) + 1)
+            if is_last:
+                share.busy.leave(share, now)
+        elif ran.together > 1:
+            compute_us = ran.run_us * self.rows // (ran.rows_together or 1) or 1
         ran = RunStats(
             queue_us,
             ran.run_us,
@@ -262,6 +275,7 @@ class Work:
             ran.is_estimate,
             ran.error_status,
             ran.server,
+            compute_us,
         )
         if is_last:
             self.is_answered = True

@@ -232,7 +232,7 @@ class ServerRequests:
         try:
             with attempt.server.connect() as connection:
                 one = _Exchange(attempt, work, connection, content, reading)
-                work.begin_run()
+                work.begin_run(attempt.server.label)
                 self._running.add(one)
                 self._has_begun.set()
                 try:

@@ -139,6 +139,7 @@ class Fleet:
 
     def __init__(self, net):
         self.folder, self.checked = net.folder, set()
+        self.requests = 0
         net.name("hub.example.org", cloud := net.cloud("hub"))
         self.hub = net.site("hub", cloud, "[serving]\nworkers = 1", 'announce = ["hub.example.org"]').found()
         self.shop, self.other = self.shops = [net.site(name, net.shop(name)) for name in ("shop-1", "shop-2")]
@@ -275,6 +276,17 @@ class Fleet:
             row["in"] for row in self.shop.json("stream", "counts", "--since", "yesterday")["sites"][0]["rows"]
         ] == [7]
 
+    def has_usage(self):
+        """The fleet reports at least as many of the shop's requests as before."""
+
+        def count():
+            rows = self.other.get("/1/usage", since="yesterday", by="site")["rows"]
+            found = sum(row["requests"] for row in rows if row["site"] == "shop-1")
+            return found if found >= self.requests else 0
+
+        self.requests = self.wait(count, "the usage is reported")
+        return True
+
     def has_drawings(self):
         return self.shop.get("/1/sources/door/shapes")["lines"] == LINES
 
@@ -407,7 +419,8 @@ def retire(fleet):
     of_hub = {row["kind"] for row in fleet.other.get("/1/holdings", operation="retire", name=hub.name)["holdings"]}
     assert of_hub >= {"guests", "renewals", "committees"}
     said = said_by(hub, *words, "--force")
-    assert named_in(said, "retire") >= KINDS.keys() - {"guests", "renewals", "committees"}
+    assert named_in(said, "retire") >= KINDS.keys() - {"guests", "renewals", "committees", "usage"}
+    assert fleet.has_usage()
     assert "switch its machine off" not in said
     assert fleet.has_guests()
     assert fleet.has_renewals()

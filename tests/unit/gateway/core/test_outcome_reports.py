@@ -8,7 +8,7 @@ from agent.serving.shared_memory_doorbell import NOT_RUN, RunStats
 
 def test_a_report_arrives_as_it_was_sent_also_with_further_fields():
     ran = RunStats(
-        run_us=9,
+        compute_us=9,
         prompt_tokens=8,
         cached_tokens=7,
         answer_tokens=6,

@@ -1,0 +1,156 @@
+"""Makes the report of the fleet's usage.
+
+All sites first list the ledgers that they have. The site with the latest copy of a ledger then adds it up. So each
+ledger counts once, whether its own site is there, restored from a backup, or lost.
+"""
+
+import asyncio
+from collections import defaultdict
+from collections.abc import Callable, Mapping
+from dataclasses import dataclass, replace
+from typing import Final
+
+from agent.daemon.api.json_bodies import Json
+from agent.daemon.api.many_sites import ask_fleet
+from agent.daemon.core.site_questions import SiteQuestions
+from agent.daemon.usage.site_usage import pack_json, unpack_json
+from agent.foundation.errors import Malformed, Unreachable, Withheld
+from agent.foundation.fleet_answers import FleetAnswers
+from agent.foundation.ids import SiteId
+from agent.serving.error_responses import TooLarge
+from agent.serving.usage.query import UsageQuery
+from agent.serving.usage.sums import Sums, add_figures, list_rows, list_targets
+from agent.training.origin_policy import WITHHELD
+from agent.wire.documents.application import ApplicationEntry
+from agent.wire.questions import USAGE_LEDGERS, USAGE_SUMS
+from agent.wire.usage_records import LEDGERS_MAX, LedgerHead, LedgerList, LedgersWanted, SumsWanted, UsageSums
+
+REPORT_ROWS_MAX: Final = 100_000
+"""So many fit into an answer of the admin socket: a month by day for 1,000 applications."""
+LIST_PAGES_MAX: Final = 500
+"""Of one site: 200 ledgers each of 1,000 sites."""
+STEP_S_MAX: Final = 900.0
+"""For all sites together. Each question has a much shorter limit of its own."""
+
+
+@dataclass(frozen=True, slots=True)
+class FleetUsage:
+    """What a report needs to know of the fleet."""
+
+    questions: SiteQuestions
+    list_sites: Callable[[], Mapping[SiteId, str]]
+    """Returns the present names of all sites that are not retired, also of those that are off; this site is first."""
+    list_entries: Callable[[], Mapping[str, ApplicationEntry]]
+
+    async def report(self, query: UsageQuery) -> Json:
+        """Return what the present recipient may get; docs/operate/usage.md explains the keys.
+
+        Raises:
+            TooLarge: the report has too many rows.
+        """
+        sites = self.list_sites()
+        lists = await ask_fleet(
+            sites.values(), lambda name: self._list_ledgers(name, query), wait_s=STEP_S_MAX, sites_max=None
+        )
+        sums, counted = await self._sum_ledgers(query, lists, sites)
+        problems = {name: listed.problem for name, listed in lists.answers.items() if listed.problem}
+        copied_until: dict[str, int] = {}
+        for head in counted:
+            if sites.get(head.ledger.site) not in lists.answers:
+                name = sites.get(head.ledger.site, head.ledger.site_name)
+                copied_until[name] = max(head.changed_at, copied_until.get(name, 0))
+        for listed in lists.answers.values():
+            for name in listed.withheld:
+                lists.failures.setdefault(name, Withheld(f"some usage is {WITHHELD}"))
+        unanswered = lists.list_unanswered()
+        return {
+            **query.spell(),
+            "by": list(query.by),
+            "is_complete": not (unanswered or problems),
+            "unanswered": unanswered,
+            "problems": problems,
+            "copied_until": copied_until,
+            "rows": await asyncio.to_thread(list_rows, query.by, sums),
+            "targets": await asyncio.to_thread(list_targets, query, sums, self.list_entries()),
+        }
+
+    async def _list_ledgers(self, name: str, query: UsageQuery) -> LedgerList:
+        wanted = LedgersWanted(tuple(query.spell().items()))
+        heads: list[LedgerHead] = []
+        withheld: set[str] = set()
+        for _ in range(LIST_PAGES_MAX):
+            answer = await self.questions.ask(name, USAGE_LEDGERS, pack_json(wanted))
+            page = unpack_json(LedgerList, answer)
+            heads += page.heads
+            withheld.update(page.withheld)
+            if not (page.has_more and heads):
+                return replace(page, heads=tuple(heads), withheld=tuple(withheld))
+            wanted = replace(wanted, after=heads[-1].ledger.id)
+        raise Unreachable(f"{name} cannot list its usage", why="it has too many ledgers; ask for fewer days")
+
+    async def _sum_ledgers(
+        self, query: UsageQuery, lists: FleetAnswers[LedgerList], sites: Mapping[SiteId, str]
+    ) -> tuple[Sums, list[LedgerHead]]:
+        """Return the sums and their ledgers. A site that fails now becomes a failure in ``lists``."""
+        sums: Sums = {}
+        counted: dict[bytes, LedgerHead] = {}
+
+        async def add_site(name: str) -> None:
+            _check_size(sums)
+            for key, figures in (await self._ask_sums(name, query, chosen[name])).items():
+                add_figures(sums, key, figures)
+            counted.update((head.ledger.id, head) for head in chosen[name])
+
+        # Each further round has lost a site, so this ends.
+        while chosen := _choose_copies(lists.answers, counted, sites):
+            found = await ask_fleet(chosen, add_site, wait_s=STEP_S_MAX, sites_max=None)
+            _check_size(sums)
+            for name, error in found.failures.items():
+                if isinstance(error, TooLarge):
+                    raise error
+                del lists.answers[name]
+                lists.add(name, error)
+        return sums, list(counted.values())
+
+    async def _ask_sums(self, name: str, query: UsageQuery, heads: list[LedgerHead]) -> Sums:
+        sums: Sums = {}
+        ids = tuple(head.ledger.id for head in heads)
+        parameters = tuple(query.spell().items())
+        waiting = [SumsWanted(parameters, ids[at : at + LEDGERS_MAX]) for at in range(0, len(ids), LEDGERS_MAX)]
+        while waiting:
+            wanted = waiting.pop()
+            answer = await self.questions.ask(name, USAGE_SUMS, pack_json(wanted))
+            page = unpack_json(UsageSums, answer)
+            for key, figures in page.sums:
+                if len(key) != len(query.by) + 1:
+                    raise Malformed(f"{name} gives no valid answer", why="its sums have other groups")
+                add_figures(sums, key, figures)
+            _check_size(sums)
+            if page.next is not None:
+                waiting.append(replace(wanted, after=page.next))
+        return sums
+
+
+def _choose_copies(
+    lists: Mapping[str, LedgerList], counted: Mapping[bytes, LedgerHead], sites: Mapping[SiteId, str]
+) -> dict[str, list[LedgerHead]]:
+    """Give each ledger that is not counted yet to a site with its latest copy; among equals, to its own site."""
+    best: dict[bytes, tuple[tuple[int, bool], str, LedgerHead]] = {}
+    for name, listed in lists.items():
+        for head in listed.heads:
+            ledger = head.ledger
+            rank = (head.sequence, sites.get(ledger.site) == name)
+            if ledger.id not in counted and (ledger.id not in best or rank > best[ledger.id][0]):
+                best[ledger.id] = (rank, name, head)
+    chosen = defaultdict(list)
+    for _, name, head in best.values():
+        chosen[name].append(head)
+    return chosen
+
+
+def _check_size(sums: Sums) -> None:
+    if len(sums) > REPORT_ROWS_MAX:
+        raise TooLarge(
+            f"the report has more than {REPORT_ROWS_MAX:,} rows",
+            mend="ask for fewer days or groups, or for one application",
+        )

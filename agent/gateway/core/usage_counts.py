@@ -1,0 +1,78 @@
+"""Counts the usage of applications until the control process takes it."""
+
+from collections.abc import Callable
+from itertools import islice
+from typing import Final
+
+from agent.gateway.core.request_outcomes import RequestOutcome
+from agent.serving.request_endings import Ending
+from agent.serving.token_authentication import LOCAL
+from agent.serving.usage.sums import add_figures
+from agent.wire.limits import NAME_CHARS_MAX
+from agent.wire.origin import RESTRICTIONS_MAX
+from agent.wire.usage_records import LABELS_MAX, QUARTER_S, ROWS_MAX, Figures, Labels, RowKey, UsageCounted
+
+OUTCOMES: Final = {
+    Ending.STOPPED: "stopped",
+    Ending.FAILED: "failed",
+    Ending.HUNG: "failed",
+    Ending.OVERLOADED: "refused",
+    Ending.INVALID: "invalid",
+}
+
+
+class UsageCounts:
+    """The requests that have ended since the last message."""
+
+    def __init__(self) -> None:
+        self._rows: dict[tuple[Labels | None, RowKey], Figures] = {}
+        self._labels: dict[str, set[Labels]] = {}
+        """By application. Each label makes a ledger, and applications choose them freely."""
+
+    def note(self, outcome: RequestOutcome, now: float, *, has_met_target: bool | None = None) -> None:
+        """Count a request that has entered the fleet here, and has ended at the Unix time ``now``."""
+        if not outcome.account and outcome.application != LOCAL:  # a stream, or another process of this site
+            return
+        application = outcome.account or LOCAL
+        labels: Labels | None = ()
+        routing = outcome.routing
+        if routing is not None and (routing.residency or routing.bounds):
+            labels = self._admit_labels(application, [routing.residency, *(bound.label for bound in routing.bounds)])
+
+        is_completed = outcome.ending is Ending.ANSWERED
+        name = "completed" if is_completed else OUTCOMES[outcome.ending]
+        if outcome.is_limited:
+            name = "limited"
+        model = "" if outcome.model is None else outcome.model.name
+        key = (int(now) // QUARTER_S * QUARTER_S, application, model, outcome.site[:NAME_CHARS_MAX], name)
+
+        usage = outcome.usage
+        tokens = usage.prompt_tokens + usage.answer_tokens
+        is_unmeasured = (is_completed or outcome.has_begun) and not (outcome.compute_us or tokens)
+        figures = (
+            1,
+            usage.prompt_tokens,
+            usage.cached_tokens,
+            usage.answer_tokens,
+            tokens if usage.is_estimate else 0,
+            outcome.compute_us,
+            int(is_unmeasured),
+            int(has_met_target is True),
+            int(has_met_target is False),
+        )
+        add_figures(self._rows, (labels, key), figures)
+
+    def hand_over(self, post: Callable[[UsageCounted], None]) -> None:
+        """Pass on all rows. If ``post`` raises an error, the rest stay for the next time."""
+        while self._rows:
+            rows = tuple((*key, figures) for key, figures in islice(self._rows.items(), ROWS_MAX))
+            post(UsageCounted(rows))
+            for labels, key, _ in rows:
+                del self._rows[labels, key]
+
+    def _admit_labels(self, application: str, given: list[tuple[str, ...]]) -> Labels | None:
+        labels = tuple(sorted({tuple(sorted(label)) for label in given if label}))
+        known = self._labels.setdefault(application, set())
+        if len(known) < RESTRICTIONS_MAX and len(labels) < LABELS_MAX:
+            known.add(labels)
+        return labels if labels in known else None

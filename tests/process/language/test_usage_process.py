@@ -1,0 +1,211 @@
+"""The report of usage equals what OpenAI's client has counted, on three sites with the real llama-server."""
+
+import csv
+import json
+import shutil
+import urllib.error
+import urllib.request
+from collections import Counter, defaultdict
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing
+
+import aiohttp
+import openai
+import pytest
+from chromium import Chromium
+from daemon_cluster import ROOT, that_met, wait_for
+
+from agent.client import Client
+from agent.drivers.database.usage_store import UsageStore
+from agent.foundation.errors import Refused, Unreachable
+from tests.llama_cpp_programs import program
+from tests.unit.workers.tiny_gguf_models import generator
+
+pytestmark = [pytest.mark.process, pytest.mark.timeout(600)]
+
+APPLICATIONS = "[application.shop]\nfirst_token_ms = 600000\n[application.bank]\nanswer_ms = 1\n"
+FIGURES = ("requests", "prompt_tokens", "answer_tokens")
+TENSORS = json.dumps({"inputs": [{"name": "x", "datatype": "FP32", "shape": [1, 2], "data": [1, 2]}]}).encode()
+
+
+def configure(site):
+    site.configure(f'[serving]\nthreads = 1\nworkers = 1\n[serving.llama_server]\nprogram = "{program()}"')
+
+
+def report(site, *options):
+    done = site.cli("usage", "--since", "yesterday", "--json", *options, ok=False)
+    assert done.stdout, done.stderr
+    found = json.loads(done.stdout)
+    assert done.returncode == (0 if found["is_complete"] else 1)
+    return found
+
+
+def completed(rows):
+    rows = [row for row in rows if (row["model"], row["outcome"]) == ("gemma", "completed")]
+    return {row["application"]: {name: int(row[name]) for name in FIGURES} for row in rows}
+
+
+def missing(found):
+    return {site: group["reason"] for group in found["unanswered"] for site in group["sites"]}
+
+
+def heads_at(site):
+    with closing(UsageStore(site.state_dir / "usage.db")) as store:
+        return set(store.list_heads())
+
+
+class Fleet:
+    """The hub and the core serve the model; the tower, which is abroad, only forwards."""
+
+    def __init__(self, sites, folder):
+        self.sites = sites
+        self.hub, self.core, self.tower = sites
+        self.counted = defaultdict(Counter)
+        hub = self.hub
+        (folder / "applications.toml").write_text(APPLICATIONS)
+        hub.cli("apply", str(folder / "applications.toml"), "--yes")
+        options = ("--fleet", "--scope", "infer:*")
+        self.tokens = {name: hub.json("app", "token", "create", name, *options)["token"] for name in ("shop", "bank")}
+        hub.cli("model", "push", str(generator(folder / "gemma.gguf")), "--name", "gemma", "--sites", "hub,core")
+        hub.cli("model", "push", str(ROOT / "examples/double.onnx"), "--name", "double", "--sites", "hub")
+        for site in sites:
+            wait_for(lambda site=site: self.request(site, "models/gemma/ready"), 90, of=sites)
+
+    def request(self, site, path, body=None, **headers):
+        headers = {"Authorization": f"Bearer {self.tokens['bank']}", **headers}
+        try:
+            with urllib.request.urlopen(urllib.request.Request(f"http://{site.http}/v2/{path}", body, headers)):
+                return True
+        except urllib.error.HTTPError as error:
+            error.close()
+            return False
+
+    def client(self, site, name):
+        return openai.OpenAI(base_url=f"http://{site.http}/v1", api_key=self.tokens[name], max_retries=8)
+
+    def chat(self, site):
+        """Send whole and streamed chats of both applications at once, and count them as their clients do."""
+        for name in self.tokens:
+            with self.client(site, name) as client, ThreadPoolExecutor(4) as threads:
+                for usage in threads.map(ask, [client] * 4, range(4)):
+                    self.counted[name].update(
+                        requests=1, prompt_tokens=usage.prompt_tokens, answer_tokens=usage.completion_tokens
+                    )
+
+    def wait_for_all(self):
+        wait_for(lambda: all(len(site.alive()) == 3 for site in self.sites), 60, of=self.sites)
+
+
+def ask(client, number):
+    question = {"model": "gemma", "messages": [{"role": "user", "content": "Hi " * (1 + number)}], "max_tokens": 9}
+    if number % 2:
+        return client.chat.completions.create(**question).usage
+    *_, last = client.chat.completions.create(**question, stream=True, stream_options={"include_usage": True})
+    return last.usage
+
+
+@pytest.fixture(scope="module")
+def fleet(tmp_path_factory):
+    with that_met({"hub": "DE", "core": "DE", "tower": "FR"}, configure) as sites:
+        fleet = Fleet(sites, tmp_path_factory.mktemp("usage"))
+        for site in sites:
+            fleet.chat(site)
+        yield fleet
+
+
+def test_the_report_equals_the_clients_count_across_a_restart_the_loss_of_a_server_and_its_restore(fleet, tmp_path):
+    hub, core, tower = fleet.sites
+    assert completed(report(tower)["rows"]) == fleet.counted
+    (tmp_path / "passphrase").write_text("correct horse battery staple")
+    backup = (str(tmp_path / "core.backup"), "--passphrase-file", str(tmp_path / "passphrase"))
+    core.cli("backup", *backup)
+
+    fleet.chat(core)
+    fleet.chat(tower)
+    tower.stop()
+    tower.start().wait_ready()
+    fleet.wait_for_all()
+    found = report(hub)
+    assert (completed(found["rows"]), found["is_complete"]) == (fleet.counted, True)
+
+    own = {head for head in heads_at(core) if head.ledger.site_name == "core"}
+    wait_for(lambda: own <= heads_at(hub), 60, "the hub has a copy", fleet.sites)
+    core.crash()
+    shutil.rmtree(core.state_dir)
+    fleet.chat(tower)
+    found = report(tower)
+    assert completed(found["rows"]) == fleet.counted
+    assert (missing(found), list(found["copied_until"])) == ({"core": "silent"}, ["core"])
+    with pytest.raises(Unreachable, match="core"):
+        Client(url=tower.http, token=fleet.tokens["shop"]).usage()
+
+    core.cli("restore", *backup)
+    assert heads_at(core)
+    assert not own <= heads_at(core)
+    core.start().wait_ready()
+    fleet.wait_for_all()
+    fleet.chat(core)
+    rows = list(csv.DictReader(core.cli("usage", "--since", "yesterday", "--csv").stdout.splitlines()))
+    assert completed(rows) == fleet.counted
+    assert {(row["estimated_tokens"], row["unmeasured"]) for row in rows if row["outcome"] == "completed"} == {
+        ("0", "0")
+    }
+
+
+def test_an_application_reads_only_its_own_usage(fleet):
+    client = Client(url=fleet.tower.http, token=fleet.tokens["shop"])
+    frame = client.usage(since="yesterday", by=["application", "model"])
+    assert completed(frame.to_dict("records")) == {"shop": fleet.counted["shop"]}
+    assert frame.attrs["targets"][0]["met"] == fleet.counted["shop"]["requests"]
+    for other in ("bank", ""):
+        with pytest.raises(Refused, match="only the usage of 'shop'"):
+            client.usage(application=other)
+    with pytest.raises(Refused, match="only an application's token"):
+        Client(url=fleet.tower.http).usage()
+
+
+def test_a_missed_target_is_reported_and_is_a_problem(fleet):
+    assert "95 %, MISSED" in fleet.hub.cli("usage", "--since", "yesterday").stdout
+    found = fleet.hub.cli("doctor", "--json", ok=False).stdout
+    assert "application bank misses its latency target" in found
+
+
+def test_forwarded_tensors_have_compute_time_and_a_replay_is_not_counted(fleet):
+    tower = fleet.tower
+    wait_for(lambda: fleet.request(tower, "models/double/ready"), 60, of=fleet.sites)
+    for _ in range(2):
+        assert fleet.request(tower, "models/double/infer", TENSORS, **{"Idempotency-Key": "once"})
+    assert not fleet.request(tower, "models/double/infer", b"{}")
+    good, bad = report(tower, "--model", "double", "--by", "site,served_by")["rows"]
+    assert (good["site"], good["served_by"], good["outcome"], good["requests"]) == ("tower", "hub", "completed", 1)
+    assert good["compute_s"] > 0
+    assert (bad["outcome"], bad["requests"], bad["target_missed"]) == ("invalid", 1, 0)
+
+
+def test_usage_with_a_residency_is_neither_copied_nor_reported_abroad(fleet):
+    hub, core, tower = fleet.sites
+    assert fleet.request(hub, "models/double/infer", TENSORS, **{"Atoll-Residency": "DE"})
+    assert {row["residency"] for row in report(core, "--by", "residency")["rows"]} == {"", "DE"}
+    abroad = report(tower, "--by", "residency")
+    assert ({row["residency"] for row in abroad["rows"]}, missing(abroad)) == ({""}, {"hub": "withheld"})
+    assert report(tower, "--application", "shop")["is_complete"]
+    wait_for(lambda: any(head.ledger.labels for head in heads_at(core)), 60, "the core has a copy", fleet.sites)
+    assert not any(head.ledger.labels for head in heads_at(tower))
+
+
+async def test_the_page_shows_a_viewer_the_report_and_a_missing_site(fleet, tmp_path):
+    link = fleet.hub.json("ui", "--read-only")["url"]
+    fleet.tower.stop()
+    async with aiohttp.ClientSession() as http:
+        browser = await Chromium.start(http, tmp_path)
+        try:
+            await browser.go(link)
+            await browser.until("document.querySelector('nav').textContent.includes('Usage')")
+            await browser.run("location.hash = '#/usage/shop'")
+            await browser.until("document.querySelector('.plot .series')")
+            shown = await browser.run("document.querySelector('.tiles dd').textContent")
+            rows = fleet.hub.get("/1/usage", application="shop")["rows"]
+            assert int(shown) == completed(rows)["shop"]["requests"]
+            assert "Incomplete. tower" in await browser.run("document.querySelector('main').textContent")
+        finally:
+            await browser.close()

@@ -1,0 +1,118 @@
+"""Reports over the real stores of several sites, of which some fail."""
+
+from functools import partial
+
+import pytest
+
+from agent.daemon.api.derived import answering
+from agent.daemon.usage import fleet_report, site_usage
+from agent.daemon.usage.fleet_report import FleetUsage
+from agent.daemon.usage.site_usage import SiteUsage, pack_json
+from agent.drivers.database.usage_store import UsageStore
+from agent.foundation.errors import TooOld, Unreachable, Withheld
+from agent.serving.error_responses import TooLarge
+from agent.serving.usage import sums
+from agent.serving.usage.query import read_query
+from agent.training.origin_policy import Recipient
+from agent.wire.questions import USAGE_LEDGERS, USAGE_SUMS
+from agent.wire.usage_records import SumsWanted
+from tests.unit.usage_samples import NOW, ONE, draft, key, site_id
+
+
+class Sites:
+    def __init__(self, folder):
+        self.usage = {name: SiteUsage(folder / name) for name in ("hub", "tower")}
+        self.names = {site_id(name): name for name in self.usage}
+        self.errors = {}
+
+    async def ask(self, name, question, arguments):
+        if (name, question) in self.errors:
+            raise self.errors[name, question]
+        usage = self.usage[name]
+        with answering(Recipient("elsewhere", "DE")):
+            return await (usage.list_ledgers if question is USAGE_LEDGERS else usage.sum_ledgers)(arguments)
+
+    async def report(self):
+        return await FleetUsage(self, lambda: self.names, dict).report(read_query({}, NOW))
+
+
+@pytest.fixture
+async def sites(tmp_path, monkeypatch):
+    """The tower has had two requests, and the hub has a copy of the first."""
+    monkeypatch.setattr(site_usage, "wall_s", lambda: NOW)
+    sites = Sites(tmp_path)
+    hub, tower = sites.usage.values()
+    tower.note(draft("tower"), key(), ONE)
+    await tower.write()
+    part = await tower.use(lambda store: store.read_part(store.list_heads()[0].ledger.id, 0))
+    await hub.use(partial(UsageStore.merge, parts=[part]))
+    tower.note(draft("tower"), key(), ONE)
+    yield sites
+    for usage in (hub, tower):
+        await usage.use(UsageStore.close)
+
+
+def summary(report):
+    return sum(row["requests"] for row in report["rows"]), report["is_complete"]
+
+
+async def test_the_latest_copy_counts_once_also_after_a_rename(sites):
+    sites.names[site_id("tower")] = "mast"
+    sites.usage["mast"] = sites.usage.pop("tower")
+    report = await sites.report()
+    assert (summary(report), report["copied_until"]) == ((2, True), {})
+
+
+@pytest.mark.parametrize(
+    ("question", "error", "reason"),
+    [(USAGE_LEDGERS, TooOld("older"), "too_old"), (USAGE_SUMS, Unreachable("lost"), "silent")],
+)
+async def test_a_site_that_fails_at_either_step_is_named_and_its_copy_counts(sites, question, error, reason):
+    sites.errors["tower", question] = error
+    report = await sites.report()
+    assert summary(report) == (1, False)
+    assert [(group["reason"], group["sites"]) for group in report["unanswered"]] == [(reason, ["tower"])]
+
+
+async def test_a_retired_site_is_reported_from_its_copy(sites):
+    del sites.names[site_id("tower")]
+    report = await sites.report()
+    assert (summary(report), report["copied_until"]) == ((1, True), {"tower": NOW})
+
+
+async def test_pages_of_ledgers_and_sums_add_up_and_too_many_rows_are_refused(sites, monkeypatch):
+    monkeypatch.setattr(site_usage, "LEDGERS_MAX", 2)
+    monkeypatch.setattr(fleet_report, "LEDGERS_MAX", 2)
+    monkeypatch.setattr(sums, "ROWS_MAX", 3)
+    for number in range(35):
+        sites.usage["hub"].note(draft(labels=(("DE", f"X{number % 5}"),)), key(f"app-{number % 7}"), ONE)
+    assert [row["requests"] for row in (await sites.report())["rows"]] == [5] * 7 + [2]
+    monkeypatch.setattr(fleet_report, "REPORT_ROWS_MAX", 5)
+    with pytest.raises(TooLarge):
+        await sites.report()
+
+
+@pytest.mark.parametrize("restriction", [{"labels": (("FR",),)}, {"has_floor": True}])
+async def test_a_restricted_ledger_is_withheld_even_from_a_site_that_knows_its_id(sites, restriction):
+    sites.usage["hub"].note(draft(**restriction), key(), ONE)
+    assert summary(await sites.report()) == (2, False)
+    ids = tuple(head.ledger.id for head in await sites.usage["hub"].use(UsageStore.list_heads))
+    with pytest.raises(Withheld):
+        await sites.ask("hub", USAGE_SUMS, pack_json(SumsWanted((), ids)))
+
+
+async def test_after_damage_the_copy_and_new_requests_count_and_the_report_says_so(sites, tmp_path):
+    await sites.usage["tower"].use(UsageStore.close)
+    (tmp_path / "tower").write_bytes(b"no database" * 999)
+    report = await sites.report()
+    assert summary(report) == (2, False)
+    assert "damaged" in report["problems"]["tower"]
+
+
+async def test_usage_that_the_disk_refuses_is_a_problem_and_is_written_later(sites):
+    tower = sites.usage["tower"]
+    await tower.use(lambda store: store._database.execute("PRAGMA query_only = ON").close())
+    assert summary(await sites.report()) == (1, False)
+    assert [finding.severity for finding in tower.check()] == ["problem"]
+    assert summary(await sites.report()) == (2, True)
+    assert not list(tower.check())
