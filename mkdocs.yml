@@ -87,6 +87,7 @@ nav:
       - publish/precision.md
       - publish/gguf.md
       - publish/upstreams.md
+      - publish/fallback.md
       - publish/python-models.md
       - publish/rollouts.md
       - publish/comparison.md
