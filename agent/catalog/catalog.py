@@ -22,6 +22,7 @@ from agent.foundation.database_write_requests import Put
 from agent.foundation.errors import Busy, Malformed
 from agent.wire.capability_levels import Capability
 from agent.wire.catalog_documents import Body, Document, Key, ModelVersion, Scope, Stamp, is_long
+from agent.wire.documents.application import EntryToken
 from agent.wire.documents.kinds import key_of, kind_of
 from agent.wire.limits import DOCUMENTS_IN_USE_MAX, DOCUMENTS_MAX, FLEET_TOKENS_MAX, MESH_BODY_BYTES_MAX
 from agent.wire.mesh_calls import PARTS, PRINT_BYTES, DocumentHead
@@ -152,9 +153,9 @@ class Catalog:
             Busy: the limit of documents in use or of fleet tokens is reached.
         """
         known = self._entries.get(_pair(key_of(body)))
-        if isinstance(body, Scope) and body.is_active:
-            others = (one for one in self.of_kind(Scope) if one.is_active and one.name != body.name)
-            if sum(len(one.tokens) for one in (*others, body)) > FLEET_TOKENS_MAX:
+        if isinstance(body, Scope | EntryToken) and body.is_active:
+            replaced = 0 if known is None else _count_tokens(known.body)
+            if self.count_tokens() - replaced + _count_tokens(body) > FLEET_TOKENS_MAX:
                 raise Busy(
                     "the fleet has too many tokens",
                     why=f"{FLEET_TOKENS_MAX} is the most that every site knows",
@@ -169,6 +170,10 @@ class Catalog:
                 mend="atoll model retire NAME:VERSION frees the place of a version at once",
                 retry_after_s=3600.0,
             )
+
+    def count_tokens(self) -> int:
+        """Return the number of applications' tokens that are not revoked."""
+        return sum(map(_count_tokens, (*self.of_kind(Scope), *self.of_kind(EntryToken))))
 
     def forget(self, wall_ms: int) -> list[Key]:
         """Remove documents that ended long ago (``is_forgotten``); return their keys."""
@@ -341,6 +346,12 @@ def row_of(entry: CatalogEntry) -> Put:
     """Return the document's row in table ``documents``."""
     key = key_of(entry.body)
     return Put("documents", {"kind": key.kind, "name": key.name, "document": pack(entry.document)})
+
+
+def _count_tokens(body: Body) -> int:
+    if isinstance(body, Scope) and body.is_active:
+        return len(body.tokens)
+    return int(isinstance(body, EntryToken) and body.is_active)
 
 
 def _pair(key: Key) -> tuple[str, str]:

@@ -7,7 +7,13 @@ from typing import Any
 from agent.foundation.countries import folded
 from agent.foundation.errors import NotFound, Refused, Unreachable
 from agent.foundation.ids import short
-from agent.routing.policy_residency_labels import RequestOrigin, applicable_policies, policy_labels, require_label
+from agent.routing.policy_residency_labels import (
+    RequestOrigin,
+    applicable_policies,
+    application_labels,
+    policy_labels,
+    require_label,
+)
 from agent.routing.score import Prediction, predict
 from agent.routing.site_eligibility import Eligibility, RoutingRequest, evaluate_sites, parse_residency, resolve
 from agent.routing.site_selection import (
@@ -22,6 +28,7 @@ from agent.routing.site_selection import (
 from agent.routing.text_length import TextLength
 from agent.routing.view import View
 from agent.serving.token_authentication import LOCAL
+from agent.wire.documents.application import ApplicationEntry
 from agent.wire.gateway_control_messages import FailingModel, KnownModel, LoadKnown, PairKnown, PeerKnown, TextAsked
 
 REMOVED_IN_TEXT_MAX = 5
@@ -101,6 +108,7 @@ def explain(
     own_waits: Sequence[tuple[bytes, int]] = (),
     failing: Sequence[FailingModel] = (),
     application: str = LOCAL,
+    entry: ApplicationEntry | None = None,
 ) -> Explanation:
     """Explain how a request made now would be routed; among near-equal sites the real choice is random.
 
@@ -108,6 +116,7 @@ def explain(
     ``own_queues``: models here that have processes of their own, whose run times include the wait or have it in
     ``own_waits``.
     ``texts``: the last request to each language model. The next one is assumed to be like it.
+    ``entry``: that of the application.
 
     Raises:
         NotFound: no such model or version.
@@ -119,7 +128,7 @@ def explain(
     origin = RequestOrigin(view.jurisdiction, application)
     policies = applicable_policies(view.policies, view.groups, known.name, origin)
     require_label(policies, label)
-    bounds = policy_labels(policies)
+    bounds = policy_labels(policies) + application_labels(entry)
     peer_states = {peer.site: peer for peer in peers}
     obstacles = {peer.site: peer.obstacle for peer in peers}
     text = _text(known, texts)

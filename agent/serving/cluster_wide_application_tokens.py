@@ -5,10 +5,13 @@ The secret is created where the document is signed and is shown once. It has 256
 read the hash.
 """
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Mapping, Sequence
+from dataclasses import replace
 
+from agent.foundation.errors import UsageError
 from agent.serving.token_store import RESERVED
 from agent.wire.catalog_documents import Scope
+from agent.wire.documents.application import ApplicationEntry, EntryToken
 from agent.wire.gateway_control_messages import ApplicationToken
 from agent.wire.limits import FLEET_TOKENS_MAX
 from agent.wire.residency_matching import Group, is_within
@@ -26,3 +29,46 @@ def valid_here(scopes: Iterable[Scope], jurisdiction: str, groups: Sequence[Grou
         for digest in one.tokens
     ]
     return tuple(found[:FLEET_TOKENS_MAX])
+
+
+def as_scope(token: EntryToken) -> Scope:
+    """Return the document that would grant the same to an application without an entry."""
+    return Scope(
+        "scope",
+        token.application,
+        (token.hash,),
+        token.scopes,
+        token.expires_at_s,
+        token.jurisdictions,
+        token.is_active,
+    )
+
+
+def apply_entries(
+    tokens: Iterable[ApplicationToken], entries: Mapping[str, ApplicationEntry]
+) -> tuple[ApplicationToken, ...]:
+    """Narrow each token to the models of its application's entry, and drop those of withdrawn entries."""
+    found = []
+    for token in tokens:
+        entry = entries.get(token.name)
+        if entry is None:
+            found.append(token)
+        elif entry.is_active:
+            found.append(replace(token, models=entry.models))
+    return tuple(found)
+
+
+def require_active(entry: ApplicationEntry | None) -> None:
+    """Raise ``UsageError`` if a new token of this application would be refused."""
+    if entry is not None and not entry.is_active:
+        raise UsageError(
+            f"the application {entry.name!r} was removed",
+            why="no token of its name is accepted",
+            mend=f"apply [application.{entry.name}] again, or take another name",
+        )
+
+
+def list_unenforced(entries: Iterable[ApplicationEntry], scopes: Iterable[Scope], now_s: float) -> list[str]:
+    """Return the restricted applications that have a token which releases before 0.5 accept too."""
+    accepted = {scope.name for scope in scopes if scope.is_active and not 0 < scope.expires_at_s <= now_s}
+    return sorted(entry.name for entry in entries if entry.is_restricting and entry.name in accepted)

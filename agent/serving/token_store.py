@@ -101,7 +101,7 @@ class TokenStore:
         if former is not None and former.state(now) == "valid":
             raise UsageError(
                 f"the application {token.name!r} has a valid token",
-                why="an application has one token, and is counted by its name",
+                why="only an application with an entry in the catalog can have several, which are made with --fleet",
                 mend=f"take another name, or revoke it first: atoll app token revoke {token.name}",
             )
         if former is not None or len(self._tokens) < TOKENS_MAX:

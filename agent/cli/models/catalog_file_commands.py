@@ -17,6 +17,7 @@ from agent.catalog.rollout import continued as continue_deployment
 from agent.catalog.rollout_history import find_unproven, is_same_change
 from agent.catalog.settings_documents import continued, with_attempt, with_waiver
 from agent.catalog.toml_format import DOCUMENTS_PER_FILE_MAX, changes, read_named, table_of, write
+from agent.cli.models.application_checks import check_applications
 from agent.cli.models.fallback_checks import check_fallbacks
 from agent.cli.models.prune import confirm_pruning, plan_pruning
 from agent.cli.models.push_documents import blobs_in
@@ -43,8 +44,10 @@ from agent.wire.catalog_documents import (
     ModelVersion,
     Policy,
     Rollout,
+    Scope,
     Stamp,
 )
+from agent.wire.documents.application import ApplicationEntry
 from agent.wire.documents.applied_file import FILE_ENTRIES_MAX
 from agent.wire.documents.kinds import key_of, kind_of
 from agent.wire.limits import NAME_CHARS_MAX
@@ -71,6 +74,7 @@ def apply(args: argparse.Namespace) -> int:
     bodies = [note_outcome(client, body, present.get(key)) for key, body in (differing | pruning.pruned).items()]
     bodies.sort(key=_submit_order)
     check_streams(client, bodies)
+    check_applications(client, bodies, present)
     check_fallbacks(client, bodies, present)
     if bodies or pruning.records:
         signer = load_signer(args)
@@ -201,6 +205,7 @@ def rollback(args: argparse.Namespace) -> int:
             why="the content of a version never changes",
             mend=f"atoll rollback deployment {present.name} goes back to the previous version",
         )
+    _check_restored_terms(client, found)
     # Scripts roll back with this command in an emergency: it must never wait for a person.
     confirm_losses(client, args, [found], is_needed=False)
     _warn_if_unproven(found, [body for _, body in documents])
@@ -218,6 +223,11 @@ def rollback(args: argparse.Namespace) -> int:
         _print_change(key, present, found)
     _warn_if_paused(found)
     return 0
+
+
+def _check_restored_terms(client: AdminClient, body: Body) -> None:
+    if isinstance(body, ApplicationEntry | Scope):  # other rollbacks need not read the whole catalog
+        check_applications(client, [body], _present(client))
 
 
 def _previous(documents: list[tuple[dict[str, Any], Body]]) -> tuple[dict[str, Any], Body]:
@@ -309,6 +319,8 @@ def _submit_order(body: Body) -> int:
             return 4 if body.is_retired else 2
         case Deployment():
             return 3
+        case ApplicationEntry():
+            return 0
         case Policy():
             return 0 if body.is_active else 5
         case _:

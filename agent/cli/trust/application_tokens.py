@@ -8,15 +8,21 @@ from dataclasses import replace
 from datetime import UTC, datetime
 from typing import Any
 
-from agent.cli.shared.catalog_document_submission import find_body, load_signer, submit_bodies
+from agent.cli.shared.catalog_document_submission import find_bodies, find_body, load_signer, submit_bodies
+from agent.cli.shared.client import AdminClient
 from agent.cli.shared.config_lookup import admin_client
-from agent.cli.shared.output import print_json, print_table
+from agent.cli.shared.output import abridged, print_json, print_table
 from agent.drivers.system.clock import wall_s
 from agent.foundation.errors import NotFound, UsageError
-from agent.serving.token_authentication import SECRET_BYTES, check_scopes, mint
+from agent.serving.cluster_wide_application_tokens import require_active
+from agent.serving.token_authentication import EVERY_MODEL, SECRET_BYTES, check_scopes, mint
 from agent.serving.token_store import RESERVED
 from agent.wire.catalog_documents import Scope
+from agent.wire.documents.application import APPLICATION, TOKEN, ApplicationEntry, EntryToken, token_id
 
+NAMES_SHOWN_MAX = 8
+WRONG_USAGE = 2
+"""The exit code for any missing argument."""
 _UNCONFIRMED = "the gateway has not confirmed it yet (check with atoll status)"
 
 
@@ -28,6 +34,15 @@ def create(args: argparse.Namespace) -> int:
             why="without --fleet, the token is valid at this site only",
             mend="add --fleet",
         )
+    if not args.scopes:
+        # A site's own token would allow every model if the site went back to a release without entries.
+        if not args.fleet or find_body(admin_client(args), ApplicationEntry, APPLICATION, args.name) is None:
+            print(
+                f"atoll: --scope is required, except with --fleet and an entry [application.{args.name}]",
+                file=sys.stderr,
+            )
+            return WRONG_USAGE
+        args.scopes = [EVERY_MODEL]
     answer = (
         _create_for_fleet(args)
         if args.fleet
@@ -58,7 +73,7 @@ def list_tokens(args: argparse.Namespace) -> int:
         print_json(answer)
         return 0
     print_table(
-        ("application", "valid at", "state", "scopes", "created", "expires", "revoked"),
+        ("application", "valid at", "state", "scopes", "created", "expires", "revoked", "id"),
         [
             (
                 row["name"],
@@ -68,6 +83,7 @@ def list_tokens(args: argparse.Namespace) -> int:
                 _day(row["created_at"]),
                 _day(row["expires_at"]),
                 _day(row["revoked_at"]),
+                row.get("id"),
             )
             for row in answer["tokens"]
         ],
@@ -78,7 +94,7 @@ def list_tokens(args: argparse.Namespace) -> int:
 
 def revoke(args: argparse.Namespace) -> int:
     """Refuse a token from the next request on."""
-    if args.fleet:
+    if args.fleet or (args.id and args.id not in list_own_ids(admin_client(args), args.name)):
         return _revoke_for_fleet(args)
     answer = admin_client(args).post("/1/applications/revoke", {"name": args.name})
     if args.json:
@@ -97,18 +113,26 @@ def _create_for_fleet(args: argparse.Namespace) -> dict[str, Any]:
     if args.name in RESERVED:
         raise UsageError(f"{args.name!r} is reserved for requests without a token")
     now = wall_s()
-    if present is not None and present.is_active and not 0 < present.expires_at_s <= now:
+    entry = find_body(client, ApplicationEntry, APPLICATION, args.name)
+    require_active(entry)
+    if entry is None and present is not None and present.is_active and not 0 < present.expires_at_s <= now:
         raise UsageError(
             f"the application {args.name!r} has a token at every site",
-            why="an application has only one token, because its usage is counted by name",
-            mend=f"revoke it first: atoll app token revoke {args.name} --fleet",
+            why="only an application with an entry in the catalog can have several",
+            mend=f"apply [application.{args.name}], or revoke it first: atoll app token revoke {args.name} --fleet",
         )
     token, digest = mint(os.urandom(SECRET_BYTES))
     expires_at_s = math.ceil(now + args.expires) if args.expires else 0
-    body = Scope("scope", args.name, (digest,), check_scopes(args.scopes), expires_at_s, args.jurisdictions)
+    scopes = check_scopes(args.scopes)
+    body: Scope | EntryToken = Scope("scope", args.name, (digest,), scopes, expires_at_s, args.jurisdictions)
+    if entry is not None:
+        body = EntryToken(TOKEN, token_id(digest), args.name, digest, scopes, expires_at_s, args.jurisdictions)
+        if older := client.get("/1/applications/older-sites")["sites"]:
+            print(f"note: older sites refuse this token: {abridged(older, NAMES_SHOWN_MAX)}", file=sys.stderr)
     submit_bodies(client, signer, [body])
     return {
         "token": token,
+        "id": token_id(digest),
         "name": args.name,
         "scopes": list(body.scopes),
         "is_fleet": True,
@@ -119,19 +143,47 @@ def _create_for_fleet(args: argparse.Namespace) -> dict[str, Any]:
 
 def _revoke_for_fleet(args: argparse.Namespace) -> int:
     signer, client = load_signer(args), admin_client(args)
-    present = find_body(client, Scope, "scope", args.name)
-    if present is None:
+    tokens = find_fleet_tokens(client, args.name)
+    if args.id:
+        tokens = [token for token in tokens if args.id in _list_ids(token)]
+        if not tokens:
+            raise NotFound(f"{args.name!r} has no token with the id {args.id!r}", mend="see atoll app token list")
+    if not tokens:
         raise NotFound(
             f"no application {args.name!r} has a token at every site",
             mend="see atoll app token list; leave out --fleet to revoke a token of this site",
         )
-    if present.is_active:
-        submit_bodies(client, signer, [replace(present, is_active=False)])
+    submit_bodies(client, signer, [_without(token, args.id) for token in tokens if token.is_active])
     if args.json:
         print_json({"name": args.name, "is_fleet": True, "state": "revoked"})
     else:
-        print(f"revoked: each site refuses {args.name} as soon as it hears of it")
+        which = f"the token {args.id} of " if args.id else ""
+        print(f"revoked: each site refuses {which}{args.name} as soon as it hears of it")
     return 0
+
+
+def find_fleet_tokens(client: AdminClient, name: str) -> list[Scope | EntryToken]:
+    """Return the documents with an application's tokens, revoked ones too."""
+    found: list[Scope | EntryToken] = [*find_bodies(client, Scope, "scope", name)]
+    found += [token for token in find_bodies(client, EntryToken, TOKEN) if token.application == name]
+    return found
+
+
+def list_own_ids(client: AdminClient, name: str) -> list[str]:
+    """Return the ids of an application's tokens that only this site knows."""
+    rows = client.get("/1/applications/tokens")["tokens"]
+    return [row["id"] for row in rows if row["name"] == name and not row["is_fleet"]]
+
+
+def _list_ids(document: Scope | EntryToken) -> list[str]:
+    return [*map(token_id, document.tokens)] if isinstance(document, Scope) else [document.name]
+
+
+def _without(document: Scope | EntryToken, revoked_id: str | None) -> Scope | EntryToken:
+    """Return the document without one token, or without all."""
+    if revoked_id and isinstance(document, Scope) and len(document.tokens) > 1:
+        return replace(document, tokens=tuple(digest for digest in document.tokens if token_id(digest) != revoked_id))
+    return replace(document, is_active=False)
 
 
 def _day(at: float | None) -> str | None:

@@ -34,6 +34,7 @@ from agent.wire.catalog_documents import (
     Stamp,
     Submitter,
 )
+from agent.wire.documents.application import EntryToken
 from agent.wire.documents.kinds import BODIES, key_of
 
 NAMES_SHOWN_MAX = 20
@@ -171,7 +172,11 @@ class Takeover:
     def warnings(self, steps: Sequence[Step]) -> list[str]:
         """What the admin may have to do next."""
         staying = [step.kept for step in steps if step.kept is not None]
-        secrets = [one.name for one in staying if isinstance(one.body, Scope | EnrolmentKey) and one.body.is_active]
+        secrets = [
+            one.name
+            for one in staying
+            if isinstance(one.body, Scope | EntryToken | EnrolmentKey) and one.body.is_active
+        ]
         retired = {key_of(step.present.body).name for step in steps if step.kept is None}
         deployed = [
             name

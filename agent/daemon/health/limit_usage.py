@@ -9,7 +9,6 @@ from agent.drivers.database.audit_log import AuditLog
 from agent.serving.token_store import TOKENS_MAX
 from agent.site.model_load_overrides import OVERRIDES_MAX
 from agent.site.site import Site
-from agent.wire.catalog_documents import Scope
 from agent.wire.limits import DOCUMENTS_IN_USE_MAX, DOCUMENTS_MAX, FLEET_TOKENS_MAX, MEMBERS_MAX, TRUST_ENTRIES_MAX
 from agent.wire.residency_matching import GROUPS_MAX
 
@@ -34,7 +33,7 @@ class LimitUsage(NamedTuple):
 def uses(site: Site, audit: AuditLog, tokens_here: int) -> list[LimitUsage]:
     """The use of every limit; ``tokens_here``: number of valid tokens that only this site knows."""
     catalog = site.catalog
-    fleet = sum(len(one.tokens) for one in catalog.of_kind(Scope) if one.is_active)
+    fleet = catalog.count_tokens()
     return [
         LimitUsage(
             "catalog documents in use",

@@ -21,20 +21,18 @@ from agent.drivers.database.store import Store
 from agent.drivers.system.clock import wall_s
 from agent.foundation.errors import UsageError
 from agent.foundation.valid_name_patterns import NAME
-from agent.serving.cluster_wide_application_tokens import valid_here
-from agent.serving.token_authentication import EVERY_MODEL, MAKE_ONE, SECRET_BYTES, check_scopes, mint
+from agent.serving.cluster_wide_application_tokens import apply_entries, as_scope, require_active, valid_here
+from agent.serving.token_authentication import EVERY_MODEL, MAKE_ONE, PAGE, SECRET_BYTES, check_scopes, mint
 from agent.serving.token_store import TABLE, KeptToken, TokenChange, TokenStore
-from agent.site.application_entries import list_entries
+from agent.site.application_entries import list_all_entries, list_entries
 from agent.site.site import Site
 from agent.wire.catalog_documents import Scope
-from agent.wire.documents.application import ApplicationEntry
+from agent.wire.documents.application import ApplicationEntry, EntryToken, token_id
 from agent.wire.gateway_control_messages import ApplicationToken
 
 LIFE_S = (60.0, 10 * 365 * 86_400.0)
 """Bounds of a token's life. More than ten years is a mistyped unit; ``life_s`` 0 means no limit."""
 
-PAGE = "page"
-"""Name of the page as an application."""
 Admitted = tuple[tuple[ApplicationToken, ...], tuple[ApplicationEntry, ...]]
 """The valid tokens, and the active entries."""
 Tell = Callable[[], Awaitable[bool]]
@@ -43,8 +41,9 @@ Tell = Callable[[], Awaitable[bool]]
 class AdminApplications:
     """The tokens that applications may use at one site.
 
-    Keys of a token's row: name, scopes [str], created_at, expires_at, revoked_at (Unix seconds or None),
-    state (``valid`` | ``ended`` | ``revoked``, and of the fleet's ``elsewhere``: it is not valid at this
+    Keys of a token's row: name, id, scopes [str], created_at, expires_at, revoked_at (Unix seconds or None),
+    state (``valid`` | ``ended`` | ``revoked`` | ``suspended``: its entry is withdrawn, and of the fleet's
+    ``elsewhere``: it is not valid at this
     site), is_fleet (a document of the catalog says so).
     """
 
@@ -54,6 +53,9 @@ class AdminApplications:
         self._changing = asyncio.Lock()
         self._page_token = ""
         self._of_page: tuple[ApplicationToken, ...] = ()
+        self._fleet_tokens: tuple[ApplicationToken, ...] = ()
+        self._fleet_sources: object = None
+        """What those were derived from; the gateway's tokens are compared every second."""
         self.tell: Tell | None = None
         """Sends the valid tokens to the gateway; returns whether it has confirmed them."""
 
@@ -94,19 +96,32 @@ class AdminApplications:
 
     def valid(self) -> tuple[ApplicationToken, ...]:
         """All valid tokens, for the gateway; this site's own take precedence over the fleet's."""
-        return (*self._book.valid(wall_s()), *self._of_fleet(), *self._of_page)
+        own = apply_entries(self._book.valid(wall_s()), self._list_entries())
+        return (*own, *self._of_fleet(), *self._of_page)
 
     def list_admitted(self) -> Admitted:
         """Return all that the gateway knows of applications."""
         entries = {} if self._site is None else list_entries(self._site)
         return self.valid(), tuple(entries.values())
 
+    def _list_entries(self) -> dict[str, ApplicationEntry]:
+        return {} if self._site is None else list_all_entries(self._site)
+
     def _of_fleet(self) -> tuple[ApplicationToken, ...]:
         if self._site is None:
             return ()
         jurisdiction = self._site.identity.claims.jurisdiction
         scopes = self._site.catalog.of_kind(Scope)
-        return valid_here(scopes, jurisdiction, self._site.trust.groups)
+        tokens = self._site.catalog.of_kind(EntryToken)
+        groups = self._site.trust.groups
+        entries = self._list_entries()
+        sources = (scopes, tokens, entries, jurisdiction, groups)
+        if sources != self._fleet_sources:
+            # A token may arrive before its entry, and must not be valid without it.
+            bound = [as_scope(token) for token in tokens if token.application in entries]
+            self._fleet_tokens = apply_entries(valid_here([*scopes, *bound], jurisdiction, groups), entries)
+            self._fleet_sources = sources
+        return self._fleet_tokens
 
     async def for_page(self) -> str:
         """The token with which the page tries models. Only this process knows it, so it ends at exit."""
@@ -122,12 +137,17 @@ class AdminApplications:
         """All tokens."""
         valid = {token.hash for token in self._of_fleet()}
         catalog = self._site.catalog if self._site is not None else ()
-        fleet = [
-            _fleet_row(entry.body, entry.document.stamp.wall_ms / 1000, valid)
-            for entry in catalog
-            if isinstance(entry.body, Scope)
-        ]
-        return [*(_row(token) for token in self._book.all()), *fleet]
+        fleet = []
+        for entry in catalog:
+            body = as_scope(entry.body) if isinstance(entry.body, EntryToken) else entry.body
+            if isinstance(body, Scope):
+                fleet.append(_fleet_row(body, entry.document.stamp.wall_ms / 1000, valid))
+        rows = [*map(_row, self._book.all()), *sorted(fleet, key=lambda row: (row["name"], row["created_at"]))]
+        withdrawn = {name for name, terms in self._list_entries().items() if not terms.is_active}
+        for row in rows:
+            if row["name"] in withdrawn and row["state"] in ("valid", "elsewhere"):
+                row["state"] = "suspended"
+        return rows
 
     async def create(self, name: str, scopes: tuple[str, ...], life_s: float) -> Json:
         """Make a token that ends after ``life_s`` (0: never); durable when this returns.
@@ -139,6 +159,7 @@ class AdminApplications:
         Raises:
             UsageError: the name is taken, or there are too many.
         """
+        require_active(self._list_entries().get(name))
         token, digest = mint(os.urandom(SECRET_BYTES))
         async with self._changing:
             now = wall_s()
@@ -208,6 +229,7 @@ class AdminApplications:
 def _row(token: KeptToken) -> Json:
     return {
         "name": token.name,
+        "id": token_id(token.hash),
         "scopes": list(token.scopes),
         "created_at": token.created_at,
         "expires_at": token.expires_at,
@@ -226,6 +248,7 @@ def _fleet_row(scope: Scope, at: float, valid: set[bytes]) -> Json:
         state = "ended"
     return {
         "name": scope.name,
+        "id": ",".join(map(token_id, scope.tokens)),
         "scopes": list(scope.scopes),
         "created_at": at,
         "expires_at": expires_at,

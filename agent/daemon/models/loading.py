@@ -23,6 +23,7 @@ from agent.foundation.valid_name_patterns import JURISDICTION, MODEL
 from agent.routing.view import View
 from agent.serving.fair_queue import is_application_name
 from agent.serving.token_authentication import LOCAL
+from agent.site.application_entries import list_entries
 from agent.site.gateway_view import known_models, view_of
 from agent.site.model_load_overrides import ALL
 from agent.site.models.devices import device_name
@@ -156,6 +157,7 @@ class AdminModels:
             texts=traffic.texts if traffic is not None else (),
             failing=traffic.failing if traffic is not None else (),
             application=application,
+            entry=list_entries(self._driver.site).get(application),
         )
         return found.as_dict()
 

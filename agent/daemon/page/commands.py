@@ -30,7 +30,7 @@ from agent.foundation.errors import Busy, NotFound, UsageError
 COMMANDS = {
     "admin remove --dry-run": "",
     "app token create": "scope expires fleet",
-    "app token revoke": "fleet",
+    "app token revoke": "fleet id",
     "enrol key change": "limit ttl",
     "enrol key create": "names region tier jurisdiction limit ttl",
     "enrol key revoke": "",

@@ -1,15 +1,18 @@
 """An application's entry in the catalog: what it may use, how much of it, and how quickly it is to be answered."""
 
+import re
 from dataclasses import dataclass
 from typing import Annotated, Final, Literal
 
-from agent.foundation.toml_reading import Between, Each, LengthLimit
+from agent.foundation.toml_reading import Between, Each, LengthLimit, Matches
+from agent.foundation.valid_name_patterns import NAME
 from agent.wire.catalog_documents import Body, Pattern
 from agent.wire.documents.file_tables import IS_PATTERN, Places
-from agent.wire.membership_records import Counter, Jurisdictions, Name
+from agent.wire.membership_records import Counter, Identifier, Jurisdictions, Name
 from agent.wire.messagepack_codec import AtMost, Range
 
 APPLICATION: Literal["application"] = "application"
+TOKEN: Literal["token"] = "token"  # noqa: S105 - the name of a kind
 SHARE_MAX: Final = 1000
 MODELS_MAX: Final = 64
 """As many as a token has scopes; a pattern stands for more."""
@@ -52,7 +55,7 @@ class ApplicationEntry(Body):
     """The part of its requests that is to meet the targets."""
 
     is_active: bool = True
-    """False withdraws it; documents are never deleted."""
+    """False ends all tokens of this name, so that none is left without its terms; documents are never deleted."""
 
     @property
     def has_limits(self) -> bool:
@@ -61,7 +64,45 @@ class ApplicationEntry(Body):
         quotas = (self.requests_per_day, self.tokens_per_day, self.requests_per_month, self.tokens_per_month)
         return any(rates) or any(quotas)
 
+    @property
+    def is_restricting(self) -> bool:
+        """Whether it forbids anything that a token alone would allow."""
+        return bool(self.models or self.residency or self.has_limits or not self.is_active)
 
+
+@dataclass(frozen=True, slots=True)
+class EntryToken(Body):
+    """One token of an application that has an entry.
+
+    It is no ``Scope``, which older sites would accept without the entry's terms. It is no part of the entry either,
+    so that neither an old file nor a rollback brings a revoked token back.
+    """
+
+    kind: Literal["token"]
+    name: Name
+    """Its ``token_id``."""
+    application: Name
+    hash: Identifier
+    """SHA-256 of the token. The further fields are as in ``Scope``."""
+    scopes: Annotated[tuple[Annotated[str, AtMost(70)], ...], AtMost(64)]
+    expires_at_s: Counter = 0
+    jurisdictions: Jurisdictions = ()
+    is_active: bool = True
+
+
+def token_id(digest: bytes) -> str:
+    """Return the public name of the token with this hash."""
+    return digest[:6].hex()
+
+
+def _not_empty(value: object) -> str | None:
+    return None if value else "is empty, which could mean none or all; leave it out to allow all"
+
+
+IS_APPLICATION: Final = Matches(
+    re.compile(f"(?!(?:local|others|page)$){NAME.pattern}"),
+    "it must be lower-case letters, digits and . _ - (at most 64), and not local, others or page",
+)
 # A file cannot say 0, which could mean either "nothing" or "no limit".
 _Limit = Annotated[int, Between(1, LIMIT_MAX)]
 _Target = Annotated[float, Between(1.0, TARGET_MS_MAX)]
@@ -71,7 +112,7 @@ _Target = Annotated[float, Between(1.0, TARGET_MS_MAX)]
 class ApplicationTable:
     """``[application.NAME]``."""
 
-    models: Annotated[tuple[str, ...], LengthLimit(MODELS_MAX), Each(IS_PATTERN)] = ()
+    models: Annotated[tuple[str, ...], LengthLimit(MODELS_MAX), Each(IS_PATTERN), _not_empty] = ()
     residency: Places = ()
     share: Annotated[int, Between(1, SHARE_MAX)] = 1
     requests_per_minute: _Limit = 0

@@ -11,7 +11,14 @@ from agent.wire import catalog_documents as bodies
 from agent.wire.capability_levels import Capability
 from agent.wire.catalog_documents import Body, Job, Key, ProtectedJob, StandingJob, StandingTrees, UnknownDocument
 from agent.wire.documents import file_tables as tables
-from agent.wire.documents.application import APPLICATION, ApplicationEntry, ApplicationTable
+from agent.wire.documents.application import (
+    APPLICATION,
+    IS_APPLICATION,
+    TOKEN,
+    ApplicationEntry,
+    ApplicationTable,
+    EntryToken,
+)
 from agent.wire.documents.applied_file import FILE, AppliedFile
 from agent.wire.documents.fallback import FALLBACK, Fallback, FallbackTable
 from agent.wire.documents.retired_issuer import RETIREMENT, RetiredIssuer
@@ -234,6 +241,16 @@ _ROWS: Final[tuple[DocumentKind[Any], ...]] = (
         jurisdictions=lambda entry: entry.residency,
         effect="restricts",
         table=ApplicationTable,
+        table_name=IS_APPLICATION,
+    ),
+    DocumentKind[EntryToken](
+        18,
+        TOKEN,
+        EntryToken,
+        names=lambda token: (token.name, token.application),
+        jurisdictions=lambda token: token.jurisdictions,
+        effect="grants",
+        summary=lambda token: f"token {token.name} of {token.application}: atoll app token list",
     ),
     DocumentKind[Fallback](
         19,

@@ -73,6 +73,7 @@ class Handler(BaseHTTPRequestHandler):
     def do_POST(self):
         small = self.server.small
         body = json.loads(self.rfile.read(int(self.headers["Content-Length"])))
+        self.body = body
         small.asked.append((self.path, dict(self.headers), body))
         if small.refusal is not None:
             self.answer(*small.refusal)

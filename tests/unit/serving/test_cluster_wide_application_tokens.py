@@ -3,8 +3,11 @@ from dataclasses import replace
 import pytest
 
 from agent.serving import cluster_wide_application_tokens
-from agent.serving.cluster_wide_application_tokens import valid_here
+from agent.serving.cluster_wide_application_tokens import list_unenforced, valid_here
+from agent.serving.error_responses import ScopeLacking
+from agent.serving.token_authentication import Application
 from agent.wire.catalog_documents import Scope
+from agent.wire.documents.application import ApplicationEntry
 from agent.wire.gateway_control_messages import ApplicationToken
 from agent.wire.residency_matching import Group
 
@@ -37,3 +40,24 @@ def test_those_beyond_the_bound_let_nobody_in_at_any_site_alike(monkeypatch: pyt
     monkeypatch.setattr(cluster_wide_application_tokens, "FLEET_TOKENS_MAX", 2)
     scopes = [replace(SHOP, name=name) for name in ("c", "a", "b")]
     assert [token.name for token in valid_here(scopes, "DE", ())] == ["a", "b"]
+
+
+@pytest.mark.parametrize(
+    "terms", [{"models": ("m",)}, {"residency": ("DE",)}, {"tokens_per_day": 1}, {"is_active": False}]
+)
+def test_a_restriction_is_unenforced_while_older_sites_accept_a_token(terms):
+    entry = ApplicationEntry("application", "shop", share=5)
+    assert list_unenforced([entry], [SHOP], 0) == []
+    entry = replace(entry, **terms)
+    assert list_unenforced([entry], [SHOP], 0) == ["shop"]
+    assert list_unenforced([entry], [SHOP], 500) == []
+    assert list_unenforced([entry], [replace(SHOP, is_active=False)], 0) == []
+
+
+def test_a_token_may_run_only_what_both_its_scopes_and_its_entry_allow():
+    application = Application("shop", frozenset({"infer:scan-1", "infer:chat", "read"}), ("scan-*",))
+    application.require(["infer:scan-1"])
+    application.require(["read", "infer:chat"])
+    for model, text in (("chat", "may not use the model 'chat'"), ("scan-2", "lacks the scope")):
+        with pytest.raises(ScopeLacking, match=text):
+            application.require([f"infer:{model}"])

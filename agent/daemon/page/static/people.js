@@ -177,12 +177,13 @@ function enrolmentKeys(site) {
 
 function applicationKeys(site) {
   const where = (row) => (row.is_fleet ? "the fleet" : site.name);
+  const hasOneId = (row) => row.id && !row.id.includes(",");
   const revoke = (row) => ({
     title: `Revoke the key of ${row.name}?`,
     consequence: `${row.is_fleet ? "Every site" : site.name} refuses the requests that carry it. This cannot be undone.`,
     answer: "Revoke",
     isDangerous: true,
-    run: (_, progress) => site.run("app token revoke", [row.name], { fleet: row.is_fleet }, progress),
+    run: (_, progress) => site.run("app token revoke", [row.name], { fleet: row.is_fleet, ...(hasOneId(row) && { id: row.id }) }, progress),
   });
   return {
     title: "Application keys",
@@ -201,9 +202,9 @@ function applicationKeys(site) {
     },
     path: "/1/applications/tokens",
     rows: (answer) => answer.tokens,
-    key: (row) => `${row.name} ${row.is_fleet} ${row.created_at}`,
-    columns: [{ title: "Application", value: (row) => row.name }, stateColumn, { title: "Token of", value: where }, { title: "Scopes", value: (row) => row.scopes.join(", ") }, expiryColumn],
-    actions: (row) => ["valid", "elsewhere"].includes(row.state) && actionButton("Revoke", () => revoke(row), `Revoke ${row.name} of ${where(row)}`, "danger"),
+    key: (row) => `${row.name} ${row.is_fleet} ${row.id} ${row.created_at}`,
+    columns: [{ title: "Application", value: (row) => row.name }, stateColumn, { title: "Token of", value: where }, { title: "Scopes", value: (row) => row.scopes.join(", ") }, expiryColumn, { title: "Id", value: (row) => row.id }],
+    actions: (row) => ["valid", "elsewhere", "suspended"].includes(row.state) && actionButton("Revoke", () => revoke(row), `Revoke ${row.name} of ${where(row)}`, "danger"),
   };
 }
 

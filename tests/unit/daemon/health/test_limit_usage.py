@@ -30,8 +30,8 @@ def test_every_limit_is_read_from_the_site() -> None:
         def __len__(self) -> int:
             return 7
 
-        def of_kind(self, _: object) -> list[Any]:
-            return [SimpleNamespace(is_active=active, tokens=(b"", b"")) for active in (True, False)]
+        def count_tokens(self) -> int:
+            return 2
 
     site = SimpleNamespace(
         catalog=Catalog(),

@@ -9,6 +9,7 @@ from typing import cast
 import pytest
 
 from agent.catalog.catalog import Catalog
+from agent.catalog.orphans import Orphans
 from agent.config.sections.network import ListenPart
 from agent.daemon.core.findings import Finding
 from agent.daemon.health.status import reasons_of
@@ -18,6 +19,7 @@ from agent.foundation.errors import StoreFault, UsageError
 from agent.serving.token_authentication import TokenAuthenticator, mint
 from agent.site.site import Site
 from agent.wire.catalog_documents import Document, Scope, Stamp
+from agent.wire.documents.application import ApplicationEntry, EntryToken
 from agent.wire.documents.kinds import BODIES
 
 LOCAL, OPEN = ListenPart(), ListenPart(http_host="0.0.0.0")
@@ -108,6 +110,7 @@ async def test_tokens_of_the_fleet_hold_as_the_catalog_says(store: Store) -> Non
     catalog = Catalog()
     claims = SimpleNamespace(claims=SimpleNamespace(jurisdiction="DE"))
     site = SimpleNamespace(catalog=catalog, identity=claims, trust=SimpleNamespace(groups=()))
+    site.removed_keys = SimpleNamespace(orphans=Orphans())
     admin = await AdminApplications.open(store, LOCAL, cast("Site", site))
     assert admin.valid() == ()
 
@@ -123,4 +126,13 @@ async def test_tokens_of_the_fleet_hold_as_the_catalog_says(store: Store) -> Non
     assert say(replace(scope, expires_at_s=5), 2000) == ["ended"]
     assert say(replace(scope, jurisdictions=("FR",)), 3000) == ["elsewhere"]
     assert say(replace(scope, is_active=False), 4000) == ["revoked"]
+    assert admin.valid() == ()
+
+    say(EntryToken("token", "0a", "till", digest, ("infer:*",)), 5000)
+    assert catalog.count_tokens() == 1
+    assert admin.valid() == (), "its entry has not arrived yet"
+    entry = ApplicationEntry("application", "till", models=("scan",))
+    assert say(entry, 6000) == ["revoked", "valid"]
+    assert admin.valid()[0].models == ("scan",)
+    assert say(replace(entry, is_active=False), 7000) == ["revoked", "suspended"]
     assert admin.valid() == ()

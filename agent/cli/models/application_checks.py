@@ -1,0 +1,69 @@
+"""Checks that the entries of applications will do what they say, before they are signed."""
+
+import sys
+from collections.abc import Iterable, Mapping
+from fnmatch import fnmatchcase
+
+from agent.cli.shared.client import AdminClient
+from agent.cli.shared.output import abridged
+from agent.drivers.system.clock import wall_s
+from agent.foundation.errors import UsageError
+from agent.serving.cluster_wide_application_tokens import list_unenforced
+from agent.wire.catalog_documents import Body, Key, ModelVersion, Scope
+from agent.wire.documents.application import TARGET_SHARE, ApplicationEntry
+from agent.wire.documents.kinds import key_of
+
+NAMES_SHOWN_MAX = 8
+
+
+def check_applications(client: AdminClient, changed: Iterable[Body], present: Mapping[Key, Body]) -> None:
+    """Refuse terms that would be ignored, and name what may surprise.
+
+    Raises:
+        UsageError: a site of an older release would accept a token without its terms, or a key has no effect.
+    """
+    changes = {key_of(body): body for body in changed}
+    names = {body.name for body in changes.values() if isinstance(body, ApplicationEntry | Scope)}
+    catalog = {**present, **changes}.values()
+    entries = [body for body in catalog if isinstance(body, ApplicationEntry) and body.name in names]
+    if not entries:
+        return
+    _check_older_sites(client, entries, [body for body in catalog if isinstance(body, Scope)])
+    models = {body.name for body in catalog if isinstance(body, ModelVersion)}
+    models.update(row["name"] for row in client.get("/1/models")["models"])  # jobs publish without a document
+    for entry in entries:
+        _check_entry(entry, present.get(key_of(entry)), models)
+
+
+def _check_older_sites(client: AdminClient, entries: list[ApplicationEntry], scopes: list[Scope]) -> None:
+    older = client.get("/1/applications/older-sites")["sites"]
+    if not older:
+        return
+    sites = abridged(older, NAMES_SHOWN_MAX)
+    if names := list_unenforced(entries, scopes, wall_s()):
+        raise UsageError(
+            f"the terms of {abridged(names, NAMES_SHOWN_MAX)} would not hold at {sites}",
+            why="a release before 0.5 knows no entries, and accepts the token that was made without one",
+            mend="upgrade these sites; or apply the entry without models, residency and limits, replace the token,"
+            " and then add them; atoll app remove ends an application at older sites too",
+        )
+    _note(f"older sites apply no entry to their own tokens, and do not keep applications apart: {sites}")
+
+
+def _check_entry(entry: ApplicationEntry, former: Body | None, models: set[str]) -> None:
+    if not entry.is_active:
+        _note(f"every token of {entry.name} is refused while its entry is withdrawn")
+        return
+    if entry.target_share != TARGET_SHARE and not (entry.first_token_ms or entry.answer_ms):
+        raise UsageError(
+            f"application {entry.name} has a target_share, but no target", mend="add first_token_ms or answer_ms"
+        )
+    if isinstance(former, ApplicationEntry) and not former.is_active:
+        _note(f"the tokens of {entry.name} that were not revoked become valid again")
+    for pattern in entry.models:
+        if pattern not in models and not any(fnmatchcase(model, pattern) for model in models):
+            _note(f"application {entry.name} names {pattern!r}, which matches no published model")
+
+
+def _note(text: str) -> None:
+    print(f"note: {text}", file=sys.stderr)

@@ -1,0 +1,57 @@
+"""Finds the sites whose release does not know the entries of applications."""
+
+from aiohttp import web
+
+from agent.daemon.api.json_bodies import answer
+from agent.daemon.core.findings import Finding, Reader
+from agent.drivers.system.clock import wall_s
+from agent.serving.cluster_wide_application_tokens import list_unenforced
+from agent.site.application_entries import list_all_entries
+from agent.site.gateway_view import revoked_sites
+from agent.site.site import Site
+from agent.wire.capability_levels import Capability, supports
+from agent.wire.catalog_documents import Scope
+
+NAMES_SHOWN_MAX = 8
+
+
+def list_older_sites(site: Site) -> list[str]:
+    """Return their names. Those that are down or stopped count too, because they may come back."""
+    names = []
+    revoked = set(revoked_sites(site))
+    for member in site.swim.members().values():
+        identity = site.identities.get(member.site)
+        if identity and member.site not in revoked and not supports(member.record, Capability.APPLICATIONS):
+            names.append(identity.claims.name)
+    return sorted(names)
+
+
+def check_enforcement(site: Site) -> list[Finding]:
+    """Report what older sites ignore; one may have joined, or gone back, after an entry was applied."""
+    entries = list_all_entries(site)
+    older = list_older_sites(site) if entries else []
+    if not older:
+        return []
+    sites = _abridge(older)
+    if names := list_unenforced(entries.values(), site.catalog.of_kind(Scope), wall_s()):
+        evidence = f"older sites accept the tokens of {_abridge(names)} without the terms of their entries: {sites}"
+        remedy = "upgrade these sites, or replace the tokens that were made before the entries (atoll app token list)"
+        return [Finding("application-entries", "problem", evidence, remedy, scope="cluster")]
+    evidence = f"older sites keep neither the queues nor the prompt caches of applications apart: {sites}"
+    return [Finding("application-entries", "advice", evidence, "upgrade these sites", readers=Reader.DOCTOR)]
+
+
+def older_sites_route(site: Site) -> web.RouteDef:
+    """Return the route by which commands learn of these sites."""
+
+    async def show(_: web.Request) -> web.Response:
+        return answer({"sites": list_older_sites(site)})
+
+    return web.get("/1/applications/older-sites", show)
+
+
+def _abridge(names: list[str]) -> str:
+    shown = ", ".join(names[:NAMES_SHOWN_MAX])
+    if len(names) > NAMES_SHOWN_MAX:
+        return f"{shown} and {len(names) - NAMES_SHOWN_MAX} more"
+    return shown
