@@ -54,7 +54,7 @@ class LlamaServerModel:
             "N_PARALLEL": settings.requests,
             "KV_UNIFIED": 1,
             "CTX_SIZE": tokens,
-            "CACHE_RAM": max(0, settings.cache_bytes - tokens * token_bytes) >> 20,
+            "CACHE_RAM": 0,  # it would give one tenant's prompts to another; see ``llama_server_slots``
         }
         if PROJECTOR in self.files:
             found["MMPROJ"] = f"{folder}/{PROJECTOR}"

@@ -15,6 +15,7 @@ from agent.drivers.processes.blocking_channel import BlockingChannel, exit_with_
 from agent.foundation.errors import AtollError
 from agent.foundation.memory_shortage import Shortage, find_shortage
 from agent.serving.language.model_interface import language_signature
+from agent.serving.language.tasks import GENERATE
 from agent.wire.membership_records import Device
 from agent.wire.worker_messages import LoadModel, ModelLoaded, ModelRefused
 from agent.wire.worker_settings import GPU_REQUIRED, LlamaServerSettings
@@ -25,6 +26,7 @@ from agent.workers.sandbox.cuda_driver import find_awaited_step
 from agent.workers.sandbox.gpu_files import gpu_devices
 from agent.workers.upstream.llama_server_model import LlamaServerModel, read_model
 from agent.workers.upstream.llama_server_process import LlamaServerProcess
+from agent.workers.upstream.llama_server_slots import make_slots
 from agent.workers.upstream.model_server_proxy import ASSUMED_US, ModelServerWorker
 from agent.workers.upstream.model_server_requests import ServerRequests
 from agent.workers.upstream.server_pool import CHECK_EVERY_S, RETRY_EVERY_S
@@ -42,6 +44,7 @@ class LlamaServerWorker(ModelServerWorker):
         self._process, self._is_gpu_required = LlamaServerProcess(settings), settings.device.is_required
         self._has_failed = threading.Event()
         DUTIES.begin(control, self._process)
+        self._slots = make_slots(settings.requests, settings.options)
         super().__init__(control, (self._process.server,))
 
     def _load(self, message: LoadModel, descriptors: list[int]) -> None:
@@ -58,6 +61,7 @@ class LlamaServerWorker(ModelServerWorker):
             message.site,
             on_unreachable=self._has_failed.set,
             prepare=model.prepare,
+            slots=self._slots if model.task == GENERATE else None,
             on_cut_off=self._end_if_crashed,
         )
         loaded = ModelLoaded(message.key, ("llama-server",), signature.metadata().decode(), ASSUMED_US)

@@ -19,6 +19,7 @@ import orjson
 from agent.drivers.network.model_server_client import OK, ModelServer, ServerConnection, refusal
 from agent.foundation.errors import AtollError, Refused, Unreachable, UsageError
 from agent.serving.error_responses import SERVER_ERROR, PromptTooLong, error_body, status_of
+from agent.serving.fair_queue import NO_SALT
 from agent.serving.language.model_interface import UPSTREAM
 from agent.serving.language.repeated_turns import has_repeated_turns, joined_turns
 from agent.serving.language.tasks import EMBED, RERANK
@@ -35,12 +36,14 @@ from agent.workers.runtime.exceptions import RunFailed, Terminated
 from agent.workers.runtime.request_state import GatewayConnection, Work
 from agent.workers.runtime.tensors import send_answer
 from agent.workers.upstream.answer_reading import AnswerReading, read_count
+from agent.workers.upstream.cache_salt import CACHE_SALT, SaltSupport, add_salt
 from agent.workers.upstream.hollow_answers import VectorLengths, is_hollow
+from agent.workers.upstream.llama_server_slots import Lease, LlamaServerSlots
 from agent.workers.upstream.request_copies import NO_ROUTE, ServerRequest, hedge_if_late, start_trials
 from agent.workers.upstream.server_pool import ServerPool, Turn
 from agent.workers.upstream.server_tokenizer import check_token_ids
 from agent.workers.upstream.stop_sequences import StopSequences
-from agent.workers.upstream.stream_usage import StreamUsage, ask_for_usage, lacks_usage
+from agent.workers.upstream.stream_usage import FIRST_REJECTIONS, StreamUsage, ask_for_usage, lacks_usage
 from agent.workers.upstream.token_estimates import estimate_prompt
 
 CHECK_EVERY_S: Final = 0.05
@@ -81,6 +84,8 @@ class _Attempt:
     may_move: bool
     """Whether the request may go to another server if this one answers with an error."""
     sent: ServerRequest | None = None
+    status: int = 0
+    """Of the server's latest answer."""
     has_error: bool = False
     """The server has run the request, and answered with an error."""
     is_gone: bool = False
@@ -102,6 +107,10 @@ class _Attempt:
 
 class _TooLarge(Unreachable):
     """The answer does not fit the slot, and no other server's would."""
+
+
+class _SaltRefused(Exception):
+    """The server has answered with an error that the cache salt may have caused."""
 
 
 class _NotTaken(Unreachable):
@@ -146,6 +155,7 @@ class ServerRequests:
         on_unreachable: Callable[[], None] = lambda: None,
         prepare: Callable[[dict[str, Any]], None] = lambda _: None,
         on_cut_off: Callable[[], None] = lambda: None,
+        slots: LlamaServerSlots | None = None,
     ) -> None:
         """Prepare to answer.
 
@@ -157,6 +167,7 @@ class ServerRequests:
             on_unreachable: called when the server does not answer.
             prepare: changes a request before it is passed on, or raises.
             on_cut_off: called when the server has dropped a request, which still counts as running.
+            slots: those of a llama-server that this site runs.
         """
         self._pool, self._model, self._signature = pool, model, signature
         self._site, self._on_unreachable = site, on_unreachable
@@ -164,6 +175,10 @@ class ServerRequests:
         self._is_upstream = UPSTREAM in dict(signature.notes)
         """Whether the operator runs the server. Any other gets no request in the client's API."""
         self._stream_usage = lru_cache(SERVERS_KNOWN_MAX)(lambda _server, _path: StreamUsage())
+        self._salt_support = lru_cache(SERVERS_KNOWN_MAX)(lambda _server, _path: SaltSupport())
+        self._slots = slots
+        self._leases: dict[int, Lease] = {}
+        """By the id of their ``Work``."""
         self._vector_lengths = VectorLengths()
         self._answered_paths: set[str] = set()
         self._marks_ends = not self._is_upstream
@@ -266,18 +281,26 @@ class ServerRequests:
             content["stream"] = True  # the gateway also takes 1 for that
         self._prepare(content)
         attempts: list[_Attempt] = []
+        if self._slots is not None:
+            self._leases[id(work)] = self._slots.take(content, work.ring.turn.cache_salt)
         try:
             self._try_servers(work, request, content, attempts)
         except AtollError as error:
             if not attempts:
                 raise
             work.fail(error, _stats_of_failure(attempts))
+        finally:
+            self._give_back_slot(work, attempts[-1].ran if attempts else NOT_RUN)
+
+    def _give_back_slot(self, work: Work, ran: RunStats) -> None:
+        if self._slots is not None and (lease := self._leases.pop(id(work), None)):
+            self._slots.give_back(lease, has_run=ran.answer_tokens > 0)
 
     def _try_servers(
         self, work: Work, request: InferRequest, content: dict[str, Any], attempts: list[_Attempt]
     ) -> None:
         """Ask one server after the other until one answers, and append each attempt."""
-        application = str(work.ring.turn.application)
+        application = work.ring.turn.cache_salt.hex()
         is_stream = content.get("stream") is True
         failures = 0
         last = None
@@ -368,7 +391,23 @@ class ServerRequests:
             raise UsageError(untranslated)
         return False
 
-    def _ask(
+    def _ask(self, attempt: _Attempt, path: str, content: dict[str, Any], **options: Any) -> bool:
+        """As ``_send``, with the tenant's cache salt if the server takes that."""
+        salt = attempt.work.ring.turn.cache_salt
+        if content.get(CACHE_SALT) is not None:  # a client that asks for separation is not answered without it
+            return self._send(attempt, path, add_salt(content, salt), **options)
+        support = self._salt_support(attempt.server, path)
+        if salt == NO_SALT or not self._is_upstream or support.is_refused(time.monotonic()):
+            return self._send(attempt, path, content, **options)
+        with suppress(_SaltRefused):
+            return self._send(attempt, path, add_salt(content, salt), salt_support=support, **options)
+        try:
+            return self._send(attempt, path, content, **options)
+        finally:
+            if attempt.status == OK:
+                support.note_refused(time.monotonic())
+
+    def _send(
         self,
         attempt: _Attempt,
         path: str,
@@ -379,6 +418,7 @@ class ServerRequests:
         is_count: bool = False,
         stop: StopSequences | None = None,
         reading: AnswerReading | None = None,
+        salt_support: SaltSupport | None = None,
     ) -> bool:
         """Answer with what the server says; return False instead if its status is among ``unless``."""
         content["model"] = self._model
@@ -386,6 +426,8 @@ class ServerRequests:
         attempt.sent = ServerRequest(path, orjson.dumps(content))
         with self._exchange(attempt, content, reading) as one:
             response = one.connection.ask("POST", path, attempt.sent.body)
+            attempt.status = response.status
+            error = _check_salt(response, salt_support)
             if response.status in unless:
                 return False
             said = f"the model server at {attempt.server.label} answers with status {response.status}"
@@ -400,7 +442,7 @@ class ServerRequests:
                 raise _NotTaken(said)
             one.is_native = is_native
             if response.status != OK:
-                error = response.read(ERROR_BYTES_MAX)
+                error = error or response.read(ERROR_BYTES_MAX)
                 if is_count and (counted := _report_prompt_length(error)):
                     with one.writing:
                         self._write(one, counted)
@@ -542,6 +584,7 @@ class ServerRequests:
         ran = one.attempt.ran = _stats(one)
         if is_last:
             one.attempt.ending = _ending_of_answer(ran)
+            self._give_back_slot(work, ran)  # before the conversation's next question can come
         send_answer(work, one.attempt.request, [written], self._signature, self._site, ran, is_last=is_last)
 
 
@@ -549,6 +592,20 @@ def _is_over(work: Work) -> bool:
     """Whether the deadline has passed, or nobody waits for the answer."""
     work.link.check_closed()
     return work.is_over
+
+
+def _check_salt(response: HTTPResponse, support: SaltSupport | None) -> bytes:
+    """Raise ``_SaltRefused`` if the server may have refused the salt; return the error's text if it was read."""
+    if support is None:
+        return b""
+    if response.status == OK:
+        support.note_accepted()
+    if response.status not in FIRST_REJECTIONS:
+        return b""
+    error = response.read(ERROR_BYTES_MAX)
+    if support.may_be_refusal(response.status, error):
+        raise _SaltRefused
+    return error
 
 
 def _report_prompt_length(error: bytes) -> bytes:

@@ -31,12 +31,11 @@ def test_a_version_that_has_lost_a_part_is_refused(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize(
-    ("context", "mib", "tokens", "spare_mib"),
-    [(4096, 100, 16_384, 84), (4096, 2, 2048, 0), (1 << 20, 100, 32_768, 68), (4096, 0, 512, 0)],
+    ("context", "mib", "tokens"), [(4096, 100, 16_384), (4096, 2, 2048), (1 << 20, 100, 32_768), (4096, 0, 512)]
 )
-def test_the_caches_together_keep_to_the_memory_for_texts(context: int, mib: int, tokens: int, spare_mib: int) -> None:
+def test_the_cache_keeps_to_the_memory_for_texts(context: int, mib: int, tokens: int) -> None:
     found = model(context).environment("m", "/", LlamaServerSettings("x", mib << 20, requests=4))
-    assert (found["LLAMA_ARG_CTX_SIZE"], found["LLAMA_ARG_CACHE_RAM"]) == (f"{tokens}", f"{spare_mib}")
+    assert (found["LLAMA_ARG_CTX_SIZE"], found["LLAMA_ARG_CACHE_RAM"]) == (f"{tokens}", "0")
 
 
 @pytest.mark.process

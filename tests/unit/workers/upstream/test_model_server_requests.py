@@ -60,9 +60,9 @@ class Worker:
             data, _ = await asyncio.to_thread(self.channel.receive)
         return FROM_WORKER.unpack(data)
 
-    def ask(self, left_s=5.0, text_until=0.0, **request):
+    def ask(self, left_s=5.0, text_until=0.0, turn=TURN, **request):
         return self.link.stream(
-            text_request(request), None, KEY, time.monotonic() + left_s, TURN, text_until=text_until
+            text_request(request), None, KEY, time.monotonic() + left_s, turn, text_until=text_until
         )
 
     async def answer(self, **request):
