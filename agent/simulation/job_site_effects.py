@@ -135,6 +135,10 @@ class SimulatedContext:
         """Nothing else makes models here."""
         return False
 
+    def serves_named_rows(self, job: Job) -> bool:  # noqa: ARG002 - the protocol's shape
+        """Simulated models have no columns."""
+        return False
+
     def metrics_of_start(self, job: Job) -> Metrics:  # noqa: ARG002 - the protocol's shape
         """The simulated job is the only one."""
         return ()

@@ -11,11 +11,13 @@ from fnmatch import fnmatchcase
 from random import Random
 from types import MappingProxyType
 
+from agent.bundles.answer_checks import TENSORS
 from agent.catalog.catalog import Catalog
 from agent.election.committee_selection import Seat, choose_substitute
 from agent.federation.job_state_machine import JobMachine, Restored
 from agent.federation.rounds.aggregator_takeover import STILL_READING
 from agent.federation.rounds.early_stopping import evaluation_of_result
+from agent.federation.rounds.publication_gate import find_published_form
 from agent.federation.rounds.sum_contribution import FORGOTTEN_SUMS, SUM_KEY
 from agent.federation.standby import RECOVERY_KEY
 from agent.federation.state import effect_queue, tombstone
@@ -215,6 +217,16 @@ class SiteJobContext:
         is_pushed = any(version.name == job.publish for version in self._catalog.of_kind(ModelVersion))
         others = (other for other in self._catalog.of_kind(Job) if other.id != job.id)
         return is_pushed or any(other.publish == job.publish for other in others)
+
+    def serves_named_rows(self, job: Job) -> bool:
+        """See ``JobContext``."""
+        forms = [
+            find_published_form(machine.job, machine.value)
+            for machine in self.machines.values()
+            if machine.job.publish == job.publish and machine.value is not None
+        ]
+        _, form = max(forms, default=(0, ""))
+        return form not in ("", TENSORS)
 
     def metrics_of_start(self, job: Job) -> Metrics:
         """See ``JobContext``."""

@@ -403,6 +403,8 @@ class RowTrialReply:
     """Type and line of the first error."""
     example: Text
     """Its text, which may have a cell."""
+    unlisted_columns: Text = ""
+    """Names the columns of ``unlisted_cells``."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -7,6 +7,7 @@ import argparse
 import base64
 import re
 import sys
+import time
 from pathlib import Path
 from typing import Any
 
@@ -21,6 +22,8 @@ from agent.identity.reviews import id_of, review
 SHOWN_CHARS = 12
 TRIALS_S_MAX = 1800.0
 """The agent ends each trial after five minutes, and several jobs may have the code."""
+APPROVAL_S = 30.0
+"""How long an approval waits for the trials. At a terminal it always takes so long, since others see when it comes."""
 
 ROWS = {"time_column": "sorted", "group_column": "held out"}
 """What these keys of a job do with the rows."""
@@ -125,7 +128,7 @@ def _print_files(files: dict[str, bytes], main: str) -> None:
 
 def try_code(args: argparse.Namespace) -> int:
     """Run the code on this site's rows for each job with ``epsilon``; 1 unless it works on all."""
-    found = _run_trials(args)
+    found = _run_trials(args, TRIALS_S_MAX)
     if not found["jobs"]:
         raise NotFound(
             "no open job with epsilon may use this code on a data set of this site",
@@ -138,8 +141,8 @@ def try_code(args: argparse.Namespace) -> int:
     return int(any(job["result"] != CheckResult.PASSED for job in found["jobs"]))
 
 
-def _run_trials(args: argparse.Namespace) -> dict[str, Any]:
-    return admin_client(args).post("/1/code/try", {"digest": args.digest}, TRIALS_S_MAX)
+def _run_trials(args: argparse.Namespace, timeout_s: float) -> dict[str, Any]:
+    return admin_client(args).post("/1/code/try", {"digest": args.digest}, timeout_s)
 
 
 def _print_trials(jobs: list[dict[str, Any]]) -> None:
@@ -152,9 +155,10 @@ def _print_trials(jobs: list[dict[str, Any]]) -> None:
 def _show_trials(args: argparse.Namespace) -> list[str]:
     """Print the trials that belong to an approval, and return their results."""
     try:
-        jobs = _run_trials(args)["jobs"]
+        jobs = _run_trials(args, APPROVAL_S)["jobs"]
     except AtollError as error:  # an older agent, for one
-        print(clean(f"atoll: the code was not tried on this site's rows: {error}"), file=sys.stderr)
+        why = clean(error.why or error.what)
+        print(f"atoll: the trial on this site's rows has no result ({why}); see atoll code try", file=sys.stderr)
         return []
     _print_trials(jobs)
     return [job["result"] for job in jobs]
@@ -170,11 +174,14 @@ def approve(args: argparse.Namespace) -> int:
         if CheckResult.FAILED in _show_trials(args):
             print(f"to save the rest of the privacy budget, run: atoll code revoke {args.digest[:SHOWN_CHARS]}")
         return 0
-    if any(result != CheckResult.PASSED for result in _show_trials(args)):
-        print("Failing rows teach the model nothing, but the budget is spent. Approve? [y/N] ", end="", flush=True)
-        if sys.stdin.readline().strip().lower() not in ("y", "yes"):
-            print("nothing has changed")
-            return 1
+    # A script may have a terminal too, so nothing is asked or read.
+    approve_at = time.monotonic() + APPROVAL_S
+    if results := _show_trials(args):
+        if CheckResult.FAILED in results:
+            print("Failing rows teach the model nothing, but the budget is spent.")
+        left_s = max(0.0, approve_at - time.monotonic())
+        print(f"The code will be approved in {left_s:.0f} s; press Ctrl-C to cancel.", flush=True)
+        time.sleep(left_s)  # only this command waits
     return _decide(args, "approve")
 
 

@@ -143,7 +143,9 @@ class EffectRunner:
         """``InstallerLink.tell``, set later."""
         self.on_documents: list[tuple[type[Body], Callable[[], object]]] = []
         """See ``Feature.documents``."""
-        self.on_training: Callable[[Job], None] = lambda _: None
+        self.on_training: Callable[[Job], float] = lambda _: 0.0
+        """Returns for how many seconds the training must wait."""
+        self._delayed: set[str] = set()
         self.on_reviews: Callable[[], None] = lambda: None
         self.on_recovery: Callable[[job.Recovered], None] = lambda _: None
         self.on_trust: list[Callable[[], object]] = []
@@ -222,6 +224,7 @@ class EffectRunner:
                 for changed in tuple(self._job_watchers):
                     changed()
             case job.ReleaseTrainer(the_job, is_paused):
+                self._delayed.discard(the_job.id)
                 self._run(self._trainers.release(the_job.id, is_paused=is_paused))
             case LoadModel() | UnloadModel():
                 if self.inference is not None:
@@ -511,11 +514,20 @@ class EffectRunner:
         """Why a standing job cannot use this site's data, as all members may know it; empty if it can."""
         return self._new_rows.fault(the_job)[0]
 
+    async def _delay_training(self, the_job: Job) -> None:
+        """Wait as ``on_training`` asks. A job that is cancelled or paused meanwhile must spend nothing."""
+        if wait_s := self.on_training(the_job):
+            self._delayed.add(the_job.id)
+            await asyncio.sleep(wait_s)
+            if the_job.id not in self._delayed:
+                raise AttemptFailed("the job was stopped before its training began")
+            self._delayed.remove(the_job.id)
+
     async def _train(self, effect: job.Train) -> None:
         """Train one update; ends in ``Trained`` or ``AttemptEnded``."""
         the_job = effect.job
-        self.on_training(the_job)
         try:
+            await self._delay_training(the_job)
             self._new_rows.require_rows(the_job)
             base, carried = await self._verified(effect.base), await self._path(effect.carried)
             code = await self._code(the_job)

@@ -5,7 +5,13 @@ from math import sqrt
 from agent.bundles.answer_checks import HELD_OUT, SOME_HELD_OUT, TENSORS
 from agent.daemon.api.json_bodies import Json
 from agent.federation.rounds.early_stopping import evaluation_of_result
-from agent.federation.rounds.publication_gate import DEVIATIONS, ONLY_NOISE, has_trained_start, share_variance
+from agent.federation.rounds.publication_gate import (
+    DEVIATIONS,
+    ONLY_NOISE,
+    ONLY_TENSORS,
+    has_trained_start,
+    share_variance,
+)
 from agent.federation.state.job_register_transitions import (
     NO_FINDINGS,
     SKILL_LEAST,
@@ -31,7 +37,9 @@ def list_checks(job: Job, value: JobValue | None) -> list[Json]:
         if has_trained_start(job, value.cycle.number):
             checks["start"] = _read_start_check(value.final)
         checks["export"] = _check_export(job, value, findings)
-        if job.code:
+        if ONLY_TENSORS in value.reason:
+            checks["answers"] = ModelCheck(CheckResult.FAILED, ONLY_TENSORS)
+        elif job.code:
             checks["answers"] = _check_answers(findings)
     return [{"name": name, "result": str(check.result), "reason": check.reason} for name, check in checks.items()]
 

@@ -1,8 +1,8 @@
 """Tells this site's operator on how many rows the code of a job with ``epsilon`` fails.
 
 Rule: a failure can depend on one patient, so the result goes only to commands at this site. It is in no alert, log or
-web page, and the site never waits for it or acts on it. Only ``training.notice_minutes`` delays a job, whatever the
-result is.
+web page, and the site never waits for it or acts on it. Only ``HEAD_START_S`` and ``training.notice_minutes`` delay a
+job, whatever the result is.
 """
 
 import asyncio
@@ -36,6 +36,10 @@ ROWS_ASKED = 100_000
 """Rows of a trial that runs beside training, and of one that the operator has asked for."""
 TRIAL_S_MAX = 300.0
 """Includes reading the data."""
+HEAD_START_S = 20.0
+"""The trial's lead over the first training on a data set with a budget. The site stays in the round meanwhile."""
+HEAD_START_SHARE_MAX = 0.25
+"""Of ``round_timeout_s``, so that the round does not close without this site."""
 SHOWN_S = 7 * 86_400.0
 """After the job's end, a failure stays in the status until it is this old: a job can begin and end in one night."""
 NOTICE = "the job waits for training.notice_minutes before it spends privacy budget here"
@@ -66,7 +70,8 @@ def judge_rows(reply: RowTrialReply) -> tuple[CheckResult, str]:
     if reply.left_out == reply.tried:
         faults.append(f"load leaves out all {rows}")
     if reply.unlisted_cells:
-        faults.append(f"{reply.unlisted_cells} cells are none of the job's classes, and count as blank or the first")
+        cells = f"{reply.unlisted_cells} cells of {reply.unlisted_columns}"
+        faults.append(f"{cells} are none of the job's classes, and count as blank or the first")
     if faults:
         return CheckResult.FAILED, "; ".join(faults)
     left_out = f"; load leaves out {reply.left_out}" if reply.left_out else ""
@@ -87,6 +92,8 @@ class RowTrials:
         self._ready_since: dict[JobId, float] = {}
         self._noticed: set[JobId] = set()
         """Jobs whose notice has run out."""
+        self._tried_before: set[JobId] = set()
+        """Jobs that the operator has tried before approving them."""
         self._one_at_a_time = asyncio.Lock()
         self._is_asked = False
         """The operator has asked for the running trial."""
@@ -101,9 +108,20 @@ class RowTrials:
         machine = self._machines.get(job.id)
         if not is_due or job.id in self._noticed or machine is None or machine.is_over:
             return ""
+        return "" if self._has_spent(job) else NOTICE
+
+    def _has_spent(self, job: Job) -> bool:
         accounts = self._core.effect_runner.ledgers.ledger(job.dataset).accounts
-        has_begun = any(name.partition(CYCLE)[0] == job.id for name in accounts)
-        return "" if has_begun else NOTICE
+        return any(name.partition(CYCLE)[0] == job.id for name in accounts)
+
+    def _head_start_left_s(self, job: Job) -> float:
+        """Return for how long the job's first training still waits. That depends on no row."""
+        floor = self._context.settings.dataset_floors.get(job.dataset)
+        if floor is None or not floor.epsilon_total or job.id in self._tried_before or self._has_spent(job):
+            return 0.0
+        now = monotonic_s()
+        head_start_s = min(HEAD_START_S, HEAD_START_SHARE_MAX * job.round_timeout_s)
+        return max(0.0, self._ready_since.get(job.id, now) + head_start_s - now)
 
     async def run(self) -> None:
         """Try each job as soon as it may run here, and end the notices."""
@@ -114,16 +132,20 @@ class RowTrials:
             for job in jobs:
                 self._look_at(job)
             await self._core.trainers.end_row_trials(self._is_forbidden)
+            self._tried_before &= self._machines.keys()
             self._noticed &= self._machines.keys()
             for known in (self._reports, self._running, self._tried_cycles, self._ready_since):
                 for gone in known.keys() - self._machines.keys():
                     del known[gone]
             await asyncio.sleep(LOOK_S if jobs else IDLE_S)
 
-    def _note_training(self, job: Job) -> None:
-        """Look at once, because a small job can be over before the next look."""
-        if job.code and job.privacy.epsilon and job.id in self._machines:
-            self._look_at(self._core.site.site_jobs.whole_of(job))
+    def _note_training(self, job: Job) -> float:
+        """Look at once, because a small job can be over before the next look; returns how long the training waits."""
+        if not (job.code and job.privacy.epsilon and job.id in self._machines):
+            return 0.0
+        whole = self._core.site.site_jobs.whole_of(job)
+        self._look_at(whole)
+        return self._head_start_left_s(whole)
 
     def _is_forbidden(self, job: Job) -> bool:
         """Whether the operator has taken back what the job's running trial needs."""
@@ -157,7 +179,9 @@ class RowTrials:
     async def _try(self, job: Job, *, is_asked: bool) -> str:
         """Note the report of a new trial; return the text of an error, which may have a cell."""
         async with self._one_at_a_time:
-            if job.privacy.is_enforced and not self._context.refusal(job):
+            # The first round ends a running trial, so that must have begun well before.
+            may_train_soon = not self._context.refusal(job) and self._head_start_left_s(job) < HEAD_START_S / 4
+            if job.privacy.is_enforced and may_train_soon:
                 self._reports.setdefault(job.id, _Report(CheckResult.NOT_MEASURED, NOT_BESIDE_SHARDS))
                 return ""
             self._is_asked = is_asked
@@ -225,6 +249,8 @@ class RowTrials:
             for job in self._list_open():
                 may_run = self._context.lacks_approval(job) or self._context.permissions(job) >= {"code", "data"}
                 if job.code == digest and may_run:
+                    if self._context.lacks_approval(job):
+                        self._tried_before.add(job.id)
                     example = await asyncio.shield(self._start(job, is_asked=True))
                     if report := self.describe(job):
                         jobs.append({"id": job.id, "dataset": job.dataset, **report, "example": example})

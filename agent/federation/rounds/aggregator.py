@@ -38,6 +38,7 @@ from dataclasses import dataclass, replace
 from functools import partial
 from typing import Literal
 
+from agent.bundles.answer_checks import TENSORS
 from agent.bundles.error_summary import DISK_FULL, Cause
 from agent.distribution.fetch_schedule import SHARED_CHUNKS_MIN
 from agent.election.committee_reconfiguration import CommitteeRoster
@@ -458,7 +459,10 @@ class Aggregator:
             rounds = [known.round_metrics for known in of_cycle if known.round_metrics]
             is_noise = is_only_noise(self._job, Measurement(metrics, evaluation.by_site), rounds)
             replaces = start_check and (self._value.cycle.versions or self._context.would_replace(self._job))
-            held_because = explain_hold(self._job, start_check if replaces else None, is_noise=is_noise)
+            loses_names = findings.answers == TENSORS and self._context.serves_named_rows(self._job)
+            held_because = explain_hold(
+                self._job, start_check if replaces else None, is_noise=is_noise, loses_names=loses_names
+            )
             reason = UNPUBLISHED + why if why else held_because
             if reason:
                 digest = None

@@ -1,7 +1,8 @@
 """Decides from a job's metrics whether its model is held back instead of published.
 
-A model is held back only on clear evidence: it is worse than the one that it started from, or a job with ``epsilon``
-has used next to no rows. Only figures that have left the sites already are read, so this costs no privacy.
+A model is held back only on clear evidence: it is worse than the one that it started from, it refuses the requests
+that the served one takes, or a job with ``epsilon`` has used next to no rows. Only figures that have left the sites
+already are read, so this costs no privacy.
 """
 
 from collections.abc import Mapping, Sequence
@@ -9,6 +10,7 @@ from dataclasses import dataclass, field
 from math import sqrt
 from typing import Final
 
+from agent.bundles.answer_checks import NAMES
 from agent.federation.state.job_register_transitions import (
     HELD_BACK,
     Contributions,
@@ -38,9 +40,11 @@ OF_RARE_CLASS: Final = ("auc", "f1", "precision", "recall")
 BINARY_CELLS: Final = 16
 OTHER_CELLS: Final = 2
 """The noisy counts of a site, for two classes and for more (``agent.training.budget.noisy_counts``)."""
-USUAL_HOLDOUT: Final = 0.1
+USUAL_HOLDOUT: Final = 1 / 9
+"""Held-out rows for each training row, if a tenth is held out."""
 CLIPPED_MEAN: Final = 0.4
 """The mean of Gaussian noise whose negative values become 0, in deviations."""
+ONLY_TENSORS: Final = "it takes only tensors, and the served version takes rows by name (atoll job try says why)"
 ONLY_NOISE: Final = "it is probably noise, because the code has used next to none of the held-out rows"
 
 
@@ -190,7 +194,7 @@ def _site_noise(job: Job, metrics: Mapping[str, float]) -> float:
 
 
 def is_only_noise(job: Job, result: Measurement, rounds: Sequence[RoundMetrics]) -> bool:
-    """Whether noise explains all rows that were evaluated, although the sites have enough rows to stand out from it.
+    """Whether noise explains all rows that were evaluated, and cannot explain that they are so few.
 
     A row on which the code fails is in no count. All ``rounds`` of the job or cycle are added, so that noise evens out.
     """
@@ -207,16 +211,37 @@ def is_only_noise(job: Job, result: Measurement, rounds: Sequence[RoundMetrics])
         return False
     reports = sum(round_.participants for round_ in rounds)
     expected = USUAL_HOLDOUT * sum(round_.samples for round_ in rounds)
-    would_stand_out = expected > rows_from_noise(reports) + 2 * DEVIATIONS * noise * sqrt(reports)
-    return would_stand_out and sum(metrics.get("holdout", 0.0) for metrics in counted) <= rows_from_noise(reports)
+    found = sum(metrics.get("holdout", 0.0) for metrics in counted)
+    if rounds and result.by_site:
+        reports += len(result.by_site)
+        expected += USUAL_HOLDOUT * rounds[-1].samples * (len(result.by_site) >= rounds[-1].participants)
+        found += final.get("holdout", 0.0)
+    # A count is cut off at the number of held-out rows too, so noise takes from a full count what it adds to none.
+    hidden_by_noise = min(rows_from_noise(reports), 2 * DEVIATIONS * noise * sqrt(reports))
+    return found <= rows_from_noise(reports) and found < expected - hidden_by_noise
 
 
-def explain_hold(job: Job, check: ModelCheck | None, *, is_noise: bool) -> str:
+def find_published_form(job: Job, value: JobValue) -> tuple[int, str]:
+    """Return the date of a job's newest version, and its ``AnswerForm``; 0 if the job has published none."""
+    if value.cycle.versions:
+        published_ms = value.cycle.versions[-1].published_ms
+        form = value.cycle.versions[-1].answers
+    elif value.exported is not None and not job.is_cancelled:
+        published_ms = job.submitted_ms
+        form = value.final.findings.answers if value.final else ""
+    else:
+        return 0, ""
+    return published_ms, NAMES if job.trees else form
+
+
+def explain_hold(job: Job, check: ModelCheck | None, *, is_noise: bool, loses_names: bool = False) -> str:
     """Return why the model is held back, and how to use it anyway; empty if it is published."""
     if job.publish_if_worse:
         return ""
     if is_noise:
         why = ONLY_NOISE
+    elif loses_names:
+        why = ONLY_TENSORS
     elif check is not None and check.result == CheckResult.FAILED:
         why = f"it is clearly worse than its start: {check.reason}"
     else:

@@ -108,6 +108,10 @@ class JobContext(Signer, Protocol):
         """Whether a push or another job may have made a version of the model that ``job`` publishes."""
         ...
 
+    def serves_named_rows(self, job: Job) -> bool:
+        """Whether the newest version of the model that ``job`` publishes is known to take rows by name."""
+        ...
+
     def metrics_of_start(self, job: Job) -> Metrics:
         """What ``job.start_job`` has reported of its model, if that had the same data set or name; else empty."""
         ...

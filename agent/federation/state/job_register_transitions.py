@@ -192,6 +192,8 @@ class CycleVersion:
     model: BlobDigest
     bytes: Counter
     published_ms: Counter
+    answers: AnswerForm = omitted("")
+    """As in ``Findings``. An older site that writes drops it."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -701,7 +703,8 @@ def end_cycle(job: Job, unix_ms: int, epoch: int, operation: bytes) -> Change:
         versions = now.cycle.versions
         if now.exported is not None:
             at_ms = max([unix_ms, *(one.published_ms + 1 for one in versions)])  # aggregators' clocks differ
-            versions += (CycleVersion(now.cycle.number, now.round, now.exported, now.exported_bytes, at_ms),)
+            answers = now.final.findings.answers if now.final else ""
+            versions += (CycleVersion(now.cycle.number, now.round, now.exported, now.exported_bytes, at_ms, answers),)
         cycle = replace(now.cycle, ended_ms=unix_ms, versions=versions[-VERSIONS_KEPT:])
         has_failed = bool(now.reason) and not now.is_held_back
         cycle = replace(cycle, failed=cycle.failed + has_failed, failed_in_row=0)

@@ -163,6 +163,10 @@ class RegionContext:
         """As for the whole job."""
         return self._around.would_replace(self._whole)
 
+    def serves_named_rows(self, job: Job) -> bool:  # noqa: ARG002 - the protocol's shape
+        """As for the whole job."""
+        return self._around.serves_named_rows(self._whole)
+
     def metrics_of_start(self, job: Job) -> Metrics:  # noqa: ARG002 - the protocol's shape
         """As for the whole job."""
         return self._around.metrics_of_start(self._whole)

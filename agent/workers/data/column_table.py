@@ -82,8 +82,8 @@ class ColumnTable(Mapping[str, Column]):
         self.infos = tuple(infos)
         self.skipped = skipped
         """Damaged files, or lines and cells that do not fit, each with what is wrong; for this site only."""
-        self.unlisted_cells = 0
-        """With ``epsilon``: cells that were none of the job's classes; for this site only."""
+        self.unlisted_cells: dict[str, int] = {}
+        """With ``epsilon``: cells that were none of the job's classes, by column; for this site only."""
         self.is_training = False
         """These rows are trained on, so that ``load`` may augment them."""
         self.place: Callable[[int], str] = "row {}".format

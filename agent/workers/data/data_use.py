@@ -86,7 +86,7 @@ def _merge_others(table: ColumnTable, classes: Mapping[str, Sequence[str]]) -> N
             for cells in [column] if isinstance(column, torch.Tensor) else column:
                 if isinstance(cells, torch.Tensor) and (found := cells == len(names)).any():
                     cells[found] = number
-                    table.unlisted_cells += int(found.sum())
+                    table.unlisted_cells[name] = table.unlisted_cells.get(name, 0) + int(found.sum())
                     print(  # noqa: T201 - into the job's log
                         f"warning: cells of {name!r} that are none of the job's classes count as {told}"
                     )

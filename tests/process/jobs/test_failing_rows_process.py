@@ -78,3 +78,19 @@ def test_code_that_is_approved_already_is_checked_too(sites):
     job = submit(hub, "rounds = 1\n[privacy]\nepsilon = 3.0\n")
     wanted = f"job {job['id']}: {FAILS} 2000 of 2000 training rows, drawn from 2700"
     wait_for(lambda: wanted in json.dumps(hospital.get("/1/status")), 120, "the finding", sites)
+
+
+def test_a_model_that_takes_only_tensors_does_not_replace_one_that_takes_rows(sites):
+    hub, hospital = sites
+
+    def train(inputs):
+        load = f'def load(table): return {inputs}[:, None] / 3000, (table["age"] > 1500).long()\n'
+        (hub.folder / "risk.py").write_text(CODE + load)
+        job = submit(hub, 'rounds = 1\npublish = "old"\n')
+        wait_for(lambda: hospital.cli("code", "approve", job["code"], ok=False).stdout, 120, "the approval", sites)
+        return wait_for_end(sites, job)
+
+    assert train('table["age"]')["published"]
+    shown = train('table["age"].cumsum(0).sqrt()')
+    assert shown["is_held_back"]
+    assert "takes only tensors" in shown["reason"]

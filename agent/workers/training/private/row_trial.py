@@ -135,6 +135,8 @@ class RowTrial:
             cause = f"{fault.kind} at {fault.file}:{fault.line}" if fault.file else fault.kind
         example = str(self._error or "")[:TEXT_CHARS_MAX]
         table = self._table
+        unlisted = sum(table.unlisted_cells.values())
+        columns = ", ".join(map(repr, table.unlisted_cells))[:TEXT_CHARS_MAX]
         return RowTrialReply(
-            table.count, tried, failed, self._left_out, table.unlisted_cells, cause[:TEXT_CHARS_MAX], example
+            table.count, tried, failed, self._left_out, unlisted, cause[:TEXT_CHARS_MAX], example, columns
         )

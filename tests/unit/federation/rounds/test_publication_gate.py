@@ -107,3 +107,8 @@ def test_noisy_counts_tell_code_that_always_fails_from_code_that_works():
     assert count_holds(200, working=0) >= 195
     assert count_holds(200, working=200) == 0
     assert count_holds(30, working=30) == 0
+
+
+def test_code_that_always_fails_is_mostly_noticed_at_a_small_site():
+    assert count_holds(90, working=0) >= 150
+    assert count_holds(90, working=90) == 0

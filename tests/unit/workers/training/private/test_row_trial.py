@@ -7,6 +7,7 @@ from agent.bundles.code_bundle import CodeBundle, SourceFile
 from agent.daemon.jobs.row_trials import judge_rows
 from agent.wire.catalog_documents import Job, Privacy
 from agent.workers.data.column_table import ColumnTable
+from agent.workers.data.data_use import _merge_others
 from agent.workers.training.job_code import JobCode
 from agent.workers.training.private.row_trial import RowTrial
 
@@ -38,3 +39,13 @@ def test_failing_rows_are_counted_without_naming_a_cell(tmp_path, unit, loaded, 
     assert saying in reason
     assert "nein" not in reason
     assert result == ("passed" if "works" in saying else "failed")
+
+
+def test_the_column_with_unknown_classes_is_named(tmp_path):
+    source = f"def load(table): return {PLAIN}"
+    code = JobCode(CodeBundle("risk.py", (SourceFile("risk.py", source.encode()),)), tmp_path)
+    job = Job("risk-1", "code", "visits", (), 1, 1, 4, 0.1, 0, 1, 1.0, "", (), privacy=Privacy(epsilon=1.0))
+    table = ColumnTable({"age": torch.arange(3.0), "status": torch.tensor([0, 2, 2])}, 3)
+    _merge_others(table, {"status": ["came", "noshow"]})
+    _, reason = judge_rows(RowTrial(job, code, torch.nn.Linear(1, 2), table, tmp_path / "checkpoint").run(100))
+    assert "2 cells of 'status' are none" in reason
