@@ -174,7 +174,9 @@ class Admission:
                 others_s = (self._work_us - self._longest_us) / (runners - 1) / 1e6
                 wait_s, rest_s = min(wait_s, others_s), min(rest_s, others_s)
         spare_s = left_s - service_us / 1e6 - _margin_s(wait_s, service_us, deviation_us)
-        is_full = share.requests[priority] >= self._flow_max
+        # Each waiting request holds a connection, of which other applications need some too.
+        held = share.in_flight if self._tenants.are_several else share.requests[priority]
+        is_full = held >= self._flow_max
         if self._in_flight >= self._waiting_max:
             is_full = not has_room(self._in_flight, share.in_flight, self._waiting_max)
         is_late = self._in_flight > 0 and max(wait_s, rest_s) > spare_s
@@ -183,7 +185,7 @@ class Admission:
             limit_s = spare_s if is_late else self.queue_max_s
             raise (Busy if is_full or is_late else QueueTooLong)(
                 "the site is busy",
-                why=f"{share.requests[priority]} requests of {name} with this priority wait or run already"
+                why=f"{held} requests of {name} wait or run already"
                 if is_full
                 else f"a request would wait {max(wait_s, rest_s):.2f} s, the limit is {max(limit_s, 0.0):.2f} s",
                 mend="try again later",

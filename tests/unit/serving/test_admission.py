@@ -99,7 +99,7 @@ def test_an_idle_site_takes_a_request_however_slow_its_model() -> None:
 def test_the_count_is_bounded_too() -> None:
     admission = Admission(queue_max_s=1000.0, waiting_max=2)
     admit(admission, "a")
-    with pytest.raises(Busy, match="1 requests of a with this priority wait or run already"):
+    with pytest.raises(Busy, match="1 requests of a wait or run already"):
         admit(admission, "a")
     admit(admission, "b")
     assert admission.in_flight == 2
@@ -224,6 +224,8 @@ def test_an_application_that_fills_the_queue_at_all_priorities_keeps_no_other_ou
     admission = Admission(queue_max_s=1000.0, waiting_max=64)
     assert sum(fill(admission, "batch", priority) for priority in Priority) == 64
     admit(admission, "voice")
+    shared = Admission(queue_max_s=1000.0, waiting_max=64, tenants=Tenants(b"", [("voice", 1)]))
+    assert sum(fill(shared, "batch", priority) for priority in Priority) == 56
 
 
 def test_the_long_texts_of_another_application_are_no_wait_while_a_runner_is_kept():
