@@ -23,6 +23,7 @@ from agent.daemon.health.reload_and_restart import is_needed_by_others
 from agent.daemon.history.feature import wire_history
 from agent.daemon.jobs.feature import wire_jobs
 from agent.daemon.learning.feature import wire_learning
+from agent.daemon.limits.feature import wire_limits
 from agent.daemon.mesh.feature import wire_mesh
 from agent.daemon.models.feature import wait_for_gateway, wire_models
 from agent.daemon.models.serving_supervisor import GatewayProcess
@@ -119,7 +120,8 @@ async def _start(
     core.add(wire_learning(core, audit.log))
     core.add(wire_moves(core, trust, audit.log))
     core.add(wire_fleet_settings(core, stored, models.inference))
-    core.add(wire_usage(core, models.inference))
+    usage = core.add(wire_usage(core, models.inference))
+    core.add(await wire_limits(core, models.inference, usage.fleet))
 
     # These need each other, so they start once all are wired: timers, child processes, renewal, discovery.
     core.driver.start()

@@ -208,6 +208,7 @@ async def serve(channel: Channel, settings: GatewaySettings) -> None:  # noqa: C
         control.report_history()
         listeners = [one.close() for one in (http, data, grpc, metrics) if one is not None]
         await asyncio.gather(*tasks, *listeners, return_exceptions=True)
+        state.application_limits.close()
         await control.flush_usage()
         for index in (*state.workers, *state.code.processes):
             state.detach(index)

@@ -7,6 +7,7 @@ from agent.gateway.rest.blob_serving import blob_routes
 from agent.gateway.rest.feedback import feedback_routes
 from agent.gateway.rest.gateway_parts import Gateway
 from agent.gateway.rest.open_inference_routes import open_inference_routes
+from agent.gateway.rest.own_limits import limit_routes
 from agent.gateway.rest.own_usage import usage_routes
 from agent.gateway.rest.stream_events import stream_routes
 
@@ -17,6 +18,7 @@ FEATURES: Final = (
     stream_routes,
     feedback_routes,
     usage_routes,
+    limit_routes,
 )
 
 

@@ -48,6 +48,23 @@ class MemoryShortage(AtollError):
     code = "out_of_memory"
 
 
+class OverLimit(Busy):
+    """The application is beyond one of its own limits."""
+
+    code = "rate_limit_exceeded"
+
+    def __init__(self, what: str, *, mend: str, headers: dict[str, str]) -> None:
+        """As the base; ``headers`` tell the client what is left, and when to try again."""
+        super().__init__(what, mend=mend)
+        self.headers = headers
+
+
+class QuotaUsedUp(OverLimit):
+    """A retry is futile until the day or month ends."""
+
+    code = "insufficient_quota"
+
+
 class KeyReused(UsageError):
     """The idempotency key was used for another request."""
 
@@ -98,6 +115,7 @@ _STATUS: tuple[tuple[type[AtollError], int], ...] = (
     (Refused, 403),
     (KeyReused, 422),
     (KeySpent, 409),
+    (OverLimit, 429),
     (Busy, 503),
     (RequestLost, 503),
     (MemoryShortage, 503),

@@ -101,6 +101,7 @@ from agent.training.job_terms import require_same_terms
 from agent.wire.capability_levels import BITS_FOR_OLDER_SITES, OWN_LEVEL
 from agent.wire.catalog_documents import Body, Document, FleetSettings, Job, Release, Review, Reviewer, Stamp, Submitter
 from agent.wire.documents.kinds import BODIES, key_of
+from agent.wire.limit_messages import BalancesWanted, LimitReports, ReportsWanted
 from agent.wire.membership_records import Address, Endpoint, Feature, Passport, SiteRecord
 from agent.wire.mesh_calls import (
     Call,
@@ -640,6 +641,9 @@ class Site:
                 | KeepUsage()
                 | StatisticsWanted()
                 | MaskedSumsWanted()
+                | LimitReports()
+                | ReportsWanted()
+                | BalancesWanted()
             ):
                 # The daemon answers these itself: it has the connections, keys and audit log.
                 self._outbox.append(SendReply(event.call, Declined("this site cannot do that")))

@@ -12,6 +12,7 @@ from agent.wire.documents.application import ApplicationEntry
 from agent.wire.documents.fallback import AFTER_S_MAX
 from agent.wire.gateway_settings import GatewaySettings
 from agent.wire.history_points import Requests
+from agent.wire.limit_messages import Grants, LimitReports, LimitsResumed, ReportsWanted
 from agent.wire.limits import DOCUMENTS_MAX, INVENTORY_MAX
 from agent.wire.membership_records import (
     INVENTORY_ENTRY_BYTES,
@@ -719,6 +720,9 @@ TO_GATEWAY = Tagged(
         19: MovableModels,
         40: UsageWanted,
         41: UsageReportMade,
+        50: Grants,
+        51: ReportsWanted,
+        52: LimitsResumed,
     }
 )
 FROM_GATEWAY = Tagged(
@@ -745,6 +749,7 @@ FROM_GATEWAY = Tagged(
         20: RequestsEnded,
         40: UsageCounted,
         41: UsageReportAsked,
+        50: LimitReports,
     }
 )
 

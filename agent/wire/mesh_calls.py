@@ -12,6 +12,7 @@ from typing import Annotated, Literal
 from agent.wire.audit_witness_messages import Receipt, Testimony
 from agent.wire.catalog_documents import RANGES_MAX, BlobDigest, Document, Key, Stamp
 from agent.wire.data_report import DataReport
+from agent.wire.limit_messages import BalancesWanted, Grants, LimitReports, ReportsWanted, Statements
 from agent.wire.limits import (
     ANSWER_BYTES_MAX,
     DOCUMENTS_MAX,
@@ -794,6 +795,9 @@ Call = (
     | StatisticsWanted
     | MaskedSumsWanted
     | SumCall
+    | LimitReports
+    | ReportsWanted
+    | BalancesWanted
 )
 Reply = (
     SyncReply
@@ -822,6 +826,8 @@ Reply = (
     | MaskedSums
     | NoSumsYet
     | SumReply
+    | Grants
+    | Statements
 )
 DerivesFrom = Literal["job", "itemized", "open to members", "no data"]
 """What the reply to a call derives from. ``job``: the rows of the named job, whose residency then applies.
@@ -858,6 +864,9 @@ _CALLS: dict[int, tuple[type, DerivesFrom]] = {
     51: (SignatureWanted, "job"),
     52: (SharesWanted, "job"),
     70: (KeepUsage, "open to members"),
+    80: (LimitReports, "open to members"),
+    81: (ReportsWanted, "no data"),
+    82: (BalancesWanted, "itemized"),
 }
 CALLS = Tagged({tag: call for tag, (call, _) in _CALLS.items()})
 CALL_DERIVES_FROM = dict(_CALLS.values())
@@ -892,5 +901,7 @@ REPLIES = Tagged(
         52: SharesReleased,
         53: SumRefused,
         70: UsageKept,
+        80: Grants,
+        82: Statements,
     }
 )

@@ -87,7 +87,7 @@ def gateway_response(
         connection.close()
 
 
-def error_of(response: http.client.HTTPResponse, body: bytes) -> AtollError:
+def error_of(response: http.client.HTTPResponse, body: bytes) -> AtollError:  # noqa: PLR0911 - one for each status
     """Return the error that a response means."""
     try:
         answer = json.loads(body)
@@ -105,7 +105,10 @@ def error_of(response: http.client.HTTPResponse, body: bytes) -> AtollError:
             return NotFound(what, why=why, mend="`atoll model list` shows what there is")
         case 413:
             return TooLarge(what, why=why)
-        case 429 | 503 | 504:
+        case 429:
+            wait = response.headers.get("Retry-After", "")
+            return Busy(what, why=why, retry_after_s=float(wait) if wait.isdecimal() else 1.0)
+        case 503 | 504:
             return Busy(what, why=why, mend="try again, or see `atoll route explain`")
         case _ if status < 500:  # noqa: PLR2004 - HTTP's own border between the two sides
             return UsageError(what, why=why)

@@ -7,7 +7,7 @@ from os.path import commonprefix
 
 GROUPS = {
     "Get started": "demo init run token join ui",
-    "Serve models": "model infer chat rollout route app usage",
+    "Serve models": "model infer chat rollout route app usage limits",
     "Train models": "job dataset label learning",
     "Watch cameras and sensors": "stream source",
     "Configure the cluster": "apply diff get history rollback settings",

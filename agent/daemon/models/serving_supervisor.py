@@ -35,8 +35,9 @@ from agent.site.site_events_and_effects import (
 )
 from agent.wire import gateway_control_messages, worker_messages
 from agent.wire.gateway_settings import GatewaySettings
+from agent.wire.limit_messages import LimitReports
 from agent.wire.live_settings import updated
-from agent.wire.usage_records import UsageCounted, UsageReportAsked, UsageReportMade, UsageWanted
+from agent.wire.usage_records import UsageCounted, UsageReportAsked
 
 GATEWAY_END_S = 3.0
 """Time for the gateway to end after its last response: clients read it, and ports close."""
@@ -123,6 +124,9 @@ class GatewayProcess:
         self.on_requests: Callable[[gateway_control_messages.RequestsEnded], None] = lambda _: None
         """Called with each report of ended requests, to add them to the site's history."""
         self.on_usage: Callable[[UsageCounted | UsageReportAsked], None] = lambda _: None
+        self.on_limit_reports: Callable[[LimitReports], None] = lambda _: None
+        self.on_gateway_start: Callable[[], None] = lambda: None
+        """What this posts reaches a new gateway after the applications, and before it can answer a request."""
         self._settings = settings
         self.gateway = ChildProcess(
             "gateway",
@@ -154,6 +158,7 @@ class GatewayProcess:
     # --- gateway ---------------------------------------------------------------------------------
     def _gateway_started(self) -> None:
         self._post_applications()
+        self.on_gateway_start()
         self.view.restart()
         self.workers.gateway_started()
 
@@ -215,6 +220,8 @@ class GatewayProcess:
                 self.model_requests.note(counts, monotonic_s())
             case gateway_control_messages.RequestsEnded():
                 self.on_requests(message)
+            case LimitReports():
+                self.on_limit_reports(message)
             case UsageCounted() | UsageReportAsked():
                 self.on_usage(message)
             case gateway_control_messages.Traffic():
@@ -233,8 +240,8 @@ class GatewayProcess:
         self.view.changes.used(message.site)
         self.view.changed(message.site)
 
-    def post_usage(self, message: UsageWanted | UsageReportMade) -> bool:
-        """Send a message about usage; return False if no gateway runs."""
+    def post(self, message: object) -> bool:
+        """Send a feature's message to the gateway; return False if no gateway runs."""
         return self._post(message)
 
     def chained(self, journaled: int, error: str) -> None:

@@ -49,7 +49,7 @@ def wire_usage(core: Core, inference: GatewayProcess) -> UsageFeature:
     usage = SiteUsage(core.settings.usage_path)
     copies = UsageCopies(core.site, core.mesh, usage, core.settings.state_dir)
     fleet = FleetUsage(core.questions, partial(_list_sites, core), partial(list_entries, core.site))
-    gateway = GatewayUsage(core, usage, fleet, inference.post_usage)
+    gateway = GatewayUsage(core, usage, fleet, inference.post)
     inference.on_usage = gateway.receive
 
     async def show(request: web.Request) -> web.StreamResponse:

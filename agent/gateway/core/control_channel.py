@@ -76,6 +76,7 @@ from agent.wire.gateway_control_messages import (
     WorkerStuck,
 )
 from agent.wire.gateway_settings import GatewaySettings
+from agent.wire.limit_messages import Grants, LimitsResumed, ReportsWanted
 from agent.wire.membership_records import Address
 from agent.wire.usage_records import REPORT_S_MAX, UsageCounted, UsageReportAsked, UsageReportMade, UsageWanted
 from agent.wire.worker_messages import LivenessCheck, Pong
@@ -120,6 +121,7 @@ class ControlChannel:
         """Set ``on_view`` to be called with each change of the view, after it is applied."""
         self._channel = channel
         self._state = state
+        state.application_limits.post = lambda reports: channel.post(FROM_GATEWAY.pack(reports))
         self._calls: dict[int, asyncio.Future[_Reply]] = {}
         """Replies that are awaited, by number of the call."""
         self._metrics_reply: asyncio.Future[str] | None = None
@@ -241,6 +243,8 @@ class ControlChannel:
                     await asyncio.sleep(0)  # ``receive`` does not wait while frames are buffered
                 case Applications():
                     await self._take_tokens(message)
+                case Grants() | ReportsWanted() | LimitsResumed():
+                    state.application_limits.receive(message)
                 case LivenessCheck():
                     with contextlib.suppress(Busy):  # a control process that is behind pings again
                         await self._channel.send(FROM_GATEWAY.pack(Pong()))
@@ -278,6 +282,7 @@ class ControlChannel:
             await asyncio.sleep(0)
             return
         self._state.set_applications(access, entries)
+        self._state.application_limits.set_entries(self._state.applications)
         with contextlib.suppress(Busy):  # a control process that is behind no longer waits
             await self._channel.send(FROM_GATEWAY.pack(ApplicationsTaken(message.call)))
 

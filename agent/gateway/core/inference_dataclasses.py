@@ -5,6 +5,7 @@ from dataclasses import dataclass, field
 from typing import Final, Protocol
 
 from agent.foundation.read_only_dataclass import read_only
+from agent.gateway.core.application_limits import Permit
 from agent.gateway.core.called_tokens import CalledTokens
 from agent.routing.site_eligibility import RoutingRequest
 from agent.routing.site_selection import Host
@@ -107,6 +108,8 @@ class InferenceRequest:
     """The application's name if a token has proven it, at this site or the first one; otherwise empty."""
     tenant: str = LOCAL
     """Requests share a queue, or anything that is remembered, only if this is the same (``agent.serving.tenants``)."""
+    permit: Permit | None = None
+    """Set at the entry site, if the application has limits."""
 
     @property
     def is_call(self) -> bool:

@@ -13,6 +13,7 @@ from typing import Final
 from agent.drivers.system.clock import monotonic_s
 from agent.foundation.errors import AtollError, Unreachable
 from agent.foundation.read_only_dataclass import read_only
+from agent.gateway.core.application_limits import Permit
 from agent.gateway.core.inference_dataclasses import InferenceRequest, InferenceResponse, extended_deadline
 from agent.routing.site_eligibility import RoutingRequest
 from agent.serving.error_responses import (
@@ -95,6 +96,8 @@ class RequestOutcome:
     """See ``InferenceRequest.account``."""
     routing: RoutingRequest | None = None
     """Set at the end, if the request was read."""
+    permit: Permit | None = None
+    """What the request holds of its application's limits."""
 
     ending: Ending = Ending.FAILED
     status: int = 0

@@ -10,6 +10,7 @@ from agent.drivers.mesh.unreachable_reason import NotConnected
 from agent.drivers.system.clock import wall_s
 from agent.foundation.errors import Unreachable
 from agent.foundation.ids import SiteId
+from agent.gateway.core.application_limits import Permit
 from agent.gateway.core.control_channel import ControlChannel
 from agent.gateway.core.failed_and_slow_request_log import RequestLog
 from agent.gateway.core.inference_dataclasses import InferenceRequest
@@ -20,7 +21,7 @@ from agent.gateway.core.request_spans import Kind
 from agent.gateway.core.shared_state import SiteState
 from agent.gateway.core.version_blame import RunCopy, VersionBlame
 from agent.routing.site_eligibility import RoutingRequest
-from agent.serving.error_responses import CLIENT_ERROR, FORBIDDEN, OK, SERVER_ERROR
+from agent.serving.error_responses import CLIENT_ERROR, FORBIDDEN, OK, SERVER_ERROR, OverLimit
 from agent.serving.named.model_names import load_version
 from agent.serving.request_endings import Ending, ending_of
 from agent.serving.trace_context import SPAN_BYTES
@@ -67,6 +68,8 @@ class RequestRecorder:
         by_application.requests += 1
 
         def record(outcome: RequestOutcome) -> None:
+            if outcome.permit is not None:
+                self._settle(outcome.permit, outcome)
             status = _counted_status(outcome)
             is_failed = status >= CLIENT_ERROR
             self._state.history.note(WHOLE_SITE, status, outcome.took_s, is_received=is_received)
@@ -79,7 +82,7 @@ class RequestRecorder:
                 subject = "a request" if model is None else f"{model.name}:{model.version}"
                 what, _, why = outcome.error.partition("; ")
                 self._state.refusals.note(subject, application, why or what)
-            if outcome.model is not None:
+            if outcome.model is not None and not outcome.is_limited:
                 self._record(request_id, outcome.model, outcome, is_received=is_received)
                 if outcome.trace is not None:
                     attributes = {"atoll.application": application}
@@ -97,6 +100,22 @@ class RequestRecorder:
             metrics.target_met += has_met is True
             metrics.target_missed += has_met is False
         self._state.usage.note(outcome, wall_s(), has_met_target=has_met)
+
+    def admit(self, request: InferenceRequest, outcome: RequestOutcome) -> None:
+        """Count a request against its application's limits where it enters the fleet, or raise ``OverLimit``."""
+        limits = self._state.application_limits
+        if outcome.is_entry and outcome.account in limits.entries:
+            try:
+                outcome.permit = limits.admit(outcome.account, request.routing.model)
+            except OverLimit:
+                outcome.is_limited = True
+                raise
+            request.permit = outcome.permit
+
+    def _settle(self, permit: Permit, outcome: RequestOutcome) -> None:
+        usage = outcome.usage
+        is_billed = outcome.is_entry and outcome.ending in (Ending.ANSWERED, Ending.STOPPED)
+        self._state.application_limits.finish(permit, usage.prompt_tokens, usage.answer_tokens, is_billed=is_billed)
 
     def call(self, request: InferenceRequest) -> Measurement:
         """Count a call by the code of another model, for its model only: the application's request counts already."""

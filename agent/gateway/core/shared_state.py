@@ -17,6 +17,7 @@ from agent.drivers.telemetry.event_loop_lag import EventLoopLag
 from agent.drivers.telemetry.prometheus_format import metric_family
 from agent.foundation.errors import Unreachable
 from agent.foundation.ids import SiteId
+from agent.gateway.core.application_limits import ApplicationLimits
 from agent.gateway.core.attempt_health import AttemptHealth
 from agent.gateway.core.code_worker_pool import CodeModels
 from agent.gateway.core.dead_peer_cancellation import PeerFailures
@@ -81,6 +82,7 @@ class SiteState:
         """Checks tokens; None until the control process has sent them, which it does before the first view."""
         self.applications: Mapping[str, ApplicationEntry] = {}
         """The active entries by name. Each change replaces the whole mapping."""
+        self.application_limits = ApplicationLimits()
         self.lag = EventLoopLag("atoll_loop_lag_seconds", "Delay of the gateway's event loop")
         self.workers: dict[int, WorkerLink] = {}
         self.movable: Mapping[bytes, bool] = {}

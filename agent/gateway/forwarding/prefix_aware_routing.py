@@ -33,6 +33,8 @@ class PrefixAwareRouting:
         """Return the length of a request in tokens, and remember it for ``atoll route explain``."""
         key, texts = request.model.key, self._state.texts
         found = outline(request.body, header_length(request.header, len(request.body)))
+        if request.permit is not None:
+            request.permit.expect(found)
         prompt = found.prompt if found.is_generated else b""
         beginnings = self._affinity.beginnings(request.tenant, key, prompt)
         pool = self._state.code.pools.get(key)

@@ -62,7 +62,15 @@ from agent.gateway.requests.model_repository import FilesInLoad, Repository
 from agent.gateway.requests.named_columns import NamedColumns
 from agent.gateway.rest.http_listeners import Port, listen
 from agent.routing.site_eligibility import RoutingRequest
-from agent.serving.error_responses import CLIENT_ERROR, INTERNAL_ERROR, TooLarge, error_message, error_text, status_of
+from agent.serving.error_responses import (
+    CLIENT_ERROR,
+    INTERNAL_ERROR,
+    OverLimit,
+    TooLarge,
+    error_message,
+    error_text,
+    status_of,
+)
 from agent.serving.fair_queue import Priority, read_priority
 from agent.serving.model_signature import Signature
 from agent.serving.token_authentication import LOCAL
@@ -448,6 +456,7 @@ class GrpcServer:
                 headers=headers,
             )
             measurement.request = converted
+            self._inference.recorder.admit(converted, outcome)
             yield converted, outcome
 
     async def _handle_call(self, name: str, method: Method, request: Any, context: Context) -> Any:
@@ -522,6 +531,8 @@ def _failure(error: AtollError) -> tuple[grpc.StatusCode, str]:
     code = _CODES.get(status, grpc.StatusCode.INTERNAL)
     if isinstance(error, FilesInLoad):
         code = grpc.StatusCode.INTERNAL  # what Triton answers for files that it cannot take
+    elif isinstance(error, OverLimit):
+        code = grpc.StatusCode.RESOURCE_EXHAUSTED
     return code, error_text(str(error))
 
 

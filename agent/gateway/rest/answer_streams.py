@@ -93,6 +93,8 @@ async def send_answers(
     """
     response.content_type = encoding.content_type
     response.headers[CACHE_CONTROL] = "no-store"
+    if outcome.permit is not None:
+        response.headers.update(outcome.permit.write_headers())
     response._send_headers_immediately = False  # noqa: SLF001 - one packet with the first answer
     await response.prepare(request)
     deadline, text_until = asked.deadline, asked.text_until

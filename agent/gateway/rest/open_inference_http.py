@@ -70,6 +70,7 @@ from agent.serving.error_responses import (
     CLIENT_ERROR,
     INTERNAL_ERROR,
     OK,
+    OverLimit,
     RequestLost,
     ScopeLacking,
     TooLarge,
@@ -130,7 +131,10 @@ async def errors_as_json(request: web.Request, handler: Handler) -> web.StreamRe
 
 def _error(status: int, text: str, error: AtollError | None = None) -> web.Response:
     response = web.Response(status=status, body=error_body(text), content_type=JSON)
-    if isinstance(error, Busy):
+    if isinstance(error, OverLimit):
+        response.body = error_body(text, error.code)
+        response.headers.update(error.headers)
+    elif isinstance(error, Busy):
         response.headers[RETRY_AFTER] = str(max(1, ceil(error.retry_after_s)))
     elif isinstance(error, Unauthenticated | ScopeLacking):
         response.headers[WWW_AUTHENTICATE] = error.challenge
@@ -316,6 +320,7 @@ class Endpoints:
             with measurement:
                 asked = self._begin(request, request_id, caller, application, outcome)
                 measurement.request = asked
+                self._inference.recorder.admit(asked, outcome)
                 response = await answer(request, asked, outcome)
                 if asked.is_fallback:
                     response.headers.update(fallback_headers(asked))
@@ -323,6 +328,8 @@ class Endpoints:
             response = _error(status_of(error), str(error), error)
             if isinstance(error, Busy | Unreachable) and self._state.has_own_queue(outcome.model):
                 response.headers[MODEL_BUSY_HEADER] = "true"
+        if outcome.permit is not None and not response.prepared:
+            response.headers.update(outcome.permit.write_headers())
         response.headers[ID_HEADER] = request_id
         return response
 

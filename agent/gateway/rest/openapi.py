@@ -30,6 +30,7 @@ _STATUS_TEXTS: Mapping[int, str] = {
     413: "The body is too large",
     415: "The body's compression is not supported; Accept-Encoding names what is",
     422: "The idempotency key was used for another request",
+    429: "The application is beyond one of its limits; Retry-After says when it may try again",
     499: "The client went away",
     500: "The model failed on this input",
     503: "The site cannot take the request now; Retry-After says when it may",

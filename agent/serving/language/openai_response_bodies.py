@@ -10,6 +10,8 @@ from typing import Any, Final
 
 import orjson
 
+from agent.serving.error_responses import QuotaUsedUp
+
 DONE: Final = b"data: [DONE]\n\n"
 _KINDS: Final = {401: "authentication_error", 403: "permission_error", 404: "not_found_error", 429: "rate_limit_error"}
 
@@ -156,4 +158,6 @@ def openai_error(status: int, body: bytes) -> bytes:
     if status == 404 and code is None:  # noqa: PLR2004 - HTTP's "Not Found"
         code = "model_not_found"
     kind = _KINDS.get(status, "invalid_request_error" if status < 500 else "server_error")  # noqa: PLR2004 - HTTP's classes
+    if code == QuotaUsedUp.code:
+        kind = code
     return orjson.dumps({"error": {"message": text, "type": kind, "param": None, "code": code}})

@@ -15,7 +15,7 @@ from agent.wire.usage_records import LEDGER_S, Ledger
 KEPT_DAYS: Final = 460
 """15 months, so that a month can be compared with that of the year before while it is being billed."""
 PERIODS: Final = ("month", "day", "hour")
-GROUPS: Final = ("application", "model", "site", "served_by", "residency", *PERIODS)
+GROUPS: Final = ("application", "model", "site", "site_id", "served_by", "residency", *PERIODS)
 PARAMETERS: Final = ("month", "since", "until", "time_zone", "by", "application", "model")
 DEFAULT_GROUPS: Final = "application,model"
 _DAY: Final = re.compile(r"2\d{3}-\d\d-\d\d", re.ASCII)

@@ -45,6 +45,7 @@ def sum_page(query: UsageQuery, rows: Iterable[tuple[Ledger, RowKey, Figures]]) 
             "application": application,
             "model": model,
             "site": ledger.site_name,
+            "site_id": ledger.site.hex(),
             "served_by": served_by,
             "residency": " and ".join(map(",".join, ledger.labels))[:RESIDENCY_CHARS_MAX],
             "month": hour[:7],

@@ -1,0 +1,1 @@
+"""The limits of applications: carries reports and grants between sites, and runs this site's coordinator."""

@@ -1,0 +1,213 @@
+"""Applies an application's limits to the requests that enter the fleet here, and sends the reports on them."""
+
+import asyncio
+import math
+from collections.abc import Callable, Mapping
+from contextlib import suppress
+from random import Random
+from typing import Any, Final
+
+from agent.drivers.system.clock import monotonic_s, wall_s
+from agent.foundation.errors import Busy, Unreachable
+from agent.foundation.state_machine_interface import NEVER
+from agent.limits.allowance import METERED, WIRED, Allowance
+from agent.limits.responses import make_error, write_headers
+from agent.limits.terms import KEYS, describe_balance, read_limits
+from agent.routing.text_length import TOKEN_BYTES, TextOutline
+from agent.serving.language.text_request import CHOICES_MAX
+from agent.wire.documents.application import ApplicationEntry
+from agent.wire.gateway_control_messages import KnownModel
+from agent.wire.limit_messages import BATCH_MAX, Balance, Grants, LimitReports, LimitsResumed, ReportsWanted
+
+ANSWER_TOKENS_MIN: Final = 512
+"""Held for an answer without ``max_tokens``, unless recent ones were longer."""
+LONGEST_KEPT: Final = 0.95
+"""With each request, so much remains of the length of the longest recent answer."""
+LENGTHS_MAX: Final = 20_000
+"""Pairs of application and model whose lengths are remembered: twenty models each for 1,000 applications."""
+PAUSE_PER_REPORT_S: Final = 0.005
+PAUSE_S_MAX: Final = 1.0
+"""After each message, so that the reports on many busy applications travel together and take little CPU time."""
+FRESH_S_MAX: Final = 1.0
+FRESH_STEP_S: Final = 0.02
+"""An application that asks what is left waits for the coordinator, but only briefly."""
+
+
+class Permit:
+    """A request that was admitted, with the tokens that are held for it until it ends."""
+
+    __slots__ = ("_answer_tokens", "_is_guess", "allowance", "model", "tokens")
+
+    def __init__(self, allowance: Allowance, model: KnownModel, tokens: int) -> None:
+        self.allowance = allowance
+        self.model = model
+        self.tokens: int | None = tokens
+        """None once the request has ended."""
+        self._answer_tokens = tokens
+        self._is_guess = True
+
+    def expect(self, text: TextOutline) -> None:
+        """Hold what the request may take, now that it is read. Those that are divided call this for each part."""
+        if self.tokens is None:
+            return
+        answer_tokens = (text.answer_max or self._answer_tokens) * min(text.answers, CHOICES_MAX)
+        more = len(text.prompt) // TOKEN_BYTES + answer_tokens
+        if self._is_guess:
+            more -= self.tokens
+            self._is_guess = False
+        self.tokens += more
+        self.allowance.hold(0, more)
+
+    def write_headers(self) -> dict[str, str]:
+        """Return the response's headers that say what is left."""
+        return write_headers(self.allowance, monotonic_s())
+
+
+class ApplicationLimits:
+    """Drives an ``Allowance`` for each application with limits that has used this site."""
+
+    def __init__(self) -> None:
+        self.entries: Mapping[str, ApplicationEntry] = {}
+        """Only those with limits."""
+        self.post: Callable[[LimitReports], None] = lambda _: None
+        self._allowances: dict[str, Allowance] = {}
+        self._longest: dict[tuple[str, str], int] = {}
+        self._pace = WIRED
+        self._rng = Random()  # noqa: S311 - tells runs apart, and staggers sites
+        self._waiting: set[Allowance] = set()
+        self._timer: asyncio.TimerHandle | None = None
+        self._timer_at = NEVER
+        self._paused_until = -NEVER
+
+    def set_entries(self, entries: Mapping[str, ApplicationEntry]) -> None:
+        """Apply these limits from the next request on."""
+        former = self.entries
+        self.entries = {name: entry for name, entry in entries.items() if entry.has_limits}
+        for name, allowance in tuple(self._allowances.items()):
+            if name not in self.entries:
+                del self._allowances[name]
+                self._waiting.discard(allowance)
+            elif self.entries[name] != former[name]:
+                allowance.set_limits(read_limits(self.entries[name]), monotonic_s())
+                self._hurry(allowance)
+
+    def admit(self, application: str, model: KnownModel) -> Permit:
+        """Begin a request of an application in ``entries``, or raise ``OverLimit``. ``finish`` must follow."""
+        allowance = self._allowances.get(application) or self._open(application)
+        tokens = None
+        if model.kind.takes_text:
+            tokens = max(ANSWER_TOKENS_MIN, self._longest.get((application, model.name), 0))
+        elif model.kind.calls_models:
+            tokens = self._longest.get((application, model.name), 0)
+        now = monotonic_s()
+        refusal = allowance.admit(tokens, now)
+        self._schedule(allowance)
+        if refusal is not None:
+            raise make_error(allowance, refusal, now)
+        return Permit(allowance, model, tokens or 0)
+
+    def finish(self, permit: Permit, prompt_tokens: int, answer_tokens: int, *, is_billed: bool) -> None:
+        """Free what a request has held, and count it if the usage report bills it."""
+        allowance = permit.allowance
+        tokens = prompt_tokens + answer_tokens if is_billed else 0
+        allowance.finish(permit.tokens or 0, int(is_billed), tokens, monotonic_s())
+        permit.tokens = None
+        if self._allowances.get(allowance.application) is allowance:
+            self._schedule(allowance)
+        if tokens:
+            key = (allowance.application, permit.model.name)
+            length = answer_tokens if permit.model.kind.takes_text else tokens  # code writes its own prompts
+            self._longest[key] = max(length, int(LONGEST_KEPT * self._longest.pop(key, 0)))
+            if len(self._longest) > LENGTHS_MAX:
+                del self._longest[next(iter(self._longest))]
+
+    async def describe(self, application: str) -> dict[str, Any]:
+        """Return what is left of each of the application's limits."""
+        if application not in self.entries:
+            return {"application": application, "is_current": True, "limits": {}}
+        allowance = self._open(application)
+        asked_at = monotonic_s()
+        self._hurry(allowance)
+        while allowance.granted_at < asked_at and monotonic_s() < asked_at + FRESH_S_MAX:  # noqa: ASYNC110 - rare
+            await asyncio.sleep(FRESH_STEP_S)
+
+        now = monotonic_s()
+        allowance.advance(now)
+        limits = {}
+        for limit, meter in allowance.meters.items():
+            balance = Balance(limit, meter.period, meter.used, meter.held + meter.held_elsewhere)
+            limits[KEYS[limit]] = describe_balance(balance, meter.size)
+        return {"application": application, "is_current": allowance.granted_at >= asked_at, "limits": limits}
+
+    def receive(self, message: Grants | ReportsWanted | LimitsResumed) -> None:
+        """Handle a message of the control process."""
+        now = monotonic_s()
+        match message:
+            case Grants():
+                for grant in message.grants:
+                    if grant.application in self._allowances:
+                        self._allowances[grant.application].take_grant(grant, now)
+                        self._schedule(self._allowances[grant.application])
+            case ReportsWanted():
+                for application in message.applications:
+                    if application in self.entries:
+                        self._hurry(self._open(application))
+            case LimitsResumed():
+                self._resume(message, now)
+
+    def _resume(self, message: LimitsResumed, now: float) -> None:
+        self._pace = METERED if message.is_metered else WIRED
+        for allowance in self._allowances.values():
+            allowance.pace = self._pace
+        for report in message.reports:
+            if report.application in self.entries:
+                self._open(report.application).resume(report, now)
+                self._schedule(self._allowances[report.application])
+
+    def close(self) -> None:
+        """Send all that is not reported yet."""
+        if self._timer is not None:
+            self._timer.cancel()
+        self._send([allowance for allowance in self._waiting if allowance.wake_at() < NEVER])
+
+    def _open(self, application: str) -> Allowance:
+        if application not in self._allowances:
+            limits = read_limits(self.entries[application])
+            self._allowances[application] = Allowance(application, limits, monotonic_s(), wall_s(), self._rng)
+            self._allowances[application].pace = self._pace
+        return self._allowances[application]
+
+    def _hurry(self, allowance: Allowance) -> None:
+        allowance.hurry()
+        self._schedule(allowance)
+
+    def _schedule(self, allowance: Allowance) -> None:
+        due_at = allowance.wake_at()
+        if due_at < NEVER:
+            self._waiting.add(allowance)
+        if due_at < self._timer_at:
+            self._set_timer(due_at)
+
+    def _set_timer(self, due_at: float) -> None:
+        if self._timer is not None:
+            self._timer.cancel()
+        now = monotonic_s()
+        self._timer_at = due_at
+        wait_s = max(now, due_at, self._paused_until) - now
+        self._timer = asyncio.get_running_loop().call_later(math.ceil(wait_s * 1000) / 1000, self._report)
+
+    def _report(self) -> None:
+        now = monotonic_s()
+        due = [allowance for allowance in self._waiting if allowance.wake_at() <= now]
+        self._send(due)
+        self._paused_until = now + min(PAUSE_S_MAX, PAUSE_PER_REPORT_S * len(due))
+        self._waiting = {allowance for allowance in self._waiting if allowance.wake_at() < NEVER}
+        self._timer_at = NEVER
+        if self._waiting:
+            self._set_timer(min(allowance.wake_at() for allowance in self._waiting))
+
+    def _send(self, allowances: list[Allowance]) -> None:
+        reports = tuple(allowance.report(monotonic_s()) for allowance in allowances)
+        with suppress(Busy, Unreachable):  # a report without an answer is repeated
+            for start in range(0, len(reports), BATCH_MAX):
+                self.post(LimitReports(reports[start : start + BATCH_MAX]))

@@ -1,0 +1,26 @@
+"""Lets an application read how much is left of its limits."""
+
+from aiohttp import web
+from aiohttp.hdrs import AUTHORIZATION
+
+from agent.gateway.requests.authorization import Scope
+from agent.gateway.rest.gateway_parts import Gateway
+from agent.gateway.rest.open_inference_http import json_response
+from agent.gateway.rest.openapi import Component, as_json, operation
+from agent.gateway.rest.routes import Route
+from agent.serving.error_responses import Unauthenticated
+from agent.serving.token_authentication import MAKE_ONE
+
+
+def limit_routes(gateway: Gateway) -> list[Route]:
+    """Return the route. Every valid token may use it, also beyond its limits."""
+
+    async def limits(request: web.Request) -> web.Response:
+        application = gateway.authorizer.authenticate(request.headers.getall(AUTHORIZATION, []), request.remote)
+        if application.scopes is None:
+            raise Unauthenticated("only an application's token can read its limits", mend=MAKE_ONE, reason="missing")
+        return json_response(await gateway.state.application_limits.describe(application.name))
+
+    schema = Component("Limits", {"type": "object", "required": ["application", "is_current", "limits"]})
+    entry = operation("What is left of the rates and quotas of the token's application", as_json(schema))
+    return [Route("GET", "/v2/limits", limits, Scope(), entry, checks_own_scope=True)]

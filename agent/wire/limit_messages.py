@@ -1,0 +1,154 @@
+"""What sites, gateways and coordinators tell each other about the limits of applications (``agent.limits``)."""
+
+from dataclasses import dataclass
+from enum import IntEnum
+from typing import Annotated, Final
+
+from agent.wire.membership_records import Counter, Name
+from agent.wire.messagepack_codec import AtMost, Length, Range
+
+RUN_BYTES: Final = 8
+BATCH_MAX: Final = 100
+"""Applications in one message, which then takes a few milliseconds to handle."""
+AMOUNT_MAX: Final = 2**53
+"""Sums are cut off here, so that a wrong count of a model server cannot make a message invalid."""
+
+
+class Limit(IntEnum):
+    """The limits that an application may have. The longest comes first, so that a refusal names it."""
+
+    TOKENS_PER_MONTH = 1
+    REQUESTS_PER_MONTH = 2
+    TOKENS_PER_DAY = 3
+    REQUESTS_PER_DAY = 4
+    TOKENS_PER_MINUTE = 5
+    REQUESTS_PER_MINUTE = 6
+    REQUESTS_AT_ONCE = 7
+
+
+Run = Annotated[bytes, Length(RUN_BYTES)]
+Share = Annotated[float, Range(0.0, 1.0)]
+Seconds = Annotated[float, Range(0.0, 8e9)]
+Period = Annotated[int, Range(0, 100_000)]
+
+
+@dataclass(frozen=True, slots=True)
+class Count:
+    """A site's use of one limit."""
+
+    limit: Limit
+    period: Period
+    """The number of a quota's day or month; else 0."""
+    total: Counter
+    """Used in this run and period. It only grows, so a repeated report counts once."""
+    pending: Counter
+    """The part of ``total`` that no coordinator has confirmed."""
+    held: Counter
+    """Set aside for requests that still run."""
+    known: Counter
+    """The fleet's use of a quota according to the last grant. A new coordinator begins with it."""
+
+
+@dataclass(frozen=True, slots=True)
+class LimitReport:
+    """What one application has used at one site."""
+
+    application: Name
+    run: Run
+    """Random; new whenever the totals begin at 0."""
+    number: Counter
+    """Rises with each report of the run."""
+    demand: Counter
+    """Requests since the last report, refused ones included."""
+    pending_s: Seconds
+    """Age of the oldest use that is pending."""
+    lease_s: Annotated[float, Range(0.0, 600.0)]
+    """What is held is free again after this time without a report."""
+    wants_places: bool
+    """It keeps refusing requests because too many run at once."""
+    share: Share
+    """As in the last grant; 0 if there was none."""
+    counts: Annotated[tuple[Count, ...], AtMost(len(Limit))]
+
+
+@dataclass(frozen=True, slots=True)
+class Balance:
+    """The fleet's use of one limit."""
+
+    limit: Limit
+    period: Period
+    used: Annotated[float, Range(0.0, AMOUNT_MAX)]
+    held: Counter
+    """Set aside for running requests; in a grant, only those of the other sites."""
+
+
+Balances = Annotated[tuple[Balance, ...], AtMost(len(Limit))]
+
+
+@dataclass(frozen=True, slots=True)
+class Grant:
+    """A coordinator's answer to the report with this run and number."""
+
+    application: Name
+    run: Run
+    number: Counter
+    wall_s: Seconds
+    """The coordinator's clock, by which days and months turn."""
+    share: Annotated[float, Range(1e-6, 1.0)]
+    """The part of what is left that the site may use until its next grant."""
+    sites: Counter
+    """How many sites the application uses now."""
+    balances: Balances
+
+
+@dataclass(frozen=True, slots=True)
+class LimitReports:
+    """From a gateway to its control process, and from there to a coordinator, which replies with ``Grants``."""
+
+    reports: Annotated[tuple[LimitReport, ...], AtMost(BATCH_MAX)]
+
+
+@dataclass(frozen=True, slots=True)
+class Grants:
+    """Lacks the applications whose limits the coordinator does not know yet."""
+
+    grants: Annotated[tuple[Grant, ...], AtMost(BATCH_MAX)]
+
+
+@dataclass(frozen=True, slots=True)
+class ReportsWanted:
+    """Tells a site that its grants are outdated."""
+
+    applications: Annotated[tuple[Name, ...], AtMost(BATCH_MAX)]
+
+
+@dataclass(frozen=True, slots=True)
+class LimitsResumed:
+    """Gives a new gateway the last reports of the one before, and any gateway the kind of the site's link."""
+
+    is_metered: bool
+    reports: Annotated[tuple[LimitReport, ...], AtMost(BATCH_MAX)] = ()
+
+
+@dataclass(frozen=True, slots=True)
+class BalancesWanted:
+    """Asks a coordinator on behalf of an operator; it replies with ``Statements``."""
+
+    applications: Annotated[tuple[Name, ...], AtMost(BATCH_MAX)]
+
+
+@dataclass(frozen=True, slots=True)
+class Statement:
+    """The fleet's use of one application's limits."""
+
+    application: Name
+    balances: Balances
+    is_recounted: bool
+    """False while the stored usage of some site has not been read, so that more of a quota may be used."""
+
+
+@dataclass(frozen=True, slots=True)
+class Statements:
+    """Lacks the applications whose residency does not include the caller."""
+
+    statements: Annotated[tuple[Statement, ...], AtMost(BATCH_MAX)]

@@ -1,0 +1,80 @@
+"""What the gateway holds for a request, and what it tells the application."""
+
+from types import SimpleNamespace
+
+import pytest
+
+from agent.gateway.core.application_limits import ApplicationLimits
+from agent.routing.text_length import TextOutline
+from agent.serving.error_responses import OverLimit, QuotaUsedUp
+from agent.wire.documents.application import ApplicationEntry
+
+WRITER = SimpleNamespace(name="writer", kind=SimpleNamespace(takes_text=True))
+
+
+def make_entries(**sizes):
+    return {"shop": ApplicationEntry("application", "shop", **sizes)}
+
+
+@pytest.fixture
+def limits():
+    limits = ApplicationLimits()
+    limits.set_entries(make_entries(tokens_per_month=10_000))
+    yield limits
+    limits.close()
+
+
+def read_left(permit):
+    return int(permit.write_headers()["x-ratelimit-remaining-tokens"])
+
+
+async def test_a_request_holds_the_prompts_and_answers_of_all_its_parts_until_it_ends(limits):
+    permit = limits.admit("shop", WRITER)
+    permit.expect(TextOutline(b"a" * 400, 1000, answers=2))
+    permit.expect(TextOutline(b"a" * 400, 50))
+    assert read_left(permit) == 10_000 - 2100 - 150
+    limits.finish(permit, 200, 30, is_billed=True)
+    permit.expect(TextOutline(b"a copy that outlives the request", 1000))
+    assert read_left(permit) == 10_000 - 230
+
+
+async def test_an_answer_without_a_maximum_is_expected_to_be_as_long_as_recent_ones(limits):
+    limits.finish(limits.admit("shop", WRITER), 0, 3000, is_billed=True)
+    assert read_left(limits.admit("shop", WRITER)) == 4000
+
+
+async def test_a_failed_request_costs_no_quota(limits):
+    permit = limits.admit("shop", WRITER)
+    limits.finish(permit, 500, 500, is_billed=False)
+    assert read_left(permit) == 10_000
+
+
+async def test_only_a_quota_that_is_really_used_up_forbids_retries(limits):
+    permit = limits.admit("shop", WRITER)
+    permit.expect(TextOutline(b"", 10_000))
+    with pytest.raises(OverLimit, match="held for running requests") as held:
+        limits.admit("shop", WRITER)
+    assert "x-should-retry" not in held.value.headers
+    limits.finish(permit, 0, 10_000, is_billed=True)
+    with pytest.raises(QuotaUsedUp) as ended:
+        limits.admit("shop", WRITER)
+    assert ended.value.headers["x-should-retry"] == "false"
+
+
+async def test_a_new_limit_counts_the_requests_that_already_run(limits):
+    permit = limits.admit("shop", WRITER)
+    limits.set_entries(make_entries(requests_at_once=1))
+    with pytest.raises(OverLimit):
+        limits.admit("shop", WRITER)
+    limits.finish(permit, 1, 1, is_billed=True)
+    assert limits.admit("shop", WRITER)
+
+
+async def test_nothing_is_reported_once_the_limits_are_withdrawn(limits):
+    sent = []
+    limits.post = sent.append
+    permit = limits.admit("shop", WRITER)
+    limits.set_entries({})
+    limits.finish(permit, 1, 1, is_billed=True)
+    limits.close()
+    assert sent == []
