@@ -48,6 +48,7 @@ from agent.foundation.toml_reading import (
     read_table,
 )
 from agent.wire.catalog_documents import Body, Deployment, FleetSettings, Job, Key, ModelVersion, Privacy, Rollout
+from agent.wire.documents.fallback import Fallback, name_fallback
 from agent.wire.documents.file_tables import IS_NAME_OR_EMPTY, SettingsRolloutTable, SettingsTable
 from agent.wire.documents.kinds import KINDS, DocumentKind, key_of, kind_of
 from agent.wire.limits import DOCUMENTS_MAX, SETTINGS_CHARS_MAX
@@ -156,6 +157,8 @@ def _body(kind: DocumentKind[Any], name: str, table: object) -> Any:
     values = _fields(kind.body, table) | dict(zip(kind.key, name.split(":"), strict=True))
     if "kind" in _types_of(kind.body):
         values["kind"] = kind.name
+    if kind.body is Fallback:
+        values.update(name=name_fallback(name), requested=name)
     return kind.body(**values)
 
 
@@ -216,6 +219,8 @@ def write(body: Body) -> str:
     Keys with their default value are omitted.
     """
     key, table = key_of(body), table_of(body)
+    if isinstance(body, Fallback):
+        key = Key(key.kind, body.requested)
     lines = [f"[{key.kind}.{_toml_key(key.name)}]"]
     inner = {name: value for name, value in table.items() if isinstance(value, dict)}
     lines += [f"{name} = {_toml(value)}" for name, value in table.items() if name not in inner]

@@ -117,7 +117,7 @@ def known_models(site: Site) -> tuple[KnownModel, ...]:
     default = site.versions.defaults(versions.values())
     overrides = site.site_blobs.overrides
     on_trial = site.site_blobs.rollouts.tried_elsewhere()
-    fallbacks = {fallback.name: fallback for fallback in site.catalog.of_kind(Fallback) if fallback.is_active}
+    fallbacks = {fallback.requested: fallback for fallback in site.catalog.of_kind(Fallback) if fallback.is_active}
     paired = {*fallbacks, *(fallback.model for fallback in fallbacks.values())}
     found = []
     for (name, number), version in sorted(versions.items()):

@@ -21,10 +21,10 @@ def check_fallbacks(client: AdminClient, bodies: Iterable[Body], present: Mappin
     """
     changed = {key_of(body): body for body in bodies}
     catalog = {**present, **changed}
-    targets = {body.name: body.model for body in catalog.values() if isinstance(body, Fallback) and body.is_active}
+    targets = {body.requested: body.model for body in catalog.values() if isinstance(body, Fallback) and body.is_active}
     for body in changed.values():
         if isinstance(body, Fallback) and body.is_active:
-            _check_chains(body.name, targets)
+            _check_chains(body.requested, targets)
             _check_fit(client, body, catalog)
         elif isinstance(body, Deployment) and not body.is_active and body.model in targets.values():
             _warn(f"{body.model} is the fallback of another model, and is no longer deployed")
@@ -47,7 +47,7 @@ def _check_chains(name: str, targets: Mapping[str, str]) -> None:
 
 
 def _check_fit(client: AdminClient, fallback: Fallback, catalog: Mapping[Key, Body]) -> None:
-    first, first_signature = _describe(client, fallback.name, catalog)
+    first, first_signature = _describe(client, fallback.requested, catalog)
     second, second_signature = _describe(client, fallback.model, catalog)
     has_same_weights = first is not None and second is not None and identify_weights(first) == identify_weights(second)
     misfit = ""
@@ -56,12 +56,14 @@ def _check_fit(client: AdminClient, fallback: Fallback, catalog: Mapping[Key, Bo
     elif first_signature and second_signature:
         misfit = find_misfit(first_signature, second_signature, has_same_weights=has_same_weights)
     else:
-        unserved = fallback.model if first_signature else fallback.name
-        _warn(f"fallback.{fallback.name}: the models were not compared, because no site serves {unserved} now")
+        unserved = fallback.model if first_signature else fallback.requested
+        _warn(f"fallback.{fallback.requested}: the models were not compared, because no site serves {unserved} now")
     if misfit:
-        raise UsageError(f"{fallback.model} cannot answer for {fallback.name}", why=misfit, mend="name another model")
+        raise UsageError(
+            f"{fallback.model} cannot answer for {fallback.requested}", why=misfit, mend="name another model"
+        )
     if first and second and first.kind.needs_upstream and second.kind.needs_upstream and not has_same_weights:
-        print(f"atoll: fallback.{fallback.name} does not apply to /v1/embeddings: {OTHER_SPACE}", file=sys.stderr)
+        print(f"atoll: fallback.{fallback.requested} does not apply to /v1/embeddings: {OTHER_SPACE}", file=sys.stderr)
 
 
 def _describe(

@@ -68,7 +68,7 @@ class FallbackWatch:
     def check(self, request: InferenceRequest, *, is_stream: bool = False) -> None:
         """Take the request in the form that the model gets; raises ``Refused`` if this model may not answer it."""
         if not request.model.kind.takes_text:
-            if request.text_until:
+            if request.text_until and not is_stream:
                 self._allow(request, RECORDING_S)
             return
         text = outline(request.body, header_length(request.header, len(request.body)))

@@ -147,6 +147,8 @@ class ModelCallServer:
     async def _run_language(self, call: Call, outcome: RequestOutcome, request: InferenceRequest) -> InferenceResponse:
         request.body = bytes(request.body)
         request.wants_last_only = call.send_piece is None
+        if call.send_piece is not None and call.request is not None:
+            request.text_until = call.request.text_until
         if call.stays_here:
             request.routing = replace(request.routing, stays_here=True)
         async with aclosing(self._inference.stream(request)) as answers:

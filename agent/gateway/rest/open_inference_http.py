@@ -444,6 +444,7 @@ class Endpoints:
             if translation and asked.model.kind.takes_text:
                 answered = await last_answer(self._inference, asked)
             elif kinds_of(signature).is_stream:
+                asked.text_until = text_until(self._state, headers)  # code may pass on a language model's text
                 return await self._stream(request, asked, events(signature), outcome)
             elif asked.model.kind.hears_long and is_transcriber(signature):
                 asked.text_until = text_until(self._state, headers)

@@ -3,6 +3,7 @@
 It is no part of the deployment, which every push signs again, also with a release that would drop the field.
 """
 
+import hashlib
 from dataclasses import dataclass
 from typing import Annotated, Final, Literal
 
@@ -26,6 +27,8 @@ class Fallback(Body):
 
     kind: Literal["fallback"]
     name: Name
+    """See ``name_fallback``."""
+    requested: Name
     """The model that applications ask for."""
     model: Name
     """The model that answers in its place."""
@@ -42,3 +45,10 @@ class FallbackTable:
     model: Annotated[str, IS_MODEL]
     after_s: Annotated[float, Between(AFTER_S_MIN, AFTER_S_MAX)] = 0.0
     is_active: bool = True
+
+
+def name_fallback(requested: str) -> str:
+    """Return the document's name. Older sites refuse a document of an unknown kind if its name has capitals."""
+    if requested == requested.lower():
+        return requested
+    return f"{requested.lower()[:55]}.{hashlib.sha256(requested.encode()).hexdigest()[:8]}"
