@@ -24,6 +24,7 @@ from agent.drivers.system import keystore, memory_tuning
 from agent.drivers.system.clock import monotonic_s
 from agent.drivers.system.extras import site_advice
 from agent.drivers.system.garbage_collection import keep_collecting_garbage
+from agent.drivers.system.open_files import raise_open_files
 from agent.drivers.telemetry.recent_log import keep_recent
 from agent.foundation.errors import AtollError, Malformed
 from agent.gateway.core.control_channel import ControlChannel
@@ -264,6 +265,7 @@ def main() -> int:
     """Run the gateway; return 0 when it has ended and 1 if it cannot start."""
     descriptor = inherited_descriptor()
     exit_with_parent()
+    raise_open_files()
     memory_tuning.keep_free(KEPT_FREE_BYTES)
     sys.setswitchinterval(SWITCH_INTERVAL_S)
     logging.basicConfig(level=logging.INFO, format="gateway: %(levelname)s: %(message)s")

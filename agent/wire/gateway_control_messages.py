@@ -235,7 +235,7 @@ class AttachWorker:
 
     index: int
     is_dedicated: bool = False
-    """Whether the worker runs only one model, and this connection only one request at a time.
+    """Whether the worker runs only one model, and the requests of all slots at once.
 
     Two more descriptors, of the same kinds, are then passed for the model's calls of other models.
     """

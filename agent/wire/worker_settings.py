@@ -9,9 +9,10 @@ from dataclasses import dataclass
 
 from agent.wire.live_settings import live
 
-FIRST_CONNECTIONS_MAX = 64
-"""Requests at once for a model of another server, unless the limit of open files is known to allow more. Each takes
-four in the gateway, which may have 1,024 outside systemd."""
+LINK_REQUESTS = 64
+"""Slots of each connection between the gateway and the worker of an upstream model."""
+UPSTREAM_REQUESTS_MAX = 4096
+"""Requests of one upstream model at once: as many as the gateway has connections on a port."""
 REQUESTS_MAX = 8
 """Requests that a language model answers at once, if their texts are short enough for the memory.
 

@@ -22,14 +22,14 @@ from agent.foundation.toml_reading import Between, Each, LengthLimit
 from agent.serving.fair_queue import APPLICATIONS_MAX
 from agent.serving.model_worker_assignment import WORKERS_MAX
 from agent.wire.limits import UPSTREAM_SERVERS_MAX
-from agent.wire.worker_settings import FIRST_CONNECTIONS_MAX
+from agent.wire.worker_settings import UPSTREAM_REQUESTS_MAX
 
 RUN_THREADS_MAX = 64
 """Threads of one run of a model: its operators are too small to divide among more."""
 UPSTREAMS_MAX = 32
 """More servers than run beside one site."""
-UPSTREAM_REQUESTS_MAX = 256
-"""As many as a site passes on for one model."""
+LLAMA_REQUESTS_MAX = 64
+"""Each has a connection to the gateway, which takes six open files there."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -62,7 +62,7 @@ class LlamaServerPart:
     """The program: a name on PATH, or an absolute path. The agent looks for it when it starts. If it is missing, or
     this is "", the site forwards requests for such models."""
 
-    requests: Annotated[int, Between(1, FIRST_CONNECTIONS_MAX)] = setting(4, ANY_ADMIN)
+    requests: Annotated[int, Between(1, LLAMA_REQUESTS_MAX)] = setting(4, ANY_ADMIN)
     """Requests that each model answers at once."""
 
     options: Annotated[tuple[str, ...], LengthLimit(64)] = setting((), DELEGATED, holds_secret=key_in_options)

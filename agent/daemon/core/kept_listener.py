@@ -18,7 +18,8 @@ from agent.config.sections.network import ListenPart
 from agent.drivers.system.systemd import Notifier, kept_descriptors
 
 HTTP, GRPC = "http", "grpc"
-BACKLOG = 256
+BACKLOG = 4096
+"""All clients that a port can hold may connect at once."""
 _ATTACH_REUSEPORT_CBPF: Final = 51
 """See asm-generic/socket.h; Python has no name for it."""
 _RETURN_SECOND: Final = struct.pack("=HBBI", 0x06, 0, 0, 1)

@@ -25,7 +25,7 @@ class GatewayLinks:
     """The connections of one worker. The gateway treats each connection as a separate worker.
 
     A shared worker has one connection with many slots. A dedicated worker has a connection for each request that it
-    handles at once.
+    handles at once, except that the requests of an upstream model share theirs.
     """
 
     def __init__(
@@ -45,7 +45,7 @@ class GatewayLinks:
             slot_bytes: size of each slot.
             numbers: the index of each new connection.
             residency: of the model version of a dedicated worker.
-            count: number of connections.
+            count: requests that the connections must hold together.
         """
         self._to_gateway, self._slots, self._slot_bytes = to_gateway, slots, slot_bytes
         self._numbers, self._residency, self._count = numbers, residency, count
@@ -71,9 +71,9 @@ class GatewayLinks:
         self._repeat_held()
 
     def connect(self, count: int, worker: ChildProcess) -> None:
-        """Make connections until there are at least ``count``."""
+        """Make connections until they hold at least ``count`` requests."""
         self._count = max(count, self._count)
-        while len(self._memories) < self._count:
+        while len(self._memories) * self._slots[0] < self._count:
             self._attach(worker)
 
     def replace(self, index: int, worker: ChildProcess) -> None:

@@ -26,9 +26,9 @@ from agent.wire.live_settings import live
 from agent.wire.model_kinds import LOAD, ONNX
 from agent.wire.worker_settings import (
     CPU_SLOTS_MIN,
-    FIRST_CONNECTIONS_MAX,
     GPU_SLOTS_MIN,
     GPU_START_S_MAX,
+    LINK_REQUESTS,
     REQUESTS_MAX,
     CodeSettings,
     LanguageSettings,
@@ -74,6 +74,8 @@ class Launch:
     """Added to the minimal one."""
     requests: int = 1
     """Requests that a dedicated worker handles at once, as far as that is known before it has loaded its model."""
+    slots: int = 1
+    """Requests that each of its connections to the gateway holds."""
 
     @property
     def gpu_start_s(self) -> float:
@@ -196,7 +198,7 @@ class WorkerPlan:
             )
         if (key := os.environ.get(server.key_variable)) is not None:
             environment[server.key_variable] = key
-        return Launch(kind.worker, server, environment, min(server.requests, FIRST_CONNECTIONS_MAX))
+        return Launch(kind.worker, server, environment, slots=LINK_REQUESTS)
 
     def _fit_files(self, version: ModelVersion) -> CodeSettings:
         """The limit of a log holds for every file that a process writes, and code gets its fitted models as files."""

@@ -25,7 +25,7 @@ from agent.daemon.models.model_files import ModelFiles, closed_afterwards
 from agent.daemon.models.placer import Placer
 from agent.daemon.models.shared_workers import SharedWorkers
 from agent.daemon.models.trial import ModelTrial
-from agent.daemon.models.worker_gateway_links import DEDICATED_INDEX_MIN, DEDICATED_SLOTS, GatewayLinks, ToGateway
+from agent.daemon.models.worker_gateway_links import CALLS_MAX, DEDICATED_INDEX_MIN, GatewayLinks, ToGateway
 from agent.daemon.models.worker_plan import DEVICE, Launch, WorkerPlan
 from agent.daemon.models.worker_process import Supervision, WorkerProcess
 from agent.drivers.blobs.blob_store import BlobStore
@@ -316,8 +316,9 @@ class Workers:
         self._site.spawn(worker.child.run())
 
     def _links(self, version: ModelVersion, launch: Launch) -> GatewayLinks:
+        slots = (launch.slots, CALLS_MAX)
         return GatewayLinks(
-            self._to_gateway, DEDICATED_SLOTS, self._plan.slot_bytes, self._numbers, version.residency, launch.requests
+            self._to_gateway, slots, self._plan.slot_bytes, self._numbers, version.residency, launch.requests
         )
 
     def _count_crash(self) -> None:

@@ -20,6 +20,7 @@ from weakref import WeakSet
 import aiohttp
 
 from agent.drivers.network import tcp_connect
+from agent.drivers.network.dial_queue import DialQueue
 from agent.drivers.network.tls import Verify, peer_identity
 from agent.drivers.network.tls_pinning import require_site, server_name
 from agent.drivers.system.cpu_starvation import patient_timeout
@@ -124,9 +125,13 @@ async def dial_directly(_: Target, address: Address) -> Dialed:
 class SitePool(aiohttp.BaseConnector):
     """aiohttp's pool; each request has a ``Target.key`` as its ``server_hostname``."""
 
-    def __init__(self, verify: Verify, dial: Dial = dial_directly, **options: Any) -> None:
-        """``verify`` checks that a peer is a member now; ``options``: for ``aiohttp.BaseConnector``."""
+    def __init__(self, verify: Verify, dial: Dial = dial_directly, *, dials_max: int = 0, **options: Any) -> None:
+        """``verify`` checks that a peer is a member now; ``options``: for ``aiohttp.BaseConnector``.
+
+        ``dials_max``: connections to one site that are made at once; 0: any number.
+        """
         super().__init__(**options)
+        self._dials = DialQueue(dials_max) if dials_max else None
         self._verify, self._dial = verify, dial
         self._made: dict[ResponseHandler, PooledConnection] = {}
         self.with_heartbeats: WeakSet[ResponseHandler] = WeakSet()
@@ -144,7 +149,11 @@ class SitePool(aiohttp.BaseConnector):
         if before_sending is not None and not self._conns.get(req.connection_key):
             await before_sending(None)
         IS_NEW_CONNECTION.set(False)
-        connection = await super().connect(req, traces, timeout)
+        if self._dials is None or self._conns.get(req.connection_key):
+            connection = await super().connect(req, traces, timeout)
+        else:
+            async with self._dials.turn(req.connection_key):
+                connection = await super().connect(req, traces, timeout)
         assert connection.protocol is not None, "it is new or was idle"
         made = self._made[connection.protocol]
         LAST_CONNECTION.set(made)

@@ -7,12 +7,16 @@ Source: OpenAI API reference, "Models"; RFC 1918 and RFC 4193 (private addresses
 """
 
 import os
+import re
+import select
 import socket
 import ssl
+import threading
+import time
 from contextlib import ExitStack, suppress
 from dataclasses import dataclass, replace
-from functools import cache
-from http.client import HTTPConnection, HTTPException, HTTPResponse, IncompleteRead
+from functools import cache, lru_cache
+from http.client import HTTPException, IncompleteRead, InvalidURL
 from ipaddress import IPv6Address, ip_address, ip_network
 from pathlib import Path
 from typing import Final, Self
@@ -20,6 +24,7 @@ from urllib.parse import urlsplit
 
 import orjson
 
+from agent.drivers.network.http_response_reader import ResponseReader
 from agent.foundation.errors import AtollError, Refused, Unreachable
 from agent.foundation.text_file_encoding import decode_text
 from agent.serving.error_responses import PromptTooLong
@@ -35,6 +40,9 @@ LIST_BYTES_MAX: Final = 4 << 20
 KEY_BYTES_MAX: Final = 8192
 """More than servers accept in a header."""
 OK: Final = 200
+HTTP_PORT: Final = 80
+LLAMA_CPP: Final = "llama.cpp"
+"""Its ``Server`` header."""
 _TOO_LONG: Final = ("maximum context length", "is too large to process")
 
 _NEAR: Final = tuple(
@@ -53,6 +61,7 @@ def _tls() -> ssl.SSLContext:
     return ssl.create_default_context()
 
 
+@lru_cache
 def is_near(address: str) -> bool:
     """Whether an IP address is of this machine or of a private network."""
     found = ip_address(address)
@@ -113,7 +122,7 @@ class ModelServer:
         """
         parts = urlsplit(self.url)
         host, is_tls = parts.hostname or "", parts.scheme == "https"
-        port = parts.port or (443 if is_tls else 80)
+        port = parts.port or (443 if is_tls else HTTP_PORT)
         failure = OSError("it has no address")
         try:
             for address in self._addresses(self.address or host, port):
@@ -124,6 +133,7 @@ class ModelServer:
                     continue
                 with ExitStack() as closing:
                     closing.callback(connected.close)
+                    connected.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
                     if is_tls:
                         connected = _tls().wrap_socket(connected, server_hostname=host)
                     connected.settimeout(timeout_s)
@@ -181,7 +191,7 @@ class ModelServer:
     def is_llama_cpp(self) -> bool:
         """Whether it is llama.cpp's server; False if it does not answer."""
         with suppress(AtollError), self.connect(LIST_TIMEOUT_S) as connection:
-            return connection.ask("GET", "/models").getheader("Server") == "llama.cpp"
+            return connection.ask("GET", "/models").headers.get("server") == LLAMA_CPP
         return False
 
     def require(self, model: str, timeout_s: float = LIST_TIMEOUT_S) -> None:
@@ -237,50 +247,130 @@ class ServerConnection:
 
     def __init__(self, server: ModelServer, connected: socket.socket, host: str, port: int) -> None:
         """``connected``: to the server, whose name and port the request mentions."""
-        self._server, self._socket = server, connected
-        self._http = HTTPConnection(host, port)
-        self._http.sock = connected
-        self._response: HTTPResponse | None = None
+        self._server = server
+        self._socket = connected
+        self._host = host
+        self._port = port
+        self._response: ResponseReader | None = None
+        self._is_reused = False
+        self._is_ended = False
+        self._is_released = False
+        """The socket is closed, or belongs to the next request."""
+        self._ending = threading.Lock()
+        self.opened_at = time.monotonic()
 
-    def ask(self, method: str, path: str, body: bytes | None = None, *, is_beside: bool = False) -> HTTPResponse:
+    def ask(
+        self, method: str, path: str, body: bytes | None = None, *, is_beside: bool = False, may_keep: bool = False
+    ) -> ResponseReader:
         """Send the request and return the answer once its headers are there.
 
-        ``is_beside``: the path is not below ``/v1``.
+        ``is_beside``: the path is not below ``/v1``. ``may_keep``: ``detach`` may follow.
 
         Raises:
             Unreachable: the server ends the connection without an answer.
             AtollError: the API key cannot be read.
         """
-        headers = {"Content-Type": "application/json", "Connection": "close"}
+        headers = "Accept-Encoding: identity\r\nContent-Type: application/json\r\n"
+        if body is not None:
+            headers += f"Content-Length: {len(body)}\r\n"
+        if not may_keep:
+            headers += "Connection: close\r\n"
         if key := self._server.api_key():
-            headers["Authorization"] = f"Bearer {key}"
-        prefix = urlsplit(self._server.url).path.rstrip("/") or "/v1"
-        prefix = prefix.removesuffix("/v1") if is_beside else prefix
+            headers += f"Authorization: Bearer {key}\r\n"
         try:
-            # A server may refuse a request, and close the connection, before it has read the body.
-            with suppress(BrokenPipeError, ConnectionResetError):
-                self._http.request(method, prefix + path, body, headers)
-            self._response = self._http.getresponse()
+            target = _format_target(self._server.url, path, self._host, self._port, is_beside=is_beside)
+            response = self._send(f"{method} {target}{headers}\r\n".encode() + (body or b""))
         except (OSError, HTTPException) as error:
             raise self._server.unreachable(error) from None
-        return self._response
+        if may_keep:
+            self._response = response
+        return response
+
+    def _send(self, request: bytes) -> ResponseReader:
+        # A server may refuse a request, and close the connection, before it has read the body.
+        with suppress(BrokenPipeError, ConnectionResetError, ssl.SSLEOFError):
+            self._socket.sendall(request)
+        if not self._is_reused:
+            return ResponseReader(self._socket)
+        try:
+            # A server with Nagle's algorithm holds its body back until its headers are acknowledged.
+            self._socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_QUICKACK, 1)
+            return ResponseReader(self._socket)
+        except (ConnectionError, ssl.SSLEOFError):
+            if self._is_ended:
+                raise
+        self._reconnect()  # the server may have closed the idle connection while the request was on its way
+        return self._send(request)
+
+    def _reconnect(self) -> None:
+        fresh = self._server.connect()
+        with self._ending:
+            self._socket.close()
+            self._socket = fresh._socket  # noqa: SLF001 - of this class
+            self._is_reused = False
+            if self._is_ended:
+                raise ConnectionAbortedError
+
+    def is_silent(self) -> bool:
+        """Whether the server has neither closed this idle connection nor written to it."""
+        watch = select.poll()
+        watch.register(self._socket, select.POLLIN)
+        return not watch.poll(0)
+
+    def detach(self) -> "ServerConnection | None":
+        """Return a connection for another request with the same socket; None if it cannot take one."""
+        response = self._response
+        if response is None or not response.is_reusable or self._socket.family == socket.AF_UNIX:
+            return None
+        if response.headers.get("server") == LLAMA_CPP:  # each idle connection occupies one of its few threads
+            return None
+        with self._ending:
+            if self._is_ended:
+                return None
+            self._is_released = True
+        kept = ServerConnection(self._server, self._socket, self._host, self._port)
+        kept.opened_at = self.opened_at
+        kept._is_reused = True
+        return kept
 
     def end(self) -> None:
         """Abort the connection: the thread that waits for the server gets an error, and the server notices too."""
-        with suppress(OSError):  # it has ended by itself
-            # ``SSLSocket.shutdown`` would discard the TLS state that the other thread still uses.
-            socket.socket.shutdown(self._socket, socket.SHUT_RDWR)
+        with self._ending, suppress(OSError):  # it has ended by itself
+            self._is_ended = True
+            if not self._is_released:
+                # ``SSLSocket.shutdown`` would discard the TLS state that the other thread still uses.
+                socket.socket.shutdown(self._socket, socket.SHUT_RDWR)
+
+    def close(self) -> None:
+        """Close the connection, unless it is detached."""
+        with self._ending:
+            if not self._is_released:
+                self._is_released = True
+                self._socket.close()
 
     def __enter__(self) -> Self:
         """Close the connection afterwards."""
         return self
 
     def __exit__(self, *_: object) -> None:
-        """Close the connection."""
-        if self._response is not None:
-            self._response.close()
-        self._http.close()
-        self._socket.close()
+        """As ``close``."""
+        self.close()
+
+
+@lru_cache
+def _format_target(url: str, path: str, host: str, port: int, *, is_beside: bool) -> str:
+    """Return the request line after the method, and the ``Host`` header."""
+    prefix = urlsplit(url).path.rstrip("/") or "/v1"
+    if is_beside:
+        prefix = prefix.removesuffix("/v1")
+    authority = host.encode("idna").decode()
+    if ":" in host:
+        authority = f"[{host.partition('%')[0]}]"
+    if port != HTTP_PORT:
+        authority += f":{port}"
+    if re.search(r"[^!-~]", authority + prefix + path):
+        raise InvalidURL("its url has a space or another character that must be percent-encoded")
+    return f"{prefix}{path} HTTP/1.1\r\nHost: {authority}\r\n"
 
 
 def refusal(status: int, content: bytes) -> tuple[str, str]:

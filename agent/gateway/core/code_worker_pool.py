@@ -2,7 +2,8 @@
 
 Each process handles one request at a time. All processes of a model share one queue, so a request goes to the first one
 that is free and never waits behind one that runs long. Each model has its own admission control: long runs of its code
-do not make the site look busy for other models.
+do not make the site look busy for other models. The worker of an upstream model counts as several processes, each with
+many slots.
 
 A process that has not answered ``GRACE_S`` after the deadline is reported, and the control process ends it. If a
 process ends, only its own request fails, and the request is retried only if the process was ended from outside.
@@ -11,6 +12,7 @@ process ends, only its own request fails, and the request is retried only if the
 import asyncio
 from collections.abc import AsyncGenerator, Callable, Mapping, MutableMapping
 from contextlib import aclosing
+from dataclasses import dataclass
 from weakref import WeakValueDictionary
 
 from agent.drivers.system.clock import monotonic_s
@@ -48,18 +50,33 @@ class CodeEnded(AtollError):
     """The code of a model ended its process while it ran the request."""
 
 
+@dataclass(slots=True)
+class _Held:
+    """The place that a request holds."""
+
+    turn: QueueTurn
+    taken_at: float
+    """Monotonic seconds."""
+    server: FairPlaces[None] | None
+    """The model server's places, one of which the request also holds; None if the model runs here."""
+    is_removed: bool
+    """The place goes to no further request."""
+
+
 class CodeProcess:
-    """One process, and the request that it has."""
+    """One process, and the requests that it has."""
 
     def __init__(self, link: WorkerLink, calls: CallsLink, stuck: Callable[[], None]) -> None:
         """``calls``: the connection for its calls of other models. ``stuck`` has the process ended."""
         self.link, self.calls, self.stuck = link, calls, stuck
-        self.turn: QueueTurn | None = None
-        """Place in the queue of the request that it has; None if it is free."""
-        self.taken_at = 0.0
-        """When it got its last request, monotonic seconds."""
-        self.server: FairPlaces[None] | None = None
-        """The model server's places, one of which that request also holds; None if the model runs here."""
+        self.held: dict[int, _Held] = {}
+        """By the ``id`` of each request's turn, as the turns of two requests may be equal."""
+        link.reserve_nothing()
+
+    @property
+    def is_stuck(self) -> bool:
+        """Whether it must be replaced. Among many slots, a late request only keeps its own until the worker ends it."""
+        return self.link.slots == 1 and self.link.is_late
 
     def close(self) -> None:
         """Fail its request and cancel its calls."""
@@ -99,7 +116,8 @@ class CodeWorkerPool:
     @property
     def runners(self) -> int:
         """How many requests run at once; at least 1."""
-        return max(1, min(len(self._processes), self._places_max or len(self._processes)))
+        slots = len(self._places)
+        return max(1, min(slots, self._places_max or slots))
 
     @property
     def is_up(self) -> bool:
@@ -156,22 +174,24 @@ class CodeWorkerPool:
         """Learn from the last answer how long a language model takes."""
         if self.meter is not None and reply.status == OK:
             self._measured_at = monotonic_s()
-            running = 1 + sum(one.turn is not None for one in self._processes)
+            running = 1 + sum(len(process.held) for process in self._processes)
             self.meter.add(reply.ran, min(max(running, 2 - ticket.is_alone), self.runners))
             if self.meter.runs == 2:  # noqa: PLR2004 - the first with which the cold start can be compared
                 self.meter.forget_stall()
 
     def add(self, process: CodeProcess) -> None:
         """Give requests to a process that has loaded the model, unless it is late and about to be replaced."""
-        if process in self._processes or not process.link.is_up or process.link.is_late:
+        if process in self._processes or not process.link.is_up or process.is_stuck:
             return
         if self._restart is not None:
             self._restart.cancel()
             self._restart = None
         self._processes.add(process)
-        self._server()
         process.link.on_change = lambda: self._changed(process)
-        self._places.add(process)
+        process.link.on_left = lambda turn: self._free(process, turn)
+        for _ in range(process.link.slots):
+            self._places.add(process)
+        self._server()
 
     def limit(self, server_group: str, places: int) -> None:
         """Take what ``WorkerHolds`` says of the upstream's servers."""
@@ -199,7 +219,10 @@ class CodeWorkerPool:
         if process not in self._processes:
             return
         self._processes.remove(process)
-        self._places.remove(process)
+        for _ in range(process.link.slots):
+            self._places.remove(process)
+        for held in process.held.values():
+            held.is_removed = True
         if not self._processes:
             self._restart = asyncio.get_running_loop().call_later(RESTART_S, self._fail_waiting)
 
@@ -249,7 +272,7 @@ class CodeWorkerPool:
                 async with aclosing(replies):
                     async for reply in replies:
                         has_answered = not request.wants_last_only
-                        if request.text_until and not reply.is_last:
+                        if request.text_until and not reply.is_last and self.meter is None:  # only code calls models
                             now_s = monotonic_s()
                             process.calls.extend(extended_deadline(request.deadline, request.text_until, now_s))
                         yield reply
@@ -299,38 +322,36 @@ class CodeWorkerPool:
             if process.link.index in avoided and process in self._processes:
                 process = self._places.exchange(process, lambda other: other.link.index not in avoided)
             request.worker = process.link.index
-        process.turn, process.taken_at, process.server = turn, monotonic_s(), server
+        process.held[id(turn)] = _Held(turn, monotonic_s(), server, is_removed=process not in self._processes)
         process.calls.begin(request)
         return process
 
     def _abandon(self, process: CodeProcess, turn: QueueTurn) -> None:
         """Note that nobody waits for the request any more."""
-        if process.turn is turn:  # it has not answered
+        if id(turn) in process.held:  # it has not answered
             process.calls.end()
-            self._free(process)
+            if not process.link.holds(turn):
+                self._free(process, turn)
 
     def _changed(self, process: CodeProcess) -> None:
         if not process.link.is_up:
             self.remove(process)
-            self._free(process)
+            for held in tuple(process.held.values()):
+                self._free(process, held.turn)
             process.calls.close()
-        elif process.link.is_late and process in self._processes:
+        elif process.is_stuck and process in self._processes:
             self.remove(process)
             process.stuck()
-        else:
-            self._free(process)
 
-    def _free(self, process: CodeProcess) -> None:
-        """Give the process to the next request, unless it still has one whose caller has gone."""
-        if process.turn is None or process.link.busy:
-            return
-        turn, process.turn = process.turn, None
-        process.calls.end()
-        used_us = round((monotonic_s() - process.taken_at) * 1e6)
-        is_removed = process not in self._processes
-        self._places.give_back(turn, process, is_removed=is_removed, used_us=used_us)
-        if process.server is not None:
-            process.server.give_back(turn, None, used_us=used_us)
+    def _free(self, process: CodeProcess, turn: QueueTurn) -> None:
+        """Give the place of a request that the process no longer has to the next one."""
+        held = process.held.pop(id(turn))
+        if not process.held:
+            process.calls.end()
+        used_us = round((monotonic_s() - held.taken_at) * 1e6)
+        self._places.give_back(turn, process, is_removed=held.is_removed, used_us=used_us)
+        if held.server is not None:
+            held.server.give_back(turn, None, used_us=used_us)
 
     def set_movable(self, *, is_movable: bool) -> None:
         """Set ``is_movable``, and fail the requests that no longer have a process to wait for."""

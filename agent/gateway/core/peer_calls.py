@@ -33,6 +33,7 @@ from agent.drivers.network.harmless_exceptions import is_closed_connection
 from agent.drivers.network.http_client import ClosedBeforeSending, Response, Server
 from agent.drivers.system import clock
 from agent.drivers.system.keystore import SiteKeys
+from agent.drivers.system.open_files import fit_open_files
 from agent.foundation.errors import Malformed, Refused, Unreachable
 from agent.foundation.ids import SiteId, short
 from agent.foundation.private_addresses import is_private
@@ -55,12 +56,17 @@ HIDDEN_CONNECT_TIMEOUT_S = 7.0
 CONNECTIONS_PER_SITE_MAX = 16
 """More requests at once would only queue at the site."""
 CONNECTIONS_MAX = 256
-LONG_PER_SITE_MAX, LONG_MAX = 128, 512
+LONG_PER_SITE_MAX = 2048
+LONG_MAX = 3072
 """Limits of requests for language models and code, which may hold their connection for minutes.
 
-The limits allow twice what a model server takes at once. The requests wait at the other site, which knows how long that
-takes. Further requests are refused at once.
+They leave half of the other site's port, and a quarter of this site's, for other requests. The requests wait at the
+other site, which knows how long that takes. Further requests are refused at once.
 """
+LONG_MIN = 512
+"""Replaces ``LONG_MAX`` if the process may open few files."""
+DIALS_PER_SITE_MAX = 64
+"""New connections for long requests at once: as many as the other site has handshakes at once."""
 LONG_SHARING_PER_SITE_MAX, LONG_SHARING_MAX = CONNECTIONS_PER_SITE_MAX // 4, CONNECTIONS_MAX // 4
 """Long requests may take a quarter of the common pool, which often has a connection open."""
 OVERTAKING_MAX = CONNECTIONS_PER_SITE_MAX // 2
@@ -204,10 +210,13 @@ class PeerClient:
             keepalive_timeout=20,
             force_close=False,
         )
-        self._long_pool = SitePool(verify, dial, limit=0, keepalive_timeout=20, force_close=False)
+        self._long_pool = SitePool(
+            verify, dial, dials_max=DIALS_PER_SITE_MAX, limit=0, keepalive_timeout=20, force_close=False
+        )
         """Limited by ``_long``."""
         self._long = Counter[SiteId]()
         """Long requests under way to each site."""
+        self._long_max = fit_open_files(LONG_MAX, LONG_MIN)
         self._by_tenant: dict[tuple[SiteId, str], int] = {}
         """Requests under way to each site for each tenant."""
         self._relays = RelayWatch((self._pool, self._long_pool), doubt)
@@ -279,7 +288,7 @@ class PeerClient:
 
     def _has_long_room(self, site: SiteId, own: int) -> bool:
         """``own``: the requests that the tenant has under way to that site."""
-        return has_room(self._long[site], own, LONG_PER_SITE_MAX) and has_room(self._long.total(), own, LONG_MAX)
+        return has_room(self._long[site], own, LONG_PER_SITE_MAX) and has_room(self._long.total(), own, self._long_max)
 
     @contextmanager
     def _long_request(self, remote: RemoteSite, own: int) -> Iterator[SitePool]:
@@ -289,7 +298,7 @@ class PeerClient:
             raise NoFreeConnection(
                 f"site {remote.name} is busy",
                 why=f"this site has forwarded {self._long[site]} requests for language models or code to it, and"
-                f" {self._long.total()} to all sites; the limits are {LONG_PER_SITE_MAX} and {LONG_MAX} at once",
+                f" {self._long.total()} to all sites; the limits are {LONG_PER_SITE_MAX} and {self._long_max} at once",
                 mend=FEWER_AT_ONCE,
             )
         may_share = self.under_way.get(site, 0) < LONG_SHARING_PER_SITE_MAX and self._long.total() < LONG_SHARING_MAX

@@ -97,7 +97,9 @@ class WorkerLink:
         self.models: frozenset[bytes] = frozenset()
         """Keys of the models that the worker has loaded."""
         self.on_change: Callable[[], None] = lambda: None
-        """Called when a request has left its slot, the worker is late with one, or the connection is closed."""
+        """Called when the worker is late with a request, or the connection is closed."""
+        self.on_left: Callable[[QueueTurn], None] = lambda _: None
+        """Called when a request has left its slot."""
         self._doorbell = doorbell
         self._slots = slots
         self._memory = IdleSlotMemory(slots, self._is_used)
@@ -145,6 +147,14 @@ class WorkerLink:
     def is_late(self) -> bool:
         """Whether the worker has not answered a request in time."""
         return any(call.is_late for call in self._calls.values())
+
+    def holds(self, turn: QueueTurn) -> bool:
+        """Whether the request with this turn has a slot."""
+        return any(call.turn is turn for call in self._calls.values())
+
+    def reserve_nothing(self) -> None:
+        """Let one application have all slots, because its requests have passed another queue."""
+        self._places.limit_flows(lambda slots: slots)
 
     async def infer(
         self,
@@ -400,4 +410,4 @@ class WorkerLink:
         del self._calls[call.number]
         self._memory.left(call.slot, call.used_bytes)
         self._places.give_back(call.turn, call.slot)
-        self.on_change()
+        self.on_left(call.turn)

@@ -20,11 +20,14 @@ from aiohttp import web
 from aiohttp.typedefs import Handler, Middleware
 
 from agent.drivers.system.clock import monotonic_s
+from agent.drivers.system.open_files import fit_open_files
 from agent.gateway.requests.bodies import BODY_BYTES_PER_S_MIN, BODY_TIMEOUT_S, PAUSED
 from agent.serving.error_responses import INTERNAL_ERROR, SERVER_ERROR, error_body
 
-CONNECTIONS_MAX = 1024
-"""For each port; together with everything else, this stays below the usual limit of open files."""
+CONNECTIONS_MAX = 4096
+"""For each port: the streams of a rack, and as many again for other requests."""
+CONNECTIONS_MIN = 1024
+"""The same if the process may open few files."""
 HEADERS_TIMEOUT_S = 10.0
 """Until a connection's first request; aiohttp never closes a connection that sends nothing."""
 SPARED_S = 0.1
@@ -134,7 +137,8 @@ class ConnectionLimits:
     def add(self, one: Connection) -> bool:
         """Add a new connection; False if there is no room for it."""
         now = monotonic_s()
-        if len(self) >= (self._connections_max or CONNECTIONS_MAX) and not self._replace_one(now):
+        most = self._connections_max or fit_open_files(CONNECTIONS_MAX, CONNECTIONS_MIN)
+        if len(self) >= most and not self._replace_one(now):
             return False
         self._new[one] = now
         if self._timer is None:

@@ -17,7 +17,8 @@ from aiohttp.typedefs import Handler, Middleware
 from agent.drivers.network.connection_pool import close_refused
 from agent.drivers.network.request_heartbeat import send_heartbeats
 from agent.drivers.network.tls import Verify
-from agent.drivers.network.tls_handshake_limits import HandshakeGate, MemberAddresses
+from agent.drivers.network.tls_handshake_limits import WAITING_MAX, HandshakeGate, MemberAddresses
+from agent.drivers.system.open_files import fit_open_files
 from agent.foundation.ids import SiteId
 from agent.gateway.core.peer_calls import Callers
 from agent.gateway.core.shutdown import Shutdown
@@ -30,7 +31,8 @@ from agent.wire.gateway_control_messages import Adopt
 
 IDLE_TIMEOUT_S = 30.0
 """Longest time between requests; longer than usual for clients, so that they close first."""
-BACKLOG = 256
+BACKLOG = 4096
+"""All clients that a port can hold may connect at once."""
 CLOSE_S = 0.5
 """Time for handlers that still run when the port closes; ``shutdown`` has waited for them before."""
 FLUSH_S = 1.0
@@ -155,7 +157,7 @@ async def open_listener(
     """
     runner, accept, connections = await _build_application(routes, local_names_only(names), shutdown or Shutdown())
     try:
-        server = await listen(accept, host, port, context, listening)
+        server = await listen(accept, host, port, context, listening, fit_open_files(BACKLOG, WAITING_MAX))
     except BaseException:
         await runner.cleanup()
         raise

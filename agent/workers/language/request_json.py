@@ -2,7 +2,7 @@
 
 import time
 import traceback
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from queue import SimpleQueue
 from typing import Any, Generic, TypeVar
 
@@ -54,15 +54,15 @@ def failure(error: Exception, model: str) -> AtollError | MemoryError:
     return RunFailed(f"model {model!r} failed on this input", why=type(error).__name__)
 
 
-def receive_requests(
-    link: GatewayConnection, signature: Signature, handle: Callable[[Work, InferRequest, Any], None]
+def handle_requests(
+    works: Iterable[Work], signature: Signature, handle: Callable[[Work, InferRequest, Any], None]
 ) -> None:
-    """Call ``handle`` with each request and its parsed JSON, until the gateway closes its end.
+    """Call ``handle`` with each request and its parsed JSON.
 
     If it raises, the request is answered with the error.
     """
     parser = RequestParser(signature)
-    while (work := link.receive()) is not None:
+    for work in works:
         try:
             begun = time.monotonic()
             request, body = work.parse(parser)
@@ -71,7 +71,6 @@ def receive_requests(
             handle(work, request, content)
         except Exception as error:  # noqa: BLE001 - others have requests here, too
             work.fail(failure(error, signature.name), NOT_RUN)
-    link.leave()
 
 
 class RequestInbox(Generic[Parsed]):
@@ -89,7 +88,8 @@ class RequestInbox(Generic[Parsed]):
     def listen(self, link: GatewayConnection) -> None:
         """Read requests until the gateway closes its end."""
         link.on_more = lambda _: self._queue.put(None)
-        receive_requests(link, self._signature, self._add)
+        handle_requests(iter(link.receive, None), self._signature, self._add)
+        link.leave()
         self._queue.put(None)
 
     def _add(self, work: Work, request: InferRequest, content: Any) -> None:

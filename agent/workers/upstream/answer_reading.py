@@ -51,6 +51,8 @@ class AnswerReading:
         """The answer, if it is no stream."""
         self.has_data = False
         """Whether anything has come but comments and ``[DONE]``."""
+        self.has_text = False
+        """Whether a token has come. Anthropic's API reports one before it has."""
         self.has_end = False
         """Whether the server has said that the answer is over."""
         self.expects_end = False
@@ -125,6 +127,7 @@ class AnswerReading:
             self.has_end |= bool(reason)
             if reason in BROKEN_OFF:
                 self._note_error(choice)
+        self.has_text |= self.unreported_tokens > 0
         self.has_null_usage |= content.get("usage", "") is None
         if timings := _object(content, "timings"):
             self._note_tokens(*(read_count(timings, name) for name in ("prompt_n", "cache_n", "predicted_n")))

@@ -66,7 +66,7 @@ class LlamaServerWorker(ModelServerWorker):
         )
         loaded = ModelLoaded(message.key, ("llama-server",), signature.metadata().decode(), ASSUMED_US)
         start_thread("server", self._keep_running, message, model, loaded)
-        start_thread("requests", self._requests.watch)
+        self._requests.start()
 
     def _keep_running(self, message: LoadModel, model: LlamaServerModel, loaded: ModelLoaded) -> None:
         """Start the server again and again, until it fails to load the model; then the site checks the files."""

@@ -19,13 +19,13 @@ os.environ |= {"OPENBLAS_NUM_THREADS": "1", "OMP_NUM_THREADS": "1"}
 
 from agent.drivers.network.model_server_client import ModelServer
 from agent.drivers.processes.blocking_channel import BlockingChannel, exit_with_parent, inherited_descriptor
+from agent.drivers.system.open_files import raise_open_files
 from agent.serving.language.model_interface import SERVER_MODEL, UPSTREAM, language_signature
 from agent.wire.limits import UPSTREAM_CHARS_MAX
 from agent.wire.worker_messages import AttachGateway, LoadModel, ModelLoaded, ModelRefused
 from agent.wire.worker_settings import UpstreamSettings
 from agent.workers.runtime.control_channel import ControlChannel, start_thread, unexpected
 from agent.workers.runtime.model_files import Source
-from agent.workers.runtime.request_state import GatewayConnection
 from agent.workers.upstream.model_server_requests import ServerRequests
 from agent.workers.upstream.server_pool import ServerPool
 
@@ -43,8 +43,8 @@ class ModelServerWorker:
         self._control, self._requests_each = control, requests
         self.pool = ServerPool(urls, requests)
         self._requests: ServerRequests | None = None
-        self._links: list[GatewayConnection] = []
-        """Connections to the gateway that were made before the model was known."""
+        self._links: list[list[int]] = []
+        """Descriptors of the connections to the gateway that were made before the model was known."""
 
     def run(self) -> None:
         """Serve until the control process closes the channel."""
@@ -53,11 +53,11 @@ class ModelServerWorker:
                 case LoadModel():
                     self._load(message, descriptors)
                 case AttachGateway():
-                    self._links.append(GatewayConnection.for_one_request(descriptors))
+                    self._links.append(descriptors)
                 case _:
                     raise unexpected(message)
             while self._requests is not None and self._links:
-                start_thread("gateway", self._requests.serve, self._links.pop())
+                self._requests.loop.attach(self._links.pop())
 
     def _load(self, message: LoadModel, descriptors: list[int]) -> None:
         with closing(Source.from_message(message, descriptors)) as source:
@@ -69,7 +69,7 @@ class ModelServerWorker:
         loaded = ModelLoaded(message.key, (upstream,), metadata, ASSUMED_US)
         self.pool.watch(model, self._requests.end_silent)
         start_thread("reports", self._report, loaded)
-        start_thread("requests", self._requests.watch)
+        self._requests.start()
 
     def _report(self, loaded: ModelLoaded) -> None:
         """Tell the control process whether a server has the model, and each change."""
@@ -89,6 +89,7 @@ def _urls(settings: UpstreamSettings) -> list[ModelServer]:
 def main() -> None:
     """Run until the control process closes the channel."""
     exit_with_parent()
+    raise_open_files()
     control = ControlChannel(BlockingChannel.from_descriptor(inherited_descriptor()))
     given = control.settings(UpstreamSettings)
     worker = ModelServerWorker(control, _urls(given), given.requests)

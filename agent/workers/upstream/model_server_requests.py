@@ -1,6 +1,6 @@
 """Passes the gateway's requests on to a model server, and its answers back as they are.
 
-A thread for each connection to the gateway handles one request at a time. One more thread ends requests that are over,
+Each request has a thread, which leaves its stream to ``stream_loop``. One more thread ends requests that are over,
 by closing their connection, so that the server stops working on them. It also tells the gateway of requests that take
 long. If a server fails or hangs before its answer has begun, the request goes to another server of the upstream.
 """
@@ -11,11 +11,12 @@ from collections.abc import Callable, Collection, Iterator
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field, replace
 from functools import lru_cache, partial
-from http.client import HTTPException, HTTPResponse, IncompleteRead
+from http.client import HTTPException, IncompleteRead
 from typing import Any, Final, NoReturn
 
 import orjson
 
+from agent.drivers.network.http_response_reader import ResponseReader
 from agent.drivers.network.model_server_client import OK, ModelServer, ServerConnection, refusal
 from agent.foundation.errors import AtollError, Refused, Unreachable, UsageError
 from agent.serving.error_responses import SERVER_ERROR, PromptTooLong, error_body, status_of
@@ -31,24 +32,28 @@ from agent.serving.model_signature import Signature
 from agent.serving.request import InferRequest
 from agent.serving.request_endings import BAD_GATEWAY, Ending, ending_of
 from agent.serving.shared_memory_doorbell import NOT_RUN, RunStats
-from agent.workers.language.request_json import element, receive_requests
+from agent.workers.language.request_json import element, handle_requests
+from agent.workers.runtime.control_channel import start_thread
 from agent.workers.runtime.exceptions import RunFailed, Terminated
-from agent.workers.runtime.request_state import GatewayConnection, Work
+from agent.workers.runtime.request_state import Work
 from agent.workers.runtime.tensors import send_answer
 from agent.workers.upstream.answer_reading import AnswerReading, read_count
 from agent.workers.upstream.cache_salt import CACHE_SALT, SaltSupport, add_salt
 from agent.workers.upstream.hollow_answers import VectorLengths, is_hollow
 from agent.workers.upstream.llama_server_slots import Lease, LlamaServerSlots
+from agent.workers.upstream.idle_connections import IdleConnections
 from agent.workers.upstream.request_copies import NO_ROUTE, ServerRequest, hedge_if_late, start_trials
 from agent.workers.upstream.server_pool import ServerPool, Turn
 from agent.workers.upstream.server_tokenizer import check_token_ids
 from agent.workers.upstream.stop_sequences import StopSequences
 from agent.workers.upstream.stream_usage import FIRST_REJECTIONS, StreamUsage, ask_for_usage, lacks_usage
+from agent.workers.upstream.stream_loop import StreamLoop, is_held_back
 from agent.workers.upstream.token_estimates import estimate_prompt
 
 CHECK_EVERY_S: Final = 0.05
 """Interval of the check for requests that are over."""
-PIECE_BYTES_MAX: Final = 64 << 10
+CHECKS_PER_S_MAX: Final = 10_000
+"""With thousands of requests, that interval grows."""
 ERROR_BYTES_MAX: Final = 64 << 10
 PATHS: Final = {EMBED: "/embeddings", RERANK: "/rerank"}
 """By task; without one, text is generated."""
@@ -129,7 +134,9 @@ class _Exchange:
     heard_at: float = field(default_factory=time.monotonic)
     """When the request was sent, or the last piece of a stream came."""
     writing: threading.Lock = field(default_factory=threading.Lock)
-    """Held by the thread that uses the slot or reads the doorbell."""
+    """Held by the thread that uses the slot."""
+    unfinished: bytes = b""
+    """The beginning of a stream's next event."""
     first_at: float = 0.0
     """When the first piece of a stream came."""
     estimated_prompt: int | None = None
@@ -184,26 +191,30 @@ class ServerRequests:
         self._marks_ends = not self._is_upstream
         """Whether some stream has shown that the server says when it is over."""
         self._running: set[_Exchange] = set()
-        self._has_begun = threading.Event()
-        """Set when a request begins."""
+        self._has_work = threading.Event()
+        """Set when a request begins or ends."""
+        self._connections = IdleConnections()
+        self.loop = StreamLoop(lambda works: handle_requests(works, signature, self._answer))
 
-    def watch(self) -> NoReturn:
+    def start(self) -> None:
+        """Answer the requests of the connections that are attached to ``loop``."""
+        start_thread("streams", self.loop.run)
+        start_thread("requests", self._watch)
+
+    def _watch(self) -> NoReturn:
         """End requests that are over, and tell the gateway of those that take long."""
         while True:
-            self._has_begun.wait()
-            self._has_begun.clear()
-            while self._running:
-                time.sleep(CHECK_EVERY_S)
+            self._has_work.wait()
+            self._has_work.clear()
+            while self._running or self._connections:
+                time.sleep(max(CHECK_EVERY_S, len(self._running) / CHECKS_PER_S_MAX))
+                self._connections.close_old()
                 for one in tuple(self._running):
-                    if one.writing.acquire(blocking=False):  # else it is being answered
-                        try:
-                            if one in self._running and not one.work.is_answered:
-                                self._check(one)
-                        finally:
-                            one.writing.release()
-                    if _is_over(one.work):
+                    if one.work.needs_keepalive:
+                        self._keep_alive(one)
+                    if one.work.is_over:
                         one.connection.end()
-                    else:
+                    elif not one.attempt.is_final:
                         self._hedge(one)
 
     def _hedge(self, exchange: _Exchange) -> None:
@@ -228,13 +239,19 @@ class ServerRequests:
             if one.attempt.server == server and not is_flowing:
                 one.connection.end()
 
-    def _check(self, one: _Exchange) -> None:
-        """Check whether the gateway has taken the last piece, and send a keepalive if one is due."""
-        if one.work.is_paused:
-            one.work.link.receive(is_waiting=False)
-        elif one.work.needs_keepalive:
-            with suppress(Terminated):  # its connection is closed next
-                self._write(one, KEEPALIVE, is_last=False)
+    def _keep_alive(self, exchange: _Exchange) -> None:
+        if not exchange.writing.acquire(blocking=False):  # it is being answered
+            return
+        try:
+            if exchange in self._running and not exchange.work.is_answered and not exchange.work.is_paused:
+                with suppress(Terminated):  # its connection is closed next
+                    self._write(exchange, KEEPALIVE, is_last=False)
+        finally:
+            exchange.writing.release()
+
+    def _wake_watch(self) -> None:
+        if not self._has_work.is_set():
+            self._has_work.set()
 
     @contextmanager
     def _exchange(self, attempt: _Attempt, content: dict[str, Any], reading: AnswerReading) -> Iterator[_Exchange]:
@@ -245,15 +262,15 @@ class ServerRequests:
         """
         work = attempt.work
         try:
-            with attempt.server.connect() as connection:
+            with self._connections.lend(attempt.server) as connection:
                 one = _Exchange(attempt, work, connection, content, reading)
                 work.begin_run(attempt.server.label)
                 self._running.add(one)
-                self._has_begun.set()
+                self._wake_watch()
                 try:
                     yield one
                 except (Unreachable, OSError, HTTPException) as error:
-                    if not _is_over(work) and not isinstance(error, _NotTaken):
+                    if not work.is_over and not isinstance(error, _NotTaken):
                         attempt.is_cut_off = True
                         self._on_cut_off()
                     raise
@@ -262,17 +279,14 @@ class ServerRequests:
                         self._running.remove(one)
                         work.wait_until_taken()  # an error is written into the same slot
                     work.mark_running(False)
+            self._wake_watch()  # it closes the idle connection
         except (AtollError, OSError, HTTPException) as error:
-            if _is_over(work):
+            if work.is_over:
                 raise Terminated("the request is over") from None
             found = error if isinstance(error, AtollError) else attempt.server.unreachable(error)
             if isinstance(found, Unreachable):
                 self._on_unreachable()
             raise found from None
-
-    def serve(self, link: GatewayConnection) -> None:
-        """Answer requests until the gateway closes its end."""
-        receive_requests(link, self._signature, self._answer)
 
     def _answer(self, work: Work, request: InferRequest, content: Any) -> None:
         if not isinstance(content, dict):
@@ -425,7 +439,8 @@ class ServerRequests:
         reading = reading or AnswerReading()
         attempt.sent = ServerRequest(path, orjson.dumps(content))
         with self._exchange(attempt, content, reading) as one:
-            response = one.connection.ask("POST", path, attempt.sent.body)
+            is_stream = content.get("stream") is True
+            response = one.connection.ask("POST", path, attempt.sent.body, may_keep=not is_stream)
             attempt.status = response.status
             error = _check_salt(response, salt_support)
             if response.status in unless:
@@ -448,17 +463,13 @@ class ServerRequests:
                         self._write(one, counted)
                 else:
                     self._refuse(one, response.status, error)
-            elif stop is not None:
-                self._stream_until(one, response, stop)
-            elif content.get("stream") is True:
-                for events, is_last in self._events(one, response):
-                    with one.writing:
-                        self._write(one, events, is_last=is_last)
+            elif is_stream:
+                self._pass_stream(one, response, stop)
             else:
                 self._pass_whole(one, path, response)
         return True
 
-    def _pass_whole(self, exchange: _Exchange, path: str, response: HTTPResponse) -> None:
+    def _pass_whole(self, exchange: _Exchange, path: str, response: ResponseReader) -> None:
         """Pass on an answer that is no stream."""
         reading = exchange.reading
         text, whole = _read_body(response, exchange.work.link.slots.slot_bytes)
@@ -512,52 +523,79 @@ class ServerRequests:
             attempt.ending = Ending.FAILED
             raise _NotTaken(f"the model server at {attempt.server.label} reports an error with status {status}")
 
-    def _stream_until(self, one: _Exchange, response: HTTPResponse, stop: StopSequences) -> None:
-        """Pass the answer on up to a stop sequence."""
-        for written, has_ended in self._events(one, response):
-            events = stop.rewrite(written)
-            is_last = has_ended or stop.is_stopped
-            if stop.is_stream or is_last:
-                text = events if stop.is_stream else stop.whole()
-                with one.writing:
-                    self._write(one, text, is_last=is_last)
-            if is_last:
-                return
+    def _pass_stream(self, exchange: _Exchange, response: ResponseReader, stop: StopSequences | None) -> None:
+        """Pass a stream on: at once up to its first token, and then in the rounds of the loop."""
+        work = exchange.work
 
-    def _events(self, one: _Exchange, response: HTTPResponse) -> Iterator[tuple[bytes, bool]]:
-        """Yield whole events as soon as they are there, and whether they are the last."""
-        waiting = b""
-        is_last = False
-        while not is_last:
-            piece = response.read1(PIECE_BYTES_MAX)
-            if not piece and _is_over(one.work):
-                raise Terminated("the request is over")
-            one.heard_at = time.monotonic()
-            one.first_at = one.first_at or one.heard_at
-            events, blank, waiting = (waiting + piece).replace(b"\r\n", b"\n").rpartition(b"\n\n")
-            if len(waiting) > one.work.link.slots.slot_bytes:
-                raise RunFailed("an event of the model server is too large")
-            events += blank
-            is_last = not piece or events.endswith(DONE)
-            if is_last:
-                events += waiting
-            events = one.reading.read_events(events)
-            if is_last:
-                self._check_end(one, response)
-            is_page = not one.reading.has_data and response.headers.get_content_type() == "text/html"
-            if is_last or (events and not is_page):
-                yield events, is_last
+        def pass_on(piece: bytes) -> None:
+            with exchange.writing:
+                self._pass_piece(exchange, response, stop, piece)
 
-    def _check_end(self, exchange: _Exchange, response: HTTPResponse) -> None:
+        def pass_arrived() -> bool:
+            with exchange.writing:
+                # A keepalive may just have taken the slot.
+                if not is_held_back(work) and (arrived := response.read_arrived()):
+                    self._pass_piece(exchange, response, stop, arrived)
+            return not (work.is_answered or response.has_ended)
+
+        # With a stop sequence, each token is read by itself, so that none after it counts.
+        while not work.is_answered and (stop is not None or not exchange.reading.has_text):
+            pass_on(response.read_piece())
+        if not work.is_answered and (received := response.stop_waiting()):
+            pass_on(received)
+        if not (work.is_answered or response.has_ended):
+            self.loop.carry(work, response.fileno(), pass_arrived)
+        if not work.is_answered:
+            pass_on(response.read_piece())
+
+    def _pass_piece(
+        self, exchange: _Exchange, response: ResponseReader, stop: StopSequences | None, piece: bytes
+    ) -> None:
+        """Pass on the events that a piece completes, up to a stop sequence; an empty piece is the end."""
+        events, is_last = self._read_events(exchange, response, piece)
+        if not (events or is_last):
+            return
+        if stop is not None:
+            events = stop.rewrite(events)
+            is_last |= stop.is_stopped
+            if not stop.is_stream:
+                if not is_last:
+                    return
+                events = stop.whole()
+        self._write(exchange, events, is_last=is_last)
+
+    def _read_events(self, exchange: _Exchange, response: ResponseReader, piece: bytes) -> tuple[bytes, bool]:
+        """Return the whole events for the client, and whether they are the last."""
+        if not piece and exchange.work.is_over:
+            raise Terminated("the request is over")
+        exchange.heard_at = time.monotonic()
+        exchange.first_at = exchange.first_at or exchange.heard_at
+        text = (exchange.unfinished + piece).replace(b"\r\n", b"\n")
+        before, done, _ = text.partition(b"\n" + DONE)
+        events, blank, exchange.unfinished = (before + done).rpartition(b"\n\n")
+        if len(exchange.unfinished) > exchange.work.link.slots.slot_bytes:
+            raise RunFailed("an event of the model server is too large")
+        events += blank
+        is_last = not piece or events.startswith(DONE) or events.endswith(DONE)
+        if is_last:
+            events += exchange.unfinished
+        events = exchange.reading.read_events(events)
+        if is_last:
+            self._check_end(exchange, response)
+        elif not exchange.reading.has_data and response.headers.get("content-type", "").lower().startswith("text/html"):
+            return b"", False
+        return events, is_last
+
+    def _check_end(self, exchange: _Exchange, response: ResponseReader) -> None:
         """Raise or note an error unless the stream was a whole answer."""
         reading = exchange.reading
         if not reading.has_data:
             raise Unreachable("the model server's stream has no answer", why="a proxy may have sent a page of its own")
         self._marks_ends |= reading.has_end or reading.expects_end
-        if reading.has_end or response.length == 0:
+        if reading.has_end or response.bytes_left == 0:
             return
         # A last chunk proves nothing: a proxy also sends it after it has lost the server.
-        if self._marks_ends or not response.chunked:
+        if self._marks_ends or not response.is_chunked:
             raise IncompleteRead(b"")
         # This server may never mark an end, and an error event would spoil all of its answers.
         reading.error_status = BAD_GATEWAY
@@ -588,13 +626,7 @@ class ServerRequests:
         send_answer(work, one.attempt.request, [written], self._signature, self._site, ran, is_last=is_last)
 
 
-def _is_over(work: Work) -> bool:
-    """Whether the deadline has passed, or nobody waits for the answer."""
-    work.link.check_closed()
-    return work.is_over
-
-
-def _check_salt(response: HTTPResponse, support: SaltSupport | None) -> bytes:
+def _check_salt(response: ResponseReader, support: SaltSupport | None) -> bytes:
     """Raise ``_SaltRefused`` if the server may have refused the salt; return the error's text if it was read."""
     if support is None:
         return b""
@@ -619,7 +651,7 @@ def _report_prompt_length(error: bytes) -> bytes:
     return b""
 
 
-def _read_body(response: HTTPResponse, bytes_max: int) -> tuple[bytes, dict[str, Any]]:
+def _read_body(response: ResponseReader, bytes_max: int) -> tuple[bytes, dict[str, Any]]:
     """Read an answer, and return it with its parsed content."""
     text = response.read(bytes_max)
     with suppress(orjson.JSONDecodeError):

@@ -7,11 +7,12 @@ whether the request takes so long or the server hangs.
 import time
 from collections.abc import Callable
 from dataclasses import dataclass
-from http.client import HTTPException, HTTPResponse
+from http.client import HTTPException
 from typing import Final
 
 import orjson
 
+from agent.drivers.network.http_response_reader import ResponseReader
 from agent.drivers.network.model_server_client import OK
 from agent.foundation.errors import AtollError
 from agent.serving.language.translation.routes import ROUTES
@@ -22,7 +23,6 @@ from agent.workers.upstream.answer_reading import AnswerReading
 from agent.workers.upstream.hollow_answers import is_hollow
 from agent.workers.upstream.server_pool import ServerPool, Turn
 
-PIECE_BYTES_MAX: Final = 64 << 10
 ANSWER_BYTES_MAX: Final = 1 << 20
 """A server that has written so much without an error has passed."""
 NO_ROUTE: Final = frozenset({404, 405, 501})
@@ -90,14 +90,14 @@ def _read(
     pool: ServerPool,
     turn: Turn,
     request: ServerRequest,
-    response: HTTPResponse,
+    response: ResponseReader,
     until: float,
     on_piece: Callable[[], bool],
 ) -> Ending:
     reading = AnswerReading()
     waiting = b""
     size = 0
-    while piece := response.read1(PIECE_BYTES_MAX):
+    while piece := response.read_piece():
         size += len(piece)
         waiting += piece
         if turn.is_stream:

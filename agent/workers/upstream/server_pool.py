@@ -2,7 +2,6 @@
 
 import hashlib
 import math
-import resource
 import threading
 import time
 from collections.abc import Callable, Collection, Iterable, Mapping
@@ -11,13 +10,14 @@ from dataclasses import replace
 from typing import Any, Final
 
 from agent.drivers.network.model_server_client import LIST_TIMEOUT_S, LacksModel, ModelServer
+from agent.drivers.system.open_files import fit_open_files
 from agent.foundation.errors import AtollError, Unreachable
 from agent.serving.outlier_detection import Attempt
 from agent.serving.request_endings import Ending
 from agent.serving.server_choice import ServerChoice
 from agent.serving.server_prefixes import find_prefixes
 from agent.wire.worker_messages import ModelLoaded, ModelRefused
-from agent.wire.worker_settings import FIRST_CONNECTIONS_MAX
+from agent.wire.worker_settings import LINK_REQUESTS, UPSTREAM_REQUESTS_MAX
 from agent.workers.runtime.control_channel import TEXT_CHARS_MAX, refusal, start_thread
 
 CHECK_EVERY_S: Final = 10.0
@@ -28,10 +28,6 @@ SEVERAL_EVERY_S: Final = 2.0
 SILENT_S: Final = 10.0
 """Interval and time-out of checks if there are several servers. Once the checks of a server have failed for
 ``SILENT_S``, another server takes its requests: llama-server, for one, may keep them forever after SIGTERM."""
-PLACES_MAX: Final = 256
-"""Requests of one model at once. Each needs a connection to the gateway, and all are announced in one burst."""
-FILES_PER_PLACE: Final = 16
-"""A connection takes four open files in the gateway, and one model may take a quarter of those that are allowed."""
 
 Turn = Attempt[ModelServer]
 
@@ -121,13 +117,11 @@ class ServerPool:
         if not choice.usable():
             return None if choice.is_checking else refusal(loaded.key, self.unreachable(), is_temporary=True)
         down = choice.down(time.monotonic()) if len(choice.listed) > 1 else {}
-        places_max = min(PLACES_MAX, resource.getrlimit(resource.RLIMIT_NOFILE)[0] // FILES_PER_PLACE)
+        places_max = fit_open_files(UPSTREAM_REQUESTS_MAX, LINK_REQUESTS)
         others = sorted(one.label for one, state in choice.listed.items() if state.lacks_model)
         return replace(
             loaded,
-            requests=min(
-                requests * max(1, len(choice.usable(down))), max(places_max, min(requests, FIRST_CONNECTIONS_MAX))
-            ),
+            requests=min(requests * max(1, len(choice.usable(down))), places_max),
             server_group=hashlib.sha256(" ".join(others).encode()).hexdigest(),
             servers_down=tuple((one.label[:TEXT_CHARS_MAX], why[:TEXT_CHARS_MAX]) for one, why in down.items()),
         )

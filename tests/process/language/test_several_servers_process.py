@@ -53,7 +53,7 @@ def test_two_llama_servers_share_the_requests_and_the_loss_of_one_fails_none(tmp
 
     def tokens(url: str) -> float:
         with ModelServer(url).connect(60) as connection:
-            lines = connection.ask("GET", "/metrics", is_beside=True).read().decode().splitlines()
+            lines = connection.ask("GET", "/metrics", is_beside=True).read(1 << 20).decode().splitlines()
         return next(float(line.split()[1]) for line in lines if line.startswith("llamacpp:tokens_predicted_total"))
 
     def settings(site: Daemon) -> None:

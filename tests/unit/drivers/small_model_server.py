@@ -63,6 +63,11 @@ class Handler(BaseHTTPRequestHandler):
     def log_message(self, *_):
         pass
 
+    def parse_request(self):
+        """A server that has stopped takes no further request on a connection that was kept open."""
+        self.close_connection = True
+        return self.server.socket.fileno() >= 0 and super().parse_request()
+
     def do_GET(self):
         rows = [
             {"id": name, "object": "model", "created": 1725453316, "owned_by": self.server.small.owner}

@@ -34,7 +34,7 @@ def test_the_api_key_is_sent_from_a_file_or_variable_and_never_quoted(tmp_path, 
     with SmallModelServer("m") as small:
         for server in (ModelServer(small.url, file), ModelServer(small.url, None, "BIG_KEY")):
             with server.connect() as connection:
-                connection.ask("POST", "/embeddings", b'{"model": "m"}').read()
+                connection.ask("POST", "/embeddings", b'{"model": "m"}').read(1 << 20)
         assert [headers["Authorization"] for _, headers, _ in small.asked] == ["Bearer sk-first", "Bearer sk-second"]
         file.write_text("sk-first\nsk-other")
         for wrong in (

@@ -54,6 +54,7 @@ class Script:
     async def changed(self) -> None:
         change = asyncio.Event()
         self.link.on_change = change.set
+        self.link.on_left = lambda _: change.set()
         async with asyncio.timeout(5):
             await change.wait()
 

@@ -38,7 +38,7 @@ def serving(*paths: Path, options: tuple[str, ...] = ()) -> Iterator[ModelServer
 def post(server: ModelServer, path: str, **request: Any) -> tuple[int, Any]:
     with server.connect() as connection:
         response = connection.ask("POST", path, json.dumps(request).encode())
-        return response.status, json.load(response)
+        return response.status, json.loads(response.read(1 << 24))
 
 
 @pytest.mark.parametrize("architecture", ["gemma3", "qwen3moe", "phi3"])

@@ -204,11 +204,11 @@ def test_the_certificate_of_each_address_must_have_the_name(two, tmp_path, monke
         ModelServer(f"https://rack.test:{two[0].port}").servers()[0].models()
 
 
-@pytest.mark.parametrize(("open_files", "places"), [(65536, 256), (1024, 64)])
+@pytest.mark.parametrize(("open_files", "places"), [(65536, 4096), (1024, 256)])
 async def test_one_large_server_gets_as_many_requests_as_the_open_files_allow(two, open_files, places, monkeypatch):
     async with answering(two[0]) as (worker, loaded):
-        monkeypatch.setattr(server_pool.resource, "getrlimit", lambda _: (open_files, open_files))
-        assert worker.pool.next_report(loaded, 256, None).requests == places
+        monkeypatch.setattr("resource.getrlimit", lambda _: (open_files, open_files))
+        assert worker.pool.next_report(loaded, 4096, None).requests == places
 
 
 async def test_the_reason_why_a_server_is_down_does_not_repeat_its_answer(two) -> None:
