@@ -14,6 +14,7 @@ import struct
 from collections.abc import Awaitable, Callable, Iterable, Iterator
 from contextvars import ContextVar
 from dataclasses import dataclass
+from functools import partial
 from typing import TYPE_CHECKING, Any, Final, NamedTuple, cast
 from weakref import WeakSet
 
@@ -152,8 +153,7 @@ class SitePool(aiohttp.BaseConnector):
         if self._dials is None or self._conns.get(req.connection_key):
             connection = await super().connect(req, traces, timeout)
         else:
-            async with self._dials.turn(req.connection_key):
-                connection = await super().connect(req, traces, timeout)
+            connection = await self._dials.run(req.connection_key, partial(super().connect, req, traces, timeout))
         assert connection.protocol is not None, "it is new or was idle"
         made = self._made[connection.protocol]
         LAST_CONNECTION.set(made)

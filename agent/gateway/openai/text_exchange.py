@@ -12,6 +12,7 @@ from agent.gateway.core.inference_dataclasses import InferenceRequest, Inference
 from agent.gateway.core.peer_calls import ID_HEADER, SERVED_BY_HEADER
 from agent.gateway.requests.headers import priority_of
 from agent.gateway.requests.model_fallback import fallback_headers
+from agent.serving.language.model_interface import AFTER_REQUEST, BEFORE_REQUEST
 from agent.serving.plain_output_conversion import JSON
 
 
@@ -27,8 +28,8 @@ def with_content(
     except orjson.JSONEncodeError as error:
         raise not_passed_on(error) from None
     content.clear()
-    tensor = {"name": "request", "datatype": "BYTES", "shape": [1], "data": [text]}
-    return replace(asked, body=orjson.dumps({"inputs": [tensor]}), priority=priority_of(request.headers, None, b""))
+    body = BEFORE_REQUEST + orjson.dumps(text) + AFTER_REQUEST
+    return replace(asked, body=body, priority=priority_of(request.headers, None, b""))
 
 
 def not_passed_on(error: Exception) -> UsageError:

@@ -3,6 +3,7 @@
 import time
 import traceback
 from collections.abc import Callable, Iterable, Iterator
+from functools import cache
 from queue import SimpleQueue
 from typing import Any, Generic, TypeVar
 
@@ -12,7 +13,7 @@ import orjson
 from agent.foundation.errors import AtollError, UsageError
 from agent.serving.json_size_limits import check_json_nesting, check_json_size
 from agent.serving.json_with_nan import read_json
-from agent.serving.language.model_interface import REQUEST
+from agent.serving.language.model_interface import AFTER_REQUEST, BEFORE_REQUEST, REQUEST
 from agent.serving.model_signature import Signature
 from agent.serving.request import InferRequest, RequestParser
 from agent.serving.shared_memory_doorbell import NOT_RUN
@@ -62,15 +63,34 @@ def handle_requests(
     If it raises, the request is answered with the error.
     """
     parser = RequestParser(signature)
+    parse_usual = cache(lambda: parser.parse(memoryview(BEFORE_REQUEST + b'""' + AFTER_REQUEST), None))
     for work in works:
         try:
             begun = time.monotonic()
-            request, body = work.parse(parser)
-            content = read_content(array_of(request.inputs[0], body).item())
+            if (text := _read_usual_text(work)) is not None:
+                request = parse_usual()
+            else:
+                request, body = work.parse(parser)
+                text = array_of(request.inputs[0], body).item()
+            content = read_content(text)
             work.input_us = round((time.monotonic() - begun) * 1e6)
             handle(work, request, content)
         except Exception as error:  # noqa: BLE001 - others have requests here, too
             work.fail(failure(error, signature.name), NOT_RUN)
+
+
+def _read_usual_text(work: Work) -> str | None:
+    """Return the text of a body in the gateway's own form, whose other parts need no checks; None for any other."""
+    ring = work.ring
+    body = work.slot[ring.offset : ring.offset + ring.body_bytes]
+    start = len(BEFORE_REQUEST)
+    end = -len(AFTER_REQUEST)
+    if ring.header_bytes is not None or body[: start + 1] != BEFORE_REQUEST + b'"' or body[end:] != AFTER_REQUEST:
+        return None
+    try:
+        return str(orjson.loads(body[start:end]))
+    except orjson.JSONDecodeError:
+        return None
 
 
 class RequestInbox(Generic[Parsed]):

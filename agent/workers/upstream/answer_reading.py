@@ -10,7 +10,7 @@ from typing import Any, Final
 import orjson
 
 from agent.serving.error_responses import CLIENT_ERROR, SERVER_ERROR, UNAVAILABLE
-from agent.workers.upstream.token_estimates import estimate_piece
+from agent.workers.upstream.token_estimates import TOKEN_BYTES_MAX, estimate_piece
 
 TOKENS_MAX: Final = 1 << 30
 """Larger numbers are nonsense."""
@@ -31,6 +31,9 @@ ERROR_STATUSES: Final = {
     "rate_limit_error": UNAVAILABLE,
 }
 """By the code or type of an error inside an answer; any other is the server's fault."""
+_TEXT: Final = re.compile(rb'"(?:content|text|reasoning_content|reasoning|thinking)": ?"((?:[^"\\]|\\.)+)"')
+_TOKEN: Final = re.compile(rb'(?:[^"\\\n]|\\.)+')
+"""The inside of one JSON string."""
 _NULL_USAGE: Final = re.compile(rb', ?"usage": ?null|(?<=\{)"usage": ?null, ?')
 
 
@@ -46,6 +49,9 @@ class AnswerReading:
         """
         self._hides_usage = hides_usage
         self._hides_null_usage = hides_null_usage
+        self._before_token = b""
+        self._after_token = b""
+        """The latest event that had one token and no other news, without that token."""
         self.has_null_usage = False
         self.whole: dict[str, Any] = {}
         """The answer, if it is no stream."""
@@ -91,7 +97,21 @@ class AnswerReading:
         self._read_object(content)
 
     def _read_event(self, event: bytes) -> bool:
-        """Return whether the client gets the event."""
+        """Return whether the client gets the event. Most differ only in their token, and need no parsing."""
+        before = self._before_token
+        if before and event.startswith(before) and event.endswith(self._after_token):
+            token = event[len(before) : -len(self._after_token)]
+            if len(token) <= TOKEN_BYTES_MAX and _TOKEN.fullmatch(token):
+                self.unreported_tokens += 1
+                return True
+        unreported = self.unreported_tokens
+        is_shown = self._parse_event(event)
+        if is_shown and self.unreported_tokens == unreported + 1 and (text := _TEXT.search(event)):
+            self._before_token = event[: text.start(1)]
+            self._after_token = event[text.end(1) :]
+        return is_shown
+
+    def _parse_event(self, event: bytes) -> bool:
         lines = []
         is_error = False
         for line in event.split(b"\n"):

@@ -71,3 +71,17 @@ def test_a_prompts_estimate_leaves_pictures_out_and_counts_ids():
     parts = [{"type": "text", "text": "word" * 10}, {"type": "image_url", "image_url": {"url": "A" * 9000}}]
     assert estimate_prompt({"messages": [{"role": "user", "content": parts}]}) == 14
     assert estimate_prompt({"prompt": [50000, 2, 3]}) == 3
+
+
+@pytest.mark.parametrize(
+    ("text", "tokens", "error_status"),
+    [(b"b", 2, 0), (rb"\"\n", 2, 0), (b"", 1, 0), (b"long" * 10, 11, 0), (b'b","error":"x', 2, 500)],
+)
+def test_an_event_that_resembles_the_former_one_counts_as_if_parsed(text, tokens, error_status):
+    reading = AnswerReading()
+    form = b'data: {"choices":[{"text":"%b"}]}\n\n'
+    if error_status:
+        form = b'data: {"delta":"a","text":"%b"}\n\n'
+    events = form % b"a" + form % text
+    assert reading.read_events(events) == events
+    assert (reading.answer_tokens, reading.error_status) == (tokens, error_status)

@@ -24,6 +24,7 @@ from tests.unit.drivers.small_model_server import TOO_LONG, Handler, SmallModelS
 from tests.unit.workers.fake_gateway import TURN, text_request
 
 KEY = b"12345678"
+SLOTS = 16
 QUESTION = {"messages": [{"role": "user", "content": "one two three"}], "tools": [{"type": "x"}]}
 
 
@@ -39,8 +40,8 @@ class Worker:
         self.thread = threading.Thread(target=worker.run)
         self.thread.start()
         doorbell, other = doorbell_pair()
-        slots = SharedSlots.create(1, 1 << 20)
-        attach = TO_WORKER.pack(AttachGateway(1, slots.slot_bytes))
+        slots = SharedSlots.create(SLOTS, 1 << 20)
+        attach = TO_WORKER.pack(AttachGateway(SLOTS, slots.slot_bytes))
         self.channel.send(attach, [other.fileno(), slots.fileno()])
         other.close()
         self.link = WorkerLink(0, doorbell, slots)
