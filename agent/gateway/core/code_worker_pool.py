@@ -110,6 +110,8 @@ class CodeWorkerPool:
         self._shared: ServerPlaces | None = None
         """Keeps the queue in ``servers``, which forgets those that no model uses."""
         self._processes: set[CodeProcess] = set()
+        self._running = 0
+        """Requests that hold a place."""
         self._restart: asyncio.TimerHandle | None = None
         """Set while there is no process and the next one is expected."""
 
@@ -174,7 +176,7 @@ class CodeWorkerPool:
         """Learn from the last answer how long a language model takes."""
         if self.meter is not None and reply.status == OK:
             self._measured_at = monotonic_s()
-            running = 1 + sum(len(process.held) for process in self._processes)
+            running = 1 + self._running
             self.meter.add(reply.ran, min(max(running, 2 - ticket.is_alone), self.runners))
             if self.meter.runs == 2:  # noqa: PLR2004 - the first with which the cold start can be compared
                 self.meter.forget_stall()
@@ -323,6 +325,7 @@ class CodeWorkerPool:
                 process = self._places.exchange(process, lambda other: other.link.index not in avoided)
             request.worker = process.link.index
         process.held[id(turn)] = _Held(turn, monotonic_s(), server, is_removed=process not in self._processes)
+        self._running += 1
         process.calls.begin(request)
         return process
 
@@ -346,6 +349,7 @@ class CodeWorkerPool:
     def _free(self, process: CodeProcess, turn: QueueTurn) -> None:
         """Give the place of a request that the process no longer has to the next one."""
         held = process.held.pop(id(turn))
+        self._running -= 1
         if not process.held:
             process.calls.end()
         used_us = round((monotonic_s() - held.taken_at) * 1e6)

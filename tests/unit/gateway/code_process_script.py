@@ -24,8 +24,10 @@ SLOT_BYTES = 8192
 class CodeProcessScript:
     """The process's side; ``process`` is the gateway's."""
 
-    def __init__(self, index: int = 1000, *, answer: Any = None, residency=(), grace_s: float = GRACE_S) -> None:
-        self.slots = SharedSlots.create(1, SLOT_BYTES)
+    def __init__(
+        self, index: int = 1000, *, answer: Any = None, residency=(), grace_s: float = GRACE_S, slots=1
+    ) -> None:
+        self.slots = SharedSlots.create(slots, SLOT_BYTES)
         self.calls_slots = SharedSlots.create(8, SLOT_BYTES)
         requests, self.doorbell = doorbell_pair()
         calls, self.calls_doorbell = doorbell_pair()

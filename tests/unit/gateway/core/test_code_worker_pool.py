@@ -31,8 +31,8 @@ class Rig:
         self.pool = CodeWorkerPool(KEY, Admission(queue_max_s=1, waiting_max=100), servers or {})
         self.scripts: list[CodeProcessScript] = []
 
-    def start(self, grace_s: float = 5.0) -> CodeProcessScript:
-        script = CodeProcessScript(1000 + len(self.scripts), grace_s=grace_s)
+    def start(self, grace_s: float = 5.0, slots=1) -> CodeProcessScript:
+        script = CodeProcessScript(1000 + len(self.scripts), grace_s=grace_s, slots=slots)
         self.scripts.append(script)
         self.pool.add(script.process)
         return script
@@ -358,3 +358,18 @@ async def test_a_text_for_which_there_is_no_memory_goes_to_another_site_first(ri
         asked = asyncio.create_task(anext(rig.pool.stream(request, None, turn, is_patient=is_patient)))
         script.answer(await script.heard(), b"done")
         assert (await asked).body == b"done"
+
+
+async def test_a_late_request_keeps_only_its_own_slot_of_a_shared_connection(rig):
+    script = rig.start(grace_s=0, slots=2)
+    late = rig.ask(b"late", left_s=0.01)
+    others = [rig.ask(b"second"), rig.ask(b"third")]
+    rings = [await script.heard(), await script.heard()]
+    with pytest.raises(DeadlineExceeded):
+        await late
+    assert (rig.pool.runners, script.stuck, script.process.link.busy) == (2, [], 2)
+    script.answer(rings[0], status=504)
+    script.answer(await script.heard(), b"3")
+    script.answer(rings[1], b"2")
+    assert [(await other).body for other in others] == [b"2", b"3"]
+    assert not script.process.held
