@@ -123,7 +123,7 @@ def test_only_the_worker_of_an_upstream_hears_of_it_and_the_key_is_in_no_message
 def test_upstreams_are_asked_as_their_settings_say() -> None:
     launch = plan().dedicated(VERSION.as_kind(UPSTREAM, "big/llama"))
     assert launch.settings == UpstreamSettings("http://127.0.0.1:1/v1", "/key", True, "BIG_KEY", 7)
-    assert launch.requests == 7
+    assert (launch.settings.requests, launch.slots) == (7, 64)
 
 
 @pytest.mark.slow

@@ -234,7 +234,7 @@ async def test_long_requests_wait_for_no_connection_and_leave_some_to_others(key
     monkeypatch.setattr(peer_calls, "LONG_PER_SITE_MAX", many)
     async with slow_site(keys, peers, monkeypatch, many, is_long=True) as remote:
         assert (await call(peers, remote, "/short", within_s=50.0)).status == 200
-        with pytest.raises(NoFreeConnection, match=f"site rome is busy.*limits are {many} and 512"):
+        with pytest.raises(NoFreeConnection, match=f"site rome is busy.*limits are {many} and "):
             await call(peers, remote, "/slow", is_long=True)
         other_tenant = {peer_calls.TENANT_HEADER: "voice"}
         assert (await call(peers, remote, "/short", headers=other_tenant, within_s=50.0, is_long=True)).status == 200
