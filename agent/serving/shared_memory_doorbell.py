@@ -175,7 +175,7 @@ class AnswerRing:
         return packet
 
 
-@dataclass(frozen=True, slots=True)
+@read_only
 class MoreRing:
     """Gateway to worker: the last answer was taken out of the slot, and the next one may be written."""
 

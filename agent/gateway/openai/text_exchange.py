@@ -1,6 +1,5 @@
 """Puts a request's JSON into the tensor that language models take, and gets the JSON of their answers."""
 
-from dataclasses import replace
 from typing import Any
 
 import orjson
@@ -8,6 +7,7 @@ from aiohttp import web
 from aiohttp.hdrs import RETRY_AFTER
 
 from agent.foundation.errors import AtollError, UsageError
+from agent.foundation.read_only_dataclass import copy_with
 from agent.gateway.core.inference_dataclasses import InferenceRequest, InferenceResponse
 from agent.gateway.core.peer_calls import ID_HEADER, SERVED_BY_HEADER
 from agent.gateway.requests.headers import priority_of
@@ -29,7 +29,7 @@ def with_content(
         raise not_passed_on(error) from None
     content.clear()
     body = BEFORE_REQUEST + orjson.dumps(text) + AFTER_REQUEST
-    return replace(asked, body=body, priority=priority_of(request.headers, None, b""))
+    return copy_with(asked, body=body, priority=priority_of(request.headers, None, b""))
 
 
 def not_passed_on(error: Exception) -> UsageError:

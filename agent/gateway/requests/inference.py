@@ -14,6 +14,7 @@ from math import ceil
 
 from agent.drivers.system.clock import monotonic_s
 from agent.foundation.errors import AtollError, Busy, NotFound, Refused, Unreachable, UsageError
+from agent.foundation.read_only_dataclass import copy_with
 from agent.gateway.core.code_worker_pool import CodeWorkerPool
 from agent.gateway.core.control_channel import ControlChannel
 from agent.gateway.core.inference_dataclasses import InferenceRequest, InferenceResponse
@@ -127,7 +128,7 @@ class InferenceHandler:
         text = None
         if request.model.kind.takes_text:
             text = self._texts.read(request)
-            request = replace(request, routing=replace(request.routing, text=text.length))
+            request = copy_with(request, routing=copy_with(request.routing, text=text.length))
             local = self._state.eligibility(request.routing)
         if local.removed:
             # With an idempotency key, another site is asked for one answer.
@@ -540,7 +541,7 @@ def _was_declined(answer: InferenceResponse) -> bool:
 
 async def last_answer(inference: InferenceHandler, asked: InferenceRequest) -> InferenceResponse:
     """Wait for the last answer; those before it only say that the model is at work."""
-    async with aclosing(inference.stream(replace(asked, wants_last_only=True))) as answers:
+    async with aclosing(inference.stream(copy_with(asked, wants_last_only=True))) as answers:
         answer = await anext(answers)
         while not answer.is_last:
             answer = await anext(answers)

@@ -32,22 +32,22 @@ from agent.serving.model_signature import Signature
 from agent.serving.request import InferRequest
 from agent.serving.request_endings import BAD_GATEWAY, Ending, ending_of
 from agent.serving.shared_memory_doorbell import NOT_RUN, RunStats
-from agent.workers.language.request_json import element, handle_requests
+from agent.workers.language.request_json import handle_requests
 from agent.workers.runtime.control_channel import start_thread
 from agent.workers.runtime.exceptions import RunFailed, Terminated
 from agent.workers.runtime.request_state import Work
-from agent.workers.runtime.tensors import send_answer
 from agent.workers.upstream.answer_reading import AnswerReading, read_count
+from agent.workers.upstream.answer_writing import AnswerWriter
 from agent.workers.upstream.cache_salt import CACHE_SALT, SaltSupport, add_salt
 from agent.workers.upstream.hollow_answers import VectorLengths, is_hollow
-from agent.workers.upstream.llama_server_slots import Lease, LlamaServerSlots
 from agent.workers.upstream.idle_connections import IdleConnections
+from agent.workers.upstream.llama_server_slots import Lease, LlamaServerSlots
 from agent.workers.upstream.request_copies import NO_ROUTE, ServerRequest, hedge_if_late, start_trials
 from agent.workers.upstream.server_pool import ServerPool, Turn
 from agent.workers.upstream.server_tokenizer import check_token_ids
 from agent.workers.upstream.stop_sequences import StopSequences
-from agent.workers.upstream.stream_usage import FIRST_REJECTIONS, StreamUsage, ask_for_usage, lacks_usage
 from agent.workers.upstream.stream_loop import StreamLoop, is_held_back
+from agent.workers.upstream.stream_usage import FIRST_REJECTIONS, StreamUsage, ask_for_usage, lacks_usage
 from agent.workers.upstream.token_estimates import estimate_prompt
 
 CHECK_EVERY_S: Final = 0.05
@@ -176,8 +176,10 @@ class ServerRequests:
             on_cut_off: called when the server has dropped a request, which still counts as running.
             slots: those of a llama-server that this site runs.
         """
-        self._pool, self._model, self._signature = pool, model, signature
-        self._site, self._on_unreachable = site, on_unreachable
+        self._pool = pool
+        self._model = model
+        self._writer = AnswerWriter(signature, site)
+        self._on_unreachable = on_unreachable
         self._prepare, self._on_cut_off = prepare, on_cut_off
         self._is_upstream = UPSTREAM in dict(signature.notes)
         """Whether the operator runs the server. Any other gets no request in the client's API."""
@@ -618,12 +620,12 @@ class ServerRequests:
             if one.reading.answer_tokens and not one.reading.error_status:
                 self._pool.heard(one.attempt.turn)
         native = {NATIVE: True} if one.is_native else {}
-        written = element({"written": text.decode("utf-8", "replace"), **native})
+        written = {"written": text.decode("utf-8", "replace"), **native}
         ran = one.attempt.ran = _stats(one)
         if is_last:
             one.attempt.ending = _ending_of_answer(ran)
             self._give_back_slot(work, ran)  # before the conversation's next question can come
-        send_answer(work, one.attempt.request, [written], self._signature, self._site, ran, is_last=is_last)
+        self._writer.send(work, one.attempt.request, written, ran, is_last=is_last)
 
 
 def _check_salt(response: ResponseReader, support: SaltSupport | None) -> bytes:
