@@ -98,7 +98,7 @@ def read_routing(
         if is_data:
             require_label(policies, residency)
         bounds = policy_labels(policies)
-    if origin.application in state.applications:
+    if origin.application and origin.application in state.applications:
         bounds += application_labels(state.applications[origin.application])
     excluded = frozenset(() if caller is None else (caller,))
     routing = RoutingRequest(model, residency, hops, excluded, bounds, origin)
