@@ -263,6 +263,8 @@ class SiteRollout:
     """Set by the owner: by then, the sites that are unable to take part have said so."""
     was_unable: bool = field(default=False, init=False)
     """Set by the owner: this site knew of the rollout before its restart, and stayed out of the waves."""
+    _at_shared_error: Observation = field(default=NO_OBSERVATION, init=False)
+    """The observation when both versions last failed on a request."""
     _came_after_end: bool = field(default=False, init=False)
     _deadlines: dict[int, tuple[int, float]] = field(default_factory=dict, init=False)
     """For each wave that was waited for: the most sites that had passed, and since when."""
@@ -559,7 +561,10 @@ class SiteRollout:
         if terms.error_rate_max >= 1 or terms.waived == self.id or self.MAY_END_AGENT:
             return ""
         counts = self.counts
-        if why := describe_shared_errors(terms, counts, here.former):
+        calm_s = self.observer.observed_s - self._at_shared_error.observed_s
+        answered = counts.requests - self._at_shared_error.counts.requests
+        is_calm = calm_s >= terms.observe_s and answered >= min(counts.shared_errors, ERRORS_OF_MIN)
+        if not is_calm and (why := describe_shared_errors(terms, counts, here.former)):
             return why
         # In a large fleet, some quiet site always gets nothing but a stray request.
         is_proven = any(trial.stage in GONE_ON and trial.requests > trial.errors for trial in _trials(peers))
@@ -580,6 +585,8 @@ class SiteRollout:
         if self.keeps_previous:
             self.observer.count(here.tried)
         self.counts = self.observer.counts
+        if self.counts.shared_errors != self._at_shared_error.counts.shared_errors:
+            self._at_shared_error = self.observation
         if here.state != "refused":
             self._measured |= here.tested
         if self._judges_requests:

@@ -41,7 +41,7 @@ class RequestCounts:
     asked: int = 0
     """Requests that have begun, except those that turned out to say nothing about the version; so it can fall."""
     missed: int = 0
-    """Requests that it refused or whose clients gave up, and that the previous version then answered."""
+    """Requests that it refused or answered with null, or whose clients gave up, unlike the previous version."""
     shared_errors: int = 0
     """Requests on which the previous version failed too; not included in ``requests``."""
 
@@ -156,11 +156,11 @@ def _blame_missed(tried: RequestCounts) -> tuple[Gate, str]:
     if tried.invalid >= tried.missed:
         return (
             Gate.INVALID,
-            f"{tried.missed} of {tried.all} requests do not fit it (status 400), but fit the previous version",
+            f"{tried.missed} of {tried.all} requests do not fit it (status 400), unlike the previous version",
         )
     return (
         Gate.ERRORS,
-        f"it refused {tried.missed} requests or kept them waiting, and the previous version answered them",
+        f"{tried.missed} requests got a refusal, null or no answer in time, and the previous version answered them",
     )
 
 
@@ -173,7 +173,7 @@ def describe_shared_errors(terms: Rollout, tried: RequestCounts, former: Request
         return ""
     return (
         f"{failed} of {total} requests failed, {tried.shared_errors} of them with the previous version too; it goes on"
-        f" once that is at most {allowed:.2%}"
+        f" after {terms.observe_s:g} s of answers without such failures"
     )
 
 

@@ -14,6 +14,7 @@ from agent.catalog.deployment_site_matching import LACKS_PACKAGES
 from agent.catalog.immutable_versions import content_differs
 from agent.catalog.rollout import is_rollout
 from agent.cli.bundles.wheel_locking import locked_wheels
+from agent.cli.models.changed_names import warn_of_changed_names
 from agent.cli.models.code_bundling import bundled, is_code, open_blobs, read_fitted
 from agent.cli.models.encoder_conversion import converted_encoder, encoder_task, golden_of
 from agent.cli.models.folder_files import config_if_any
@@ -395,6 +396,8 @@ def _checked(client: AdminClient, plan: PushPlan) -> ModelVersion:
         if metadata := found.get("metadata"):
             plan.metadata = metadata
             warn_of_unfit_streams(client, version.name, metadata)
+            if plan.former_version not in ("", version.version):
+                warn_of_changed_names(client, version.name, metadata)
         # A version that is published already keeps its answers.
         may_fuse = version.may_fuse if plan.is_known else found.get("may_fuse") is True
         return replace(version, golden=golden, may_fuse=may_fuse)

@@ -164,9 +164,8 @@ class RequestRecorder:
             by_model.succeeded(outcome.took_s, wall_s(), outcome.ran)
         else:
             by_model.failed(outcome.ending, outcome.took_s, wall_s())
-            is_unfit = outcome.status == CLIENT_ERROR and not outcome.is_complete
-            if is_unfit and model.key in self._state.version_counts:  # the gateway has refused it in the model's name
-                self._state.version_counts[model.key].asked += 1
+            if self._blame is not None and outcome.status == CLIENT_ERROR and not outcome.is_complete:
+                self._blame.note_unfit(model.key)
         self._log.answered(
             request_id,
             f"{model.name}:{model.version}",

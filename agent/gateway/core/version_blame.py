@@ -10,7 +10,7 @@ from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from dataclasses import replace
 from functools import partial
-from typing import Final
+from typing import Any, Final
 
 from agent.drivers.system.clock import monotonic_s
 from agent.foundation.errors import AtollError
@@ -18,8 +18,9 @@ from agent.gateway.core.inference_dataclasses import InferenceRequest
 from agent.gateway.core.metrics import VersionCounts
 from agent.gateway.core.request_outcomes import RequestOutcome
 from agent.gateway.core.shared_state import SiteState
+from agent.serving.blank_outputs import has_lost_values, has_nan_output, read_json_outputs
 from agent.serving.error_responses import UNAVAILABLE
-from agent.serving.nan_outputs import has_nan_output
+from agent.serving.model_signature import signature_of_metadata
 from agent.serving.outlier_detection import COPY_S_MIN, GIVEN_UP_S_MIN, PATIENCE_FACTOR
 from agent.serving.request_endings import FAULTS, Ending
 
@@ -48,6 +49,20 @@ class VersionBlame:
         counts.running += 1
         # The answer to a model's call may overwrite the body.
         return partial(self._end, request, bytes(request.body), counts)
+
+    def note_unfit(self, key: bytes) -> None:
+        """Count a request that the gateway could not convert to a version's inputs, so that there is none to copy."""
+        view = self._state.router.view
+        previous = view.local.get(view.previous_keys.get(key, b""))
+        if previous is None or not (previous.metadata and view.local[key].metadata):
+            return
+        counts = self._state.version_counts[key]
+        counts.asked += 1
+        if counts.requests > counts.errors:
+            return
+        if signature_of_metadata(previous.metadata).inputs != signature_of_metadata(view.local[key].metadata).inputs:
+            counts.invalid += 1
+            counts.missed += 1
 
     def _end(
         self,
@@ -91,7 +106,11 @@ class VersionBlame:
     ) -> None:
         previous = await self._ask(copy)
         if outcome.ending is Ending.ANSWERED:
-            is_error = previous is not None and previous.ending is Ending.ANSWERED and not _has_nan(previous)
+            if previous is not None and previous.ending is Ending.ANSWERED:
+                is_error = _has_nan(outcome) and not _has_nan(previous)
+                if has_lost_values(_read_values(outcome), _read_values(previous)):
+                    counts.missed += 1
+                    return
         elif previous is not None and _is_alike(outcome, previous):
             counts.shared_errors += is_error
             counts.asked -= outcome.ending is Ending.INVALID
@@ -120,7 +139,9 @@ def _is_suspect(request: InferenceRequest, outcome: RequestOutcome, counts: Vers
     """Whether a run without an error would speak against the version if the previous one did better."""
     kind = request.model.kind
     if outcome.ending is Ending.ANSWERED:
-        return not kind.takes_text and _has_nan(outcome)
+        # Null is a common value, so it is suspect only until the first good answer.
+        is_unproven = counts.requests == counts.errors
+        return not kind.takes_text and (_has_nan(outcome) or (is_unproven and _has_null(outcome)))
     # The previous version is idle, so it would win unfairly against one that has other work.
     is_idle = not counts.running
     if outcome.ending is Ending.OVERLOADED:
@@ -149,6 +170,14 @@ def _is_better(previous: RequestOutcome, outcome: RequestOutcome) -> bool:
     if previous.ending is not Ending.ANSWERED and not previous.has_begun:
         return False
     return outcome.ending is not Ending.STOPPED or PATIENCE_FACTOR * previous.first_s <= outcome.took_s
+
+
+def _has_null(outcome: RequestOutcome) -> bool:
+    return outcome.last is not None and b"null" in bytes(outcome.last.body)
+
+
+def _read_values(outcome: RequestOutcome) -> dict[str, Any]:
+    return {} if outcome.last is None else read_json_outputs(outcome.last.body, outcome.last.json_bytes)
 
 
 def _has_nan(outcome: RequestOutcome) -> bool:

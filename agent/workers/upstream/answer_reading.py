@@ -59,6 +59,7 @@ class AnswerReading:
         """Whether anything has come but comments and ``[DONE]``."""
         self.has_text = False
         """Whether a token has come. Anthropic's API reports one before it has."""
+        self.finish_reason: Any = None
         self.has_end = False
         """Whether the server has said that the answer is over."""
         self.expects_end = False
@@ -81,6 +82,11 @@ class AnswerReading:
     def has_usage(self) -> bool:
         """Whether the server has reported the prompt's tokens."""
         return self.prompt_tokens + self.cached_tokens > 0
+
+    @property
+    def is_blank(self) -> bool:
+        """Whether the server calls an answer finished for which it has counted no token, not even the closing one."""
+        return self.finish_reason == "stop" and self.has_usage and not (self.answer_tokens or self.has_text)
 
     def read_events(self, events: bytes) -> bytes:
         """Read whole events of a stream, and return them as the client gets them."""
@@ -145,6 +151,7 @@ class AnswerReading:
             reason = choice.get("finish_reason")
             self.expects_end |= "finish_reason" in choice
             self.has_end |= bool(reason)
+            self.finish_reason = reason or self.finish_reason
             if reason in BROKEN_OFF:
                 self._note_error(choice)
         self.has_text |= self.unreported_tokens > 0

@@ -24,6 +24,14 @@ def is_hollow(path: str, request: dict[str, Any], answer: dict[str, Any]) -> boo
     return path.endswith("/completions") and not answer.get("choices")
 
 
+def expects_text(request: dict[str, Any]) -> bool:
+    """Whether a user asks. After a tool's result or its own words, or at a stop sequence, a model may say nothing."""
+    messages = request.get("messages")
+    if not isinstance(messages, list) or not messages or request.get("stop"):
+        return False
+    return isinstance(messages[-1], dict) and messages[-1].get("role") == "user"
+
+
 def _lacks_vectors(request: dict[str, Any], rows: Any) -> bool:
     inputs = request.get("input")
     if not inputs:

@@ -39,7 +39,7 @@ from agent.workers.runtime.request_state import Work
 from agent.workers.upstream.answer_reading import AnswerReading, read_count
 from agent.workers.upstream.answer_writing import AnswerWriter
 from agent.workers.upstream.cache_salt import CACHE_SALT, SaltSupport, add_salt
-from agent.workers.upstream.hollow_answers import VectorLengths, is_hollow
+from agent.workers.upstream.hollow_answers import VectorLengths, expects_text, is_hollow
 from agent.workers.upstream.idle_connections import IdleConnections
 from agent.workers.upstream.llama_server_slots import Lease, LlamaServerSlots
 from agent.workers.upstream.request_copies import NO_ROUTE, ServerRequest, hedge_if_late, start_trials
@@ -614,6 +614,9 @@ class ServerRequests:
         if work.is_cancelled:
             raise Terminated("the client no longer waits")
         work.ended_at = time.monotonic()
+        if is_last and one.reading.is_blank and expects_text(one.content):
+            one.reading.error_status = BAD_GATEWAY
+            one.attempt.failure = "its answers are empty"
         if text is not KEEPALIVE:
             self._move_on_error(one.attempt, one.reading.error_status)
             one.attempt.is_final = True

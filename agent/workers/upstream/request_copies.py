@@ -112,7 +112,7 @@ def _read(
             break
     else:
         reading.read_events(waiting)
-        if reading.error_status or not reading.has_end or not reading.has_data:
+        if reading.error_status or not reading.has_end or not reading.has_data or reading.is_blank:
             return Ending.FAILED
         if not turn.is_stream and reading.whole and is_hollow(request.path, orjson.loads(request.body), reading.whole):
             return Ending.FAILED

@@ -1,6 +1,7 @@
 """Version 2 is being tried, and version 1 gets copies of what it does not answer."""
 
 import asyncio
+import json
 from contextlib import suppress
 from dataclasses import replace
 from unittest.mock import Mock
@@ -19,6 +20,7 @@ from agent.wire.catalog_documents import Rollout
 from agent.wire.gateway_control_messages import KnownModel
 from agent.wire.gateway_settings import GatewayLimits
 from agent.wire.membership_records import Stage
+from tests.unit.cli.models.test_changed_names import describe
 from tests.unit.gateway.requests.test_inference import HOME, KEY, NEXT, VIEW
 from tests.views import show
 
@@ -28,11 +30,12 @@ GOOD = [(200, 200)]
 
 
 class TryingSite:
-    def __init__(self):
+    def __init__(self, inputs="x"):
         self.state = SiteState(GatewayLimits())
         self.state.is_up = lambda _: True
-        tried = replace(VIEW.local[0], key=NEXT, version="2", previous_key=KEY)
-        show(self.state, replace(VIEW, local=(*VIEW.local, tried), known=(OLD, NEW)))
+        tried = replace(VIEW.local[0], key=NEXT, version="2", previous_key=KEY, metadata=describe(inputs, "y"))
+        previous = replace(VIEW.local[0], metadata=describe("x", "y"))
+        show(self.state, replace(VIEW, local=(previous, tried), known=(OLD, NEW)))
         self.recorder = RequestRecorder(self.state, Mock(), self.run)
         self.endings = {}
 
@@ -46,6 +49,9 @@ class TryingSite:
                 outcome.stop()
             elif ending == "nan":
                 outcome.answered(InferenceResponse(200, b'{"outputs":[{"datatype":"FP32","data":[NaN]}]}', None, ""))
+            elif isinstance(ending, str):
+                body = json.dumps({"outputs": [{"name": "answer", "datatype": "BYTES", "data": [ending]}]})
+                outcome.answered(InferenceResponse(200, body.encode(), None, "home"))
             else:
                 outcome.answered(InferenceResponse(ending, b"{}", None, "home"))
 
@@ -86,6 +92,10 @@ class TryingSite:
         ([*GOOD, ("hang", 200)], Stage.ENDED),
         ([(503, 200)] * 3, Stage.FAILED),
         ([(503, 503)] * 9, Stage.TRYING),
+        ([("null", "{}")] * 2, Stage.FAILED),
+        ([('{"price": null}', '{"price": 9.5}')] * 2, Stage.FAILED),
+        ([('{"warning": null}', '{"warning": "old"}')] * 2, Stage.ENDED),
+        (GOOD + [("null", "{}")] * 9, Stage.ENDED),
         ([("nan", 200)], Stage.FAILED),
         ([("nan", "nan")], Stage.ENDED),
     ],
@@ -104,3 +114,23 @@ async def test_a_request_with_an_idempotency_key_is_not_copied():
     await site.ask(500, 500, idempotency_key="once")
     assert OLD in site.endings
     assert site.judge() is Stage.FAILED
+
+
+@pytest.mark.parametrize(("inputs", "stage"), [("x", Stage.TRYING), ("a", Stage.FAILED)])
+def test_requests_that_the_gateway_refuses_count_against_changed_inputs(inputs, stage):
+    site = TryingSite(inputs)
+    for _ in range(2):
+        with site.recorder.request("r", "till") as outcome:
+            outcome.model = NEW
+            outcome.status = 400
+    assert site.judge() is stage
+
+
+def test_a_rollout_goes_on_after_an_outage_of_both_versions():
+    rollout = SiteRollout(HOME, bytes(8), "m:2", RolloutState(Stage.TRYING))
+    stages = []
+    for now in range(12):
+        counts = RequestCounts(requests=3 * now, shared_errors=2 * min(now, 4))
+        rollout.step(Rollout("1", observe_s=5), {}, LocalVersion("ready", tried=counts), now)
+        stages.append(rollout.state.stage)
+    assert (stages[7], stages[11]) == (Stage.TRYING, Stage.ENDED)

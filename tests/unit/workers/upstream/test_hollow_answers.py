@@ -11,6 +11,7 @@ from tests.unit.workers.upstream.test_model_server_requests import QUESTION, ans
 
 TEXTS = {"task": "embedding", "input": ["a", "b"]}
 DOCUMENTS = {"task": RERANK, "query": "a", "documents": ["b"]}
+EMPTY = {"choices": [{"message": {"content": ""}, "finish_reason": "stop"}], "usage": {"prompt_tokens": 3}}
 VECTOR = {"embedding": [0.0, 1.0]}
 
 
@@ -28,6 +29,9 @@ VECTOR = {"embedding": [0.0, 1.0]}
         (TEXTS, {"data": [VECTOR, {"embedding": "AADAfwAAwH8="}]}, 502),
         (TEXTS | {"embed_dtype": "fp8_e4m3"}, {"data": [VECTOR, {"embedding": "AADAfwAAwH8="}]}, 0),
         (TEXTS, {"data": [{"embedding": [0.0, 0.0]}] * 2}, 502),
+        (QUESTION, EMPTY, 502),
+        (QUESTION | {"stop": ["a"]}, EMPTY, 0),
+        (QUESTION, EMPTY | {"usage": {"prompt_tokens": 3, "completion_tokens": 1}}, 0),
         (QUESTION, {"choices": []}, 502),
     ],
 )

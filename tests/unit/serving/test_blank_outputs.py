@@ -5,12 +5,13 @@ import json
 import numpy as np
 import pytest
 
-from agent.serving.nan_outputs import has_nan_output
+from agent.serving.blank_outputs import has_nan_output
 
 
 @pytest.mark.parametrize("bits", [16, 32, 64])
 @pytest.mark.parametrize(
-    ("numbers", "is_nan"), [([np.nan] * 2, True), ([np.nan] * 70_000, True), ([np.nan, 1], False), ([], False)]
+    ("numbers", "is_nan"),
+    [([np.nan] * 2, True), ([np.nan] * 70_000, True), ([np.nan, 1], False), ([], False), ([np.inf], True)],
 )
 def test_only_an_output_without_any_number_counts(bits, numbers, is_nan):
     scores = {"datatype": f"FP{bits}", "data": numbers}
