@@ -95,6 +95,8 @@ class InferenceRequest:
     """The caller gets each piece of the answer as it comes."""
     attempts: list[Attempt[Host]] = field(default_factory=list, compare=False)
     """Its runs and forwards so far; the copies that are made for them share the list."""
+    unread: list["InferenceResponse"] = field(default_factory=list, compare=False)
+    """The answer for an idempotency key, if it has come after the client had left. Copies share the list."""
     avoided_workers: frozenset[int] = frozenset()
     """The indexes of this site's workers that are set aside for it."""
     worker: int | None = None

@@ -251,6 +251,8 @@ class Measurement:
 
     def _note_exception(self, error: BaseException) -> None:
         outcome = self.outcome
+        if outcome.is_entry and self.request is not None and self.request.unread:
+            outcome.answered(self.request.unread.pop())  # the client gets it as a replay, which is not counted
         if isinstance(error, AtollError):
             outcome.fail(error)
         elif isinstance(error, asyncio.CancelledError) and outcome.took_s >= self._time_out_s():

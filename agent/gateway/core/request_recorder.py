@@ -93,13 +93,16 @@ class RequestRecorder:
     def _count_usage(self, outcome: RequestOutcome, metrics: ApplicationMetrics) -> None:
         if outcome.usage is not NO_USAGE:
             metrics.add_tokens(outcome.usage)
+        if outcome.account not in self._state.applications:
+            self._state.usage.note(outcome, wall_s())
+            return
+        entry = self._state.applications[outcome.account]
         has_met = None
-        if outcome.account in self._state.applications and not outcome.is_limited:
-            entry = self._state.applications[outcome.account]
+        if not outcome.is_limited:
             has_met = meets_target(entry, outcome.ending, outcome.first_s, outcome.took_s)
             metrics.target_met += has_met is True
             metrics.target_missed += has_met is False
-        self._state.usage.note(outcome, wall_s(), has_met_target=has_met)
+        self._state.usage.note(outcome, wall_s(), residency=entry.residency, has_met_target=has_met)
 
     def admit(self, request: InferenceRequest, outcome: RequestOutcome) -> None:
         """Count a request against its application's limits where it enters the fleet, or raise ``OverLimit``."""

@@ -29,8 +29,18 @@ class UsageCounts:
         self._labels: dict[str, set[Labels]] = {}
         """By application. Each label makes a ledger, and applications choose them freely."""
 
-    def note(self, outcome: RequestOutcome, now: float, *, has_met_target: bool | None = None) -> None:
-        """Count a request that has entered the fleet here, and has ended at the Unix time ``now``."""
+    def note(
+        self,
+        outcome: RequestOutcome,
+        now: float,
+        *,
+        residency: tuple[str, ...] = (),
+        has_met_target: bool | None = None,
+    ) -> None:
+        """Count a request that has entered the fleet here, and has ended at the Unix time ``now``.
+
+        ``residency``: that of the application, for a request that was refused before it had labels.
+        """
         if not outcome.account and outcome.application != LOCAL:  # a stream, or another process of this site
             return
         application = outcome.account or LOCAL
@@ -38,6 +48,8 @@ class UsageCounts:
         routing = outcome.routing
         if routing is not None and (routing.residency or routing.bounds):
             labels = self._admit_labels(application, [routing.residency, *(bound.label for bound in routing.bounds)])
+        elif residency:
+            labels = self._admit_labels(application, [residency])
 
         is_completed = outcome.ending is Ending.ANSWERED
         name = "completed" if is_completed else OUTCOMES[outcome.ending]

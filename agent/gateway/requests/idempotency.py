@@ -79,7 +79,7 @@ class IdempotencyCache:
         digest = _digest(request.tenant, request.model.key, request.header, request.body)
         known = self._known.get(key)
         if known is None:
-            return await _await_even_if_cancelled(self._begin(request.tenant, key, digest, run))
+            return await _await_even_if_cancelled(request, self._begin(request.tenant, key, digest, run))
         if known.digest != digest:
             raise KeyReused(
                 "the idempotency key was used for another request",
@@ -191,12 +191,16 @@ def _digest(*parts: str | bytes | None) -> bytes:
     return found.digest()[:KEY_BYTES]
 
 
-async def _await_even_if_cancelled(running: "asyncio.Task[InferenceResponse]") -> InferenceResponse:
+async def _await_even_if_cancelled(
+    request: InferenceRequest, running: "asyncio.Task[InferenceResponse]"
+) -> InferenceResponse:
     """Return the task's result. After a cancellation, wait for its end, so that the request's memory stays counted."""
     try:
         return await asyncio.shield(running)
     except asyncio.CancelledError:
         await asyncio.wait({running})
+        if not running.cancelled() and running.exception() is None:
+            request.unread.append(running.result())
         raise
 
 

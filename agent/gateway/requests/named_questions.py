@@ -14,8 +14,19 @@ from agent.serving.named.model_names import load_version
 from agent.serving.named.questions import Message, Question
 from agent.serving.plain_input_conversion import form_request
 from agent.serving.plain_output_conversion import Converted, plain_response
+from agent.serving.shared_memory_doorbell import NOT_RUN
 
 DIGEST_CHARS_SHOWN = 12
+
+
+def _with_compute_time(response: InferenceResponse, compute_us: int) -> InferenceResponse:
+    """A question may take several runs, of the model and of its code."""
+    if response.work.compute_us == compute_us:
+        return response
+    work = replace(response.work, compute_us=compute_us)
+    if response.ran is NOT_RUN:
+        return replace(response, ran_elsewhere=work)
+    return replace(response, ran=work)
 
 
 class NamedQuestions:
@@ -42,6 +53,7 @@ class NamedQuestions:
         tap = self._inference.tap
         tapped, asked.is_own = replace(asked, body=body) if tap.wants(asked) else None, False
         steps, answered = question.steps(), None
+        compute_us = 0
         try:
             step = next(steps)
             while True:
@@ -49,12 +61,14 @@ class NamedQuestions:
                     of_code, reply = await self._ask_code(question, asked, step)
                     if of_code.status != OK:
                         return of_code, None
+                    compute_us += of_code.work.compute_us
                     answered, step = answered or of_code, steps.send(reply)
                     continue
                 asked.header, asked.body = str(step.json_bytes), step.body
                 answered = await self._inference.answer(asked)
                 if answered.status != OK:
                     return answered, None
+                compute_us += answered.work.compute_us
                 if question.needs_code:  # it may call the model again, with another body
                     asked = replace(asked, idempotency_key=None)
                 step = steps.send(Message(answered.body, answered.json_bytes))
@@ -62,7 +76,7 @@ class NamedQuestions:
             assert answered is not None, "the steps begin with a request"
             if tapped is not None:
                 tap.offer(tapped, replace(answered, body=end.value.body), content_type)
-            return answered, end.value
+            return _with_compute_time(answered, compute_us), end.value
 
     async def _ask_code(
         self, question: Question, asked: InferenceRequest, fields: list[FormField]

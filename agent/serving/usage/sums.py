@@ -16,7 +16,7 @@ Sums: TypeAlias = dict[tuple[str, ...], Figures]
 
 COLUMNS: Final = ("outcome", *(name.replace("compute_us", "compute_s") for name in FIGURES))
 """Of a report's rows, after the groups."""
-READ_ROWS_MAX: Final = 50_000
+READ_ROWS_MAX: Final = 10_000
 """Rows for one page of sums. Nothing is written meanwhile, which takes a fraction of a second."""
 RESIDENCY_CHARS_MAX: Final = 400
 """So that a full page fits into an answer."""

@@ -202,7 +202,7 @@ async def test_the_page_shows_a_viewer_the_report_and_a_missing_site(fleet, tmp_
             await browser.go(link)
             await browser.until("document.querySelector('nav').textContent.includes('Usage')")
             await browser.run("location.hash = '#/usage/shop'")
-            await browser.until("document.querySelector('.plot .series')")
+            await browser.until("document.querySelectorAll('.plot .series').length")
             shown = await browser.run("document.querySelector('.tiles dd').textContent")
             rows = fleet.hub.get("/1/usage", application="shop")["rows"]
             assert int(shown) == completed(rows)["shop"]["requests"]

@@ -6,6 +6,7 @@ const HEIGHT = 212;
 const MARGIN = { top: 10, right: 12, bottom: 38, ticks: 22, left: 52 }; // ticks: the bottom without the name of the axis
 const COLOURS = 8;
 const TICK = new Intl.NumberFormat("en", { maximumSignificantDigits: 6 }); // 0.9925 and 0.993 must differ
+const LARGE_TICK = new Intl.NumberFormat("en", { notation: "compact", maximumSignificantDigits: 4 }); // seven digits do not fit
 
 /** Round numbers between two limits, about `count` of them. */
 export function ticks(low, high, count = 4) {
@@ -92,7 +93,7 @@ export function lineChart({ title, x, y, low, high, height = HEIGHT, isTime = fa
         { class: "grid" },
         yTicks.map((at) => [
           svg("line", { x1: MARGIN.left, x2: width - MARGIN.right, y1: toY(at), y2: toY(at) }),
-          svg("text", { x: MARGIN.left - 6, y: toY(at) + 4, "text-anchor": "end" }, TICK.format(at)),
+          svg("text", { x: MARGIN.left - 6, y: toY(at) + 4, "text-anchor": "end" }, (Math.abs(at) < 1e6 ? TICK : LARGE_TICK).format(at)),
         ]).flat(),
         xTicks.map(([at, label]) => svg("text", { x: Math.min(toX(at), width - 3.5 * label.length), y: axis + 16, "text-anchor": "middle" }, label)),
         !isTime && svg("text", { x: MARGIN.left + across / 2, y: height - 4, "text-anchor": "middle" }, x),

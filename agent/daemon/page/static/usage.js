@@ -6,7 +6,7 @@ import { lineChart } from "./plots.js";
 
 const MONTHS = 15;
 const LINES_MAX = 5; // with one more for all others
-const GROUPS = { application: "Application", model: "Model", site: "Site asked", served_by: "Answered by" };
+const GROUPS = { application: "Application", model: "Model", site: "Site", served_by: "Served by" };
 
 const sum = (rows, key) => rows.reduce((all, row) => all + row[key], 0);
 const ended = (rows, ...outcomes) => rows.filter((row) => outcomes.includes(row.outcome));
@@ -43,7 +43,8 @@ export function mount(root, site) {
   const select = (id, values, onchange) => element("select", { id: `usage-${id}`, onchange }, values.map((value) => element("option", { value }, value)));
   const labelled = (title, control) => element("span", { class: "choose" }, element("label", { for: control.id }, title), control);
   const applications = select("application", [], () => site.show(applications.value));
-  const months = select("month", [...listMonths(), "today", "yesterday"], load);
+  const months = select("month", ["today", "yesterday", ...listMonths()], load);
+  if (new Date().getUTCDate() > 1) months.value = listMonths()[0]; // one day makes no curve
   const zones = select("zone", [...new Set(["UTC", ...Intl.supportedValuesOf("timeZone")])], load);
   zones.value = localStorage.getItem("usage-zone") ?? "UTC";
   const groups = choice("Group by", Object.entries(GROUPS), group, (chosen) => {
@@ -61,7 +62,7 @@ export function mount(root, site) {
   // A report asks every site, also over metered links, so it is made only on request.
   async function load() {
     const mine = ++asked;
-    offer(applications, site.item ? [site.item] : [], "all applications");
+    offer(applications, site.item ? [site.item] : [], "all");
     applications.value = site.item;
     localStorage.setItem("usage-zone", zones.value);
     const period = months.value.endsWith("day") ? { since: months.value, until: months.value, by: `${group},hour` } : { month: months.value, by: `${group},day` };
@@ -87,7 +88,7 @@ export function mount(root, site) {
     setText(summary, rows.length ? notesText(report) : "No requests were counted in this period.");
     if (!rows.length) return;
     const parts = [...grouped(rows, (row) => row[group] || "(none)")].map(([name, its]) => ({ name, rows: its }));
-    if (group === "application") offer(applications, parts.map((part) => part.name), "all applications");
+    if (group === "application") offer(applications, parts.map((part) => part.name), "all");
     const figures = [
       ["Completed requests", number(count(rows, "completed"))],
       ["Tokens", marked(rows, tokens(rows))],
@@ -113,8 +114,8 @@ function notesText({ rows, copied_until }) {
   const unmeasured = used(rows, "unmeasured");
   return [
     "Tokens and compute time are those of completed requests, and of those that the client has stopped.",
-    estimated && `~ Estimated tokens: ${number(estimated)}.`,
-    unmeasured && `~ Requests for which an older site has reported neither: ${number(unmeasured)}.`,
+    estimated && `Estimated tokens (~): ${number(estimated)}.`,
+    unmeasured && `Requests for which an older site has reported neither (~): ${number(unmeasured)}.`,
     copies.length && `From copies: ${someNames(copies)}.`,
   ].filter(Boolean).join(" ");
 }
@@ -152,7 +153,7 @@ function listParts({ by: [group], targets }, parts, site) {
     if (!goal) return metText(rows);
     const met = sum(rows, "target_met");
     const isMet = met / (met + sum(rows, "target_missed")) >= goal;
-    return badge(isMet ? "good" : "bad", `${metText(rows)}, needs ${Number((100 * goal).toFixed(4))}`);
+    return badge(isMet ? "good" : "bad", `${metText(rows)}, needs ${Number((100 * goal).toFixed(4))} %`);
   }
   const list = table({
     caption: "Usage in this period",

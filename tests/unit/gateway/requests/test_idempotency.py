@@ -10,10 +10,12 @@ import pytest
 
 from agent.foundation.errors import AtollError, Busy, Refused, Unreachable, UsageError
 from agent.gateway.core.inference_dataclasses import InferenceRequest, InferenceResponse
+from agent.gateway.core.request_outcomes import Measurement, RequestOutcome
 from agent.gateway.requests import idempotency as module
 from agent.gateway.requests.idempotency import IdempotencyCache
 from agent.routing.site_eligibility import RoutingRequest
 from agent.serving.error_responses import DeadlineExceeded, KeyReused, KeySpent, RequestLost
+from agent.serving.request_endings import Ending
 from agent.serving.shared_memory_doorbell import RunStats
 from agent.wire.gateway_control_messages import KnownModel, model_key
 
@@ -83,6 +85,26 @@ class World:
 @pytest.fixture
 async def world() -> World:
     return World()
+
+
+async def test_a_request_whose_client_leaves_and_repeats_it_is_billed_once_with_its_usage(world: World) -> None:
+    outcomes = []
+
+    async def handle():
+        request = asked()
+        with Measurement(RequestOutcome(is_entry=True), outcomes.append, request) as outcome:
+            outcome.answered(await world.ask(replace(request)))
+
+    world.act = lambda: replace(ANSWER, ran=RunStats(compute_us=5, prompt_tokens=7))
+    world.gate.clear()
+    first = asyncio.create_task(handle())
+    await world.begun.wait()
+    first.cancel()
+    world.gate.set()
+    await asyncio.wait([first])
+    await handle()
+    (billed,) = (outcome for outcome in outcomes if outcome.is_entry)
+    assert (billed.ending, billed.compute_us, billed.usage.prompt_tokens) == (Ending.ANSWERED, 5, 7)
 
 
 async def test_who_asks_again_hears_the_same_and_nothing_runs(world: World) -> None:
