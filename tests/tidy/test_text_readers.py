@@ -62,7 +62,7 @@ MACHINES = {
     "workers/learning/collector.py": {"Collector.input_of"},
     "workers/learning/labelled_data.py": {"_write_lines", "_write_pictures"},
     "workers/learning/sample_routes.py": {"SampleRoutes._picture"},
-    "cli/site/backup.py": {"_database", "_open_in_turn", "back_up"},
+    "cli/site/backup.py": {"_copy_usage", "_database", "_open_in_turn", "back_up"},
     "cli/site/backup_samples.py": {"sample_parts"},
     "cli/site/backup_file.py": {"read_backup"},
     "cli/site/restore.py": {"restore"},

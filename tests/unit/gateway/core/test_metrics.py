@@ -159,6 +159,7 @@ def test_each_flow_has_its_histogram_and_its_refusals() -> None:
     camera = 'application="camera",priority="high"'
     assert f'atoll_queue_seconds_bucket{{{camera},le="0.001"}} 1' in found
     assert f'atoll_queue_seconds_bucket{{{camera},le="2.5"}} 1' in found
+    assert f'atoll_queue_seconds_bucket{{{camera},le="5.0"}} 2' in found
     assert f'atoll_queue_seconds_bucket{{{camera},le="+Inf"}} 2' in found
     assert f"atoll_queue_seconds_sum{{{camera}}} 3.000700" in found
     assert 'atoll_queue_seconds_count{application="local",priority="normal"} 1' in found

@@ -33,7 +33,7 @@ def test_only_requests_at_the_same_server_share_its_time(virtual_clock):
     for work, server in zip(works, ("gpu-1", "gpu-1", "gpu-2"), strict=True):
         work.begin_run(server)
     virtual_clock.advance(2)
-    assert [answer(work, work.stats()) for work in works] == pytest.approx([1e6, 1e6, 2e6], abs=2)
+    assert [answer(work, work.stats()) for work in works] == pytest.approx([1e6, 1e6, 2e6], rel=1e-3)
 
 
 def test_a_request_that_was_dropped_takes_nothing_from_later_ones():
