@@ -12,7 +12,8 @@ The proxy passes on each token by itself. A site with many streams passes on sev
 the time between the pieces that a client gets.
 
 The open streams all begin at once, and then get a token every two seconds. A stream counts if it still gets tokens
-after all have begun.
+after all have begun. As with OpenAI's client, a request that fails before its first token is sent up to three times. On
+loopback, the forwarding site calls from another address than its own, so it gets only 50 new connections a second.
 """
 
 import asyncio
@@ -43,13 +44,14 @@ from agent.drivers.system.open_files import raise_open_files
 
 PARTS = ("tokens", "chats", "open")
 PROXY = "plain proxy"
-TURNS_BY_STREAMS = {1: 3, 32: 5, 160: 5}
-CHAT_TURNS = 9
-TENSOR_TURNS = 21
+TURNS_BY_STREAMS = {1: 3, 32: 3, 160: 5}
+CHAT_TURNS = 7
+TENSOR_TURNS = 15
 CLIENTS = 8
 REQUESTS_EACH = 100
 OPEN_STREAMS = 2000
 SLOW_TOKEN_S = 2.0
+ATTEMPTS = 3
 QUESTION = {"model": "chat", "messages": [{"role": "user", "content": "Hello"}], "stream": False}
 TENSORS = {"inputs": [{"name": "x", "datatype": "FP32", "shape": [1, 4], "data": [1, 2, 3, 4]}]}
 
@@ -168,6 +170,14 @@ def compare_streams(site: Gateway, proxy: Gateway, streams: int) -> list[Row]:
 
 async def hold_streams(gateway: Gateway) -> list[Row]:
     heard_at: dict[int, float] = {}
+    failures = Counter[str]()
+
+    async def read_with_retries(number: int) -> None:
+        for attempt in range(ATTEMPTS):
+            await asyncio.sleep(attempt / 2)
+            failures.update([await read(number)])
+            if number in heard_at:
+                return
 
     async def read(number: int) -> str:
         """Return how the stream has ended."""
@@ -184,21 +194,22 @@ async def hold_streams(gateway: Gateway) -> list[Row]:
 
     async with gateway.connect() as session:
         begun_at = time.monotonic()
-        tasks = [asyncio.create_task(read(number)) for number in range(OPEN_STREAMS)]
+        tasks = [asyncio.create_task(read_with_retries(number)) for number in range(OPEN_STREAMS)]
         while not all(number in heard_at or task.done() for number, task in enumerate(tasks)):
-            await asyncio.wait(tasks, timeout=0.1)
+            await asyncio.wait(tasks, timeout=0.5)
         open_at = time.monotonic()
         await asyncio.sleep(2 * SLOW_TOKEN_S)
         flowing = sum(at > open_at and not tasks[number].done() for number, at in heard_at.items())
         memory_mib = gateway.read_memory_mib()
-        for ending, count in Counter(task.result() for task in tasks if task.done()).most_common(5):
-            print(f"{count} streams have ended: {ending}")
+        for ending, count in failures.most_common(5):
+            print(f"{count} attempts have failed: {ending}")
         for task in tasks:
             task.cancel()
         await asyncio.wait(tasks)
     await asyncio.sleep(SLOW_TOKEN_S)  # the site ends them
     return [
         row("streams that flow at once", flowing, "", OPEN_STREAMS, is_least=True),
+        row("attempts that failed", failures.total(), "", 0),
         row("time until all have begun", open_at - begun_at, "s"),
         row("memory of the site that the clients ask (PSS)", memory_mib, "MiB"),
     ]

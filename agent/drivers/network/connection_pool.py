@@ -150,10 +150,11 @@ class SitePool(aiohttp.BaseConnector):
         if before_sending is not None and not self._conns.get(req.connection_key):
             await before_sending(None)
         IS_NEW_CONNECTION.set(False)
-        if self._dials is None or self._conns.get(req.connection_key):
+        if self._dials is None or timeout.connect is None or self._conns.get(req.connection_key):
             connection = await super().connect(req, traces, timeout)
         else:
-            connection = await self._dials.run(req.connection_key, partial(super().connect, req, traces, timeout))
+            connect = partial(super().connect, req, traces, aiohttp.ClientTimeout())
+            connection = await self._dials.run(req.connection_key, connect, timeout.connect)
         assert connection.protocol is not None, "it is new or was idle"
         made = self._made[connection.protocol]
         LAST_CONNECTION.set(made)

@@ -1,14 +1,15 @@
 """Makes a burst of new connections to one site in turns. All at once would time out, or be dropped as a flood."""
 
 import asyncio
+import math
 from collections.abc import Awaitable, Callable, Hashable
 from dataclasses import dataclass
 from typing import Final, TypeVar
 
 from agent.drivers.system.clock import monotonic_s
 
-STALLED_S: Final = 10.0
-"""A burst keeps both sites so busy that single attempts time out. It fails once none has succeeded for this long."""
+STALLED_S: Final = 20.0
+"""The time limit within a burst, which keeps both sites busy. Giving handshakes up sooner would only add to that."""
 
 T = TypeVar("T")
 
@@ -32,8 +33,8 @@ class DialQueue:
         self._dials_max = dials_max
         self._dials: dict[Hashable, _Dials] = {}
 
-    async def run(self, destination: Hashable, connect: Callable[[], Awaitable[T]]) -> T:
-        """Wait for a turn, and return what ``connect`` returns.
+    async def run(self, destination: Hashable, connect: Callable[[], Awaitable[T]], limit_s: float) -> T:
+        """Wait for a turn, and return what ``connect`` returns; outside a burst, that may take ``limit_s``.
 
         Raises:
             TimeoutError: there was no connection in time.
@@ -46,21 +47,33 @@ class DialQueue:
         dials.is_burst |= dials.callers > self._dials_max
         try:
             async with dials.places:
-                return await _keep_trying(dials, connect)
+                return await _connect(dials, connect, limit_s)
         finally:
             dials.callers -= 1
             if not dials.callers and self._dials.get(destination) is dials:
                 del self._dials[destination]
 
 
-async def _keep_trying(dials: _Dials, connect: Callable[[], Awaitable[T]]) -> T:
-    while not dials.is_stalled:
-        try:
+async def _connect(dials: _Dials, connect: Callable[[], Awaitable[T]], limit_s: float) -> T:
+    if dials.is_stalled:
+        raise TimeoutError
+    loop = asyncio.get_running_loop()
+    limit = asyncio.timeout(STALLED_S)
+
+    def end_unless_burst() -> None:
+        if not (dials.is_burst or limit.expired()):
+            limit.reschedule(loop.time())
+
+    progress_at = dials.progress_at
+    timer = loop.call_later(limit_s, end_unless_burst)
+    try:
+        async with limit:
             connection = await connect()
-        except TimeoutError:
-            if not dials.is_burst:
-                raise
-        else:
-            dials.progress_at = monotonic_s()
-            return connection
-    raise TimeoutError
+    except TimeoutError:
+        if dials.progress_at == progress_at:  # no other has succeeded meanwhile, so those that wait fail too
+            dials.progress_at = -math.inf
+        raise
+    finally:
+        timer.cancel()
+    dials.progress_at = monotonic_s()
+    return connection

@@ -65,8 +65,8 @@ other site, which knows how long that takes. Further requests are refused at onc
 """
 LONG_MIN = 512
 """Replaces ``LONG_MAX`` if the process may open few files."""
-DIALS_PER_SITE_MAX = 64
-"""New connections for long requests at once: as many as the other site has handshakes at once."""
+DIALS_PER_SITE_MAX = 32
+"""New connections for long requests at once: half of the handshakes that the other site makes at once."""
 LONG_SHARING_PER_SITE_MAX, LONG_SHARING_MAX = CONNECTIONS_PER_SITE_MAX // 4, CONNECTIONS_MAX // 4
 """Long requests may take a quarter of the common pool, which often has a connection open."""
 OVERTAKING_MAX = CONNECTIONS_PER_SITE_MAX // 2
@@ -356,6 +356,10 @@ class PeerClient:
     def _no_connection(self, remote: RemoteSite) -> NotConnected:
         """Return the error for a request that got no connection in time; a site is not to blame for a full pool."""
         is_queued = self.under_way[remote.site] > CONNECTIONS_PER_SITE_MAX
+        if self._long[remote.site] > DIALS_PER_SITE_MAX and self._long_pool.is_connected_to(remote.site):
+            return NoFreeConnection(
+                f"site {remote.name} is busy", why="it has accepted no further connection in time", mend=FEWER_AT_ONCE
+            )
         if is_queued and self._pool.is_connected_to(remote.site):
             return NoFreeConnection(
                 f"site {remote.name} is busy",

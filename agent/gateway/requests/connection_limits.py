@@ -39,6 +39,12 @@ UNREAD_BYTES = 32 << 10
 bodies at once."""
 READ_AHEAD_BYTES, READ_AHEAD_CONNECTIONS_MAX = 512 << 10, 16
 """The same for a few connections, which hold 20 MiB at most. Each pause costs system calls and a turn of the loop."""
+CROWD_MIN = 256
+STARTS_PER_TURN = 16
+"""With more than ``CROWD_MIN`` requests in progress, so many of new connections begin in one turn of the loop.
+
+Thousands in one turn would stall every stream for seconds, and time out their own audit entries and connections.
+"""
 FLUSH_POLL_S = 0.01
 REVIEW_S = 2.0
 """How often connections are checked, while there are any."""
@@ -119,6 +125,7 @@ class ConnectionLimits:
         read."""
         self._reading_ahead: WeakSet[Connection] = WeakSet()
         """Weak, because ``remove`` is not called for a connection whose TLS handshake fails."""
+        self._starting = asyncio.Semaphore(STARTS_PER_TURN)
         self._timer: asyncio.TimerHandle | None = None
         self._due_at = 0.0
         """When the next review should begin."""
@@ -166,10 +173,13 @@ class ConnectionLimits:
         @web.middleware
         async def track(request: web.Request, handler: Handler) -> web.StreamResponse:
             one = cast("Connection", request.protocol)
-            self._new.pop(one, None)
+            is_new = self._new.pop(one, None) is not None
             self._idle.pop(one, None)
             self._active[one] = (monotonic_s(), request)
             try:
+                if is_new and len(self._active) > CROWD_MIN:
+                    async with self._starting:
+                        await asyncio.sleep(0)
                 return await handler(request)
             finally:
                 if self._active.pop(one, None) is not None:
