@@ -61,6 +61,7 @@ nav:
       - operate/web-ui.md
       - operate/reverse-proxy.md
       - operate/history.md
+      - operate/limits.md
       - operate/usage.md
       - operate/metrics.md
       - operate/alerts.md
@@ -163,6 +164,7 @@ nav:
       - design/cpu-shortage.md
       - design/scaling.md
       - design/serving.md
+      - design/limits.md
       - design/streams.md
       - design/trained-models.md
       - design/training.md

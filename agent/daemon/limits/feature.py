@@ -3,7 +3,7 @@
 from aiohttp import web
 
 from agent.daemon.api.derived import itemized, open_to_members
-from agent.daemon.api.roles import PageRoute
+from agent.daemon.api.roles import PageRoute, View
 from agent.daemon.core.feature_interface import Core, Feature
 from agent.daemon.limits.directory import Directory
 from agent.daemon.limits.exchange import Exchange
@@ -31,6 +31,7 @@ async def wire_limits(core: Core, inference: GatewayProcess, usage: FleetUsage) 
     core.lifecycle.close_later(exchange.close)
     return Feature(
         routes=[PageRoute("viewer", web.get("/1/limits", itemized(overview.show)))],
+        views=[View("limits", "Limits", "limits.js", "viewer", position=46, group="Serve")],
         calls=[exchange.wrap, overview.wrap],
         checks=[open_to_members(overview.check_contact)],
         slow_checks=[itemized(overview.check_quotas)],

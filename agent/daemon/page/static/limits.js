@@ -1,0 +1,48 @@
+// How much is left of the rates and quotas of applications.
+
+import { badge, element, explanation, instant, number, setText, table } from "./elements.js";
+
+const WARNING_PART = 0.8; // as for the alert
+
+function showLeft({ limit, used, remaining }) {
+  if (!remaining) return badge("bad", "0");
+  return used >= WARNING_PART * limit ? badge("warning", number(remaining)) : number(remaining);
+}
+
+export function mount(root, site) {
+  const figure = (title, key) => ({ title, numeric: true, value: (row) => row[key], show: (row) => number(row[key]) });
+  const list = table({
+    caption: "Limits of applications",
+    key: (row) => `${row.application} ${row.name}`,
+    columns: [
+      { title: "Application", value: (row) => row.application },
+      { title: "Limit", value: (row) => row.name.replaceAll("_", " ") },
+      figure("Size", "limit"),
+      figure("Used", "used"),
+      figure("Held by running requests", "held"),
+      { ...figure("Left", "remaining"), show: showLeft },
+      { title: "Renewed", value: (row) => row.resets_at, show: (row) => (row.resets_at ? instant(row.resets_at) : "–") },
+    ],
+  });
+  const refresh = element("button", { class: "quiet", onclick: load }, "Refresh");
+  const summary = element("p", { class: "hint", role: "status" });
+  const problem = element("p", { class: "problem", role: "alert" });
+  const panel = element("section", { class: "panel long" }, list.element);
+  root.append(element("div", { class: "stack" }, element("div", { class: "bar" }, refresh), summary, problem, panel));
+
+  async function load() {
+    try {
+      const { applications } = await site.get("/1/limits");
+      const lacking = applications.filter((row) => row.problem);
+      list.update(applications.flatMap(({ application, limits }) => Object.entries(limits).map(([name, figures]) => ({ application, name, ...figures }))));
+      panel.hidden = !applications.length;
+      setText(summary, applications.length ? "" : "No application has limits. Set them with atoll apply.");
+      setText(problem, lacking.map((row) => `${row.application}: ${row.problem}.`).join(" "));
+    } catch (error) {
+      setText(problem, explanation(error));
+    }
+  }
+
+  load();
+  return () => {};
+}
