@@ -62,6 +62,7 @@ nav:
       - operate/reverse-proxy.md
       - operate/history.md
       - operate/limits.md
+      - operate/applications.md
       - operate/usage.md
       - operate/metrics.md
       - operate/alerts.md
