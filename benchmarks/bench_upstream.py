@@ -168,6 +168,20 @@ def compare_streams(site: Gateway, proxy: Gateway, streams: int) -> list[Row]:
     ]
 
 
+async def read_slow_stream(session: aiohttp.ClientSession, number: int, heard_at: dict[int, float]) -> str:
+    """Note when each token comes, and return how the stream has ended."""
+    try:
+        async with session.post(CHAT, json=QUESTION | {"stream": True, "token_s": SLOW_TOKEN_S}) as response:
+            async for piece in response.content.iter_any():
+                if WORD.encode() in piece:
+                    heard_at[number] = time.monotonic()
+                elif b"error" in piece:
+                    return piece.decode()
+    except aiohttp.ClientError as error:
+        return repr(error)
+    return "too early"
+
+
 async def hold_streams(gateway: Gateway) -> list[Row]:
     heard_at: dict[int, float] = {}
     failures = Counter[str]()
@@ -175,22 +189,9 @@ async def hold_streams(gateway: Gateway) -> list[Row]:
     async def read_with_retries(number: int) -> None:
         for attempt in range(ATTEMPTS):
             await asyncio.sleep(attempt / 2)
-            failures.update([await read(number)])
+            failures.update([await read_slow_stream(session, number, heard_at)])
             if number in heard_at:
                 return
-
-    async def read(number: int) -> str:
-        """Return how the stream has ended."""
-        try:
-            async with session.post(CHAT, json=QUESTION | {"stream": True, "token_s": SLOW_TOKEN_S}) as response:
-                async for piece in response.content.iter_any():
-                    if WORD.encode() in piece:
-                        heard_at[number] = time.monotonic()
-                    elif b"error" in piece:
-                        return piece.decode()
-        except aiohttp.ClientError as error:
-            return repr(error)
-        return "too early"
 
     async with gateway.connect() as session:
         begun_at = time.monotonic()
