@@ -59,7 +59,7 @@ PATIENCE_S_UNKNOWN: Final = 10.0
 """For a host that has not answered yet, and may have to load the model."""
 HURRIED_S_MIN: Final = 0.5
 """A request with a near deadline is hedged earlier, but not before this time; scheduling alone causes such delays."""
-GIVEN_UP_S_MIN: Final = 1.5
+GIVEN_UP_S_MIN: Final = 0.4
 """Clients that leave sooner say nothing about a host, however many they are."""
 HEDGE_PAUSE_S: Final = 0.5
 """Least time between hedges of one host's requests, until it is found to hang. More would add to an overload."""
@@ -98,6 +98,8 @@ class Attempt(Generic[H]):
     is_excused: bool = False
     """The request has failed at other hosts too, and none has answered it."""
     counts_for_everyone: bool = False
+    is_lone_failure: bool = False
+    """Its host has been answering other requests, so this one may be to blame."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -392,7 +394,9 @@ class OutlierDetection(Generic[H]):
             if earlier.failure and earlier.host != attempt.host and not attempt.has_begun:
                 earlier.is_excused = True
                 attempt.is_excused = True
-        self._record(attempt, attempt.application).add_failure(attempt, now)
+        own = self._record(attempt, attempt.application)
+        own.add_failure(attempt, now)
+        attempt.is_lone_failure = not self._is_shown(attempt.host, attempt.application, own)
         if attempt.is_excused or self._answers_others(attempt.host, attempt.application):
             return
         for name, record in tuple(self.troubled[attempt.host].items()):

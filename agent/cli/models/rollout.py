@@ -2,13 +2,14 @@
 
 import argparse
 import secrets
+import sys
 from collections.abc import Mapping
 from dataclasses import replace
 from typing import Any
 
 from agent.catalog.rollout import continued, is_rollout, with_waiver
 from agent.catalog.rollout_conditions import find_required
-from agent.catalog.rollout_history import is_revert, is_same_change
+from agent.catalog.rollout_history import find_unproven, is_revert, is_same_change
 from agent.cli.models.unmeasured_conditions import list_first_versions
 from agent.cli.shared.catalog_document_submission import find_body, load_signer, submit_bodies, unpack_body
 from agent.cli.shared.client import AdminClient
@@ -61,8 +62,22 @@ def continue_rollouts(client: AdminClient, wanted: Mapping[Key, Body], present: 
             established = _established(client, former)
             number = secrets.randbits(ATTEMPT_BITS)
             deployment = _waive_revert(client, continued(body, former, established, number))
+            _warn_of_second_try(client, deployment, former)
             found[key] = note_outcome(client, deployment, former)
     return found
+
+
+def _warn_of_second_try(client: AdminClient, wanted: Deployment, present: Deployment | None) -> None:
+    if present is None or present.version == wanted.version or not is_rollout(wanted):
+        return
+    rows = client.get("/1/documents/history", kind="deployment", name=wanted.model)["history"]
+    unproven = find_unproven([unpack_body(row["body"]) for row in rows])
+    if any(is_same_change(former, wanted) for former in unproven):
+        print(
+            f"atoll: WARNING: {wanted.model}:{wanted.version} did not pass an earlier rollout. Unless the rollout sets"
+            " error_rate_max or requests_min, it can now pass without a single request.",
+            file=sys.stderr,
+        )
 
 
 def _waive_revert(client: AdminClient, wanted: Deployment) -> Deployment:

@@ -754,7 +754,7 @@ def _headers(
         headers[PRIORITY_HEADER] = str(int(request.priority))
     if not request.is_patient:
         headers[IMPATIENT_HEADER] = "true"
-    if len(request.attempts) > 1 and any(attempt.failure and attempt.is_over for attempt in request.attempts):
+    if len(request.attempts) > 1 and any(attempt.is_lone_failure and attempt.is_over for attempt in request.attempts):
         headers[FAILED_HEADER] = "true"
     if request.tenant != LOCAL:
         headers[TENANT_HEADER] = request.tenant

@@ -103,7 +103,7 @@ def test_failures_of_several_applications_count_for_all(world):
 
 
 @pytest.mark.parametrize("ending", [Ending.HUNG, Ending.STOPPED])
-@pytest.mark.parametrize(("waited_s", "shown"), [(0.001, {}), (1.0, {}), (5.0, {"a": HANGS})])
+@pytest.mark.parametrize(("waited_s", "shown"), [(0.001, {}), (0.3, {}), (1.0, {"a": HANGS}), (5.0, {"a": HANGS})])
 def test_only_a_long_wait_counts_against_a_host(world, ending, waited_s, shown):
     for _ in range(10):
         attempt = world.health.begin("a", "shop", world.now)
@@ -161,3 +161,10 @@ def test_an_answer_as_long_as_a_recent_one_is_not_hedged():
         detection.end(detection.begin("a", "app", 0), Ending.ANSWERED, took_s)
     attempt = detection.begin("a", "app", 100)
     assert [detection.take_hedge(attempt, 400, now) for now in (112, 116)] == [False, True]
+
+
+def test_a_request_is_no_longer_suspect_once_its_host_fails_them_all(world):
+    attempts = [world.health.begin("a", "shop", world.now) for _ in range(4)]
+    for attempt in attempts:
+        world.health.end(attempt, Ending.FAILED, world.now)
+    assert [attempt.is_lone_failure for attempt in attempts] == [True, True, False, False]
