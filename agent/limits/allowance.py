@@ -30,6 +30,8 @@ URGENT_BURST: Final = 20
 """So many reports may follow each other without a pause, which keeps small limits exact."""
 URGENT_PER_S: Final = 10.0
 """Urgent reports of all sites together on one application, so that a flood of requests spares the coordinator."""
+UNPACED_PART: Final = 1 / 8
+"""The use of this part of a quota's rest is reported whatever the pace. The rest shrinks each time, so that is rare."""
 ALONE_S: Final = 2.0
 """Between urgent reports while no other site has requests of the application, so that none waits for them."""
 LEASE_REPORTS: Final = 3
@@ -148,6 +150,9 @@ class Allowance:
                 meter.charge(billed_tokens, self._scale)
             elif meter.is_quota:
                 meter.charge(billed_requests, self._scale)
+            rest = max(0.0, meter.size - meter.used)
+            if meter.is_quota and meter.pending * self._scale > UNPACED_PART * rest:
+                self._urgent_left = max(1.0, self._urgent_left)
         self._last_tokens = billed_tokens or self._last_tokens
         self._pending_since = min(self._pending_since, now)
         self._has_changed = True

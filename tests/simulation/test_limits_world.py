@@ -215,3 +215,10 @@ def test_refusals_for_an_ended_quota_cost_no_messages():
     reports = world.reports
     send(world, world.sites, 10, 60)
     assert world.reports == reports
+
+
+def test_a_metered_site_does_not_hold_back_its_reports_while_a_quota_ends():
+    world = make_world(3, tokens_per_day=10_000)
+    world.sites[2].pace = METERED
+    send(world, world.sites, 15, 30, tokens=50, held=60, takes_s=0.5)
+    assert world.tokens[APP] == pytest.approx(10_000, rel=0.02)
