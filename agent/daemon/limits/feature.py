@@ -31,7 +31,7 @@ async def wire_limits(core: Core, inference: GatewayProcess, usage: FleetUsage) 
     core.lifecycle.close_later(exchange.close)
     return Feature(
         routes=[PageRoute("viewer", web.get("/1/limits", itemized(overview.show)))],
-        views=[View("limits", "Limits", "limits.js", "viewer", position=46, group="Serve")],
+        views=[View("limits", "Limits", "limits.js", "viewer", position=45, group="Serve")],
         calls=[exchange.wrap, overview.wrap],
         checks=[open_to_members(overview.check_contact)],
         slow_checks=[itemized(overview.check_quotas)],
