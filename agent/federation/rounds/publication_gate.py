@@ -34,6 +34,9 @@ LOSS_MARGIN_MIN: Final = 0.05
 SHARE_MARGIN_MAX: Final = 0.25
 ROWS_MIN: Final = 20
 """With a wider margin or fewer rows, a ruined model could pass."""
+COLLAPSE_OF_ALL: Final = 0.2
+COLLAPSE_OF_ONE: Final = 0.5
+"""If several shares all fall so far, and one of them by half its range, a single standard error is enough."""
 SHARES: Final = ("accuracy", "auc", "f1")
 ERRORS: Final = ("-loss", "-mse", "-mae", "-rmse")
 OF_RARE_CLASS: Final = ("auc", "f1", "precision", "recall")
@@ -136,9 +139,19 @@ def compare(
     for change in changes:
         if -change.gain > widening * change.margin:
             return ModelCheck(CheckResult.FAILED, f"{change.text} {when}")
+    if _has_collapsed(changes, widening):
+        return ModelCheck(CheckResult.FAILED, f"{min(changes, key=lambda change: change.gain).text} {when}")
     if changes[0].is_precise:
         return ModelCheck(CheckResult.PASSED, f"{changes[0].text} {when}")
     return ModelCheck(CheckResult.NOT_MEASURED, f"{changes[0].text} {when}, on too few held-out rows to tell")
+
+
+def _has_collapsed(changes: list[_Change], widening: float) -> bool:
+    """With the noise of a private job, even a constant model can be within the margin of each single metric."""
+    falls = [-change.gain for change in changes]
+    if len(falls) == 1 or min(falls) < COLLAPSE_OF_ALL or max(falls) < COLLAPSE_OF_ONE:
+        return False
+    return any(-change.gain > widening * change.margin / DEVIATIONS for change in changes)
 
 
 def _choose_metrics(job: Job, known: set[str]) -> list[str]:

@@ -5,6 +5,7 @@ import os
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager
 from dataclasses import dataclass, replace
+from http import HTTPStatus
 
 from agent.drivers.mesh.unreachable_reason import NotConnected
 from agent.drivers.system.clock import wall_s
@@ -167,8 +168,8 @@ class RequestRecorder:
             by_model.succeeded(outcome.took_s, wall_s(), outcome.ran)
         else:
             by_model.failed(outcome.ending, outcome.took_s, wall_s())
-            if self._blame is not None and outcome.status == CLIENT_ERROR and not outcome.is_complete:
-                self._blame.note_unfit(model.key)
+            if not outcome.is_complete and model.key in self._state.version_counts:
+                self._count_refusal(model.key, outcome.status)
         self._log.answered(
             request_id,
             f"{model.name}:{model.version}",
@@ -177,6 +178,13 @@ class RequestRecorder:
             outcome.first_s if outcome.has_begun and outcome.status < SERVER_ERROR else outcome.took_s,
             "" if outcome.ending is Ending.STOPPED else outcome.error,
         )
+
+    def _count_refusal(self, key: bytes, status: int) -> None:
+        """Count a request that has reached no worker: a new version or a new setting may be why."""
+        if status == CLIENT_ERROR and self._blame is not None:
+            self._blame.note_unfit(key)
+        elif status == HTTPStatus.REQUEST_ENTITY_TOO_LARGE and key not in self._state.router.view.previous_keys:
+            self._state.version_counts[key].invalid += 1
 
     def run(self, request: InferenceRequest) -> Measurement:
         """Count a run in this site's workers for or against the model version, and its tokens."""

@@ -134,3 +134,12 @@ def test_a_rollout_goes_on_after_an_outage_of_both_versions():
         rollout.step(Rollout("1", observe_s=5), {}, LocalVersion("ready", tried=counts), now)
         stages.append(rollout.state.stage)
     assert (stages[7], stages[11]) == (Stage.TRYING, Stage.ENDED)
+
+
+@pytest.mark.parametrize(("model", "invalid"), [(OLD, 1), (NEW, 0)])
+def test_a_request_that_is_too_large_counts_against_settings_but_not_against_a_version(model, invalid):
+    site = TryingSite()
+    with site.recorder.request("r", "till") as outcome:
+        outcome.model = model
+        outcome.status = 413
+    assert site.state.version_counts[model.key].invalid == invalid
