@@ -136,22 +136,20 @@ def compare(
     for change in changes:
         if change.gain > widening * change.margin:
             return ModelCheck(CheckResult.PASSED, f"{change.text} {when}")
+    if _has_collapsed(changes):
+        widening /= DEVIATIONS
     for change in changes:
         if -change.gain > widening * change.margin:
             return ModelCheck(CheckResult.FAILED, f"{change.text} {when}")
-    if _has_collapsed(changes, widening):
-        return ModelCheck(CheckResult.FAILED, f"{min(changes, key=lambda change: change.gain).text} {when}")
     if changes[0].is_precise:
         return ModelCheck(CheckResult.PASSED, f"{changes[0].text} {when}")
     return ModelCheck(CheckResult.NOT_MEASURED, f"{changes[0].text} {when}, on too few held-out rows to tell")
 
 
-def _has_collapsed(changes: list[_Change], widening: float) -> bool:
+def _has_collapsed(changes: list[_Change]) -> bool:
     """With the noise of a private job, even a constant model can be within the margin of each single metric."""
     falls = [-change.gain for change in changes]
-    if len(falls) == 1 or min(falls) < COLLAPSE_OF_ALL or max(falls) < COLLAPSE_OF_ONE:
-        return False
-    return any(-change.gain > widening * change.margin / DEVIATIONS for change in changes)
+    return len(falls) > 1 and min(falls) >= COLLAPSE_OF_ALL and max(falls) >= COLLAPSE_OF_ONE
 
 
 def _choose_metrics(job: Job, known: set[str]) -> list[str]:
