@@ -112,3 +112,24 @@ def test_noisy_counts_tell_code_that_always_fails_from_code_that_works():
 def test_code_that_always_fails_is_mostly_noticed_at_a_small_site():
     assert count_holds(90, working=0) >= 150
     assert count_holds(90, working=90) == 0
+
+
+def evaluate_noisily(rng, *, is_constant):
+    """Return the metrics of 200 rows, of which 70 have the second class."""
+    found = 0 if is_constant else 70
+    counts = MetricCounts(200, 0.0, 0.0, (130, 70), (200 - found, found), (130, found))
+    score = 0 if is_constant else (1 << 15) - 1
+    reply = noisy_evaluation(
+        with_histogram(counts, {2 << 15: 130, (3 << 15) + score: 70}), 200, metrics_noise(PRIVATE), rng
+    )
+    return combine_metrics([(1800, dict(reply.metrics), False)], metrics_from(reply.counts)).metrics
+
+
+def test_noise_hides_few_constant_models_and_spoils_no_good_one():
+    rng = Random(0)
+    holds = {True: 0, False: 0}
+    for is_constant in [True, False] * 200:
+        start = evaluate_noisily(rng, is_constant=False)
+        holds[is_constant] += compare(PRIVATE, start, evaluate_noisily(rng, is_constant=is_constant)).result == "failed"
+    assert holds[True] >= 100
+    assert holds[False] == 0
