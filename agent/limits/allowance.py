@@ -5,13 +5,15 @@ No decision waits for a message. A site without requests sends none.
 
 from collections.abc import Mapping
 from dataclasses import dataclass, replace
+from datetime import tzinfo
 from random import Random
 from typing import Final
 
 from agent.foundation.state_machine_interface import NEVER
 from agent.limits.meter import Meter
-from agent.limits.terms import DAY_S, MINUTE_S, QUOTAS, find_period, find_start
+from agent.limits.terms import DAY_S, MINUTE_S, QUOTAS, find_end, find_period
 from agent.wire.limit_messages import RUN_BYTES, Count, Grant, Limit, LimitReport
+from agent.wire.usage_records import QUARTER_S
 
 
 @dataclass(frozen=True, slots=True)
@@ -60,8 +62,11 @@ class Refusal:
 class Allowance:
     """One application at one site. ``now`` is monotonic."""
 
-    def __init__(self, application: str, limits: Mapping[Limit, int], now: float, wall_s: float, rng: Random) -> None:
+    def __init__(
+        self, application: str, limits: Mapping[Limit, int], zone: tzinfo, now: float, wall_s: float, rng: Random
+    ) -> None:
         self.application = application
+        self.zone = zone
         self.pace = WIRED
         self.meters: dict[Limit, Meter] = {}
         self.granted_at = -NEVER
@@ -70,6 +75,7 @@ class Allowance:
         self._rng = rng
         self._share = 0.0
         self._scale = 1.0
+        self._places_scale = 1.0
         self._sites = 1
         self._advanced_at = now
         self._turns_at = now
@@ -91,11 +97,12 @@ class Allowance:
         self._urgent_left = float(URGENT_BURST)
         self._has_changed = False
         self._is_urgent = False
-        self.set_limits(limits, now)
+        self.set_limits(limits, zone, now)
 
-    def set_limits(self, limits: Mapping[Limit, int], now: float) -> None:
+    def set_limits(self, limits: Mapping[Limit, int], zone: tzinfo, now: float) -> None:
         """Apply these limits to what has been used already."""
         self.advance(now)
+        self.zone = zone
         self.meters = {limit: self.meters.get(limit) or Meter(limit, size) for limit, size in limits.items()}
         for limit, meter in self.meters.items():
             meter.size = limits[limit]
@@ -106,6 +113,7 @@ class Allowance:
         """Go on from the last report before a restart, so that a restart gives no new quota."""
         self._share = report.share
         self._scale = 1 / (report.share or 1.0)
+        self._places_scale = self._scale
         for count in report.counts:
             if count.limit in QUOTAS and count.limit in self.meters:
                 self.meters[count.limit].resume(count, self._scale)
@@ -124,10 +132,11 @@ class Allowance:
             if tokens is None and meter.counts_tokens:
                 continue
             if meter.is_quota and meter.used >= meter.size:
-                ends_at = find_start(meter.limit, meter.period + 1) - self.clock_offset_s
+                ends_at = find_end(meter.limit, meter.period, self.zone) - self.clock_offset_s
                 self._demand -= 1
                 return Refusal(meter.limit, meter.size, ends_at - now, is_used_up=True)
-            if meter.find_room(self._scale) < 1 or (not self._share and self._needs_first_grant(meter)):
+            scale = self._places_scale if meter.limit is Limit.REQUESTS_AT_ONCE else self._scale
+            if meter.find_room(scale) < 1 or (not self._share and self._needs_first_grant(meter)):
                 found = self._refuse(meter, now)
                 if refusal is None or found.retry_after_s > refusal.retry_after_s:
                     refusal = found
@@ -205,8 +214,8 @@ class Allowance:
     def _turn(self, now: float) -> None:
         wall_s = now + self.clock_offset_s
         for meter in self.meters.values():
-            meter.turn(find_period(meter.limit, wall_s))
-        self._turns_at = now + DAY_S - wall_s % DAY_S
+            meter.turn(find_period(meter.limit, wall_s, self.zone))
+        self._turns_at = now + QUARTER_S - wall_s % QUARTER_S
 
     # --- the coordinator -------------------------------------------------------------------------
     def hurry(self) -> None:
@@ -266,6 +275,7 @@ class Allowance:
         self._retry_s = FIRST_RETRY_S + 2 * (now - self._reported_at)
         self._share = grant.share
         self._scale = 1 / grant.share
+        self._places_scale = max(1.0, (1 - grant.idle_share) / grant.share)
         self._sites = grant.sites
         self._holds_end_at = now + report.lease_s
         self.clock_offset_s = grant.wall_s - now

@@ -6,6 +6,7 @@ is kept for billing.
 
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
+from datetime import tzinfo
 from typing import Final
 
 from agent.foundation.ids import SiteId
@@ -50,21 +51,26 @@ class Coordinator:
         self.sites_to_recount: set[SiteId] = set()
         """The driver clears both when it begins a recount."""
         self._limits: Mapping[str, Mapping[Limit, int]] = {}
-        self.own_quotas: set[tuple[str, Limit]] = set()
+        self.own_quotas: set[tuple[str, Limit, tzinfo]] = set()
+        self._zones: Mapping[str, tzinfo] = {}
         self._ledgers: dict[str, Ledger] = {}
         self._used_up: dict[str, set[tuple[Limit, int]]] = {}
         self._outdated: dict[SiteId, set[str]] = {}
 
-    def configure(self, limits: Mapping[str, Mapping[Limit, int]], own: Iterable[str]) -> None:
-        """Take the limits of all applications, and the names of those that this site coordinates."""
+    def configure(
+        self, limits: Mapping[str, Mapping[Limit, int]], zones: Mapping[str, tzinfo], own: Iterable[str]
+    ) -> None:
+        """Take the limits and time zones of all applications, and the names of those that this site coordinates."""
         self._limits = limits
+        self._zones = zones
         for application in tuple(self._ledgers):
             if application in limits:
                 self._ledgers[application].limits = limits[application]
+                self._ledgers[application].zone = zones[application]
             else:
                 del self._ledgers[application]
                 self._used_up.pop(application, None)
-        quotas = {(application, limit) for application in own for limit in limits[application] if limit in QUOTAS}
+        quotas = {(name, limit, zones[name]) for name in own for limit in limits[name] if limit in QUOTAS}
         self.needs_full_recount |= bool(quotas - self.own_quotas)
         self.own_quotas = quotas
 
@@ -90,12 +96,14 @@ class Coordinator:
             self._outdate(report.application, outdated - {site})
         return Grants(tuple(grants))
 
-    def take_recount(self, quotas: frozenset[Limit], usage: Iterable[StoredUsage], now: float, wall_s: float) -> None:
-        """Take the stored usage of some sites, in the period that ``quotas`` have at ``wall_s``."""
+    def take_recount(
+        self, quotas: frozenset[Limit], zone: tzinfo, usage: Iterable[StoredUsage], now: float, wall_s: float
+    ) -> None:
+        """Take the stored usage of some sites, in the period that ``quotas`` have at ``wall_s`` in ``zone``."""
         sums: dict[tuple[str, Limit, SiteId], int] = {}
         for stored in usage:
             for limit in quotas:
-                if (stored.application, limit) in self.own_quotas:
+                if (stored.application, limit, zone) in self.own_quotas:
                     key = (stored.application, limit, stored.site)
                     sums[key] = sums.get(key, 0) + (stored.tokens if limit in OF_TOKENS else stored.requests)
 
@@ -132,7 +140,7 @@ class Coordinator:
 
     def _open(self, application: str, now: float) -> Ledger:
         if application not in self._ledgers:
-            self._ledgers[application] = Ledger(self._limits[application], now)
+            self._ledgers[application] = Ledger(self._limits[application], self._zones[application], now)
         return self._ledgers[application]
 
     def _find_unwarned(self, application: str, wall_s: float) -> set[SiteId]:
@@ -143,7 +151,7 @@ class Coordinator:
         for limit in QUOTAS.intersection(ledger.limits):
             tally = ledger.find_tally(limit, wall_s)
             if tally.used >= ledger.limits[limit]:
-                quota = (limit, find_period(limit, wall_s))
+                quota = (limit, find_period(limit, wall_s, ledger.zone))
                 used_up.add(quota)
                 if quota not in self._used_up.get(application, ()):
                     sites.update(tally.rows, ledger.reporters, self.bystanders)

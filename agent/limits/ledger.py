@@ -4,6 +4,7 @@ import math
 from collections import Counter
 from collections.abc import Mapping
 from dataclasses import dataclass, field
+from datetime import tzinfo
 from typing import Final
 
 from agent.foundation.ids import SiteId
@@ -20,6 +21,10 @@ EQUAL_PART: Final = 0.25
 """This part is shared equally and the rest by demand, so that a quiet site has room for a burst."""
 DEBT_MINUTES_MAX: Final = 10
 """Use beyond a rate is paid back by waiting, but one huge request must not stop an application for hours."""
+IDLE_S: Final = 3.0
+"""A site that has run no request for so long leaves its share of the places to the others."""
+BUSY_SITES_MAX: Final = 16
+"""Only so many sites get the places of idle ones, because each of their reports looks at all of them."""
 SWEEP_EVERY_S: Final = 2.0
 """Only a sweep looks at all active sites, so the work for a report does not grow with the fleet."""
 
@@ -31,18 +36,25 @@ class _Reporter:
     totals: dict[Limit, int] = field(default_factory=dict)
     held: dict[Limit, int] = field(default_factory=dict)
     held_until: float = -NEVER
+    busy_until: float = -NEVER
     demand: float = 0.0
     demand_at: float = -NEVER
+
+    def is_busy(self, now: float) -> bool:
+        return bool(self.held) or now < self.busy_until
 
 
 class Ledger:
     """One application at its coordinator. It has at most one row for each member."""
 
-    def __init__(self, limits: Mapping[Limit, int], now: float) -> None:
+    def __init__(self, limits: Mapping[Limit, int], zone: tzinfo, now: float) -> None:
         self.limits = limits
+        self.zone = zone
         self.reporters: dict[SiteId, _Reporter] = {}
         self.active: dict[SiteId, _Reporter] = {}
         """The sites that have had requests lately, or still run some."""
+        self._busy: dict[SiteId, _Reporter] = {}
+        """Those of them that were not idle at the last sweep, or since."""
         self._tallies: dict[Limit, dict[int, Tally]] = {}
         self._buckets = dict.fromkeys(RATES, 0.0)
         self._held: Counter[Limit] = Counter()
@@ -53,7 +65,7 @@ class Ledger:
     def find_tally(self, limit: Limit, wall_s: float) -> Tally:
         """Return the tally of a quota's present period."""
         tallies = self._tallies.setdefault(limit, {})
-        period = find_period(limit, wall_s)
+        period = find_period(limit, wall_s, self.zone)
         if period not in tallies:
             if len(tallies) >= PERIODS_KEPT:
                 del tallies[next(iter(tallies))]
@@ -70,7 +82,7 @@ class Ledger:
             if limit in QUOTAS:
                 used = self.find_tally(limit, wall_s).used
             held = min(self._held[limit] - own.get(limit, 0), AMOUNT_MAX)
-            balances.append(Balance(limit, find_period(limit, wall_s), float(min(used, AMOUNT_MAX)), held))
+            balances.append(Balance(limit, find_period(limit, wall_s, self.zone), float(min(used, AMOUNT_MAX)), held))
         return tuple(balances)
 
     def take_report(self, site: SiteId, report: LimitReport, now: float, wall_s: float) -> Grant | None:
@@ -87,9 +99,11 @@ class Ledger:
         for count in report.counts:
             if count.limit in RATES and count.limit in self.limits:
                 self._fill_bucket(reporter, count, report.pending_s)
-            elif count.limit in QUOTAS and count.period == find_period(count.limit, wall_s):
+            elif count.limit in QUOTAS and count.period == find_period(count.limit, wall_s, self.zone):
                 self.find_tally(count.limit, wall_s).take_count(site, report.run, count, now - report.pending_s, now)
 
+        if report.demand or reporter.held:
+            reporter.busy_until = now + IDLE_S
         self._set_held(reporter, {count.limit: count.held for count in report.counts if count.held})
         reporter.held_until = now + report.lease_s
         if report.demand:
@@ -98,13 +112,15 @@ class Ledger:
             self._demand += report.demand
         if report.demand or reporter.held or report.wants_places:
             self.active[site] = reporter
+            self._busy[site] = reporter
 
         sites = len(self.active) + (site not in self.active)
         share = self._find_share(reporter, sites, now)
+        idle_share = self._find_idle_share(reporter, sites, now)
         if report.wants_places:
-            self._set_places_aside(reporter, share)
+            self._set_places_aside(reporter, share / max(share, 1 - idle_share))
         balances = self.list_balances(now, wall_s, without=site)
-        return Grant(report.application, report.run, report.number, wall_s, share, sites, balances)
+        return Grant(report.application, report.run, report.number, wall_s, share, sites, balances, idle_share)
 
     def _fill_bucket(self, reporter: _Reporter, count: Count, pending_s: float) -> None:
         amount: float = count.pending
@@ -122,6 +138,14 @@ class Ledger:
         # Each site counts one request more, so that the shares are equal if there are none.
         by_demand = (_decay(reporter.demand, now - reporter.demand_at) + 1) / (self._demand + sites)
         return min(1.0, EQUAL_PART / sites + (1 - EQUAL_PART) * by_demand)
+
+    def _find_idle_share(self, reporter: _Reporter, sites: int, now: float) -> float:
+        if Limit.REQUESTS_AT_ONCE not in self.limits or len(self._busy) > BUSY_SITES_MAX:
+            return 0.0
+        others = [other for other in self._busy.values() if other is not reporter and other.is_busy(now)]
+        if not others:
+            return 1.0  # exactly, so that rounding costs no place
+        return max(0.0, 1 - sum(self._find_share(busy, sites, now) for busy in (reporter, *others)))
 
     def _set_places_aside(self, reporter: _Reporter, share: float) -> None:
         """Hold the places that the site's meter will fill, so that no other site is offered the same ones."""
@@ -152,6 +176,7 @@ class Ledger:
                 self._set_held(reporter, {})
             if not reporter.held and now - reporter.demand_at >= ACTIVE_S:
                 del self.active[site]
+        self._busy = {site: reporter for site, reporter in self._busy.items() if reporter.is_busy(now)}
 
 
 def _decay(demand: float, passed_s: float) -> float:

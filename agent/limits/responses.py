@@ -1,31 +1,36 @@
 """Tells an application about its limits, with the headers and error codes that OpenAI's clients know."""
 
 import math
-from datetime import UTC, datetime
+from datetime import datetime
 
 from agent.limits.allowance import Allowance, Refusal
 from agent.limits.meter import Meter
-from agent.limits.terms import MINUTE_S, QUOTAS, find_start, format_limit
+from agent.limits.terms import MINUTE_S, QUOTAS, find_end, format_limit
 from agent.serving.error_responses import OverLimit, QuotaUsedUp
 from agent.wire.limit_messages import Limit
 
 
-def write_headers(allowance: Allowance, now: float) -> dict[str, str]:
-    """Return ``x-ratelimit-*`` for requests and for tokens, each of the rate or quota that has the least left."""
+def write_headers(allowance: Allowance, now: float, refusing: Meter | None = None) -> dict[str, str]:
+    """Return ``x-ratelimit-*`` for requests and for tokens, each of the rate or quota that has the least left.
+
+    The limit that is ``refusing`` the request has nothing left for this site, whatever other sites may still have.
+    """
     nearest: dict[str, Meter] = {}
     for meter in allowance.meters.values():
         unit = "tokens" if meter.counts_tokens else "requests"
         if meter.limit is not Limit.REQUESTS_AT_ONCE and (unit not in nearest or meter.left < nearest[unit].left):
             nearest[unit] = meter
+    if refusing is not None and refusing.limit is not Limit.REQUESTS_AT_ONCE:
+        nearest["tokens" if refusing.counts_tokens else "requests"] = refusing
 
     headers = {}
     for unit, meter in nearest.items():
         if meter.is_rate:
             reset_s = meter.used * MINUTE_S / meter.size
         else:
-            reset_s = find_start(meter.limit, meter.period + 1) - allowance.clock_offset_s - now
+            reset_s = find_end(meter.limit, meter.period, allowance.zone) - allowance.clock_offset_s - now
         headers[f"x-ratelimit-limit-{unit}"] = str(meter.size)
-        headers[f"x-ratelimit-remaining-{unit}"] = str(max(0, int(meter.left)))
+        headers[f"x-ratelimit-remaining-{unit}"] = "0" if meter is refusing else str(max(0, int(meter.left)))
         headers[f"x-ratelimit-reset-{unit}"] = f"{max(0, math.ceil(reset_s))}s"
     return headers
 
@@ -35,16 +40,16 @@ def make_error(allowance: Allowance, refusal: Refusal, now: float) -> OverLimit:
     who = f"application {allowance.application!r}"
     limit = format_limit(refusal.limit, refusal.size)
     wait_s = max(1, math.ceil(refusal.retry_after_s))
-    headers = write_headers(allowance, now) | {"Retry-After": str(wait_s)}
+    meter = allowance.meters[refusal.limit]
+    headers = write_headers(allowance, now, meter) | {"Retry-After": str(wait_s)}
     if refusal.is_used_up:
-        renewal = datetime.fromtimestamp(find_start(refusal.limit, allowance.meters[refusal.limit].period + 1), UTC)
+        renewal = datetime.fromtimestamp(find_end(meter.limit, meter.period, allowance.zone), allowance.zone)
         return QuotaUsedUp(
             f"{who} has used up its quota of {limit}",
-            mend=f"wait until {renewal:%Y-%m-%d %H:%M} UTC, or ask the operator to raise it",
+            mend=f"wait until {renewal:%Y-%m-%d %H:%M} {allowance.zone}, or ask the operator to raise it",
             headers=headers | {"x-should-retry": "false"},
         )
     what = f"{who} has reached its limit of {limit}"
-    meter = allowance.meters[refusal.limit]
-    if refusal.limit in QUOTAS or (meter.counts_tokens and meter.size - meter.used >= 1):
+    if refusal.limit in QUOTAS or meter.left >= 1 or (meter.counts_tokens and meter.size - meter.used >= 1):
         what = f"the rest of the {limit} of {who} is held for running requests or other sites"
     return OverLimit(what, mend=f"try again in {wait_s} s", headers=headers)

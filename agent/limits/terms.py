@@ -1,10 +1,13 @@
-"""What each limit counts, and over which time. Days and months are those of UTC."""
+"""What each limit counts, and over which time."""
 
-from datetime import UTC, datetime
+from datetime import UTC, datetime, time, timedelta, tzinfo
+from functools import lru_cache
 from typing import Any, Final
+from zoneinfo import ZoneInfo
 
 from agent.wire.documents.application import ApplicationEntry
 from agent.wire.limit_messages import Balance, Limit
+from agent.wire.usage_records import QUARTER_S
 
 MINUTE_S: Final = 60.0
 DAY_S: Final = 86_400
@@ -25,22 +28,42 @@ def read_limits(entry: ApplicationEntry) -> dict[Limit, int]:
     return {limit: getattr(entry, key) for limit, key in KEYS.items() if getattr(entry, key)}
 
 
-def find_period(limit: Limit, wall_s: float) -> int:
-    """Return the number of a quota's day or month; 0 for other limits."""
-    if limit in DAILY:
-        return int(wall_s // DAY_S)
+def read_zone(entry: ApplicationEntry) -> tzinfo:
+    """Return the time zone of the quotas. ``atoll apply`` has checked it; a site that lacks it must still serve."""
+    if entry.time_zone == "UTC":
+        return UTC
+    try:
+        return ZoneInfo(entry.time_zone)
+    except (KeyError, ValueError, OSError):
+        return UTC
+
+
+def find_period(limit: Limit, wall_s: float, zone: tzinfo) -> int:
+    """Return the number of the quarter of an hour with which a quota's day or month begins; 0 for other limits.
+
+    After a change of the time zone, the counts of the former day thus do not pass for those of the new one.
+    """
+    if limit not in QUOTAS:
+        return 0
+    return _find_first_quarter(limit, int(wall_s // QUARTER_S), zone)
+
+
+@lru_cache(maxsize=1024)  # each report asks several times; this holds all quotas of 256 zones
+def _find_first_quarter(limit: Limit, quarter: int, zone: tzinfo) -> int:
+    day = datetime.fromtimestamp(quarter * QUARTER_S, zone).date()
     if limit in MONTHLY:
-        date = datetime.fromtimestamp(wall_s, UTC)
-        return 12 * date.year + date.month - 1
-    return 0
+        day = day.replace(day=1)
+    return max(0, int(datetime.combine(day, time(), zone).timestamp() // QUARTER_S))
 
 
-def find_start(limit: Limit, period: int) -> float:
-    """Return the Unix time at which a quota's period begins."""
-    if limit in DAILY:
-        return float(period * DAY_S)
-    year, month = divmod(period, 12)
-    return datetime(year, month + 1, 1, tzinfo=UTC).timestamp()
+@lru_cache(maxsize=1024)  # for the headers of each response
+def find_end(limit: Limit, period: int, zone: tzinfo) -> float:
+    """Return the Unix time at which a quota's period ends."""
+    first = datetime.fromtimestamp(period * QUARTER_S, zone).date()
+    following = first + timedelta(1)
+    if limit in MONTHLY:
+        following = (first.replace(day=1) + timedelta(31)).replace(day=1)
+    return datetime.combine(following, time(), zone).timestamp()
 
 
 def format_limit(limit: Limit, size: int) -> str:
@@ -48,11 +71,11 @@ def format_limit(limit: Limit, size: int) -> str:
     return f"{size:,} {KEYS[limit].replace('_', ' ')}"
 
 
-def describe_balance(balance: Balance, size: int) -> dict[str, Any]:
+def describe_balance(balance: Balance, size: int, zone: tzinfo) -> dict[str, Any]:
     """Return the JSON that operators and applications get for one limit."""
     resets_at = None
     if balance.limit in QUOTAS:
-        resets_at = int(find_start(balance.limit, balance.period + 1))
+        resets_at = int(find_end(balance.limit, balance.period, zone))
     remaining = max(0, int(size - balance.used - balance.held))
     used = round(balance.used)
     return {"limit": size, "used": used, "held": balance.held, "remaining": remaining, "resets_at": resets_at}

@@ -7,6 +7,7 @@ what the reachable sites have billed.
 import heapq
 from collections import Counter
 from collections.abc import Callable, Iterable, Mapping
+from datetime import UTC
 from functools import partial
 from itertools import count
 from random import Random
@@ -112,7 +113,7 @@ class LimitsWorld:
         self.limits = limits
         for site in self.sites:
             for application, allowance in site.allowances.items():
-                allowance.set_limits(limits[application], self.now)
+                allowance.set_limits(limits[application], UTC, self.now)
                 self._hurry(site, application)
         self._notice()
 
@@ -147,7 +148,7 @@ class LimitsWorld:
 
     def _configure(self, site: SimulatedSite) -> None:
         own = [name for name, coordinator in self._coordinators[site.noticed_side].items() if coordinator is site]
-        site.coordinator.configure(self.limits, own)
+        site.coordinator.configure(self.limits, dict.fromkeys(self.limits, UTC), own)
         self._follow_coordinator(site)
 
     def _read_clock(self, site: SimulatedSite) -> float:
@@ -155,7 +156,9 @@ class LimitsWorld:
 
     def _open(self, site: SimulatedSite, application: str) -> Allowance:
         if application not in site.allowances:
-            allowance = Allowance(application, self.limits[application], self.now, self._read_clock(site), self.rng)
+            allowance = Allowance(
+                application, self.limits[application], UTC, self.now, self._read_clock(site), self.rng
+            )
             allowance.pace = site.pace
             site.allowances[application] = allowance
         return site.allowances[application]
@@ -229,9 +232,9 @@ class LimitsWorld:
     def _recount(self, site: SimulatedSite, asked: list[SimulatedSite]) -> None:
         wall_s = self._read_clock(site)
         for quotas in (DAILY, MONTHLY):
-            if not any(limit in quotas for _, limit in site.coordinator.own_quotas):
+            if not any(limit in quotas for _, limit, _ in site.coordinator.own_quotas):
                 continue
-            period_of = partial(find_period, min(quotas))
+            period_of = partial(find_period, min(quotas), zone=UTC)
             stored = [
                 StoredUsage(application, other.id, *figures)
                 for other in asked
@@ -239,7 +242,7 @@ class LimitsWorld:
                 for (application, day), figures in other.billed.items()
                 if period_of(day * DAY_S) == period_of(wall_s)
             ]
-            site.coordinator.take_recount(quotas, stored, self.now, wall_s)
+            site.coordinator.take_recount(quotas, UTC, stored, self.now, wall_s)
         self._follow_coordinator(site)
         missing = [other for other in asked if other.side != site.side]
         if missing:

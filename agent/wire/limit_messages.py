@@ -29,7 +29,7 @@ class Limit(IntEnum):
 Run = Annotated[bytes, Length(RUN_BYTES)]
 Share = Annotated[float, Range(0.0, 1.0)]
 Seconds = Annotated[float, Range(0.0, 8e9)]
-Period = Annotated[int, Range(0, 100_000)]
+Period = Annotated[int, Range(0, 10_000_000)]
 
 
 @dataclass(frozen=True, slots=True)
@@ -38,7 +38,7 @@ class Count:
 
     limit: Limit
     period: Period
-    """The number of a quota's day or month; else 0."""
+    """The start of a quota's day or month, in quarters of an hour of Unix time; else 0."""
     total: Counter
     """Used in this run and period. It only grows, so a repeated report counts once."""
     pending: Counter
@@ -99,6 +99,8 @@ class Grant:
     sites: Counter
     """How many sites the application uses now."""
     balances: Balances
+    idle_share: Share = 0.0
+    """The sum of the shares of other sites that need no places for requests at once now; 1 if none does."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -103,6 +103,30 @@ def test_the_places_of_a_lost_site_become_free_but_not_those_of_a_long_request()
     assert send(world, world.sites[2:3], 1, 40, takes_s=1000) == 2
 
 
+def send_wave(world, sites, requests):
+    admitted = sum(burst(world, site, requests, takes_s=4) for site in sites)
+    world.run(4.5)
+    return admitted
+
+
+@pytest.mark.parametrize("former_sites", [1, 30])
+def test_all_places_follow_an_application_to_another_site(former_sites):
+    world = make_world(40, requests_at_once=9)
+    for _ in range(5):
+        send_wave(world, world.sites[:former_sites], 9)
+    waves = [send_wave(world, world.sites[-1:], 9) for _ in range(6)]
+    assert waves == [9] * 6
+
+
+def test_sites_whose_bursts_come_together_do_not_each_take_all_places():
+    world = make_world(requests_at_once=9)
+    waves = []
+    for _ in range(6):
+        waves.append(send_wave(world, world.sites[1:], 9))
+        world.run(40)
+    assert max(waves[1:]) <= 9 + 3  # each site may admit one too many
+
+
 def test_a_burst_of_long_answers_stays_within_the_tokens():
     world = make_world(tokens_per_day=10_000)
     ask = partial(world.ask, world.sites[1], APP, tokens=500, held=1000, takes_s=30)

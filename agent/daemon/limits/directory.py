@@ -5,7 +5,7 @@ from collections.abc import Iterable, Iterator
 from agent.foundation.ids import SiteId
 from agent.limits.coordinator import FEW_SITES, Coordinator
 from agent.limits.coordinator_choice import Candidate, CoordinatorChoice
-from agent.limits.terms import read_limits
+from agent.limits.terms import read_limits, read_zone
 from agent.membership.member import REACHABLE
 from agent.site.application_entries import list_entries
 from agent.site.site import Site
@@ -59,7 +59,9 @@ class Directory:
         self.coordinators = {name: self._choices[entry.residency].choose(name) for name, entry in self.entries.items()}
 
         limits = {name: read_limits(entry) for name, entry in self.entries.items()}
-        self._coordinator.configure(limits, [name for name, other in self.coordinators.items() if other == site.me])
+        zones = {name: read_zone(entry) for name, entry in self.entries.items()}
+        own = [name for name, other in self.coordinators.items() if other == site.me]
+        self._coordinator.configure(limits, zones, own)
         self._coordinator.bystanders = ()
         if len(candidates) <= FEW_SITES:
             metered = {member.site for member in site.swim.members().values() if member.record.is_metered}

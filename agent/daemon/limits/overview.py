@@ -20,7 +20,7 @@ from agent.drivers.system.clock import monotonic_s, wall_s
 from agent.foundation.errors import AtollError, NotFound
 from agent.foundation.ids import SiteId
 from agent.limits.coordinator import Coordinator
-from agent.limits.terms import KEYS, QUOTAS, describe_balance, format_limit, read_limits
+from agent.limits.terms import KEYS, QUOTAS, describe_balance, format_limit, read_limits, read_zone
 from agent.wire.documents.application import ApplicationEntry
 from agent.wire.limit_messages import BalancesWanted, Statement, Statements
 from agent.wire.mesh_calls import Call, Reply
@@ -87,9 +87,10 @@ class Overview:
             if entry.name not in statements:
                 continue
             sizes = read_limits(entry)
+            zone = read_zone(entry)
             for balance in statements[entry.name].balances:
                 if balance.limit in sizes:
-                    row["limits"][KEYS[balance.limit]] = describe_balance(balance, sizes[balance.limit])
+                    row["limits"][KEYS[balance.limit]] = describe_balance(balance, sizes[balance.limit], zone)
             row["problem"] = ""
             if not statements[entry.name].is_recounted:
                 row["problem"] = f"it may have used more: {name} has not read the stored usage of every site"

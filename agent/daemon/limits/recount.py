@@ -3,6 +3,7 @@
 import asyncio
 import logging
 from dataclasses import replace
+from datetime import tzinfo
 from typing import Final
 
 from agent.daemon.api.derived import answering
@@ -76,12 +77,13 @@ class Recount:
     async def _recount(self, sites: dict[SiteId, str]) -> None:
         usage = replace(self._usage, list_sites=lambda: sites)
         failed: set[str] = set()
+        periods: dict[tuple[frozenset[Limit], tzinfo], set[str]] = {}
+        for application, limit, zone in self._coordinator.own_quotas:
+            periods.setdefault((DAILY if limit in DAILY else MONTHLY, zone), set()).add(application)
         self._is_running = True
         try:
-            for quotas in (DAILY, MONTHLY):
-                applications = {name for name, limit in self._coordinator.own_quotas if limit in quotas}
-                if applications:
-                    failed |= await self._read_all(usage, quotas, applications)
+            for (quotas, zone), applications in periods.items():
+                failed |= await self._read_all(usage, quotas, zone, applications)
         except AtollError as error:
             _log.warning("the quotas cannot be recounted now: %s", error)
             failed = set(sites.values())
@@ -92,28 +94,30 @@ class Recount:
                 pause_s = min(RETRY_S_MAX, 2 * pause_s or RETRY_S)
                 self._missing[name] = (monotonic_s() + pause_s, pause_s)
 
-    async def _read_all(self, usage: FleetUsage, quotas: frozenset[Limit], applications: set[str]) -> set[str]:
+    async def _read_all(
+        self, usage: FleetUsage, quotas: frozenset[Limit], zone: tzinfo, applications: set[str]
+    ) -> set[str]:
         try:
-            return await self._read(usage, quotas, "")
+            return await self._read(usage, quotas, zone, "")
         except TooLarge:
             failed: set[str] = set()
             for application in applications:
-                failed |= await self._read(usage, quotas, application)
+                failed |= await self._read(usage, quotas, zone, application)
             return failed
 
-    async def _read(self, usage: FleetUsage, quotas: frozenset[Limit], application: str) -> set[str]:
+    async def _read(self, usage: FleetUsage, quotas: frozenset[Limit], zone: tzinfo, application: str) -> set[str]:
         """Return the names of the sites that should be asked again."""
         begun_s = wall_s()
         since = "today" if quotas == DAILY else ""
-        query = read_query({"since": since, "by": "application,site_id", "application": application}, begun_s)
+        parameters = {"since": since, "time_zone": str(zone), "by": "application,site_id", "application": application}
         with answering(OPERATOR):
-            report = await usage.report(query)
+            report = await usage.report(read_query(parameters, begun_s))
         stored = []
         for row in report["rows"]:
             if row["outcome"] in BILLED:
                 tokens = row["prompt_tokens"] + row["answer_tokens"]
                 stored.append(StoredUsage(row["application"], _read_id(row["site_id"]), row["requests"], tokens))
-        self._coordinator.take_recount(quotas, stored, monotonic_s(), begun_s)
+        self._coordinator.take_recount(quotas, zone, stored, monotonic_s(), begun_s)
         self._exchange.warn_outdated()
 
         reasons = {name: group["reason"] for group in report["unanswered"] for name in group["sites"]}

@@ -12,7 +12,7 @@ from agent.foundation.errors import Busy, Unreachable
 from agent.foundation.state_machine_interface import NEVER
 from agent.limits.allowance import METERED, WIRED, Allowance
 from agent.limits.responses import make_error, write_headers
-from agent.limits.terms import KEYS, describe_balance, read_limits
+from agent.limits.terms import KEYS, describe_balance, read_limits, read_zone
 from agent.routing.text_length import TOKEN_BYTES, TextOutline
 from agent.serving.language.text_request import CHOICES_MAX
 from agent.wire.documents.application import ApplicationEntry
@@ -88,7 +88,7 @@ class ApplicationLimits:
                 del self._allowances[name]
                 self._waiting.discard(allowance)
             elif self.entries[name] != former[name]:
-                allowance.set_limits(read_limits(self.entries[name]), monotonic_s())
+                allowance.set_limits(read_limits(self.entries[name]), read_zone(self.entries[name]), monotonic_s())
                 self._hurry(allowance)
 
     def admit(self, application: str, model: KnownModel) -> Permit:
@@ -136,7 +136,7 @@ class ApplicationLimits:
         limits = {}
         for limit, meter in allowance.meters.items():
             balance = Balance(limit, meter.period, meter.used, meter.held + meter.held_elsewhere)
-            limits[KEYS[limit]] = describe_balance(balance, meter.size)
+            limits[KEYS[limit]] = describe_balance(balance, meter.size, allowance.zone)
         return {"application": application, "is_current": allowance.granted_at >= asked_at, "limits": limits}
 
     def receive(self, message: Grants | ReportsWanted | LimitsResumed) -> None:
@@ -173,7 +173,8 @@ class ApplicationLimits:
     def _open(self, application: str) -> Allowance:
         if application not in self._allowances:
             limits = read_limits(self.entries[application])
-            self._allowances[application] = Allowance(application, limits, monotonic_s(), wall_s(), self._rng)
+            zone = read_zone(self.entries[application])
+            self._allowances[application] = Allowance(application, limits, zone, monotonic_s(), wall_s(), self._rng)
             self._allowances[application].pace = self._pace
         return self._allowances[application]
 

@@ -3,6 +3,7 @@
 import re
 from dataclasses import dataclass
 from typing import Annotated, Final, Literal
+from zoneinfo import available_timezones
 
 from agent.foundation.toml_reading import Between, Each, LengthLimit, Matches
 from agent.foundation.valid_name_patterns import NAME
@@ -56,6 +57,8 @@ class ApplicationEntry(Body):
 
     is_active: bool = True
     """False ends all tokens of this name, so that none is left without its terms; documents are never deleted."""
+    time_zone: Name = "UTC"
+    """In which the days and months of its quotas begin."""
 
     @property
     def has_limits(self) -> bool:
@@ -99,6 +102,12 @@ def _not_empty(value: object) -> str | None:
     return None if value else "is empty, which could mean none or all; leave it out to allow all"
 
 
+def _is_shared_zone(name: str) -> str | None:
+    if name == "UTC" or name in available_timezones() - {"localtime"}:  # that one differs from site to site
+        return None
+    return 'names no time zone; write one like "Europe/Berlin"'
+
+
 IS_APPLICATION: Final = Matches(
     re.compile(f"(?!(?:local|others|page)$){NAME.pattern}"),
     "it must be lower-case letters, digits and . _ - (at most 64), and not local, others or page",
@@ -122,6 +131,7 @@ class ApplicationTable:
     tokens_per_day: _Limit = 0
     requests_per_month: _Limit = 0
     tokens_per_month: _Limit = 0
+    time_zone: Annotated[str, _is_shared_zone] = "UTC"
     first_token_ms: _Target = 0.0
     answer_ms: _Target = 0.0
     target_share: Annotated[float, Between(0.01, 1.0)] = TARGET_SHARE

@@ -146,7 +146,7 @@ def test_a_quota_counts_what_was_billed_before_it_was_set_and_ends_without_retri
     hub, north, south = fleet.sites
     for site in fleet.sites:
         fleet.connect(site, "late").chat.completions.create(**CHAT)
-    fleet.apply(late=f"tokens_per_month = {4 * CHAT_TOKENS}")
+    fleet.apply(late=f'tokens_per_month = {4 * CHAT_TOKENS}\ntime_zone = "Australia/Sydney"')
     fleet.wait_for_limit(north, "late", "tokens_per_month", used=3 * CHAT_TOKENS)
     assert list(fleet.connect(north, "late").chat.completions.create(**CHAT, stream=True))
     fleet.wait_for_limit(south, "late", "tokens_per_month", used=4 * CHAT_TOKENS)

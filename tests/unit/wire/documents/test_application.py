@@ -23,7 +23,9 @@ target_share = 0.99
 """
 
 
-@pytest.mark.parametrize("text", [ENTRY, "[application.voice]\n"])
+@pytest.mark.parametrize(
+    "text", [ENTRY, '[application.voice]\ntime_zone = "Asia/Kathmandu"\n', "[application.voice]\n"]
+)
 def test_an_entry_is_exported_as_it_was_written(text):
     (entry,) = read(text, "file").values()
     assert write(BODIES.unpack(BODIES.pack(entry))) == text
@@ -39,3 +41,9 @@ def test_an_ambiguous_or_wrong_value_is_refused(line):
 def test_a_reserved_name_is_refused(name):
     with pytest.raises(ConfigError, match="not local, others or page"):
         read(f"[application.{name}]", "file")
+
+
+@pytest.mark.parametrize("zone", ["", "Berlin", "Europe", "localtime", "+02:00"])
+def test_a_time_zone_must_mean_the_same_at_every_site(zone):
+    with pytest.raises(ConfigError, match="names no time zone"):
+        read(f'[application.voice]\ntime_zone = "{zone}"', "file")
