@@ -41,6 +41,8 @@ class Recipient:
     jurisdiction: str = ""
     """For another site, the one in its certificate; empty if the place is unknown."""
     groups: tuple[Group, ...] = ()
+    site: bytes = b""
+    """The id of that site, if it is known."""
 
     def may_get(self, origins: Iterable[Origin], detail: Detail = "figures") -> bool:
         """Whether this recipient may get something that derives from all of ``origins``."""

@@ -64,6 +64,13 @@ class Ledger:
     """Each must allow a place."""
     has_floor: bool = False
     """No other site may get it."""
+    jurisdiction: Name = ""
+    """Where the site was."""
+
+    @property
+    def home(self) -> tuple[Site, Name]:
+        """The site has seen the requests, so it may get the ledger back, whatever the labels say, until it moves."""
+        return self.site, self.jurisdiction
 
     @property
     def origins(self) -> list[Origin]:
@@ -111,6 +118,8 @@ class LedgersWanted:
     query: Parameters
     after: bytes = b""
     """The last id of the previous page."""
+    reported_in: Annotated[tuple[Name, ...], AtMost(LEDGERS_MAX)] = ()
+    """Leave out the ledgers that one of these jurisdictions may get."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -119,8 +128,8 @@ class LedgerList:
 
     heads: Annotated[tuple[LedgerHead, ...], AtMost(LEDGERS_MAX)]
     has_more: bool = False
-    withheld: tuple[Name, ...] = ()
-    """Sites with further ledgers, which the asker may not get."""
+    withheld: tuple[tuple[Site, Name], ...] = ()
+    """The homes of further ledgers, which the asker may not get."""
     problem: str = ""
     """Why the site may lack some of its own usage."""
 

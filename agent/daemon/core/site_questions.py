@@ -233,7 +233,9 @@ class SiteQuestions:
 def recipient_at(site: Site, other: SiteId) -> Recipient:
     """Return another site as a recipient, in the jurisdiction that its certificate names."""
     identity = site.identities.get(other)
-    return ANYONE if identity is None else Recipient("elsewhere", identity.claims.jurisdiction, site.identities.groups)
+    if identity is None:
+        return ANYONE
+    return Recipient("elsewhere", identity.claims.jurisdiction, site.identities.groups, other)
 
 
 def _too_old(name: str) -> TooOld:

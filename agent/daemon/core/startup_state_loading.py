@@ -50,6 +50,10 @@ from agent.wire.messagepack_codec import unpack
 
 Row = dict[str, Any]
 T = TypeVar("T")
+USAGE_EPOCH = "usage_epoch"
+"""The last boot epoch of a release that keeps usage."""
+USAGE_SINCE = "usage_since"
+"""The Unix time at which such a release has last followed an older one."""
 BOOT_EPOCH = "boot_epoch"
 JOIN_SEEDS = "token_seeds"
 RESTORED = "restored"
@@ -77,8 +81,17 @@ async def raise_boot_epoch(store: Store, me: SiteId, *, has_joined_again: bool =
         writes.append(Delete("meta", (FINDING,)))
     if store.findings or (has_joined_again and not last):
         writes.append(lost_at(wall_s()))
+    writes += await _note_usage_epoch(store, last + jump)
     await store.commit(writes)
     return last + jump
+
+
+async def _note_usage_epoch(store: Store, epoch: int) -> list[Write]:
+    """An older release raises only the boot epoch, which shows that it has run."""
+    writes: list[Write] = [Put("meta", {"key": USAGE_EPOCH, "value": epoch})]
+    if await read_meta(store, USAGE_EPOCH) != await read_meta(store, BOOT_EPOCH):
+        writes.append(Put("meta", {"key": USAGE_SINCE, "value": int(wall_s())}))
+    return writes
 
 
 async def mark_restored(store: Store, me: SiteId, made_at: float) -> None:
@@ -103,6 +116,7 @@ async def mark_restored(store: Store, me: SiteId, made_at: float) -> None:
             Put("meta", {"key": VOTING_BARRED_KEY, "value": barred}),
             Put("meta", {"key": LOSS_KEY, "value": epoch}),
             lost_at(wall_s()),
+            *await _note_usage_epoch(store, epoch),
             *(Delete("tokens", (one,)) for one in tokens),
         ]
     )

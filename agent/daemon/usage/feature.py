@@ -16,6 +16,8 @@ from agent.daemon.api.roles import PageRoute, View
 from agent.daemon.core.feature_interface import Core, Feature
 from agent.daemon.core.holdings import Change, Found
 from agent.daemon.core.site_names import name_of
+from agent.daemon.core.startup_state_loading import USAGE_SINCE
+from agent.daemon.core.store_queries import read_meta
 from agent.daemon.models.serving_supervisor import GatewayProcess
 from agent.daemon.usage.copies import UsageCopies
 from agent.daemon.usage.fleet_report import FleetUsage
@@ -46,9 +48,11 @@ class UsageFeature(Feature):
 
 def wire_usage(core: Core, inference: GatewayProcess) -> UsageFeature:
     """Store the gateway's counts, copy them to other sites, and report them."""
-    usage = SiteUsage(core.settings.usage_path)
+    usage = SiteUsage(core.settings.usage_path, lambda: core.site.identities.groups)
     copies = UsageCopies(core.site, core.mesh, usage, core.settings.state_dir)
-    fleet = FleetUsage(core.questions, partial(_list_sites, core), partial(list_entries, core.site))
+    fleet = FleetUsage(
+        core.questions, partial(_list_sites, core), partial(list_entries, core.site), partial(_find_place, core)
+    )
     gateway = GatewayUsage(core, usage, fleet, inference.post)
     inference.on_usage = gateway.receive
 
@@ -57,6 +61,7 @@ def wire_usage(core: Core, inference: GatewayProcess) -> UsageFeature:
 
     async def list_ledgers(arguments: Mapping[str, Any], _by: str) -> Packed:
         await gateway.collect()
+        usage.counted_since = float(await read_meta(core.store, USAGE_SINCE) or 0)
         return await usage.list_ledgers(arguments)
 
     async def hand_over(_site: SiteId, change: Change) -> Found:
@@ -95,3 +100,8 @@ def _list_sites(core: Core) -> dict[SiteId, str]:
     for identity, _ in core.away():
         names.setdefault(identity.site, identity.claims.name)
     return names
+
+
+def _find_place(core: Core, other: SiteId) -> str:
+    identity = core.site.identity if other == core.site.me else core.site.identities.get(other)
+    return "" if identity is None else identity.claims.jurisdiction

@@ -2,6 +2,8 @@
 
 All sites first list the ledgers that they have. The site with the latest copy of a ledger then adds it up. So each
 ledger counts once, whether its own site is there, restored from a backup, or lost.
+
+If no site may get all ledgers, the report is made in parts. A ledger belongs to the first part whose site may get it.
 """
 
 import asyncio
@@ -14,7 +16,7 @@ from agent.daemon.api.json_bodies import Json
 from agent.daemon.api.many_sites import ask_fleet
 from agent.daemon.core.site_questions import SiteQuestions
 from agent.daemon.usage.site_usage import pack_json, unpack_json
-from agent.foundation.errors import Malformed, Unreachable, Withheld
+from agent.foundation.errors import Malformed, Unreachable, UsageError, Withheld
 from agent.foundation.fleet_answers import FleetAnswers
 from agent.foundation.ids import SiteId
 from agent.serving.error_responses import TooLarge
@@ -41,27 +43,37 @@ class FleetUsage:
     list_sites: Callable[[], Mapping[SiteId, str]]
     """Returns the present names of all sites that are not retired, also of those that are off; this site is first."""
     list_entries: Callable[[], Mapping[str, ApplicationEntry]]
+    find_place: Callable[[SiteId], str]
+    """Returns the jurisdiction of a site."""
 
     async def report(self, query: UsageQuery) -> Json:
         """Return what the present recipient may get; docs/operate/usage.md explains the keys.
 
         Raises:
             TooLarge: the report has too many rows.
+            UsageError: ``withheld_from`` names an unknown site.
         """
         sites = self.list_sites()
+        if unknown := set(query.withheld_from).difference(sites.values()):
+            raise UsageError(f"no site is called {min(unknown)!r:.80}", mend="atoll members lists them")
+        earlier = {(site, self.find_place(site)) for site, name in sites.items() if name in query.withheld_from}
+        asked = replace(query, withheld_from=())  # many names would not fit into a question
+        wanted = LedgersWanted(tuple(asked.spell().items()), reported_in=tuple({place for _, place in earlier}))
         lists = await ask_fleet(
-            sites.values(), lambda name: self._list_ledgers(name, query), wait_s=STEP_S_MAX, sites_max=None
+            sites.values(), lambda name: self._list_ledgers(name, wanted), wait_s=STEP_S_MAX, sites_max=None
         )
-        sums, counted = await self._sum_ledgers(query, lists, sites)
+        _drop_reported(lists.answers, query.withheld_from, earlier)
+        sums, counted = await self._sum_ledgers(asked, lists, sites)
         problems = {name: listed.problem for name, listed in lists.answers.items() if listed.problem}
         copied_until: dict[str, int] = {}
         for head in counted:
             if sites.get(head.ledger.site) not in lists.answers:
                 name = sites.get(head.ledger.site, head.ledger.site_name)
                 copied_until[name] = max(head.changed_at, copied_until.get(name, 0))
-        for listed in lists.answers.values():
-            for name in listed.withheld:
-                lists.failures.setdefault(name, Withheld(f"some usage is {WITHHELD}"))
+        if withholding := _list_withholding(lists.answers, sites):
+            reported = ",".join((*query.withheld_from, next(iter(sites.values()))))
+            advice = f"for the rest, repeat this report at {withholding[0]} with --withheld-from {reported}"
+            lists.failures.update(dict.fromkeys(withholding, Withheld(f"some usage is {WITHHELD}; {advice}")))
         unanswered = lists.list_unanswered()
         return {
             **query.spell(),
@@ -74,10 +86,9 @@ class FleetUsage:
             "targets": await asyncio.to_thread(list_targets, query, sums, self.list_entries()),
         }
 
-    async def _list_ledgers(self, name: str, query: UsageQuery) -> LedgerList:
-        wanted = LedgersWanted(tuple(query.spell().items()))
+    async def _list_ledgers(self, name: str, wanted: LedgersWanted) -> LedgerList:
         heads: list[LedgerHead] = []
-        withheld: set[str] = set()
+        withheld: set[tuple[SiteId, str]] = set()
         for _ in range(LIST_PAGES_MAX):
             answer = await self.questions.ask(name, USAGE_LEDGERS, pack_json(wanted))
             page = unpack_json(LedgerList, answer)
@@ -129,6 +140,22 @@ class FleetUsage:
             if page.next is not None:
                 waiting.append(replace(wanted, after=page.next))
         return sums
+
+
+def _drop_reported(lists: dict[str, LedgerList], names: tuple[str, ...], homes: set[tuple[SiteId, str]]) -> None:
+    """Leave out what the sites of earlier parts have got regardless of labels: what they store, or have counted."""
+    stored = {head.ledger.id for name in names if name in lists for head in lists[name].heads}
+    for name, listed in lists.items():
+        heads = tuple(head for head in listed.heads if head.ledger.id not in stored and head.ledger.home not in homes)
+        withheld = tuple(home for home in listed.withheld if name not in names and home not in homes)
+        lists[name] = replace(listed, heads=heads, withheld=withheld)
+
+
+def _list_withholding(lists: Mapping[str, LedgerList], sites: Mapping[SiteId, str]) -> list[str]:
+    """Return where the withheld usage can be read: at its own site if that has it, or else at those with copies."""
+    at_home = {home for name, listed in lists.items() for home in listed.withheld if sites.get(home[0]) == name}
+    keepers = {name for name, listed in lists.items() if not at_home.issuperset(listed.withheld)}
+    return sorted(keepers | {sites[site] for site, _ in at_home})
 
 
 def _choose_copies(

@@ -82,6 +82,7 @@ class GatewayUsage:
             start=start // LEDGER_S * LEDGER_S,
             labels=tuple(sorted(residencies)),
             has_floor=labels is None or any(origin.has_floor for origin in origins),
+            jurisdiction=site.identity.claims.jurisdiction,
         )
 
     async def collect(self) -> None:

@@ -6,6 +6,7 @@ import logging
 from collections.abc import Callable, Iterator, Mapping
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
+from datetime import datetime
 from pathlib import Path
 from typing import Any, Final, TypeVar
 
@@ -21,6 +22,7 @@ from agent.serving.usage.sums import add_figures
 from agent.training.origin_policy import WITHHELD, Recipient
 from agent.wire.messagepack_codec import pack, unpack
 from agent.wire.question_types import Packed
+from agent.wire.residency_matching import Group
 from agent.wire.usage_records import LEDGERS_MAX, Figures, Ledger, LedgerList, LedgersWanted, RowKey, SumsWanted
 
 T = TypeVar("T")
@@ -51,7 +53,8 @@ def unpack_json(kind: type[T], given: Mapping[str, Any]) -> T:
 class SiteUsage:
     """The site's store of usage. One thread uses it, in the order of the calls."""
 
-    def __init__(self, path: Path) -> None:
+    def __init__(self, path: Path, list_groups: Callable[[], tuple[Group, ...]] = tuple) -> None:
+        self._list_groups = list_groups
         self._path = path
         self._store = UsageStore(path)
         self._thread = ThreadPoolExecutor(1, "usage")
@@ -60,6 +63,8 @@ class SiteUsage:
         self._has_unwritten = asyncio.Event()
         self._fault = ""
         self._dropped = 0
+        self.counted_since = 0.0
+        """When the site was last upgraded from a release that keeps no usage, in Unix time."""
         self.has_file = path.exists()
         """A site without usage starts no thread for it."""
 
@@ -142,6 +147,7 @@ class SiteUsage:
         wanted = unpack_json(LedgersWanted, arguments)
         query = read_query(dict(wanted.query), wall_s())
         recipient = RECIPIENT.get()
+        earlier = [Recipient("elsewhere", place, self._list_groups()) for place in wanted.reported_in]
         await self.write()
 
         def read(store: UsageStore) -> Packed:
@@ -151,11 +157,18 @@ class SiteUsage:
                 ledger = head.ledger
                 if ledger.id <= wanted.after or not query.overlaps(ledger):
                     continue
+                if any(_may_get(other, ledger) for other in earlier):
+                    continue
                 if _may_get(recipient, ledger):
                     told.append(head)
                 elif store.has_rows(ledger.id, query):  # asking by day would tell when there were requests
-                    withheld.add(ledger.site_name)
+                    withheld.add(ledger.home)
             problem = self._describe_loss()
+            if not problem and query.start < self.counted_since:
+                upgraded = datetime.fromtimestamp(self.counted_since, query.zone)
+                problem = (
+                    f"until {upgraded:%Y-%m-%d %H:%M}, it ran a release that keeps no usage; begin with a later day"
+                )
             if damaged_path(self._path).exists():
                 problem = "its file was damaged, so only what other sites had copied is left of the time before"
             has_more = len(told) > LEDGERS_MAX
@@ -190,4 +203,4 @@ class SiteUsage:
 
 
 def _may_get(recipient: Recipient, ledger: Ledger) -> bool:
-    return recipient.may_get(ledger.origins, "load")
+    return (recipient.site, recipient.jurisdiction) == ledger.home or recipient.may_get(ledger.origins, "load")

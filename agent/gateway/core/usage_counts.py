@@ -1,6 +1,7 @@
 """Counts the usage of applications until the control process takes it."""
 
 from collections.abc import Callable
+from http import HTTPStatus
 from itertools import islice
 from typing import Final
 
@@ -47,7 +48,10 @@ class UsageCounts:
         labels: Labels | None = ()
         routing = outcome.routing
         if routing is not None and (routing.residency or routing.bounds):
-            labels = self._admit_labels(application, [routing.residency, *(bound.label for bound in routing.bounds)])
+            # No model has seen such a request, and its label may name a place without sites, which could get no report.
+            is_turned_away = outcome.last is None and (outcome.is_limited or outcome.status == HTTPStatus.FORBIDDEN)
+            own = residency if is_turned_away else routing.residency
+            labels = self._admit_labels(application, [own, *(bound.label for bound in routing.bounds)])
         elif residency:
             labels = self._admit_labels(application, [residency])
 

@@ -16,8 +16,10 @@ KEPT_DAYS: Final = 460
 """15 months, so that a month can be compared with that of the year before while it is being billed."""
 PERIODS: Final = ("month", "day", "hour")
 GROUPS: Final = ("application", "model", "site", "site_id", "served_by", "residency", *PERIODS)
-PARAMETERS: Final = ("month", "since", "until", "time_zone", "by", "application", "model")
+PARAMETERS: Final = ("month", "since", "until", "time_zone", "by", "application", "model", "withheld_from")
 DEFAULT_GROUPS: Final = "application,model"
+SITES_CHARS_MAX: Final = 8000
+"""Of ``withheld_from``; no longer one fits into a URL."""
 _DAY: Final = re.compile(r"2\d{3}-\d\d-\d\d", re.ASCII)
 _MONTH: Final = re.compile(r"2\d{3}-(0[1-9]|1[0-2])", re.ASCII)
 
@@ -32,6 +34,8 @@ class UsageQuery:
     by: tuple[str, ...]
     application: str = ""
     model: str = ""
+    withheld_from: tuple[str, ...] = ()
+    """Names of sites. The report leaves out all that theirs have, so that the parts add up."""
 
     @property
     def start(self) -> int:
@@ -56,6 +60,7 @@ class UsageQuery:
             "by": ",".join(self.by),
             "application": self.application,
             "model": self.model,
+            "withheld_from": ",".join(self.withheld_from),
         }
 
 
@@ -68,7 +73,8 @@ def read_query(given: Mapping[str, str], now: float) -> UsageQuery:
     for key, value in given.items():
         if key not in PARAMETERS:
             raise UsageError(f"unknown parameter {key!r:.80}", why=f"known: {', '.join(PARAMETERS)}")
-        if len(value) > 2 * NAME_CHARS_MAX or not value.isprintable():
+        chars_max = SITES_CHARS_MAX if key == "withheld_from" else 2 * NAME_CHARS_MAX
+        if len(value) > chars_max or not value.isprintable():
             raise UsageError(f"{key}: {value!r:.80} is too long, or no text")
     zone = _read_zone(given.get("time_zone") or "UTC")
     today = datetime.fromtimestamp(now, zone).date()
@@ -79,7 +85,8 @@ def read_query(given: Mapping[str, str], now: float) -> UsageQuery:
     if since < oldest:
         raise UsageError(f"usage is kept for {KEPT_DAYS} days", mend=f"begin with {oldest} or later")
     by = _read_groups(given.get("by") or DEFAULT_GROUPS)
-    return UsageQuery(since, until, zone, by, given.get("application", ""), given.get("model", ""))
+    sites = tuple(given.get("withheld_from", "").replace(",", " ").split())
+    return UsageQuery(since, until, zone, by, given.get("application", ""), given.get("model", ""), sites)
 
 
 def _read_zone(name: str) -> tzinfo:

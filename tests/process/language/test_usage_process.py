@@ -184,10 +184,15 @@ def test_forwarded_tensors_have_compute_time_and_a_replay_is_not_counted(fleet):
 
 def test_usage_with_a_residency_is_neither_copied_nor_reported_abroad(fleet):
     hub, core, tower = fleet.sites
+    assert not fleet.request(hub, "models/double/infer", TENSORS, **{"Atoll-Residency": "JP"})
+    assert report(core)["is_complete"]
     assert fleet.request(hub, "models/double/infer", TENSORS, **{"Atoll-Residency": "DE"})
     assert {row["residency"] for row in report(core, "--by", "residency")["rows"]} == {"", "DE"}
     abroad = report(tower, "--by", "residency")
     assert ({row["residency"] for row in abroad["rows"]}, missing(abroad)) == ({""}, {"hub": "withheld"})
+    assert "at hub with --withheld-from tower" in abroad["unanswered"][0]["why"]
+    rest = report(hub, "--by", "residency", "--withheld-from", "tower")
+    assert ([(row["residency"], row["requests"]) for row in rest["rows"]], rest["is_complete"]) == ([("DE", 1)], True)
     assert report(tower, "--application", "shop")["is_complete"]
     wait_for(lambda: any(head.ledger.labels for head in heads_at(core)), 60, "the core has a copy", fleet.sites)
     assert not any(head.ledger.labels for head in heads_at(tower))

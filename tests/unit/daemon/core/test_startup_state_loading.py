@@ -6,13 +6,16 @@ import pytest
 
 from agent.cli.site.join import SEEDS_KEY
 from agent.daemon.core.startup_state_loading import (
+    BOOT_EPOCH,
     BOOT_EPOCH_JUMP,
+    USAGE_SINCE,
     barred_because,
     mark_restored,
     raise_boot_epoch,
     restore,
     token_seeds,
 )
+from agent.daemon.core.store_queries import read_meta
 from agent.drivers.blobs.blob_store import BlobStore
 from agent.drivers.database.store import Store
 from agent.drivers.system.clock import wall_s
@@ -219,3 +222,20 @@ async def test_what_was_decided_against_the_catalog_is_read_back(tmp_path: Path)
     stored = await restore(store, BlobStore(tmp_path / "blobs"), ME)
     assert stored.overrides == (ModelOverride("m", "", False, "me", 5.0),)
     await store.close()
+
+
+@pytest.mark.parametrize("is_restored", [False, True])
+@pytest.mark.parametrize("releases", ["new", "new new", "old", "old new", "new old"])
+async def test_a_site_notes_that_it_has_run_a_release_without_usage(tmp_path, releases, is_restored):
+    store = await opened(tmp_path)
+    for epoch, release in enumerate(releases.split(), 1):
+        if release == "old":
+            await store.commit([Put("meta", {"key": BOOT_EPOCH, "value": epoch})])
+        else:
+            await raise_boot_epoch(store, ME)
+    if is_restored:
+        await mark_restored(store, ME, wall_s())
+    await raise_boot_epoch(store, ME)
+    since = await read_meta(store, USAGE_SINCE)
+    await store.close()
+    assert bool(since) == ("old" in releases)

@@ -1,5 +1,6 @@
 """Reports over the real stores of several sites, of which some fail."""
 
+from dataclasses import replace
 from functools import partial
 
 import pytest
@@ -9,11 +10,11 @@ from agent.daemon.usage import fleet_report, site_usage
 from agent.daemon.usage.fleet_report import FleetUsage
 from agent.daemon.usage.site_usage import SiteUsage, pack_json
 from agent.drivers.database.usage_store import UsageStore
-from agent.foundation.errors import TooOld, Unreachable, Withheld
+from agent.foundation.errors import TooOld, Unreachable, UsageError, Withheld
 from agent.serving.error_responses import TooLarge
 from agent.serving.usage import sums
 from agent.serving.usage.query import read_query
-from agent.training.origin_policy import Recipient
+from agent.training.origin_policy import OPERATOR, Recipient
 from agent.wire.questions import USAGE_LEDGERS, USAGE_SUMS
 from agent.wire.usage_records import SumsWanted
 from tests.unit.usage_samples import NOW, ONE, draft, key, site_id
@@ -33,7 +34,7 @@ class Sites:
             return await (usage.list_ledgers if question is USAGE_LEDGERS else usage.sum_ledgers)(arguments)
 
     async def report(self):
-        return await FleetUsage(self, lambda: self.names, dict).report(read_query({}, NOW))
+        return await FleetUsage(self, lambda: self.names, dict, lambda _: "DE").report(read_query({}, NOW))
 
 
 @pytest.fixture
@@ -116,3 +117,94 @@ async def test_usage_that_the_disk_refuses_is_a_problem_and_is_written_later(sit
     assert [finding.severity for finding in tower.check()] == ["problem"]
     assert summary(await sites.report()) == (2, True)
     assert not list(tower.check())
+
+
+async def test_a_report_that_begins_before_a_sites_upgrade_is_incomplete(sites):
+    start = read_query({}, NOW).start
+    sites.usage["hub"].counted_since = start
+    assert summary(await sites.report()) == (2, True)
+    sites.usage["hub"].counted_since = start + 60
+    report = await sites.report()
+    assert summary(report) == (2, False)
+    assert "until 2026-11-01 00:01" in report["problems"]["hub"]
+
+
+PLACES = {"berlin": "DE", "bonn": "DE", "paris": "FR", "ohio": "US"}
+
+
+class SitesAbroad:
+    def __init__(self, folder):
+        self.usage = {name: SiteUsage(folder / name) for name in PLACES}
+        self.places = {site_id(name): place for name, place in PLACES.items()}
+
+    async def count(self, name, application, label=(), *, has_floor=False):
+        """Count a request, and copy it wherever it may go."""
+        ledger = draft(name, labels=(label,) if label else (), has_floor=has_floor)
+        self.usage[name].note(replace(ledger, jurisdiction=PLACES[name]), key(application), ONE)
+        await self.usage[name].write()
+        part = await self.usage[name].use(lambda store: store.read_part(store.list_heads()[-1].ledger.id, 0))
+        for other, place in PLACES.items():
+            if place in label:
+                await self.usage[other].use(partial(UsageStore.merge, parts=[part]))
+
+    async def ask(self, name, question, arguments):
+        usage = self.usage[name]
+        recipient = Recipient("elsewhere", self.places[self.asker], site=self.asker)
+        with answering(OPERATOR if site_id(name) == self.asker else recipient):
+            return await (usage.list_ledgers if question is USAGE_LEDGERS else usage.sum_ledgers)(arguments)
+
+    async def report(self, asker, retired="", **parameters):
+        self.asker = site_id(asker)
+        names = {site_id(name): name for name in (asker, *PLACES) if name != retired}
+        return await FleetUsage(self, lambda: names, dict, self.places.get).report(read_query(parameters, NOW))
+
+
+@pytest.fixture
+async def abroad(tmp_path, monkeypatch):
+    monkeypatch.setattr(site_usage, "wall_s", lambda: NOW)
+    sites = SitesAbroad(tmp_path)
+    yield sites
+    for usage in sites.usage.values():
+        await usage.use(UsageStore.close)
+
+
+@pytest.mark.parametrize("retired", ["", "bonn"])
+@pytest.mark.parametrize("site", ["berlin", "paris", "ohio"])
+async def test_the_notes_lead_to_parts_that_have_each_request_once(abroad, site, retired):
+    allowed = {}
+    for name in PLACES:
+        for label in [("DE",), ("FR",), ("DE", "FR"), ("FR", "US")]:
+            application = "-".join((name, *label))
+            await abroad.count(name, application, label)
+            allowed[application] = {name, *(other for other in PLACES if PLACES[other] in label)}
+    await abroad.count("ohio", "free")
+    await abroad.count("paris", "floor", has_floor=True)
+    await abroad.count("berlin", "nowhere", ("JP",))
+    allowed |= {"free": set(PLACES), "floor": {"paris"}, "nowhere": {"berlin"}}
+
+    billed = []
+    earlier = ""
+    for _ in PLACES:
+        report = await abroad.report(site, retired, withheld_from=earlier)
+        assert all(site in allowed[row["application"]] and row["requests"] == 1 for row in report["rows"])
+        billed += [row["application"] for row in report["rows"]]
+        if report["is_complete"]:
+            break
+        *_, site, _, _, earlier = report["unanswered"][0]["why"].split()
+    assert report["is_complete"]
+    assert sorted(billed) == sorted(allowed)
+
+
+async def test_a_site_gets_its_own_usage_back_until_it_moves(abroad):
+    await abroad.count("paris", "shop", ("DE",))
+    assert summary(await abroad.report("paris")) == (1, True)
+    await abroad.usage["paris"].use(lambda store: store.keep_only(lambda _: False))
+    assert summary(await abroad.report("paris")) == (1, True)
+    abroad.places[site_id("paris")] = "US"
+    assert summary(await abroad.report("paris")) == (0, False)
+    assert summary(await abroad.report("berlin", withheld_from="paris")) == (1, True)
+
+
+async def test_a_misspelt_site_is_refused_because_its_part_would_count_twice(abroad):
+    with pytest.raises(UsageError, match="no site is called 'berln'"):
+        await abroad.report("paris", withheld_from="berln")
