@@ -39,6 +39,8 @@ ALONE_S: Final = 2.0
 LEASE_REPORTS: Final = 3
 """What a site holds is free again when it has missed so many steady reports."""
 FIRST_RETRY_S: Final = 1.0
+CUT_OFF_S: Final = 3.0
+"""A site whose reports have had no answer for so long is cut off: one lost message is repeated sooner."""
 SOON_S: Final = 1.0
 """The wait that is advised if it depends on running requests or on the next grant."""
 INSISTING_S: Final = 0.5
@@ -57,6 +59,8 @@ class Refusal:
     retry_after_s: float
     is_used_up: bool = False
     """A quota has ended, so a retry is futile until its period does."""
+    is_cut_off: bool = False
+    """The limit may have room, but the site has used its share and cannot get more."""
 
 
 class Allowance:
@@ -94,6 +98,7 @@ class Allowance:
         self._unanswered: LimitReport | None = None
         self._retry_s = FIRST_RETRY_S
         self._reported_at = -NEVER
+        self._unanswered_since = NEVER
         self._urgent_left = float(URGENT_BURST)
         self._has_changed = False
         self._is_urgent = False
@@ -190,12 +195,13 @@ class Allowance:
         is_certain = meter.size - meter.used - meter.held < 1
         if not is_certain:
             self._is_urgent = True
-        wait_s = SOON_S
+        is_cut_off = not is_certain and now - self._unanswered_since >= CUT_OFF_S
+        wait_s = self.pace.steady_s if is_cut_off and meter.is_quota else SOON_S
         if meter.is_rate and meter.size - meter.assumed < 1:
             wait_s = (meter.assumed + 1 - meter.size) * MINUTE_S / meter.size
             if not is_certain:
                 wait_s = min(wait_s, self.pace.steady_s)
-        return Refusal(meter.limit, meter.size, wait_s)
+        return Refusal(meter.limit, meter.size, wait_s, is_cut_off=is_cut_off)
 
     def advance(self, now: float) -> None:
         """Bring the meters to this time."""
@@ -245,6 +251,7 @@ class Allowance:
         self.advance(now)
         if self._unanswered is not None:
             self._retry_s = min(2 * self._retry_s, self.pace.steady_s)
+        self._unanswered_since = min(self._unanswered_since, now)
         self._number += 1
         self._unanswered = LimitReport(
             self.application,
@@ -272,6 +279,7 @@ class Allowance:
             return
         self.advance(now)
         self._unanswered = None
+        self._unanswered_since = NEVER
         self._retry_s = FIRST_RETRY_S + 2 * (now - self._reported_at)
         self._share = grant.share
         self._scale = 1 / grant.share

@@ -6,7 +6,7 @@ from datetime import datetime
 from agent.limits.allowance import Allowance, Refusal
 from agent.limits.meter import Meter
 from agent.limits.terms import MINUTE_S, QUOTAS, find_end, format_limit
-from agent.serving.error_responses import OverLimit, QuotaUsedUp
+from agent.serving.error_responses import OverLimit, QuotaUsedUp, ShareUsedUp
 from agent.wire.limit_messages import Limit
 
 
@@ -48,6 +48,12 @@ def make_error(allowance: Allowance, refusal: Refusal, now: float) -> OverLimit:
             f"{who} has used up its quota of {limit}",
             mend=f"wait until {renewal:%Y-%m-%d %H:%M} {allowance.zone}, or ask the operator to raise it",
             headers=headers | {"x-should-retry": "false"},
+        )
+    if refusal.is_cut_off:
+        return ShareUsedUp(
+            f"this site is cut off, and has used its share of the {limit} of {who}",
+            mend=f"ask another site, or try again in {wait_s} s",
+            headers=headers,
         )
     what = f"{who} has reached its limit of {limit}"
     if refusal.limit in QUOTAS or meter.left >= 1 or (meter.counts_tokens and meter.size - meter.used >= 1):

@@ -59,6 +59,10 @@ class OverLimit(Busy):
         self.headers = headers
 
 
+class ShareUsedUp(OverLimit):
+    """A site that is cut off has used its share of a limit, which is not the application's fault."""
+
+
 class QuotaUsedUp(OverLimit):
     """A retry is futile until the day or month ends."""
 

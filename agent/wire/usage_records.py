@@ -132,6 +132,7 @@ class LedgerList:
     """The homes of further ledgers, which the asker may not get."""
     problem: str = ""
     """Why the site may lack some of its own usage."""
+    withheld_applications: tuple[Name, ...] = ()
 
 
 @dataclass(frozen=True, slots=True)

@@ -40,6 +40,8 @@ def list_gaps(report: Json) -> Iterator[str]:
 
 def list_notes(report: Json) -> Iterator[str]:
     """Yield what else the reader must know before billing."""
+    if report["withheld_applications"]:
+        yield f"applications whose usage may be withheld: {', '.join(report['withheld_applications'])}"
     if report["withheld_from"]:
         yield f"this is a part of the usage: add it to the parts from {report['withheld_from']}"
     for name, until in report["copied_until"].items():

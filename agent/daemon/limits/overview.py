@@ -52,7 +52,7 @@ class Overview:
                 entry = self.directory.entries.get(name)
                 if entry and (sender == site.me or recipient_at(site, sender).may_get(_list_origins(entry))):
                     balances = self.coordinator.list_balances(name, monotonic_s(), wall_s())
-                    is_recounted = self.recount.is_complete or QUOTAS.isdisjoint(read_limits(entry))
+                    is_recounted = self.recount.is_complete(name) or QUOTAS.isdisjoint(read_limits(entry))
                     statements.append(Statement(name, balances, is_recounted))
             return Statements(tuple(statements))
 

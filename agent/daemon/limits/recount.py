@@ -41,13 +41,13 @@ class Recount:
         self._usage = usage
         self._missing: dict[str, tuple[float, float]] = {}
         """By name: when to ask the site again, and how long that pause is."""
-        self._withholding: set[str] = set()
+        self._withheld_applications: set[str] = set()
         self._is_running = False
 
-    @property
-    def is_complete(self) -> bool:
-        """Whether the stored usage of every site has been read."""
-        return not (self._coordinator.needs_full_recount or self._is_running or self._missing or self._withholding)
+    def is_complete(self, application: str) -> bool:
+        """Whether the application's stored usage at every site has been read."""
+        is_pending = self._coordinator.needs_full_recount or self._is_running or self._missing
+        return not is_pending and application not in self._withheld_applications
 
     async def run(self) -> None:
         """Recount whenever it is needed, until cancelled."""
@@ -65,7 +65,7 @@ class Recount:
         self._missing = {name: self._missing[name] for name in sites.values() if name in self._missing}
         if coordinator.needs_full_recount:
             self._missing.clear()
-            self._withholding.clear()
+            self._withheld_applications.clear()
         else:
             due = {name for name, (retry_at, _) in self._missing.items() if retry_at <= monotonic_s()}
             due &= {sites[self._site.me], *living_names(self._site)}
@@ -121,7 +121,7 @@ class Recount:
         self._exchange.warn_outdated()
 
         reasons = {name: group["reason"] for group in report["unanswered"] for name in group["sites"]}
-        self._withholding.update(name for name, reason in reasons.items() if reason == "withheld")
+        self._withheld_applications.update(report["withheld_applications"])
         return {name for name, reason in reasons.items() if reason not in ("withheld", "too_old")}
 
 

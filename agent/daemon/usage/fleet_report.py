@@ -74,12 +74,16 @@ class FleetUsage:
             reported = ",".join((*query.withheld_from, next(iter(sites.values()))))
             advice = f"for the rest, repeat this report at {withholding[0]} with --withheld-from {reported}"
             lists.failures.update(dict.fromkeys(withholding, Withheld(f"some usage is {WITHHELD}; {advice}")))
+        lacking = {
+            name for listed in lists.answers.values() if listed.withheld for name in listed.withheld_applications
+        }
         unanswered = lists.list_unanswered()
         return {
             **query.spell(),
             "by": list(query.by),
             "is_complete": not (unanswered or problems),
             "unanswered": unanswered,
+            "withheld_applications": sorted(lacking),
             "problems": problems,
             "copied_until": copied_until,
             "rows": await asyncio.to_thread(list_rows, query.by, sums),
@@ -89,13 +93,17 @@ class FleetUsage:
     async def _list_ledgers(self, name: str, wanted: LedgersWanted) -> LedgerList:
         heads: list[LedgerHead] = []
         withheld: set[tuple[SiteId, str]] = set()
+        applications: set[str] = set()
         for _ in range(LIST_PAGES_MAX):
             answer = await self.questions.ask(name, USAGE_LEDGERS, pack_json(wanted))
             page = unpack_json(LedgerList, answer)
             heads += page.heads
             withheld.update(page.withheld)
+            applications.update(page.withheld_applications)
             if not (page.has_more and heads):
-                return replace(page, heads=tuple(heads), withheld=tuple(withheld))
+                return replace(
+                    page, heads=tuple(heads), withheld=tuple(withheld), withheld_applications=tuple(applications)
+                )
             wanted = replace(wanted, after=heads[-1].ledger.id)
         raise Unreachable(f"{name} cannot list its usage", why="it has too many ledgers; ask for fewer days")
 

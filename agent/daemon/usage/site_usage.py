@@ -153,6 +153,7 @@ class SiteUsage:
         def read(store: UsageStore) -> Packed:
             told = []
             withheld = set()
+            applications: set[str] = set()
             for head in sorted(store.list_heads(), key=lambda head: head.ledger.id):
                 ledger = head.ledger
                 if ledger.id <= wanted.after or not query.overlaps(ledger):
@@ -161,7 +162,8 @@ class SiteUsage:
                     continue
                 if _may_get(recipient, ledger):
                     told.append(head)
-                elif store.has_rows(ledger.id, query):  # asking by day would tell when there were requests
+                elif names := store.list_applications(ledger.id, query):  # days would tell when there were requests
+                    applications.update(names)
                     withheld.add(ledger.home)
             problem = self._describe_loss()
             if not problem and query.start < self.counted_since:
@@ -172,7 +174,8 @@ class SiteUsage:
             if damaged_path(self._path).exists():
                 problem = "its file was damaged, so only what other sites had copied is left of the time before"
             has_more = len(told) > LEDGERS_MAX
-            return pack_json(LedgerList(tuple(told[:LEDGERS_MAX]), has_more, tuple(sorted(withheld)), problem))
+            heads = tuple(told[:LEDGERS_MAX])
+            return pack_json(LedgerList(heads, has_more, tuple(sorted(withheld)), problem, tuple(sorted(applications))))
 
         return await self.use(read)
 

@@ -137,11 +137,12 @@ class UsageStore:
                 self.merge([part])
                 sequence = part.head.sequence
 
-    def has_rows(self, ledger: bytes, query: UsageQuery) -> bool:
-        """Whether a ledger has the query's application and model, on whatever day."""
+    def list_applications(self, ledger: bytes, query: UsageQuery) -> list[str]:
+        """Return those of a ledger that match the query's application and model, on whatever day."""
+        statement = f"{_ROWS} AND {_MATCHING} GROUP BY application"
         with self._transaction() as database:
-            found = database.execute(f"{_ROWS} AND {_MATCHING} LIMIT 1", (ledger, query.application, query.model))
-            return bool(found.fetchall())
+            found = database.execute(statement, (ledger, query.application, query.model))
+            return [application for (_, application, *_), _, _ in map(_read_row, found)]
 
     def sum_rows(self, query: UsageQuery, ledgers: Sequence[bytes], after: Cursor | None = None) -> UsageSums:
         """Return one page of the sums over these ledgers. Each row is in one page, also while the site writes."""

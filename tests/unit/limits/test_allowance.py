@@ -57,3 +57,14 @@ def test_a_refusal_does_not_offer_what_is_left_for_other_sites():
     error = make_error(allowance, allowance.admit(0, 0), 0)
     assert error.headers["x-ratelimit-remaining-requests"] == "0"
     assert "other sites" in str(error)
+
+
+@pytest.mark.parametrize("limit", [Limit.REQUESTS_PER_MINUTE, Limit.REQUESTS_PER_DAY, Limit.REQUESTS_AT_ONCE])
+@pytest.mark.parametrize("share", [0.1, 1.0])
+def test_a_site_that_is_cut_off_says_so_unless_the_whole_limit_is_reached(limit, share):
+    allowance = Allowance("shop", {limit: 20}, UTC, 0, NOON, Random(0))
+    report = allowance.report(0)
+    allowance.take_grant(Grant("shop", report.run, report.number, NOON, share, 2, ()), 0)
+    allowance.report(1)
+    refusals = [allowance.admit(0, 9) for _ in range(21)]
+    assert ("is cut off" in str(make_error(allowance, refusals[-1], 9))) == (share < 1)

@@ -1,20 +1,25 @@
 """Reports over the real stores of several sites, of which some fail."""
 
 from dataclasses import replace
+from datetime import UTC
 from functools import partial
+from types import SimpleNamespace
 
 import pytest
 
 from agent.daemon.api.derived import answering
+from agent.daemon.limits import recount
 from agent.daemon.usage import fleet_report, site_usage
 from agent.daemon.usage.fleet_report import FleetUsage
 from agent.daemon.usage.site_usage import SiteUsage, pack_json
 from agent.drivers.database.usage_store import UsageStore
 from agent.foundation.errors import TooOld, Unreachable, UsageError, Withheld
+from agent.limits.coordinator import Coordinator
 from agent.serving.error_responses import TooLarge
 from agent.serving.usage import sums
 from agent.serving.usage.query import read_query
 from agent.training.origin_policy import OPERATOR, Recipient
+from agent.wire.limit_messages import Limit
 from agent.wire.questions import USAGE_LEDGERS, USAGE_SUMS
 from agent.wire.usage_records import SumsWanted
 from tests.unit.usage_samples import NOW, ONE, draft, key, site_id
@@ -127,6 +132,18 @@ async def test_a_report_that_begins_before_a_sites_upgrade_is_incomplete(sites):
     report = await sites.report()
     assert summary(report) == (2, False)
     assert "until 2026-11-01 00:01" in report["problems"]["hub"]
+
+
+async def test_withheld_usage_puts_only_the_quota_of_its_own_application_in_doubt(sites, monkeypatch):
+    monkeypatch.setattr(recount, "wall_s", lambda: NOW)
+    sites.usage["tower"].note(draft("tower", labels=(("FR",),)), key("clinic"), ONE)
+    limits = {name: {Limit.REQUESTS_PER_DAY: 9} for name in ("shop", "clinic")}
+    coordinator = Coordinator()
+    coordinator.configure(limits, dict.fromkeys(limits, UTC), limits)
+    fleet = FleetUsage(sites, lambda: sites.names, dict, lambda _: "DE")
+    counter = recount.Recount(None, coordinator, SimpleNamespace(warn_outdated=lambda: None), fleet)
+    await counter._recount(counter._take_due())
+    assert [name for name in limits if counter.is_complete(name)] == ["shop"]
 
 
 PLACES = {"berlin": "DE", "bonn": "DE", "paris": "FR", "ohio": "US"}
