@@ -9,6 +9,7 @@ from agent.gateway.rest.gateway_parts import Gateway
 from agent.gateway.rest.open_inference_routes import open_inference_routes
 from agent.gateway.rest.own_limits import limit_routes
 from agent.gateway.rest.own_usage import usage_routes
+from agent.gateway.rest.stopped_requests import stopped_request_routes
 from agent.gateway.rest.stream_events import stream_routes
 
 FEATURES: Final = (
@@ -19,6 +20,7 @@ FEATURES: Final = (
     feedback_routes,
     usage_routes,
     limit_routes,
+    stopped_request_routes,
 )
 
 

@@ -49,7 +49,7 @@ def list_notes(report: Json) -> Iterator[str]:
     if estimated := sum(row["estimated_tokens"] for row in report["rows"]):
         yield f"tokens that are estimates, because a model server has not reported them: {estimated:,}"
     if unmeasured := sum(row["unmeasured"] for row in report["rows"]):
-        yield f"requests without tokens and compute time, because an older site has answered them: {unmeasured:,}"
+        yield f"requests that lack figures, because their client left early or an older site answered: {unmeasured:,}"
 
 
 def _spell_cell(value: object) -> object:

@@ -26,7 +26,7 @@ PAUSE_PER_SITE_S: Final = 0.2
 """After a recount, for each site that it has asked: new quotas and flapping sites must not keep the fleet busy."""
 RETRY_S: Final = 5.0
 RETRY_S_MAX: Final = 3600.0
-BILLED: Final = ("completed", "stopped")
+BILLED: Final = ("completed", "stopped", "rejected")
 
 _log = logging.getLogger("atoll.limits")
 

@@ -121,6 +121,13 @@ class ApplicationLimits:
             if len(self._longest) > LENGTHS_MAX:
                 del self._longest[next(iter(self._longest))]
 
+    def charge(self, application: str, tokens: int) -> None:
+        """Count tokens that have become known after their request's end."""
+        if (allowance := self._allowances.get(application)) is not None:
+            allowance.hold(1, 0)  # ``finish`` frees a place
+            allowance.finish(0, 0, tokens, monotonic_s())
+            self._schedule(allowance)
+
     async def describe(self, application: str) -> dict[str, Any]:
         """Return what is left of each of the application's limits."""
         if application not in self.entries:

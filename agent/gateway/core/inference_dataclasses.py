@@ -7,6 +7,7 @@ from typing import Final, Protocol
 from agent.foundation.read_only_dataclass import read_only
 from agent.gateway.core.application_limits import Permit
 from agent.gateway.core.called_tokens import CalledTokens
+from agent.gateway.core.stopped_work import StoppedAttempt
 from agent.routing.site_eligibility import RoutingRequest
 from agent.routing.site_selection import Host
 from agent.serving.fair_queue import Priority
@@ -97,6 +98,8 @@ class InferenceRequest:
     """Its runs and forwards so far; the copies that are made for them share the list."""
     unread: list["InferenceResponse"] = field(default_factory=list, compare=False)
     """The answer for an idempotency key, if it has come after the client had left. Copies share the list."""
+    stopped: list[StoppedAttempt] = field(default_factory=list, compare=False)
+    """Its runs, forwards and calls that were cancelled. Copies share the list."""
     avoided_workers: frozenset[int] = frozenset()
     """The indexes of this site's workers that are set aside for it."""
     worker: int | None = None

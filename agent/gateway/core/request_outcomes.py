@@ -98,6 +98,8 @@ class RequestOutcome:
     """Set at the end, if the request was read."""
     permit: Permit | None = None
     """What the request holds of its application's limits."""
+    stopped: InferenceRequest | None = None
+    """Set at the end to the request, if its client has left."""
 
     ending: Ending = Ending.FAILED
     status: int = 0
@@ -144,6 +146,18 @@ class RequestOutcome:
     def silent_s(self) -> float:
         """How long nothing but keepalives had come before the end."""
         return self.took_s - self.progress_s
+
+    @property
+    def is_rejected(self) -> bool:
+        """Whether a model's code has refused the request after it had used language models for it."""
+        has_code = self.model is not None and self.model.kind.calls_models
+        return has_code and self.ending is Ending.INVALID and self.usage.prompt_tokens > 0
+
+    @property
+    def is_unmeasured(self) -> bool:
+        """Whether answers have come without figures, as from a site of 0.4."""
+        has_figures = self.compute_us or self.usage.prompt_tokens or self.usage.answer_tokens
+        return (self.ending is Ending.ANSWERED or self.has_begun) and not has_figures
 
     @property
     def is_broken(self) -> bool:
@@ -247,6 +261,8 @@ class Measurement:
         outcome.ending = ending_of(outcome.status, is_broken=outcome.status >= CLIENT_ERROR and outcome.is_broken)
         if outcome.status < SERVER_ERROR and outcome.ending is Ending.FAILED:
             outcome.status = SERVER_ERROR
+        if outcome.status == CANCELLED:
+            outcome.stopped = self.request
         self._record(outcome)
 
     def _note_exception(self, error: BaseException) -> None:

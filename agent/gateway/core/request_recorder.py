@@ -15,6 +15,7 @@ from agent.gateway.core.application_limits import Permit
 from agent.gateway.core.control_channel import ControlChannel
 from agent.gateway.core.failed_and_slow_request_log import RequestLog
 from agent.gateway.core.inference_dataclasses import InferenceRequest
+from agent.gateway.core.late_usage import LateUsage
 from agent.gateway.core.metrics import ApplicationMetrics
 from agent.gateway.core.peer_calls import CertificateExpired, NoFreeConnection
 from agent.gateway.core.request_outcomes import NO_USAGE, Measurement, RequestOutcome
@@ -23,6 +24,7 @@ from agent.gateway.core.shared_state import SiteState
 from agent.gateway.core.version_blame import RunCopy, VersionBlame
 from agent.routing.site_eligibility import RoutingRequest
 from agent.serving.error_responses import CLIENT_ERROR, FORBIDDEN, OK, SERVER_ERROR, OverLimit
+from agent.serving.fair_queue import QueueTurn
 from agent.serving.named.model_names import load_version
 from agent.serving.request_endings import Ending, ending_of
 from agent.serving.trace_context import SPAN_BYTES
@@ -51,17 +53,21 @@ class Forward:
 class RequestRecorder:
     """Measures requests, their runs at this site, and their forwards to others."""
 
-    def __init__(self, state: SiteState, audit: ControlChannel, run_copy: RunCopy | None = None) -> None:
+    def __init__(
+        self, state: SiteState, audit: ControlChannel, run_copy: RunCopy | None = None, late: LateUsage | None = None
+    ) -> None:
+        self._late = late
         self._blame = None if run_copy is None else VersionBlame(state, run_copy)
         self._state = state
         self._audit = audit
         self._log = RequestLog()
 
-    def request(self, request_id: str, application: str, *, is_received: bool = False) -> Measurement:
+    def request(self, request_id: str, application: str, *, sender: SiteId | None = None) -> Measurement:
         """Count a request from its arrival to its answer; a failed or slow one gets a line in the log.
 
-        ``is_received``: another site has forwarded it.
+        ``sender``: the site that has forwarded it.
         """
+        is_received = sender is not None
         metrics = self._state.metrics
         by_application = metrics.of_application(application)
         metrics.requests += 1
@@ -69,6 +75,8 @@ class RequestRecorder:
         by_application.requests += 1
 
         def record(outcome: RequestOutcome) -> None:
+            if outcome.stopped is not None:
+                self._follow_stopped(outcome.stopped, outcome, sender)
             if outcome.permit is not None:
                 self._settle(outcome.permit, outcome)
             status = _counted_status(outcome)
@@ -90,6 +98,15 @@ class RequestRecorder:
                     self._span("server", "infer", request_id, outcome.model, outcome, attributes)
 
         return Measurement(RequestOutcome(application, is_entry=not is_received), record)
+
+    def _follow_stopped(self, request: InferenceRequest, outcome: RequestOutcome, sender: SiteId | None) -> None:
+        outcome.stopped = None  # its body must not wait for the figures
+        if self._late is None:
+            return
+        if sender is not None:
+            self._late.keep(request, sender)
+        elif outcome.is_entry:
+            self._late.bill(request, outcome)
 
     def _count_usage(self, outcome: RequestOutcome, metrics: ApplicationMetrics) -> None:
         if outcome.usage is not NO_USAGE:
@@ -118,13 +135,15 @@ class RequestRecorder:
 
     def _settle(self, permit: Permit, outcome: RequestOutcome) -> None:
         usage = outcome.usage
-        is_billed = outcome.is_entry and outcome.ending in (Ending.ANSWERED, Ending.STOPPED)
+        is_billed = outcome.is_entry and (outcome.ending in (Ending.ANSWERED, Ending.STOPPED) or outcome.is_rejected)
         self._state.application_limits.finish(permit, usage.prompt_tokens, usage.answer_tokens, is_billed=is_billed)
 
     def call(self, request: InferenceRequest) -> Measurement:
         """Count a call by the code of another model, for its model only: the application's request counts already."""
 
         def record(outcome: RequestOutcome) -> None:
+            if outcome.stopped is not None and self._late is not None:
+                self._late.note_call(request, outcome)
             self._record(request.id, request.model, outcome)
             self._span("internal", "call", request.id, request.model, outcome, {})
 
@@ -186,7 +205,7 @@ class RequestRecorder:
         elif status == HTTPStatus.REQUEST_ENTITY_TOO_LARGE and key not in self._state.router.view.previous_keys:
             self._state.version_counts[key].invalid += 1
 
-    def run(self, request: InferenceRequest) -> Measurement:
+    def run(self, request: InferenceRequest, turn: QueueTurn | None = None) -> Measurement:
         """Count a run in this site's workers for or against the model version, and its tokens."""
         routing = request.routing
         model = routing.model
@@ -203,6 +222,7 @@ class RequestRecorder:
             if outcome.ending is not Ending.ANSWERED:  # shared workers also decline while they change models
                 outcome.is_from_model = outcome.is_complete and not model.kind.is_shared
                 self._count_for_trained_version(model, outcome)
+                self._note_stopped_run(outcome, turn)
             judged = outcome
             if request.has_failed_before and outcome.ending is Ending.FAILED and not outcome.is_broken:
                 judged = replace(outcome, ending=Ending.INVALID)
@@ -218,6 +238,10 @@ class RequestRecorder:
         measurement = Measurement(RequestOutcome(request.application), record, request)
         attempt = self._state.health.begin(request, self._state.router.view.site, measurement.outcome)
         return measurement
+
+    def _note_stopped_run(self, outcome: RequestOutcome, turn: QueueTurn | None) -> None:
+        if outcome.stopped is not None and self._late is not None and turn is not None:
+            self._late.note_run(outcome.stopped, outcome, turn)
 
     def _note_labels(self, routing: RoutingRequest) -> None:
         if routing.residency:
@@ -252,7 +276,7 @@ class RequestRecorder:
             return entries[relay]
 
         def record(outcome: RequestOutcome) -> None:
-            self._trace_forward(request, receiver, outcome)
+            self._end_forward(request, receiver, outcome, entries)
             self._state.health.end(attempt, outcome)
 
             def note(written: asyncio.Future[None]) -> None:
@@ -275,9 +299,21 @@ class RequestRecorder:
                 outcome.is_lost = not isinstance(error, CertificateExpired | NoFreeConnection)
                 raise
 
-    def _trace_forward(self, request: InferenceRequest, receiver: SiteId, outcome: RequestOutcome) -> None:
+    def _end_forward(
+        self,
+        request: InferenceRequest,
+        receiver: SiteId,
+        outcome: RequestOutcome,
+        entries: Mapping[SiteId | None, asyncio.Future[None]],
+    ) -> None:
+        if outcome.stopped is not None and self._late is not None and any(map(_is_written, entries.values())):
+            self._late.note_forward(request, receiver)
         if (remote := self._state.remote(receiver)) is not None:
             self._span("client", "forward", request.id, request.model, outcome, {"atoll.receiver": remote.name})
+
+
+def _is_written(entry: asyncio.Future[None]) -> bool:
+    return entry.done() and not entry.cancelled() and entry.exception() is None
 
 
 def _audit_text(outcome: RequestOutcome) -> str:

@@ -37,10 +37,13 @@ class UsageCounts:
         *,
         residency: tuple[str, ...] = (),
         has_met_target: bool | None = None,
+        requests: int = 1,
+        is_unmeasured: bool = False,
     ) -> None:
         """Count a request that has entered the fleet here, and has ended at the Unix time ``now``.
 
         ``residency``: that of the application, for a request that was refused before it had labels.
+        ``requests``: 0 to add figures to a request that is counted already; ``is_unmeasured``: some are still missing.
         """
         if not outcome.account and outcome.application != LOCAL:  # a stream, or another process of this site
             return
@@ -59,14 +62,17 @@ class UsageCounts:
         name = "completed" if is_completed else OUTCOMES[outcome.ending]
         if outcome.is_limited:
             name = "limited"
+        elif not is_completed and outcome.is_rejected:
+            name = "rejected"
         model = "" if outcome.model is None else outcome.model.name
         key = (int(now) // QUARTER_S * QUARTER_S, application, model, outcome.site[:NAME_CHARS_MAX], name)
 
         usage = outcome.usage
         tokens = usage.prompt_tokens + usage.answer_tokens
-        is_unmeasured = (is_completed or outcome.has_begun) and not (outcome.compute_us or tokens)
+        if requests and not outcome.compute_us:
+            is_unmeasured = outcome.is_unmeasured
         figures = (
-            1,
+            requests,
             usage.prompt_tokens,
             usage.cached_tokens,
             usage.answer_tokens,

@@ -82,6 +82,8 @@ class _Call:
     """The worker waits for ``MoreRing`` before it writes the next answer."""
     extended: float = 0.0
     """Deadline since the last answer was taken, monotonic seconds; 0: it is the first one."""
+    ended: asyncio.Future[RunStats] | None = None
+    """See ``watch_end``."""
 
 
 class WorkerLink:
@@ -151,6 +153,12 @@ class WorkerLink:
     def holds(self, turn: QueueTurn) -> bool:
         """Whether the request with this turn has a slot."""
         return any(call.turn is turn for call in self._calls.values())
+
+    def watch_end(self, turn: QueueTurn) -> asyncio.Future[RunStats]:
+        """Return the last figures of a cancelled request that still has a slot. They never come if the worker ends."""
+        call = next(call for call in self._calls.values() if call.turn is turn)
+        call.ended = self._loop.create_future()
+        return call.ended
 
     def reserve_nothing(self) -> None:
         """Let one application have all slots, because its requests have passed another queue."""
@@ -408,6 +416,8 @@ class WorkerLink:
                 self._continue(call)
             return
         del self._calls[call.number]
+        if call.ended is not None:
+            call.ended.set_result(ring.ran)
         self._memory.left(call.slot, call.used_bytes)
         self._places.give_back(call.turn, call.slot)
         self.on_left(call.turn)

@@ -12,7 +12,7 @@ from aiohttp import web
 from agent.drivers.system.clock import monotonic_s, wall_s
 from agent.foundation.errors import AtollError, UsageError
 from agent.gateway.core.inference_dataclasses import InferenceRequest, InferenceResponse
-from agent.gateway.core.request_outcomes import RequestOutcome
+from agent.gateway.core.request_outcomes import NO_USAGE, RequestOutcome
 from agent.gateway.core.shared_state import SiteState
 from agent.gateway.openai.text_exchange import content_of, headers_of, not_passed_on, response_of, text_of, with_content
 from agent.gateway.requests.inference import InferenceHandler, last_answer, takes_no_key
@@ -83,8 +83,7 @@ async def answer_translated(
     content.clear()
     asked = with_content(request, asked, chat, stream=is_stream)
     if not is_stream:
-        last = await last_answer(inference, asked)
-        outcome.answered(last)
+        last = await _ask_whole(inference, route, asked, outcome)
         whole = response_of(asked, last)
         if last.status == OK:
             whole.body = body = _whole(route, blocks, content_of(text_of(last)))
@@ -107,6 +106,19 @@ async def answer_translated(
         encoding = Encoding(EVENTS, encode)
         await send_answers(request, response, first, answers, encoding, outcome, asked, state.shutdown)
     return response
+
+
+async def _ask_whole(
+    inference: InferenceHandler, route: Route, asked: InferenceRequest, outcome: RequestOutcome
+) -> InferenceResponse:
+    """Return the last answer. Counting a prompt's tokens uses none, also if the client leaves."""
+    if route.count is not None:
+        asked.stopped = []
+    last = await last_answer(inference, asked)
+    outcome.answered(last)
+    if route.count is not None:
+        outcome.usage = NO_USAGE
+    return last
 
 
 def _is_stream(route: Route, content: dict[str, Any]) -> bool:

@@ -18,6 +18,7 @@ from agent.foundation.read_only_dataclass import copy_with
 from agent.gateway.core.code_worker_pool import CodeWorkerPool
 from agent.gateway.core.control_channel import ControlChannel
 from agent.gateway.core.inference_dataclasses import InferenceRequest, InferenceResponse
+from agent.gateway.core.late_usage import LateUsage
 from agent.gateway.core.peer_calls import PeerClient
 from agent.gateway.core.request_outcomes import RequestOutcome
 from agent.gateway.core.request_recorder import RequestRecorder
@@ -57,7 +58,8 @@ class InferenceHandler:
         self._state = state
         self._idempotency = IdempotencyCache(control)
         self._texts = PrefixAwareRouting(state)
-        self.recorder = RequestRecorder(state, control, self._run_copy)
+        self.late_usage = LateUsage(state, peers)
+        self.recorder = RequestRecorder(state, control, self._run_copy, self.late_usage)
         self.forwarding = Forwarding(state, peers, self.recorder)
         self._trials = HealthTrials(state, self.forwarding, self._run_copy)
 
@@ -263,7 +265,7 @@ class InferenceHandler:
         self.tap.mention(request)
         header_bytes = header_length(request.header, len(request.body))
         admission, ticket = self._admit(request, is_patient=is_patient)
-        measurement = self.recorder.run(request)
+        measurement = self.recorder.run(request, ticket.turn)
         try:
             with measurement as outcome:
                 running = pool.stream(request, header_bytes, ticket.turn, is_patient=is_patient)
@@ -375,7 +377,7 @@ class InferenceHandler:
         admission, ticket = self._admit(request, is_patient=is_patient)
         run_us = None
         try:
-            with self.recorder.run(request) as outcome:
+            with self.recorder.run(request, ticket.turn) as outcome:
                 reply = await self._ask_workers(request, header_bytes, ticket.turn, is_patient=is_patient)
                 response = self._response(request, reply)
                 outcome.answered(response)

@@ -114,7 +114,7 @@ class InternalCallServer:
             return InternalReply(OK, len(body), version=request.model.version), body
         if caller.recorded_at:  # a recording is read as fast as the model answers, which may outrun the learning worker
             await self._inference.tap.make_room()
-        measurement = self._inference.recorder.request(request_id, caller.application, is_received=False)
+        measurement = self._inference.recorder.request(request_id, caller.application)
         with measurement:
             request = self._request(call, request_id, body)
             measurement.request = request

@@ -314,7 +314,7 @@ class Endpoints:
         """Return what ``answer`` makes of a request to a model, or its error, and count both."""
         request_id = read_request_id(request.headers)
         caller, application = request.get(CALLER), request[APPLICATION]
-        measurement = self._inference.recorder.request(request_id, application, is_received=caller is not None)
+        measurement = self._inference.recorder.request(request_id, application, sender=caller)
         outcome = measurement.outcome
         try:
             with measurement:

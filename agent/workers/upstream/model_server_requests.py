@@ -73,6 +73,14 @@ TEMPLATE_REFUSES: Final = frozenset({400, 500})
 """Statuses with which servers tell that the chat template has raised an error."""
 SERVERS_KNOWN_MAX: Final = 1024
 """Servers and paths whose ``StreamUsage`` is kept; addresses come and go."""
+USAGE_WAIT_S: Final = 0.25
+"""Many clients leave at ``finish_reason``, so that event waits up to this long for the usage that follows it."""
+HELD_BYTES_MAX: Final = 64 << 10
+"""Far more than these last events have."""
+UNANSWERED_MAX: Final = 3
+"""A server is taken to hang once more requests in a row have ended without an answer. OpenAI's client tries thrice."""
+PROMPT_S_MAX: Final = 60.0
+"""The same if a stream has had no token for this long."""
 BAD_REQUEST: Final = 400
 DONE: Final = b"data: [DONE]\n\n"
 
@@ -137,6 +145,9 @@ class _Exchange:
     """Held by the thread that uses the slot."""
     unfinished: bytes = b""
     """The beginning of a stream's next event."""
+    held: bytes = b""
+    """Events that wait for the stream's end, but not beyond ``held_until``."""
+    held_until: float = 0.0
     first_at: float = 0.0
     """When the first piece of a stream came."""
     estimated_prompt: int | None = None
@@ -189,6 +200,8 @@ class ServerRequests:
         self._leases: dict[int, Lease] = {}
         """By the id of their ``Work``."""
         self._vector_lengths = VectorLengths()
+        self._unanswered: dict[ModelServer, int] = {}
+        """The requests that were given up since each server's latest answer or token."""
         self._answered_paths: set[str] = set()
         self._marks_ends = not self._is_upstream
         """Whether some stream has shown that the server says when it is over."""
@@ -212,7 +225,7 @@ class ServerRequests:
                 time.sleep(max(CHECK_EVERY_S, len(self._running) / CHECKS_PER_S_MAX))
                 self._connections.close_old()
                 for one in tuple(self._running):
-                    if one.work.needs_keepalive:
+                    if one.work.needs_keepalive or (one.held and time.monotonic() >= one.held_until):
                         self._keep_alive(one)
                     if one.work.is_over:
                         one.connection.end()
@@ -247,7 +260,8 @@ class ServerRequests:
         try:
             if exchange in self._running and not exchange.work.is_answered and not exchange.work.is_paused:
                 with suppress(Terminated):  # its connection is closed next
-                    self._write(exchange, KEEPALIVE, is_last=False)
+                    self._write(exchange, exchange.held or KEEPALIVE, is_last=False)
+                    exchange.held = b""
         finally:
             exchange.writing.release()
 
@@ -304,9 +318,29 @@ class ServerRequests:
         except AtollError as error:
             if not attempts:
                 raise
-            work.fail(error, _stats_of_failure(attempts))
+            ran = _stats_of_failure(attempts)
+            if isinstance(error, Terminated) and work.run_at:
+                ran = self._estimate_given_up(attempts[-1], content, ran)
+            work.fail(error, ran)
         finally:
             self._give_back_slot(work, attempts[-1].ran if attempts else NOT_RUN)
+
+    def _estimate_given_up(self, attempt: _Attempt, content: dict[str, Any], ran: RunStats) -> RunStats:
+        """Add the time and the prompt of a request whose client has left, unless its server seems to hang."""
+        work = attempt.work
+        run_s = time.monotonic() - work.run_at
+        if not ran.answer_tokens:
+            if len(self._unanswered) >= SERVERS_KNOWN_MAX:
+                self._unanswered.clear()
+            unanswered = self._unanswered.get(attempt.server, 0) + 1
+            self._unanswered[attempt.server] = unanswered
+            if unanswered > UNANSWERED_MAX or (content.get("stream") and run_s > PROMPT_S_MAX):
+                return ran
+        if attempt.ending is not Ending.STOPPED:
+            return ran
+        if not (ran.prompt_tokens or ran.cached_tokens):
+            ran = replace(ran, prompt_tokens=estimate_prompt(content), is_estimate=True)
+        return replace(ran, run_us=round(run_s * 1e6))
 
     def _give_back_slot(self, work: Work, ran: RunStats) -> None:
         if self._slots is not None and (lease := self._leases.pop(id(work), None)):
@@ -383,6 +417,9 @@ class ServerRequests:
         """As ``_ask``, for a stream whose client has not asked for the usage."""
         usage = self._stream_usage(attempt.server, path)
         has_asked = usage.needs_asking
+        if not usage.is_known and self._is_upstream and attempt.work.ring.turn.cache_salt != NO_SALT:
+            usage.probe(attempt.server, path, self._model)
+            has_asked = usage.needs_asking or not usage.is_known
         if has_asked:
             reading = usage.begin_reading()
             if self._ask(attempt, path, ask_for_usage(content), unless={*unless, *usage.rejections}, reading=reading):
@@ -540,15 +577,22 @@ class ServerRequests:
                     self._pass_piece(exchange, response, stop, arrived)
             return not (work.is_answered or response.has_ended)
 
-        # With a stop sequence, each token is read by itself, so that none after it counts.
-        while not work.is_answered and (stop is not None or not exchange.reading.has_text):
-            pass_on(response.read_piece())
-        if not work.is_answered and (received := response.stop_waiting()):
-            pass_on(received)
-        if not (work.is_answered or response.has_ended):
-            self.loop.carry(work, response.fileno(), pass_arrived)
-        if not work.is_answered:
-            pass_on(response.read_piece())
+        try:
+            # With a stop sequence, each token is read by itself, so that none after it counts.
+            while not work.is_answered and (stop is not None or not exchange.reading.has_text):
+                pass_on(response.read_piece())
+            if not work.is_answered and (received := response.stop_waiting()):
+                pass_on(received)
+            if not (work.is_answered or response.has_ended):
+                self.loop.carry(work, response.fileno(), pass_arrived)
+            if not work.is_answered:
+                pass_on(response.read_piece())
+        except (AtollError, OSError, HTTPException):
+            with exchange.writing:
+                if exchange.held:
+                    self._write(exchange, exchange.held, is_last=False)
+                    exchange.held = b""
+            raise
 
     def _pass_piece(
         self, exchange: _Exchange, response: ResponseReader, stop: StopSequences | None, piece: bytes
@@ -564,6 +608,13 @@ class ServerRequests:
                 if not is_last:
                     return
                 events = stop.whole()
+        elif exchange.reading.finish_reason:
+            events = exchange.held + events
+            exchange.held = b""
+            exchange.held_until = exchange.held_until or exchange.heard_at + USAGE_WAIT_S
+            if not is_last and len(events) < HELD_BYTES_MAX and _may_wait_for_end(exchange):
+                exchange.held = events
+                return
         self._write(exchange, events, is_last=is_last)
 
     def _read_events(self, exchange: _Exchange, response: ResponseReader, piece: bytes) -> tuple[bytes, bool]:
@@ -620,6 +671,8 @@ class ServerRequests:
         if text is not KEEPALIVE:
             self._move_on_error(one.attempt, one.reading.error_status)
             one.attempt.is_final = True
+            if self._unanswered and (is_last or one.reading.has_text):
+                self._unanswered.pop(one.attempt.server, None)
             if one.reading.answer_tokens and not one.reading.error_status:
                 self._pool.heard(one.attempt.turn)
         native = {NATIVE: True} if one.is_native else {}
@@ -629,6 +682,14 @@ class ServerRequests:
             one.attempt.ending = _ending_of_answer(ran)
             self._give_back_slot(work, ran)  # before the conversation's next question can come
         self._writer.send(work, one.attempt.request, written, ran, is_last=is_last)
+
+
+def _may_wait_for_end(exchange: _Exchange) -> bool:
+    """The first token never waits, and neither do errors or the tokens of further choices."""
+    content = exchange.content
+    has_one_choice = content.get("n") in (None, 1) and not isinstance(content.get("prompt"), list)
+    is_flowing = exchange.attempt.ran.answer_tokens > 0 and not exchange.reading.error_status
+    return has_one_choice and is_flowing and exchange.heard_at < exchange.held_until
 
 
 def _check_salt(response: ResponseReader, support: SaltSupport | None) -> bytes:

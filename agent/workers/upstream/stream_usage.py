@@ -3,10 +3,22 @@
 The client must receive what it would without that question. Servers differ in what they send unasked, so each one's
 streams pass unchanged until one is complete. A server that has reported its tokens there is not asked. Any other is,
 and what the question adds is removed again.
+
+An application's stream is billed, so it must not be the one that finds this out. The site sends a probe of its own.
 """
 
+import threading
+import time
+from contextlib import suppress
+from http.client import HTTPException
 from typing import Any, Final
 
+import orjson
+
+from agent.drivers.network.model_server_client import ModelServer
+from agent.foundation.errors import AtollError
+from agent.serving.error_responses import OK
+from agent.workers.runtime.control_channel import start_thread
 from agent.workers.upstream.answer_reading import AnswerReading
 
 REJECTIONS: Final = frozenset({400, 422})
@@ -15,6 +27,12 @@ FIRST_REJECTIONS: Final = REJECTIONS | {500, 501}
 """The same for a server that has never accepted it."""
 STREAMS_AFTER_REJECTION: Final = 100
 """A server that has rejected the question is asked again after this many streams: it may have been upgraded."""
+PROBE_WAIT_S: Final = 0.5
+"""Streams wait for the first probe until it is this old. Then they ask, which any server's figures survive."""
+PROBE_EVERY_S: Final = 60.0
+"""The time-out of a probe, and the time until a failed one is repeated."""
+PROBE_BYTES_MAX: Final = 1 << 20
+"""Enough for a server that ignores ``max_tokens``."""
 
 
 def lacks_usage(request: dict[str, Any]) -> bool:
@@ -37,6 +55,11 @@ class StreamUsage:
     def __init__(self) -> None:
         self._unasked_streams_left = 1
         self._sends_null_usage = False
+        self.is_known = False
+        """Whether a stream has shown what the server sends unasked."""
+        self._probing = threading.Lock()
+        self._probed = threading.Event()
+        self._probed_at = -PROBE_EVERY_S
         self.rejections = FIRST_REJECTIONS
         """After these statuses, the request is repeated as the client has sent it."""
 
@@ -44,6 +67,28 @@ class StreamUsage:
     def needs_asking(self) -> bool:
         """Whether the next stream should ask."""
         return self._unasked_streams_left <= 0
+
+    def probe(self, server: ModelServer, path: str, model: str) -> None:
+        """Have the server stream one token unasked, and wait briefly for that."""
+        with self._probing:
+            if time.monotonic() >= self._probed_at + PROBE_EVERY_S:
+                self._probed_at = time.monotonic()
+                start_thread("probe", self._send_probe, server, path, model)
+        self._probed.wait(self._probed_at + PROBE_WAIT_S - time.monotonic())
+
+    def _send_probe(self, server: ModelServer, path: str, model: str) -> None:
+        request: dict[str, Any] = {"model": model, "stream": True, "max_tokens": 1}
+        if path == "/completions":
+            request["prompt"] = "Hi"
+        else:
+            request["messages"] = [{"role": "user", "content": "Hi"}]
+        with suppress(AtollError, OSError, HTTPException), server.connect(PROBE_EVERY_S) as connection:
+            response = connection.ask("POST", path, orjson.dumps(request))
+            if response.status == OK:
+                reading = AnswerReading()
+                reading.read_events(response.read(PROBE_BYTES_MAX).replace(b"\r\n", b"\n"))
+                self.note_unasked(reading, was_rejected=False)
+        self._probed.set()
 
     def begin_reading(self) -> AnswerReading:
         """Return the reading for a stream that asks."""
@@ -63,3 +108,4 @@ class StreamUsage:
             self._unasked_streams_left = STREAMS_AFTER_REJECTION
         elif not reading.has_usage:
             self._unasked_streams_left -= 1
+        self.is_known = True

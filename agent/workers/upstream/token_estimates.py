@@ -12,12 +12,15 @@ TOKEN_BYTES_MAX: Final = 16
 """Servers stream token by token, so a piece up to this length counts as one."""
 TURN_TOKENS: Final = 4
 """What a chat template typically adds to each message."""
+PICTURE_TOKENS: Final = 512
+"""Models take from about 250 to several thousand for a picture."""
+PICTURE_TYPES: Final = ("image_url", "input_image", "image")
 PROMPT_KEYS: Final = ("system", "instructions", "messages", "prompt", "suffix", "input", "query", "documents")
 TEXT_KEYS: Final = frozenset(
     {"content", "text", "refusal", "reasoning_content", "reasoning", "thinking", "output"}
     | {"tool_calls", "function", "name", "arguments", "partial_json"}
 )
-"""The keys below which messages and answers have text. Pictures and sounds have others, and do not count."""
+"""The keys below which messages and answers have text. Sounds and files have others, and do not count."""
 
 
 def estimate_prompt(request: dict[str, Any]) -> int:
@@ -39,12 +42,14 @@ def estimate_piece(piece: Any) -> int:
 
 
 def _measure_texts(content: Any) -> Iterator[int]:
-    """Yield the bytes of each text in a JSON value."""
+    """Yield the bytes of each text in a JSON value, and their equivalent for each picture."""
     waiting = [content]
     while waiting:
         value = waiting.pop()
         if isinstance(value, str):
             yield len(value.encode(errors="replace"))
+        elif isinstance(value, dict) and value.get("type") in PICTURE_TYPES:
+            yield PICTURE_TOKENS * TOKEN_BYTES
         elif isinstance(value, dict):
             waiting += [value[key] for key in TEXT_KEYS.intersection(value)]
         elif isinstance(value, list):

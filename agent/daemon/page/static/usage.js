@@ -11,7 +11,7 @@ const GROUPS = { application: "Application", model: "Model", site: "Site", serve
 const sum = (rows, key) => rows.reduce((all, row) => all + row[key], 0);
 const ended = (rows, ...outcomes) => rows.filter((row) => outcomes.includes(row.outcome));
 const count = (rows, ...outcomes) => sum(ended(rows, ...outcomes), "requests");
-const used = (rows, key) => sum(ended(rows, "completed", "stopped"), key);
+const used = (rows, key) => sum(ended(rows, "completed", "stopped", "rejected"), key);
 const tokens = (rows) => used(rows, "prompt_tokens") + used(rows, "answer_tokens");
 const marked = (rows, value) => (used(rows, "estimated_tokens") || used(rows, "unmeasured") ? "~" : "") + number(value);
 
@@ -113,9 +113,9 @@ function notesText({ rows, copied_until }) {
   const estimated = used(rows, "estimated_tokens");
   const unmeasured = used(rows, "unmeasured");
   return [
-    "Tokens and compute time are those of completed requests, and of those that the client has stopped.",
+    "Tokens and compute time are those of completed requests, and of those that the client has stopped or a model's code has rejected.",
     estimated && `Estimated tokens (~): ${number(estimated)}.`,
-    unmeasured && `Requests for which an older site has reported neither (~): ${number(unmeasured)}.`,
+    unmeasured && `Requests whose figures are missing, wholly or in part (~): ${number(unmeasured)}.`,
     copies.length && `From copies: ${someNames(copies)}.`,
   ].filter(Boolean).join(" ");
 }

@@ -33,7 +33,7 @@ def state() -> SiteState:
 
 def record(state: SiteState, ending: InferenceResponse | BaseException) -> None:
     """Let one request of the application ``camera`` end in that way."""
-    with RequestRecorder(state, Mock()).request("r-1", "camera", is_received=True) as outcome:
+    with RequestRecorder(state, Mock()).request("r-1", "camera", sender=b"tower") as outcome:
         outcome.model = MODEL
         if isinstance(ending, BaseException):
             raise ending
@@ -184,7 +184,7 @@ def test_an_applications_tokens_count_only_at_its_own_site_and_not_for_attempts_
     recorder = RequestRecorder(state, Mock())
     answer = piece(3, is_last=True)
     play(start_run(state), [answer])
-    play(recorder.request("r-1", "camera", is_received=True), [answer])
+    play(recorder.request("r-1", "camera", sender=b"tower"), [answer])
     play(recorder.request("r-1", "camera"), [answer])
     play(recorder.request("r-2", "camera"), [replace(answer, is_replayed=True)])
     counted = state.metrics.of_application("camera")

@@ -67,9 +67,9 @@ def test_an_error_outlasts_the_end_mark(event, status):
     assert read(WORD, event, "data: [DONE]").error_status == status
 
 
-def test_a_prompts_estimate_leaves_pictures_out_and_counts_ids():
+def test_a_prompts_estimate_ignores_the_bytes_of_pictures_and_counts_ids():
     parts = [{"type": "text", "text": "word" * 10}, {"type": "image_url", "image_url": {"url": "A" * 9000}}]
-    assert estimate_prompt({"messages": [{"role": "user", "content": parts}]}) == 14
+    assert estimate_prompt({"messages": [{"role": "user", "content": parts}]}) == 14 + 512
     assert estimate_prompt({"prompt": [50000, 2, 3]}) == 3
 
 

@@ -1,0 +1,151 @@
+"""Bills the work of ``stopped_work`` after its request has ended, and exchanges it with other sites."""
+
+import asyncio
+from collections import deque
+from dataclasses import replace
+from functools import partial
+from http import HTTPStatus
+from typing import Final
+
+from agent.drivers.system.clock import monotonic_s, wall_s
+from agent.foundation.errors import AtollError
+from agent.foundation.ids import SiteId
+from agent.gateway.core.inference_dataclasses import InferenceRequest
+from agent.gateway.core.outcome_reports import OUTCOME_HEADER, read_report
+from agent.gateway.core.peer_calls import ID_HEADER, TENANT_HEADER, PeerClient
+from agent.gateway.core.request_outcomes import NO_USAGE, RequestOutcome, Usage
+from agent.gateway.core.shared_state import SiteState
+from agent.gateway.core.stopped_work import (
+    STOPPING_S_MAX,
+    UNKNOWN,
+    UNWINDING_S,
+    Spent,
+    StoppedAttempt,
+    add_up,
+    wait_for_run,
+)
+from agent.serving.fair_queue import QueueTurn
+from agent.serving.token_authentication import LOCAL
+from agent.wire.gateway_control_messages import RemoteSite
+
+PATH: Final = "/v2/stopped"
+REQUESTS_MAX: Final = 4096
+"""Requests that wait for their figures, and those whose figures wait for another site: twice a site's streams."""
+SAME_ID_MAX: Final = 64
+"""Clients choose the ids of requests, and may repeat them."""
+ARRIVAL_PAUSES_S: Final = (UNWINDING_S, 0.2, 1.0)
+"""Another site's question may overtake the closing of its request's connection."""
+ASKING_S_MAX: Final = STOPPING_S_MAX + 5.0
+TOGETHER_S: Final = 0.5
+"""An attempt that was cancelled longer before its request's end has lost against another attempt."""
+
+_Key = tuple[SiteId, str, str]
+"""The site that has forwarded a request, the tenant, and the request's id."""
+
+
+class LateUsage:
+    """The requests whose clients have just left."""
+
+    def __init__(self, state: SiteState, peers: PeerClient) -> None:
+        self._state = state
+        self._peers = peers
+        self._billing: set[asyncio.Task[Spent]] = set()
+        self._kept: dict[_Key, deque[list[StoppedAttempt]]] = {}
+
+    def note_run(self, request: InferenceRequest, outcome: RequestOutcome, turn: QueueTurn) -> None:
+        """Note a run that was cancelled."""
+        state = self._state
+        links = [*state.workers.values(), *(process.link for process in state.code.processes.values())]
+        end = next((link.watch_end(turn) for link in links if link.holds(turn)), None)
+        ask = partial(wait_for_run, end, outcome.ran, request.called)
+        request.stopped.append(StoppedAttempt(request.id, request.model.name, state.view.name, monotonic_s(), ask))
+
+    def note_forward(self, request: InferenceRequest, receiver: SiteId) -> None:
+        """Note a forward that was cancelled after it had left."""
+        if (remote := self._state.remote(receiver)) is not None:
+            ask = partial(self._ask_site, remote, {ID_HEADER: request.id, TENANT_HEADER: request.tenant})
+            request.stopped.append(StoppedAttempt(request.id, request.model.name, remote.name, monotonic_s(), ask))
+
+    def note_call(self, request: InferenceRequest, outcome: RequestOutcome) -> None:
+        """Note a call of another model that was cancelled. If it has had tokens, its caller knows them."""
+        if request.cause is not None and outcome.usage == NO_USAGE:
+            model = request.cause.model.name
+            request.cause.stopped.extend(replace(attempt, model=model, is_call=True) for attempt in request.stopped)
+
+    def keep(self, request: InferenceRequest, sender: SiteId) -> None:
+        """Keep the attempts at a request for the site that has forwarded and then cancelled it."""
+        key = (sender, (request.headers or {}).get(TENANT_HEADER, LOCAL), request.id)
+        self._kept.setdefault(key, deque(maxlen=SAME_ID_MAX)).append(request.stopped)
+        if len(self._kept) > REQUESTS_MAX:
+            del self._kept[next(iter(self._kept))]
+
+    async def hand_over(self, sender: SiteId, tenant: str, request_id: str) -> Spent:
+        """Return what was done for a request of that site, only once."""
+        for pause_s in ARRIVAL_PAUSES_S:
+            await asyncio.sleep(pause_s)
+            if kept := self._kept.get((sender, tenant, request_id)):
+                return await add_up(kept.pop())
+        return UNKNOWN
+
+    def bill(self, request: InferenceRequest, outcome: RequestOutcome) -> None:
+        """Add to usage and limits later what ``outcome`` lacks. Call it before that is counted."""
+        if outcome.has_begun and request.model.kind.takes_text:  # each piece has brought its figures
+            return
+        if not (outcome.has_begun or outcome.has_parts):  # keepalives also come while a server hangs
+            outcome.compute_us = 0
+        if request.stopped and not outcome.site:
+            outcome.site = request.stopped[0].site
+        now = wall_s()
+        if len(self._billing) >= REQUESTS_MAX:
+            self._count(outcome, UNKNOWN, now)
+            return
+
+        def count(task: asyncio.Task[Spent]) -> None:
+            self._billing.remove(task)
+            self._count(outcome, UNKNOWN if task.cancelled() else task.result(), now)
+
+        task = asyncio.create_task(_add_up_last(request.stopped, request.model.name, monotonic_s()))
+        self._billing.add(task)
+        task.add_done_callback(count)
+
+    def _count(self, outcome: RequestOutcome, spent: Spent, now: float) -> None:
+        usage = NO_USAGE.plus(spent.ran)
+        compute_us = spent.ran.compute_us
+        if not outcome.has_parts:
+            usage = _subtract(usage, outcome.usage)
+            compute_us = max(0, compute_us - outcome.compute_us)
+        rest = replace(outcome, usage=usage, compute_us=compute_us)
+        is_unmeasured = spent.is_partial and not outcome.is_unmeasured
+        self._state.usage.note(rest, now, requests=0, is_unmeasured=is_unmeasured)
+        if tokens := usage.prompt_tokens + usage.answer_tokens:
+            self._state.metrics.of_application(outcome.application).add_tokens(usage)
+            self._state.application_limits.charge(outcome.account, tokens)
+
+    async def _ask_site(self, remote: RemoteSite, headers: dict[str, str]) -> Spent:
+        deadline = monotonic_s() + ASKING_S_MAX
+        try:
+            answer = await self._peers.call(
+                remote, "POST", PATH, headers=headers, body=b"", deadline=deadline, is_long=True
+            )
+        except AtollError:
+            return UNKNOWN
+        return Spent(read_report(answer.headers.get(OUTCOME_HEADER)), is_partial=answer.status != HTTPStatus.OK)
+
+
+async def _add_up_last(attempts: list[StoppedAttempt], model: str, left_s: float) -> Spent:
+    await asyncio.sleep(UNWINDING_S)
+    since_s = left_s - TOGETHER_S
+    last = [attempt for attempt in attempts if attempt.stopped_s >= since_s]
+    of_model = [attempt for attempt in last if attempt.model == model]
+    if last and not of_model:  # another model's tokens must not be billed as this one's
+        return UNKNOWN
+    return await add_up(of_model)
+
+
+def _subtract(total: Usage, counted: Usage) -> Usage:
+    return Usage(
+        max(0, total.prompt_tokens - counted.prompt_tokens),
+        max(0, total.cached_tokens - counted.cached_tokens),
+        max(0, total.answer_tokens - counted.answer_tokens),
+        total.is_estimate,
+    )

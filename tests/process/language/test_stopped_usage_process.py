@@ -1,0 +1,133 @@
+"""What is billed for requests without a whole answer, at the serving site and through another one."""
+
+import http.client
+import json
+import urllib.request
+from contextlib import closing, contextmanager
+
+import pytest
+from daemon_cluster import that_met, wait_for
+
+from tests.unit.drivers.small_model_server import SmallModelServer
+
+pytestmark = [pytest.mark.process, pytest.mark.timeout(300)]
+CHAT = {"model": "big", "max_tokens": 9, "messages": [{"role": "user", "content": "one two"}]}
+ESTIMATED = 6
+EXACT = 28
+QUOTA = 100_000
+CODE = """
+def answer(how: str, models) -> str:
+    models.big(messages=[{"role": "user", "content": "one two"}])
+    if how == "reject":
+        raise ValueError("no such flight")
+    models.big(prompt="a prompt of six tokens")
+    return "done"
+"""
+
+
+@pytest.fixture(scope="module")
+def fleet(tmp_path_factory):
+    def configure(site):
+        if site.name == "core":
+            site.configure(f'[upstreams.rack]\nurl = "{server.url}"\nrequests = 1')
+
+    folder = tmp_path_factory.mktemp("stopped")
+    with SmallModelServer("big") as server, that_met({"core": "DE", "tower": "DE"}, configure) as sites:
+        server.routes["/v1/completions"] = lambda handler: handler.connection.recv(1)
+        core = sites[0]
+        (folder / "shop.toml").write_text(f"[application.shop]\ntokens_per_month = {QUOTA}")
+        core.cli("apply", str(folder / "shop.toml"), "--yes")
+        token = core.json("app", "token", "create", "shop", "--fleet", "--scope", "infer:*")["token"]
+        core.cli("model", "push", "big", "--upstream", "rack", "--name", "big")
+        (folder / "desk.py").write_text(CODE)
+        core.cli("model", "push", str(folder / "desk.py"), "--name", "desk", "--no-check", "--sites", "core")
+        yield {site.name: Shop(site, token, server) for site in sites}
+
+
+@pytest.fixture(params=["core", "tower"])
+def shop(fleet, request):
+    shop = fleet[request.param]
+    wait_for(lambda: all(shop.ask(f"/v2/models/{name}/ready")[0] == 200 for name in ("big", "desk")), 60)
+    assert shop.ask("/v1/chat/completions", CHAT)[0] == 200
+    return shop
+
+
+class Shop:
+    """An application at one site."""
+
+    def __init__(self, site, token, server):
+        self.site = site
+        self.token = token
+        self.server = server
+
+    def send(self, path, body):
+        connection = http.client.HTTPConnection(self.site.http, timeout=60)
+        headers = {"Authorization": f"Bearer {self.token}", "Content-Type": "application/json"}
+        connection.request("POST" if body else "GET", path, body and json.dumps(body), headers)
+        return closing(connection)
+
+    def ask(self, path, body=None):
+        with self.send(path, body) as connection:
+            response = connection.getresponse()
+            return response.status, json.load(response)
+
+    @contextmanager
+    def waiting(self, path="/v1/completions", body=None, calls=1):
+        """Leave after the block, which begins when the model server has the request."""
+        expected = len(self.server.asked) + calls
+        with self.send(path, body or {"model": "big", "prompt": "a prompt of six tokens"}):
+            wait_for(lambda: len(self.server.asked) == expected, 30)
+            yield
+
+    def total(self, outcome, *columns):
+        rows = self.site.get("/1/usage", application="shop")["rows"]
+        return sum(row[column] for row in rows for column in columns if outcome in ("", row["outcome"]))
+
+    @contextmanager
+    def billed(self, outcome, tokens, **others):
+        def read():
+            found = {name: self.total(outcome, name) for name in others}
+            return found | {"tokens": self.total(outcome, "prompt_tokens", "answer_tokens")}
+
+        before = read()
+        yield
+        expected = {name: before[name] + more for name, more in dict(others, tokens=tokens).items()}
+        wait_for(lambda: read() == expected, 20, f"the report has {expected}")
+        used = self.total("", "prompt_tokens", "answer_tokens")
+        wait_for(lambda: self.ask("/v2/limits")[1]["limits"]["tokens_per_month"]["used"] == used, 30)
+
+
+def test_a_client_that_leaves_pays_for_the_prompt_and_the_time_but_not_for_queueing(shop, fleet):
+    def count_pending():
+        with urllib.request.urlopen(f"http://{fleet['core'].site.http}/metrics") as response:
+            lines = response.read().decode().splitlines()
+        return sum(float(line.split()[-1]) for line in lines if line.startswith("nv_inference_pending_request_count"))
+
+    compute_s = shop.total("stopped", "compute_s")
+    with shop.billed("stopped", ESTIMATED, requests=2, estimated_tokens=ESTIMATED, unmeasured=1), shop.waiting():
+        with shop.waiting(calls=0):
+            wait_for(lambda: count_pending() == 2, 20)
+        wait_for(lambda: count_pending() == 1, 20)
+    assert shop.total("stopped", "compute_s") > compute_s
+
+
+def test_a_server_that_hangs_is_not_billed_for_long(shop):
+    with shop.billed("stopped", 3 * ESTIMATED, requests=4, unmeasured=4):
+        for _ in range(4):
+            with shop.waiting():
+                pass
+
+
+def test_finished_and_running_calls_of_code_are_billed(shop):
+    with shop.billed("stopped", EXACT + ESTIMATED, requests=1), shop.waiting("/v2/models/desk/ask", {"how": "wait"}, 2):
+        pass
+
+
+def test_calls_are_billed_if_the_code_then_rejects_the_input(shop):
+    with shop.billed("rejected", EXACT, requests=1):
+        assert shop.ask("/v2/models/desk/ask", {"how": "reject"})[0] == 400
+
+
+def test_counting_tokens_uses_none(shop):
+    with shop.billed("completed", 0, requests=1, unmeasured=0):
+        assert shop.ask("/v1/messages/count_tokens", CHAT) == (200, {"input_tokens": 26})
