@@ -114,6 +114,8 @@ class RequestOutcome:
     lacks_memory: bool = False
     is_limited: bool = False
     """One of the application's own limits has refused it."""
+    is_cut_off: bool = False
+    """It is limited only because the site cannot get a larger share."""
     is_unsent: bool = False
     """No connection to the other site could be made."""
     is_from_model: bool = False

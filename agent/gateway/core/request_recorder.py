@@ -23,7 +23,7 @@ from agent.gateway.core.request_spans import Kind
 from agent.gateway.core.shared_state import SiteState
 from agent.gateway.core.version_blame import RunCopy, VersionBlame
 from agent.routing.site_eligibility import RoutingRequest
-from agent.serving.error_responses import CLIENT_ERROR, FORBIDDEN, OK, SERVER_ERROR, OverLimit
+from agent.serving.error_responses import CLIENT_ERROR, FORBIDDEN, OK, SERVER_ERROR, OverLimit, ShareUsedUp
 from agent.serving.fair_queue import QueueTurn
 from agent.serving.named.model_names import load_version
 from agent.serving.request_endings import Ending, ending_of
@@ -116,7 +116,7 @@ class RequestRecorder:
             return
         entry = self._state.applications[outcome.account]
         has_met = None
-        if not outcome.is_limited:
+        if outcome.is_cut_off or not outcome.is_limited:
             has_met = meets_target(entry, outcome.ending, outcome.first_s, outcome.took_s)
             metrics.target_met += has_met is True
             metrics.target_missed += has_met is False
@@ -128,8 +128,9 @@ class RequestRecorder:
         if outcome.is_entry and outcome.account in limits.entries:
             try:
                 outcome.permit = limits.admit(outcome.account, request.routing.model)
-            except OverLimit:
+            except OverLimit as error:
                 outcome.is_limited = True
+                outcome.is_cut_off = isinstance(error, ShareUsedUp)
                 raise
             request.permit = outcome.permit
 

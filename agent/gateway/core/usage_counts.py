@@ -1,11 +1,11 @@
 """Counts the usage of applications until the control process takes it."""
 
 from collections.abc import Callable
-from http import HTTPStatus
 from itertools import islice
 from typing import Final
 
 from agent.gateway.core.request_outcomes import RequestOutcome
+from agent.serving.error_responses import FORBIDDEN
 from agent.serving.request_endings import Ending
 from agent.serving.token_authentication import LOCAL
 from agent.serving.usage.sums import add_figures
@@ -52,7 +52,7 @@ class UsageCounts:
         routing = outcome.routing
         if routing is not None and (routing.residency or routing.bounds):
             # No model has seen such a request, and its label may name a place without sites, which could get no report.
-            is_turned_away = outcome.last is None and (outcome.is_limited or outcome.status == HTTPStatus.FORBIDDEN)
+            is_turned_away = outcome.last is None and (outcome.is_limited or outcome.status == FORBIDDEN)
             own = residency if is_turned_away else routing.residency
             labels = self._admit_labels(application, [own, *(bound.label for bound in routing.bounds)])
         elif residency:
@@ -60,7 +60,7 @@ class UsageCounts:
 
         is_completed = outcome.ending is Ending.ANSWERED
         name = "completed" if is_completed else OUTCOMES[outcome.ending]
-        if outcome.is_limited:
+        if outcome.is_limited and not outcome.is_cut_off:
             name = "limited"
         elif not is_completed and outcome.is_rejected:
             name = "rejected"

@@ -5,7 +5,7 @@ import pytest
 from agent.foundation.errors import Busy
 from agent.gateway.core.request_outcomes import RequestOutcome, Usage
 from agent.gateway.core.usage_counts import UsageCounts
-from agent.serving.request_endings import Ending
+from agent.serving.request_endings import Ending, ending_of
 from agent.wire.usage_records import FIGURES
 from tests.unit.usage_samples import NOW
 
@@ -49,3 +49,10 @@ def test_an_answer_without_a_report_is_unmeasured_and_waits_for_a_busy_control_p
         counts.hand_over(refuse)
     assert take(counts)["completed"]["unmeasured"] == 1
     assert not take(counts)
+
+
+def test_the_refusal_of_a_site_that_is_cut_off_is_not_blamed_on_the_application():
+    counts = UsageCounts()
+    ending = ending_of(429, is_broken=False)
+    counts.note(RequestOutcome(account="shop", ending=ending, is_limited=True, is_cut_off=True), NOW)
+    assert list(take(counts)) == ["refused"]
