@@ -6,7 +6,7 @@ already are read, so this costs no privacy.
 """
 
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from math import sqrt
 from typing import Final
 
@@ -34,9 +34,10 @@ LOSS_MARGIN_MIN: Final = 0.05
 SHARE_MARGIN_MAX: Final = 0.25
 ROWS_MIN: Final = 20
 """With a wider margin or fewer rows, a ruined model could pass."""
-COLLAPSE_OF_ALL: Final = 0.2
-COLLAPSE_OF_ONE: Final = 0.5
-"""If several shares all fall so far, and one of them by half its range, a single standard error is enough."""
+COLLAPSE: Final = {"auc": 0.3, "f1": 0.5}
+"""A model whose metrics both fall so far has become nearly constant."""
+COLLAPSE_DEVIATIONS: Final = 0.6
+"""``share_variance`` is a bound. Simulated, the noise on the AUC of a good model is at most 0.3 of its root."""
 SHARES: Final = ("accuracy", "auc", "f1")
 ERRORS: Final = ("-loss", "-mse", "-mae", "-rmse")
 OF_RARE_CLASS: Final = ("auc", "f1", "precision", "recall")
@@ -136,8 +137,8 @@ def compare(
     for change in changes:
         if change.gain > widening * change.margin:
             return ModelCheck(CheckResult.PASSED, f"{change.text} {when}")
-    if _has_collapsed(changes):
-        widening /= DEVIATIONS
+    if _has_collapsed(job, before, after, widening):
+        changes = [replace(_measure_change(job, "auc", before, after), margin=0.0)]
     for change in changes:
         if -change.gain > widening * change.margin:
             return ModelCheck(CheckResult.FAILED, f"{change.text} {when}")
@@ -146,10 +147,14 @@ def compare(
     return ModelCheck(CheckResult.NOT_MEASURED, f"{changes[0].text} {when}, on too few held-out rows to tell")
 
 
-def _has_collapsed(changes: list[_Change]) -> bool:
-    """With the noise of a private job, even a constant model can be within the margin of each single metric."""
-    falls = [-change.gain for change in changes]
-    return len(falls) > 1 and min(falls) >= COLLAPSE_OF_ALL and max(falls) >= COLLAPSE_OF_ONE
+def _has_collapsed(job: Job, before: dict[str, float], after: dict[str, float], widening: float) -> bool:
+    """A constant model names hardly any row as rare, which widens its own margins beyond any fall."""
+    if not all(
+        name in before and name in after and before[name] - after[name] >= fall for name, fall in COLLAPSE.items()
+    ):
+        return False
+    error = sqrt(2 * share_variance(job, "auc", before))
+    return bool(job.privacy.epsilon) and before["auc"] - after["auc"] > widening * COLLAPSE_DEVIATIONS * error
 
 
 def _choose_metrics(job: Job, known: set[str]) -> list[str]:

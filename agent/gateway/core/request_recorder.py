@@ -222,7 +222,7 @@ class RequestRecorder:
         def record(outcome: RequestOutcome) -> None:
             if outcome.ending is not Ending.ANSWERED:  # shared workers also decline while they change models
                 outcome.is_from_model = outcome.is_complete and not model.kind.is_shared
-                self._count_for_trained_version(model, outcome)
+                self._count_for_other_versions(request, outcome)
                 self._note_stopped_run(outcome, turn)
             judged = outcome
             if request.has_failed_before and outcome.ending is Ending.FAILED and not outcome.is_broken:
@@ -250,10 +250,15 @@ class RequestRecorder:
         for bound in routing.bounds:
             self._state.history.note_label(bound.label)
 
+    def _count_for_other_versions(self, request: InferenceRequest, outcome: RequestOutcome) -> None:
+        model = request.model
+        if model.kind.is_attached:
+            self._count_for_trained_version(model, outcome)
+        if model.kind.calls_models and outcome.ending is Ending.FAILED and self._blame is not None:
+            self._blame.note_failed_caller(request)
+
     def _count_for_trained_version(self, code: KnownModel, outcome: RequestOutcome) -> None:
         """A job's code has no rollout of its own, and a request that fails in it never reaches the job's model."""
-        if not code.kind.is_attached:
-            return
         for model in self._state.view.versions(code.name):
             if load_version(model.version) == code.version and model.key in self._state.version_counts:
                 self._state.version_counts[model.key].note(outcome)

@@ -6,6 +6,7 @@ crash, the request counts against the new version.
 """
 
 import asyncio
+from collections import deque
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from dataclasses import replace
@@ -20,12 +21,14 @@ from agent.gateway.core.request_outcomes import RequestOutcome
 from agent.gateway.core.shared_state import SiteState
 from agent.serving.blank_outputs import has_lost_values, has_nan_output, read_json_outputs
 from agent.serving.error_responses import UNAVAILABLE
-from agent.serving.model_signature import signature_of_metadata
+from agent.serving.model_signature import Signature, signature_of_metadata
 from agent.serving.outlier_detection import COPY_S_MIN, GIVEN_UP_S_MIN, PATIENCE_FACTOR
 from agent.serving.request_endings import FAULTS, Ending
 
 COPIES_MAX: Final = 32
 """Copies that are under way at once; each keeps a body in memory."""
+CALLERS_MAX: Final = 256
+"""Recent requests for which it is remembered that their code has called a version on trial."""
 _WITHOUT_REPLY: Final = (Ending.HUNG, Ending.STOPPED)
 
 RunCopy = Callable[[InferenceRequest], Awaitable[None]]
@@ -40,6 +43,7 @@ class VersionBlame:
         self._state = state
         self._run_copy = run_copy
         self._tasks: set[asyncio.Task[None]] = set()
+        self._callers: deque[tuple[str, bytes]] = deque(maxlen=CALLERS_MAX)
         self.copies: dict[int, list[RequestOutcome]] = {}
         """By the ``id`` of a copy. The recorder appends its outcome here, and counts it nowhere else."""
 
@@ -47,22 +51,39 @@ class VersionBlame:
         """Note that a run begins, and return what to call at its end."""
         counts.asked += 1
         counts.running += 1
+        if request.cause is not None:
+            self._callers.append((request.cause.id, request.model.key))
         # The answer to a model's call may overwrite the body.
         return partial(self._end, request, bytes(request.body), counts)
 
     def note_unfit(self, key: bytes) -> None:
         """Count a request that the gateway could not convert to a version's inputs, so that there is none to copy."""
-        view = self._state.router.view
-        previous = view.local.get(view.previous_keys.get(key, b""))
-        if previous is None or not (previous.metadata and view.local[key].metadata):
+        if (signatures := self._read_signatures(key)) is None:
             return
+        previous, tried = signatures
         counts = self._state.version_counts[key]
         counts.asked += 1
         if counts.requests > counts.errors:
             return
-        if signature_of_metadata(previous.metadata).inputs != signature_of_metadata(view.local[key].metadata).inputs:
+        if previous.inputs != tried.inputs:
             counts.invalid += 1
             counts.missed += 1
+
+    def note_failed_caller(self, request: InferenceRequest) -> None:
+        """Count the failure of a model's code against a version that it has called, if that has lost an output."""
+        for key in {key for request_id, key in self._callers if request_id == request.id}:
+            if (signatures := self._read_signatures(key)) is not None:
+                previous, tried = signatures
+                if {output.name for output in previous.outputs} - {output.name for output in tried.outputs}:
+                    self._state.version_counts[key].note_failure()
+
+    def _read_signatures(self, key: bytes) -> tuple[Signature, Signature] | None:
+        """Return those of the previous version and of the one on trial, if both are loaded."""
+        view = self._state.router.view
+        previous = view.local.get(view.previous_keys.get(key, b""))
+        if previous is None or not (previous.metadata and view.local[key].metadata):
+            return None
+        return signature_of_metadata(previous.metadata), signature_of_metadata(view.local[key].metadata)
 
     def _end(
         self,

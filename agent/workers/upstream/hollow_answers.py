@@ -6,8 +6,6 @@ from array import array
 from collections.abc import Sequence
 from typing import Any, Final
 
-from agent.serving.outlier_detection import OUTDATED_S
-
 OTHER_ENCODINGS: Final = ("embed_dtype", "endianness", "output_dtype", "embedding_type")
 """With these fields of a request, base64 may hold other numbers than OpenAI's float32."""
 PLAIN_FIELDS: Final = frozenset({"model", "input", "encoding_format", "user", "cache_salt"})
@@ -72,24 +70,25 @@ def _lacks_scores(rows: Any) -> bool:
 
 
 class VectorLengths:
-    """Notices a server whose vectors are not as long as the others', because it has another model under that name.
+    """Notices a server whose vectors are not as long as the first ones, because it has another model under that name.
 
     Nobody knows which length is right. The first one stays, since applications have stored such vectors by now.
     """
 
     def __init__(self) -> None:
-        self._usual = ("", 0, -math.inf)
-        """A server, its length, and when it gave that; one value, because several threads write it."""
+        self._usual = ("", 0)
+        """The first server and its length; one value, because several threads write it."""
 
-    def find_mismatch(self, server: str, request: dict[str, Any], answer: dict[str, Any], now: float) -> str:
+    def find_mismatch(self, server: str, request: dict[str, Any], answer: dict[str, Any]) -> str:
         """Take an answer that is not hollow, and describe what is wrong with its length; empty if nothing is."""
         if not request.get("input") or not request.keys() <= PLAIN_FIELDS:
             return ""
         vector = _read_vector(answer["data"][0], request)
         if not isinstance(vector[0], int | float):  # a vector for each token, or a sparse one
             return ""
-        usual_server, usual_length, seen_at = self._usual
-        if len(vector) != usual_length and server != usual_server and now - seen_at < OUTDATED_S:
-            return f"its vectors have {len(vector)} numbers, but those of {usual_server} have {usual_length}"
-        self._usual = (server, len(vector), now)
+        usual_server, usual_length = self._usual
+        if not usual_length:
+            self._usual = (server, len(vector))
+        elif len(vector) != usual_length:
+            return f"its vectors have {len(vector)} numbers, but the first from {usual_server} had {usual_length}"
         return ""

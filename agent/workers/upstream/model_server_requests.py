@@ -526,7 +526,7 @@ class ServerRequests:
         if path != PATHS[EMBED]:
             return ""
         server = exchange.attempt.server.label
-        return self._vector_lengths.find_mismatch(server, exchange.content, answer, time.monotonic())
+        return self._vector_lengths.find_mismatch(server, exchange.content, answer)
 
     def _is_gone(self, path: str, status: int) -> bool:
         """The site chooses model and path. A client is to blame only if it wants another task than the model has."""

@@ -44,6 +44,12 @@ def of(holdout=500, **metrics):
         (replace(JOB, best="-wer"), of(wer=0.9), of(wer=0.2), "passed"),
         (JOB, of(accuracy=0.95, f1=0.0, chance=0.95), of(accuracy=0.85, f1=0.4, chance=0.8), "passed"),
         (JOB, of(accuracy=0.97, f1=0.7, chance=0.9), of(accuracy=0.95, f1=0.0, chance=0.95), "failed"),
+        (
+            replace(PRIVATE, rounds=2),
+            of(235, accuracy=0.91, auc=0.98, f1=0.88, sites=2),
+            of(235, accuracy=0.78, auc=0.55, f1=0.06, sites=2),
+            "failed",
+        ),
         (PRIVATE, of(60, accuracy=0.9), of(60, accuracy=0.6), "not_measured"),
         (PRIVATE, of(accuracy=0.9), of(accuracy=0.6), "failed"),
     ],

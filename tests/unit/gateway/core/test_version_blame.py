@@ -30,10 +30,10 @@ GOOD = [(200, 200)]
 
 
 class TryingSite:
-    def __init__(self, inputs="x"):
+    def __init__(self, inputs="x", outputs="y"):
         self.state = SiteState(GatewayLimits())
         self.state.is_up = lambda _: True
-        tried = replace(VIEW.local[0], key=NEXT, version="2", previous_key=KEY, metadata=describe(inputs, "y"))
+        tried = replace(VIEW.local[0], key=NEXT, version="2", previous_key=KEY, metadata=describe(inputs, outputs))
         previous = replace(VIEW.local[0], metadata=describe("x", "y"))
         show(self.state, replace(VIEW, local=(previous, tried), known=(OLD, NEW)))
         self.recorder = RequestRecorder(self.state, Mock(), self.run)
@@ -143,3 +143,14 @@ def test_a_request_that_is_too_large_counts_against_settings_but_not_against_a_v
         outcome.model = model
         outcome.status = 413
     assert site.state.version_counts[model.key].invalid == invalid
+
+
+@pytest.mark.parametrize(("outputs", "stage"), [("yz", Stage.ENDED), ("z", Stage.FAILED)])
+async def test_code_that_fails_after_a_call_blames_a_lost_output(outputs, stage):
+    site = TryingSite(outputs=outputs)
+    code = KnownModel(bytes(8), "gate", "1", True, (), kind_name="code")
+    cause = InferenceRequest("outer", RoutingRequest(code), None, b"{}", monotonic_s() + 60)
+    await site.ask(200, 200, cause=cause)
+    site.endings[code] = 500
+    await site.run(cause)
+    assert site.judge() is stage

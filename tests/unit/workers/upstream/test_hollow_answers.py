@@ -55,8 +55,8 @@ def test_servers_must_agree_on_the_length_of_vectors():
     lengths = VectorLengths()
     text = {"input": "a"}
     longer = {"data": [{"embedding": [1.0, 2.0, 3.0]}]}
-    assert not lengths.find_mismatch("first", text, {"data": [VECTOR]}, 0)
-    assert "3 numbers, but those of first have 2" in lengths.find_mismatch("second", text, longer, 1)
-    assert not lengths.find_mismatch("second", text | {"dimensions": 3}, longer, 1)
-    assert not lengths.find_mismatch("first", text, longer, 2)
-    assert not lengths.find_mismatch("second", text, longer, 3)
+    assert not lengths.find_mismatch("first", text, {"data": [VECTOR]})
+    assert "3 numbers, but the first from first had 2" in lengths.find_mismatch("second", text, longer)
+    assert not lengths.find_mismatch("second", text | {"dimensions": 3}, longer)
+    assert lengths.find_mismatch("first", text, longer)
+    assert not lengths.find_mismatch("second", text, {"data": [VECTOR]})
