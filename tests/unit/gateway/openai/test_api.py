@@ -15,6 +15,7 @@ from agent.gateway.core.request_outcomes import RequestOutcome
 from agent.gateway.openai import api
 from agent.gateway.openai.api import Client, OpenAiApi
 from agent.gateway.requests.authorization import RUN_MODEL
+from agent.gateway.requests.model_fallback import ModelFallback
 from agent.routing.site_eligibility import RoutingRequest
 from agent.routing.view import View
 from agent.serving.language.openai_response_bodies import openai_error
@@ -36,6 +37,7 @@ class Site:
         self.asked: list[InferenceRequest] = []
         self.key: str | None = None
         state = SimpleNamespace(view=View(ViewChange(bytes(32), "a", "DE", False, known=(MODEL, CODE))))
+        self.fallback = ModelFallback(state, self, Mock())
         self.api = OpenAiApi(
             Mock(state=state, inference=self, bodies=self, server_metadata=AsyncMock(), endpoints=self, routes=ROUTES)
         )

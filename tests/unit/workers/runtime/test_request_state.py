@@ -45,7 +45,8 @@ def test_an_answer_has_all_that_the_run_has_measured(ends: Ends) -> None:
     work.input_us, work.rows = 70, 80
     work.answer(200, None, 0, ran)
     found = ends.answer()[0].ran
-    assert found == replace(ran, queue_us=found.queue_us, input_us=70, output_us=0, rows=80)
+    compute_us = ran.run_us * 80 // ran.rows_together
+    assert found == replace(ran, queue_us=found.queue_us, input_us=70, output_us=0, rows=80, compute_us=compute_us)
 
 
 def test_a_request_is_cancelled_by_its_number_in_its_slot(ends: Ends) -> None:
