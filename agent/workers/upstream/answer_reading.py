@@ -10,6 +10,7 @@ from typing import Any, Final
 import orjson
 
 from agent.serving.error_responses import CLIENT_ERROR, SERVER_ERROR, UNAVAILABLE
+from agent.workers.upstream.several_choices import SeveralChoices
 from agent.workers.upstream.token_estimates import TOKEN_BYTES_MAX, estimate_piece
 
 TOKENS_MAX: Final = 1 << 30
@@ -52,6 +53,8 @@ class AnswerReading:
         self._before_token = b""
         self._after_token = b""
         """The latest event that had one token and no other news, without that token."""
+        self.several: SeveralChoices | None = None
+        """Set if the request may have several choices."""
         self.has_null_usage = False
         self.whole: dict[str, Any] = {}
         """The answer, if it is no stream."""
@@ -156,10 +159,28 @@ class AnswerReading:
                 self._note_error(choice)
         self.has_text |= self.unreported_tokens > 0
         self.has_null_usage |= content.get("usage", "") is None
+        unreported = self.unreported_tokens
         if timings := _object(content, "timings"):
             self._note_tokens(*(read_count(timings, name) for name in ("prompt_n", "cache_n", "predicted_n")))
         if usage := _object(content.get("response") or content.get("message") or content, "usage"):
             self._read_usage(usage)
+        if timings and self.several is not None and self._reported_tokens == timings.get("predicted_n"):
+            self._add_choices(self.several, _choices(content), unreported)
+
+    def _add_choices(self, several: SeveralChoices, choices: list[dict[str, Any]], unreported: int) -> None:
+        """Turn llama-server's report on one choice into the figures of all; ``unreported``: as before that report."""
+        reported = self._reported_tokens
+        if self.whole:
+            self.prompt_tokens += several.estimate_other_prompts()
+            self.unreported_tokens = sum(several.estimate_answer(choice, reported) for choice in choices[1:])
+            return
+        if all(choice.get("finish_reason") for choice in choices):
+            several.add_report(self.prompt_tokens, self.cached_tokens, reported)
+            self.prompt_tokens = several.prompt_tokens
+            self.cached_tokens = several.cached_tokens
+            unreported = max(0, unreported - reported)
+        self._reported_tokens = several.answer_tokens
+        self.unreported_tokens = unreported
 
     def _read_usage(self, usage: dict[str, Any]) -> None:
         answer = read_count(usage, "completion_tokens") or read_count(usage, "output_tokens")

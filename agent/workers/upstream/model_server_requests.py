@@ -45,6 +45,7 @@ from agent.workers.upstream.llama_server_slots import Lease, LlamaServerSlots
 from agent.workers.upstream.request_copies import NO_ROUTE, ServerRequest, hedge_if_late, start_trials
 from agent.workers.upstream.server_pool import ServerPool, Turn
 from agent.workers.upstream.server_tokenizer import check_token_ids
+from agent.workers.upstream.several_choices import SeveralChoices
 from agent.workers.upstream.stop_sequences import StopSequences
 from agent.workers.upstream.stream_loop import StreamLoop, is_held_back
 from agent.workers.upstream.stream_usage import FIRST_REJECTIONS, StreamUsage, ask_for_usage, lacks_usage
@@ -277,6 +278,8 @@ class ServerRequests:
             Terminated: the request is over.
         """
         work = attempt.work
+        if content.get("n_cmpl", content.get("n")) not in (None, 1) or isinstance(content.get("prompt"), list):
+            reading.several = SeveralChoices(content)
         try:
             with self._connections.lend(attempt.server) as connection:
                 one = _Exchange(attempt, work, connection, content, reading)
@@ -686,8 +689,7 @@ class ServerRequests:
 
 def _may_wait_for_end(exchange: _Exchange) -> bool:
     """The first token never waits, and neither do errors or the tokens of further choices."""
-    content = exchange.content
-    has_one_choice = content.get("n") in (None, 1) and not isinstance(content.get("prompt"), list)
+    has_one_choice = exchange.reading.several is None
     is_flowing = exchange.attempt.ran.answer_tokens > 0 and not exchange.reading.error_status
     return has_one_choice and is_flowing and exchange.heard_at < exchange.held_until
 

@@ -164,6 +164,27 @@ def test_an_application_reads_only_its_own_usage(fleet):
         Client(url=fleet.tower.http).usage()
 
 
+@pytest.mark.parametrize("stream", [False, True])
+@pytest.mark.filterwarnings("ignore:deprecated:DeprecationWarning")  # the client says so of completions
+def test_every_choice_of_llama_server_is_billed(fleet, stream):
+    def read_total():
+        return Counter(completed(fleet.hub.get("/1/usage", application="bank")["rows"])["bank"])
+
+    def bill(create, **question):
+        before = read_total()
+        list(create(model="gemma", max_tokens=8, stream=stream, extra_body={"ignore_eos": True}, **question))
+        return read_total() - before
+
+    with fleet.client(fleet.tower, "bank") as client:
+        messages = [{"role": "user", "content": "Hi"}]
+        single = bill(client.chat.completions.create, messages=messages)
+        assert bill(client.chat.completions.create, messages=messages, n=3) == single + Counter(answer_tokens=16)
+        single = bill(client.completions.create, prompt="Hi there")
+        several = bill(client.completions.create, prompt=["Hi there"] * 3)
+    assert several["answer_tokens"] == 24
+    assert several["prompt_tokens"] == (3 * single["prompt_tokens"] if stream else single["prompt_tokens"] + 4)
+
+
 def test_a_missed_target_is_reported_and_is_a_problem(fleet):
     assert "95 %, MISSED" in fleet.hub.cli("usage", "--since", "yesterday").stdout
     found = fleet.hub.cli("doctor", "--json", ok=False).stdout
