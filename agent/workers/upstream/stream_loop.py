@@ -5,7 +5,7 @@ passes on the first token. It then sleeps until the stream ends, so thousands of
 interpreter.
 
 A piece costs the site about as much with five tokens as with one. So the loop rests after each round, and then takes
-all that has arrived for a stream as one piece.
+all that has arrived for a stream as one piece. A stream whose server has closed the connection waits for no round.
 """
 
 import select
@@ -85,6 +85,11 @@ class StreamLoop:
         """Both by descriptor."""
         self._doorbells = select.epoll()
         self._sockets = select.epoll()
+        self._ends = select.epoll()
+        """Reports the sockets that their servers have closed."""
+        self._watching = threading.Lock()
+        """A stream may end while its slot's thread still registers it."""
+        self._doorbells.register(self._ends, select.EPOLLIN)
 
     def attach(self, descriptors: Sequence[int]) -> None:
         """Serve the connection of an ``AttachGateway``."""
@@ -100,9 +105,19 @@ class StreamLoop:
         """
         stream = _Stream(work, pass_arrived)
         self._streams[descriptor] = stream
-        self._sockets.register(descriptor, select.EPOLLIN)
+        self._watch(descriptor)
         if (error := stream.ended.get()) is not None:
             raise error
+
+    def _watch(self, descriptor: int) -> None:
+        with self._watching:
+            self._sockets.register(descriptor, select.EPOLLIN)
+            self._ends.register(descriptor, select.EPOLLRDHUP)
+
+    def _ignore(self, descriptor: int) -> None:
+        with self._watching:
+            self._sockets.unregister(descriptor)
+            self._ends.unregister(descriptor)
 
     def run(self) -> NoReturn:
         """Serve until the process ends."""
@@ -111,7 +126,7 @@ class StreamLoop:
         self._doorbells.register(self._sockets, once)
         while True:
             ready = [descriptor for descriptor, _ in self._doorbells.poll()]
-            self._read_doorbells(ready)
+            self._read_urgent(ready)
             if self._sockets.fileno() in ready:
                 self._run_rounds()
                 self._doorbells.modify(self._sockets, once)
@@ -125,9 +140,9 @@ class StreamLoop:
             self._rest(next_at)
 
     def _rest(self, until: float) -> None:
-        """Read only the doorbells, at least once."""
+        """Read only the doorbells and the ends of streams, at least once."""
         while ready := self._doorbells.poll(max(0.0, until - time.monotonic())):
-            self._read_doorbells([descriptor for descriptor, _ in ready])
+            self._read_urgent([descriptor for descriptor, _ in ready])
             if time.monotonic() >= until:
                 return
 
@@ -135,9 +150,9 @@ class StreamLoop:
         stream = self._streams[descriptor]
         work = stream.work
         if is_held_back(work):  # nothing is read, so TCP slows the server down
-            self._sockets.unregister(descriptor)
+            self._ignore(descriptor)
             link = self._links[work.link.doorbell.fileno()]
-            link.on_taken[work.ring.number] = lambda: self._sockets.register(descriptor, select.EPOLLIN)
+            link.on_taken[work.ring.number] = lambda: self._watch(descriptor)
             return
         failure = None
         try:
@@ -145,11 +160,11 @@ class StreamLoop:
                 return
         except Exception as error:  # noqa: BLE001 - raised by ``carry``
             failure = error
-        self._sockets.unregister(descriptor)
+        self._ignore(descriptor)
         del self._streams[descriptor]
         stream.ended.put(failure)
 
-    def _read_doorbells(self, descriptors: list[int]) -> None:
+    def _read_urgent(self, descriptors: list[int]) -> None:
         for descriptor in descriptors:
             if (link := self._links.get(descriptor)) is None:
                 continue
@@ -161,6 +176,9 @@ class StreamLoop:
                 self._hand_over(link, work)
             if link.is_over:
                 self._detach(descriptor)
+        if self._ends.fileno() in descriptors:
+            for descriptor, _ in self._ends.poll(0, ROUND_PIECES_MAX):
+                self._pass_on(descriptor)
 
     def _hand_over(self, link: _Link, work: Work) -> None:
         slot = work.ring.slot

@@ -7,6 +7,7 @@ from contextlib import aclosing, suppress
 
 import pytest
 
+from agent.workers.upstream import stream_loop
 from agent.workers.upstream.stream_loop import DELAY_S_MAX, find_round_s
 from tests.unit.drivers.small_model_server import Handler, SmallModelServer
 from tests.unit.workers.upstream.test_model_server_requests import answering, content
@@ -61,6 +62,17 @@ async def test_each_stream_gets_its_first_token_alone_and_the_rest_together(smal
             assert "".join(content(reply)["written"] for reply in rest) == count(prompt) + DONE
             assert rest[-1].ran.answer_tokens == 101
             assert len(rest) < 5
+
+
+async def test_the_end_of_a_stream_waits_for_no_round(small, monkeypatch):
+    monkeypatch.setattr(stream_loop, "find_round_s", lambda *_: 3600)
+    async with answering(small) as (worker, _), asyncio.timeout(20):
+        for prompt in "abc":  # the first round is followed by that rest
+            small.may_go_on.clear()
+            replies = worker.ask(30, prompt=prompt, stream=True)
+            await anext(replies)
+            small.may_go_on.set()
+            assert content(await anext(replies))["written"] == count(prompt) + DONE
 
 
 @pytest.mark.parametrize("is_gateway_lost", [False, True])
