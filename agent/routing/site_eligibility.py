@@ -6,14 +6,14 @@ says about itself.
 """
 
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 from types import MappingProxyType
 from typing import Literal, Self
 
 from agent.foundation.countries import folded, is_country, named
 from agent.foundation.errors import Busy, NotFound, Refused, UsageError
 from agent.foundation.ids import SiteId
-from agent.foundation.read_only_dataclass import read_only
+from agent.foundation.read_only_dataclass import copy_with, read_only
 from agent.routing.policy_residency_labels import PolicyLabel, RequestOrigin
 from agent.routing.text_length import TextLength
 from agent.routing.view import View
@@ -117,7 +117,7 @@ class Eligibility:
         times = TokenTimes(served.prompt_token_us, served.answer_token_us)
         if not times.answer_us:
             times = assumed_times(served.service_us or SERVICE_US_UNKNOWN)
-        return replace(
+        return copy_with(
             self,
             service_us=text.run_us(times, self.site),
             wait_us=max(served.service_us - times.run_us(), 0),

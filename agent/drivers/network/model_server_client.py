@@ -17,7 +17,7 @@ from contextlib import ExitStack, suppress
 from dataclasses import dataclass, replace
 from functools import cache, lru_cache
 from http.client import HTTPException, IncompleteRead, InvalidURL
-from ipaddress import IPv6Address, ip_address, ip_network
+from ipaddress import IPv4Address, IPv6Address, ip_address, ip_network
 from pathlib import Path
 from typing import Final, Self
 from urllib.parse import urlsplit
@@ -68,6 +68,27 @@ def is_near(address: str) -> bool:
     if isinstance(found, IPv6Address) and found.ipv4_mapped is not None:
         found = found.ipv4_mapped
     return any(found in one for one in _NEAR)
+
+
+@lru_cache
+def _is_ipv4(host: str) -> bool:
+    try:
+        IPv4Address(host)
+    except ValueError:
+        return False
+    return True
+
+
+def _connect_to(address: str, port: int) -> socket.socket:
+    """As ``socket.create_connection``, which would look the address up again."""
+    connection = socket.socket(socket.AF_INET if _is_ipv4(address) else socket.AF_INET6)
+    try:
+        connection.settimeout(CONNECT_TIMEOUT_S)
+        connection.connect((address, port))
+    except OSError:
+        connection.close()
+        raise
+    return connection
 
 
 @dataclass(frozen=True, slots=True)
@@ -127,7 +148,7 @@ class ModelServer:
         try:
             for address in self._addresses(self.address or host, port):
                 try:
-                    connected = socket.create_connection((address, port), CONNECT_TIMEOUT_S)
+                    connected = _connect_to(address, port)
                 except OSError as error:
                     failure = error
                     continue
@@ -145,7 +166,9 @@ class ModelServer:
 
     def _addresses(self, host: str, port: int) -> list[str]:
         """Look up the addresses that may be used."""
-        found = [str(one[4][0]) for one in socket.getaddrinfo(host, port, type=socket.SOCK_STREAM)]
+        found = [host]
+        if not _is_ipv4(host):
+            found = [str(one[4][0]) for one in socket.getaddrinfo(host, port, type=socket.SOCK_STREAM)]
         allowed = [one for one in found if self.is_public or is_near(one)]
         if found and not allowed:
             raise Refused(
