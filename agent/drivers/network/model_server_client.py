@@ -11,6 +11,7 @@ import re
 import select
 import socket
 import ssl
+import struct
 import threading
 import time
 from contextlib import ExitStack, suppress
@@ -361,6 +362,8 @@ class ServerConnection:
         with self._ending, suppress(OSError):  # it has ended by itself
             self._is_ended = True
             if not self._is_released:
+                # Without a reset, a server that waits for room to write would go on waiting for a minute.
+                self._socket.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
                 # ``SSLSocket.shutdown`` would discard the TLS state that the other thread still uses.
                 socket.socket.shutdown(self._socket, socket.SHUT_RDWR)
 

@@ -131,7 +131,8 @@ class GatewayConnection:
         """Check whether the gateway has closed, while all threads are busy."""
         watch = select.poll()
         watch.register(self.doorbell, 0)  # a closed connection is always reported
-        self.is_over = self.is_over or bool(watch.poll(0))
+        if watch.poll(0):
+            self.is_over = True
 
     def answer(self, ring: AnswerRing) -> None:
         """Send the answer; errors are ignored, since the gateway may have closed."""
