@@ -2,6 +2,9 @@
 
 A site counts into *ledgers*, and begins new ones at each start. So a ledger has only one writer ever, whatever is
 restored or cloned, and of two copies the one with the higher sequence number is the later.
+
+A restricted ledger may have no copy. So it has a *receipt*: a ledger that any site may keep, which names only its
+applications and models. A receipt without its ledger shows that usage is lost.
 """
 
 from dataclasses import dataclass
@@ -20,6 +23,8 @@ ROWS_MAX: Final = 1000
 """Rows or sums in one message between sites: about 80 kB, which a site reads in 10 ms."""
 LEDGERS_MAX: Final = 400
 """Ledgers in one message. So many ids fit into a question."""
+LOST_NAMES_MAX: Final = 10
+"""So many applications are named if usage is lost, which keeps pages and notes short."""
 LABELS_MAX: Final = 1024
 """Residency labels of one request: its own, and one for each policy."""
 REPORT_BYTES_MAX: Final = 15 << 20
@@ -66,6 +71,7 @@ class Ledger:
     """No other site may get it."""
     jurisdiction: Name = ""
     """Where the site was."""
+    receipt_for: LedgerId | None = None
 
     @property
     def home(self) -> tuple[Site, Name]:
@@ -133,6 +139,12 @@ class LedgerList:
     problem: str = ""
     """Why the site may lack some of its own usage."""
     withheld_applications: tuple[Name, ...] = ()
+    unlisted: Annotated[tuple[LedgerId, ...], AtMost(LEDGERS_MAX)] = ()
+    """Ledgers that the site has, but that are withheld or belong to an earlier part."""
+    receipts: Annotated[tuple[tuple[Ledger, tuple[Name, ...]], ...], AtMost(LEDGERS_MAX)] = ()
+    """For ledgers that the site does not have, each with its first applications."""
+    last: bytes = b""
+    """The last id that this page covers."""
 
 
 @dataclass(frozen=True, slots=True)

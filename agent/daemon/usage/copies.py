@@ -97,11 +97,14 @@ class UsageCopies:
             return True
         site = self._site
         heads = await self._usage.use(UsageStore.list_heads)
-        owners = {site.me, *site.trust.revoked(), *site.identities.retired()}
+        gone = {*site.trust.revoked(), *site.identities.retired()}
+        self._plan.forget(lambda other: other in gone)
+        keepers = [keeper for keeper in self._list_keepers() if keeper.site not in gone]
+        owners = {site.me, *gone}
         heads = [head for head in heads if head.ledger.site in owners]
         heads.sort(key=lambda head: -head.changed_at)
         now = monotonic_s()
-        due = self._plan.choose(heads, list(self._list_keepers()), site.identities.groups, now)
+        due = self._plan.choose(heads, keepers, site.identities.groups, now)
         async with asyncio.TaskGroup() as calls:
             for keeper, lacking in due.items():
                 if is_urgent or self._plan.may_call(keeper, now, is_metered=site.swim.record.is_metered):
@@ -110,6 +113,12 @@ class UsageCopies:
         uncopied = (head for head in heads if not self._plan.count_copies(head))
         self._uncopied = {head.ledger.id: waiting.get(head.ledger.id, (head, now)) for head in uncopied}
         return not self._uncopied
+
+    async def hand_over(self) -> bool:
+        """Like ``copy``, before this site is retired. Absent sites do not count, because they may never return."""
+        living = {keeper.site for keeper in self._list_keepers()}
+        self._plan.forget(lambda other: other not in living)
+        return await self.copy(is_urgent=True)
 
     def _list_keepers(self) -> Iterator[Keeper]:
         for member in self._site.swim.members().values():

@@ -70,7 +70,7 @@ def wire_usage(core: Core, inference: GatewayProcess) -> UsageFeature:
         with suppress(TimeoutError, StoreFault, Busy):
             async with asyncio.timeout(HAND_OVER_S):
                 await gateway.collect()
-                if await copies.copy(is_urgent=True):
+                if await copies.hand_over():
                     return []
         return [""]
 

@@ -25,7 +25,16 @@ from agent.serving.usage.sums import Sums, add_figures, list_rows, list_targets
 from agent.training.origin_policy import WITHHELD
 from agent.wire.documents.application import ApplicationEntry
 from agent.wire.questions import USAGE_LEDGERS, USAGE_SUMS
-from agent.wire.usage_records import LEDGERS_MAX, LedgerHead, LedgerList, LedgersWanted, SumsWanted, UsageSums
+from agent.wire.usage_records import (
+    LEDGERS_MAX,
+    LOST_NAMES_MAX,
+    Ledger,
+    LedgerHead,
+    LedgerList,
+    LedgersWanted,
+    SumsWanted,
+    UsageSums,
+)
 
 REPORT_ROWS_MAX: Final = 100_000
 """So many fit into an answer of the admin socket: a month by day for 1,000 applications."""
@@ -62,14 +71,17 @@ class FleetUsage:
         lists = await ask_fleet(
             sites.values(), lambda name: self._list_ledgers(name, wanted), wait_s=STEP_S_MAX, sites_max=None
         )
+        lost = _find_lost(lists.answers)
         _drop_reported(lists.answers, query.withheld_from, earlier)
         sums, counted = await self._sum_ledgers(asked, lists, sites)
         problems = {name: listed.problem for name, listed in lists.answers.items() if listed.problem}
-        copied_until: dict[str, int] = {}
-        for head in counted:
-            if sites.get(head.ledger.site) not in lists.answers:
-                name = sites.get(head.ledger.site, head.ledger.site_name)
-                copied_until[name] = max(head.changed_at, copied_until.get(name, 0))
+        latest = {head.ledger.site: head for head in sorted(counted, key=lambda head: head.changed_at)}
+        names = {site: head.ledger.site_name for site, head in latest.items()} | dict(sites)
+        copied_until = {
+            names[site]: head.changed_at for site, head in latest.items() if sites.get(site) not in lists.answers
+        }
+        for name, loss in _describe_losses(lost, names).items():
+            problems[name] = f"{problems[name]}; {loss}" if name in problems else loss
         if withholding := _list_withholding(lists.answers, sites):
             reported = ",".join((*query.withheld_from, next(iter(sites.values()))))
             advice = f"for the rest, repeat this report at {withholding[0]} with --withheld-from {reported}"
@@ -91,20 +103,14 @@ class FleetUsage:
         }
 
     async def _list_ledgers(self, name: str, wanted: LedgersWanted) -> LedgerList:
-        heads: list[LedgerHead] = []
-        withheld: set[tuple[SiteId, str]] = set()
-        applications: set[str] = set()
+        pages = []
         for _ in range(LIST_PAGES_MAX):
             answer = await self.questions.ask(name, USAGE_LEDGERS, pack_json(wanted))
             page = unpack_json(LedgerList, answer)
-            heads += page.heads
-            withheld.update(page.withheld)
-            applications.update(page.withheld_applications)
-            if not (page.has_more and heads):
-                return replace(
-                    page, heads=tuple(heads), withheld=tuple(withheld), withheld_applications=tuple(applications)
-                )
-            wanted = replace(wanted, after=heads[-1].ledger.id)
+            pages.append(page)
+            if not page.has_more:
+                return _join_pages(pages)
+            wanted = replace(wanted, after=page.last)
         raise Unreachable(f"{name} cannot list its usage", why="it has too many ledgers; ask for fewer days")
 
     async def _sum_ledgers(
@@ -148,6 +154,38 @@ class FleetUsage:
             if page.next is not None:
                 waiting.append(replace(wanted, after=page.next))
         return sums
+
+
+def _join_pages(pages: list[LedgerList]) -> LedgerList:
+    return replace(
+        pages[-1],
+        heads=tuple(head for page in pages for head in page.heads),
+        withheld=tuple({home for page in pages for home in page.withheld}),
+        withheld_applications=tuple({name for page in pages for name in page.withheld_applications}),
+        unlisted=tuple(ledger for page in pages for ledger in page.unlisted),
+        receipts=tuple(receipt for page in pages for receipt in page.receipts),
+    )
+
+
+def _find_lost(lists: Mapping[str, LedgerList]) -> list[tuple[Ledger, tuple[str, ...]]]:
+    """Return the receipts whose ledgers no site has, with their applications."""
+    stored = {head.ledger.id for listed in lists.values() for head in listed.heads}
+    stored.update(ledger for listed in lists.values() for ledger in listed.unlisted)
+    receipts = (receipt for listed in lists.values() for receipt in listed.receipts)
+    return [(receipt, applications) for receipt, applications in receipts if receipt.receipt_for not in stored]
+
+
+def _describe_losses(lost: list[tuple[Ledger, tuple[str, ...]]], names: Mapping[SiteId, str]) -> dict[str, str]:
+    by_site: dict[str, set[str]] = defaultdict(set)
+    for receipt, lacking in lost:
+        by_site[names.get(receipt.site, receipt.site_name)].update(lacking)
+    losses = {}
+    for name, applications in by_site.items():
+        named = ", ".join(sorted(applications)[:LOST_NAMES_MAX])
+        if len(applications) > LOST_NAMES_MAX:
+            named += " and others"
+        losses[name] = f"it has counted usage of {named} in or near these days, of which no answering site has a copy"
+    return losses
 
 
 def _drop_reported(lists: dict[str, LedgerList], names: tuple[str, ...], homes: set[tuple[SiteId, str]]) -> None:

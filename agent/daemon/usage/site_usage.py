@@ -6,6 +6,7 @@ import logging
 from collections.abc import Callable, Iterator, Mapping
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
+from dataclasses import replace
 from datetime import datetime
 from pathlib import Path
 from typing import Any, Final, TypeVar
@@ -17,13 +18,22 @@ from agent.drivers.database.usage_store import DamagedUsage, UsageStore
 from agent.drivers.system.clock import wall_s
 from agent.drivers.system.disk_errors import as_store_fault
 from agent.foundation.errors import Busy, Malformed, StoreFault, Withheld
-from agent.serving.usage.query import read_query
+from agent.serving.usage.query import UsageQuery, read_query
 from agent.serving.usage.sums import add_figures
 from agent.training.origin_policy import WITHHELD, Recipient
 from agent.wire.messagepack_codec import pack, unpack
 from agent.wire.question_types import Packed
 from agent.wire.residency_matching import Group
-from agent.wire.usage_records import LEDGERS_MAX, Figures, Ledger, LedgerList, LedgersWanted, RowKey, SumsWanted
+from agent.wire.usage_records import (
+    LEDGERS_MAX,
+    LOST_NAMES_MAX,
+    Figures,
+    Ledger,
+    LedgerList,
+    LedgersWanted,
+    RowKey,
+    SumsWanted,
+)
 
 T = TypeVar("T")
 WRITE_EVERY_S: Final = 2.0
@@ -151,20 +161,7 @@ class SiteUsage:
         await self.write()
 
         def read(store: UsageStore) -> Packed:
-            told = []
-            withheld = set()
-            applications: set[str] = set()
-            for head in sorted(store.list_heads(), key=lambda head: head.ledger.id):
-                ledger = head.ledger
-                if ledger.id <= wanted.after or not query.overlaps(ledger):
-                    continue
-                if any(_may_get(other, ledger) for other in earlier):
-                    continue
-                if _may_get(recipient, ledger):
-                    told.append(head)
-                elif names := store.list_applications(ledger.id, query):  # days would tell when there were requests
-                    applications.update(names)
-                    withheld.add(ledger.home)
+            page = _list_page(store, query, wanted.after, recipient, earlier)
             problem = self._describe_loss()
             if not problem and query.start < self.counted_since:
                 upgraded = datetime.fromtimestamp(self.counted_since, query.zone)
@@ -173,9 +170,7 @@ class SiteUsage:
                 )
             if damaged_path(self._path).exists():
                 problem = "its file was damaged, so only what other sites had copied is left of the time before"
-            has_more = len(told) > LEDGERS_MAX
-            heads = tuple(told[:LEDGERS_MAX])
-            return pack_json(LedgerList(heads, has_more, tuple(sorted(withheld)), problem, tuple(sorted(applications))))
+            return pack_json(replace(page, problem=problem))
 
         return await self.use(read)
 
@@ -203,6 +198,40 @@ class SiteUsage:
         if self._dropped:
             return "some usage is lost, because the disk has failed for too long"
         return "its latest usage waits for a failing disk" if self._fault else ""
+
+
+def _list_page(
+    store: UsageStore, query: UsageQuery, after: bytes, recipient: Recipient, earlier: list[Recipient]
+) -> LedgerList:
+    heads = {head.ledger.id: head for head in store.list_heads() if query.overlaps(head.ledger)}
+    ids = sorted(key for key, head in heads.items() if key > after and head.ledger.receipt_for not in heads)
+    page = ids[:LEDGERS_MAX]
+    told = []
+    unlisted = []
+    receipts = []
+    withheld = set()
+    applications: set[str] = set()
+    for ledger in (heads[key].ledger for key in page):
+        if ledger.receipt_for is not None:
+            if names := store.list_applications(ledger.id, query):
+                receipts.append((ledger, tuple(names[: LOST_NAMES_MAX + 1])))
+        elif any(_may_get(other, ledger) for other in earlier):
+            unlisted.append(ledger.id)
+        elif _may_get(recipient, ledger):
+            told.append(heads[ledger.id])
+        elif names := store.list_applications(ledger.id, query):  # days would tell when there were requests
+            unlisted.append(ledger.id)
+            applications.update(names)
+            withheld.add(ledger.home)
+    return LedgerList(
+        tuple(told),
+        has_more=len(ids) > len(page),
+        withheld=tuple(sorted(withheld)),
+        withheld_applications=tuple(sorted(applications)),
+        unlisted=tuple(unlisted),
+        receipts=tuple(receipts),
+        last=max(page, default=after),
+    )
 
 
 def _may_get(recipient: Recipient, ledger: Ledger) -> bool:

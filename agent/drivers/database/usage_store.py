@@ -59,6 +59,7 @@ FORMAT: Final = StoreFormat(
 )
 _NUMBER: Final = "(SELECT number FROM usage_ledgers WHERE id = ?)"
 _ROWS: Final = f"SELECT * FROM usage_rows WHERE ledger = {_NUMBER}"  # noqa: S608 - constants
+_ROW: Final = f"{_ROWS} AND ({_KEY}) = (?, ?, ?, ?, ?)"
 _PUT_ROW: Final = f"REPLACE INTO usage_rows VALUES ({_NUMBER}{', ?' * (len(FIGURES) + 7)})"  # noqa: S608
 _PUT_HEAD: Final = """
 INSERT INTO usage_ledgers VALUES (NULL, ?, ?, ?)
@@ -93,9 +94,11 @@ class UsageStore:
         with self._transaction() as database:
             for draft, rows in counted.items():
                 head = self._find_own_head(draft)
+                if draft.labels or draft.has_floor:
+                    self._write_receipt(database, head.ledger, rows)
                 changed = []
                 for sequence, (key, figures) in enumerate(rows.items(), head.sequence + 1):
-                    found = database.execute(f"{_ROWS} AND ({_KEY}) = (?, ?, ?, ?, ?)", (head.ledger.id, *key))
+                    found = database.execute(_ROW, (head.ledger.id, *key))
                     total = figures
                     for _, _, before in map(_read_row, found):
                         total = tuple(map(add, before, figures))
@@ -168,8 +171,10 @@ class UsageStore:
         self.keep_only(lambda ledger: ledger.start not in expired)
 
     def keep_only(self, is_kept: Callable[[Ledger], bool]) -> None:
-        """Erase the other ledgers."""
-        erased = [(head.ledger.id,) for head in self.list_heads() if not is_kept(head.ledger)]
+        """Erase the other ledgers, with their receipts."""
+        ledgers = [head.ledger for head in self.list_heads()]
+        unwanted = {ledger.id for ledger in ledgers if not is_kept(ledger)}
+        erased = [(ledger.id,) for ledger in ledgers if ledger.id in unwanted or ledger.receipt_for in unwanted]
         if erased:
             with self._transaction() as database:
                 database.executemany("DELETE FROM usage_ledgers WHERE id = ?", erased)
@@ -210,6 +215,17 @@ class UsageStore:
             self._own_ids[draft] = os.urandom(LEDGER_ID_BYTES)
             head = LedgerHead(replace(draft, id=self._own_ids[draft]), 0, 0)
         return head
+
+    def _write_receipt(self, database: sqlite3.Connection, ledger: Ledger, keys: Iterable[RowKey]) -> None:
+        head = self._find_own_head(replace(ledger, id=b"", labels=(), has_floor=False, receipt_for=ledger.id))
+        sequence = head.sequence
+        rows = []
+        for key in {(ledger.start, application, model, "", "") for _, application, model, _, _ in keys}:
+            if not database.execute(_ROW, (head.ledger.id, *key)).fetchall():
+                sequence += 1
+                rows.append((key, sequence, (0,) * len(FIGURES)))
+        if rows:
+            self._put(database, LedgerHead(head.ledger, sequence, ledger.start), rows)
 
     def _put(self, database: sqlite3.Connection, head: LedgerHead, rows: Iterable[tuple[RowKey, int, Figures]]) -> None:
         packed = pack(head)

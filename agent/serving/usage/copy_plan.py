@@ -3,7 +3,7 @@
 import hashlib
 import math
 from collections import defaultdict
-from collections.abc import Iterable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass, field
 from functools import partial
 from itertools import islice
@@ -94,6 +94,10 @@ class CopyPlan:
     def fail(self, keeper: Keeper, now: float) -> None:
         """Note that a site has not taken its copies."""
         self._note_call(keeper, now).failed_at = now
+
+    def forget(self, is_gone: Callable[[SiteId], bool]) -> None:
+        """Stop counting the copies at these sites."""
+        self._known = {site: known for site, known in self._known.items() if not is_gone(site)}
 
     def _note_call(self, keeper: Keeper, now: float) -> _Known:
         known = self._known.setdefault(keeper.site, _Known(keeper.run, now))
