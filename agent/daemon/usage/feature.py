@@ -10,7 +10,7 @@ from typing import Any, Final
 from aiohttp import web
 
 from agent.config.holding_kinds import USAGE
-from agent.daemon.api.derived import answer_with, itemized, open_to_members
+from agent.daemon.api.derived import answer_with, answering, itemized, open_to_members
 from agent.daemon.api.response_keepalive import answer_slowly
 from agent.daemon.api.roles import PageRoute, View
 from agent.daemon.core.feature_interface import Core, Feature
@@ -29,6 +29,7 @@ from agent.foundation.errors import Busy, StoreFault
 from agent.foundation.ids import SiteId
 from agent.serving.usage.query import read_query
 from agent.site.application_entries import list_entries
+from agent.training.origin_policy import OPERATOR
 from agent.wire.question_types import Packed
 from agent.wire.questions import USAGE_LEDGERS, USAGE_SUMS
 
@@ -70,8 +71,10 @@ def wire_usage(core: Core, inference: GatewayProcess) -> UsageFeature:
         with suppress(TimeoutError, StoreFault, Busy):
             async with asyncio.timeout(HAND_OVER_S):
                 await gateway.collect()
-                if await copies.hand_over():
-                    return []
+                heads = await usage.use(UsageStore.list_heads)
+                with answering(OPERATOR):  # the asker learns only yes or no
+                    if await copies.hand_over() and await fleet.is_kept_elsewhere(heads, wall_s()):
+                        return []
         return [""]
 
     async def close() -> None:

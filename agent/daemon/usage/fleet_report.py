@@ -10,6 +10,7 @@ import asyncio
 from collections import defaultdict
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, replace
+from datetime import UTC, datetime, timedelta
 from typing import Final
 
 from agent.daemon.api.json_bodies import Json
@@ -20,7 +21,7 @@ from agent.foundation.errors import Malformed, Unreachable, UsageError, Withheld
 from agent.foundation.fleet_answers import FleetAnswers
 from agent.foundation.ids import SiteId
 from agent.serving.error_responses import TooLarge
-from agent.serving.usage.query import UsageQuery
+from agent.serving.usage.query import KEPT_DAYS, UsageQuery, read_query
 from agent.serving.usage.sums import Sums, add_figures, list_rows, list_targets
 from agent.training.origin_policy import WITHHELD
 from agent.wire.documents.application import ApplicationEntry
@@ -40,6 +41,8 @@ REPORT_ROWS_MAX: Final = 100_000
 """So many fit into an answer of the admin socket: a month by day for 1,000 applications."""
 LIST_PAGES_MAX: Final = 500
 """Of one site: 200 ledgers each of 1,000 sites."""
+SEARCH_S_MAX: Final = 2.0
+"""For each of the two steps of ``is_kept_elsewhere``, for which ``atoll site retire`` waits."""
 STEP_S_MAX: Final = 900.0
 """For all sites together. Each question has a much shorter limit of its own."""
 
@@ -101,6 +104,27 @@ class FleetUsage:
             "rows": await asyncio.to_thread(list_rows, query.by, sums),
             "targets": await asyncio.to_thread(list_targets, query, sums, self.list_entries()),
         }
+
+    async def is_kept_elsewhere(self, heads: list[LedgerHead], now: float) -> bool:
+        """Whether others have the copies that this site keeps for members, which may be lost or restored."""
+        sites = dict(list(self.list_sites().items())[1:])
+        since = datetime.fromtimestamp(now, UTC).date() - timedelta(KEPT_DAYS - 1)
+        query = read_query({"since": str(since)}, now)
+        wanted = LedgersWanted(tuple(query.spell().items()))
+        copies = (head for head in heads if head.ledger.site in sites and head.ledger.receipt_for is None)
+        lacking = {head.ledger.id: head for head in copies if query.overlaps(head.ledger)}
+
+        async def search(name: str) -> None:
+            if not lacking:
+                return
+            for head in (await self._list_ledgers(name, wanted)).heads:
+                if head.ledger.id in lacking and head.sequence >= lacking[head.ledger.id].sequence:
+                    del lacking[head.ledger.id]
+
+        owners = {sites[head.ledger.site] for head in lacking.values()}
+        for names in (owners, set(sites.values()) - owners):
+            await ask_fleet(names, search, wait_s=SEARCH_S_MAX, sites_max=None)
+        return not lacking
 
     async def _list_ledgers(self, name: str, wanted: LedgersWanted) -> LedgerList:
         pages = []

@@ -225,3 +225,14 @@ async def test_a_site_gets_its_own_usage_back_until_it_moves(abroad):
 async def test_a_misspelt_site_is_refused_because_its_part_would_count_twice(abroad):
     with pytest.raises(UsageError, match="no site is called 'berln'"):
         await abroad.report("paris", withheld_from="berln")
+
+
+async def test_a_site_finds_out_that_it_has_the_last_copy_of_another_sites_usage(abroad):
+    await abroad.count("paris", "shop", ("DE", "FR"))
+    abroad.asker = site_id("berlin")
+    fleet = FleetUsage(abroad, lambda: {site_id(name): name for name in PLACES}, dict, abroad.places.get)
+    heads = await abroad.usage["berlin"].use(UsageStore.list_heads)
+    for name in ("paris", "bonn"):
+        assert await fleet.is_kept_elsewhere(heads, NOW)
+        await abroad.usage[name].use(lambda store: store.keep_only(lambda _: False))
+    assert not await fleet.is_kept_elsewhere(heads, NOW)
