@@ -10,7 +10,7 @@ from typing import Final
 from agent.foundation.ids import SiteId
 from agent.foundation.state_machine_interface import NEVER
 from agent.limits.tally import Tally
-from agent.limits.terms import MINUTE_S, PERIODS_KEPT, QUOTAS, RATES, find_period
+from agent.limits.terms import MINUTE_S, PERIODS_KEPT, QUOTAS, RATES, find_fullest, find_period
 from agent.wire.limit_messages import AMOUNT_MAX, Balance, Count, Grant, Limit, LimitReport
 
 DEMAND_S: Final = 60.0
@@ -19,8 +19,6 @@ ACTIVE_S: Final = 120.0
 """A site without requests for so long has no share. A metered site reports twice in this time."""
 EQUAL_PART: Final = 0.25
 """This part is shared equally and the rest by demand, so that a quiet site has room for a burst."""
-DEBT_MINUTES_MAX: Final = 10
-"""Use beyond a rate is paid back by waiting, but one huge request must not stop an application for hours."""
 IDLE_S: Final = 3.0
 """A site that has run no request for so long leaves its share of the places to the others."""
 BUSY_SITES_MAX: Final = 16
@@ -129,7 +127,7 @@ class Ledger:
         reporter.totals[count.limit] = count.total
         if pending_s > ACTIVE_S:  # the site was cut off, and only its last minute still matters
             amount *= MINUTE_S / pending_s
-        fullest = (1 + DEBT_MINUTES_MAX) * self.limits[count.limit]
+        fullest = find_fullest(self.limits[count.limit])
         self._buckets[count.limit] = min(fullest, self._buckets[count.limit] + amount)
 
     def _find_share(self, reporter: _Reporter, sites: int, now: float) -> float:

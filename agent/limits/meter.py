@@ -6,7 +6,7 @@ times as much meanwhile: its ``scale`` is 5. So all sites together stay within w
 
 from typing import Final
 
-from agent.limits.terms import MINUTE_S, OF_TOKENS, PERIODS_KEPT, QUOTAS, RATES
+from agent.limits.terms import MINUTE_S, OF_TOKENS, PERIODS_KEPT, QUOTAS, RATES, find_fullest
 from agent.wire.limit_messages import AMOUNT_MAX, Balance, Count, Limit
 
 NEWS_PART: Final = 1 / 16
@@ -61,6 +61,9 @@ class Meter:
     def drain(self, passed_s: float) -> None:
         """Let time pass for a rate."""
         drained = passed_s * self.size / MINUTE_S
+        if self.assumed > self.size:
+            self.used = min(self.used, find_fullest(self.size))
+            self.assumed = min(self.assumed, find_fullest(self.size))
         self.used = max(0.0, self.used - drained)
         self.assumed = max(0.0, self.assumed - drained)
 

@@ -11,6 +11,8 @@ from agent.wire.usage_records import QUARTER_S
 
 MINUTE_S: Final = 60.0
 DAY_S: Final = 86_400
+DEBT_MINUTES_MAX: Final = 10
+"""Use beyond a rate is paid back by waiting, but one huge request must not stop an application for hours."""
 PERIODS_KEPT: Final = 3
 """A clock that jumps and is then corrected finds the counts of the true day again."""
 
@@ -79,3 +81,8 @@ def describe_balance(balance: Balance, size: int, zone: tzinfo) -> dict[str, Any
     remaining = max(0, int(size - balance.used - balance.held))
     used = round(balance.used)
     return {"limit": size, "used": used, "held": balance.held, "remaining": remaining, "resets_at": resets_at}
+
+
+def find_fullest(size: int) -> int:
+    """Return the most that a rate's bucket holds: after ``DEBT_MINUTES_MAX``, it has room for one."""
+    return (1 + DEBT_MINUTES_MAX) * size - 1

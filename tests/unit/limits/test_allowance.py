@@ -68,3 +68,14 @@ def test_a_site_that_is_cut_off_says_so_unless_the_whole_limit_is_reached(limit,
     allowance.report(1)
     refusals = [allowance.admit(0, 9) for _ in range(21)]
     assert ("is cut off" in str(make_error(allowance, refusals[-1], 9))) == (share < 1)
+
+
+@pytest.mark.parametrize("share", [0.1, 1.0])
+def test_a_huge_request_stops_an_application_for_ten_minutes_also_without_a_coordinator(share):
+    allowance = Allowance("shop", {Limit.TOKENS_PER_MINUTE: 1000}, UTC, 0, NOON, Random(0))
+    report = allowance.report(0)
+    allowance.take_grant(Grant("shop", report.run, report.number, NOON, share, 2, ()), 0)
+    assert allowance.admit(0, 0) is None
+    allowance.finish(0, 1, 50_000, 0)
+    assert make_error(allowance, allowance.admit(0, 0), 0).headers["Retry-After"] == "600"
+    assert allowance.admit(0, 600) is None
