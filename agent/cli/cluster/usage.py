@@ -3,8 +3,9 @@
 import argparse
 import sys
 from collections.abc import Iterator
+from difflib import get_close_matches
 
-from agent.cli.shared.client import Json
+from agent.cli.shared.client import AdminClient, Json
 from agent.cli.shared.config_lookup import admin_client
 from agent.cli.shared.csv_tables import csv_text
 from agent.cli.shared.output import clean, print_json, print_table, utc
@@ -14,7 +15,8 @@ from agent.serving.usage.sums import COLUMNS
 
 def show_usage(args: argparse.Namespace) -> int:
     """Print the report. Return 1 if it may lack something, so that no script bills a part for the whole."""
-    report = admin_client(args).get("/1/usage", **{name: getattr(args, name) for name in PARAMETERS})
+    client = admin_client(args)
+    report = client.get("/1/usage", **{name: getattr(args, name) for name in PARAMETERS})
     if args.json:
         print_json(report)
         return int(not report["is_complete"])
@@ -25,6 +27,8 @@ def show_usage(args: argparse.Namespace) -> int:
     else:
         _print_tables(report)
     notes = [*(f"INCOMPLETE: {gap}" for gap in list_gaps(report)), *list_notes(report)]
+    if not report["rows"]:
+        notes += _suggest_names(client, report)
     for note in notes:
         print(clean(note), file=sys.stderr if args.csv else sys.stdout)
     return int(not report["is_complete"])
@@ -50,6 +54,18 @@ def list_notes(report: Json) -> Iterator[str]:
         yield f"tokens that are estimates, because a model server has not reported them: {estimated:,}"
     if unmeasured := sum(row["unmeasured"] for row in report["rows"]):
         yield f"requests that lack figures, because their client left early or an older site answered: {unmeasured:,}"
+
+
+def _suggest_names(client: AdminClient, report: Json) -> Iterator[str]:
+    """The catalog cannot tell a misspelt name: it lacks removed models, and the tokens of single sites."""
+    days = {name: report[name] for name in ("since", "until", "time_zone")}
+    for group in ("application", "model"):
+        wanted = report[group]
+        if wanted and report["is_complete"]:
+            names = {row[group] for row in client.get("/1/usage", by=group, **days)["rows"] if row[group]}
+            if names and wanted not in names:
+                closest = ", ".join(get_close_matches(wanted, names, cutoff=0))
+                yield f"no {group} {wanted!r} has usage in these days; the closest names: {closest}"
 
 
 def _spell_cell(value: object) -> object:

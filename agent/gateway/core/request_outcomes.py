@@ -116,6 +116,8 @@ class RequestOutcome:
     """One of the application's own limits has refused it."""
     is_cut_off: bool = False
     """It is limited only because the site cannot get a larger share."""
+    is_cut_short: bool = False
+    """The time for the whole answer has ended after some of its text had come. Usage counts that as stopped."""
     is_unsent: bool = False
     """No connection to the other site could be made."""
     is_from_model: bool = False
@@ -265,7 +267,14 @@ class Measurement:
             outcome.status = SERVER_ERROR
         if outcome.status == CANCELLED:
             outcome.stopped = self.request
+        elif outcome.ending is Ending.HUNG and outcome.has_begun and outcome.usage.answer_tokens:
+            outcome.is_cut_short = self._has_used_all_time()
         self._record(outcome)
+
+    def _has_used_all_time(self) -> bool:
+        """A time-out that comes sooner is for a model that has fallen silent."""
+        request = self.request
+        return request is not None and monotonic_s() >= max(request.deadline, request.text_until) - EARLY_S_MAX
 
     def _note_exception(self, error: BaseException) -> None:
         outcome = self.outcome

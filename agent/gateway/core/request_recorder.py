@@ -117,10 +117,16 @@ class RequestRecorder:
         entry = self._state.applications[outcome.account]
         has_met = None
         if outcome.is_cut_off or not outcome.is_limited:
-            has_met = meets_target(entry, outcome.ending, outcome.first_s, outcome.took_s)
+            ending = Ending.STOPPED if outcome.is_cut_short else outcome.ending
+            has_met = meets_target(entry, ending, outcome.first_s, outcome.took_s)
             metrics.target_met += has_met is True
             metrics.target_missed += has_met is False
         self._state.usage.note(outcome, wall_s(), residency=entry.residency, has_met_target=has_met)
+
+    def note_unread(self, application: str, status: int) -> None:
+        """Count the usage of a request that was refused before its model was known."""
+        outcome = RequestOutcome(application, account=application, status=status, ending=ending_of(status))
+        self._count_usage(outcome, self._state.metrics.of_application(application))
 
     def admit(self, request: InferenceRequest, outcome: RequestOutcome) -> None:
         """Count a request against its application's limits where it enters the fleet, or raise ``OverLimit``."""
@@ -136,7 +142,8 @@ class RequestRecorder:
 
     def _settle(self, permit: Permit, outcome: RequestOutcome) -> None:
         usage = outcome.usage
-        is_billed = outcome.is_entry and (outcome.ending in (Ending.ANSWERED, Ending.STOPPED) or outcome.is_rejected)
+        is_served = outcome.ending in (Ending.ANSWERED, Ending.STOPPED) or outcome.is_cut_short
+        is_billed = outcome.is_entry and (is_served or outcome.is_rejected)
         self._state.application_limits.finish(permit, usage.prompt_tokens, usage.answer_tokens, is_billed=is_billed)
 
     def call(self, request: InferenceRequest) -> Measurement:

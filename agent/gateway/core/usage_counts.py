@@ -62,6 +62,8 @@ class UsageCounts:
         name = "completed" if is_completed else OUTCOMES[outcome.ending]
         if outcome.is_limited and not outcome.is_cut_off:
             name = "limited"
+        elif outcome.is_cut_short:
+            name = "stopped"
         elif not is_completed and outcome.is_rejected:
             name = "rejected"
         model = "" if outcome.model is None else outcome.model.name

@@ -38,7 +38,7 @@ from agent.gateway.rest.open_inference_http import Responder, errors_as_json, js
 from agent.gateway.rest.openapi import Schema, documented
 from agent.gateway.rest.routes import Route, Undocumented
 from agent.routing.site_eligibility import RoutingRequest, resolve
-from agent.serving.error_responses import OK, ScopeLacking, error_body
+from agent.serving.error_responses import OK, ScopeLacking, error_body, status_of
 from agent.serving.hugging_face.language_tasks import schema_format
 from agent.serving.json_size_limits import check_json_nesting, check_json_size
 from agent.serving.json_with_nan import read_json
@@ -146,7 +146,12 @@ class OpenAiApi:
             if application.name in self._state.applications:  # its conversations outlive the change of a token
                 token = f"application {application.name}"
             request[CALLER_TOKEN] = hashlib.sha256(token.encode()).digest()
-            return await handler(request, Client(application, scope))
+            try:
+                return await handler(request, Client(application, scope))
+            except AtollError as error:  # once a request has a model, its errors come as responses, and are counted
+                if method == "POST":
+                    self._inference.recorder.note_unread(application.name, status_of(error))
+                raise
 
         async def answered(request: web.Request) -> web.StreamResponse:
             response = await errors_as_json(request, authenticated)

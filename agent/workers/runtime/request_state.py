@@ -253,7 +253,7 @@ class Work:
         now = time.monotonic()
         queue_us = max(0, round(((self.run_at or now) - ring.received_at) * 1e6) - self.input_us)
         output_us = round((now - self.ended_at) * 1e6) if self.ended_at else 0
-        compute_us = ran.run_us
+        compute_us = ran.run_us or ran.compute_us
         if (share := self.time_share) is not None:
             compute_us = min(compute_us, int(1e6 * abs(share.busy.read(now) - share.first_reading_s)) + 1)
             if is_last:

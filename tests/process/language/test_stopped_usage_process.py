@@ -60,9 +60,9 @@ class Shop:
         self.token = token
         self.server = server
 
-    def send(self, path, body):
+    def send(self, path, body, **headers):
         connection = http.client.HTTPConnection(self.site.http, timeout=60)
-        headers = {"Authorization": f"Bearer {self.token}", "Content-Type": "application/json"}
+        headers |= {"Authorization": f"Bearer {self.token}", "Content-Type": "application/json"}
         connection.request("POST" if body else "GET", path, body and json.dumps(body), headers)
         return closing(connection)
 
@@ -131,3 +131,29 @@ def test_calls_are_billed_if_the_code_then_rejects_the_input(shop):
 def test_counting_tokens_uses_none(shop):
     with shop.billed("completed", 0, requests=1, unmeasured=0):
         assert shop.ask("/v1/messages/count_tokens", CHAT) == (200, {"input_tokens": 26})
+
+
+def test_a_stream_that_ends_at_the_clients_deadline_is_billed(shop):
+    shop.server.pause.clear()
+    try:
+        with (
+            shop.billed("stopped", ESTIMATED + 1, requests=1),
+            shop.send("/v1/chat/completions", {**CHAT, "stream": True}, **{"Atoll-Deadline-Ms": "2000"}) as connection,
+        ):
+            assert b"deadline" in connection.getresponse().read()
+    finally:
+        shop.server.pause.set()
+
+
+def test_chats_that_reach_no_model_are_counted(shop):
+    with shop.billed("invalid", 0, requests=2):
+        assert shop.ask("/v1/chat/completions", {**CHAT, "model": "bgi"})[0] == 404
+        assert shop.ask("/v1/completions", CHAT)[0] == 400
+
+
+def test_a_report_on_a_misspelt_name_tells_the_names_with_usage(fleet):
+    shop = fleet["core"]
+    wait_for(lambda: shop.ask("/v1/chat/completions", CHAT)[0] == 200, 60)
+    printed = shop.site.cli("usage", "--application", "shpo", "--model", "big:1").stdout
+    assert "no application 'shpo' has usage in these days; the closest names: shop" in printed
+    assert "no model 'big:1' has usage in these days; the closest names: big" in printed

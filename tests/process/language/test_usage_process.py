@@ -24,6 +24,8 @@ from tests.unit.workers.tiny_gguf_models import generator
 pytestmark = [pytest.mark.process, pytest.mark.timeout(600)]
 
 APPLICATIONS = "[application.shop]\nfirst_token_ms = 600000\n[application.bank]\nanswer_ms = 1\n"
+SHOW_LIMITS = """void import(new URL('limits.js', document.querySelector('script[type=module]').src))
+    .then((view) => view.mount(document.body, { get: async () => ({ applications: %s }) }))"""
 FIGURES = ("requests", "prompt_tokens", "answer_tokens")
 TENSORS = json.dumps({"inputs": [{"name": "x", "datatype": "FP32", "shape": [1, 2], "data": [1, 2]}]}).encode()
 
@@ -130,6 +132,7 @@ def test_the_report_equals_the_clients_count_across_a_restart_the_loss_of_a_serv
 
     own = {head for head in heads_at(core) if head.ledger.site_name == "core"}
     wait_for(lambda: own <= heads_at(hub), 60, "the hub has a copy", fleet.sites)
+    assert "usage of applications" not in json.dumps(hub.get("/1/holdings", operation="retire"))
     core.crash()
     shutil.rmtree(core.state_dir)
     fleet.chat(tower)
@@ -217,6 +220,8 @@ def test_usage_with_a_residency_is_neither_copied_nor_reported_abroad(fleet):
     assert report(tower, "--application", "shop")["is_complete"]
     wait_for(lambda: any(head.ledger.labels for head in heads_at(core)), 60, "the core has a copy", fleet.sites)
     assert not any(head.ledger.labels for head in heads_at(tower))
+    wait_for(lambda: any(head.ledger.receipt_for for head in heads_at(tower)), 60, "a receipt has come", fleet.sites)
+    assert not report(tower)["problems"]
 
 
 async def test_the_page_shows_a_viewer_the_report_and_a_missing_site(fleet, tmp_path):
@@ -233,5 +238,8 @@ async def test_the_page_shows_a_viewer_the_report_and_a_missing_site(fleet, tmp_
             rows = fleet.hub.get("/1/usage", application="shop")["rows"]
             assert int(shown) == completed(rows)["shop"]["requests"]
             assert "Incomplete. tower" in await browser.run("document.querySelector('main').textContent")
+            rows = [{"application": name, "limits": {}, "problem": "no answer"} for name in ("bank", "shop")]
+            await browser.run(SHOW_LIMITS % json.dumps(rows))
+            await browser.until("document.body.textContent.includes('bank, shop: no answer.')")
         finally:
             await browser.close()

@@ -1,12 +1,19 @@
 // How much is left of the rates and quotas of applications.
 
-import { badge, element, explanation, instant, number, setText, table } from "./elements.js";
+import { badge, element, explanation, instant, number, setText, someNames, table } from "./elements.js";
 
 const WARNING_PART = 0.8; // as for the alert
 
 function showLeft({ limit, used, remaining }) {
   if (!remaining) return badge("bad", "0");
   return used >= WARNING_PART * limit ? badge("warning", number(remaining)) : number(remaining);
+}
+
+/** One sentence for each reason, because a silent site concerns many applications alike. */
+function problemsText(applications) {
+  const problems = new Set(applications.map((row) => row.problem).filter(Boolean));
+  const listNames = (problem) => applications.filter((row) => row.problem === problem).map((row) => row.application);
+  return [...problems].map((problem) => `${someNames(listNames(problem))}: ${problem}.`).join(" ");
 }
 
 export function mount(root, site) {
@@ -33,11 +40,10 @@ export function mount(root, site) {
   async function load() {
     try {
       const { applications } = await site.get("/1/limits");
-      const lacking = applications.filter((row) => row.problem);
       list.update(applications.flatMap(({ application, limits }) => Object.entries(limits).map(([name, figures]) => ({ application, name, ...figures }))));
       panel.hidden = !applications.length;
       setText(summary, applications.length ? "" : "No application has limits. Set them with atoll apply.");
-      setText(problem, lacking.map((row) => `${row.application}: ${row.problem}.`).join(" "));
+      setText(problem, problemsText(applications));
     } catch (error) {
       setText(problem, explanation(error));
     }

@@ -19,7 +19,7 @@ from agent.serving.language.text_request import COUNT_ONLY, read_text_request
 from agent.serving.language.token_cost import ANSWER_TOKEN_COST, PROMPT_TOKENS
 from agent.serving.model_signature import Signature
 from agent.serving.request import InferRequest
-from agent.serving.shared_memory_doorbell import NOT_RUN, RunStats
+from agent.serving.shared_memory_doorbell import RunStats
 from agent.workers.language.generation.completion_state import Completion
 from agent.workers.language.generation.schedule import TokenSequence
 from agent.workers.language.generation.several_completions import SeveralCompletions
@@ -133,8 +133,10 @@ class LanguageRequests:
 
     def _read(self, work: Work, request: InferRequest, content: Any) -> _Answer | None:
         if isinstance(content, dict) and COUNT_ONLY.items() <= content.items():
+            begun_s = time.monotonic()
             output = element({"usage": {"prompt_tokens": self._count(content)}})
-            send_answer(work, request, [output], self.signature, self._site, NOT_RUN)
+            ran = RunStats(compute_us=1 + int(1e6 * (time.monotonic() - begun_s)))  # routing learns only from runs
+            send_answer(work, request, [output], self.signature, self._site, ran)
             return None
         return _Answer(work, request, self._completion(content))
 

@@ -231,3 +231,15 @@ def test_the_outage_of_a_called_model_is_no_error_of_the_calling_version(state):
         play(start_run(state, model=Mock(key=MODEL.key, kind=CODE)), [refusal(503)])
     assert any(state.health.detection.outliers(monotonic_s()))
     assert counts.errors == 0
+
+
+@pytest.mark.parametrize(("tokens", "left_s", "expected"), [(3, 0, True), (3, 3000, False), (0, 0, False)])
+def test_a_time_out_is_billed_only_for_text_that_has_used_all_its_time(state, tokens, left_s, expected) -> None:
+    now = monotonic_s()
+    measurement = RequestRecorder(state, Mock()).request("r-1", "camera")
+    measurement.request = InferenceRequest("r-1", RoutingRequest(MODEL), None, b"", now, text_until=now + left_s)
+    with measurement as outcome:
+        ran = RunStats(prompt_tokens=5, answer_tokens=tokens)
+        outcome.answered(InferenceResponse(200, b"{}", None, "home", ran=ran, is_last=False))
+        outcome.answered(InferenceResponse(504, error_body("late"), None, "home"))
+    assert outcome.is_cut_short == expected

@@ -140,3 +140,12 @@ def test_gateways_hear_when_there_is_room_for_another_text() -> None:
             while not first.text_answer()[2]:
                 first.take_piece()
             assert second.has_room(wanted=True), "the worker has nothing to do any more"
+
+
+def test_counting_tokens_has_a_compute_time(monkeypatch) -> None:
+    rings = []
+    pack = AnswerRing.pack
+    monkeypatch.setattr(AnswerRing, "pack", lambda ring: rings.append(ring) or pack(ring))
+    answers(language_notes(), {"prompt": "a", **request_loop.COUNT_ONLY})
+    assert rings[-1].ran.compute_us > 0
+    assert rings[-1].ran.run_us == 0
