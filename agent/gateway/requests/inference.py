@@ -134,7 +134,7 @@ class InferenceHandler:
             local = self._state.eligibility(request.routing)
         if local.removed:
             # With an idempotency key, another site is asked for one answer.
-            has_one = request.idempotency_key is not None
+            has_one = request.idempotency_key is not None and not request.model.kind.needs_upstream
         else:
             # Before its only answer, a model may say that it is at work.
             is_long = request.wants_last_only and request.idempotency_key is None

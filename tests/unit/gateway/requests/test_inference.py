@@ -532,3 +532,12 @@ async def test_the_old_version_answers_if_the_site_with_the_new_one_fails(state,
         assert not request.idempotency_key or (await inference.answer(request)).is_replayed
     assert [call.args[0].model.version for call in run_here.await_args_list] == ["1"] * is_answered
     assert forward.await_args_list[0].args[0].model.version == "2"
+
+
+async def test_an_upstream_at_another_site_refuses_an_idempotency_key_by_name(state):
+    model = replace(VIEW.known[0], kind_name="upstream")
+    show(state, replace(VIEW, local=(), known=(model,), sites=(REMOTE,)))
+    routing = read_routing(state, "m", None, {}, None)
+    request = InferenceRequest("r", routing, None, b"{}", time.monotonic() + 9, idempotency_key="once")
+    with pytest.raises(UsageError, match="takes no idempotency key"):
+        await anext(alone(state, Keys()).stream(request))
