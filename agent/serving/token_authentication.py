@@ -188,7 +188,7 @@ class TokenAuthenticator:
         digest = _hash(text)
         token, application = self._by_start.get(digest[:_START_BYTES], (None, _NO_TOKEN))
         if token is None or not hmac.compare_digest(token.hash, digest):
-            why = "it was revoked, belongs to another site or a removed application, or is mistyped"
+            why = "it was revoked, belongs to another site or a suspended or removed application, or is mistyped"
             raise _invalid("unknown", "the token is not known at this site", why)
         if token.expires_at and now >= token.expires_at:
             ended = datetime.fromtimestamp(token.expires_at, UTC)

@@ -123,7 +123,10 @@ class TokenStore:
         """
         token = self._tokens.get(name)
         if token is None:
-            raise NotFound(f"no application {name!r} has a token here", mend="see atoll app token list")
+            raise NotFound(
+                f"no application {name!r} has a token here",
+                mend="see atoll app token list; a token of the fleet needs --fleet or --id",
+            )
         if token.revoked_at is not None:
             return TokenChange(token)
         return TokenChange(replace(token, revoked_at=now))
