@@ -97,10 +97,17 @@ def revoke(args: argparse.Namespace) -> int:
     if args.fleet or (args.id and args.id not in list_own_ids(admin_client(args), args.name)):
         return _revoke_for_fleet(args)
     answer = admin_client(args).post("/1/applications/revoke", {"name": args.name})
+    rows = admin_client(args).get("/1/applications/tokens")["tokens"]
+    has_others = any(row["name"] == args.name and row["is_fleet"] and row["state"] == "valid" for row in rows)
+    if has_others:
+        print(
+            f"atoll: WARNING: {args.name} still has a valid token for the fleet; --fleet revokes that", file=sys.stderr
+        )
     if args.json:
         print_json(answer)
     elif answer["is_in_force"]:
-        print(f"revoked: the next request of {args.name} is refused")
+        which = " with this site's token" if has_others else ""
+        print(f"revoked: the next request of {args.name}{which} is refused")
     else:
         print(f"revoked, but {_UNCONFIRMED}")
     return 0

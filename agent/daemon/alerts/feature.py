@@ -6,6 +6,9 @@ from agent.daemon.alerts.causes import Causes
 from agent.daemon.api.derived import no_data
 from agent.daemon.core.feature_interface import Core, Feature
 from agent.daemon.hardware.machine_sensors import MachineSensors
+from agent.site.application_entries import list_entries
+from agent.wire.origin import Origin
+from agent.wire.residency_matching import is_within
 
 
 async def wire_alerts(core: Core, sensors: MachineSensors) -> Feature:
@@ -16,7 +19,16 @@ async def wire_alerts(core: Core, sensors: MachineSensors) -> Feature:
     return Feature(
         routes=alerting.routes(),
         questions=alerting.questions(),
-        slow_checks=[no_data(lambda: [alerting.check(), *alerting.check_reach(core.live_origins())])],
+        slow_checks=[no_data(lambda: [alerting.check(), *alerting.check_reach(_list_origins(core))])],
         tasks=[alerting.run],
         reconfigure=[lambda settings: alerting.reconfigure(settings.alerts)],
     )
+
+
+def _list_origins(core: Core) -> list[Origin]:
+    """Return what this site's alerts can be about, with the applications whose residency includes it."""
+    site = core.site
+    place = site.identity.claims.jurisdiction
+    labels = {entry.residency for entry in list_entries(site).values() if entry.residency}
+    served = [Origin("request", residency=label) for label in labels if is_within(place, label, site.identities.groups)]
+    return [*core.live_origins(), *served]

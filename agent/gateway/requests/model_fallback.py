@@ -156,6 +156,8 @@ class ModelFallback:
                     self._breaker.note(hang_key, monotonic_s(), has_hung=watch.is_late)
                     if is_answered or not ended.allows_fallback(request):
                         return ended.deliver()
+                    if watch.is_late:  # it may only be slow, and the others may refuse what it would have answered
+                        untried.append(first)
                 failures.insert(len(failures) if request.is_fallback else 0, ended)
             ended = failures.pop(0)
             request.routing = first

@@ -135,6 +135,12 @@ class CodeModel(FunctionModel):
                 raise MemoryError from None
             if isinstance(error, ModelCallFailed) and error.status in _RETRYABLE:
                 raise error_of(error.status, str(error)) from None
+            if isinstance(error, ModelCallFailed) and error.is_prompt_refused:  # its text may quote the code's prompt
+                raise UsageError(
+                    f"a language model has refused what model {self._name!r} asked it{where}",
+                    why="the text may be too long",
+                    mend=f"the operator finds the reason with atoll model logs {self._name}",
+                ) from None
             what = f"the code of model {self._name!r} failed{where}: {type(error).__name__}"
             if isinstance(error, ModelCallFailed) and error.status in _WITHOUT_DATA:
                 what = f"the code of model {self._name!r} failed{where}: {error}"

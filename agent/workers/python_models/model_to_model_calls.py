@@ -37,6 +37,7 @@ NAME_BYTES_MAX = 1024
 """Longest name of a called model, with its version; the gateway knows none as long."""
 _OUTDATED = (400, 404)
 """Statuses of a request that does not fit the model: a new version may take other inputs."""
+_PROMPT_REFUSALS = (400, 413, 422)
 T = TypeVar("T")
 
 
@@ -47,6 +48,8 @@ class ModelCallFailed(RuntimeError):
         """``status``: as in HTTP."""
         super().__init__(text)
         self.status = status
+        self.is_prompt_refused = False
+        """A language model has refused the request, as it does if the client's text is too long."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -138,7 +141,11 @@ class ModelCallClient:
 
     def _run(self, name: str, called: _CalledModel, inputs: Mapping[str, Any]) -> Any:
         if called.signature.platform == LANGUAGE:
-            return self._run_language(name, called, LanguageCall(name, inputs))
+            try:
+                return self._run_language(name, called, LanguageCall(name, inputs))
+            except ModelCallFailed as error:
+                error.is_prompt_refused = error.status in _PROMPT_REFUSALS
+                raise
         if called.kinds.is_stream:
             raise TypeError(f"model {name!r} gives several answers, and a call takes one")
         header, parts = self._encode(name, called, inputs)

@@ -2,6 +2,7 @@
 
 import json
 import re
+import time
 from contextlib import suppress
 from types import SimpleNamespace
 
@@ -53,6 +54,10 @@ class Server(SmallModelServer):
         body = self.asked[-1][2]
         words = body["messages"][-1]["content"].split()
         fault = words[0] if body["model"] == "big" else ""
+        if fault == "long":
+            time.sleep(3)
+        elif words[0] == "long":
+            fault = "400"
         error = {"error": {"message": "the engine has failed", "code": 500}}
         with suppress(OSError):
             if fault.isdigit():
@@ -171,6 +176,15 @@ def test_a_bad_request_a_named_version_and_a_begun_stream_get_no_fallback(fleet)
     broken = chat(fleet, "break", stream=True)
     assert ending(broken) == (200, None)
     assert "error" in broken.text
+
+
+def test_a_late_model_answers_after_all_what_its_fallback_refuses(fleet):
+    assert ending(chat(fleet, "long")) == (200, None)
+
+
+def test_a_refused_prompt_is_no_failure_of_the_code_that_has_passed_it_on(fleet):
+    response = fleet.client.post("/v2/models/helper/ask", json={"model": "spare", "question": "long"})
+    assert "a language model has refused what model 'helper' asked it" in response.text
 
 
 def test_embeddings_never_come_from_another_model(fleet):

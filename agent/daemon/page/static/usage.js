@@ -26,7 +26,7 @@ const CHARTS = [
   { title: "Completed requests", figure: (rows) => count(rows, "completed") },
   { title: "Tokens", figure: tokens },
   { title: "Compute time, s", figure: (rows) => used(rows, "compute_s") },
-  { title: "Latency target met, %", figure: percentMet, low: undefined, high: 100, empty: "No requests with a target" },
+  { title: "Latency target met, %", figure: percentMet, rankBy: "target_missed", low: undefined, high: 100, empty: "No requests with a target" },
   { title: "Failed and refused requests", figure: (rows) => count(rows, "failed", "refused") },
   { title: "Requests over a limit", figure: (rows) => count(rows, "limited") },
 ];
@@ -132,11 +132,12 @@ const stepOf = (time, period) => Number(period === "day" ? time.slice(8, 10) : t
 function drawCharts(report, parts) {
   const period = report.by[1];
   const steps = listSteps(report);
-  const ranked = parts.toSorted((a, b) => sum(b.rows, "requests") - sum(a.rows, "requests"));
-  const others = { name: "all others", rows: ranked.slice(LINES_MAX).flatMap((part) => part.rows) };
-  const drawn = ranked.length > LINES_MAX + 1 ? [...ranked.slice(0, LINES_MAX), others] : ranked;
-  const lines = drawn.map(({ name, rows }) => ({ name, byStep: grouped(rows, (row) => stepOf(row[period], period)) }));
-  const charts = CHARTS.map(({ figure, ...options }) => {
+  const charts = CHARTS.map(({ figure, rankBy = "requests", ...options }) => {
+    const key = parts.length > LINES_MAX + 1 ? rankBy : "requests"; // a few keep their colours in all charts
+    const ranked = parts.toSorted((a, b) => sum(b.rows, key) - sum(a.rows, key));
+    const others = { name: "all others", rows: ranked.slice(LINES_MAX).flatMap((part) => part.rows) };
+    const drawn = ranked.length > LINES_MAX + 1 ? [...ranked.slice(0, LINES_MAX), others] : ranked;
+    const lines = drawn.map(({ name, rows }) => ({ name, byStep: grouped(rows, (row) => stepOf(row[period], period)) }));
     const plot = lineChart({ x: period === "day" ? "Day" : "Hour", y: options.title, low: 0, height: 170, ...options });
     plot.element.classList.add("panel");
     plot.update(lines.map(({ name, byStep }) => ({ name, points: steps.map((step) => [step, figure(byStep.get(step) ?? [])]) })));
@@ -161,7 +162,7 @@ function listParts({ by: [group], targets }, parts, site) {
     open: group === "application" ? (part) => site.show(part.name) : undefined,
     columns: [
       { title: GROUPS[group], value: (part) => part.name },
-      ...["Completed", "Stopped", "Failed", "Refused", "Limited", "Invalid"].map((title) => column(title, (rows) => count(rows, title.toLowerCase()))),
+      ...["Completed", "Stopped", "Rejected", "Failed", "Refused", "Limited", "Invalid"].map((title) => column(title, (rows) => count(rows, title.toLowerCase()))),
       column("Prompt tokens", (rows) => used(rows, "prompt_tokens"), marked),
       column("Answer tokens", (rows) => used(rows, "answer_tokens"), marked),
       column("Compute, s", (rows) => used(rows, "compute_s")),
