@@ -110,7 +110,7 @@ def test_a_caller_that_hangs_up_gets_its_answer_when_it_asks_again(site: Daemon)
         wait_for(lambda: is_under_way(site), 20, "begun", [site])
     again = ask(site, "b-1", rounds=1_000_000)
     assert (again.status, again.is_replayed) == (200, True)
-    assert runs(site) == before, "neither the one that hung up nor the repetition counts as a run"
+    assert runs(site) == before + 1, "the model has run once, although its first caller hung up"
 
 
 @pytest.mark.parametrize("what", ["gateway", "site"])
