@@ -47,7 +47,7 @@ def _check_older_sites(client: AdminClient, entries: list[ApplicationEntry], sco
             mend="upgrade these sites; or apply the entry without models, residency and limits, replace the token,"
             " and then add them; atoll app remove ends an application at older sites too",
         )
-    _note(f"older sites apply no entry to their own tokens, and do not keep applications apart: {sites}")
+    _note(f"older sites apply no entry to their own tokens, mix applications, and report no usage: {sites}")
 
 
 def _check_entry(entry: ApplicationEntry, former: Body | None, models: set[str]) -> None:

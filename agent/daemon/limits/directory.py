@@ -78,6 +78,17 @@ class Directory:
                 drawbacks = (record.is_metered, bool(record.closed or record.homes), tier == "edge", tier != "core")
                 yield Candidate(drawbacks, record.site, is_alive), identity.claims.jurisdiction
 
+    def keep_allowed(self, other: SiteId, applications: set[str]) -> set[str]:
+        """Return the applications whose residency includes a site. Of others it learns only if they use it."""
+        if other == self._site.me:
+            return applications
+        identities = self._site.identities
+        if (identity := identities.get(other)) is None:
+            return set()
+        place = identity.claims.jurisdiction
+        known = applications.intersection(self.entries)
+        return {name for name in known if is_within(place, self.entries[name].residency, identities.groups)}
+
     def is_substitute(self, application: str) -> bool:
         """Whether another site coordinates the application while all are alive."""
         return self._choices[self.entries[application].residency].choose_usual(application) != self._site.me

@@ -132,7 +132,7 @@ class Exchange:
             if site not in self._warnings:
                 self._warnings[site] = set()
                 self._core.driver.spawn(self._send_warnings(site))
-            self._warnings[site] |= applications
+            self._warnings[site] |= self._directory.keep_allowed(site, applications)
 
     async def _send_warnings(self, site: SiteId) -> None:
         waiting = self._warnings[site]

@@ -29,9 +29,11 @@ from agent.daemon.models.loading import AdminModels
 from agent.daemon.models.publish_preflight import AdminPublishing
 from agent.daemon.models.rollout_status import AdminRollouts
 from agent.daemon.models.serving_supervisor import GatewayProcess
+from agent.daemon.models.token_expiry import check_expiry
 from agent.daemon.models.worker_plan import WorkerPlan, worker_plan
 from agent.drivers.database.audit_log import AuditLog
-from agent.drivers.system.clock import monotonic_s
+from agent.drivers.system.clock import monotonic_s, wall_s
+from agent.site.application_entries import list_entries
 from agent.site.gateway_view_changes import ViewChanges
 from agent.wire.gateway_settings import GatewaySettings
 from agent.wire.questions import ACCURACY_READINESS, DOWNLOADS, MODEL_REQUESTS, ROLLOUT_REASONS
@@ -141,6 +143,7 @@ async def wire_models(core: Core, audit: AuditLog, connections: GatewayConnectio
         slow_checks=[
             open_to_members(accuracy.check),
             no_data(lambda: check_enforcement(site)),
+            no_data(lambda: check_expiry(tokens.tokens(), list_entries(site), wall_s())),
             no_data(lambda: [admin.check(), *health.refused_models(site, admin.troubles())]),
         ],
         status=open_to_members(status),

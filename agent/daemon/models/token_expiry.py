@@ -1,0 +1,35 @@
+"""Warns before an application with an entry loses its last token for the fleet."""
+
+import math
+from collections.abc import Container, Iterable, Iterator
+from datetime import UTC, datetime
+from typing import Final
+
+from agent.daemon.api.json_bodies import Json
+from agent.daemon.core.findings import Finding, Reader
+
+NOTICE_S: Final = 7 * 86_400.0
+"""Time for a customer to take the next token. The warning also stays this long after the end."""
+NOTICE_PART: Final = 0.25
+"""Of a token's life, at most: a script may replace short-lived ones."""
+
+
+def check_expiry(tokens: Iterable[Json], applications: Container[str], now: float) -> Iterator[Finding]:
+    """``tokens``: the rows of ``atoll app token list``."""
+    usable = [row for row in tokens if row["is_fleet"] and row["state"] != "revoked" and row["name"] in applications]
+    usable.sort(key=lambda row: row["expires_at"] or math.inf)
+    for name, last in {row["name"]: row for row in usable}.items():
+        if not (ends_at := last["expires_at"]):
+            continue
+        notice_s = min(NOTICE_S, NOTICE_PART * (ends_at - last["created_at"]))
+        if ends_at - notice_s <= now < ends_at + NOTICE_S:
+            end = datetime.fromtimestamp(ends_at, UTC)
+            yield Finding(
+                "token-expiry",
+                "advice",
+                f"application {name} has no token for the fleet after {end:%Y-%m-%d %H:%M} UTC",
+                f"atoll app token create {name} --fleet makes the next one",
+                scope="cluster",
+                readers=~Reader.STATUS,
+                alert_key=f"token expiry {name}",
+            )
