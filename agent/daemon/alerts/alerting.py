@@ -176,11 +176,13 @@ class Alerting:
             and (not others or self._site.me < others[0])
             and not self._site.is_isolated  # then this site is gone, and not the others
         )
-        due = self._alerts.due(monotonic_s(), is_first=is_first)
+        is_second = self._is_sender and sum(other < self._site.me for other in others) == 1
+        deputy_of = others[0] if is_second else None
+        due = self._alerts.due(monotonic_s(), is_first=is_first, deputy_of=deputy_of)
         is_shared = any(one.group in SHARED for one in due)
         if is_shared and others:
             await self._exchange(others)
-            due = self._alerts.due(monotonic_s(), is_first=is_first)
+            due = self._alerts.due(monotonic_s(), is_first=is_first, deputy_of=deputy_of)
         if not due:
             return
         changed = self._alerts.tell(due, wall_s())

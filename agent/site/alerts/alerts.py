@@ -109,12 +109,15 @@ class Alerts:
             key: (cause, self._changed[key][1] if key in self._changed else now) for key, cause in changed.items()
         }
 
-    def due(self, now: float, *, is_first: bool) -> list[Cause]:
-        """What to tell now; ``is_first``: this site tells what all see."""
+    def due(self, now: float, *, is_first: bool, deputy_of: SiteId | None = None) -> list[Cause]:
+        """What to tell now; ``is_first``: this site tells what all see.
+
+        ``deputy_of``: the first site, if this is the second. That one does not know that it was gone.
+        """
         lasted = {
             key: (now - since_s) / max(self._wait_s(key), 1e-9)
             for key, (cause, since_s) in self._changed.items()
-            if is_first or cause.group not in SHARED
+            if is_first or cause.group not in SHARED or (deputy_of is not None and key == deputy_of.hex())
         }
         found = [self._changed[key][0] for key, share in lasted.items() if share >= 1]
         groups = {(one.group, self._is_open(one.key)) for one in found if one.group}

@@ -58,18 +58,22 @@ def has_ended_rollout(site):
     return site.get("/1/rollouts", model="both")["rollouts"][0]["here"]["stage"] == "ended"
 
 
-def test_an_upgraded_hub_follows_a_released_shop_that_does_not_say_what_it_has_measured(sites):
-    hub, _ = sites
+def test_an_upgraded_hub_does_not_follow_a_released_shop_that_does_not_say_what_it_has_measured(sites):
+    hub, shop = sites
     push = ("model", "push", str(ROOT / "examples/double.onnx"), "--name", "both", "--everywhere", "--no-check")
     hub.cli(*push, "--version", "1")
     (hub.folder / "terms.toml").write_text(
         '[deployment.both]\nversion = "1"\n[deployment.both.rollout]\nobserve_s = 1\n'
         'error_rate_max = 0.01\naccuracy_min = 0.9\nholdout = "nowhere"\n'
     )
-    assert "all others follow: shop" in hub.cli("apply", str(hub.folder / "terms.toml")).stderr
+    assert "their tests do not count: shop" in hub.cli("apply", str(hub.folder / "terms.toml")).stderr
     hub.cli(*push, "--version", "2")
-    wait_for(lambda: all(map(has_ended_rollout, sites)), 60, "the rollout ends", sites)
+    wait_for(lambda: has_ended_rollout(shop), 60, "the shop takes the version", sites)
+    wait_for(lambda: hub.get("/1/rollouts", model="both")["rollouts"][0]["is_held"], 60, "the hub waits", sites)
     assert "accuracy_min: not measured" in hub.cli("rollout", "status").stdout
+    assert not has_ended_rollout(hub)
+    hub.cli("rollout", "resume", "both", "--unmeasured")
+    wait_for(lambda: all(map(has_ended_rollout, sites)), 60, "the rollout ends", sites)
 
 
 def test_an_upgraded_shop_has_its_model_job_and_audit_log_without_the_hub(sites, job_of_both_releases):

@@ -144,3 +144,11 @@ def test_a_cause_is_not_over_because_another_site_would_tell_it_now() -> None:
     assert site.wait(600, DISK) == [("disk", True)]
     assert site.wait(600, covered) == []
     assert site.wait(600) == [("disk", False)]
+
+
+def test_the_second_site_tells_that_the_first_is_back():
+    alerts = Alerts((), 60, -SETTLE_S)
+    alerts.tell(SITES, 0)
+    alerts.observe((), 0)
+    assert alerts.due(60, is_first=False, deputy_of=PARIS) == [SITES[0]]
+    assert alerts.due(60, is_first=False) == []
