@@ -3,8 +3,8 @@
 A site counts into *ledgers*, and begins new ones at each start. So a ledger has only one writer ever, whatever is
 restored or cloned, and of two copies the one with the higher sequence number is the later.
 
-A restricted ledger may have no copy. So it has a *receipt*: a ledger that any site may keep, which names only its
-applications and models. A receipt without its ledger shows that usage is lost.
+A restricted ledger may have no copy. So it has a *receipt*: a ledger without rows, which any site may keep
+because it names no application or model. A receipt without its ledger shows that usage is lost.
 """
 
 from dataclasses import dataclass
@@ -23,8 +23,6 @@ ROWS_MAX: Final = 1000
 """Rows or sums in one message between sites: about 80 kB, which a site reads in 10 ms."""
 LEDGERS_MAX: Final = 400
 """Ledgers in one message. So many ids fit into a question."""
-LOST_NAMES_MAX: Final = 10
-"""So many applications are named if usage is lost, which keeps pages and notes short."""
 LABELS_MAX: Final = 1024
 """Residency labels of one request: its own, and one for each policy."""
 REPORT_BYTES_MAX: Final = 15 << 20
@@ -141,8 +139,8 @@ class LedgerList:
     withheld_applications: tuple[Name, ...] = ()
     unlisted: Annotated[tuple[LedgerId, ...], AtMost(LEDGERS_MAX)] = ()
     """Ledgers that the site has, but that are withheld or belong to an earlier part."""
-    receipts: Annotated[tuple[tuple[Ledger, tuple[Name, ...]], ...], AtMost(LEDGERS_MAX)] = ()
-    """For ledgers that the site does not have, each with its first applications."""
+    receipts: Annotated[tuple[Ledger, ...], AtMost(LEDGERS_MAX)] = ()
+    """For ledgers that the site does not have."""
     last: bytes = b""
     """The last id that this page covers."""
 

@@ -26,16 +26,7 @@ from agent.serving.usage.sums import Sums, add_figures, list_rows, list_targets
 from agent.training.origin_policy import WITHHELD
 from agent.wire.documents.application import ApplicationEntry
 from agent.wire.questions import USAGE_LEDGERS, USAGE_SUMS
-from agent.wire.usage_records import (
-    LEDGERS_MAX,
-    LOST_NAMES_MAX,
-    Ledger,
-    LedgerHead,
-    LedgerList,
-    LedgersWanted,
-    SumsWanted,
-    UsageSums,
-)
+from agent.wire.usage_records import LEDGERS_MAX, Ledger, LedgerHead, LedgerList, LedgersWanted, SumsWanted, UsageSums
 
 REPORT_ROWS_MAX: Final = 100_000
 """So many fit into an answer of the admin socket: a month by day for 1,000 applications."""
@@ -45,6 +36,7 @@ SEARCH_S_MAX: Final = 2.0
 """For each of the two steps of ``is_kept_elsewhere``, for which ``atoll site retire`` waits."""
 STEP_S_MAX: Final = 900.0
 """For all sites together. Each question has a much shorter limit of its own."""
+LOSS: Final = "it has counted usage with a residency in or near these days, of which no answering site has a copy"
 
 
 @dataclass(frozen=True, slots=True)
@@ -83,8 +75,8 @@ class FleetUsage:
         copied_until = {
             names[site]: head.changed_at for site, head in latest.items() if sites.get(site) not in lists.answers
         }
-        for name, loss in _describe_losses(lost, names).items():
-            problems[name] = f"{problems[name]}; {loss}" if name in problems else loss
+        for name in sorted({names.get(receipt.site, receipt.site_name) for receipt in lost}):
+            problems[name] = f"{problems[name]}; {LOSS}" if name in problems else LOSS
         if withholding := _list_withholding(lists.answers, sites):
             reported = ",".join((*query.withheld_from, next(iter(sites.values()))))
             advice = f"for the rest, repeat this report at {withholding[0]} with --withheld-from {reported}"
@@ -191,25 +183,11 @@ def _join_pages(pages: list[LedgerList]) -> LedgerList:
     )
 
 
-def _find_lost(lists: Mapping[str, LedgerList]) -> list[tuple[Ledger, tuple[str, ...]]]:
-    """Return the receipts whose ledgers no site has, with their applications."""
+def _find_lost(lists: Mapping[str, LedgerList]) -> list[Ledger]:
+    """Return the receipts whose ledgers no site has."""
     stored = {head.ledger.id for listed in lists.values() for head in listed.heads}
     stored.update(ledger for listed in lists.values() for ledger in listed.unlisted)
-    receipts = (receipt for listed in lists.values() for receipt in listed.receipts)
-    return [(receipt, applications) for receipt, applications in receipts if receipt.receipt_for not in stored]
-
-
-def _describe_losses(lost: list[tuple[Ledger, tuple[str, ...]]], names: Mapping[SiteId, str]) -> dict[str, str]:
-    by_site: dict[str, set[str]] = defaultdict(set)
-    for receipt, lacking in lost:
-        by_site[names.get(receipt.site, receipt.site_name)].update(lacking)
-    losses = {}
-    for name, applications in by_site.items():
-        named = ", ".join(sorted(applications)[:LOST_NAMES_MAX])
-        if len(applications) > LOST_NAMES_MAX:
-            named += " and others"
-        losses[name] = f"it has counted usage of {named} in or near these days, of which no answering site has a copy"
-    return losses
+    return [receipt for listed in lists.values() for receipt in listed.receipts if receipt.receipt_for not in stored]
 
 
 def _drop_reported(lists: dict[str, LedgerList], names: tuple[str, ...], homes: set[tuple[SiteId, str]]) -> None:

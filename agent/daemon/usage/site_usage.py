@@ -24,16 +24,7 @@ from agent.training.origin_policy import WITHHELD, Recipient
 from agent.wire.messagepack_codec import pack, unpack
 from agent.wire.question_types import Packed
 from agent.wire.residency_matching import Group
-from agent.wire.usage_records import (
-    LEDGERS_MAX,
-    LOST_NAMES_MAX,
-    Figures,
-    Ledger,
-    LedgerList,
-    LedgersWanted,
-    RowKey,
-    SumsWanted,
-)
+from agent.wire.usage_records import LEDGERS_MAX, Figures, Ledger, LedgerList, LedgersWanted, RowKey, SumsWanted
 
 T = TypeVar("T")
 WRITE_EVERY_S: Final = 2.0
@@ -213,16 +204,16 @@ def _list_page(
     applications: set[str] = set()
     for ledger in (heads[key].ledger for key in page):
         if ledger.receipt_for is not None:
-            if names := store.list_applications(ledger.id, query):
-                receipts.append((ledger, tuple(names[: LOST_NAMES_MAX + 1])))
+            receipts.append(ledger)
         elif any(_may_get(other, ledger) for other in earlier):
             unlisted.append(ledger.id)
         elif _may_get(recipient, ledger):
             told.append(heads[ledger.id])
-        elif names := store.list_applications(ledger.id, query):  # days would tell when there were requests
+        else:
             unlisted.append(ledger.id)
-            applications.update(names)
-            withheld.add(ledger.home)
+            if names := store.list_applications(ledger.id, query):  # days would tell when there were requests
+                applications.update(names)
+                withheld.add(ledger.home)
     return LedgerList(
         tuple(told),
         has_more=len(ids) > len(page),

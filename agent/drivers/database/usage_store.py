@@ -95,7 +95,7 @@ class UsageStore:
             for draft, rows in counted.items():
                 head = self._find_own_head(draft)
                 if draft.labels or draft.has_floor:
-                    self._write_receipt(database, head.ledger, rows)
+                    self._write_receipt(database, head.ledger)
                 changed = []
                 for sequence, (key, figures) in enumerate(rows.items(), head.sequence + 1):
                     found = database.execute(_ROW, (head.ledger.id, *key))
@@ -216,16 +216,10 @@ class UsageStore:
             head = LedgerHead(replace(draft, id=self._own_ids[draft]), 0, 0)
         return head
 
-    def _write_receipt(self, database: sqlite3.Connection, ledger: Ledger, keys: Iterable[RowKey]) -> None:
+    def _write_receipt(self, database: sqlite3.Connection, ledger: Ledger) -> None:
         head = self._find_own_head(replace(ledger, id=b"", labels=(), has_floor=False, receipt_for=ledger.id))
-        sequence = head.sequence
-        rows = []
-        for key in {(ledger.start, application, model, "", "") for _, application, model, _, _ in keys}:
-            if not database.execute(_ROW, (head.ledger.id, *key)).fetchall():
-                sequence += 1
-                rows.append((key, sequence, (0,) * len(FIGURES)))
-        if rows:
-            self._put(database, LedgerHead(head.ledger, sequence, ledger.start), rows)
+        if not head.sequence:
+            self._put(database, LedgerHead(head.ledger, 1, ledger.start), ())
 
     def _put(self, database: sqlite3.Connection, head: LedgerHead, rows: Iterable[tuple[RowKey, int, Figures]]) -> None:
         packed = pack(head)

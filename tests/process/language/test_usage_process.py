@@ -222,6 +222,7 @@ def test_usage_with_a_residency_is_neither_copied_nor_reported_abroad(fleet):
     assert not any(head.ledger.labels for head in heads_at(tower))
     wait_for(lambda: any(head.ledger.receipt_for for head in heads_at(tower)), 60, "a receipt has come", fleet.sites)
     assert not report(tower)["problems"]
+    assert not report(tower, "--application", "shop")["problems"]
 
 
 async def test_the_page_shows_a_viewer_the_report_and_a_missing_site(fleet, tmp_path):

@@ -72,19 +72,19 @@ async def test_the_loss_of_usage_that_could_have_no_copy_is_reported(paris, rest
     await paris.usage.use(lambda store: store.keep_only(lambda _: False))
     report = await paris.fleet.report("ohio", retired)
     assert summary(report) == (1, False)
-    assert "clinic" in report["problems"]["paris"]
-    assert summary(await paris.fleet.report("ohio", retired, application="shop")) == (1, True)
+    assert "no answering site has a copy" in report["problems"]["paris"]
+    assert summary(await paris.fleet.report("ohio", retired, application="shop")) == (1, False), "it may be the shop's"
     assert summary(await paris.fleet.report("ohio", retired, month="2026-09")) == (0, True)
 
 
-async def test_sites_abroad_get_neither_times_nor_figures(paris):
+async def test_sites_abroad_get_neither_names_nor_times_nor_figures(paris):
     for at in (NOW, NOW + 900):
         paris.usage.note(draft("paris", labels=(("FR",),)), key("clinic", at), ONE)
         await paris.copy()
     part = await paris.fleet.usage["bonn"].use(lambda store: store.read_part(store.list_heads()[-1].ledger.id, 0))
     start = draft().start
     assert part.head.changed_at == start
-    assert part.rows == (((start, "clinic", "chat", "", ""), 1, (0,) * len(ONE)),)
+    assert part.rows == ()
 
 
 async def test_a_retired_site_has_only_its_last_name(paris, monkeypatch):

@@ -236,3 +236,16 @@ async def test_a_site_finds_out_that_it_has_the_last_copy_of_another_sites_usage
         assert await fleet.is_kept_elsewhere(heads, NOW)
         await abroad.usage[name].use(lambda store: store.keep_only(lambda _: False))
     assert not await fleet.is_kept_elsewhere(heads, NOW)
+
+
+async def test_a_receipt_names_no_application_or_model_and_still_shows_a_loss(abroad, tmp_path):
+    berlin = abroad.usage["berlin"]
+    berlin.note(draft("berlin", labels=(("DE",),)), key("clinic"), ONE)
+    await berlin.write()
+    (receipt,) = (head for head in await berlin.use(UsageStore.list_heads) if head.ledger.receipt_for)
+    part = await berlin.use(lambda store: store.read_part(receipt.ledger.id, 0))
+    await abroad.usage["ohio"].use(partial(UsageStore.merge, parts=[part]))
+    await abroad.usage["ohio"].use(UsageStore.close)
+    assert not any(name in (tmp_path / "ohio").read_bytes() for name in (b"clinic", b"chat"))
+    assert (await abroad.report("ohio", application="shop"))["is_complete"]
+    assert "no answering site has a copy" in (await abroad.report("ohio", retired="berlin"))["problems"]["berlin"]
