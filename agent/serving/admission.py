@@ -44,7 +44,7 @@ class Ticket(NamedTuple):
 
     key: bytes
     application: str
-    """Its tenant, or ``OTHERS``."""
+    """The tenant whose queue it is in, or ``OTHERS``."""
     turn: QueueTurn
     is_alone: bool = False
     """True if no other request was admitted at the time."""
@@ -102,6 +102,11 @@ class Admission:
             self._tenants.note(tenant)
 
     @property
+    def has_shares(self) -> bool:
+        """See ``Tenants.has_shares``."""
+        return self._tenants.has_shares
+
+    @property
     def in_flight(self) -> int:
         """Number of admitted requests without an answer."""
         return self._in_flight
@@ -147,10 +152,13 @@ class Admission:
         is_patient: bool = False,
         service_us: int | None = None,
         size: int = 0,
+        application: str = "",
     ) -> Ticket:
         """Admit a request of the class ``size`` that has ``left_s`` seconds until its deadline.
 
         ``service_us``: its expected run time, if the caller estimates it. ``left_s`` must then allow for errors.
+
+        ``application``: ``site NAME`` if that site has forwarded it.
 
         With ``is_patient`` it may wait until the deadline, otherwise for ``queue_max_s`` at most.
 
@@ -161,7 +169,7 @@ class Admission:
             QueueTooLong: only a request with ``is_patient`` may wait that long.
             Busy: the wait is too long; ``retry_after_s`` says when to try again.
         """
-        name, share = self._share(tenant)
+        name, share = self._share(self._tenants.find_queue(application, tenant))
         deviation_us = 0.0
         if service_us is None:
             times = self.run_times.get(key)
@@ -169,6 +177,8 @@ class Admission:
         wait_s = rest_s = 0.0
         if self._in_flight >= max(runners, 1) and not self._has_kept_runner(share, runners):
             wait_s = self._ahead_us(share, priority) / max(runners, 1) / 1e6
+            if self.keeps_runners and self._tenants.are_several:  # its own requests cannot use the kept ones
+                wait_s = max(wait_s, share.ahead_us(priority) / flow_requests_max(runners) / 1e6)
             rest_s = self._work_us / self._in_flight / (runners + 1) / 1e6
             if runners > 1:  # one long request holds up only one runner
                 others_s = (self._work_us - self._longest_us) / (runners - 1) / 1e6
@@ -194,7 +204,7 @@ class Admission:
         self._count(share, priority, 1, service_us)
         self._by_model[key] += 1
         self._longest_us = max(self._longest_us, service_us)
-        salt = share.salt or self._tenants.make_salt(tenant)
+        salt = share.salt if name == tenant and share.salt else self._tenants.make_salt(tenant)
         turn = QueueTurn(share.number, share.weight, priority, service_us, salt, self._tenants.are_several)
         return Ticket(key, name, turn, self._in_flight == 1, size)
 

@@ -1,6 +1,6 @@
 """Decides whose request it is, and so with which others it shares a queue and a prompt cache.
 
-Requests share those if they have the same *tenant*, a text that travels with a forwarded request:
+Requests share those if they have the same *tenant* (see also ``find_queue``), a text that travels with a request:
 
 ==============  ===========================================================================================
 ``shop``        a token has proven this name
@@ -75,7 +75,7 @@ class Tenants:
         if name == LOCAL:
             return ANONYMOUS
         tenant = CLAIMED + name
-        # Samples, metrics and the health of models go by the shown name.
+        # Metrics and the health of models go by the shown name.
         return Requester(tenant if name in self._token_names else name, "", tenant)
 
     def identify_forwarded(self, sender: str, told: str | None) -> Requester:
@@ -91,20 +91,33 @@ class Tenants:
             raise UsageError(f"{told[:140]!r} is not a tenant")
         mark, name, place = found.groups()
         account = "" if mark else name
-        takes_site_share = sender in self.shares and name not in self.shares and name not in self._entries
-        if place or mark == SITE or (account in self._fleet_names and not takes_site_share):
+        if place or mark == SITE or account in self._fleet_names:
             return Requester(sender, account, told)
         return Requester(sender, account, f"{told}@{sender.removeprefix(SITE)}")
 
+    @property
+    def has_shares(self) -> bool:
+        """Whether the operator has promised anybody a share, in the settings or with an entry."""
+        return bool(self.shares or self._entries)
+
+    def find_queue(self, application: str, tenant: str) -> str:
+        """Return the tenant in whose queue a request waits.
+
+        A site with a share of its own has one queue for all that it forwards, except for applications with an entry.
+        """
+        if application in self.shares and application.startswith(SITE) and tenant not in self._entries:
+            return application
+        return tenant
+
     def find_weight(self, tenant: str) -> int:
-        """Return the first that exists: the site's share for the name, that of the entry, or that of its site."""
-        marked, _, site = tenant.partition("@")
+        """Return this site's share for the name, or else that of the entry."""
+        marked = tenant.partition("@")[0]
         name = marked.lstrip(CLAIMED + OWN_PROCESS)
         if name in self.shares:
             return self.shares[name]
         if marked in self._entries:
             return self._entries[marked].share
-        return self.shares.get(SITE + site, DEFAULT_WEIGHT)
+        return DEFAULT_WEIGHT
 
     def is_unknown(self, tenant: str) -> bool:
         """Whether it is a name that a client has made up, of which there can be any number."""

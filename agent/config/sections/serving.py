@@ -44,7 +44,8 @@ class ModelCodePart:
 
     processes: Annotated[int, Between(0, 64)] = setting(0, ANY_ADMIN)
     """Processes of each such model; each handles one request at a time. One in eight of them is kept free for other
-    applications. 0: the number of cores plus one, at most 8."""
+    applications, and one of fewer if others are expected; see docs/operate/applications.md. 0: the number of cores plus
+    one, at most 8."""
 
     memory_mib: Annotated[int, AtLeast(100, high=1 << 24)] = setting(1000, ANY_ADMIN)
     """Private memory of each process, MiB. On more than two cores, the site adds 8 MiB for the stack of each thread in

@@ -42,6 +42,9 @@ IDLE_STEP_S = 60.0
 """While a language model is idle, its measured token times decay in steps of this length."""
 SERVER_SLOWING = 0.05
 """As ``token_cost.SLOWING``, for model servers beside the site, most of which have a GPU."""
+SHARED_S = 600.0
+"""After a second application has used a model's code, a process stays free for so long. A single request, such as an
+operator's test, must not cost the usual application a process for ever."""
 LOST_MAX = 2
 """A request fails once this many processes were ended from outside while they ran it."""
 
@@ -112,6 +115,9 @@ class CodeWorkerPool:
         self._processes: set[CodeProcess] = set()
         self._running = 0
         """Requests that hold a place."""
+        self._last_application: int | None = None
+        self._shared_until = 0.0
+        """Monotonic seconds; see ``SHARED_S``."""
         self._restart: asyncio.TimerHandle | None = None
         """Set while there is no process and the next one is expected."""
 
@@ -169,8 +175,21 @@ class CodeWorkerPool:
                 self.meter = TokenMeter(model.service_us, SERVER_SLOWING if upstream else SLOWING)
                 self._server()
                 # Generating a text may take an hour, so one place stays free for other flows even if there are few.
-                self._places.limit_flows(flow_requests_max)
-                self.admission.keeps_runners = True
+                self._keep_place_free(is_kept=True)
+
+    def _keep_place_free(self, *, is_kept: bool) -> None:
+        self.admission.keeps_runners = is_kept
+        self._places.limit_flows(flow_requests_max if is_kept else _flow_processes_max)
+
+    def _follow_applications(self, turn: QueueTurn) -> None:
+        """Keep a process of code free if another application has a share, or has used the model lately."""
+        now_s = monotonic_s()
+        if self._last_application not in (None, turn.application):
+            self._shared_until = now_s + SHARED_S
+        self._last_application = turn.application
+        is_kept = turn.is_shared and (self.admission.has_shares or now_s < self._shared_until)
+        if is_kept != self.admission.keeps_runners:
+            self._keep_place_free(is_kept=is_kept)
 
     def measure(self, reply: Reply, ticket: Ticket) -> None:
         """Learn from the last answer how long a language model takes."""
@@ -214,7 +233,7 @@ class CodeWorkerPool:
         """As ``remove``, but permanently, so that the limits are derived from the remaining processes."""
         if process in self._processes:
             self.remove(process)
-            self._places.limit_flows(_flow_processes_max if self.meter is None else flow_requests_max)
+            self._keep_place_free(is_kept=self.admission.keeps_runners)
 
     def remove(self, process: CodeProcess) -> None:
         """Give the process no more requests; the one that it has may go on."""
@@ -305,6 +324,8 @@ class CodeWorkerPool:
     async def _acquire(self, request: InferenceRequest, turn: QueueTurn) -> CodeProcess:
         if not self.is_up:
             raise _no_process()
+        if self.meter is None:
+            self._follow_applications(turn)
         until = request.deadline - (REFUSED_S if request.text_until else 0.0)
         try:
             if (server := self._server()) is not None:

@@ -2,8 +2,9 @@
 
 A place is a slot of a model worker, or a process that runs the code of a model. No flow (one application at one
 priority) may hold all slots: one in eight stays free for urgent requests and other applications. It may hold all of a
-few processes, because each idle one wastes a large part of the site's computing power. At a site with
-several applications, one application's further priorities may take only half of what stays free.
+few processes while no other application is expected, because each idle one wastes a large part of the site's computing
+power. At a site with several applications, one application's further priorities may take only half of what stays
+free.
 """
 
 import asyncio
@@ -126,6 +127,7 @@ class FairPlaces(Generic[Place]):
     def limit_flows(self, flow_max: Callable[[int], int]) -> None:
         """Change how many of a number of places one flow may hold."""
         self._flow_max, self._held_max = flow_max, flow_max(self._total)
+        self._assign()
 
     def _resize(self, by: int) -> None:
         """Change the number of places. The limit for each flow never falls: a lost process is soon replaced."""

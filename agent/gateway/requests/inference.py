@@ -15,6 +15,7 @@ from math import ceil
 from agent.drivers.system.clock import monotonic_s
 from agent.foundation.errors import AtollError, Busy, NotFound, Refused, Unreachable, UsageError
 from agent.foundation.read_only_dataclass import copy_with
+from agent.gateway.core.call_limits import CallRefusal
 from agent.gateway.core.code_worker_pool import CodeWorkerPool
 from agent.gateway.core.control_channel import ControlChannel
 from agent.gateway.core.inference_dataclasses import InferenceRequest, InferenceResponse
@@ -34,10 +35,10 @@ from agent.gateway.requests.tap import Tap
 from agent.gateway.requests.tensor_guard import TensorGuard
 from agent.routing.site_eligibility import Eligibility, RoutingRequest, resolve
 from agent.serving.admission import Admission, QueueTooLong, Ticket
-from agent.serving.error_responses import OK, UNAVAILABLE, DeadlineExceeded, RequestLost
+from agent.serving.error_responses import CALL_LIMITED, OK, UNAVAILABLE, DeadlineExceeded, RequestLost
 from agent.serving.fair_queue import QueueTurn
 from agent.serving.request import header_length
-from agent.serving.request_endings import Ending
+from agent.serving.request_endings import TOO_MANY_REQUESTS, Ending
 from agent.serving.run_times import size_class
 
 WAIT_SHARE_MAX = 0.5
@@ -414,20 +415,24 @@ class InferenceHandler:
             )
 
     def _response(self, request: InferenceRequest, reply: Reply, run_report: str = "") -> InferenceResponse:
+        called = request.called
         retry_after = None
         if reply.status == UNAVAILABLE:
             admission, runners = self._state.queue(request.routing.model.key)
             retry_after = str(max(1, ceil(admission.wait_s(runners))))
-        return InferenceResponse(
+        response = InferenceResponse(
             status=reply.status,
             retry_after=retry_after,
             body=reply.body,
             json_bytes=reply.json_bytes,
             served_by=self._state.router.view.name,
-            ran=reply.ran if request.called is None else request.called.add_to(reply.ran),
+            ran=reply.ran if called is None else called.add_to(reply.ran),
             is_last=reply.is_last,
             run_report=run_report,
         )
+        if reply.status >= TOO_MANY_REQUESTS and called and called.limits and called.limits.refusal:
+            return _blame_limit(response, called.limits.refusal)
+        return response
 
     def _admit(self, request: InferenceRequest, *, is_patient: bool) -> tuple[Admission, Ticket]:
         """Count the request as work of this site; the caller releases the ticket."""
@@ -450,6 +455,7 @@ class InferenceHandler:
                 is_patient=is_patient,
                 service_us=service_us,
                 size=size,
+                application=request.application,
             )
         except QueueTooLong:
             raise
@@ -517,6 +523,18 @@ def _run_us(outcome: RequestOutcome, ticket: Ticket) -> int | None:
     return run_us if is_served or run_us > ticket.turn.cost_us else None
 
 
+def _blame_limit(response: InferenceResponse, refusal: CallRefusal) -> InferenceResponse:
+    """Return a call's refusal in place of the error to which it has led in the model's code."""
+    return replace(
+        response,
+        status=TOO_MANY_REQUESTS,
+        body=refusal.body,
+        json_bytes=None,
+        retry_after=refusal.retry_after,
+        ran=replace(response.ran, error_status=CALL_LIMITED),
+    )
+
+
 def _impatient(request: InferenceRequest) -> InferenceRequest:
     """Return a request that this site could answer itself, as other sites get it."""
     return replace(request, routing=replace(request.routing, spares_metered=True), is_patient=False)
@@ -538,7 +556,7 @@ def takes_no_key(model: str) -> UsageError:
 
 def _was_declined(answer: InferenceResponse) -> bool:
     """Whether the model did not start the request, for a reason that may not apply at other sites."""
-    return answer.status in TRY_ELSEWHERE and not answer.ran.run_us
+    return answer.status in TRY_ELSEWHERE and not (answer.ran.run_us or answer.is_call_limited)
 
 
 async def last_answer(inference: InferenceHandler, asked: InferenceRequest) -> InferenceResponse:

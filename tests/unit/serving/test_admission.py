@@ -304,3 +304,13 @@ def test_a_long_list_on_one_runner_does_not_get_short_requests_refused():
         admission.release(admit_size(size), run_us)
     assert admit_size(24).turn.cost_us == 20_000_000
     assert [admit_size(4, left_s=0.5).turn.cost_us for _ in range(3)] == [20_000] * 3
+
+
+def test_the_expected_wait_allows_for_the_runner_that_is_kept_for_others() -> None:
+    admission = Admission(queue_max_s=1, waiting_max=1000, tenants=Tenants(b"", [("voice", 1)]))
+    admission.keeps_runners = True
+    admission.seed(KEY, 100_000)
+    with suppress(QueueTooLong):
+        while True:
+            admit(admission, runners=2)
+    assert admission.in_flight == 12

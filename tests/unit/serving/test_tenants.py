@@ -3,7 +3,8 @@
 import pytest
 
 from agent.foundation.errors import UsageError
-from agent.serving.fair_queue import NO_SALT
+from agent.serving.admission import Admission
+from agent.serving.fair_queue import NO_SALT, Priority
 from agent.serving.tenants import Tenants, has_room
 from agent.wire.documents.application import ApplicationEntry
 from agent.wire.gateway_control_messages import ApplicationToken
@@ -49,12 +50,25 @@ def test_a_claimed_name_gets_nothing_of_the_token_with_that_name():
     assert tenants.identify_claim("camera").application == "camera"
 
 
-@pytest.mark.parametrize(
-    ("told", "weight"), [("~camera", 4), ("+camera", 4), ("app", 2), ("till", 2), (None, 2), ("voice", 10)]
-)
-def test_shares_of_the_settings_apply_to_names_and_to_sites(told, weight):
+def admit_forwarded(sender, told):
     tenants = make_tenants([("camera", 4), ("site paris", 2)])
-    assert tenants.find_weight(tenants.identify_forwarded("site paris", told).tenant) == weight
+    application, _, tenant = tenants.identify_forwarded(sender, told)
+    admission = Admission(queue_max_s=1, waiting_max=9, tenants=tenants)
+    return admission.admit(b"k", tenant, Priority.NORMAL, runners=1, left_s=9, application=application).turn
+
+
+@pytest.mark.parametrize(("told", "weight"), [("~camera", 4), ("+camera", 4), ("app", 1), (None, 1), ("voice", 10)])
+def test_the_share_of_a_name_applies_to_forwarded_requests(told, weight):
+    assert admit_forwarded("site lyon", told).weight == weight
+
+
+def test_a_site_with_a_share_has_one_queue_but_separate_caches():
+    senders = [None, "app", "till", "~camera", "app@shop", "site shop"]
+    turns = [admit_forwarded("site paris", told) for told in senders]
+    assert {(turn.application, turn.weight) for turn in turns} == {(turns[0].application, 2)}
+    assert len({turn.cache_salt for turn in turns}) == len(senders)
+    assert admit_forwarded("site paris", "till").cache_salt == admit_forwarded("site lyon", "till").cache_salt
+    assert admit_forwarded("site paris", "voice") == admit_forwarded("site lyon", "voice")
 
 
 def test_a_share_in_the_settings_overrides_the_entry():

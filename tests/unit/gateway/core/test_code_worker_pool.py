@@ -18,6 +18,7 @@ from agent.serving.admission import Admission
 from agent.serving.error_responses import DeadlineExceeded, RequestLost, status_of
 from agent.serving.fair_queue import Priority, QueueTurn
 from agent.serving.language.model_interface import UPSTREAM, language_signature
+from agent.serving.tenants import Tenants
 from agent.wire.gateway_control_messages import KnownModel, LocalModel
 from tests.unit.gateway.code_process_script import CodeProcessScript
 from tests.unit.virtual_time import until
@@ -28,7 +29,8 @@ MODEL = RoutingRequest(KnownModel(KEY, "reader", "1", True, ()))
 
 class Rig:
     def __init__(self, servers: Any = None) -> None:
-        self.pool = CodeWorkerPool(KEY, Admission(queue_max_s=1, waiting_max=100), servers or {})
+        self.tenants = Tenants(b"")
+        self.pool = CodeWorkerPool(KEY, Admission(queue_max_s=1, waiting_max=100, tenants=self.tenants), servers or {})
         self.scripts: list[CodeProcessScript] = []
 
     def start(self, grace_s: float = 5.0, slots=1) -> CodeProcessScript:
@@ -42,7 +44,7 @@ class Rig:
     ) -> "asyncio.Task[Reply]":
         deadline = time.monotonic() + left_s
         request = InferenceRequest("r", MODEL, None, body, deadline, priority=priority, **more)
-        turn = QueueTurn(application, 1, priority, 1000)
+        turn = QueueTurn(application, 1, priority, 1000, is_shared=self.tenants.are_several)
         return asyncio.create_task(self.pool.infer(request, None, turn))
 
 
@@ -88,8 +90,44 @@ async def test_urgent_requests_and_other_applications_go_first(rig: Rig) -> None
     assert order[:2] == [b"b", b"urgent"], "the first application has had its turn"
 
 
-async def test_one_application_may_use_all_of_a_few_processes(rig: Rig) -> None:
+@pytest.mark.parametrize("are_several", [False, True])
+async def test_one_application_may_use_all_of_a_few_processes(rig: Rig, are_several) -> None:
+    rig.tenants.are_several = are_several
     scripts = [rig.start() for _ in range(3)]
+    asked = [rig.ask(b"x") for _ in scripts]
+    rings = [await script.heard() for script in scripts]
+    for script, ring in zip(scripts, rings, strict=True):
+        script.answer(ring)
+    await asyncio.gather(*asked)
+
+
+@pytest.mark.parametrize("reason", ["has a share", "has asked"])
+async def test_a_process_stays_free_for_another_application(rig: Rig, reason: str) -> None:
+    scripts = [rig.start() for _ in range(3)]
+    rig.tenants.are_several = True
+    if reason == "has a share":
+        rig.tenants.shares = {"voice": 10}
+    else:
+        earlier = rig.ask(b"earlier", application=1)
+        scripts[0].answer(await scripts[0].heard())
+        await earlier
+    noisy = [rig.ask(b"noisy", priority=priority) for priority in Priority]
+    rings = [await script.heard() for script in scripts[:2]]
+    other = rig.ask(b"other", application=1)
+    rings.append(await scripts[2].heard())
+    assert scripts[2].body(rings[2]) == b"other"
+    scripts[0].answer(rings[0])
+    rings[0] = await scripts[0].heard()
+    for script, ring in zip(scripts, rings, strict=True):
+        script.answer(ring)
+    await asyncio.gather(*noisy, other)
+
+
+async def test_the_free_process_is_used_again_when_the_other_application_stays_away(rig: Rig, monkeypatch) -> None:
+    monkeypatch.setattr(code_worker_pool, "SHARED_S", 0.0)
+    rig.tenants.are_several = True
+    scripts = [rig.start() for _ in range(2)]
+    rig.pool._keep_place_free(is_kept=True)
     asked = [rig.ask(b"x") for _ in scripts]
     rings = [await script.heard() for script in scripts]
     for script, ring in zip(scripts, rings, strict=True):
