@@ -20,6 +20,7 @@ from agent.learning.persons import id_in, keys_in, written_key
 from agent.serving.error_responses import OK
 from agent.serving.plain_output_conversion import JSON, plain_response
 from agent.serving.shared_memory_doorbell import NOT_RUN
+from agent.serving.tenants import CLAIMED
 from agent.wire.internal.calls import Caller
 from agent.wire.internal.learning_messages import PERSONS_MAX, TAPPED_BYTES_MAX, TappedRequest, TappedRequests
 from agent.wire.internal.learning_routes import FEEDBACK_PATH, REQUESTS_PATH
@@ -82,7 +83,7 @@ class Tap:
         self._waiting.append(
             TappedRequest(
                 request.id,
-                request.application,
+                _name_in_samples(request.application),
                 request.model.name,
                 request.model.version,
                 bytes(request.body),
@@ -144,7 +145,7 @@ class Tap:
                 mend="its operator can allow that with `collect` in a data set; see docs/train/learning.md",
             )
         await asyncio.shield(self._send())  # the request itself may still be waiting
-        query = urlencode({"model": model, "application": application})
+        query = urlencode({"model": model, "application": _name_in_samples(application)})
         return (await self._client.exchange("POST", f"{FEEDBACK_PATH}?{query}", body))[0]
 
     async def run(self) -> None:
@@ -163,3 +164,8 @@ class Tap:
             if waiting:
                 with suppress(AtollError):  # the control process reports a worker that is down
                     await self._client.exchange("POST", REQUESTS_PATH, pack(TappedRequests(tuple(waiting))))
+
+
+def _name_in_samples(application: str) -> str:
+    """A program that needs no token may send the feedback of the application that its header names, and vice versa."""
+    return application.removeprefix(CLAIMED)

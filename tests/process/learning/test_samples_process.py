@@ -71,10 +71,12 @@ def shop(sites):
     return sites[0]
 
 
-def post(site, path, body, **headers):
+def post(site, path, body, token="", **headers):
     """Return the status, the answer and the request's id."""
     data = json.dumps(body).encode() if isinstance(body, dict) else body
     headers = {f"Atoll-{key.replace('_', '-')}": value for key, value in headers.items()}
+    if token:
+        headers["Authorization"] = f"Bearer {token}"
     try:
         response = urllib.request.urlopen(urllib.request.Request(f"http://{site.http}/v2/models/{path}", data, headers))
     except urllib.error.HTTPError as error:
@@ -134,6 +136,12 @@ def test_feedback_labels_only_the_applications_own_request_also_after_a_kill(sho
     assert (status, "the classes are good, bad" in text) == (400, True)
     os.kill(shop.pid_of("learning worker"), signal.SIGKILL)
     wait_for(lambda: feedback(shop, "mood", request_id, "Good", application="till")[0] == 200, 60, "feedback", [shop])
+    till, kiosk = (
+        shop.json("app", "token", "create", name, "--scope", "infer:*")["token"] for name in ("till", "kiosk")
+    )
+    assert feedback(shop, "mood", request_id, "good", token=kiosk, application="till")[0] == 404
+    assert feedback(shop, "mood", request_id, "good", token=till)[0] == 200
+    assert feedback(shop, "mood", request_id, "good", application="till")[0] == 200, "a back office needs no token here"
 
     with triton.InferenceServerClient(f"{shop.host}:8001") as client:
         text = triton.InferInput("text", [1], "BYTES").set_data_from_numpy(np.array([b"over grpc"], object))
