@@ -144,6 +144,8 @@ class LlamaServerSettings:
     memory_bytes: int = 0
     """Private memory of the server; 0: unbounded."""
     device: DeviceSettings = NO_DEVICE
+    is_shared: bool = False
+    """Whether the site knows several applications, which spares the server a restart when the second one comes."""
 
 
 WorkerSettings = OnnxSettings | CodeSettings | LanguageSettings | UpstreamSettings | LlamaServerSettings

@@ -24,6 +24,7 @@ from agent.foundation.errors import AtollError, Busy
 from agent.foundation.ids import Digest, SiteId
 from agent.membership.events import Doubted
 from agent.serving.error_responses import status_of
+from agent.serving.token_authentication import PAGE
 from agent.site.gateway_view_changes import ViewChanges
 from agent.site.site_events_and_effects import (
     BlobDamaged,
@@ -144,6 +145,7 @@ class GatewayProcess:
         self.view = ViewSender(changes, self._send, spawn, self._post_changed_applications)
         self.workers = Workers(plan, blobs=blobs, to_gateway=self._post, feed=feed, spawn=spawn)
         self.workers.unloads.requests_under_way = self._requests_under_way
+        self.workers.count_applications = lambda: len({token.name for token in applications()[0]} - {PAGE})
 
     def _requests_under_way(self) -> int:
         traffic = self.traffic

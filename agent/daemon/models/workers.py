@@ -39,7 +39,7 @@ from agent.site.site_events_and_effects import LoadModel, ModelFailed, ModelRele
 from agent.wire.catalog_documents import ModelVersion
 from agent.wire.live_settings import updated
 from agent.wire.worker_messages import GpuReading, ModelLoaded
-from agent.wire.worker_settings import GPU_REQUIRED, LanguageSettings, OnnxSettings
+from agent.wire.worker_settings import GPU_REQUIRED, LanguageSettings, LlamaServerSettings, OnnxSettings
 
 LOGS_EVERY_S = 1.0
 RETIRE_LOOK_S = 0.2
@@ -83,6 +83,8 @@ class Workers:
         self._gate = AccuracyGate(plan, self._site, to_gateway, self._numbers, self._log_of)
         self._crashes = 0
         """Dedicated workers that have ended without being told to."""
+        self.count_applications: Callable[[], int] = lambda: 0
+        """Returns how many have a token."""
         self._is_stopping = False
         self._feed = feed
         self._lacking_gpu: set[bytes] = set()
@@ -287,6 +289,8 @@ class Workers:
         plan = self._plan
         version = group.source.version
         launch = plan.set_apart() if group.is_set_apart else plan.dedicated(version)
+        if isinstance(launch.settings, LlamaServerSettings):
+            launch = replace(launch, settings=replace(launch.settings, is_shared=self.count_applications() > 1))
         if at is None:
             return launch
         settings = launch.settings

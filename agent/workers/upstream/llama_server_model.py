@@ -36,16 +36,25 @@ class LlamaServerModel:
     header: GgufHeader
     task: str
 
-    def environment(self, name: str, folder: str, settings: LlamaServerSettings) -> dict[str, str]:
+    def count_cache_tokens(self, settings: LlamaServerSettings) -> int:
+        """Return the size of the cache that the slots share."""
+        fitting = max(CACHE_TOKENS_MIN, settings.cache_bytes // max(self.header.token_bytes, 1))
+        return min(settings.requests * (self.header.context or CACHE_TOKENS_MAX), fitting, CACHE_TOKENS_MAX)
+
+    def count_spare_mib(self, settings: LlamaServerSettings) -> int:
+        """Return what the slots leave of the memory for texts."""
+        return max(0, settings.cache_bytes - self.count_cache_tokens(settings) * max(self.header.token_bytes, 1)) >> 20
+
+    def environment(
+        self, name: str, folder: str, settings: LlamaServerSettings, *, has_ram_cache: bool = False
+    ) -> dict[str, str]:
         """Return the server's settings; ``folder`` has the files.
 
         They are variables, because the operator's options override these, and an older server ignores those that it
-        lacks.
+        lacks. ``has_ram_cache``: see ``llama_server_slots``.
         """
-        token_bytes = max(self.header.token_bytes, 1)
         longest = self.header.context or CACHE_TOKENS_MAX
-        fitting = max(CACHE_TOKENS_MIN, settings.cache_bytes // token_bytes)
-        tokens = min(settings.requests * longest, fitting, CACHE_TOKENS_MAX)
+        tokens = self.count_cache_tokens(settings)
         found: dict[str, object] = {
             "MODEL": f"{folder}/{next(iter(self.files))}",
             "ALIAS": name,
@@ -54,7 +63,7 @@ class LlamaServerModel:
             "N_PARALLEL": settings.requests,
             "KV_UNIFIED": 1,
             "CTX_SIZE": tokens,
-            "CACHE_RAM": 0,  # it would give one tenant's prompts to another; see ``llama_server_slots``
+            "CACHE_RAM": self.count_spare_mib(settings) if has_ram_cache else 0,
         }
         if PROJECTOR in self.files:
             found["MMPROJ"] = f"{folder}/{PROJECTOR}"

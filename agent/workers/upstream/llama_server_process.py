@@ -87,6 +87,8 @@ class LlamaServerProcess:
         self._fault = ""
         """What the server has printed about why it fails."""
         self._gpu_error = ""
+        self.has_ram_cache = False
+        """Whether the next server may keep the prompts that have left its slots."""
         self.has_less_context = False
         """Whether the latest server has reduced its context to fit the GPU's free memory."""
         self._last_line: deque[str] = deque(maxlen=1)
@@ -140,7 +142,8 @@ class LlamaServerProcess:
                 "--host",
                 f"{folder}/{SOCKET}",
             )
-            environment = inherited | model.environment(name, folder, settings) | {"HOME": folder}
+            own = model.environment(name, folder, settings, has_ram_cache=self.has_ram_cache)
+            environment = inherited | own | {"HOME": folder}
             tokens = int(environment[CONTEXT] if has_context else environment.pop(CONTEXT))
             # It does not work in the folder: Intel's MKL ends a process whose working folder is deleted.
             self._process = process = subprocess.Popen(

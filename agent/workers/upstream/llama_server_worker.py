@@ -35,6 +35,7 @@ SLOWER: Final = {Device.SPLIT: 3, Device.CPU: 10}
 """A model that has fallen back is assumed to be this many times slower, until requests have measured it and whenever it
 has been idle for long. Otherwise it would draw requests away from the sites whose GPUs work.
 """
+RESTART_NOTE: Final = "a second application uses the model, so llama-server starts again without its RAM cache"
 
 
 class LlamaServerWorker(ModelServerWorker):
@@ -44,7 +45,10 @@ class LlamaServerWorker(ModelServerWorker):
         self._process, self._is_gpu_required = LlamaServerProcess(settings), settings.device.is_required
         self._has_failed = threading.Event()
         DUTIES.begin(control, self._process)
-        self._slots = make_slots(settings.requests, settings.options)
+        self._settings = settings
+        self._slots = make_slots(settings.requests, settings.options, is_shared=settings.is_shared)
+        if self._slots is not None:
+            self._slots.on_restart = self._has_failed.set
         super().__init__(control, (self._process.server,))
 
     def _load(self, message: LoadModel, descriptors: list[int]) -> None:
@@ -53,6 +57,8 @@ class LlamaServerWorker(ModelServerWorker):
         except AtollError as error:
             self._control.send(refusal(message.key, error))
             return
+        if model.task != GENERATE:
+            self._slots = None
         signature = language_signature(message.name, message.version, (), model.task)
         self._requests = ServerRequests(
             self.pool,
@@ -61,7 +67,7 @@ class LlamaServerWorker(ModelServerWorker):
             message.site,
             on_unreachable=self._has_failed.set,
             prepare=model.prepare,
-            slots=self._slots if model.task == GENERATE else None,
+            slots=self._slots,
             on_cut_off=self._end_if_crashed,
         )
         loaded = ModelLoaded(message.key, ("llama-server",), signature.metadata().decode(), ASSUMED_US)
@@ -71,7 +77,10 @@ class LlamaServerWorker(ModelServerWorker):
     def _keep_running(self, message: LoadModel, model: LlamaServerModel, loaded: ModelLoaded) -> None:
         """Start the server again and again, until it fails to load the model; then the site checks the files."""
         wants_gpu = any(one != "CPUExecutionProvider" for one in message.providers)
+        slots = self._slots
+        has_room = model.count_spare_mib(self._settings) > 0
         while True:
+            self._process.has_ram_cache = slots is not None and slots.choose_ram_cache(has_room=has_room)
             try:
                 wants_gpu |= self._is_gpu_required or self._process.rehearsal.has_gpu
                 self._process.start(message.name, model, self._has_failed.set, has_gpu=wants_gpu or bool(gpu_devices()))
@@ -79,8 +88,15 @@ class LlamaServerWorker(ModelServerWorker):
             except (AtollError, OSError) as error:
                 self._control.send(refusal(loaded.key, error))
                 return
+            finally:
+                if slots is not None:
+                    slots.end_restart()
             self._control.send(placed)
             self._wait_for_silence()
+            if slots is not None and slots.awaits_restart:
+                self._process.stop()
+                print(RESTART_NOTE, file=sys.stderr, flush=True)  # noqa: T201 - the model's log
+                continue
             reason = f"llama-server has ended ({self._process.stop()}), and is started again"
             self._end_if_gpu_failed()
             self._control.send(ModelRefused(loaded.key, reason, is_temporary=True))
@@ -119,8 +135,8 @@ class LlamaServerWorker(ModelServerWorker):
         DUTIES.end_if_broken()
 
     def _wait_for_silence(self) -> None:
-        """Wait until the server has ended, or does not even list its model."""
-        while True:
+        """Wait until the server has ended, does not even list its model, or is to be started again."""
+        while self._slots is None or not self._slots.awaits_restart:
             self._has_failed.wait(CHECK_EVERY_S)
             self._has_failed.clear()
             try:

@@ -21,11 +21,14 @@ from agent.drivers.network.model_server_client import OK, ModelServer, ServerCon
 from agent.foundation.errors import AtollError, Refused, Unreachable, UsageError
 from agent.serving.error_responses import SERVER_ERROR, PromptTooLong, error_body, status_of
 from agent.serving.fair_queue import NO_SALT
+from agent.serving.language.answer_reading import AnswerReading, read_count
 from agent.serving.language.model_interface import UPSTREAM
 from agent.serving.language.repeated_turns import has_repeated_turns, joined_turns
+from agent.serving.language.several_choices import SeveralChoices, may_have_several
 from agent.serving.language.tasks import EMBED, RERANK
 from agent.serving.language.text_request import read_stop
 from agent.serving.language.token_cost import ANSWER_TOKEN_COST
+from agent.serving.language.token_estimates import estimate_prompt
 from agent.serving.language.translation.answer_blocks import KEEPALIVE
 from agent.serving.language.translation.routes import COUNT, NAME_STOP, NATIVE, ROUTES, read_original
 from agent.serving.model_signature import Signature
@@ -36,7 +39,6 @@ from agent.workers.language.request_json import handle_requests
 from agent.workers.runtime.control_channel import start_thread
 from agent.workers.runtime.exceptions import RunFailed, Terminated
 from agent.workers.runtime.request_state import Work
-from agent.workers.upstream.answer_reading import AnswerReading, read_count
 from agent.workers.upstream.answer_writing import AnswerWriter
 from agent.workers.upstream.cache_salt import CACHE_SALT, SaltSupport, add_salt
 from agent.workers.upstream.hollow_answers import VectorLengths, expects_text, is_hollow
@@ -45,11 +47,9 @@ from agent.workers.upstream.llama_server_slots import Lease, LlamaServerSlots
 from agent.workers.upstream.request_copies import NO_ROUTE, ServerRequest, hedge_if_late, start_trials
 from agent.workers.upstream.server_pool import ServerPool, Turn
 from agent.workers.upstream.server_tokenizer import check_token_ids
-from agent.workers.upstream.several_choices import SeveralChoices
 from agent.workers.upstream.stop_sequences import StopSequences
 from agent.workers.upstream.stream_loop import StreamLoop, is_held_back
 from agent.workers.upstream.stream_usage import FIRST_REJECTIONS, StreamUsage, ask_for_usage, lacks_usage
-from agent.workers.upstream.token_estimates import estimate_prompt
 
 CHECK_EVERY_S: Final = 0.05
 """Interval of the check for requests that are over."""
@@ -278,7 +278,7 @@ class ServerRequests:
             Terminated: the request is over.
         """
         work = attempt.work
-        if content.get("n_cmpl", content.get("n")) not in (None, 1) or isinstance(content.get("prompt"), list):
+        if may_have_several(content):
             reading.several = SeveralChoices(content)
         try:
             with self._connections.lend(attempt.server) as connection:
@@ -315,7 +315,7 @@ class ServerRequests:
         self._prepare(content)
         attempts: list[_Attempt] = []
         if self._slots is not None:
-            self._leases[id(work)] = self._slots.take(content, work.ring.turn.cache_salt)
+            self._leases[id(work)] = self._slots.take(content, work.ring.turn.cache_salt, lambda: work.is_over)
         try:
             self._try_servers(work, request, content, attempts)
         except AtollError as error:

@@ -8,6 +8,7 @@ import subprocess
 from base64 import b64encode
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -239,6 +240,27 @@ def test_a_model_survives_the_end_of_its_servers_and_a_damaged_file(sites: list[
     munich.wait_for_orphans()
     munich.start().wait_ready()
     wait_until_ready(sites, "phi", WITH)
+
+
+def test_one_application_has_the_ram_cache_until_a_second_one_comes(sites: list[Daemon], tmp_path: Path) -> None:
+    berlin = sites[0]
+    berlin.cli("model", "push", str(generator(tmp_path / "a.gguf", "llama")), "--name", "lone", "--sites", "berlin")
+    wait_until_ready([berlin], "lone", {"berlin"})
+
+    def count_cached(application: str, letter: str) -> int:
+        status, _, text = ask(berlin, "lone", {"Atoll-Application": application}, prompt=letter * 60)
+        assert status == 200, text
+        return json.loads(text)["timings"]["cache_n"]
+
+    letters = "abcdefghij"  # more conversations than slots
+    assert max(count_cached("acme", letter) for letter in letters) < 10
+    assert min(count_cached("acme", letter) for letter in letters) > 50
+    with ThreadPoolExecutor(3) as pool:
+        assert max(pool.map(partial(count_cached, "bolt"), letters)) < 10
+    assert count_cached("acme", "z") < 10
+    assert server_of(berlin, "lone:1").environ()["LLAMA_ARG_CACHE_RAM"] == "0"
+    assert count_cached("bolt", "z") < 10
+    assert count_cached("bolt", "z") > 50
 
 
 def test_a_file_is_converted_unless_all_of_its_sites_have_llama_server(sites: list[Daemon], tmp_path: Path) -> None:

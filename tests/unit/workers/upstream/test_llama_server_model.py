@@ -38,6 +38,11 @@ def test_the_cache_keeps_to_the_memory_for_texts(context: int, mib: int, tokens:
     assert (found["LLAMA_ARG_CTX_SIZE"], found["LLAMA_ARG_CACHE_RAM"]) == (f"{tokens}", "0")
 
 
+def test_the_ram_cache_gets_the_rest_of_the_memory_for_texts() -> None:
+    found = model(4096).environment("m", "/", LlamaServerSettings("x", 100 << 20, requests=4), has_ram_cache=True)
+    assert found["LLAMA_ARG_CACHE_RAM"] == "84"
+
+
 @pytest.mark.process
 def test_pictures_need_a_projector_and_must_be_in_the_request() -> None:
     request = {"messages": about(picture("red"))}

@@ -2,7 +2,8 @@
 
 import pytest
 
-from agent.workers.upstream.llama_server_slots import LlamaServerSlots, make_slots
+from agent.workers.runtime.exceptions import Terminated
+from agent.workers.upstream.llama_server_slots import UNREUSED_MAX, LlamaServerSlots, make_slots
 
 
 def ask(slots, owner, prompt="pears", *, has_run=True, **more):
@@ -50,3 +51,40 @@ def test_the_options_of_the_operator_set_the_slots_or_share_the_cache():
     slots = make_slots(4, ["-np", "1"])
     assert [ask(slots, owner)[0] for owner in (b"acme", b"bolt")] == [0, 0]
     assert make_slots(4, ["--cache-ram", "8192"]) is None
+    assert not make_slots(4, ["--cache-ram", "0"], is_shared=False).choose_ram_cache(has_room=True)
+    assert not make_slots(4, [], is_shared=True).choose_ram_cache(has_room=True)
+
+
+def test_a_single_tenant_keeps_the_ram_cache_until_a_second_one_makes_the_server_start_again():
+    slots = LlamaServerSlots(4, is_shared=False)
+    assert slots.choose_ram_cache(has_room=True)
+    assert ask(slots, b"acme", id_slot=3) == (3, True)
+    assert ask(slots, b"acme", n=2) == (None, True)
+    running = slots.take({"prompt": "pears"}, b"acme")
+    assert not any(ask(slots, owner)[1] for owner in (b"bolt", b"bolt", b"acme"))
+    assert not slots.awaits_restart
+    slots.give_back(running, has_run=True)
+    assert slots.awaits_restart
+    with pytest.raises(Terminated):
+        slots.take({"prompt": "pears"}, b"acme", is_over=lambda: True)
+    assert not slots.choose_ram_cache(has_room=True)
+    slots.end_restart()
+    assert [ask(slots, b"bolt")[1] for _ in range(2)] == [False, True]
+
+
+def test_a_server_that_is_never_idle_holds_requests_back_for_its_restart():
+    slots = LlamaServerSlots(4, is_shared=False)
+    slots.choose_ram_cache(has_room=True)
+    slots.take({"prompt": "pears"}, b"acme")
+    for _ in range(UNREUSED_MAX - 1):
+        ask(slots, b"bolt")
+    with pytest.raises(Terminated):
+        slots.take({"prompt": "pears"}, b"bolt", is_over=lambda: True)
+
+
+def test_without_a_ram_cache_a_second_tenant_needs_no_restart_and_reuses_nothing():
+    slots = LlamaServerSlots(1, is_shared=False)
+    assert not slots.choose_ram_cache(has_room=False)
+    ask(slots, b"acme")
+    assert ask(slots, b"bolt") == (0, False)
+    assert not slots.awaits_restart
