@@ -2,6 +2,7 @@
 
 import argparse
 from collections import Counter
+from dataclasses import replace
 from typing import Any
 
 from agent.catalog.document_lifetime import withdrawn
@@ -17,19 +18,24 @@ from agent.wire.documents.application import APPLICATION, ApplicationEntry
 def list_applications(args: argparse.Namespace) -> int:
     """Print the applications that have an entry or a token, so that a misspelt name stands out."""
     client = admin_client(args)
-    entries = {entry.name: entry for entry in find_bodies(client, ApplicationEntry, APPLICATION) if entry.is_active}
+    entries = {entry.name: entry for entry in find_bodies(client, ApplicationEntry, APPLICATION)}
     tokens = client.get("/1/applications/tokens")["tokens"]
-    counts = Counter(token["name"] for token in tokens if token["state"] in ("valid", "elsewhere"))
+    counts = Counter(token["name"] for token in tokens if token["state"] in ("valid", "elsewhere", "suspended"))
     rows: list[dict[str, Any]] = [
-        {"name": name, "tokens": counts[name], "entry": table_of(entries[name]) if name in entries else None}
+        {
+            "name": name,
+            "state": _find_state(entries.get(name), counts[name]),
+            "tokens": counts[name],
+            "entry": table_of(replace(entries[name], is_active=True)) if name in entries else None,
+        }
         for name in sorted({*entries, *counts})
     ]
     if args.json:
         print_json({"applications": rows})
         return 0
     print_table(
-        ("application", "tokens", "entry"),
-        [(row["name"], row["tokens"], _describe(row["entry"])) for row in rows],
+        ("application", "state", "tokens", "entry"),
+        [(row["name"], row["state"], row["tokens"], _describe(row["entry"])) for row in rows],
         nothing="There is no application; `atoll apply` takes a file with [application.NAME].",
     )
     return 0
@@ -55,6 +61,13 @@ def remove(args: argparse.Namespace) -> int:
     else:
         print(f"removed: each site refuses {args.name} as soon as it hears of it")
     return 0
+
+
+def _find_state(entry: ApplicationEntry | None, tokens: int) -> str:
+    """The catalog does not tell a removal from a suspension, but only a suspension leaves tokens."""
+    if entry is None or entry.is_active:
+        return "active"
+    return "suspended" if tokens else "withdrawn"
 
 
 def _describe(table: dict[str, object] | None) -> str:

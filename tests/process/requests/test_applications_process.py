@@ -123,7 +123,7 @@ def test_an_entry_binds_all_tokens_of_its_name_through_its_whole_life(sites):
 
     (hub.folder / "export.toml").write_text(hub.cli("get").stdout)
     assert hub.cli("diff", str(hub.folder / "export.toml")).stdout == ""
-    row = {"name": "voice", "tokens": 1, "entry": {"models": ["ch*"], "residency": ["DE"]}}
+    row = {"name": "voice", "state": "active", "tokens": 1, "entry": {"models": ["ch*"], "residency": ["DE"]}}
     assert row in Client(hub.config).run("app list")["applications"]
 
     apply(hub, entry)
@@ -131,9 +131,11 @@ def test_an_entry_binds_all_tokens_of_its_name_through_its_whole_life(sites):
     for token in (second, own):
         expect(tower, token, 401)
     assert "suspended" in tower.cli("app", "token", "list").stdout
+    assert {"name": "voice", "state": "suspended", "tokens": 1, "entry": {}} in hub.json("app", "list")["applications"]
     assert "valid again" in apply(hub, entry).stderr
     expect(tower, second, 200)
     hub.cli("app", "remove", "voice")
+    assert "withdrawn" in hub.cli("app", "list").stdout
     assert "was removed" in hub.cli("app", "token", "create", "voice", "--fleet", ok=False).stderr
     apply(hub, entry)
     expect(tower, create_token(hub, "voice"), 200)
