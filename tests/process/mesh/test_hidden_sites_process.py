@@ -12,6 +12,8 @@ from daemon_cluster import admit, found, running, scratch, start_together, wait_
 from onnx import TensorProto, helper
 from serving_site import save_model
 
+from tests.unit.drivers.small_model_server import SmallModelServer
+
 pytestmark = [pytest.mark.process, pytest.mark.timeout(240)]
 
 SETTING = '[network] relay_in = ["DE"]'
@@ -125,6 +127,34 @@ def test_with_relay_in_the_shops_exchange_models_and_requests(sites):
     assert row["rtt_ms"] > 0
     assert row["last_heard_at"] > 0
     assert "relayed by hub" in lyon.cli("members").stdout
+
+
+def test_an_application_keeps_its_identity_through_the_relay(sites):
+    hub, lyon, paris = sites
+    (hub.folder / "applications.toml").write_text('[application.acme]\nresidency = ["FR"]\n[application.bolt]')
+    hub.cli("apply", str(hub.folder / "applications.toml"), "--yes")
+    acme, bolt = (hub.json("app", "token", "create", name, "--fleet")["token"] for name in ("acme", "bolt"))
+    with SmallModelServer("m") as server:
+        configure(paris, hub, f'relay_in = ["DE"]\n[upstreams.gpu]\nurl = "{server.url}"')
+        paris.cli("reload")
+        key = str(hub.identity_dir / "admin.key")
+        paris.cli("model", "push", "m", "--upstream", "gpu", "--name", "chat", "--admin-key", key)
+
+        def find_salt(site, headers):
+            body = json.dumps({"model": "chat", "messages": [{"role": "user", "content": "one"}]}).encode()
+            request = urllib.request.Request(f"http://{site.http}/v1/chat/completions", body, headers)
+            with wait_for(lambda: urllib.request.urlopen(request, timeout=60), 40, "paris answers", sites) as response:
+                assert response.headers["Atoll-Served-By"] == "paris"
+            return server.asked[-1][2]["cache_salt"]
+
+        salts = [{find_salt(site, {"Authorization": f"Bearer {token}"}) for site in sites} for token in (acme, bolt)]
+        salts.append({find_salt(lyon, {"Atoll-Application": "acme", "Atoll-Tenant": "acme"})})
+    assert [len(found) for found in salts] == [1, 1, 1]
+    assert len(set.union(*salts)) == 3
+    assert members(lyon)["paris"]["connection"] == "relayed"
+    rows = lyon.json("usage", "--application", "acme", "--by", "site,served_by")["rows"]
+    completed = {(row["site"], row["served_by"]): row["requests"] for row in rows if row["outcome"] == "completed"}
+    assert completed == {(site.name, "paris"): 1 for site in sites}
 
 
 def test_a_shop_has_no_socket_for_other_sites(sites):
