@@ -315,6 +315,8 @@ class SiteRollout:
         self.why_waiting = self.why_held = ""
         self._wake_at = self.waits_until = NEVER
         self.state = self._next_state(terms, self._as_planned(peers), here, now)
+        if self.state.stage is Stage.TRYING and here.state != "ready" and not self.MAY_END_AGENT:
+            self.observer.count_from(here.tried)  # it may be ready, and fail its first requests, before the next step
         is_reported = self.state != before or len(peers) < LIVE_COUNTS_SITES_MAX
         if is_reported or self._is_count_awaited(terms, peers):
             self._reported = self.counts

@@ -50,10 +50,14 @@ class Observer:
         return self._totals is not None
 
     def begin(self, totals: RequestCounts, now: float) -> None:
-        """Count from now on; ``totals`` are the version's cumulative counters."""
-        self._totals = totals
+        """Count time and requests from now on."""
+        self.count_from(totals)
         self._looked_at = self.due_at = now
         self.has_served = self.is_running = True
+
+    def count_from(self, totals: RequestCounts) -> None:
+        """Count requests from now on; ``totals`` are the version's cumulative counters."""
+        self._totals = totals
 
     def count(self, totals: RequestCounts) -> None:
         """Add the requests since the last call."""

@@ -152,6 +152,14 @@ def test_only_what_the_new_version_did_since_it_began_is_judged() -> None:
     assert one.state.gate is Gate.ERRORS
 
 
+@pytest.mark.parametrize("stage", [Stage.WAITING, Stage.TRYING], ids=["at its turn", "after a restart"])
+def test_errors_count_that_come_before_the_site_has_seen_that_the_version_is_ready(stage: Stage) -> None:
+    rollout = part(FIRST, stage)
+    rollout.step(TERMS, peers(FIRST), LocalVersion("loading"), 0.0)
+    rollout.step(TERMS, peers(FIRST), LocalVersion("ready", tried=RequestCounts(6, 6)), 0.5)
+    assert (stage_of(rollout), rollout.state.gate) == (Stage.FAILED, Gate.ERRORS)
+
+
 def test_a_site_that_has_passed_is_still_judged_until_the_rollout_has_ended() -> None:
     one = part(FIRST, Stage.PASSED)
     one.step(TERMS, peers(FIRST), READY, 0.0)
