@@ -80,7 +80,7 @@ class FailingServer(SmallModelServer):
         self.is_awake.set()
 
     def _answer(self, handler):
-        body = self.asked[-1][2]
+        body = handler.body
         question = body["messages"][-1]["content"]
         error = {"error": {"message": "the engine has failed", "code": 500}}
         if body["model"] == "first":
