@@ -7,9 +7,9 @@ from typing import Final
 from agent.serving.outlier_detection import FAILURES_IN_A_ROW
 
 PAUSE_S: Final = 5.0
-"""Time between the requests that still try the model. They keep its health known, and find it when it is back."""
+"""Time between the requests that still wait for the model. They keep its health known, and find it when it is back."""
 KEYS_MAX: Final = 4096
-"""Beyond so many, the oldest model is simply tried again."""
+"""Beyond so many, requests simply wait for the oldest model again."""
 
 
 @dataclass(slots=True)
@@ -26,7 +26,7 @@ class HangBreaker:
         self._hangs: dict[Hashable, _Hangs] = {}
 
     def take_turn(self, key: Hashable, now: float) -> bool:
-        """Return whether a request should try the model first."""
+        """Return whether a request should wait for the model before it asks the fallback too."""
         hangs = self._hangs.get(key)
         if hangs is None or hangs.count < FAILURES_IN_A_ROW:
             return True

@@ -293,9 +293,11 @@ class OpenAiApi:
     async def _respond(self, request: web.Request, answer: Responder) -> web.StreamResponse:
         """Return what ``answer`` makes of the request, with the default version, its stand-in or a fallback."""
 
-        async def respond(_: web.Request, asked: InferenceRequest, outcome: RequestOutcome) -> web.StreamResponse:
-            try_model = partial(try_versions, self._state, attempt=lambda attempt: answer(request, attempt, outcome))
-            return await self._endpoints.fallback.answer(asked, outcome, try_model)
+        def try_model(asked: InferenceRequest, outcome: RequestOutcome) -> Awaitable[web.StreamResponse]:
+            return try_versions(self._state, asked, lambda attempt: answer(request, attempt, outcome))
+
+        def respond(_: web.Request, asked: InferenceRequest, outcome: RequestOutcome) -> Awaitable[web.StreamResponse]:
+            return self._endpoints.fallback.respond(asked, outcome, try_model)
 
         return await self._endpoints.recorded(request, respond)
 

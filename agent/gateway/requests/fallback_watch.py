@@ -1,9 +1,9 @@
-"""Follows one model's attempt at a request that has a fallback, and ends it if its answer does not begin in time."""
+"""Follows one model's attempt at a request that has a fallback, and says when its answer begins or is overdue."""
 
 import asyncio
-from collections.abc import AsyncGenerator, Awaitable
+from collections.abc import AsyncGenerator, Callable
 from contextlib import aclosing
-from typing import Final, TypeVar
+from typing import Final
 
 from agent.drivers.system.clock import monotonic_s
 from agent.foundation.errors import AtollError, Refused
@@ -13,7 +13,6 @@ from agent.routing.text_length import TOKEN_BYTES, outline
 from agent.serving.error_responses import OK, DeadlineExceeded
 from agent.serving.fallback_fit import OTHER_SPACE
 from agent.serving.language.tasks import EMBED, RERANK
-from agent.serving.language.translation.answer_blocks import KEEPALIVE
 from agent.serving.request import header_length
 
 TEXT_S: Final = 10.0
@@ -30,8 +29,6 @@ DEADLINE_SHARE_MAX: Final = 0.75
 HELD_MAX: Final = 256
 """Pieces without a token that are held back; with more, the answer counts as begun."""
 
-_Response = TypeVar("_Response")
-
 
 class FallbackWatch:
     """The ``AttemptWatch`` of one attempt."""
@@ -40,30 +37,39 @@ class FallbackWatch:
         """``after_s``: as in the catalog; None if no other model could take over, so that only the deadline holds."""
         self._after_s = after_s
         self._may_embed = may_embed
-        self._limit = asyncio.timeout(None)
-        self._is_over = False
-        self.has_begun = False
-        """The caller has got a piece of the answer."""
         self._keeps_embeddings = keeps_embeddings
-        """No later model has the same embeddings, so a request for some is not cut short."""
+        """No later model has the same embeddings, so a request for some is never overdue."""
+        self._timer: asyncio.TimerHandle | None = None
+        self._is_over = False
+        self._has_lost = False
+        self.has_begun = False
+        """The caller gets this answer."""
+        self.is_overdue = False
+        """Its answer has not begun in time, so the next model should try too."""
+        self.is_alone = False
+        """It is the first model, and all fallbacks have failed. So nothing is held back any longer."""
 
     @property
     def is_late(self) -> bool:
         """Whether the attempt is cancelled for its delay."""
-        return self._limit.expired()
+        return self.is_overdue and self._has_lost
 
-    async def run(self, request: InferenceRequest, attempt: Awaitable[_Response]) -> _Response:
-        """Await the attempt; raises ``DeadlineExceeded`` if it is late."""
-        try:
-            async with self._limit:
-                self._allow(request, DEADLINE_SHARE * (request.deadline - monotonic_s()))
-                return await attempt
-        except TimeoutError:
-            if not self.is_late:
-                raise
-            raise _late(request) from None
-        finally:
-            self._is_over = True
+    def start(self, request: InferenceRequest, *, on_overdue: Callable[[], None], on_begun: Callable[[], None]) -> None:
+        """Begin to wait for the answer."""
+        self._on_overdue = on_overdue
+        self._on_begun = on_begun
+        self._allow(request, DEADLINE_SHARE * (request.deadline - monotonic_s()))
+
+    def end(self) -> None:
+        """Stop waiting."""
+        self._is_over = True
+        if self._timer is not None:
+            self._timer.cancel()
+
+    def lose(self) -> None:
+        """Note that the caller gets another model's answer."""
+        self._has_lost = True
+        self.end()
 
     def check(self, request: InferenceRequest, *, is_stream: bool = False) -> None:
         """Take the request in the form that the model gets; raises ``Refused`` if this model may not answer it."""
@@ -98,37 +104,42 @@ class FallbackWatch:
         self, request: InferenceRequest, answers: AsyncGenerator[InferenceResponse, None]
     ) -> list[InferenceResponse]:
         held = [await anext(answers)]
-        while request.model.kind.takes_text and _lacks_tokens(held[-1]) and len(held) < HELD_MAX:
+        while request.model.kind.takes_text and _lacks_tokens(held[-1]) and len(held) < HELD_MAX and not self.is_alone:
             held.append(await anext(answers))
             request.deadline = extended_deadline(request.deadline, request.text_until, monotonic_s())
         if held[-1].status != OK:
             return held[-1:]
         if is_failure(held[-1]):
             raise AtollError(f"the answer of model {request.model.name!r} begins with an error")
-        if self.is_late:  # the cancellation is on its way, so no byte may reach the caller
-            raise _late(request)
+        if self._has_lost:  # the cancellation is on its way, so no byte may reach the caller
+            raise late_error(request)
         self.has_begun = True
-        self._limit.reschedule(None)
+        self.end()
+        self._on_begun()
         return held
 
     def _allow(self, request: InferenceRequest, usual_s: float) -> None:
-        if self._is_over or self.has_begun or self.is_late:
+        if self._is_over or self.is_overdue:
             return
+        if self._timer is not None:
+            self._timer.cancel()
         if self._after_s is None:
-            self._limit.reschedule(None)
             return
         left_s = max(request.deadline, request.text_until) - monotonic_s()
         allowed_s = min(self._after_s or usual_s, DEADLINE_SHARE_MAX * left_s)
-        self._limit.reschedule(asyncio.get_running_loop().time() + allowed_s)
+        self._timer = asyncio.get_running_loop().call_later(allowed_s, self._note_overdue)
+
+    def _note_overdue(self) -> None:
+        self.is_overdue = True
+        self._on_overdue()
 
 
 def _lacks_tokens(answer: InferenceResponse) -> bool:
     if answer.is_last or answer.status != OK or answer.work.error_status:
         return False
-    if answer.work.is_text:
-        return not answer.work.answer_tokens
-    return KEEPALIVE.strip() in answer.body  # sites of 0.4 report no tokens
+    return not answer.work.answer_tokens
 
 
-def _late(request: InferenceRequest) -> DeadlineExceeded:
+def late_error(request: InferenceRequest) -> DeadlineExceeded:
+    """Return the error of a model that another one has overtaken."""
     return DeadlineExceeded(f"model {request.model.name!r} has not begun to answer in time")

@@ -1,4 +1,4 @@
-"""Gives a request to the fallback of its model, once all sites and versions of that model have failed it.
+"""Gives a request to the fallback of its model, if that model is late, or has failed it at all sites.
 
 Only the site that the application has asked does this, so the request is recorded once, with the model that has
 answered. If no fallback answers, the caller gets the first model's error.
@@ -7,29 +7,30 @@ answered. If no fallback answers, the caller gets the first model's error.
 import logging
 from collections.abc import AsyncGenerator, Awaitable, Callable
 from contextlib import AsyncExitStack, aclosing, suppress
-from copy import copy
-from dataclasses import dataclass, fields, replace
-from typing import Final, Generic, TypeVar
+from dataclasses import replace
+from functools import partial
+from typing import Final, TypeVar
 
 from agent.drivers.system.clock import monotonic_s, wall_s
-from agent.foundation.errors import AtollError, Busy, Refused, Unreachable
-from agent.gateway.core.inference_dataclasses import InferenceRequest, InferenceResponse, extended_deadline
+from agent.foundation.errors import AtollError, Refused
+from agent.gateway.core.inference_dataclasses import InferenceRequest, InferenceResponse
 from agent.gateway.core.request_outcomes import RequestOutcome
 from agent.gateway.core.shared_state import SiteState
 from agent.gateway.requests.call_routing import routing_of_call
+from agent.gateway.requests.fallback_race import FallbackRace, ModelAttempt
 from agent.gateway.requests.fallback_watch import FallbackWatch
 from agent.gateway.requests.inference import InferenceHandler
 from agent.gateway.requests.metadata import ServerMetadata
 from agent.routing.policy_residency_labels import PolicyLabel
 from agent.routing.site_eligibility import RoutingRequest, resolve
-from agent.serving.error_responses import OK, KeyReused, status_of
+from agent.serving.error_responses import OK, status_of
 from agent.serving.fallback_fit import OTHER_KIND, find_misfit
 from agent.serving.hang_breaker import HangBreaker
 from agent.serving.model_signature import Signature
-from agent.serving.request_endings import FAULTS, Ending, ending_of
+from agent.serving.request_endings import Ending, ending_of
 from agent.serving.token_authentication import infer
 from agent.wire.documents.fallback import FALLBACKS_MAX
-from agent.wire.gateway_control_messages import KNOWN_MAX, KnownModel
+from agent.wire.gateway_control_messages import KNOWN_MAX
 
 FALLBACK_HEADER: Final = "Atoll-Fallback"
 """In a response: ``NAME:VERSION`` of the model that has answered in place of the requested one."""
@@ -39,6 +40,7 @@ COMPARE_AGAIN_S: Final = 10.0
 """The pause after that has failed."""
 
 _Response = TypeVar("_Response")
+_Attempt = Callable[[InferenceRequest, RequestOutcome], Awaitable[_Response]]
 _Answers = AsyncGenerator[InferenceResponse, None]
 _log = logging.getLogger(__name__)
 
@@ -48,26 +50,6 @@ def fallback_headers(request: InferenceRequest) -> dict[str, str]:
     if not request.is_fallback:
         return {}
     return {FALLBACK_HEADER: f"{request.model.name}:{request.model.version}"}
-
-
-@dataclass(slots=True)
-class _Ended(Generic[_Response]):
-    """One model's attempt."""
-
-    result: _Response | AtollError
-    status: int
-    outcome: RequestOutcome
-    """As the attempt has left it."""
-
-    def deliver(self) -> _Response:
-        if isinstance(self.result, AtollError):
-            raise self.result
-        return self.result
-
-    def allows_fallback(self, request: InferenceRequest) -> bool:
-        if request.idempotency_key is not None:  # no model has run it, or a fallback has, and keeps its answer
-            return isinstance(self.result, Busy | Unreachable | KeyReused)
-        return ending_of(self.status) in (*FAULTS, Ending.OVERLOADED)
 
 
 class ModelFallback:
@@ -86,31 +68,39 @@ class ModelFallback:
         self,
         request: InferenceRequest,
         outcome: RequestOutcome,
-        attempt: Callable[[InferenceRequest], Awaitable[_Response]],
-    ) -> Awaitable[_Response]:
-        """Call ``attempt`` for one model after the other; ``request.model`` is then the one that has answered.
-
-        ``attempt`` returns an ``InferenceResponse``, or has passed its answers to ``outcome``.
-        """
-        if request.routing.model.fallback and request.is_default and not request.routing.hops:
-            return self._try_models(request, outcome, attempt)
+        attempt: Callable[[InferenceRequest], Awaitable[InferenceResponse]],
+    ) -> Awaitable[InferenceResponse]:
+        """Call ``attempt`` for the model and for its fallbacks; ``request.model`` is then the one that has answered."""
+        if _has_fallback(request):
+            return self._try_models(request, outcome, lambda asked, _: attempt(asked))
         return attempt(request)
+
+    def respond(
+        self, request: InferenceRequest, outcome: RequestOutcome, attempt: _Attempt[_Response]
+    ) -> Awaitable[_Response]:
+        """As ``answer``, for an attempt that passes its answers to the outcome that it gets."""
+        if _has_fallback(request):
+            return self._try_models(request, outcome, attempt)
+        return attempt(request, outcome)
 
     async def stream(
         self, request: InferenceRequest, outcome: RequestOutcome, attempt: Callable[[InferenceRequest], _Answers]
     ) -> _Answers:
         """As ``answer``, for an attempt that yields its answers."""
-        begun: list[_Answers] = []
+        begun: dict[int, _Answers] = {}
+        """By the identity of their first answer."""
         async with AsyncExitStack() as closing:
 
             async def begin(asked: InferenceRequest) -> InferenceResponse:
-                begun.append(await closing.enter_async_context(aclosing(attempt(asked))))
-                return await anext(begun[-1])
+                answers = await closing.enter_async_context(aclosing(attempt(asked)))
+                first = await anext(answers)
+                begun[id(first)] = answers
+                return first
 
             first = await self.answer(request, outcome, begin)
             yield first
             if first.status == OK:
-                async for answer in begun[-1]:
+                async for answer in begun[id(first)]:
                     yield answer
 
     async def signature(self, request: InferenceRequest) -> Signature:
@@ -125,58 +115,45 @@ class ModelFallback:
             raise
 
     async def _try_models(
-        self,
-        request: InferenceRequest,
-        outcome: RequestOutcome,
-        attempt: Callable[[InferenceRequest], Awaitable[_Response]],
+        self, request: InferenceRequest, outcome: RequestOutcome, attempt: _Attempt[_Response]
     ) -> _Response:
-        first = request.routing
-        untried = await self._list_fallbacks(request, is_data=True)
-        if not untried:
-            return await attempt(request)
+        first = request.model
+        fallbacks = await self._list_fallbacks(request, is_data=True)
+        if not fallbacks:
+            return await attempt(request, outcome)
         request.body = bytes(request.body)  # the answer to a model's call may overwrite it
-        hang_key = first.model.key, request.tenant  # one application's short deadlines must not divert another
-        is_keyed = request.idempotency_key is not None
-        is_due = is_keyed or self._breaker.take_turn(hang_key, monotonic_s())
-        untried.insert(0 if is_due else len(untried), first)
-        fresh = copy(outcome)
-        failures: list[_Ended[_Response]] = []
+        hang_key = first.key, request.tenant  # one application's short deadlines must not divert another
+        waits_for_first = request.idempotency_key is not None or self._breaker.take_turn(hang_key, monotonic_s())
+        race = FallbackRace(request, outcome, attempt)
         try:
-            while untried:
-                request.routing = untried.pop(0)
-                request.is_fallback = request.routing is not first
-                watch = self._make_watch(request, first.model, untried)
-                _restore(outcome, fresh)
-                ended = await _run(request, outcome, attempt, watch)
-                is_answered = watch.has_begun or ended.status == OK
-                if request.is_fallback and is_answered:
-                    self._state.metrics.fallbacks[first.model.name, request.model.name] += 1
-                    return ended.deliver()
-                if not request.is_fallback:
-                    self._breaker.note(hang_key, monotonic_s(), has_hung=watch.is_late)
-                    if is_answered or not ended.allows_fallback(request):
-                        return ended.deliver()
-                    if watch.is_late:  # it may only be slow, and the others may refuse what it would have answered
-                        untried.append(first)
-                failures.insert(len(failures) if request.is_fallback else 0, ended)
-            ended = failures.pop(0)
-            request.routing = first
-            request.is_fallback = False
-            _restore(outcome, ended.outcome)
-            return ended.deliver()
+            try:
+                winner = await race.decide(
+                    fallbacks, partial(self._make_watch, request), waits_for_first=waits_for_first
+                )
+            finally:
+                self._note_hang(hang_key, race.first)
+            if winner.asked.is_fallback and winner.is_answered:
+                self._state.metrics.fallbacks[first.name, winner.asked.model.name] += 1
+            return await race.deliver()
         finally:
-            for failure in failures:  # the request's own record names only one model
-                self._inference.recorder.note_failed_model(request.id, failure.outcome, failure.status)
+            await race.close(partial(self._inference.recorder.note_failed_model, request.id))
 
-    def _make_watch(self, request: InferenceRequest, first: KnownModel, untried: list[RoutingRequest]) -> FallbackWatch:
-        """A slow answer is cut short only for a model that can take over."""
-        ready = [
-            routing.model for routing in untried if routing.model is not first and self._metadata.is_ready(routing)
-        ]
+    def _note_hang(self, key: tuple[bytes, str], first: ModelAttempt[_Response]) -> None:
+        """A model that was stopped before it was overdue has shown nothing."""
+        has_hung = first.watch.is_overdue and not first.is_answered
+        if has_hung or first.is_answered or first.result is not None:
+            self._breaker.note(key, monotonic_s(), has_hung=has_hung)
+
+    def _make_watch(
+        self, request: InferenceRequest, routing: RoutingRequest, untried: list[RoutingRequest]
+    ) -> FallbackWatch:
+        """A slow answer is overdue only if there is a model that can take over."""
+        weights_id = request.model.weights_id
+        ready = [other.model for other in untried if self._metadata.is_ready(other)]
         return FallbackWatch(
-            request.model.fallback_after_s if ready and request.idempotency_key is None else None,
-            may_embed=request.model.weights_id == first.weights_id,
-            keeps_embeddings=all(model.weights_id != first.weights_id for model in ready),
+            routing.model.fallback_after_s if ready and request.idempotency_key is None else None,
+            may_embed=routing.model.weights_id == weights_id,
+            keeps_embeddings=all(model.weights_id != weights_id for model in ready),
         )
 
     async def _list_fallbacks(self, request: InferenceRequest, *, is_data: bool) -> list[RoutingRequest]:
@@ -248,31 +225,5 @@ class ModelFallback:
         return misfit
 
 
-async def _run(
-    request: InferenceRequest,
-    outcome: RequestOutcome,
-    attempt: Callable[[InferenceRequest], Awaitable[_Response]],
-    watch: FallbackWatch,
-) -> _Ended[_Response]:
-    """Let ``request.model`` try a copy of the request."""
-    asked = replace(request, watch=watch, attempts=[])
-    outcome.model = request.model
-    result: _Response | AtollError
-    try:
-        result = await watch.run(asked, attempt(asked))
-    except AtollError as error:
-        result = error
-        status = status_of(error)
-        outcome.error = str(error)
-    else:
-        status = outcome.status
-        if isinstance(result, InferenceResponse):
-            status = result.work.error_status or result.status
-    request.routing = asked.routing  # a stand-in may have taken over
-    request.deadline = extended_deadline(request.deadline, asked.text_until, monotonic_s())
-    return _Ended(result, status, replace(outcome, took_s=monotonic_s() - outcome.begun_s))
-
-
-def _restore(outcome: RequestOutcome, former: RequestOutcome) -> None:
-    for field in fields(outcome):
-        setattr(outcome, field.name, getattr(former, field.name))
+def _has_fallback(request: InferenceRequest) -> bool:
+    return bool(request.routing.model.fallback) and request.is_default and not request.routing.hops

@@ -411,8 +411,12 @@ class Endpoints:
 
     async def _ask(self, request: web.Request, asked: InferenceRequest, outcome: RequestOutcome) -> web.StreamResponse:
         async with self._bodies.body(request, asked.tenant, deadline=asked.deadline) as body:
-            attempt = partial(self._ask_version, request, body, outcome)
-            return await self.fallback.answer(asked, outcome, partial(try_versions, self._state, attempt=attempt))
+            return await self.fallback.respond(asked, outcome, partial(self._ask_model, request, body))
+
+    def _ask_model(
+        self, request: web.Request, body: bytes, asked: InferenceRequest, outcome: RequestOutcome
+    ) -> Awaitable[web.StreamResponse]:
+        return try_versions(self._state, asked, partial(self._ask_version, request, body, outcome))
 
     async def _ask_version(
         self, request: web.Request, body: bytes, outcome: RequestOutcome, asked: InferenceRequest

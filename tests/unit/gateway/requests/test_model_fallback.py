@@ -1,0 +1,146 @@
+"""Which model answers a request that has fallbacks, which ones are stopped, and what is counted."""
+
+import asyncio
+from collections import Counter
+from contextlib import aclosing
+from types import SimpleNamespace
+from unittest.mock import AsyncMock, Mock
+
+import pytest
+
+from agent.drivers.system.clock import monotonic_s
+from agent.gateway.core.inference_dataclasses import InferenceRequest, InferenceResponse
+from agent.gateway.core.request_outcomes import RequestOutcome
+from agent.gateway.requests.model_fallback import ModelFallback
+from agent.routing.site_eligibility import RoutingRequest
+from agent.serving.error_responses import CALL_LIMITED
+from agent.serving.outlier_detection import FAILURES_IN_A_ROW
+from agent.serving.shared_memory_doorbell import RunStats
+
+
+class Models:
+    """A chain of three models. Each gives the answers that the test puts into its queue."""
+
+    def __init__(self, after_s=0.001):
+        self.routings = [
+            RoutingRequest(Mock(fallback="next", fallback_after_s=after_s, key=name.encode(), weights_id=b""))
+            for name in "abc"
+        ]
+        for routing, name in zip(self.routings, "abc", strict=True):
+            routing.model.name = name
+        self.answers = {name: asyncio.Queue() for name in "abc"}
+        self.asked = asyncio.Queue()
+        self.stopped = set()
+        self.failures = []
+        self.rescues = Counter()
+        recorder = SimpleNamespace(
+            note_failed_model=lambda _, outcome, status: self.failures.append((outcome.model.name, status))
+        )
+        self.fallback = ModelFallback(Mock(metrics=Mock(fallbacks=self.rescues)), Mock(recorder=recorder), Mock())
+        self.fallback._list_fallbacks = AsyncMock(return_value=self.routings[1:])
+
+    def give(self, name, status=200, *, is_last=True, tokens=1, error_status=0):
+        ran = RunStats(prompt_tokens=1, answer_tokens=tokens, error_status=error_status)
+        self.answers[name].put_nowait(InferenceResponse(status, b"{}", None, name, ran=ran, is_last=is_last))
+
+    async def _generate(self, name):
+        self.asked.put_nowait(name)
+        is_last = False
+        try:
+            while not is_last:
+                answer = await self.answers[name].get()
+                is_last = answer.is_last
+                yield answer
+        except asyncio.CancelledError:
+            self.stopped.add(name)
+            raise
+
+    async def _ask(self):
+        self.request = InferenceRequest("r", self.routings[0], None, b"", monotonic_s() + 3600, is_default=True)
+
+        def attempt(asked):
+            return asked.watch.follow(asked, self._generate(asked.model.name))
+
+        async with aclosing(self.fallback.stream(self.request, RequestOutcome(), attempt)) as answers:
+            return [(answer.served_by, answer.status) async for answer in answers]
+
+    async def begin(self, names="abc"):
+        """Begin a request, and wait until these models have it."""
+        task = asyncio.create_task(self._ask())
+        assert [await self.asked.get() for _ in names] == list(names)
+        return task
+
+
+@pytest.mark.parametrize(("winner", "late"), [("a", "b"), ("b", "a"), ("c", "ab")])
+async def test_the_answer_that_begins_first_wins_and_the_others_are_stopped(winner, late):
+    models = Models()
+    task = await models.begin()
+    for name in "abc":
+        models.give(name, is_last=False, tokens=0)
+    models.give(winner, is_last=False)
+    models.give(winner)
+    assert await task == [(winner, 200)] * 3
+    assert models.request.model.name == winner
+    assert models.stopped == set("abc") - {winner}
+    assert models.failures == [(name, 504) for name in late]
+    assert models.rescues == ({} if winner == "a" else {("a", winner): 1})
+
+
+async def test_of_two_answers_that_begin_in_the_same_moment_only_one_reaches_the_client():
+    models = Models()
+    task = await models.begin()
+    for name in "ba":
+        models.give(name, is_last=False)
+        models.give(name)
+    assert await task == [("b", 200)] * 2
+
+
+@pytest.mark.parametrize(("status", "stopped"), [(400, {"b", "c"}), (500, set())])
+async def test_the_client_gets_the_error_of_the_first_model_if_it_is_final_or_all_fail(status, stopped):
+    models = Models()
+    task = await models.begin()
+    models.give("a", status)
+    if not stopped:
+        models.give("b", 400)
+        models.give("c", 503)
+    assert await task == [("a", status)]
+    assert models.stopped == stopped
+    assert not models.request.is_fallback
+
+
+async def test_a_fallback_whose_calls_met_a_limit_is_billed_if_no_model_answers():
+    models = Models()
+    task = await models.begin()
+    models.give("b", 429, error_status=CALL_LIMITED)
+    models.give("a", 500)
+    models.give("c", 500)
+    assert await task == [("b", 429)]
+    assert not models.rescues
+
+
+async def test_a_client_that_leaves_stops_all_models_and_counts_for_the_first():
+    models = Models()
+    task = await models.begin()
+    task.cancel()
+    await asyncio.wait({task})
+    assert models.stopped == set("abc")
+    assert (models.request.model.name, models.failures) == ("a", [])
+
+
+async def test_a_model_that_keeps_hanging_is_not_waited_for_but_can_still_answer(monkeypatch):
+    monkeypatch.setattr("agent.serving.hang_breaker.PAUSE_S", 3600.0)
+    models = Models()
+    for _ in range(FAILURES_IN_A_ROW):
+        task = await models.begin()
+        models.give("c")
+        await task
+    for routing in models.routings:
+        routing.model.fallback_after_s = 3600.0
+    task = await models.begin("ab")
+    models.give("a")
+    assert await task == [("a", 200)]
+
+    task = await models.begin("a")
+    models.give("a")
+    await task
+    assert models.asked.empty(), "its answer has ended that"
