@@ -11,6 +11,7 @@ from agent.gateway.core.inference_dataclasses import InferenceResponse
 from agent.gateway.core.outcome_reports import OUTCOME_HEADER, read_report
 from agent.gateway.core.peer_calls import SERVED_BY_HEADER, PeerResponse
 from agent.gateway.core.request_outcomes import RequestOutcome
+from agent.gateway.forwarding.unreported_answers import UnreportedAnswers
 from agent.serving.request import HEADER_NAME, header_length
 from agent.wire.gateway_control_messages import RemoteSite
 
@@ -52,6 +53,8 @@ class ForwardedAnswers:
         """Whether an answer has come that is not the last; no other site can take over then."""
         self.outcome = RequestOutcome()
         """How the forward ends."""
+        self.unreported: UnreportedAnswers | None = None
+        """Set for a language model."""
         self._remote = remote
         self._coming: asyncio.Queue[InferenceResponse | Exception] = asyncio.Queue(1)
         self._reading: asyncio.Task[None] | None = None
@@ -63,6 +66,8 @@ class ForwardedAnswers:
     async def put(self, answer: PeerResponse) -> None:
         """Take an answer; returns when there is room for the next."""
         response = response_of(self._remote, answer)
+        if self.unreported is not None:
+            response = self.unreported.complete(response)
         self.outcome.answered(response)
         if self._wants_last_only:
             if self._on_answer is not None:

@@ -53,6 +53,7 @@ from agent.gateway.core.request_recorder import Audited, RequestRecorder
 from agent.gateway.core.shared_state import SiteState
 from agent.gateway.forwarding import failover
 from agent.gateway.forwarding.forwarded_answers import ForwardedAnswers, response_of
+from agent.gateway.forwarding.unreported_answers import UnreportedAnswers
 from agent.routing.policy_residency_labels import forwarded_label
 from agent.routing.retry_budget import Budget
 from agent.routing.score import Prediction, predict
@@ -556,7 +557,7 @@ class Forwarding:
                 response = await send(routing, replace(candidate, remote=remote))
         except Unreachable as error:
             return error
-        if response.status in TRY_ELSEWHERE:
+        if response.status in TRY_ELSEWHERE and not response.is_call_limited:
             return ForwardDeclined(candidate.name, response)
         if request is not None and failover.is_failure(response) and failover.may_repeat(request):
             return ForwardFailed(candidate.name, response)
@@ -577,10 +578,12 @@ class Forwarding:
         assert remote is not None
         label = forwarded_label(routing.residency, routing.bounds, self._state.view.groups)
         model = request.model
+        unreported = UnreportedAnswers(request) if model.kind.takes_text else None
         try:
             with self._recorder.forward(request, remote.site, label) as forward:
                 if answers is not None:
                     answers.outcome = forward.outcome
+                    answers.unreported = unreported
                 answer = await self.call(
                     candidate,
                     model.key,
@@ -597,6 +600,8 @@ class Forwarding:
                     is_long=model.kind.streams,
                 )
                 response = response_of(remote, answer)
+                if unreported is not None:
+                    response = unreported.complete(response)
                 forward.outcome.answered(response)
                 forward.outcome.is_lost = LOST_HEADER in answer.headers
                 forward.outcome.is_from_model = SERVED_BY_HEADER in answer.headers
@@ -715,7 +720,8 @@ class Forwarding:
         if MODEL_BUSY_HEADER in answer.headers:
             return
         after = answer.headers.get(RETRY_AFTER, "")
-        if answer.status in BUSY and after.isdecimal() and len(after) <= RETRY_DIGITS_MAX:
+        is_busy = answer.status in BUSY and not response_of(remote, answer).is_call_limited
+        if is_busy and after.isdecimal() and len(after) <= RETRY_DIGITS_MAX:
             self._site_latency.busy(site, int(after), now_s)
 
     def _no_site_error(self, routing: RoutingRequest) -> AtollError:

@@ -18,8 +18,8 @@ import orjson
 from agent.drivers.network.model_server_client import ModelServer
 from agent.foundation.errors import AtollError
 from agent.serving.error_responses import OK
+from agent.serving.language.answer_reading import AnswerReading
 from agent.workers.runtime.control_channel import start_thread
-from agent.workers.upstream.answer_reading import AnswerReading
 
 REJECTIONS: Final = frozenset({400, 422})
 """Statuses with which servers reject a parameter that they do not know."""

@@ -1,6 +1,7 @@
 """A request for several answers at another site: who takes over, and what a failure ends."""
 
 import asyncio
+import json
 from collections.abc import Awaitable, Callable
 from contextlib import aclosing
 from dataclasses import replace
@@ -20,7 +21,9 @@ from agent.gateway.core.peer_calls import PeerResponse
 from agent.gateway.core.request_recorder import RequestRecorder
 from agent.gateway.core.shared_state import SiteState
 from agent.gateway.forwarding.forwarding import Forwarding
+from agent.gateway.forwarding.unreported_answers import UnreportedAnswers
 from agent.serving.error_responses import DeadlineExceeded, RequestLost
+from agent.serving.shared_memory_doorbell import RunStats
 from agent.wire.gateway_settings import GatewayLimits
 from tests.views import show
 
@@ -161,3 +164,53 @@ async def test_without_a_site_the_error_says_why(world: World) -> None:
     show(world.state, replace(VIEW, sites=()))
     with pytest.raises(AtollError, match="no site"):
         await world.ask([])
+
+
+def events(*contents: Any) -> dict[str, str]:
+    return {"written": "".join(f"data: {json.dumps(content)}\n\n" for content in contents)}
+
+
+def chunk(reason: str | None = None, **delta: str) -> dict[str, Any]:
+    return {"choices": [{"delta": delta, "finish_reason": reason}]}
+
+
+def wrap(key: str, content: Any, *, is_binary: bool) -> tuple[bytes, int | None]:
+    if is_binary:
+        return b"{}" + bytes(4) + json.dumps(content).encode(), 2
+    return json.dumps({key: [{"data": [json.dumps(content)]}]}).encode(), None
+
+
+ROLE = events(chunk(role="assistant", content=""))
+USAGE = {"prompt_tokens": 9, "completion_tokens": 5, "prompt_tokens_details": {"cached_tokens": 2}}
+MESSAGE_START = {"type": "message_start", "message": {"usage": {"input_tokens": 9, "output_tokens": 1}}}
+NO_TOKENS = (0, 0, False, 0)
+
+
+@pytest.mark.parametrize("is_binary", [False, True])
+@pytest.mark.parametrize(
+    ("pieces", "expected"),
+    [
+        ([{"text": ""}, {"text": "a"}, {"text": "", "usage": USAGE}], [NO_TOKENS, (10, 1, True, 0), (7, 5, False, 0)]),
+        ([{"data": [], "usage": {"prompt_tokens": 3}}], [(3, 0, False, 0)]),
+        ([{"written": json.dumps({"choices": [], "usage": USAGE}, indent=1)}], [(7, 5, False, 0)]),
+        ([ROLE, events(chunk(content="a"), chunk("stop", content="b"))], [NO_TOKENS, (10, 2, True, 0)]),
+        ([events(MESSAGE_START), events({"type": "error", "error": {}})], [NO_TOKENS, (0, 0, False, 500)]),
+        ([ROLE, {"written": ""}], [NO_TOKENS, (0, 0, False, 502)]),
+        (["no object"], [NO_TOKENS]),
+    ],
+)
+def test_the_figures_that_an_older_site_does_not_report_are_read_from_its_answers(
+    pieces: list[Any], expected: list[tuple[int, int, bool, int]], *, is_binary: bool
+) -> None:
+    body, json_bytes = wrap("inputs", {"prompt": "four" * 10}, is_binary=is_binary)
+    unreported = UnreportedAnswers(InferenceRequest("r", IN_DE, json_bytes and str(json_bytes), body, 0.0))
+    found = []
+    for piece in pieces:
+        answer = InferenceResponse(
+            200, *wrap("outputs", piece, is_binary=is_binary), "old", is_last=piece is pieces[-1]
+        )
+        work = unreported.complete(answer).work
+        found.append((work.prompt_tokens, work.answer_tokens, work.is_estimate, work.error_status))
+        reported = replace(answer, ran_elsewhere=RunStats(compute_us=1))
+        assert unreported.complete(reported) is reported
+    assert found == expected

@@ -4,8 +4,8 @@ import json
 
 import pytest
 
-from agent.workers.upstream.answer_reading import AnswerReading
-from agent.workers.upstream.token_estimates import estimate_prompt
+from agent.serving.language.answer_reading import AnswerReading
+from agent.serving.language.token_estimates import estimate_prompt
 
 WORD = {"choices": [{"delta": {"content": '"error":'}, "finish_reason": None}], "error": None}
 FINISH = {"choices": [{"delta": {}, "finish_reason": "stop"}]}

@@ -6,8 +6,8 @@ from contextlib import aclosing
 
 import pytest
 
+from agent.serving.language.token_estimates import estimate_prompt
 from agent.workers.upstream import model_server_requests, stream_usage
-from agent.workers.upstream.token_estimates import estimate_prompt
 from tests.unit.drivers.small_model_server import Handler, SmallModelServer
 from tests.unit.workers.fake_gateway import TURN
 from tests.unit.workers.upstream.test_model_server_requests import QUESTION, answering, content

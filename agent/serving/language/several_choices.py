@@ -5,7 +5,12 @@ A stream has a report at the end of each choice. A whole answer has only that of
 
 from typing import Any
 
-from agent.workers.upstream.token_estimates import estimate_piece, estimate_prompt
+from agent.serving.language.token_estimates import estimate_piece, estimate_prompt
+
+
+def may_have_several(request: dict[str, Any]) -> bool:
+    """Whether a request may ask for several answers, or have several prompts."""
+    return request.get("n_cmpl", request.get("n")) not in (None, 1) or isinstance(request.get("prompt"), list)
 
 
 class SeveralChoices:

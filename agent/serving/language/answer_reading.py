@@ -10,8 +10,8 @@ from typing import Any, Final
 import orjson
 
 from agent.serving.error_responses import CLIENT_ERROR, SERVER_ERROR, UNAVAILABLE
-from agent.workers.upstream.several_choices import SeveralChoices
-from agent.workers.upstream.token_estimates import TOKEN_BYTES_MAX, estimate_piece
+from agent.serving.language.several_choices import SeveralChoices
+from agent.serving.language.token_estimates import TOKEN_BYTES_MAX, estimate_piece
 
 TOKENS_MAX: Final = 1 << 30
 """Larger numbers are nonsense."""
