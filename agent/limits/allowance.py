@@ -86,6 +86,7 @@ class Allowance:
         self._holds_end_at = NEVER
         self._running = 0
         self._running_tokens = 0
+        self._called_tokens = 0
         self._admitted = 0
         self._last_tokens = 1
         self._refused_at: dict[Limit, float] = {}
@@ -137,9 +138,8 @@ class Allowance:
             if tokens is None and meter.counts_tokens:
                 continue
             if meter.is_quota and meter.used >= meter.size:
-                ends_at = find_end(meter.limit, meter.period, self.zone) - self.clock_offset_s
                 self._demand -= 1
-                return Refusal(meter.limit, meter.size, ends_at - now, is_used_up=True)
+                return self._refuse_used_up(meter, now)
             scale = self._places_scale if meter.limit is Limit.REQUESTS_AT_ONCE else self._scale
             if meter.find_room(scale) < 1 or (not self._share and self._needs_first_grant(meter)):
                 found = self._refuse(meter, now)
@@ -182,6 +182,34 @@ class Allowance:
             elif not meter.is_rate:
                 meter.held = self._running
             self._is_urgent = self._is_urgent or meter.has_news(self._scale)
+
+    def check_call(self, spent: int, now: float) -> Refusal | None:
+        """Say whether a running request's code may call a model; ``spent``: the tokens of its calls so far.
+
+        The request was admitted, and a refusal wastes its work. So the estimates of other requests do not count, nor
+        does the site's share: the code may run at a site that the application never asks.
+        """
+        self.advance(now)
+        refusal = None
+        for meter in self.meters.values():
+            excess = meter.used + self._called_tokens + 1 - meter.size
+            if not meter.counts_tokens or excess <= 0:
+                continue
+            if meter.is_quota and meter.used + spent >= meter.size:
+                return self._refuse_used_up(meter, now)
+            refusal = Refusal(meter.limit, meter.size, excess * MINUTE_S / meter.size if meter.is_rate else SOON_S)
+        self._has_changed = True
+        return refusal
+
+    def hold_for_calls(self, tokens: int) -> None:
+        """Change by this amount what the calls of running requests have taken, or may take."""
+        self._called_tokens += tokens
+        self._has_changed = True
+        self.hold(0, tokens)
+
+    def _refuse_used_up(self, meter: Meter, now: float) -> Refusal:
+        ends_at = find_end(meter.limit, meter.period, self.zone) - self.clock_offset_s
+        return Refusal(meter.limit, meter.size, ends_at - now, is_used_up=True)
 
     def _needs_first_grant(self, meter: Meter) -> bool:
         is_beyond = meter.used + meter.held >= UNHEARD_PART * meter.size
@@ -237,7 +265,7 @@ class Allowance:
         steady_at = self._reported_at + self.pace.steady_s
         if self._is_urgent:
             return min(steady_at, self._reported_at + (1 - self._urgent_left) * self._find_gap_s())
-        if self._has_changed or self._running:
+        if self._has_changed or self._running or self._called_tokens:
             return steady_at
         return NEVER
 

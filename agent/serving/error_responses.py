@@ -11,6 +11,8 @@ from agent.foundation.errors import AtollError, Busy, Malformed, NotFound, Refus
 OK, CLIENT_ERROR, FORBIDDEN, SERVER_ERROR, UNAVAILABLE = 200, 400, 403, 500, 503
 CANCELLED = 499
 """Status of a request whose caller has gone, as nginx logs it."""
+CALL_LIMITED = 402
+"""The status that a request counts with if a limit has refused a call of its model's code. Its client gets 429."""
 INTERNAL_ERROR = "internal error of the gateway; see its log"
 ERROR_CHARS_MAX = 1000
 """Longest error text; ONNX Runtime quotes whole graphs in some messages."""

@@ -36,9 +36,10 @@ FRESH_STEP_S: Final = 0.02
 class Permit:
     """A request that was admitted, with the tokens that are held for it until it ends."""
 
-    __slots__ = ("_answer_tokens", "_is_guess", "allowance", "model", "tokens")
+    __slots__ = ("_answer_tokens", "_is_call", "_is_guess", "allowance", "model", "tokens")
 
-    def __init__(self, allowance: Allowance, model: KnownModel, tokens: int) -> None:
+    def __init__(self, allowance: Allowance, model: KnownModel, tokens: int, *, is_call: bool = False) -> None:
+        self._is_call = is_call
         self.allowance = allowance
         self.model = model
         self.tokens: int | None = tokens
@@ -55,8 +56,20 @@ class Permit:
         if self._is_guess:
             more -= self.tokens
             self._is_guess = False
+        self._hold(more)
+
+    def release(self, tokens: int) -> None:
+        """Hold less for a model's code, because one of its calls holds these tokens now."""
+        self._hold(-min(tokens, self.tokens or 0))
+
+    def _hold(self, more: int) -> None:
+        if self.tokens is None:
+            return
         self.tokens += more
-        self.allowance.hold(0, more)
+        if self._is_call:
+            self.allowance.hold_for_calls(more)
+        else:
+            self.allowance.hold(0, more)
 
     def write_headers(self) -> dict[str, str]:
         """Return the response's headers that say what is left."""
@@ -105,6 +118,28 @@ class ApplicationLimits:
         if refusal is not None:
             raise make_error(allowance, refusal, now)
         return Permit(allowance, model, tokens or 0)
+
+    def find_token_allowance(self, application: str) -> Allowance | None:
+        """Return the application's allowance if it has a limit of tokens."""
+        if application not in self.entries:
+            return None
+        allowance = self._open(application)
+        return allowance if any(meter.counts_tokens for meter in allowance.meters.values()) else None
+
+    def admit_call(self, allowance: Allowance, model: KnownModel, spent: int) -> Permit:
+        """Begin a call of a model's code, or raise ``OverLimit``; see ``call_limits``."""
+        now = monotonic_s()
+        if (refusal := allowance.check_call(spent, now)) is not None:
+            raise make_error(allowance, refusal, now)
+        tokens = ANSWER_TOKENS_MIN if model.kind.takes_text else 0
+        self.hold_for_calls(allowance, tokens)
+        return Permit(allowance, model, tokens, is_call=True)
+
+    def hold_for_calls(self, allowance: Allowance, tokens: int) -> None:
+        """As ``Allowance.hold_for_calls``."""
+        allowance.hold_for_calls(tokens)
+        if self._allowances.get(allowance.application) is allowance:
+            self._schedule(allowance)
 
     def finish(self, permit: Permit, prompt_tokens: int, answer_tokens: int, *, is_billed: bool) -> None:
         """Free what a request has held, and count it if the usage report bills it."""
@@ -170,6 +205,17 @@ class ApplicationLimits:
             if report.application in self.entries:
                 self._open(report.application).resume(report, now)
                 self._schedule(self._allowances[report.application])
+
+    def flush(self) -> bool:
+        """Report soon what the coordinators lack of any quota, and return whether they have confirmed all."""
+        lacking = [
+            allowance
+            for allowance in self._allowances.values()
+            if any(meter.is_quota and meter.pending for meter in allowance.meters.values())
+        ]
+        for allowance in lacking:
+            self._hurry(allowance)
+        return not lacking
 
     def close(self) -> None:
         """Send all that is not reported yet."""

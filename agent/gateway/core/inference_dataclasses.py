@@ -10,6 +10,7 @@ from agent.gateway.core.called_tokens import CalledTokens
 from agent.gateway.core.stopped_work import StoppedAttempt
 from agent.routing.site_eligibility import RoutingRequest
 from agent.routing.site_selection import Host
+from agent.serving.error_responses import CALL_LIMITED
 from agent.serving.fair_queue import Priority
 from agent.serving.model_signature import Signature
 from agent.serving.outlier_detection import Attempt
@@ -114,7 +115,7 @@ class InferenceRequest:
     tenant: str = LOCAL
     """Requests share a queue, or anything that is remembered, only if this is the same (``agent.serving.tenants``)."""
     permit: Permit | None = None
-    """Set at the entry site, if the application has limits."""
+    """Set at the entry site and for a call between models, if the application has limits."""
 
     @property
     def is_call(self) -> bool:
@@ -151,6 +152,11 @@ class InferenceResponse:
     def work(self) -> RunStats:
         """What is known of the run, wherever it was."""
         return self.ran_elsewhere if self.ran is NOT_RUN else self.ran
+
+    @property
+    def is_call_limited(self) -> bool:
+        """Whether the application's limits have stopped the model's code. No other site or model may be asked then."""
+        return self.work.error_status == CALL_LIMITED
 
 
 def extended_deadline(deadline: float, text_until: float, now_s: float) -> float:

@@ -108,6 +108,7 @@ class CallsLink:
 
     def begin(self, request: InferenceRequest) -> None:
         """Attribute all further calls to ``request``."""
+        self._free_tokens()
         self._request, self._number = request, 0
         if request.routing.model.kind.calls_models:
             request.called = CalledTokens()
@@ -119,11 +120,17 @@ class CallsLink:
 
     def end(self) -> None:
         """Cancel all calls, as their request has ended or the model is loaded."""
+        self._free_tokens()
         self._request, self._is_loading = None, False
         for task in self._running.values():
             task.cancel()
         while self._streams:
             self._stop(next(iter(self._streams)))
+
+    def _free_tokens(self) -> None:
+        called = None if self._request is None else self._request.called
+        if called is not None and called.limits is not None:
+            called.limits.close()
 
     def _stop(self, number: int) -> None:
         if (stream := self._streams.pop(number, None)) is not None:

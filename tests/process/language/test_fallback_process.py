@@ -1,8 +1,11 @@
-"""Fallbacks, and code that calls language models. The core has an upstream, and the tower a small model."""
+"""Fallbacks, and code that calls language models. The core has an upstream, and the tower a small model.
+
+A third site runs the last release, with an upstream and a small model of its own.
+"""
 
 import json
 import re
-import time
+import threading
 from contextlib import suppress
 from types import SimpleNamespace
 
@@ -10,8 +13,10 @@ import grpc
 import httpx
 import pytest
 from daemon_cluster import that_met, wait_for
+from released_sites import released_program
 
 from agent.gateway.grpc.message_classes import message
+from tests.last_release import LAST_RELEASE
 from tests.unit.drivers.small_model_server import SmallModelServer
 from tests.unit.workers.small_decoder import language_folder
 
@@ -30,7 +35,18 @@ def answer(model: str, question: str, models) -> Iterator[str]:
     chunks = models[model](**asked, stream=True)
     yield "".join(choice["delta"].get("content") or "" for chunk in chunks for choice in chunk["choices"])
 """
+SPENDER = """
+from collections.abc import Iterator
+
+def answer(calls: int, models) -> RESULT:
+    for _ in range(calls):
+        models.spare(messages=[{"role": "user", "content": "one two three four"}], max_tokens=4)
+"""
+CALL_TOKENS = 30
 CODE = {
+    "spender": SPENDER.replace("RESULT", "int") + "    return calls\n",
+    "talker": SPENDER.replace("RESULT", "Iterator[int]") + "        yield 1\n",
+    "outer": "def answer(calls: int, models) -> int:\n    return len(models.spender(calls=calls))\n",
     "helper": HELPER,
     "exact": "def answer(count: int) -> int:\n    return 12 // count\n",
     "rough": "def answer(count: int) -> int:\n    return -1\n",
@@ -40,29 +56,33 @@ fallback.big = {model = "spare", after_s = 2}
 fallback.lost = {model = "small"}
 fallback.german = {model = "small"}
 fallback.exact = {model = "rough"}
+fallback.dated = {model = "spare", after_s = 2}
 """
 
 
 class Server(SmallModelServer):
-    """Its model ``big`` fails as the question says."""
+    """Its model ``big`` fails as the question says, or is slow while the other one refuses or hangs."""
 
     def __init__(self):
         super().__init__("big", "spare")
         self.routes["/v1/chat/completions"] = self._answer
+        self.fallback_asked = threading.Event()
 
     def _answer(self, handler):
         body = self.asked[-1][2]
         words = body["messages"][-1]["content"].split()
         fault = words[0] if body["model"] == "big" else ""
-        if fault == "long":
-            time.sleep(3)
-        elif words[0] == "long":
-            fault = "400"
+        if fault in ("long", "slow"):
+            self.fallback_asked.wait(60)
+            self.fallback_asked.clear()
+        elif words[0] in ("long", "slow"):
+            fault = "400" if words[0] == "long" else "hang"
+            self.fallback_asked.set()
         error = {"error": {"message": "the engine has failed", "code": 500}}
         with suppress(OSError):
             if fault.isdigit():
                 handler.answer(int(fault), error)
-            elif fault in ("hang", "event", "break"):
+            elif fault in ("hang", "event", "break", "drop"):
                 handler.close_connection = True
                 if body.get("stream"):
                     handler.send_response(200)
@@ -74,6 +94,7 @@ class Server(SmallModelServer):
                     handler.event(json.dumps(error))
                 if fault == "hang":
                     handler.connection.recv(1)
+                    self.left.set()
             else:
                 (handler.stream if body.get("stream") else handler.whole)(body, words)
 
@@ -83,12 +104,16 @@ def fleet(tmp_path_factory):
     folder = tmp_path_factory.mktemp("fallback")
 
     def settings(site):
+        if site.name == "old":
+            site.program = released_program(site.folder / "released", LAST_RELEASE)
+            site.configure(f'[upstreams.dated]\nurl = "{server.url}"')
+            return
         upstream = f'[upstreams.gpu]\nurl = "{server.url}"' if site.name == "core" else ""
         site.configure(upstream, listen="grpc_port = 8001")
 
     with (
         Server() as server,
-        that_met({"core": "DE", "tower": "FR"}, settings) as (core, tower),
+        that_met({"core": "DE", "tower": "FR", "old": "DE"}, settings) as (core, tower, _),
         httpx.Client(base_url=f"http://{tower.http}", trust_env=False, timeout=90) as client,
     ):
 
@@ -103,10 +128,12 @@ def fleet(tmp_path_factory):
             push(name, name, "--upstream", "gpu")
         push("lost", "german", "--upstream", "gpu", "--residency", "DE")
         push(language_folder(folder / "small"), "small", "--sites", "tower")
+        push("big", "dated", "--upstream", "dated")
+        push(folder / "small", "little", "--sites", "old")
         for name, code in CODE.items():
             (folder / f"{name}.py").write_text(code)
-            push(folder / f"{name}.py", name)
-        for name in ("big", "spare", "small", *CODE):
+            push(folder / f"{name}.py", name, "--sites", "core")
+        for name in ("big", "spare", "small", "dated", "little", *CODE):
             wait_for(lambda name=name: client.get(f"/v2/models/{name}/ready").is_success, 120, name, (core, tower))
         applied = apply(FALLBACKS)
         assert applied.returncode == 0, applied.stderr
@@ -180,6 +207,81 @@ def test_a_bad_request_a_named_version_and_a_begun_stream_get_no_fallback(fleet)
 
 def test_a_late_model_answers_after_all_what_its_fallback_refuses(fleet):
     assert ending(chat(fleet, "long")) == (200, None)
+
+
+@pytest.mark.parametrize("stream", [False, True])
+def test_a_late_model_answers_while_its_fallback_hangs_and_the_fallback_is_stopped(fleet, stream):
+    fleet.server.left.clear()
+    fleet.server.asked.clear()
+    tokens = metric(fleet, "atoll_application_prompt_tokens")
+    response = chat(fleet, "slow", stream=stream, headers={"Atoll-Deadline-Ms": "20000"})
+    assert ending(response) == (200, None), response.text
+    assert "slow" in response.text
+    assert fleet.server.left.wait(30)
+    assert [body["model"] for _, _, body in fleet.server.asked if "slow" in str(body)] == ["big", "spare"]
+    assert metric(fleet, "atoll_application_prompt_tokens") == tokens + 26
+
+
+@pytest.mark.parametrize("fault", ["drop", "event", "hang"])
+def test_the_opening_chunk_from_a_site_of_the_last_release_does_not_begin_the_answer(fleet, fault):
+    wait_for(lambda: ending(chat(fleet, "hello", "dated", stream=True)) == (200, None))
+    response = chat(fleet, fault, "dated", stream=True, headers={"Atoll-Deadline-Ms": "20000"})
+    assert ending(response) == (200, "spare:1"), response.text
+    assert "error" not in response.text
+
+
+def create_application(fleet, name, limit):
+    """Return the headers of a new application, once both upgraded sites know it."""
+    applied = fleet.apply(f"[application.{name}]\n{limit}")
+    assert applied.returncode == 0, applied.stderr
+    token = fleet.core.json("app", "token", "create", name, "--fleet", "--scope", "infer:*")["token"]
+    headers = {"Authorization": f"Bearer {token}"}
+    for site in (fleet.core, fleet.tower):
+        wait_for(lambda site=site: fleet.client.get(f"http://{site.http}/v2/limits", headers=headers).is_success)
+    return headers
+
+
+def wait_for_bill(fleet, name, headers, tokens):
+    """Wait until the quota and the usage report have these tokens, and return the report's rows."""
+
+    def find_rows():
+        quota = fleet.client.get("/v2/limits", headers=headers).json()["limits"]["tokens_per_month"]
+        assert (quota["used"], quota["held"]) == (tokens, 0)
+        rows = fleet.tower.get("/1/usage", application=name)["rows"]
+        assert sum(row["prompt_tokens"] + row["answer_tokens"] for row in rows) == tokens
+        return rows
+
+    return wait_for(find_rows, 30)
+
+
+def test_answers_from_a_site_of_the_last_release_count_in_limits_and_usage(fleet):
+    headers = create_application(fleet, "mixed", "tokens_per_month = 100_000")
+    tokens = 0
+    for model in ("dated", "little"):
+        tokens += chat(fleet, "one two", model, headers=headers).json()["usage"]["total_tokens"]
+        stream = chat(fleet, "one two", model, headers=headers, stream=True, stream_options={"include_usage": True})
+        tokens += int(re.findall(r'"total_tokens": ?(\d+)', stream.text)[-1])
+    rows = wait_for_bill(fleet, "mixed", headers, tokens)
+    assert not any(row["estimated_tokens"] for row in rows)
+    assert sum(row["unmeasured"] for row in rows) == 4, "their compute time is unknown"
+
+
+@pytest.mark.parametrize(("site", "model"), [("core", "spender"), ("tower", "outer"), ("tower", "talker")])
+def test_the_calls_of_one_request_end_with_the_quota_and_are_billed(fleet, site, model):
+    headers = create_application(fleet, model, "tokens_per_month = 100")
+    url = f"http://{getattr(fleet, site).http}/v2/models/{model}/ask"
+    assert fleet.client.post(url, json=1, headers=headers).is_success
+    wait_for_bill(fleet, model, headers, CALL_TOKENS)
+    assert fleet.client.get(f"http://{fleet.core.http}/v2/limits", headers=headers).json()["is_current"]
+
+    fleet.server.asked.clear()
+    response = fleet.client.post(url, json=50, headers=headers)
+    assert len(fleet.server.asked) == 3
+    assert response.status_code == (200 if model == "talker" else 429)
+    assert "insufficient_quota" in response.text
+    rows = wait_for_bill(fleet, model, headers, 4 * CALL_TOKENS)
+    assert sorted(row["outcome"] for row in rows if row["requests"]) == ["completed", "rejected"]
+    assert not metric(fleet, f'atoll_model_failing{{model="{model}"')
 
 
 def test_a_refused_prompt_is_no_failure_of_the_code_that_has_passed_it_on(fleet):

@@ -5,11 +5,13 @@ from types import SimpleNamespace
 import pytest
 
 from agent.gateway.core.application_limits import ApplicationLimits
+from agent.gateway.core.call_limits import CallLimits
 from agent.routing.text_length import TextOutline
 from agent.serving.error_responses import OverLimit, QuotaUsedUp
 from agent.wire.documents.application import ApplicationEntry
 
 WRITER = SimpleNamespace(name="writer", kind=SimpleNamespace(takes_text=True))
+CODE = SimpleNamespace(name="code", kind=SimpleNamespace(takes_text=False, calls_models=True))
 
 
 def make_entries(**sizes):
@@ -78,3 +80,54 @@ async def test_nothing_is_reported_once_the_limits_are_withdrawn(limits):
     limits.finish(permit, 1, 1, is_billed=True)
     limits.close()
     assert sent == []
+
+
+def begin_run(limits, permit=None):
+    return CallLimits(limits, limits.find_token_allowance("shop"), permit)
+
+
+@pytest.mark.parametrize(("limit", "error"), [("tokens_per_month", QuotaUsedUp), ("tokens_per_minute", OverLimit)])
+async def test_the_calls_of_a_run_end_at_the_limit_and_hold_their_tokens_until_the_run_ends(limits, limit, error):
+    limits.set_entries(make_entries(**{limit: 10_000}))
+    run = begin_run(limits)
+    for _ in range(3):
+        run.finish(run.admit(WRITER), 4000)
+    with pytest.raises(OverLimit) as refused:
+        run.admit(WRITER)
+    assert type(refused.value) is error
+    assert error.code.encode() in run.refusal.body
+    with pytest.raises(OverLimit):
+        limits.admit("shop", WRITER)
+    run.close()
+    assert limits.admit("shop", WRITER)
+
+
+async def test_the_open_calls_of_all_runs_share_what_is_left(limits):
+    first = begin_run(limits)
+    call = first.admit(WRITER)
+    call.expect(TextOutline(b"", 10_000))
+    second = begin_run(limits)
+    with pytest.raises(OverLimit, match="held for running requests"):
+        second.admit(WRITER)
+    first.close()
+    first.finish(call, 300)  # it was cancelled with its run
+    assert read_left(second.admit(WRITER)) == 10_000 - 512
+    assert second.refusal is None
+
+
+async def test_the_estimate_for_a_request_neither_refuses_its_own_calls_nor_is_held_beside_them(limits):
+    limits.finish(limits.admit("shop", CODE), 6000, 0, is_billed=True)
+    request = limits.admit("shop", CODE)
+    run = begin_run(limits, request)
+    run.finish(run.admit(WRITER), 1000)
+    assert request.tokens == 5000
+    run.close()
+    limits.finish(request, 1000, 0, is_billed=True)
+    assert read_left(request) == 3000
+
+
+async def test_calls_are_no_requests(limits):
+    limits.set_entries(make_entries(requests_at_once=1, requests_per_minute=1, tokens_per_day=10_000))
+    assert begin_run(limits, limits.admit("shop", CODE)).admit(WRITER)
+    limits.set_entries(make_entries(requests_at_once=1))
+    assert limits.find_token_allowance("shop") is None
