@@ -159,7 +159,9 @@ class Placer:
             device = ready.device
         if find_shortage(cause, is_on_gpu=True) is Shortage.GPU and self.ledger.reading(at.device).total_bytes:
             _log.info("a model does not fit GPU %s, and is placed again: %s", at.device, cause)
-            self.ledger.lacked_room(report.key, at, self._free_before_load.get(at.device, 0))
+            # Runs of other models may have taken memory since the reading by which it was placed.
+            free_bytes = min(self._free_before_load.get(at.device, 0), self.ledger.reading(at.device).free_bytes)
+            self.ledger.lacked_room(report.key, at, free_bytes)
             return True
         if isinstance(report, ModelLoaded):
             self.ledger.loaded(report.key, at, report.gpu_bytes, is_on_gpu=device in (Device.GPU, Device.SPLIT))

@@ -126,6 +126,17 @@ async def test_a_model_that_does_not_fit_uses_the_cpu_until_there_is_room(rig, k
     assert all(child.is_stopped for child in rig.children[:-1])
 
 
+async def test_a_model_that_lost_its_room_to_a_run_is_not_taken_for_larger_than_it_is(rig):
+    await rig.push("pinned", ONNX, 100)
+    rig.shared[0].says(Pong(gpu=GpuReading(50, 1000)))
+    await rig.answer(rig.shared[0], providers=(CPU,), passed_over=("CUDA failure 2: out of memory",))
+    await rig.answer(rig.shared[0])
+    rig.shared[0].says(Pong(gpu=GpuReading(300, 1000)))
+    await rig.ask(model_key("pinned", "1"))
+    await rig.answer(rig.shared[0])
+    assert rig.on_gpus() == [["pinned:1"], []]
+
+
 async def test_llama_server_sees_all_gpus_for_a_model_that_fits_none(rig):
     await rig.push("large", GGUF, 1100)
     await rig.answer(rig.children[0])
