@@ -109,6 +109,8 @@ NOT_IN_SENTENCES = {"demo", "init", "join", "leave", "run", "stop", "--follow", 
 """The blocks type these; the demo has a test of its own."""
 FILES = {"apply": "catalog.toml", "diff": "catalog.toml", "model": "m.onnx"}
 """The file for FILE by verb; any other verb gets a new one."""
+WITH_A_TOKEN = ("/v2/limits",)
+"""These routes tell an application about itself, so they need its token even on the site's own machine."""
 RUN_ALL = """
 import json, sys, traceback
 from agent.cli.main import main
@@ -292,12 +294,14 @@ def test_a_program_does_what_it_says(session: Session, example: Example) -> None
 
 
 def test_requests_are_answered(session: Session) -> None:
+    token = json.loads(session.type("atoll app token create manual --scope infer:double --json"))["token"]
     wrong = []
     for one in EXAMPLES:
         method, _, path = re.sub(r"/M\b", f"/{PLACEHOLDERS['M']}", one.text).partition(" ")
         if one.language == "http" and path.startswith("/v2"):
+            headers = {"Authorization": f"Bearer {token}"} if path in WITH_A_TOKEN else {}
             with contextlib.closing(HTTPConnection(f"{session.host}1", 8000, timeout=60)) as connection:
-                connection.request(method, path, b"{}" if method == "POST" else None)
+                connection.request(method, path, b"{}" if method == "POST" else None, headers)
                 answer = connection.getresponse()
                 if answer.status != HTTPStatus.OK:
                     wrong.append(f"{one}: {method} {path}: {answer.status} {answer.read()!r}")
