@@ -110,6 +110,7 @@ async def serve(channel: Channel, settings: GatewaySettings) -> None:  # noqa: C
     inference = InferenceHandler(
         state, peers, control, Tap(Path(settings.learning_socket), settings.collected, settings.person_fields)
     )
+    authorizer.on_refused_inference = inference.recorder.note_unread
     server_metadata = ServerMetadata(state, inference.forwarding)
     if settings.tensors_dir:
         inference.guard = TensorGuard(state, Path(settings.tensors_dir), server_metadata.tensors)

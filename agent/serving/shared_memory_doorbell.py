@@ -13,6 +13,7 @@ from dataclasses import dataclass
 
 from agent.foundation.errors import Malformed
 from agent.foundation.read_only_dataclass import read_only
+from agent.serving.called_models import CalledModel
 from agent.serving.fair_queue import Priority, QueueTurn
 
 _INFER = struct.Struct("<BBHII q Q 8s d d QHI 16s ???")
@@ -118,6 +119,13 @@ class RunStats:
     """The model server that had the request."""
     compute_us: int = 0
     """The request's share of ``run_us``, which is less if the model has worked on others at the same time."""
+    called: tuple[CalledModel, ...] = ()
+    """The models that its code has called; the tokens above include theirs. The gateway adds them, not the worker."""
+
+    @property
+    def has_tokens(self) -> bool:
+        """Whether any were read or written."""
+        return bool(self.prompt_tokens or self.cached_tokens or self.answer_tokens)
 
     @property
     def is_text(self) -> bool:

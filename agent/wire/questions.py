@@ -97,6 +97,9 @@ VERDICTS = Question("verdicts", types.Nothing, types.Json, "members", "itemized"
 # Usage; ``agent.wire.usage_records`` has the records.
 USAGE_LEDGERS = Question("usage-ledgers", types.Packed, types.Packed, "members", "itemized", Capability.APPLICATIONS)
 USAGE_SUMS = Question("usage-sums", types.Packed, types.Packed, "members", "itemized", Capability.APPLICATIONS)
+CLOSE_USAGE = Question(
+    "close-usage", types.Nothing, types.UsageClosed, "admins", "open to members", Capability.APPLICATIONS
+)
 
 # Jobs
 CODE_WAITING = Question("code-waiting", types.Nothing, types.WaitingCode, "members", "no data", _SINCE_0_2)

@@ -5,6 +5,8 @@ restored or cloned, and of two copies the one with the higher sequence number is
 
 A restricted ledger may have no copy. So it has a *receipt*: a ledger without rows, which any site may keep
 because it names no application or model. A receipt without its ledger shows that usage is lost.
+
+A *gap* is a ledger without rows too. It is copied like any other, so it outlives its site.
 """
 
 from dataclasses import dataclass
@@ -40,6 +42,8 @@ FIGURES: Final = (
     "unmeasured",
     "target_met",
     "target_missed",
+    "fallbacks",
+    "calls",
 )
 """docs/operate/usage.md explains them."""
 
@@ -47,12 +51,22 @@ Figures = Annotated[tuple[Counter, ...], Length(len(FIGURES))]
 Labels = Annotated[tuple[Jurisdictions, ...], AtMost(LABELS_MAX)]
 LedgerId = Annotated[bytes, Length(LEDGER_ID_BYTES)]
 UnixTime = Annotated[int, Range(0, 10**11)]
-RowKey = tuple[UnixTime, Name, Name, Name, Name]
-"""The start of a quarter of an hour, the application, the model, the site that has answered, and the outcome."""
+RowKey = tuple[UnixTime, Name, Name, Name, Name, Name]
+"""The start of a quarter of an hour, the application, the model that has done the work, the requested model, the site
+that has answered, and the outcome."""
 Parameters = tuple[tuple[str, str], ...]
 """See ``agent.serving.usage.query``."""
 Cursor = tuple[LedgerId, RowKey]
 """The last row that was read."""
+
+
+@dataclass(frozen=True, slots=True)
+class Gap:
+    """A site has run a release that keeps no usage."""
+
+    until: UnixTime
+    boot_epoch: Counter
+    """The latest start of that site of which the writer knew."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -70,6 +84,7 @@ class Ledger:
     jurisdiction: Name = ""
     """Where the site was."""
     receipt_for: LedgerId | None = None
+    gap: Gap | None = None
 
     @property
     def home(self) -> tuple[Site, Name]:
@@ -143,6 +158,8 @@ class LedgerList:
     """For ledgers that the site does not have."""
     last: bytes = b""
     """The last id that this page covers."""
+    gaps: Annotated[tuple[LedgerHead, ...], AtMost(LEDGERS_MAX)] = ()
+    """Of any time, because one may correct another."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -170,6 +187,9 @@ class UsageCounted:
     """None stands for labels beyond ``RESTRICTIONS_MAX``."""
     call: Counter = 0
     """Of the ``UsageWanted`` that it answers."""
+    under_way: Counter = 0
+    """With ``call``: the requests that began before the site was closed, and are not counted yet."""
+    has_unreported_quotas: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -177,6 +197,8 @@ class UsageWanted:
     """Control process to gateway: send ``UsageCounted`` now, because a report is being made."""
 
     call: Counter
+    closes: bool = False
+    """The drained site is about to be retired; see ``UsageCounts.is_closed``."""
 
 
 @dataclass(frozen=True, slots=True)

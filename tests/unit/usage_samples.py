@@ -6,7 +6,7 @@ from agent.serving.usage.query import read_query
 from agent.wire.usage_records import LEDGER_S, QUARTER_S, Ledger
 
 NOW = int(datetime.fromisoformat("2026-11-10T12:00Z").timestamp())
-ONE = (1, 10, 2, 5, 0, 1000, 0, 1, 0)
+ONE = (1, 10, 2, 5, 0, 1000, 0, 1, 0, 0, 0)
 
 
 def site_id(name):
@@ -18,7 +18,7 @@ def draft(site="hub", at=NOW, *, labels=(), has_floor=False):
 
 
 def key(application="shop", at=NOW, outcome="completed"):
-    return (at // QUARTER_S * QUARTER_S, application, "chat", "core", outcome)
+    return (at // QUARTER_S * QUARTER_S, application, "chat", "chat", "core", outcome)
 
 
 def count(store, at=NOW, **ledger):

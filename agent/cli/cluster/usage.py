@@ -76,9 +76,10 @@ def _spell_cell(value: object) -> object:
 def _print_tables(report: Json) -> None:
     groups = [name.replace("_", " ") for name in report["by"]]
     print(f"Usage from {report['since']} to {report['until']} ({clean(report['time_zone'])})")
+    counts = ["requests", *(name for name in ("fallbacks", "calls") if any(row[name] for row in report["rows"]))]
     print_table(
-        (*groups, "outcome", "requests", "prompt tokens", "cached", "answer tokens", "compute"),
-        [[*map(row.get, report["by"]), *_spell_figures(row)] for row in report["rows"]],
+        (*groups, "outcome", *counts, "prompt tokens", "cached", "answer tokens", "compute"),
+        [[*map(row.get, report["by"]), *_spell_figures(row, counts)] for row in report["rows"]],
         nothing="No such requests were counted.",
     )
     if report["targets"]:
@@ -90,10 +91,10 @@ def _print_tables(report: Json) -> None:
         )
 
 
-def _spell_figures(row: Json) -> list[str]:
+def _spell_figures(row: Json, counts: list[str]) -> list[str]:
     mark = "~" if row["estimated_tokens"] or row["unmeasured"] else ""
     tokens = [f"{mark}{row[name]:,}" for name in ("prompt_tokens", "cached_tokens", "answer_tokens")]
-    return [row["outcome"], f"{row['requests']:,}", *tokens, f"{row['compute_s']:,.3f} s"]
+    return [row["outcome"], *(f"{row[name]:,}" for name in counts), *tokens, f"{row['compute_s']:,.3f} s"]
 
 
 def _spell_target(row: Json) -> list[str]:

@@ -21,12 +21,21 @@ from agent.cli.shared.site_questions import SiteAsker
 from agent.cli.trust.issuer_retirement import hand_over, has_sites_left, plan_hand_over, print_sites
 from agent.cli.trust.log_changes import append_entry, print_result
 from agent.cli.trust.log_files import VerifiedTrustLog, from_agent, open_root
-from agent.drivers.system.clock import wall
-from agent.foundation.errors import AtollError, Refused, UsageError
+from agent.drivers.system.clock import monotonic_s, wall
+from agent.foundation.errors import AtollError, NotFound, Refused, TooOld, UsageError
 from agent.identity.certificates import RootKey, key_id
 from agent.identity.trust_log_entries import RemoveIssuer
 from agent.identity.trust_log_signing import sign_entry, sign_revocation
-from agent.wire.questions import DRAIN, NOTHING, PRIVACY_SUCCESSION, UNDRAIN
+from agent.wire.questions import CLOSE_USAGE, DRAIN, NOTHING, PRIVACY_SUCCESSION, UNDRAIN
+
+ASK_AGAIN_S = 0.5
+HAND_OVER_S = 15.0
+"""For the last usage, once no request is under way. A metered site reports on quotas every 10 s at most."""
+USAGE_LEFT = "reports or quotas may lack its last usage; save it there with atoll usage --since DAY --csv"
+CALLERS_LEFT = (
+    "it goes on running its own models for callers that have no application in the catalog, and no report will have"
+    " those requests; send them to another site, or stop this one"
+)
 
 
 def retire(args: argparse.Namespace) -> int:
@@ -62,8 +71,9 @@ def retire(args: argparse.Namespace) -> int:
             if args.json:
                 print_json(result)
             return 1
-    _drain(args, known, site.hex(), checks_again=is_running and not args.force)
+    drained = _drain(args, known, site.hex(), checks_again=is_running and not args.force)
     result |= _settle_budgets(args, site.hex(), successor)
+    result["usage_warnings"] = _close_usage(args, drained) if drained else []
     if issuer and root:
         _remove_issuer(client, issuer, root)
     if site not in (known := from_agent(client)).log.revoked():
@@ -71,6 +81,7 @@ def retire(args: argparse.Namespace) -> int:
             client, known, lambda now: sign_revocation(now.log, site, args.reason, signer, wall(), name)
         )
     is_clear = not any(holding["action"] in ("refuse", "unknown") for holding in holdings)
+    is_clear &= USAGE_LEFT not in result["usage_warnings"]
     advice = "you can switch its machine off" if is_clear else "keep its disk until you have dealt with the warnings"
     text = f"{who} is revoked{', and its issuer key removed' if issuer else ''}; {advice}"
     return print_result(args, known, text, result | {"is_revoked": True})
@@ -111,12 +122,15 @@ def _require_dispensable(name: str, holdings: list[Json]) -> None:
         )
 
 
-def _drain(args: argparse.Namespace, known: VerifiedTrustLog, site: str, *, checks_again: bool) -> None:
+def _drain(args: argparse.Namespace, known: VerifiedTrustLog, site: str, *, checks_again: bool) -> str | None:
+    """Return the site's name if it is drained."""
     name = next((row["name"] for row in known.sites if row["id"] == site), None)
     if name is None:
-        return  # it is no member, and its name may be another machine's by now
+        return None  # it is no member, and its name may be another machine's by now
+    drained = None
     with contextlib.suppress(AtollError):  # a site that is off has no requests
         SiteAsker(args, name).ask(DRAIN, NOTHING)
+        drained = name
         if not args.json:
             print(f"{clean(name)} is drained; its requests get {args.grace:g} s to finish", file=sys.stderr)
         time.sleep(args.grace)
@@ -127,6 +141,45 @@ def _drain(args: argparse.Namespace, known: VerifiedTrustLog, site: str, *, chec
             with contextlib.suppress(AtollError):
                 SiteAsker(args, name).ask(UNDRAIN, NOTHING)
             raise
+    return drained
+
+
+def _close_usage(args: argparse.Namespace, name: str) -> list[str]:
+    """Print the warnings about the site's last usage, and return them."""
+    warnings = _wait_for_usage(args, name)
+    for warning in warnings:
+        print(f"atoll: WARNING: {clean(name)}: {warning}", file=sys.stderr)
+    return warnings
+
+
+def _wait_for_usage(args: argparse.Namespace, name: str) -> list[str]:
+    """Have the site end its requests and send their usage, and return the warnings.
+
+    A drained site still answers its own applications, and no site listens to it after the revocation.
+    """
+    asker = SiteAsker(args, name)
+    busy_until = monotonic_s() + args.timeout
+    until = monotonic_s() + HAND_OVER_S
+    has_told = args.json
+    callers: list[str] = []
+    while monotonic_s() < until:
+        try:
+            closed = asker.ask(CLOSE_USAGE, NOTHING)
+        except (TooOld, NotFound):  # it keeps no usage, and reports say so
+            return []
+        except AtollError:
+            pass
+        else:
+            callers = [CALLERS_LEFT] if closed["keeps_answering"] else []
+            if closed["is_busy"]:
+                until = min(monotonic_s(), busy_until) + HAND_OVER_S
+                if not has_told:
+                    print(f"waiting for the last requests of applications at {clean(name)}", file=sys.stderr)
+                    has_told = True
+            elif closed["is_handed_over"]:
+                return callers
+        time.sleep(ASK_AGAIN_S)
+    return [USAGE_LEFT, *callers]
 
 
 def _remove_issuer(client: AdminClient, issuer: Json, root: RootKey) -> None:

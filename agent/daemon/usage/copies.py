@@ -110,7 +110,8 @@ class UsageCopies:
                 if is_urgent or self._plan.may_call(keeper, now, is_metered=site.swim.record.is_metered):
                     calls.create_task(self._send(keeper, lacking))
         waiting = {key: entry for key, entry in self._uncopied.items() if not self._plan.count_copies(entry[0])}
-        uncopied = (head for head in heads if not self._plan.count_copies(head))
+        # While all others keep no usage, their own gaps will cover the time of this site's.
+        uncopied = (head for head in heads if not self._plan.count_copies(head) and (keepers or not head.ledger.gap))
         self._uncopied = {head.ledger.id: waiting.get(head.ledger.id, (head, now)) for head in uncopied}
         return not self._uncopied
 

@@ -16,11 +16,10 @@ from agent.daemon.api.roles import PageRoute, View
 from agent.daemon.core.feature_interface import Core, Feature
 from agent.daemon.core.holdings import Change, Found
 from agent.daemon.core.site_names import name_of
-from agent.daemon.core.startup_state_loading import USAGE_SINCE
-from agent.daemon.core.store_queries import read_meta
 from agent.daemon.models.serving_supervisor import GatewayProcess
 from agent.daemon.usage.copies import UsageCopies
 from agent.daemon.usage.fleet_report import FleetUsage
+from agent.daemon.usage.gaps import UsageGaps
 from agent.daemon.usage.gateway_usage import GatewayUsage
 from agent.daemon.usage.site_usage import SiteUsage
 from agent.drivers.database.usage_store import UsageStore
@@ -30,8 +29,8 @@ from agent.foundation.ids import SiteId
 from agent.serving.usage.query import read_query
 from agent.site.application_entries import list_entries
 from agent.training.origin_policy import OPERATOR
-from agent.wire.question_types import Packed
-from agent.wire.questions import USAGE_LEDGERS, USAGE_SUMS
+from agent.wire.question_types import Packed, UsageClosed
+from agent.wire.questions import CLOSE_USAGE, USAGE_LEDGERS, USAGE_SUMS
 
 VIEWS: Final = [View("usage", "Usage", "usage.js", "viewer", position=22, group="Serve")]
 CLOSE_S: Final = 1.0
@@ -55,6 +54,7 @@ def wire_usage(core: Core, inference: GatewayProcess) -> UsageFeature:
         core.questions, partial(_list_sites, core), partial(list_entries, core.site), partial(_find_place, core)
     )
     gateway = GatewayUsage(core, usage, fleet, inference.post)
+    gaps = UsageGaps(core.site, core.store, usage)
     inference.on_usage = gateway.receive
 
     async def show(request: web.Request) -> web.StreamResponse:
@@ -62,7 +62,7 @@ def wire_usage(core: Core, inference: GatewayProcess) -> UsageFeature:
 
     async def list_ledgers(arguments: Mapping[str, Any], _by: str) -> Packed:
         await gateway.collect()
-        usage.counted_since = float(await read_meta(core.store, USAGE_SINCE) or 0)
+        await gaps.update()
         return await usage.list_ledgers(arguments)
 
     async def hand_over(_site: SiteId, change: Change) -> Found:
@@ -77,6 +77,16 @@ def wire_usage(core: Core, inference: GatewayProcess) -> UsageFeature:
                         return []
         return [""]
 
+    async def close_usage(_arguments: Mapping[str, Any], _by: str) -> UsageClosed:
+        counted = await gateway.collect(closes=True)
+        is_busy = counted is not None and counted.under_way > 0
+        is_handed_over = False
+        if counted is not None:
+            with suppress(TimeoutError, StoreFault, Busy):
+                async with asyncio.timeout(HAND_OVER_S):
+                    is_handed_over = await copies.hand_over() and not counted.has_unreported_quotas
+        return {"is_busy": is_busy, "is_handed_over": is_handed_over, "keeps_answering": gateway.has_other_callers()}
+
     async def close() -> None:
         with suppress(TimeoutError, StoreFault, Busy):
             async with asyncio.timeout(CLOSE_S):
@@ -88,12 +98,16 @@ def wire_usage(core: Core, inference: GatewayProcess) -> UsageFeature:
         fleet=fleet,
         routes=[PageRoute("viewer", web.get("/1/usage", itemized(show)))],
         views=VIEWS,
-        questions=[answer_with(USAGE_LEDGERS, list_ledgers), answer_with(USAGE_SUMS, usage.sum_ledgers)],
+        questions=[
+            answer_with(USAGE_LEDGERS, list_ledgers),
+            answer_with(USAGE_SUMS, usage.sum_ledgers),
+            answer_with(CLOSE_USAGE, close_usage),
+        ],
         calls=[copies.wrap],
         checks=[open_to_members(usage.check)],
         slow_checks=[itemized(copies.check), itemized(gateway.check_targets)],
         holdings={USAGE: open_to_members(hand_over)},
-        tasks=[usage.keep_writing, usage.keep_expiring, copies.keep_copying],
+        tasks=[usage.keep_writing, usage.keep_expiring, copies.keep_copying, gaps.keep_updating],
     )
 
 

@@ -21,6 +21,7 @@ from agent.foundation.errors import Malformed, Unreachable, UsageError, Withheld
 from agent.foundation.fleet_answers import FleetAnswers
 from agent.foundation.ids import SiteId
 from agent.serving.error_responses import TooLarge
+from agent.serving.usage.gaps import describe_gaps
 from agent.serving.usage.query import KEPT_DAYS, UsageQuery, read_query
 from agent.serving.usage.sums import Sums, add_figures, list_rows, list_targets
 from agent.training.origin_policy import WITHHELD
@@ -67,6 +68,7 @@ class FleetUsage:
             sites.values(), lambda name: self._list_ledgers(name, wanted), wait_s=STEP_S_MAX, sites_max=None
         )
         lost = _find_lost(lists.answers)
+        gaps = [head.ledger for listed in lists.answers.values() for head in listed.gaps]
         _drop_reported(lists.answers, query.withheld_from, earlier)
         sums, counted = await self._sum_ledgers(asked, lists, sites)
         problems = {name: listed.problem for name, listed in lists.answers.items() if listed.problem}
@@ -77,6 +79,8 @@ class FleetUsage:
         }
         for name in sorted({names.get(receipt.site, receipt.site_name) for receipt in lost}):
             problems[name] = f"{problems[name]}; {LOSS}" if name in problems else LOSS
+        for name, gap in describe_gaps(gaps, query, names):
+            problems[name] = f"{problems[name]}; {gap}" if name in problems else gap
         if withholding := _list_withholding(lists.answers, sites):
             reported = ",".join((*query.withheld_from, next(iter(sites.values()))))
             advice = f"for the rest, repeat this report at {withholding[0]} with --withheld-from {reported}"
@@ -109,7 +113,8 @@ class FleetUsage:
         async def search(name: str) -> None:
             if not lacking:
                 return
-            for head in (await self._list_ledgers(name, wanted)).heads:
+            listed = await self._list_ledgers(name, wanted)
+            for head in (*listed.heads, *listed.gaps):
                 if head.ledger.id in lacking and head.sequence >= lacking[head.ledger.id].sequence:
                     del lacking[head.ledger.id]
 
@@ -180,6 +185,7 @@ def _join_pages(pages: list[LedgerList]) -> LedgerList:
         withheld_applications=tuple({name for page in pages for name in page.withheld_applications}),
         unlisted=tuple(ledger for page in pages for ledger in page.unlisted),
         receipts=tuple(receipt for page in pages for receipt in page.receipts),
+        gaps=tuple(head for page in pages for head in page.gaps),
     )
 
 

@@ -2,7 +2,6 @@
 
 import asyncio
 from collections.abc import Callable, Iterator
-from contextlib import suppress
 from typing import Final
 
 from agent.config.data_origins import dataset_origin
@@ -33,6 +32,8 @@ from agent.wire.usage_records import (
 
 COLLECT_S_MAX: Final = 2.0
 """A report does not wait longer for the gateway's last second."""
+LATELY_S: Final = 300.0
+"""A drained site prefers other sites, so this reaches back to before the drain."""
 REPORTS_AT_ONCE: Final = 2
 """For applications. Each asks all sites, and may take much memory."""
 
@@ -50,8 +51,10 @@ class GatewayUsage:
         self._verdicts = RecentVerdicts()
         self._origins: dict[str, set[Origin]] = {}
         """Of the judged requests, by application."""
+        self._served_at: dict[str, float] = {}
+        """When each application has last used this site's own models."""
         self._call = 0
-        self._collected: dict[int, asyncio.Event] = {}
+        self._collected: dict[int, asyncio.Future[UsageCounted]] = {}
         self._reports = asyncio.Semaphore(REPORTS_AT_ONCE)
 
     def receive(self, message: UsageCounted | UsageReportAsked) -> None:
@@ -60,19 +63,21 @@ class GatewayUsage:
             self._core.driver.spawn(self._answer(message))
             return
         for labels, key, figures in message.rows:
-            start, application, model, _, _ = key
-            ledger = self._choose_ledger(start, model, labels)
+            start, application, model, requested, served_by, _ = key
+            ledger = self._choose_ledger(start, {model, requested} - {""}, labels)
             self._usage.note(ledger, key, figures)
+            if served_by == ledger.site_name:
+                self._served_at[application] = monotonic_s()
             self._verdicts.note(application, get_verdicts(figures), monotonic_s())
             self._origins.setdefault(application, set()).update(ledger.origins)
-        if message.call in self._collected:
-            self._collected[message.call].set()
+        if (collected := self._collected.pop(message.call, None)) is not None:
+            collected.set_result(message)
 
-    def _choose_ledger(self, start: int, model: str, labels: Labels | None) -> Ledger:
+    def _choose_ledger(self, start: int, models: set[str], labels: Labels | None) -> Ledger:
         """The requests for a model also tell about each data set that collects them."""
         settings = self._core.settings
         site = self._core.site
-        collecting = [name for name, dataset in settings.datasets.items() if model and dataset.collect == model]
+        collecting = [name for name, dataset in settings.datasets.items() if dataset.collect in models]
         origins = [dataset_origin(settings, name) for name in collecting]
         residencies = {*(labels or ()), *(origin.residency for origin in origins if origin.residency)}
         return Ledger(
@@ -85,17 +90,22 @@ class GatewayUsage:
             jurisdiction=site.identity.claims.jurisdiction,
         )
 
-    async def collect(self) -> None:
-        """Return when the gateway has handed over every request that has ended."""
+    async def collect(self, *, closes: bool = False) -> UsageCounted | None:
+        """Return the gateway's answer when it has handed over every request that has ended; None if it is late."""
         self._call += 1
         call = self._call
-        self._collected[call] = asyncio.Event()
+        collected = self._collected[call] = asyncio.get_running_loop().create_future()
         try:
-            if self._post(UsageWanted(call)):
-                with suppress(TimeoutError):
-                    await asyncio.wait_for(self._collected[call].wait(), COLLECT_S_MAX)
+            if self._post(UsageWanted(call, closes)):
+                await asyncio.wait([collected], timeout=COLLECT_S_MAX)
         finally:
-            del self._collected[call]
+            self._collected.pop(call, None)
+        return collected.result() if collected.done() else None
+
+    def has_other_callers(self) -> bool:
+        """Whether callers without an entry in the catalog have lately used this site's own models."""
+        entries = self._fleet.list_entries()
+        return any(name not in entries and monotonic_s() - at < LATELY_S for name, at in self._served_at.items())
 
     async def _answer(self, asked: UsageReportAsked) -> None:
         try:

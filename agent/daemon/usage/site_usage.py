@@ -7,7 +7,6 @@ from collections.abc import Callable, Iterator, Mapping
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from dataclasses import replace
-from datetime import datetime
 from pathlib import Path
 from typing import Any, Final, TypeVar
 
@@ -64,8 +63,6 @@ class SiteUsage:
         self._has_unwritten = asyncio.Event()
         self._fault = ""
         self._dropped = 0
-        self.counted_since = 0.0
-        """When the site was last upgraded from a release that keeps no usage, in Unix time."""
         self.has_file = path.exists()
         """A site without usage starts no thread for it."""
 
@@ -154,11 +151,6 @@ class SiteUsage:
         def read(store: UsageStore) -> Packed:
             page = _list_page(store, query, wanted.after, recipient, earlier)
             problem = self._describe_loss()
-            if not problem and query.start < self.counted_since:
-                upgraded = datetime.fromtimestamp(self.counted_since, query.zone)
-                problem = (
-                    f"until {upgraded:%Y-%m-%d %H:%M}, it ran a release that keeps no usage; begin with a later day"
-                )
             if damaged_path(self._path).exists():
                 problem = "its file was damaged, so only what other sites had copied is left of the time before"
             return pack_json(replace(page, problem=problem))
@@ -194,16 +186,19 @@ class SiteUsage:
 def _list_page(
     store: UsageStore, query: UsageQuery, after: bytes, recipient: Recipient, earlier: list[Recipient]
 ) -> LedgerList:
-    heads = {head.ledger.id: head for head in store.list_heads() if query.overlaps(head.ledger)}
+    heads = {head.ledger.id: head for head in store.list_heads() if head.ledger.gap or query.overlaps(head.ledger)}
     ids = sorted(key for key, head in heads.items() if key > after and head.ledger.receipt_for not in heads)
     page = ids[:LEDGERS_MAX]
     told = []
     unlisted = []
     receipts = []
+    gaps = []
     withheld = set()
     applications: set[str] = set()
     for ledger in (heads[key].ledger for key in page):
-        if ledger.receipt_for is not None:
+        if ledger.gap is not None:
+            gaps.append(heads[ledger.id])
+        elif ledger.receipt_for is not None:
             receipts.append(ledger)
         elif any(_may_get(other, ledger) for other in earlier):
             unlisted.append(ledger.id)
@@ -222,6 +217,7 @@ def _list_page(
         unlisted=tuple(unlisted),
         receipts=tuple(receipts),
         last=max(page, default=after),
+        gaps=tuple(gaps),
     )
 
 

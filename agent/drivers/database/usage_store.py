@@ -41,7 +41,7 @@ from agent.wire.usage_records import (
 
 KEPT_S: Final = (KEPT_DAYS + 2) * 86_400 + LEDGER_S
 """From the start of a ledger. Two more days allow for time zones."""
-_KEY: Final = "start, application, model, served_by, outcome"
+_KEY: Final = "start, application, model, requested_model, served_by, outcome"
 _SCHEMA: Final = f"""
 CREATE TABLE IF NOT EXISTS usage_ledgers (number INTEGER PRIMARY KEY, id UNIQUE, head, checksum);
 CREATE TABLE IF NOT EXISTS usage_rows (
@@ -59,8 +59,8 @@ FORMAT: Final = StoreFormat(
 )
 _NUMBER: Final = "(SELECT number FROM usage_ledgers WHERE id = ?)"
 _ROWS: Final = f"SELECT * FROM usage_rows WHERE ledger = {_NUMBER}"  # noqa: S608 - constants
-_ROW: Final = f"{_ROWS} AND ({_KEY}) = (?, ?, ?, ?, ?)"
-_PUT_ROW: Final = f"REPLACE INTO usage_rows VALUES ({_NUMBER}{', ?' * (len(FIGURES) + 7)})"  # noqa: S608
+_ROW: Final = f"{_ROWS} AND ({_KEY}) = (?, ?, ?, ?, ?, ?)"
+_PUT_ROW: Final = f"REPLACE INTO usage_rows VALUES ({_NUMBER}{', ?' * (len(FIGURES) + 8)})"  # noqa: S608
 _PUT_HEAD: Final = """
 INSERT INTO usage_ledgers VALUES (NULL, ?, ?, ?)
 ON CONFLICT DO UPDATE SET head = excluded.head, checksum = excluded.checksum
@@ -149,14 +149,14 @@ class UsageStore:
 
     def sum_rows(self, query: UsageQuery, ledgers: Sequence[bytes], after: Cursor | None = None) -> UsageSums:
         """Return one page of the sums over these ledgers. Each row is in one page, also while the site writes."""
-        statement = f"{_ROWS} AND ({_KEY}) > (?, ?, ?, ?, ?) AND start < ? AND {_MATCHING} ORDER BY {_KEY}"
+        statement = f"{_ROWS} AND ({_KEY}) > (?, ?, ?, ?, ?, ?) AND start < ? AND {_MATCHING} ORDER BY {_KEY}"
 
         def read(cursor: sqlite3.Cursor) -> Iterator[tuple[Ledger, RowKey, Figures]]:
             for ledger_id in sorted(ledgers):
                 if after and ledger_id < after[0]:
                     continue
                 ledger = self._get_head(ledger_id).ledger
-                first = after[1] if after and ledger_id == after[0] else (query.start, "", "", "", "")
+                first = after[1] if after and ledger_id == after[0] else (query.start, "", "", "", "", "")
                 cursor.execute(statement, (ledger_id, *first, query.end, query.application, query.model))
                 for key, _, figures in map(_read_row, cursor):
                     yield ledger, key, figures
@@ -261,5 +261,5 @@ def _check_cells(row: tuple[Any, ...]) -> tuple[Any, ...]:
 
 
 def _read_row(row: tuple[Any, ...]) -> tuple[RowKey, int, Figures]:
-    start, application, model, served_by, outcome, sequence, *figures = _check_cells(row)
-    return (start, application, model, served_by, outcome), sequence, tuple(figures)
+    start, application, model, requested, served_by, outcome, sequence, *figures = _check_cells(row)
+    return (start, application, model, requested, served_by, outcome), sequence, tuple(figures)

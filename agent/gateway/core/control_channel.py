@@ -235,6 +235,7 @@ class ControlChannel:
                     near, far = _sockets(descriptors)
                     self.on_relay(message, near, far)
                 case UsageWanted():
+                    state.usage.is_closed |= message.closes
                     self._report_usage(message.call)
                 case KeyClaimed() | RepositoryAnswered() | UsageReportMade():
                     _answer(self._calls.get(message.call), message)
@@ -289,6 +290,8 @@ class ControlChannel:
     def _apply(self, change: ViewChange) -> None:
         state = self._state
         state.apply(change)
+        state.usage.is_revoked = state.router.view.site in state.router.view.revoked
+        state.usage.is_closed &= change.is_draining
         self.on_view(change)
         if not change.has_more:
             self._report_view()
@@ -517,7 +520,9 @@ class ControlChannel:
         with contextlib.suppress(Busy, Unreachable):  # the counts stay for the next time
             self._state.usage.hand_over(lambda counted: self._channel.post(FROM_GATEWAY.pack(counted)))
             if call:
-                self._channel.post(FROM_GATEWAY.pack(UsageCounted((), call)))
+                usage = self._state.usage
+                has_unreported = usage.is_closed and not self._state.application_limits.flush()
+                self._channel.post(FROM_GATEWAY.pack(UsageCounted((), call, usage.under_way, has_unreported)))
 
     async def flush_usage(self) -> None:
         """Send the last usage, and return when it has left this process."""

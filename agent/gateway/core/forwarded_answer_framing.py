@@ -12,9 +12,9 @@ from aiohttp import StreamReader
 from agent.foundation.errors import Malformed
 
 CONTENT_TYPE = "application/vnd.atoll.answers"
-_HEAD = struct.Struct("<BBHiI")
-"""Whether it is the last answer, length of its report, its status, length of its JSON part (-1: all JSON), and length
-of its body. The report and the body follow."""
+_HEAD = struct.Struct("<HHiI")
+"""Twice the length of its report, plus 1 if it is the last answer; its status; length of its JSON part (-1: all JSON);
+and length of its body. The report and the body follow."""
 
 
 class Frame(NamedTuple):
@@ -32,7 +32,7 @@ def pack_frame(frame: Frame) -> bytes:
     """Encode an answer."""
     json_bytes = -1 if frame.json_bytes is None else frame.json_bytes
     report = frame.report.encode()
-    return _HEAD.pack(frame.is_last, len(report), frame.status, json_bytes, len(frame.body)) + report + frame.body
+    return _HEAD.pack(2 * len(report) + frame.is_last, frame.status, json_bytes, len(frame.body)) + report + frame.body
 
 
 async def read_frame(content: StreamReader, body_bytes_max: int) -> Frame:
@@ -42,9 +42,10 @@ async def read_frame(content: StreamReader, body_bytes_max: int) -> Frame:
         Malformed: it is larger than ``body_bytes_max``.
         asyncio.IncompleteReadError: the stream ends before.
     """
-    is_last, report_bytes, status, json_bytes, body_bytes = _HEAD.unpack(await content.readexactly(_HEAD.size))
+    marks, status, json_bytes, body_bytes = _HEAD.unpack(await content.readexactly(_HEAD.size))
     if body_bytes > body_bytes_max:
         raise Malformed(f"an answer of {body_bytes} bytes", why=f"the limit is {body_bytes_max}")
-    report = await content.readexactly(report_bytes)
+    report = await content.readexactly(marks >> 1)
     body = await content.readexactly(body_bytes)
-    return Frame(status, None if json_bytes < 0 else json_bytes, body, bool(is_last), report.decode("ascii", "replace"))
+    is_last = bool(marks & 1)
+    return Frame(status, None if json_bytes < 0 else json_bytes, body, is_last, report.decode("ascii", "replace"))

@@ -13,7 +13,7 @@ from agent.foundation.ids import SiteId
 from agent.gateway.core.inference_dataclasses import InferenceRequest
 from agent.gateway.core.outcome_reports import OUTCOME_HEADER, read_report
 from agent.gateway.core.peer_calls import ID_HEADER, TENANT_HEADER, PeerClient
-from agent.gateway.core.request_outcomes import NO_USAGE, RequestOutcome, Usage
+from agent.gateway.core.request_outcomes import NO_USAGE, RequestOutcome
 from agent.gateway.core.shared_state import SiteState
 from agent.gateway.core.stopped_work import (
     STOPPING_S_MAX,
@@ -24,6 +24,7 @@ from agent.gateway.core.stopped_work import (
     add_up,
     wait_for_run,
 )
+from agent.serving.called_models import subtract_calls
 from agent.serving.fair_queue import QueueTurn
 from agent.serving.token_authentication import LOCAL
 from agent.wire.gateway_control_messages import RemoteSite
@@ -70,7 +71,8 @@ class LateUsage:
         """Note a call of another model that was cancelled. If it has had tokens, its caller knows them."""
         if request.cause is not None and outcome.usage == NO_USAGE:
             model = request.cause.model.name
-            request.cause.stopped.extend(replace(attempt, model=model, is_call=True) for attempt in request.stopped)
+            calls = (replace(attempt, model=model, called_model=attempt.model) for attempt in request.stopped)
+            request.cause.stopped.extend(calls)
 
     def keep(self, request: InferenceRequest, sender: SiteId) -> None:
         """Keep the attempts at a request for the site that has forwarded and then cancelled it."""
@@ -102,19 +104,22 @@ class LateUsage:
 
         def count(task: asyncio.Task[Spent]) -> None:
             self._billing.remove(task)
+            self._state.usage.under_way -= outcome.is_awaited
             self._count(outcome, UNKNOWN if task.cancelled() else task.result(), now)
 
         task = asyncio.create_task(_add_up_last(request.stopped, request.model.name, monotonic_s()))
         self._billing.add(task)
+        self._state.usage.under_way += outcome.is_awaited
         task.add_done_callback(count)
 
     def _count(self, outcome: RequestOutcome, spent: Spent, now: float) -> None:
         usage = NO_USAGE.plus(spent.ran)
         compute_us = spent.ran.compute_us
         if not outcome.has_parts:
-            usage = _subtract(usage, outcome.usage)
+            usage = usage.minus(outcome.usage)
             compute_us = max(0, compute_us - outcome.compute_us)
-        rest = replace(outcome, usage=usage, compute_us=compute_us)
+        called = subtract_calls(spent.ran.called, outcome.called)
+        rest = replace(outcome, usage=usage, compute_us=compute_us, called=called)
         is_unmeasured = spent.is_partial and not outcome.is_unmeasured
         self._state.usage.note(rest, now, requests=0, is_unmeasured=is_unmeasured)
         if tokens := usage.prompt_tokens + usage.answer_tokens:
@@ -140,12 +145,3 @@ async def _add_up_last(attempts: list[StoppedAttempt], model: str, left_s: float
     if last and not of_model:  # another model's tokens must not be billed as this one's
         return UNKNOWN
     return await add_up(of_model)
-
-
-def _subtract(total: Usage, counted: Usage) -> Usage:
-    return Usage(
-        max(0, total.prompt_tokens - counted.prompt_tokens),
-        max(0, total.cached_tokens - counted.cached_tokens),
-        max(0, total.answer_tokens - counted.answer_tokens),
-        total.is_estimate,
-    )

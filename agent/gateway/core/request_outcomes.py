@@ -16,7 +16,9 @@ from agent.foundation.read_only_dataclass import read_only
 from agent.gateway.core.application_limits import Permit
 from agent.gateway.core.inference_dataclasses import InferenceRequest, InferenceResponse, extended_deadline
 from agent.routing.site_eligibility import RoutingRequest
+from agent.serving.called_models import CalledModel
 from agent.serving.error_responses import (
+    CALL_LIMITED,
     CANCELLED,
     CLIENT_ERROR,
     SERVER_ERROR,
@@ -74,6 +76,15 @@ class Usage:
             self.is_estimate or ran.is_estimate,
         )
 
+    def minus(self, counted: "Usage") -> "Usage":
+        """Return the tokens beyond those that are counted already."""
+        return Usage(
+            max(0, self.prompt_tokens - counted.prompt_tokens),
+            max(0, self.cached_tokens - counted.cached_tokens),
+            max(0, self.answer_tokens - counted.answer_tokens),
+            self.is_estimate,
+        )
+
 
 NO_USAGE: Final = Usage()
 
@@ -85,6 +96,8 @@ class RequestOutcome:
     application: str = ""
     model: KnownModel | None = None
     """None until the request is read."""
+    requested: str = ""
+    """The name of the model that the application has asked; ``model`` is another if a fallback has taken over."""
     is_entry: bool = False
     """It is the whole request, at the site that the application has asked, and no replay for an idempotency key."""
     site: str = ""
@@ -114,6 +127,8 @@ class RequestOutcome:
     lacks_memory: bool = False
     is_limited: bool = False
     """One of the application's own limits has refused it."""
+    is_awaited: bool = False
+    """It is in ``UsageCounts.under_way``."""
     is_cut_off: bool = False
     """It is limited only because the site cannot get a larger share."""
     is_cut_short: bool = False
@@ -139,6 +154,8 @@ class RequestOutcome:
     usage: Usage = NO_USAGE
     compute_us: int = 0
     """See ``RunStats``; wherever it ran."""
+    called: tuple[CalledModel, ...] = ()
+    """The models that its code has called. ``usage`` includes their tokens."""
     has_parts: bool = False
     answer_bytes: int = 0
     ran: RunStats = NOT_RUN
@@ -153,15 +170,14 @@ class RequestOutcome:
 
     @property
     def is_rejected(self) -> bool:
-        """Whether a model's code has refused the request after it had used language models for it."""
+        """Whether a model's code, or a limit on its calls, has ended the request after it had used language models."""
         has_code = self.model is not None and self.model.kind.calls_models
         return has_code and self.ending is Ending.INVALID and self.usage.prompt_tokens > 0
 
     @property
     def is_unmeasured(self) -> bool:
-        """Whether answers have come without figures, as from a site of 0.4."""
-        has_figures = self.compute_us or self.usage.prompt_tokens or self.usage.answer_tokens
-        return (self.ending is Ending.ANSWERED or self.has_begun) and not has_figures
+        """Whether answers have come without their compute time, as from a site of 0.4."""
+        return (self.ending is Ending.ANSWERED or self.has_begun) and not self.compute_us
 
     @property
     def is_broken(self) -> bool:
@@ -171,7 +187,7 @@ class RequestOutcome:
             # Only Atoll's own engine is believed if it blames the request in mid-stream, for a schema that costs too
             # much. vLLM, for one, gives its own faults this status there.
             return self.has_begun and (kind.passes_through or not kind.takes_text)
-        return self.has_begun or self.is_lost
+        return (self.has_begun or self.is_lost) and self.status != CALL_LIMITED
 
     def answered(self, response: InferenceResponse) -> None:
         """Take an answer, or one piece of a stream; an error has its reason in the body."""
@@ -186,6 +202,8 @@ class RequestOutcome:
         self.heard_s = monotonic_s() - self.begun_s
         if work.compute_us and not self.has_parts:
             self.compute_us = work.compute_us
+        if work.called:
+            self.called = work.called
         has_news = bool(response.body)
         if work.is_text:
             if work.answer_tokens <= self.usage.answer_tokens:  # code has only the tokens of its calls
@@ -198,6 +216,7 @@ class RequestOutcome:
 
         if response.status >= CLIENT_ERROR:
             self.status = _find_hidden_failure(response) or response.status
+            self.is_limited = self.status == CALL_LIMITED and not self.usage.prompt_tokens  # else it is billed
             self.lacks_memory = is_memory_shortage(response.body)
             is_failure = response.status >= SERVER_ERROR or self.has_begun
             self.error = error_message(response.body) if is_failure else ""

@@ -9,7 +9,7 @@ from http import HTTPStatus
 
 from agent.drivers.mesh.unreachable_reason import NotConnected
 from agent.drivers.system.clock import wall_s
-from agent.foundation.errors import Unreachable
+from agent.foundation.errors import Busy, Unreachable
 from agent.foundation.ids import SiteId
 from agent.gateway.core.application_limits import Permit
 from agent.gateway.core.control_channel import ControlChannel
@@ -23,7 +23,15 @@ from agent.gateway.core.request_spans import Kind
 from agent.gateway.core.shared_state import SiteState
 from agent.gateway.core.version_blame import RunCopy, VersionBlame
 from agent.routing.site_eligibility import RoutingRequest
-from agent.serving.error_responses import CLIENT_ERROR, FORBIDDEN, OK, SERVER_ERROR, OverLimit, ShareUsedUp
+from agent.serving.error_responses import (
+    CALL_LIMITED,
+    CLIENT_ERROR,
+    FORBIDDEN,
+    OK,
+    SERVER_ERROR,
+    OverLimit,
+    ShareUsedUp,
+)
 from agent.serving.fair_queue import QueueTurn
 from agent.serving.named.model_names import load_version
 from agent.serving.request_endings import Ending, ending_of
@@ -75,6 +83,7 @@ class RequestRecorder:
         by_application.requests += 1
 
         def record(outcome: RequestOutcome) -> None:
+            self._state.usage.under_way -= outcome.is_awaited
             if outcome.stopped is not None:
                 self._follow_stopped(outcome.stopped, outcome, sender)
             if outcome.permit is not None:
@@ -129,7 +138,19 @@ class RequestRecorder:
         self._count_usage(outcome, self._state.metrics.of_application(application))
 
     def admit(self, request: InferenceRequest, outcome: RequestOutcome) -> None:
-        """Count a request against its application's limits where it enters the fleet, or raise ``OverLimit``."""
+        """Count a request against its application's limits where it enters the fleet.
+
+        Raises:
+            OverLimit: it exceeds one.
+            Busy: the site is retired.
+        """
+        outcome.requested = request.routing.model.name
+        usage = self._state.usage
+        if outcome.is_entry and (usage.is_closed or usage.is_revoked):
+            self._check_retired(outcome)
+        elif outcome.is_entry:
+            outcome.is_awaited = True
+            usage.under_way += 1
         limits = self._state.application_limits
         if outcome.is_entry and outcome.account in limits.entries:
             try:
@@ -139,6 +160,13 @@ class RequestRecorder:
                 outcome.is_cut_off = isinstance(error, ShareUsedUp)
                 raise
             request.permit = outcome.permit
+
+    def _check_retired(self, outcome: RequestOutcome) -> None:
+        """No report will have the request. In 0.4, a retired site has still run its own models, so that stays."""
+        state = self._state
+        is_served_here = any(state.local(model.key) for model in state.view.versions(outcome.requested))
+        if outcome.account in state.applications or not (is_served_here or state.usage.is_revoked):
+            raise Busy("this site is retired", why="it can no longer report usage", mend="ask another site")
 
     def _settle(self, permit: Permit, outcome: RequestOutcome) -> None:
         usage = outcome.usage
@@ -228,6 +256,7 @@ class RequestRecorder:
 
         def record(outcome: RequestOutcome) -> None:
             if outcome.ending is not Ending.ANSWERED:  # shared workers also decline while they change models
+                outcome = _excuse_limit(outcome)
                 outcome.is_from_model = outcome.is_complete and not model.kind.is_shared
                 self._count_for_other_versions(request, outcome)
                 self._note_stopped_run(outcome, turn)
@@ -323,6 +352,11 @@ class RequestRecorder:
             self._late.note_forward(request, receiver)
         if (remote := self._state.remote(receiver)) is not None:
             self._span("client", "forward", request.id, request.model, outcome, {"atoll.receiver": remote.name})
+
+
+def _excuse_limit(run: RequestOutcome) -> RequestOutcome:
+    """A run that the application's limits have ended says as little about its model as a full queue does."""
+    return replace(run, ending=Ending.OVERLOADED, is_complete=False) if run.status == CALL_LIMITED else run
 
 
 def _is_written(entry: asyncio.Future[None]) -> bool:

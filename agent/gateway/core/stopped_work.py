@@ -9,7 +9,8 @@ from collections.abc import Awaitable, Callable, Iterable
 from dataclasses import dataclass
 from typing import Final, NamedTuple
 
-from agent.gateway.core.called_tokens import CalledTokens
+from agent.gateway.core.called_tokens import CalledTokens, describe_call
+from agent.serving.called_models import CalledModel, add_calls
 from agent.serving.shared_memory_doorbell import NOT_RUN, RunStats
 
 STOPPING_S_MAX: Final = 10.0
@@ -45,8 +46,8 @@ class StoppedAttempt:
     site: str
     stopped_s: float
     ask: Callable[[], Awaitable[Spent]]
-    is_call: bool = False
-    """Only its tokens count, because its time is part of its caller's."""
+    called_model: str = ""
+    """Set for a call by the code of ``model``. Only its tokens are added to its caller's, and not its time."""
 
 
 async def wait_for_run(end: "asyncio.Future[RunStats] | None", known: RunStats, called: CalledTokens | None) -> Spent:
@@ -67,10 +68,15 @@ async def add_up(attempts: Iterable[StoppedAttempt]) -> Spent:
     asked = list(attempts)
     answers = await asyncio.gather(*(attempt.ask() for attempt in asked))
     furthest: dict[str, Spent] = {}
+    called: dict[str, tuple[CalledModel, ...]] = {}
     for attempt, spent in zip(asked, answers, strict=True):
         if spent.size >= furthest.get(attempt.request_id, spent).size:
             furthest[attempt.request_id] = spent
-    calls = {attempt.request_id for attempt in asked if attempt.is_call}
+            called[attempt.request_id] = spent.ran.called
+            if attempt.called_model:
+                own, *inner = describe_call(attempt.called_model, attempt.site, spent.ran)
+                called[attempt.request_id] = (own._replace(unmeasured=0), *inner)  # its request is marked instead
+    calls = {attempt.request_id for attempt in asked if attempt.called_model}
     runs = [spent.ran for spent in furthest.values()]
     total = RunStats(
         prompt_tokens=sum(ran.prompt_tokens for ran in runs),
@@ -78,5 +84,6 @@ async def add_up(attempts: Iterable[StoppedAttempt]) -> Spent:
         answer_tokens=sum(ran.answer_tokens for ran in runs),
         is_estimate=any(ran.is_estimate for ran in runs),
         compute_us=sum(spent.ran.compute_us for name, spent in furthest.items() if name not in calls),
+        called=add_calls(entry for entries in called.values() for entry in entries),
     )
     return Spent(total, any(spent.is_partial for spent in furthest.values()))

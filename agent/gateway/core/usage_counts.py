@@ -4,9 +4,9 @@ from collections.abc import Callable
 from itertools import islice
 from typing import Final
 
-from agent.gateway.core.request_outcomes import RequestOutcome
-from agent.serving.error_responses import FORBIDDEN
-from agent.serving.request_endings import Ending
+from agent.gateway.core.request_outcomes import RequestOutcome, Usage
+from agent.serving.error_responses import CALL_LIMITED, FORBIDDEN
+from agent.serving.request_endings import Ending, ending_of
 from agent.serving.token_authentication import LOCAL
 from agent.serving.usage.sums import add_figures
 from agent.wire.limits import NAME_CHARS_MAX
@@ -22,6 +22,10 @@ OUTCOMES: Final = {
 }
 
 
+def _name_error(ending: Ending, status: int) -> str:
+    return "refused" if ending is Ending.INVALID and status == FORBIDDEN else OUTCOMES[ending]
+
+
 class UsageCounts:
     """The requests that have ended since the last message."""
 
@@ -29,6 +33,11 @@ class UsageCounts:
         self._rows: dict[tuple[Labels | None, RowKey], Figures] = {}
         self._labels: dict[str, set[Labels]] = {}
         """By application. Each label makes a ledger, and applications choose them freely."""
+        self.is_closed = False
+        """The site is about to be retired, so it refuses the requests whose usage nobody would get."""
+        self.is_revoked = False
+        self.under_way = 0
+        """The requests that began before the site was closed, and whose figures are still to come."""
 
     def note(
         self,
@@ -59,7 +68,7 @@ class UsageCounts:
             labels = self._admit_labels(application, [residency])
 
         is_completed = outcome.ending is Ending.ANSWERED
-        name = "completed" if is_completed else OUTCOMES[outcome.ending]
+        name = "completed" if is_completed else _name_error(outcome.ending, outcome.status)
         if outcome.is_limited and not outcome.is_cut_off:
             name = "limited"
         elif outcome.is_cut_short:
@@ -67,9 +76,12 @@ class UsageCounts:
         elif not is_completed and outcome.is_rejected:
             name = "rejected"
         model = "" if outcome.model is None else outcome.model.name
-        key = (int(now) // QUARTER_S * QUARTER_S, application, model, outcome.site[:NAME_CHARS_MAX], name)
+        requested = outcome.requested or model
+        start = int(now) // QUARTER_S * QUARTER_S
 
         usage = outcome.usage
+        if outcome.called:
+            usage = self._note_calls(outcome, labels, (start, application, requested, name))
         tokens = usage.prompt_tokens + usage.answer_tokens
         if requests and not outcome.compute_us:
             is_unmeasured = outcome.is_unmeasured
@@ -83,8 +95,41 @@ class UsageCounts:
             int(is_unmeasured),
             int(has_met_target is True),
             int(has_met_target is False),
+            requests if model != requested else 0,
+            0,
         )
+        key = (start, application, model, requested, outcome.site[:NAME_CHARS_MAX], name)
         add_figures(self._rows, (labels, key), figures)
+
+    def _note_calls(self, outcome: RequestOutcome, labels: Labels | None, request: tuple[int, str, str, str]) -> Usage:
+        """Count each called model's work under its own name, and return the tokens that none of them accounts for.
+
+        Work has the outcome of the whole request, so that it is billed if that is.
+        """
+        start, application, requested, name = request
+        rest = outcome.usage
+        for called in outcome.called:
+            status = called.error_status
+            ending = _name_error(ending_of(status), status) if status else name
+            if status == CALL_LIMITED:
+                ending = "limited"
+            figures = (
+                0,
+                called.prompt_tokens,
+                called.cached_tokens,
+                called.answer_tokens,
+                called.estimated_tokens,
+                called.compute_us,
+                called.unmeasured,
+                0,
+                0,
+                called.fallbacks,
+                called.calls,
+            )
+            key = (start, application, called.model, requested, called.site[:NAME_CHARS_MAX], ending)
+            add_figures(self._rows, (labels, key), figures)
+            rest = rest.minus(Usage(called.prompt_tokens, called.cached_tokens, called.answer_tokens))
+        return rest
 
     def hand_over(self, post: Callable[[UsageCounted], None]) -> None:
         """Pass on all rows. If ``post`` raises an error, the rest stay for the next time."""

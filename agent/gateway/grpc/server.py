@@ -424,7 +424,7 @@ class GrpcServer:
     ) -> Iterator[tuple[InferenceRequest, RequestOutcome]]:
         """Convert a request, and record the outcome of the block that answers it."""
         needs = RUN_MODEL.needs({"model": request.model_name})
-        application = self._authorizer.admit(_tokens(context), needs, self._host(context))
+        application = self._authorizer.admit(_tokens(context), needs, self._host(context), is_inference=True)
         begun = monotonic_s()
         measurement = self._inference.recorder.request(request_id, application)
         with measurement as outcome:
@@ -546,6 +546,8 @@ def _parameters(request: Any) -> dict[str, Any]:
 
 def _response(answered: InferenceResponse) -> Any:
     if answered.status >= CLIENT_ERROR:
+        if answered.is_call_limited:
+            raise OverLimit(error_message(answered.body), mend="", headers={})
         raise _Failed(answered.status, error_message(answered.body))
     return response_of(answered.body, answered.json_bytes)
 

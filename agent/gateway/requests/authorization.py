@@ -10,7 +10,7 @@ logged once a minute at most, never with the token.
 """
 
 import logging
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from typing import Final
 
 from aiohttp import web
@@ -19,7 +19,7 @@ from aiohttp.typedefs import Handler
 
 from agent.drivers.system.clock import monotonic_s, wall_s
 from agent.gateway.core.shared_state import SiteState
-from agent.serving.error_responses import ScopeLacking, Unauthenticated, site_starting
+from agent.serving.error_responses import FORBIDDEN, ScopeLacking, Unauthenticated, site_starting
 from agent.serving.token_authentication import LOCAL, READ, REPOSITORY, Application, infer
 
 APPLICATION: web.RequestKey[str] = web.RequestKey("application", str)
@@ -46,6 +46,8 @@ MEMBERS: Final = Scope()
 """No token is enough: the route is for other sites only."""
 READ_SITE: Final = Scope(READ)
 RUN_MODEL: Final = Scope(infer("{model}"))
+LABEL_REQUESTS: Final = Scope(infer("{model}"))
+"""The same right as ``RUN_MODEL``, for a route that is no usage."""
 READ_MODEL: Final = Scope(READ, infer("{model}"))
 """Whoever may run a model may read its inputs and outputs."""
 LOAD_MODELS: Final = Scope(REPOSITORY)
@@ -66,6 +68,8 @@ class Authorizer:
         self._state = state
         self._log_at = float("-inf")
         self._unlogged = 0
+        self.on_refused_inference: Callable[[str, int], None] = lambda *_: None
+        """Gets the application and the status if a token may not run a model, to count that as usage."""
 
     @property
     def is_token_required(self) -> bool:
@@ -90,7 +94,14 @@ class Authorizer:
             self._refused(error.reason, error.what, peer)
             raise
 
-    def admit(self, authorizations: Sequence[str], wanted: Sequence[str], peer: str | None = None) -> str:
+    def admit(
+        self,
+        authorizations: Sequence[str],
+        wanted: Sequence[str],
+        peer: str | None = None,
+        *,
+        is_inference: bool = False,
+    ) -> str:
         """Return the application's name if its token has one of the scopes ``wanted``.
 
         Raises:
@@ -102,6 +113,8 @@ class Authorizer:
             application.require(wanted)
         except ScopeLacking as error:
             self._refused("scope", error.what, peer)
+            if is_inference:
+                self.on_refused_inference(application.name, FORBIDDEN)
             raise
         return application.name
 
@@ -116,7 +129,7 @@ class Authorizer:
             # Hugging Face's client sends the token of its user's login to every server.
             if len(given) == 1 and given[0].startswith("Bearer hf_") and not self.is_token_required:
                 given = []
-            request[APPLICATION] = self.admit(given, wanted, request.remote)
+            request[APPLICATION] = self.admit(given, wanted, request.remote, is_inference=scope is RUN_MODEL)
             return await handler(request)
 
         return admitted

@@ -17,6 +17,9 @@ from functools import partial
 
 from agent.drivers.system.clock import monotonic_s
 from agent.foundation.errors import AtollError, Busy, Refused, Unreachable, UsageError
+from agent.gateway.core.application_limits import Permit
+from agent.gateway.core.call_limits import CallLimits, CallRefusal
+from agent.gateway.core.called_tokens import describe_call
 from agent.gateway.core.inference_dataclasses import InferenceRequest, InferenceResponse
 from agent.gateway.core.model_to_model_connection import Call
 from agent.gateway.core.request_outcomes import RequestOutcome
@@ -28,10 +31,11 @@ from agent.gateway.requests.metadata import ServerMetadata
 from agent.gateway.requests.model_fallback import ModelFallback
 from agent.routing.policy_residency_labels import PolicyLabel, RequestOrigin, forwarded_label
 from agent.routing.site_eligibility import RoutingRequest
-from agent.serving.error_responses import OK
+from agent.serving.error_responses import OK, status_of
 from agent.serving.fair_queue import Priority
 from agent.serving.token_authentication import LOCAL
 from agent.serving.trace_context import SPAN_BYTES, Trace
+from agent.wire.gateway_control_messages import KnownModel
 
 CHAIN_MAX = 5
 """Models with code that may call one another in a chain. Each holds a process until the next answers."""
@@ -72,7 +76,14 @@ class ModelCallServer:
             AtollError: as for any request.
         """
         if call.request is not None:
-            return await self._answer(call, self._caller(call.request, call.number))
+            try:
+                return await self._answer(call, self._caller(call.request, call.number))
+            except AtollError as error:
+                if call.request.called is not None:
+                    name = call.model.partition(":")[0]
+                    known = name if self._state.view.versions(name) else ""
+                    call.request.called.note_error(call.number, known, status_of(error))
+                raise
         until = monotonic_s() + LOADING_S
         while True:
             try:
@@ -129,19 +140,37 @@ class ModelCallServer:
             else:
                 signature = await self._metadata.signature(routing, caller.request_id, is_default=not version)
             return InferenceResponse(200, signature.metadata(), None, self._state.view.name)
-        with self._inference.recorder.call(request) as outcome:
-            if may_fall_back:
-                return await self._fallback.answer(request, outcome, partial(self._run, call, outcome))
-            return await self._run(call, outcome, request)
+        limits = self._find_limits(call, routing.model)
+        if limits is not None:
+            request.permit = limits.admit(routing.model)
+        measurement = self._inference.recorder.call(request)
+        try:
+            with measurement as outcome:
+                if may_fall_back:
+                    return await self._fallback.respond(request, outcome, partial(self._run, call))
+                return await self._run(call, request, outcome)
+        finally:
+            if limits is not None and request.permit is not None:
+                _settle(limits, request.permit, measurement.outcome)
 
-    async def _run(self, call: Call, outcome: RequestOutcome, request: InferenceRequest) -> InferenceResponse:
+    def _find_limits(self, call: Call, model: KnownModel) -> CallLimits | None:
+        """Return what holds this call to the application's token limits, if any apply."""
+        request = call.request
+        if request is None or request.called is None or not (model.kind.takes_text or model.kind.calls_models):
+            return None
+        limits = self._state.application_limits
+        if request.called.limits is None and (allowance := limits.find_token_allowance(request.account)):
+            request.called.limits = CallLimits(limits, allowance, request.permit)
+        return request.called.limits
+
+    async def _run(self, call: Call, request: InferenceRequest, outcome: RequestOutcome) -> InferenceResponse:
         if request.model.kind.takes_text:
             return await self._run_language(call, outcome, request)
         if call.send_piece is not None:
             raise UsageError(f"model {request.model.name!r} is no language model, so a call takes one answer")
         answer = self._inference.answer_here if call.stays_here else self._inference.answer
         response = await answer(request)
-        _note_answer(call, outcome, response)
+        _note_answer(call, request, outcome, response)
         return response
 
     async def _run_language(self, call: Call, outcome: RequestOutcome, request: InferenceRequest) -> InferenceResponse:
@@ -154,7 +183,7 @@ class ModelCallServer:
         async with aclosing(self._inference.stream(request)) as answers:
             while True:
                 response = await anext(answers)
-                _note_answer(call, outcome, response)
+                _note_answer(call, request, outcome, response)
                 if response.status == OK and response.work.error_status:
                     raise AtollError(outcome.error)
                 if response.is_last:
@@ -203,7 +232,19 @@ class ModelCallServer:
         return _Caller(os.urandom(8).hex(), call.residency, origin, deadline, depth=1)
 
 
-def _note_answer(call: Call, outcome: RequestOutcome, response: InferenceResponse) -> None:
+def _settle(limits: CallLimits, permit: Permit, outcome: RequestOutcome) -> None:
+    limits.finish(permit, outcome.usage.prompt_tokens + outcome.usage.answer_tokens)
+    if outcome.last is not None and outcome.last.is_call_limited:
+        limits.refusal = CallRefusal(outcome.last.body, outcome.last.retry_after)
+
+
+def _note_answer(call: Call, request: InferenceRequest, outcome: RequestOutcome, response: InferenceResponse) -> None:
     outcome.answered(response)
-    if call.request is not None and call.request.called is not None:
-        call.request.called.note(call.number, response.work)
+    work = response.work
+    has_figures = response.is_last or work.has_tokens
+    if has_figures and call.request is not None and call.request.called is not None:
+        status = 0 if outcome.status == OK else outcome.status
+        called = describe_call(
+            request.model.name, response.served_by, work, error_status=status, is_fallback=request.is_fallback
+        )
+        call.request.called.note(call.number, work, called)

@@ -4,7 +4,7 @@ from typing import Final
 
 from aiohttp import web
 
-from agent.gateway.requests.authorization import APPLICATION, RUN_MODEL
+from agent.gateway.requests.authorization import APPLICATION, LABEL_REQUESTS
 from agent.gateway.requests.headers import read_requester
 from agent.gateway.rest.gateway_parts import Gateway
 from agent.gateway.rest.open_inference_schemas import MODEL_ERRORS, MODEL_HEADERS
@@ -52,4 +52,4 @@ def feedback_routes(gateway: Gateway) -> list[Route]:
         headers=MODEL_HEADERS,
     )
     refusal = "a site takes feedback only from its own applications"
-    return [Route("POST", "/v2/models/{model}/feedback", feedback, RUN_MODEL, entry, refusal_to_sites=refusal)]
+    return [Route("POST", "/v2/models/{model}/feedback", feedback, LABEL_REQUESTS, entry, refusal_to_sites=refusal)]

@@ -15,7 +15,7 @@ from agent.wire.usage_records import LEDGER_S, Ledger
 KEPT_DAYS: Final = 460
 """15 months, so that a month can be compared with that of the year before while it is being billed."""
 PERIODS: Final = ("month", "day", "hour")
-GROUPS: Final = ("application", "model", "site", "site_id", "served_by", "residency", *PERIODS)
+GROUPS: Final = ("application", "model", "requested_model", "site", "site_id", "served_by", "residency", *PERIODS)
 PARAMETERS: Final = ("month", "since", "until", "time_zone", "by", "application", "model", "withheld_from")
 DEFAULT_GROUPS: Final = "application,model"
 SITES_CHARS_MAX: Final = 8000
@@ -48,7 +48,9 @@ class UsageQuery:
         return int(datetime.combine(self.until + timedelta(1), time(), self.zone).timestamp())
 
     def overlaps(self, ledger: Ledger) -> bool:
-        """Whether the ledger may have requests of these days."""
+        """Whether the ledger may have requests of these days, or is a gap in them."""
+        if ledger.gap is not None:
+            return self.start < ledger.gap.until
         return self.start - LEDGER_S < ledger.start < self.end
 
     def spell(self) -> dict[str, str]:

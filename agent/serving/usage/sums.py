@@ -39,11 +39,12 @@ def sum_page(query: UsageQuery, rows: Iterable[tuple[Ledger, RowKey, Figures]]) 
     """Add up rows until a page is full."""
     sums: Sums = {}
     for count, (ledger, key, figures) in enumerate(rows, 1):
-        start, application, model, served_by, outcome = key
+        start, application, model, requested, served_by, outcome = key
         hour = _spell_hour(start, query.zone)
         values = {
             "application": application,
             "model": model,
+            "requested_model": requested,
             "site": ledger.site_name,
             "site_id": ledger.site.hex(),
             "served_by": served_by,

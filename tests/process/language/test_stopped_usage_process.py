@@ -2,7 +2,9 @@
 
 import http.client
 import json
+import threading
 import urllib.request
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing, contextmanager
 
 import pytest
@@ -15,9 +17,17 @@ CHAT = {"model": "big", "max_tokens": 9, "messages": [{"role": "user", "content"
 ESTIMATED = 6
 EXACT = 28
 QUOTA = 100_000
+POLICY = '[policy.abroad]\nmodels = ["abroad"]\nneeds_label = true'
 CODE = """
 def answer(how: str, models) -> str:
     models.big(messages=[{"role": "user", "content": "one two"}])
+    if how == "once":
+        return "{}"
+    if how == "forbidden":
+        try:
+            models.abroad(prompt="one")
+        except RuntimeError as error:
+            return str(error.status)
     if how == "reject":
         raise ValueError("no such flight")
     models.big(prompt="a prompt of six tokens")
@@ -39,6 +49,9 @@ def fleet(tmp_path_factory):
         core.cli("apply", str(folder / "shop.toml"), "--yes")
         token = core.json("app", "token", "create", "shop", "--fleet", "--scope", "infer:*")["token"]
         core.cli("model", "push", "big", "--upstream", "rack", "--name", "big")
+        core.cli("model", "push", "big", "--upstream", "rack", "--name", "abroad")
+        (folder / "policy.toml").write_text(POLICY)
+        core.cli("apply", str(folder / "policy.toml"), "--yes")
         (folder / "desk.py").write_text(CODE)
         core.cli("model", "push", str(folder / "desk.py"), "--name", "desk", "--no-check", "--sites", "core")
         yield {site.name: Shop(site, token, server) for site in sites}
@@ -79,15 +92,15 @@ class Shop:
             wait_for(lambda: len(self.server.asked) == expected, 30)
             yield
 
-    def total(self, outcome, *columns):
-        rows = self.site.get("/1/usage", application="shop")["rows"]
+    def total(self, outcome, *columns, model=""):
+        rows = self.site.get("/1/usage", application="shop", model=model)["rows"]
         return sum(row[column] for row in rows for column in columns if outcome in ("", row["outcome"]))
 
     @contextmanager
-    def billed(self, outcome, tokens, **others):
+    def billed(self, outcome, tokens, model="", **others):
         def read():
-            found = {name: self.total(outcome, name) for name in others}
-            return found | {"tokens": self.total(outcome, "prompt_tokens", "answer_tokens")}
+            found = {name: self.total(outcome, name, model=model) for name in others}
+            return found | {"tokens": self.total(outcome, "prompt_tokens", "answer_tokens", model=model)}
 
         before = read()
         yield
@@ -119,8 +132,35 @@ def test_a_server_that_hangs_is_not_billed_for_long(shop):
 
 
 def test_finished_and_running_calls_of_code_are_billed(shop):
-    with shop.billed("stopped", EXACT + ESTIMATED, requests=1), shop.waiting("/v2/models/desk/ask", {"how": "wait"}, 2):
+    with (
+        shop.billed("stopped", EXACT + ESTIMATED, requests=1),
+        shop.billed("stopped", EXACT + ESTIMATED, "big", requests=0, calls=2),
+        shop.waiting("/v2/models/desk/ask", {"how": "wait"}, 2),
+    ):
         pass
+
+
+def test_a_called_model_has_its_own_work_and_the_request_counts_once(shop):
+    compute_s = shop.total("completed", "compute_s", model="big")
+    with shop.billed("completed", 0, "desk", requests=1), shop.billed("completed", EXACT, "big", requests=0, calls=1):
+        assert shop.ask("/v2/models/desk/ask", {"how": "once"})[0] == 200
+    assert shop.total("completed", "compute_s", model="big") > compute_s
+    printed = shop.site.cli("usage", "--by", "requested_model,model,served_by").stdout
+    assert ["desk", "big", "core", "completed", "0"] in [line.split()[:5] for line in printed.splitlines()]
+
+
+def test_a_call_that_is_not_allowed_is_listed_as_refused(shop):
+    with shop.billed("refused", 0, "abroad", requests=0, calls=1):
+        assert "403" in str(shop.ask("/v2/models/desk/ask", {"how": "forbidden"})[1])
+
+
+def test_requests_for_a_model_that_the_token_may_not_run_are_listed_as_refused(fleet):
+    site = fleet["core"].site
+    narrow = Shop(site, site.json("app", "token", "create", "narrow", "--scope", "infer:other")["token"], None)
+    for path in ("/v2/models/desk/ask", "/v2/models/desk/infer", "/v1/chat/completions", "/v2/models/desk/feedback"):
+        assert narrow.ask(path, CHAT)[0] == 403
+    rows = site.get("/1/usage", application="narrow")["rows"]
+    assert [(row["outcome"], row["requests"]) for row in rows] == [("refused", 3)]
 
 
 def test_calls_are_billed_if_the_code_then_rejects_the_input(shop):
@@ -157,3 +197,32 @@ def test_a_report_on_a_misspelt_name_tells_the_names_with_usage(fleet):
     printed = shop.site.cli("usage", "--application", "shpo", "--model", "big:1").stdout
     assert "no application 'shpo' has usage in these days; the closest names: shop" in printed
     assert "no model 'big:1' has usage in these days; the closest names: big" in printed
+
+
+def test_a_site_that_is_retired_under_load_loses_no_usage_and_no_count_of_a_quota(fleet):
+    core, tower = fleet["core"], fleet["tower"]
+    is_retired = threading.Event()
+    answers = []
+
+    def chat():
+        while not is_retired.wait(0.01):
+            answers.append(tower.ask("/v1/chat/completions", CHAT))
+
+    def count_completed():
+        return sum(status == 200 for status, _ in answers)
+
+    before = core.total("completed", "requests")
+    with ThreadPoolExecutor(2) as threads:
+        clients = [threads.submit(chat) for _ in range(2)]
+        try:
+            wait_for(count_completed, 60)
+            retired = core.site.json("site", "retire", "tower", "--grace", "1s", "--force")
+        finally:
+            is_retired.set()
+    assert not any(client.exception() for client in clients)
+    assert core.total("completed", "requests") - before == count_completed()
+    assert core.ask("/v2/limits")[1]["limits"]["tokens_per_month"]["used"] == core.total(
+        "", "prompt_tokens", "answer_tokens"
+    )
+    assert (retired["is_revoked"], retired["usage_warnings"]) == (True, [])
+    assert "this site is retired" in str(tower.ask("/v1/chat/completions", CHAT))

@@ -100,3 +100,11 @@ def test_the_last_release_runs_again_on_what_the_upgraded_shop_has_stored(sites)
     shop.start().wait_ready()
     assert not is_upgraded(shop)
     check_all_serve(sites)
+
+
+def test_the_usage_report_names_a_site_that_kept_none_also_after_its_retirement(sites):
+    hub, _ = sites
+    assert hub.get("/1/usage", since="yesterday")["unanswered"][0]["sites"] == ["shop"]
+    hub.cli("site", "retire", "shop", "--grace", "1s", "--force")
+    report = hub.get("/1/usage", since="yesterday")
+    assert (report["unanswered"], sorted(report["problems"])) == ([], ["hub", "shop"])

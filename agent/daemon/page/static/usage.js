@@ -6,7 +6,7 @@ import { lineChart } from "./plots.js";
 
 const MONTHS = 15;
 const LINES_MAX = 5; // with one more for all others
-const GROUPS = { application: "Application", model: "Model", site: "Site", served_by: "Served by" };
+const GROUPS = { application: "Application", model: "Model", requested_model: "Requested model", site: "Site", served_by: "Served by" };
 
 const sum = (rows, key) => rows.reduce((all, row) => all + row[key], 0);
 const ended = (rows, ...outcomes) => rows.filter((row) => outcomes.includes(row.outcome));
@@ -163,6 +163,7 @@ function listParts({ by: [group], targets }, parts, site) {
     columns: [
       { title: GROUPS[group], value: (part) => part.name },
       ...["Completed", "Stopped", "Rejected", "Failed", "Refused", "Limited", "Invalid"].map((title) => column(title, (rows) => count(rows, title.toLowerCase()))),
+      ...["Fallbacks", "Calls"].filter((title) => parts.some((part) => sum(part.rows, title.toLowerCase()))).map((title) => column(title, (rows) => sum(rows, title.toLowerCase()))),
       column("Prompt tokens", (rows) => used(rows, "prompt_tokens"), marked),
       column("Answer tokens", (rows) => used(rows, "answer_tokens"), marked),
       column("Compute, s", (rows) => used(rows, "compute_s")),

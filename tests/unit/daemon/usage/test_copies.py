@@ -10,6 +10,8 @@ from agent.daemon.usage import site_usage
 from agent.daemon.usage.copies import UsageCopies
 from agent.drivers.database.usage_store import UsageStore
 from agent.serving.usage.copy_plan import Keeper
+from agent.serving.usage.gaps import make_gap
+from agent.wire.usage_records import Gap
 from tests.unit.daemon.usage.test_fleet_report import PLACES, SitesAbroad, summary
 from tests.unit.usage_samples import NOW, ONE, draft, key, site_id
 
@@ -53,6 +55,14 @@ async def test_the_copy_at_a_retired_site_is_replaced_at_once(paris):
     paris.living = ["berlin", "ohio"]
     await paris.copy()
     assert await paris.fleet.usage["ohio"].use(UsageStore.list_heads)
+
+
+async def test_the_time_before_a_sites_upgrade_stays_incomplete_when_that_site_is_gone(paris):
+    await paris.usage.use(partial(UsageStore.merge, parts=[make_gap(site_id("paris"), "paris", Gap(NOW, 2))]))
+    assert await paris.copy()
+    report = await paris.fleet.report("ohio", "paris")
+    assert summary(report) == (1, False)
+    assert "a release that keeps no usage" in report["problems"]["paris"]
 
 
 async def test_a_site_that_retires_does_not_rely_on_absent_ones(paris):

@@ -17,11 +17,12 @@ from agent.foundation.errors import TooOld, Unreachable, UsageError, Withheld
 from agent.limits.coordinator import Coordinator
 from agent.serving.error_responses import TooLarge
 from agent.serving.usage import sums
+from agent.serving.usage.gaps import make_gap
 from agent.serving.usage.query import read_query
 from agent.training.origin_policy import OPERATOR, Recipient
 from agent.wire.limit_messages import Limit
 from agent.wire.questions import USAGE_LEDGERS, USAGE_SUMS
-from agent.wire.usage_records import SumsWanted
+from agent.wire.usage_records import Gap, SumsWanted
 from tests.unit.usage_samples import NOW, ONE, draft, key, site_id
 
 
@@ -124,14 +125,16 @@ async def test_usage_that_the_disk_refuses_is_a_problem_and_is_written_later(sit
     assert not list(tower.check())
 
 
-async def test_a_report_that_begins_before_a_sites_upgrade_is_incomplete(sites):
-    start = read_query({}, NOW).start
-    sites.usage["hub"].counted_since = start
-    assert summary(await sites.report()) == (2, True)
-    sites.usage["hub"].counted_since = start + 60
+@pytest.mark.parametrize("is_retired", [False, True])
+@pytest.mark.parametrize("late_s", [0, 60])
+async def test_a_report_that_begins_before_a_sites_upgrade_is_incomplete(sites, late_s, is_retired):
+    gap = make_gap(site_id("tower"), "tower", Gap(read_query({}, NOW).start + late_s, 2))
+    await sites.usage["hub"].use(partial(UsageStore.merge, parts=[gap]))
+    if is_retired:
+        del sites.names[site_id("tower")]
     report = await sites.report()
-    assert summary(report) == (2, False)
-    assert "until 2026-11-01 00:01" in report["problems"]["hub"]
+    assert report["is_complete"] == (not late_s)
+    assert not late_s or "until 2026-11-01 00:01" in report["problems"]["tower"]
 
 
 async def test_withheld_usage_puts_only_the_quota_of_its_own_application_in_doubt(sites, monkeypatch):

@@ -1,11 +1,15 @@
 """What the gateway counts of a request."""
 
+from types import SimpleNamespace
+
 import pytest
 
 from agent.foundation.errors import Busy
-from agent.gateway.core.request_outcomes import RequestOutcome, Usage
+from agent.gateway.core.called_tokens import CalledTokens, describe_call
+from agent.gateway.core.request_outcomes import NO_USAGE, RequestOutcome, Usage
 from agent.gateway.core.usage_counts import UsageCounts
 from agent.serving.request_endings import Ending, ending_of
+from agent.serving.shared_memory_doorbell import RunStats
 from agent.wire.usage_records import FIGURES
 from tests.unit.usage_samples import NOW
 
@@ -31,6 +35,54 @@ def test_endings_are_told_apart_and_estimates_stay_marked():
         "limited": (1, 0),
         "invalid": (1, 0),
     }
+
+
+def count_by_model(model, requested, ran):
+    outcome = RequestOutcome(account="shop", model=SimpleNamespace(name=model), requested=requested)
+    outcome.ending, outcome.usage = Ending.ANSWERED, NO_USAGE.plus(ran)
+    outcome.compute_us, outcome.called = ran.compute_us, ran.called
+    counts, messages = UsageCounts(), []
+    counts.note(outcome, NOW)
+    counts.hand_over(messages.append)
+    return {
+        (key[2], key[3], key[-1]): {name: figure for name, figure in zip(FIGURES, figures, strict=True) if figure}
+        for _, key, figures in messages[0].rows
+    }
+
+
+def test_a_fallback_has_the_work_and_names_the_requested_model():
+    assert count_by_model("small", "big", RunStats(prompt_tokens=4, compute_us=9)) == {
+        ("small", "big", "completed"): {"requests": 1, "prompt_tokens": 4, "compute_us": 9, "fallbacks": 1}
+    }
+
+
+def test_each_token_of_a_chain_of_calls_counts_once_at_the_model_that_has_made_it():
+    text = RunStats(answer_tokens=5, compute_us=30)
+    inner, outer = CalledTokens(), CalledTokens()
+    inner.note(1, text, describe_call("big", "core", text))
+    inner.note_error(1, "big", 500)  # its stream breaks
+    helper = inner.add_to(RunStats(compute_us=40))
+    outer.note(1, helper, describe_call("helper", "hub", helper))
+    outer.note(2, text, describe_call("big", "core", text, is_fallback=True))
+    outer.note_error(3, "secret", 403)
+    outer.note_error(4, "big", 429)
+    assert count_by_model("desk", "desk", outer.add_to(RunStats(compute_us=90))) == {
+        ("desk", "desk", "completed"): {"requests": 1, "compute_us": 90},
+        ("helper", "desk", "completed"): {"calls": 1, "compute_us": 40},
+        ("big", "desk", "completed"): {"calls": 2, "fallbacks": 1, "answer_tokens": 10, "compute_us": 60},
+        ("secret", "desk", "refused"): {"calls": 1},
+        ("big", "desk", "limited"): {"calls": 1},
+    }
+
+
+def test_the_tokens_of_calls_that_do_not_fit_stay_with_the_code():
+    text = RunStats(answer_tokens=1)
+    calls = CalledTokens()
+    for number in range(40):
+        calls.note(number, text, describe_call(f"model-{number}", "core", text))
+    rows = count_by_model("desk", "desk", calls.add_to(RunStats(compute_us=9)))
+    assert rows["desk", "desk", "completed"]["answer_tokens"] == 8
+    assert sum(row["answer_tokens"] for row in rows.values()) == 40
 
 
 def test_the_frames_of_a_stream_are_not_counted():
