@@ -93,6 +93,8 @@ class Attempt(Generic[H]):
     has_begun: bool = False
     is_over: bool = False
     failure: str = ""
+    rejection: str = ""
+    """The host has called the request invalid. That becomes its failure if another host answers the request."""
     is_grave: bool = False
     """This failure alone is enough to set the host aside."""
     is_excused: bool = False
@@ -379,7 +381,9 @@ class OutlierDetection(Generic[H]):
 
     def _blame(self, attempt: Attempt[H], other_took_s: float, now: float) -> None:
         """Another host has answered the attempt's request."""
-        if not attempt.failure:
+        if attempt.rejection and not attempt.failure:
+            self._add_failure(attempt, attempt.rejection, now)
+        elif not attempt.failure:
             if attempt.is_over or attempt.has_begun or not self._note_wait(attempt, 2 * other_took_s, now):
                 return
             attempt.is_grave = self._was_silent(attempt, now)

@@ -33,6 +33,8 @@ class ServerState:
     """Why its last check failed; empty if it passed; None before the first check."""
     lacks_model: bool = False
     """Whether its last list of models was without this one."""
+    is_rejecting: bool = False
+    """Whether it has called a request invalid, and has answered none since."""
     applications: list[str] = field(default_factory=list)
     """One for each request that it has."""
     taken_at: float = -math.inf
@@ -157,8 +159,10 @@ class ServerChoice(Generic[S]):
     def take_trials(self, answered: Attempt[S], now: float) -> list[tuple[Attempt[S], float]]:
         """Count a copy of an answered request at each server whose trial is due; also return how long it may take."""
         allowed_s = dict.fromkeys(self.health.cold_hosts(answered.earlier, now), WARM_UP_S)
+        others = self.usable([attempt.host for attempt in (*answered.earlier, answered)])
         for server in self.health.due(now, is_stream=answered.is_stream):
-            if server in self.usable([attempt.host for attempt in (*answered.earlier, answered)]):
+            # A copy may be rejected only for its form, so a real request must show whether a server still rejects all.
+            if server in others and not self.states[server].is_rejecting:
                 allowed_s[server] = self.health.start_copy(server, now - answered.begun_at, now)
         return [
             (self._begin(server, answered.application, now, (), is_stream=answered.is_stream), seconds)
@@ -173,6 +177,13 @@ class ServerChoice(Generic[S]):
         self.states[server].taken_at = now
         return self.health.begin(server, application, now, earlier, is_stream=is_stream)
 
+    def note_rejection(self, attempt: Attempt[S], why: str) -> bool:
+        """Note that a server calls a request invalid; return True if that is in doubt, as it did so last time too."""
+        attempt.rejection = why
+        state = self.states[attempt.host]
+        was_rejecting, state.is_rejecting = state.is_rejecting, True
+        return was_rejecting
+
     def give_back(
         self, attempt: Attempt[S], ending: Ending, now: float, why: str = "", *, is_grave: bool = False
     ) -> None:
@@ -180,6 +191,7 @@ class ServerChoice(Generic[S]):
         self.health.end(attempt, ending, now, why, is_grave=is_grave)
         state = self.states[attempt.host]
         state.applications.remove(attempt.application)
+        state.is_rejecting &= not attempt.has_begun
         if not state.running and attempt.host not in self.listed:  # it was removed, so its checks must end
             del self.states[attempt.host]
 

@@ -66,6 +66,8 @@ FAULTS: Final = frozenset({401, 502, 503})
 """Statuses that are grave failures of a server. A client could cause the others of ``NOT_TAKEN``."""
 OWN_TROUBLE: Final = frozenset({402, 407, 408, 424})
 """Statuses below 500 for a server's own trouble: no credit, a proxy's refusal, a time-out, a broken backend."""
+REJECTIONS: Final = frozenset({400, 422})
+"""Statuses that blame the request. A server that was started with wrong options gives them to all."""
 FAILURES_MAX: Final = 3
 """A request fails once this many servers have failed while they ran it, because it may be what makes them fail."""
 HEDGE_BACKOFF: Final = 4
@@ -552,6 +554,8 @@ class ServerRequests:
             ran = replace(ran, error_status=BAD_GATEWAY)
         self._move_on_error(one.attempt, ran.error_status or status)
         one.attempt.ending = ending_of(ran.error_status or status)
+        if status in REJECTIONS:
+            self._move_if_doubted(one.attempt)
         body, work = error_body(text, code), one.work
         with one.writing:
             work.wait_until_taken()
@@ -560,10 +564,19 @@ class ServerRequests:
 
     def _move_on_error(self, attempt: _Attempt, status: int) -> None:
         """Raise ``_NotTaken`` if the status is the server's fault, and another server can take over."""
-        if status >= SERVER_ERROR and attempt.may_move and not attempt.is_final and self._pool.has_other(attempt.tried):
+        if status >= SERVER_ERROR and self._can_move(attempt):
             attempt.has_error = True
             attempt.ending = Ending.FAILED
             raise _NotTaken(f"the model server at {attempt.server.label} reports an error with status {status}")
+
+    def _move_if_doubted(self, attempt: _Attempt) -> None:
+        """Raise ``_NotTaken`` if the server keeps rejecting requests, and another can tell whether it is right."""
+        if self._pool.note_rejection(attempt.turn, attempt.failure) and self._can_move(attempt):
+            attempt.has_error = True
+            raise _NotTaken(attempt.failure)
+
+    def _can_move(self, attempt: _Attempt) -> bool:
+        return attempt.may_move and not attempt.is_final and self._pool.has_other(attempt.tried)
 
     def _pass_stream(self, exchange: _Exchange, response: ResponseReader, stop: StopSequences | None) -> None:
         """Pass a stream on: at once up to its first token, and then in the rounds of the loop."""

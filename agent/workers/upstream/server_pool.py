@@ -88,6 +88,11 @@ class ServerPool:
         with self._changed:
             return bool(self._choice.usable(tried))
 
+    def note_rejection(self, turn: Turn, why: str) -> bool:
+        """As ``ServerChoice.note_rejection``."""
+        with self._changed:
+            return self._choice.note_rejection(turn, why)
+
     def give_back(self, turn: Turn, ending: Ending, why: str, *, is_grave: bool = False) -> None:
         """As ``ServerChoice.give_back``; after a grave failure, the server is checked at once."""
         with self._changed:

@@ -10,7 +10,7 @@ import pytest
 from agent.drivers.network import model_server_client
 from agent.drivers.network.model_server_client import ModelServer
 from agent.foundation.errors import Unreachable
-from agent.serving.outlier_detection import HANGS, PATIENCE_S_UNKNOWN, PAUSE_S
+from agent.serving.outlier_detection import COPY_WAIT_S, HANGS, PATIENCE_S_UNKNOWN, PAUSE_S, PAUSE_S_MAX
 from agent.workers.upstream import server_pool
 from tests.process.certificates import certificate
 from tests.unit.drivers.small_model_server import Handler, SmallModelServer
@@ -97,6 +97,32 @@ async def test_a_server_that_answers_500_is_set_aside_until_it_answers_a_copy(tw
         virtual_clock.advance(PAUSE_S)
         assert await statuses(worker, 1, stream=is_stream) == {200}
         await told(worker, lambda report: not report.servers_down)
+
+
+@pytest.mark.parametrize("is_stream", [True, False])
+async def test_a_server_that_rejects_all_that_another_answers_is_set_aside(two, is_stream, virtual_clock) -> None:
+    two[0].refusal = 400, b"no chat template"
+    async with with_both(two[0].url, two[1].url) as worker:
+        assert await statuses(worker, stream=is_stream) == {400, 200}
+        for _ in range(4):
+            assert await statuses(worker, 8, stream=is_stream) == {200}
+            virtual_clock.advance(PAUSE_S_MAX + COPY_WAIT_S)
+        found = await told(worker, lambda report: report.servers_down)
+        assert found.servers_down == ((two[0].url, f"the model server at {two[0].url} answers with status 400"),)
+        two[0].refusal = None
+        assert await statuses(worker, stream=is_stream) == {200}
+        await told(worker, lambda report: not report.servers_down)
+
+
+async def test_requests_that_all_servers_reject_set_none_aside(two) -> None:
+    async with with_both(two[0].url, two[1].url) as worker:
+        two[0].refusal = two[1].refusal = 400, b"the temperature is too high"
+        assert await statuses(worker, 12) == {400}
+        for server in two:
+            server.refusal = None
+            server.asked.clear()
+        assert await statuses(worker, 4) == {200}
+        assert [len(server.asked) for server in two] == [2, 2]
 
 
 @pytest.mark.parametrize("is_stream", [True, False])
