@@ -5,8 +5,10 @@ The code's own answers carry the sum, so it reaches the site that the applicatio
 
 from dataclasses import replace
 
+from agent.foundation.errors import AtollError
 from agent.gateway.core.call_limits import CallLimits
 from agent.serving.called_models import CalledModel, add_calls
+from agent.serving.error_responses import CALL_LIMITED, OverLimit, status_of
 from agent.serving.shared_memory_doorbell import NOT_RUN, RunStats
 
 
@@ -47,8 +49,9 @@ class CalledTokens:
         if ran.has_tokens or not known.has_tokens:  # the error that ends a stream may come without the figures
             self._calls[number] = ran, called
 
-    def note_error(self, number: int, model: str, status: int) -> None:
+    def note_error(self, number: int, model: str, error: AtollError) -> None:
         """Take a call that has ended without an answer."""
+        status = CALL_LIMITED if isinstance(error, OverLimit) else status_of(error)
         self.note(number, NOT_RUN, describe_call(model, "", NOT_RUN, error_status=status))
 
     def add_to(self, ran: RunStats) -> RunStats:

@@ -31,7 +31,7 @@ from agent.gateway.requests.metadata import ServerMetadata
 from agent.gateway.requests.model_fallback import ModelFallback
 from agent.routing.policy_residency_labels import PolicyLabel, RequestOrigin, forwarded_label
 from agent.routing.site_eligibility import RoutingRequest
-from agent.serving.error_responses import OK, status_of
+from agent.serving.error_responses import OK
 from agent.serving.fair_queue import Priority
 from agent.serving.token_authentication import LOCAL
 from agent.serving.trace_context import SPAN_BYTES, Trace
@@ -82,7 +82,7 @@ class ModelCallServer:
                 if call.request.called is not None:
                     name = call.model.partition(":")[0]
                     known = name if self._state.view.versions(name) else ""
-                    call.request.called.note_error(call.number, known, status_of(error))
+                    call.request.called.note_error(call.number, known, error)
                 raise
         until = monotonic_s() + LOADING_S
         while True:

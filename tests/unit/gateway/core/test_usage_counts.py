@@ -4,10 +4,11 @@ from types import SimpleNamespace
 
 import pytest
 
-from agent.foundation.errors import Busy
+from agent.foundation.errors import AtollError, Busy, Refused
 from agent.gateway.core.called_tokens import CalledTokens, describe_call
 from agent.gateway.core.request_outcomes import NO_USAGE, RequestOutcome, Usage
 from agent.gateway.core.usage_counts import UsageCounts
+from agent.serving.error_responses import OverLimit
 from agent.serving.request_endings import Ending, ending_of
 from agent.serving.shared_memory_doorbell import RunStats
 from agent.wire.usage_records import FIGURES
@@ -60,12 +61,12 @@ def test_each_token_of_a_chain_of_calls_counts_once_at_the_model_that_has_made_i
     text = RunStats(answer_tokens=5, compute_us=30)
     inner, outer = CalledTokens(), CalledTokens()
     inner.note(1, text, describe_call("big", "core", text))
-    inner.note_error(1, "big", 500)  # its stream breaks
+    inner.note_error(1, "big", AtollError("its stream breaks"))
     helper = inner.add_to(RunStats(compute_us=40))
     outer.note(1, helper, describe_call("helper", "hub", helper))
     outer.note(2, text, describe_call("big", "core", text, is_fallback=True))
-    outer.note_error(3, "secret", 403)
-    outer.note_error(4, "big", 429)
+    outer.note_error(3, "secret", Refused("a policy forbids it"))
+    outer.note_error(4, "big", OverLimit("the quota is used up", mend="", headers={}))
     assert count_by_model("desk", "desk", outer.add_to(RunStats(compute_us=90))) == {
         ("desk", "desk", "completed"): {"requests": 1, "compute_us": 90},
         ("helper", "desk", "completed"): {"calls": 1, "compute_us": 40},
