@@ -254,6 +254,15 @@ def wait_for_bill(fleet, name, headers, tokens):
     return wait_for(find_rows, 30)
 
 
+def test_the_usage_report_has_the_work_of_a_fallback_under_its_own_name(fleet):
+    headers = create_application(fleet, "diverted", "tokens_per_month = 100_000")
+    tokens = chat(fleet, "500", headers=headers).json()["usage"]["total_tokens"]
+    wait_for_bill(fleet, "diverted", headers, tokens)
+    (row,) = fleet.tower.get("/1/usage", application="diverted", by="requested_model,model")["rows"]
+    assert (row["requested_model"], row["model"], row["requests"], row["fallbacks"]) == ("big", "spare", 1, 1)
+    assert row["compute_s"] > 0
+
+
 def test_answers_from_a_site_of_the_last_release_count_in_limits_and_usage(fleet):
     headers = create_application(fleet, "mixed", "tokens_per_month = 100_000")
     tokens = 0
