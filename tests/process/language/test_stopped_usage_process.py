@@ -2,13 +2,14 @@
 
 import http.client
 import json
+import subprocess
 import threading
 import urllib.request
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing, contextmanager
 
 import pytest
-from daemon_cluster import that_met, wait_for
+from daemon_cluster import ATOLL, ROOT, that_met, wait_for
 
 from tests.unit.drivers.small_model_server import SmallModelServer
 
@@ -199,6 +200,19 @@ def test_a_report_on_a_misspelt_name_tells_the_names_with_usage(fleet):
     assert "no model 'big:1' has usage in these days; the closest names: big" in printed
 
 
+def test_a_retirement_waits_for_a_long_request_and_can_be_taken_back_meanwhile(fleet):
+    core, tower = fleet["core"], fleet["tower"]
+    command = [*ATOLL, "site", "retire", "tower", "--grace", "1s", "--force", "--config", str(core.site.config)]
+    with tower.waiting(), subprocess.Popen(command, cwd=ROOT, stderr=subprocess.PIPE, text=True) as retiring:
+        try:
+            assert any("waiting for the last requests" in line for line in retiring.stderr)
+        finally:
+            retiring.kill()
+    assert tower.ask("/v1/chat/completions", CHAT)[0] == 503
+    tower.site.cli("undrain")
+    wait_for(lambda: tower.ask("/v1/chat/completions", CHAT)[0] == 200, 30)
+
+
 def test_a_site_that_is_retired_under_load_loses_no_usage_and_no_count_of_a_quota(fleet):
     core, tower = fleet["core"], fleet["tower"]
     is_retired = threading.Event()
@@ -221,8 +235,8 @@ def test_a_site_that_is_retired_under_load_loses_no_usage_and_no_count_of_a_quot
             is_retired.set()
     assert not any(client.exception() for client in clients)
     assert core.total("completed", "requests") - before == count_completed()
-    assert core.ask("/v2/limits")[1]["limits"]["tokens_per_month"]["used"] == core.total(
-        "", "prompt_tokens", "answer_tokens"
-    )
+    used = core.total("", "prompt_tokens", "answer_tokens")
+    # If the tower was the quota's coordinator, the core must first count the stored usage.
+    wait_for(lambda: core.ask("/v2/limits")[1]["limits"]["tokens_per_month"]["used"] == used, 30)
     assert (retired["is_revoked"], retired["usage_warnings"]) == (True, [])
     assert "this site is retired" in str(tower.ask("/v1/chat/completions", CHAT))
