@@ -74,6 +74,8 @@ class Allowance:
         self.pace = WIRED
         self.meters: dict[Limit, Meter] = {}
         self.granted_at = -NEVER
+        self.is_recounted = False
+        """As in the last grant."""
         self.clock_offset_s = wall_s - now
         """Turns ``now`` into the coordinator's Unix time."""
         self._rng = rng
@@ -324,6 +326,7 @@ class Allowance:
                 meter.settle(counts[balance.limit], balance, self._scale)
                 self._stagger(meter)
         self.granted_at = now
+        self.is_recounted = grant.is_recounted
         is_pending = any(meter.pending for meter in self.meters.values())
         self._pending_since = self._reported_at if is_pending else NEVER
         self._has_changed |= is_pending

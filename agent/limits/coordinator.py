@@ -52,6 +52,7 @@ class Coordinator:
         """The driver clears both when it begins a recount."""
         self._limits: Mapping[str, Mapping[Limit, int]] = {}
         self.own_quotas: set[tuple[str, Limit, tzinfo]] = set()
+        self.own_applications: frozenset[str] = frozenset()
         self._zones: Mapping[str, tzinfo] = {}
         self._ledgers: dict[str, Ledger] = {}
         self._used_up: dict[str, set[tuple[Limit, int]]] = {}
@@ -70,7 +71,10 @@ class Coordinator:
             else:
                 del self._ledgers[application]
                 self._used_up.pop(application, None)
-        quotas = {(name, limit, zones[name]) for name in own for limit in limits[name] if limit in QUOTAS}
+        self.own_applications = frozenset(own)
+        quotas = {
+            (name, limit, zones[name]) for name in self.own_applications for limit in limits[name] if limit in QUOTAS
+        }
         self.needs_full_recount |= bool(quotas - self.own_quotas)
         self.own_quotas = quotas
 

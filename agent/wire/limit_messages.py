@@ -101,6 +101,8 @@ class Grant:
     balances: Balances
     idle_share: Share = 0.0
     """The sum of the shares of other sites that need no places for requests at once now; 1 if none does."""
+    is_recounted: bool = True
+    """False while the stored usage of some site has not been read, so that more of a quota may be used."""
 
 
 @dataclass(frozen=True, slots=True)

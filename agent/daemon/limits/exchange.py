@@ -3,6 +3,7 @@
 import asyncio
 from collections.abc import Callable
 from contextlib import suppress
+from dataclasses import replace
 from typing import Final
 
 from agent.daemon.core.feature_interface import Core
@@ -54,6 +55,8 @@ class Exchange:
         self._warning_places = asyncio.Semaphore(WARNINGS_AT_ONCE)
         self._is_metered = False
         self.has_limits = asyncio.Event()
+        self.is_recounted: Callable[[str], bool] = lambda _: False
+        """Tells whether this site has read an application's stored usage at every site."""
 
     def follow_catalog(self) -> None:
         """Apply changed entries."""
@@ -120,9 +123,9 @@ class Exchange:
                 return Done()
             if not isinstance(message, LimitReports):
                 return await others(sender, message)
-            grants = self._coordinator.answer(sender, message, monotonic_s(), wall_s())
+            grants = self._coordinator.answer(sender, message, monotonic_s(), wall_s()).grants
             self.warn_outdated()
-            return grants
+            return Grants(tuple(replace(grant, is_recounted=self.is_recounted(grant.application)) for grant in grants))
 
         return handle
 

@@ -21,6 +21,7 @@ async def wire_limits(core: Core, inference: GatewayProcess, usage: FleetUsage) 
     directory = Directory(core.site, coordinator)
     exchange = Exchange(core, coordinator, directory, inference.post)
     recount = Recount(core.site, coordinator, exchange, usage)
+    exchange.is_recounted = recount.is_complete
     overview = Overview(core, coordinator, directory, exchange, recount)
 
     await exchange.last.load()

@@ -15,13 +15,12 @@ from agent.daemon.core.site_questions import recipient_at
 from agent.daemon.limits.directory import Directory
 from agent.daemon.limits.exchange import Exchange, call_site
 from agent.daemon.limits.recount import Recount
-from agent.daemon.models.application_enforcement import list_older_sites
 from agent.drivers.mesh.server import Handle
 from agent.drivers.system.clock import monotonic_s, wall_s
 from agent.foundation.errors import AtollError, NotFound
 from agent.foundation.ids import SiteId
 from agent.limits.coordinator import Coordinator
-from agent.limits.terms import KEYS, OF_TOKENS, QUOTAS, describe_balance, format_limit, read_limits, read_zone
+from agent.limits.terms import KEYS, QUOTAS, describe_balance, format_limit, read_limits, read_zone
 from agent.wire.documents.application import ApplicationEntry
 from agent.wire.limit_messages import BalancesWanted, Statement, Statements
 from agent.wire.mesh_calls import Call, Reply
@@ -81,7 +80,6 @@ class Overview:
         except AtollError as error:
             problem = f"its coordinator {name} does not answer: {error.what}"
 
-        has_older_sites = bool(list_older_sites(self.core.site))
         rows = []
         for entry in entries:
             row: Json = {"application": entry.name, "coordinator": name, "limits": {}, "problem": problem}
@@ -96,8 +94,6 @@ class Overview:
             row["problem"] = ""
             if not statements[entry.name].is_recounted:
                 row["problem"] = f"it may have used more: {name} has not read the stored usage of every site"
-            elif has_older_sites and not OF_TOKENS.isdisjoint(sizes):
-                row["problem"] = "it may have used more: sites before 0.5 do not report the tokens of their answers"
         return rows
 
     def check_quotas(self) -> Iterator[Finding]:

@@ -47,7 +47,8 @@ class Recount:
     def is_complete(self, application: str) -> bool:
         """Whether the application's stored usage at every site has been read."""
         is_pending = self._coordinator.needs_full_recount or self._is_running or self._missing
-        return not is_pending and application not in self._withheld_applications
+        is_own = application in self._coordinator.own_applications  # others may know sooner that this site takes over
+        return is_own and not is_pending and application not in self._withheld_applications
 
     async def run(self) -> None:
         """Recount whenever it is needed, until cancelled."""

@@ -12,7 +12,7 @@ from agent.foundation.errors import Busy, Unreachable
 from agent.foundation.state_machine_interface import NEVER
 from agent.limits.allowance import METERED, WIRED, Allowance
 from agent.limits.responses import make_error, write_headers
-from agent.limits.terms import KEYS, describe_balance, read_limits, read_zone
+from agent.limits.terms import KEYS, QUOTAS, describe_balance, read_limits, read_zone
 from agent.routing.text_length import TOKEN_BYTES, TextOutline
 from agent.serving.language.text_request import CHOICES_MAX
 from agent.wire.documents.application import ApplicationEntry
@@ -166,7 +166,7 @@ class ApplicationLimits:
     async def describe(self, application: str) -> dict[str, Any]:
         """Return what is left of each of the application's limits."""
         if application not in self.entries:
-            return {"application": application, "is_current": True, "limits": {}}
+            return {"application": application, "is_current": True, "is_complete": True, "limits": {}}
         allowance = self._open(application)
         asked_at = monotonic_s()
         self._hurry(allowance)
@@ -179,7 +179,12 @@ class ApplicationLimits:
         for limit, meter in allowance.meters.items():
             balance = Balance(limit, meter.period, meter.used, meter.held + meter.held_elsewhere)
             limits[KEYS[limit]] = describe_balance(balance, meter.size, allowance.zone)
-        return {"application": application, "is_current": allowance.granted_at >= asked_at, "limits": limits}
+        return {
+            "application": application,
+            "is_current": allowance.granted_at >= asked_at,
+            "is_complete": allowance.is_recounted or QUOTAS.isdisjoint(allowance.meters),
+            "limits": limits,
+        }
 
     def receive(self, message: Grants | ReportsWanted | LimitsResumed) -> None:
         """Handle a message of the control process."""

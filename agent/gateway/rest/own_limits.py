@@ -21,6 +21,7 @@ def limit_routes(gateway: Gateway) -> list[Route]:
             raise Unauthenticated("only an application's token can read its limits", mend=MAKE_ONE, reason="missing")
         return json_response(await gateway.state.application_limits.describe(application.name))
 
-    schema = Component("Limits", {"type": "object", "required": ["application", "is_current", "limits"]})
+    keys = ["application", "is_current", "is_complete", "limits"]
+    schema = Component("Limits", {"type": "object", "required": keys})
     entry = operation("What is left of the rates and quotas of the token's application", as_json(schema))
     return [Route("GET", "/v2/limits", limits, Scope(), entry, checks_own_scope=True)]

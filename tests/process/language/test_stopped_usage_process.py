@@ -93,6 +93,10 @@ class Shop:
             wait_for(lambda: len(self.server.asked) == expected, 30)
             yield
 
+    def read_complete_limits(self):
+        found = self.ask("/v2/limits")[1]
+        return found["limits"] if found["is_current"] and found["is_complete"] else None
+
     def total(self, outcome, *columns, model=""):
         rows = self.site.get("/1/usage", application="shop", model=model)["rows"]
         return sum(row[column] for row in rows for column in columns if outcome in ("", row["outcome"]))
@@ -237,6 +241,7 @@ def test_a_site_that_is_retired_under_load_loses_no_usage_and_no_count_of_a_quot
     assert core.total("completed", "requests") - before == count_completed()
     used = core.total("", "prompt_tokens", "answer_tokens")
     # If the tower was the quota's coordinator, the core must first count the stored usage.
-    wait_for(lambda: core.ask("/v2/limits")[1]["limits"]["tokens_per_month"]["used"] == used, 30)
+    found = wait_for(core.read_complete_limits, 30)
+    assert found["tokens_per_month"]["used"] == used
     assert (retired["is_revoked"], retired["usage_warnings"]) == (True, [])
     assert "this site is retired" in str(tower.ask("/v1/chat/completions", CHAT))

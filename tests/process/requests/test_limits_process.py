@@ -185,6 +185,7 @@ def test_a_quota_warns_once_and_survives_the_loss_of_its_coordinator_and_a_resta
         fleet.wait_for_limit(second, "lasting", key, used=used, held=0)
         answer = fleet.send(second, "lasting", INFER, TENSORS)
         assert answer.is_success, answer.text
+    assert not fleet.send(second, "lasting", "/v2/limits").json()["is_complete"], "the lost site may have more usage"
     wait_for(lambda: fleet.list_alerts("application lasting has used up its quota"), 60)
     assert len(fleet.list_alerts(warning)) == 1
 
