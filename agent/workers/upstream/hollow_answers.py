@@ -1,15 +1,23 @@
 """Recognizes a model server's answer that has status 200, but lacks what the request has asked for."""
 
 import base64
+import hashlib
 import math
 from array import array
 from collections.abc import Sequence
+from functools import lru_cache
 from typing import Any, Final
+
+import orjson
 
 OTHER_ENCODINGS: Final = ("embed_dtype", "endianness", "output_dtype", "embedding_type")
 """With these fields of a request, base64 may hold other numbers than OpenAI's float32."""
-PLAIN_FIELDS: Final = frozenset({"model", "input", "encoding_format", "user", "cache_salt"})
-"""Any other field may change the length of the vectors."""
+PLAIN_FIELDS: Final = frozenset(
+    {"model", "input", "encoding_format", "user", "cache_salt", "input_type", "truncate", "truncate_prompt_tokens"}
+)
+"""Any other field may change the length of the vectors, so only requests that agree in those are compared."""
+OPTION_SETS_MAX: Final = 256
+"""Applications use a few. A field with a new value in each request must not fill the memory."""
 
 
 def is_hollow(path: str, request: dict[str, Any], answer: dict[str, Any]) -> bool:
@@ -76,19 +84,28 @@ class VectorLengths:
     """
 
     def __init__(self) -> None:
-        self._usual = ("", 0)
-        """The first server and its length; one value, because several threads write it."""
+        self._first_plain: list[tuple[str, int]] = []
+        """The first server and its length. Several threads may append one; the first counts."""
+        self._first_with_options = lru_cache(OPTION_SETS_MAX)(lambda _digest: list[tuple[str, int]]())
 
     def find_mismatch(self, server: str, request: dict[str, Any], answer: dict[str, Any]) -> str:
         """Take an answer that is not hollow, and describe what is wrong with its length; empty if nothing is."""
-        if not request.get("input") or not request.keys() <= PLAIN_FIELDS:
+        if not request.get("input"):
             return ""
         vector = _read_vector(answer["data"][0], request)
         if not isinstance(vector[0], int | float):  # a vector for each token, or a sparse one
             return ""
-        usual_server, usual_length = self._usual
-        if not usual_length:
-            self._usual = (server, len(vector))
-        elif len(vector) != usual_length:
+        first = self._find_first(request)
+        if not first:
+            first.append((server, len(vector)))
+        usual_server, usual_length = first[0]
+        if len(vector) != usual_length:
             return f"its vectors have {len(vector)} numbers, but the first from {usual_server} had {usual_length}"
         return ""
+
+    def _find_first(self, request: dict[str, Any]) -> list[tuple[str, int]]:
+        options = {name: value for name, value in request.items() if name not in PLAIN_FIELDS}
+        if not options:
+            return self._first_plain
+        options["encoding_format"] = request.get("encoding_format")  # base64 of other numbers is measured in bytes
+        return self._first_with_options(hashlib.sha256(orjson.dumps(options, option=orjson.OPT_SORT_KEYS)).digest())

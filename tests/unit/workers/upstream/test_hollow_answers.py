@@ -60,3 +60,11 @@ def test_servers_must_agree_on_the_length_of_vectors():
     assert not lengths.find_mismatch("second", text | {"dimensions": 3}, longer)
     assert lengths.find_mismatch("first", text, longer)
     assert not lengths.find_mismatch("second", text, {"data": [VECTOR]})
+
+
+@pytest.mark.parametrize("option", [{"input_type": "query"}, {"dimensions": 2}, {"pooling": {"type": "mean"}}], ids=str)
+def test_the_length_of_vectors_is_also_compared_among_requests_with_the_same_options(option):
+    lengths = VectorLengths()
+    text = {"input": "a"} | option
+    assert not lengths.find_mismatch("first", text, {"data": [VECTOR]})
+    assert lengths.find_mismatch("second", text, {"data": [{"embedding": [1.0, 2.0, 3.0]}]})
