@@ -333,6 +333,10 @@ class OutlierDetection(Generic[H]):
             self._add_failure(attempt, HANGS, now)
         elif ending is Ending.STOPPED and attempt.has_begun:
             self._add_answer(attempt, now)
+        elif attempt.rejection:
+            # A bad request is no trial, so the next one is. The pause begins if another host answers this one.
+            for record in self._records(attempt.host, attempt.application):
+                record.due_at = min(record.due_at, now - COPY_WAIT_S)
 
     def set_aside(self, host: H, why: str, now: float) -> None:
         """Note a failure that no request can have caused, such as a refused connection."""
@@ -383,6 +387,7 @@ class OutlierDetection(Generic[H]):
         """Another host has answered the attempt's request."""
         if attempt.rejection and not attempt.failure:
             self._add_failure(attempt, attempt.rejection, now)
+            self.start_trial(attempt.host, now, attempt.application)
         elif not attempt.failure:
             if attempt.is_over or attempt.has_begun or not self._note_wait(attempt, 2 * other_took_s, now):
                 return

@@ -10,7 +10,14 @@ import pytest
 from agent.drivers.network import model_server_client
 from agent.drivers.network.model_server_client import ModelServer
 from agent.foundation.errors import Unreachable
-from agent.serving.outlier_detection import COPY_WAIT_S, HANGS, PATIENCE_S_UNKNOWN, PAUSE_S, PAUSE_S_MAX
+from agent.serving.outlier_detection import (
+    COPY_WAIT_S,
+    FAILURES_IN_A_ROW,
+    HANGS,
+    PATIENCE_S_UNKNOWN,
+    PAUSE_S,
+    PAUSE_S_MAX,
+)
 from agent.workers.upstream import server_pool
 from tests.process.certificates import certificate
 from tests.unit.drivers.small_model_server import Handler, SmallModelServer
@@ -105,13 +112,30 @@ async def test_a_server_that_rejects_all_that_another_answers_is_set_aside(two, 
     async with with_both(two[0].url, two[1].url) as worker:
         assert await statuses(worker, stream=is_stream) == {400, 200}
         for _ in range(4):
+            two[0].asked.clear()
             assert await statuses(worker, 8, stream=is_stream) == {200}
+            assert len(two[0].asked) <= FAILURES_IN_A_ROW
             virtual_clock.advance(PAUSE_S_MAX + COPY_WAIT_S)
         found = await told(worker, lambda report: report.servers_down)
         assert found.servers_down == ((two[0].url, f"the model server at {two[0].url} answers with status 400"),)
         two[0].refusal = None
         assert await statuses(worker, stream=is_stream) == {200}
         await told(worker, lambda report: not report.servers_down)
+
+
+async def test_bad_requests_do_not_use_up_the_trial_of_a_repaired_server(two, virtual_clock) -> None:
+    two[0].refusal = 400, b"no chat template"
+    async with with_both(two[0].url, two[1].url) as worker:
+        await statuses(worker, 10)
+        await told(worker, lambda report: report.servers_down)
+        virtual_clock.advance(PAUSE_S_MAX + COPY_WAIT_S)
+        two[0].refusal = two[1].refusal = 400, b"the temperature is too high"
+        assert await statuses(worker, 4) == {400}
+        for server in two:
+            server.refusal = None
+            server.asked.clear()
+        assert await statuses(worker) == {200}
+        assert two[0].asked
 
 
 async def test_requests_that_all_servers_reject_set_none_aside(two) -> None:
