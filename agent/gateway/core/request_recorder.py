@@ -290,8 +290,8 @@ class RequestRecorder:
         model = request.model
         if model.kind.is_attached:
             self._count_for_trained_version(model, outcome)
-        if model.kind.calls_models and outcome.ending is Ending.FAILED and self._blame is not None:
-            self._blame.note_failed_caller(request)
+        if model.kind.calls_models and outcome.ending in (Ending.FAILED, Ending.INVALID) and self._blame is not None:
+            self._blame.note_failed_caller(request, is_rejection=outcome.ending is Ending.INVALID)
 
     def _count_for_trained_version(self, code: KnownModel, outcome: RequestOutcome) -> None:
         """A job's code has no rollout of its own, and a request that fails in it never reaches the job's model."""

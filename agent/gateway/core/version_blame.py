@@ -69,13 +69,20 @@ class VersionBlame:
             counts.invalid += 1
             counts.missed += 1
 
-    def note_failed_caller(self, request: InferenceRequest) -> None:
-        """Count the failure of a model's code against a version that it has called, if that has lost an output."""
+    def note_failed_caller(self, request: InferenceRequest, *, is_rejection: bool = False) -> None:
+        """Count the failure of a model's code against a version that it has called, if that has lost an output.
+
+        ``is_rejection``: the code has blamed its input. That is often right, so it counts only as a refusal.
+        """
         for key in {key for request_id, key in self._callers if request_id == request.id}:
             if (signatures := self._read_signatures(key)) is not None:
                 previous, tried = signatures
                 if {output.name for output in previous.outputs} - {output.name for output in tried.outputs}:
-                    self._state.version_counts[key].note_failure()
+                    counts = self._state.version_counts[key]
+                    if is_rejection:
+                        counts.missed += 1
+                    else:
+                        counts.note_failure()
 
     def _read_signatures(self, key: bytes) -> tuple[Signature, Signature] | None:
         """Return those of the previous version and of the one on trial, if both are loaded."""

@@ -145,12 +145,21 @@ def test_a_request_that_is_too_large_counts_against_settings_but_not_against_a_v
     assert site.state.version_counts[model.key].invalid == invalid
 
 
-@pytest.mark.parametrize(("outputs", "stage"), [("yz", Stage.ENDED), ("z", Stage.FAILED)])
-async def test_code_that_fails_after_a_call_blames_a_lost_output(outputs, stage):
+@pytest.mark.parametrize(
+    ("outputs", "statuses", "stage"),
+    [
+        ("yz", [500], Stage.ENDED),
+        ("z", [500], Stage.FAILED),
+        ("z", [400] * 10, Stage.FAILED),
+        ("z", [400, *[200] * 9], Stage.ENDED),
+    ],
+)
+async def test_code_that_fails_after_a_call_blames_a_lost_output(outputs, statuses, stage):
     site = TryingSite(outputs=outputs)
     code = KnownModel(bytes(8), "gate", "1", True, (), kind_name="code")
     cause = InferenceRequest("outer", RoutingRequest(code), None, b"{}", monotonic_s() + 60)
-    await site.ask(200, 200, cause=cause)
-    site.endings[code] = 500
-    await site.run(cause)
+    for status in statuses:
+        await site.ask(200, 200, cause=cause)
+        site.endings[code] = status
+        await site.run(cause)
     assert site.judge() is stage
