@@ -29,6 +29,7 @@ Without the look behind, a long word would be read again from each of its letter
 _FILE_MARKS: Final = (b";base64,", b'"input_audio"')
 _PROMPTS: Final = ("tools", "messages", "prompt", "input", "query", "documents")
 """What a model reads, in this order."""
+_ANSWER_LIMITS: Final = ("max_completion_tokens", "max_tokens", "n_predict")
 
 
 @dataclass(frozen=True, slots=True)
@@ -84,15 +85,26 @@ def outline(body: bytes, header_bytes: int | None) -> TextOutline:
         prompt = orjson.dumps([content.get(name) for name in _PROMPTS])
         if any(mark in prompt for mark in _FILE_MARKS):
             prompt = _FILE.sub(lambda file: b"%d" % len(file[0]), prompt)
-        limits = (content.get("max_completion_tokens"), content.get("max_tokens"))
-        answers = content.get("n")
     except (UsageError, ValueError, LookupError, TypeError, AttributeError):
         return TextOutline(bytes(body), None)
     is_stream = bool(content.get("stream"))
     if isinstance(content.get("task"), str):  # such as an embedding
         return TextOutline(prompt, 1, is_generated=False, task=content["task"], is_stream=is_stream)
-    answer_max = next(filter(_is_number, limits), None)
-    return TextOutline(prompt, answer_max, answers if _is_number(answers) else 1, is_stream=is_stream)
+    return TextOutline(prompt, _read_answer_max(content), _count_answers(content), is_stream=is_stream)
+
+
+def _read_answer_max(content: dict[str, Any]) -> int | None:
+    """Servers differ in which of these fields they obey, so the largest counts. llama-server takes -1 for no limit."""
+    limits = [content[name] for name in _ANSWER_LIMITS if content.get(name) is not None]
+    return max(limits) if limits and all(map(_is_number, limits)) else None
+
+
+def _count_answers(content: dict[str, Any]) -> int:
+    """Each prompt of a list gets ``n`` answers, which llama-server also calls ``n_cmpl``."""
+    answers: int = max((content[name] for name in ("n", "n_cmpl") if _is_number(content.get(name))), default=1)
+    prompts = content.get("prompt")
+    is_list = isinstance(prompts, list) and prompts and not isinstance(prompts[0], int)
+    return answers * len(content["prompt"]) if is_list else answers
 
 
 def _is_number(value: Any) -> bool:

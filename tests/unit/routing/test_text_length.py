@@ -57,3 +57,20 @@ def test_long_words_beside_an_image_are_read_once() -> None:
     begun = time.process_time()
     outline(*body(binary=True, prompt=words))
     assert time.process_time() - begun < 2
+
+
+@pytest.mark.parametrize(
+    ("fields", "answer_max", "answers"),
+    [
+        ({"max_completion_tokens": 1, "max_tokens": 900}, 900, 1),
+        ({"max_tokens": 1, "n_predict": 400}, 400, 1),
+        ({"max_tokens": 1, "n_predict": -1}, None, 1),
+        ({"max_tokens": 100, "n_cmpl": 4}, 100, 4),
+        ({"max_tokens": 100, "n": 2, "prompt": ["a", "b", "c"]}, 100, 6),
+        ({"max_tokens": 100, "prompt": [7, 8, 9]}, 100, 1),
+    ],
+    ids=str,
+)
+def test_the_outline_has_the_most_that_any_server_may_write(fields, answer_max, answers):
+    found = outline(*body(binary=False, **fields))
+    assert (found.answer_max, found.answers) == (answer_max, answers)
