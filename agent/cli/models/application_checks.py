@@ -33,10 +33,19 @@ def check_applications(client: AdminClient, changed: Iterable[Body], present: Ma
     models.update(row["name"] for row in client.get("/1/models")["models"])  # jobs publish without a document
     for entry in entries:
         _check_entry(entry, present.get(key_of(entry)), models)
+    _check_residencies(client, [entry for entry in entries if entry.is_active and entry.residency])
+
+
+def _check_residencies(client: AdminClient, entries: list[ApplicationEntry]) -> None:
+    for residency in sorted({entry.residency for entry in entries}):
+        places = ",".join(residency)
+        if not client.get("/1/applications/sites", residency=places)["within"]:
+            names = abridged([entry.name for entry in entries if entry.residency == residency], NAMES_SHOWN_MAX)
+            _note(f"no site is in {places}, so every request of {names} is refused; a group must be defined first")
 
 
 def _check_older_sites(client: AdminClient, entries: list[ApplicationEntry], scopes: list[Scope]) -> None:
-    older = client.get("/1/applications/older-sites")["sites"]
+    older = client.get("/1/applications/sites")["older"]
     if not older:
         return
     sites = abridged(older, NAMES_SHOWN_MAX)

@@ -1,4 +1,4 @@
-"""Finds the sites whose release does not know the entries of applications."""
+"""Finds the sites whose release does not know the entries of applications, and those within an entry's residency."""
 
 from aiohttp import web
 
@@ -11,6 +11,7 @@ from agent.site.gateway_view import revoked_sites
 from agent.site.site import Site
 from agent.wire.capability_levels import Capability, supports
 from agent.wire.catalog_documents import Scope
+from agent.wire.residency_matching import is_within
 
 NAMES_SHOWN_MAX = 8
 
@@ -41,13 +42,20 @@ def check_enforcement(site: Site) -> list[Finding]:
     return [Finding("application-entries", "advice", evidence, "upgrade these sites", readers=Reader.DOCTOR)]
 
 
-def older_sites_route(site: Site) -> web.RouteDef:
-    """Return the route by which commands learn of these sites."""
+def sites_route(site: Site) -> web.RouteDef:
+    """Return the route by which commands learn of the older sites, and how many sites are within a residency."""
 
-    async def show(_: web.Request) -> web.Response:
-        return answer({"sites": list_older_sites(site)})
+    async def show(request: web.Request) -> web.Response:
+        residency = [place for place in request.query.get("residency", "").split(",") if place]
+        return answer({"older": list_older_sites(site), "within": _count_sites_within(site, residency)})
 
-    return web.get("/1/applications/older-sites", show)
+    return web.get("/1/applications/sites", show)
+
+
+def _count_sites_within(site: Site, residency: list[str]) -> int:
+    identities = [site.identity, *(site.identities.get(other) for other in site.identities if other != site.me)]
+    places = [identity.claims.jurisdiction for identity in identities if identity is not None]
+    return sum(is_within(place, residency, site.identities.groups) for place in places)
 
 
 def _abridge(names: list[str]) -> str:

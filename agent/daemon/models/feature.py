@@ -17,7 +17,7 @@ from agent.daemon.core.lifecycle import Lifecycle
 from agent.daemon.core.listen_checks import host_port
 from agent.daemon.models import health
 from agent.daemon.models.accuracy_readiness import AccuracySurvey
-from agent.daemon.models.application_enforcement import check_enforcement, older_sites_route
+from agent.daemon.models.application_enforcement import check_enforcement, sites_route
 from agent.daemon.models.application_tokens import AdminApplications
 from agent.daemon.models.cluster_request_stats import ClusterModelRequests
 from agent.daemon.models.downloads import Downloads
@@ -122,7 +122,7 @@ async def wire_models(core: Core, audit: AuditLog, connections: GatewayConnectio
         views=VIEWS,
         routes=[
             web.get("/1/publishing/served", served),
-            older_sites_route(site),
+            sites_route(site),
             *rollouts.routes(core.questions),
             *(route for part in with_routes for route in part.routes()),
         ],

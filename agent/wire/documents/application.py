@@ -122,7 +122,7 @@ class ApplicationTable:
     """``[application.NAME]``."""
 
     models: Annotated[tuple[str, ...], LengthLimit(MODELS_MAX), Each(IS_PATTERN), _not_empty] = ()
-    residency: Places = ()
+    residency: Annotated[Places, _not_empty] = ()
     share: Annotated[int, Between(1, SHARE_MAX)] = 1
     requests_per_minute: _Limit = 0
     tokens_per_minute: _Limit = 0

@@ -112,7 +112,9 @@ def test_an_entry_binds_all_tokens_of_its_name_through_its_whole_life(sites):
     expect(tower, second, 403, "may not use the model 'chat'")
     own = json.loads(tower.cli("app", "token", "create", "voice", "--scope", "infer:*", "--json").stdout)
     assert post(tower, own)[0] == 403
-    apply(hub, entry + 'models = ["ch*"]\nresidency = ["DE"]')
+    assert "no site is in EU" in apply(hub, entry + 'residency = ["EU"]').stderr
+    assert "could mean none or all" in apply(hub, entry + "residency = []", ok=False).stderr
+    assert "no site is in" not in apply(hub, entry + 'models = ["ch*"]\nresidency = ["DE"]').stderr
     expect(tower, second, 200)
     apply(hub, entry + 'residency = ["FR"]')
     for site in (hub, tower):
