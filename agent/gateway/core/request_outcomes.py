@@ -133,6 +133,8 @@ class RequestOutcome:
     """It is limited only because the site cannot get a larger share."""
     is_cut_short: bool = False
     """The time for the whole answer has ended after some of its text had come. Usage counts that as stopped."""
+    blames_input: bool = False
+    """The stream's error has blamed the request. For its model, a broken stream is a failure all the same."""
     is_unsent: bool = False
     """No connection to the other site could be made."""
     is_from_model: bool = False
@@ -172,7 +174,7 @@ class RequestOutcome:
     def is_rejected(self) -> bool:
         """Whether a model's code, or a limit on its calls, has ended the request after it had used language models."""
         has_code = self.model is not None and self.model.kind.calls_models
-        return has_code and self.ending is Ending.INVALID and self.usage.prompt_tokens > 0
+        return has_code and (self.ending is Ending.INVALID or self.blames_input) and self.usage.prompt_tokens > 0
 
     @property
     def is_unmeasured(self) -> bool:
@@ -283,6 +285,7 @@ class Measurement:
             self._note_exception(error)
         outcome.ending = ending_of(outcome.status, is_broken=outcome.status >= CLIENT_ERROR and outcome.is_broken)
         if outcome.status < SERVER_ERROR and outcome.ending is Ending.FAILED:
+            outcome.blames_input = outcome.status == CLIENT_ERROR
             outcome.status = SERVER_ERROR
         if outcome.status == CANCELLED:
             outcome.stopped = self.request

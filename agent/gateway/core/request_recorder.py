@@ -125,7 +125,7 @@ class RequestRecorder:
             return
         entry = self._state.applications[outcome.account]
         has_met = None
-        if outcome.is_cut_off or not outcome.is_limited:
+        if outcome.is_cut_off or not (outcome.is_limited or outcome.is_rejected):
             ending = Ending.STOPPED if outcome.is_cut_short else outcome.ending
             has_met = meets_target(entry, ending, outcome.first_s, outcome.took_s)
             metrics.target_met += has_met is True

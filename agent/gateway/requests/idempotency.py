@@ -2,8 +2,9 @@
 
 A key belongs to one application at one site. It is on disk before the request goes to a worker or another site, so it
 survives a restart of this process and of the site. It is released if the request certainly did not run (it was refused,
-or there was no room). A request with a key continues when its caller disconnects, as the caller will repeat it. It is
-not hedged, and not given to a second worker or site if the first may have begun to run it (``inference``).
+or there was no room); code that has used language models before its refusal has run. A request with a key continues
+when its caller disconnects, as the caller will repeat it. It is not hedged, and not given to a second worker or site if
+the first may have begun to run it (``inference``).
 
 If the response is no longer kept, a repeated request is refused (409) and does not run again. After ``ONCE_KEYS_MAX``
 newer keys, a key is forgotten, and its request would run again. When keys or responses have to go, the tenant that has
@@ -121,8 +122,10 @@ class IdempotencyCache:
             if not await self._keys.claim(key):
                 raise _spent()
             answered = await run()
-            may_have_run = not CLIENT_ERROR <= answered.status < SERVER_ERROR
-            if answered.status < CLIENT_ERROR:
+            is_client_error = CLIENT_ERROR <= answered.status < SERVER_ERROR
+            is_billed = is_client_error and bool(answered.work.called) and answered.work.has_tokens
+            may_have_run = is_billed or not is_client_error
+            if is_billed or answered.status < CLIENT_ERROR:
                 self._keep(key, answered)
         except AtollError as error:
             is_refused = status_of(error) < SERVER_ERROR and not isinstance(error, KeySpent)

@@ -34,6 +34,14 @@ def answer(how: str, models) -> str:
     models.big(prompt="a prompt of six tokens")
     return "done"
 """
+STREAMING_CODE = """
+from collections.abc import Iterator
+
+def answer(how: str, models) -> Iterator[str]:
+    models.big(messages=[{"role": "user", "content": "one two"}])
+    yield "first page"
+    raise ValueError("no such tariff") if how == "reject" else KeyError(how)
+"""
 
 
 @pytest.fixture(scope="module")
@@ -53,15 +61,16 @@ def fleet(tmp_path_factory):
         core.cli("model", "push", "big", "--upstream", "rack", "--name", "abroad")
         (folder / "policy.toml").write_text(POLICY)
         core.cli("apply", str(folder / "policy.toml"), "--yes")
-        (folder / "desk.py").write_text(CODE)
-        core.cli("model", "push", str(folder / "desk.py"), "--name", "desk", "--no-check", "--sites", "core")
+        for name, code in (("desk", CODE), ("reader", STREAMING_CODE)):
+            (folder / f"{name}.py").write_text(code)
+            core.cli("model", "push", str(folder / f"{name}.py"), "--name", name, "--no-check", "--sites", "core")
         yield {site.name: Shop(site, token, server) for site in sites}
 
 
 @pytest.fixture(params=["core", "tower"])
 def shop(fleet, request):
     shop = fleet[request.param]
-    wait_for(lambda: all(shop.ask(f"/v2/models/{name}/ready")[0] == 200 for name in ("big", "desk")), 60)
+    wait_for(lambda: all(shop.ask(f"/v2/models/{name}/ready")[0] == 200 for name in ("big", "desk", "reader")), 60)
     assert shop.ask("/v1/chat/completions", CHAT)[0] == 200
     return shop
 
@@ -101,6 +110,9 @@ class Shop:
         rows = self.site.get("/1/usage", application="shop", model=model)["rows"]
         return sum(row[column] for row in rows for column in columns if outcome in ("", row["outcome"]))
 
+    def count_billed_tokens(self):
+        return sum(self.total(name, "prompt_tokens", "answer_tokens") for name in ("completed", "stopped", "rejected"))
+
     @contextmanager
     def billed(self, outcome, tokens, model="", **others):
         def read():
@@ -111,7 +123,7 @@ class Shop:
         yield
         expected = {name: before[name] + more for name, more in dict(others, tokens=tokens).items()}
         wait_for(lambda: read() == expected, 20, f"the report has {expected}")
-        used = self.total("", "prompt_tokens", "answer_tokens")
+        used = self.count_billed_tokens()
         wait_for(lambda: self.ask("/v2/limits")[1]["limits"]["tokens_per_month"]["used"] == used, 30)
 
 
@@ -166,6 +178,26 @@ def test_requests_for_a_model_that_the_token_may_not_run_are_listed_as_refused(f
         assert narrow.ask(path, CHAT)[0] == 403
     rows = site.get("/1/usage", application="narrow")["rows"]
     assert [(row["outcome"], row["requests"]) for row in rows] == [("refused", 3)]
+
+
+def test_a_rejected_request_is_billed_once_for_its_idempotency_key(shop):
+    answers = []
+    with shop.billed("rejected", EXACT, requests=1):
+        for _ in range(2):
+            with shop.send("/v2/models/desk/ask", {"how": "reject"}, **{"Idempotency-Key": "k"}) as connection:
+                response = connection.getresponse()
+                answers.append((response.status, response.headers["Idempotency-Replayed"]))
+    assert answers == [(400, None), (400, "true")]
+
+
+@pytest.mark.parametrize(("how", "outcome"), [("reject", "rejected"), ("break", "failed")])
+def test_a_stream_that_rejects_its_input_after_a_result_is_no_failure_of_the_fleet(shop, how, outcome):
+    before = shop.total(outcome, "requests")
+    with shop.send("/v2/models/reader/ask", {"how": how}, Accept="text/event-stream") as connection:
+        assert b"first page" in connection.getresponse().read()
+    wait_for(lambda: shop.total(outcome, "requests") == before + 1, 20)
+    used = shop.count_billed_tokens()
+    wait_for(lambda: shop.ask("/v2/limits")[1]["limits"]["tokens_per_month"]["used"] == used, 30)
 
 
 def test_calls_are_billed_if_the_code_then_rejects_the_input(shop):
@@ -239,7 +271,7 @@ def test_a_site_that_is_retired_under_load_loses_no_usage_and_no_count_of_a_quot
             is_retired.set()
     assert not any(client.exception() for client in clients)
     assert core.total("completed", "requests") - before == count_completed()
-    used = core.total("", "prompt_tokens", "answer_tokens")
+    used = core.count_billed_tokens()
     # If the tower was the quota's coordinator, the core must first count the stored usage.
     found = wait_for(core.read_complete_limits, 30)
     assert found["tokens_per_month"]["used"] == used
