@@ -127,6 +127,7 @@ class Allowance:
                 self.meters[count.limit].resume(count, self._scale)
                 if count.pending:
                     self._pending_since = now - DAY_S  # a coordinator may have counted it already
+                    self._admitted = UNHEARD_REQUESTS
         self._turn(now)
         self.hurry()
 
@@ -259,6 +260,11 @@ class Allowance:
         self._sites = max(self._sites, 2)  # somebody else waits for it
         self._retry_s = FIRST_RETRY_S
         self._is_urgent = True
+
+    def note_cut_off(self) -> None:
+        """Note that the site does not hear the coordinator, so that there is no need to wait for an answer."""
+        if self._unanswered is not None:
+            self._unanswered_since = -NEVER
 
     def wake_at(self) -> float:
         """Return when ``report`` is due, which may be in the past."""

@@ -12,7 +12,7 @@ from agent.wire.documents.application import ApplicationEntry
 from agent.wire.documents.fallback import AFTER_S_MAX
 from agent.wire.gateway_settings import GatewaySettings
 from agent.wire.history_points import Requests
-from agent.wire.limit_messages import Grants, LimitReports, LimitsResumed, ReportsWanted
+from agent.wire.limit_messages import CoordinatorUnheard, Grants, LimitReports, LimitsResumed, ReportsWanted
 from agent.wire.limits import DOCUMENTS_MAX, INVENTORY_MAX
 from agent.wire.membership_records import (
     INVENTORY_ENTRY_BYTES,
@@ -723,6 +723,7 @@ TO_GATEWAY = Tagged(
         50: Grants,
         51: ReportsWanted,
         52: LimitsResumed,
+        53: CoordinatorUnheard,
     }
 )
 FROM_GATEWAY = Tagged(

@@ -135,6 +135,13 @@ class LimitsResumed:
 
 
 @dataclass(frozen=True, slots=True)
+class CoordinatorUnheard:
+    """Tells a gateway that these reports were not sent, because the site does not hear their coordinator."""
+
+    applications: Annotated[tuple[Name, ...], AtMost(BATCH_MAX)]
+
+
+@dataclass(frozen=True, slots=True)
 class BalancesWanted:
     """Asks a coordinator on behalf of an operator; it replies with ``Statements``."""
 

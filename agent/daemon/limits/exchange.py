@@ -15,7 +15,14 @@ from agent.foundation.errors import AtollError, Unreachable
 from agent.foundation.ids import SiteId
 from agent.limits.coordinator import Coordinator
 from agent.membership.member import REACHABLE
-from agent.wire.limit_messages import Grants, LimitReport, LimitReports, LimitsResumed, ReportsWanted
+from agent.wire.limit_messages import (
+    CoordinatorUnheard,
+    Grants,
+    LimitReport,
+    LimitReports,
+    LimitsResumed,
+    ReportsWanted,
+)
 from agent.wire.mesh_calls import Call, Done, Reply
 
 CALL_TIMEOUT_S: Final = 5.0
@@ -30,11 +37,15 @@ async def call_site(core: Core, site: SiteId, message: Call) -> Reply:
     """Call a member, or this site itself; raises ``AtollError``."""
     if site == core.site.me:
         return await core.handle(site, message)
-    member = core.site.swim.members().get(site)
-    if member is None or member.state not in REACHABLE:
+    if not _is_heard(core, site):
         raise Unreachable("this site does not hear it")
-    _, reply = await core.mesh.call(site, member.record.endpoint, message, CALL_TIMEOUT_S)
+    _, reply = await core.mesh.call(site, core.site.swim.members()[site].record.endpoint, message, CALL_TIMEOUT_S)
     return reply
+
+
+def _is_heard(core: Core, site: SiteId) -> bool:
+    member = core.site.swim.members().get(site)
+    return site == core.site.me or (member is not None and member.state in REACHABLE)
 
 
 class Exchange:
@@ -105,6 +116,9 @@ class Exchange:
         waiting = self._outbox[coordinator]
         while waiting:
             message = LimitReports(tuple(waiting.pop(name) for name in split(waiting)[0]))
+            if not _is_heard(self._core, coordinator):
+                self._post(CoordinatorUnheard(tuple(report.application for report in message.reports)))
+                continue
             with suppress(AtollError):  # the gateway repeats its reports
                 reply = await call_site(self._core, coordinator, message)
                 if isinstance(reply, Grants):

@@ -17,7 +17,15 @@ from agent.routing.text_length import TOKEN_BYTES, TextOutline
 from agent.serving.language.text_request import CHOICES_MAX
 from agent.wire.documents.application import ApplicationEntry
 from agent.wire.gateway_control_messages import KnownModel
-from agent.wire.limit_messages import BATCH_MAX, Balance, Grants, LimitReports, LimitsResumed, ReportsWanted
+from agent.wire.limit_messages import (
+    BATCH_MAX,
+    Balance,
+    CoordinatorUnheard,
+    Grants,
+    LimitReports,
+    LimitsResumed,
+    ReportsWanted,
+)
 
 ANSWER_TOKENS_MIN: Final = 512
 """Held for an answer without ``max_tokens``, unless recent ones were longer."""
@@ -186,7 +194,7 @@ class ApplicationLimits:
             "limits": limits,
         }
 
-    def receive(self, message: Grants | ReportsWanted | LimitsResumed) -> None:
+    def receive(self, message: Grants | ReportsWanted | LimitsResumed | CoordinatorUnheard) -> None:
         """Handle a message of the control process."""
         now = monotonic_s()
         match message:
@@ -201,6 +209,9 @@ class ApplicationLimits:
                         self._hurry(self._open(application))
             case LimitsResumed():
                 self._resume(message, now)
+            case CoordinatorUnheard():
+                for application in self._allowances.keys() & message.applications:
+                    self._allowances[application].note_cut_off()
 
     def _resume(self, message: LimitsResumed, now: float) -> None:
         self._pace = METERED if message.is_metered else WIRED

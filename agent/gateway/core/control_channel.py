@@ -76,7 +76,7 @@ from agent.wire.gateway_control_messages import (
     WorkerStuck,
 )
 from agent.wire.gateway_settings import GatewaySettings
-from agent.wire.limit_messages import Grants, LimitsResumed, ReportsWanted
+from agent.wire.limit_messages import CoordinatorUnheard, Grants, LimitsResumed, ReportsWanted
 from agent.wire.membership_records import Address
 from agent.wire.usage_records import REPORT_S_MAX, UsageCounted, UsageReportAsked, UsageReportMade, UsageWanted
 from agent.wire.worker_messages import LivenessCheck, Pong
@@ -244,7 +244,7 @@ class ControlChannel:
                     await asyncio.sleep(0)  # ``receive`` does not wait while frames are buffered
                 case Applications():
                     await self._take_tokens(message)
-                case Grants() | ReportsWanted() | LimitsResumed():
+                case Grants() | ReportsWanted() | LimitsResumed() | CoordinatorUnheard():
                     state.application_limits.receive(message)
                 case LivenessCheck():
                     with contextlib.suppress(Busy):  # a control process that is behind pings again

@@ -79,3 +79,28 @@ def test_a_huge_request_stops_an_application_for_ten_minutes_also_without_a_coor
     allowance.finish(0, 1, 50_000, 0)
     assert make_error(allowance, allowance.admit(0, 0), 0).headers["Retry-After"] == "600"
     assert allowance.admit(0, 600) is None
+
+
+def count_admitted(allowance, requests):
+    admitted = 0
+    while admitted < requests and allowance.admit(0, 0) is None:
+        allowance.finish(0, 1, 10, 0)
+        admitted += 1
+    return admitted
+
+
+@pytest.mark.parametrize("limits", [{Limit.REQUESTS_PER_MONTH: 100}, {Limit.TOKENS_PER_DAY: 1000}], ids=str)
+def test_a_restart_gives_no_new_quota_to_a_site_that_has_never_reached_the_coordinator(limits):
+    first, restarted = (Allowance("shop", limits, UTC, 0, NOON, Random(0)) for _ in range(2))
+    assert count_admitted(first, 30) == 20
+    restarted.resume(first.report(0), 0)
+    assert count_admitted(restarted, 30) == 0
+
+
+def test_a_site_that_does_not_hear_the_coordinator_says_at_once_that_it_is_cut_off():
+    allowance = Allowance("shop", {Limit.REQUESTS_PER_MONTH: 100}, UTC, 0, NOON, Random(0))
+    count_admitted(allowance, 30)
+    allowance.report(0)
+    assert not allowance.admit(0, 0).is_cut_off
+    allowance.note_cut_off()
+    assert allowance.admit(0, 0).is_cut_off
