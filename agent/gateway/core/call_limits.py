@@ -4,6 +4,7 @@ The site of the code decides. The calls' tokens stay held there until the run en
 by the site that the application has asked.
 """
 
+import asyncio
 from typing import NamedTuple
 
 from agent.gateway.core.application_limits import ApplicationLimits, Permit
@@ -29,16 +30,29 @@ class CallLimits:
         self._caller = caller
         self._spent = 0
         self._is_closed = False
+        self._awaited: set[Permit] = set()
+        """The running calls that end by themselves. A stream may wait for the code that reads it."""
+        self._has_ended = asyncio.Event()
         self.refusal: CallRefusal | None = None
         """Set if a limit has refused the latest call, or one that the called model's code has made."""
 
-    def admit(self, model: KnownModel) -> Permit:
-        """Begin a call, or raise ``OverLimit``. ``finish`` must follow."""
-        try:
-            permit = self._limits.admit_call(self._allowance, model, self._spent)
-        except OverLimit as error:
-            self.refusal = CallRefusal(error_body(str(error), error.code), error.headers["Retry-After"])
-            raise
+    async def admit(self, model: KnownModel, *, is_stream: bool = False) -> Permit:
+        """Begin a call, or raise ``OverLimit``. ``finish`` must follow.
+
+        Calls hold more than they take. So one that finds no room waits for those that the code makes beside it.
+        """
+        while True:
+            try:
+                permit = self._limits.admit_call(self._allowance, model, self._spent)
+                break
+            except OverLimit as error:
+                if not self._awaited:
+                    self.refusal = CallRefusal(error_body(str(error), error.code), error.headers["Retry-After"])
+                    raise
+            self._has_ended.clear()
+            await self._has_ended.wait()
+        if not is_stream:
+            self._awaited.add(permit)
         self.refusal = None
         return permit
 
@@ -49,6 +63,8 @@ class CallLimits:
         self._spent += tokens
         self._limits.hold_for_calls(self._allowance, tokens - (permit.tokens or 0))
         permit.tokens = None
+        self._awaited.discard(permit)
+        self._has_ended.set()
         if self._caller is not None:
             self._caller.release(tokens)
 

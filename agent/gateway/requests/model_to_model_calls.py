@@ -142,7 +142,7 @@ class ModelCallServer:
             return InferenceResponse(200, signature.metadata(), None, self._state.view.name)
         limits = self._find_limits(call, routing.model)
         if limits is not None:
-            request.permit = limits.admit(routing.model)
+            request.permit = await limits.admit(routing.model, is_stream=call.send_piece is not None)
         measurement = self._inference.recorder.call(request)
         try:
             with measurement as outcome:

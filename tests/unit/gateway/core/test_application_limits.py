@@ -1,5 +1,6 @@
 """What the gateway holds for a request, and what it tells the application."""
 
+import asyncio
 from types import SimpleNamespace
 
 import pytest
@@ -91,9 +92,9 @@ async def test_the_calls_of_a_run_end_at_the_limit_and_hold_their_tokens_until_t
     limits.set_entries(make_entries(**{limit: 10_000}))
     run = begin_run(limits)
     for _ in range(3):
-        run.finish(run.admit(WRITER), 4000)
+        run.finish(await run.admit(WRITER), 4000)
     with pytest.raises(OverLimit) as refused:
-        run.admit(WRITER)
+        await run.admit(WRITER)
     assert type(refused.value) is error
     assert error.code.encode() in run.refusal.body
     with pytest.raises(OverLimit):
@@ -104,14 +105,14 @@ async def test_the_calls_of_a_run_end_at_the_limit_and_hold_their_tokens_until_t
 
 async def test_the_open_calls_of_all_runs_share_what_is_left(limits):
     first = begin_run(limits)
-    call = first.admit(WRITER)
+    call = await first.admit(WRITER)
     call.expect(TextOutline(b"", 10_000))
     second = begin_run(limits)
     with pytest.raises(OverLimit, match="held for running requests"):
-        second.admit(WRITER)
+        await second.admit(WRITER)
     first.close()
     first.finish(call, 300)  # it was cancelled with its run
-    assert read_left(second.admit(WRITER)) == 10_000 - 512
+    assert read_left(await second.admit(WRITER)) == 10_000 - 512
     assert second.refusal is None
 
 
@@ -119,15 +120,30 @@ async def test_the_estimate_for_a_request_neither_refuses_its_own_calls_nor_is_h
     limits.finish(limits.admit("shop", CODE), 6000, 0, is_billed=True)
     request = limits.admit("shop", CODE)
     run = begin_run(limits, request)
-    run.finish(run.admit(WRITER), 1000)
+    run.finish(await run.admit(WRITER), 1000)
     assert request.tokens == 5000
     run.close()
     limits.finish(request, 1000, 0, is_billed=True)
     assert read_left(request) == 3000
 
 
+async def test_a_call_waits_for_the_room_that_calls_of_the_same_run_hold(limits):
+    async def call():
+        permit = await run.admit(WRITER)
+        permit.expect(TextOutline(b"", 4000))
+        await asyncio.sleep(1)
+        run.finish(permit, 20)
+
+    run = begin_run(limits)
+    await asyncio.gather(*(call() for _ in range(8)))
+    stream = await run.admit(WRITER, is_stream=True)
+    stream.expect(TextOutline(b"", 10_000))
+    with pytest.raises(OverLimit):
+        await run.admit(WRITER)
+
+
 async def test_calls_are_no_requests(limits):
     limits.set_entries(make_entries(requests_at_once=1, requests_per_minute=1, tokens_per_day=10_000))
-    assert begin_run(limits, limits.admit("shop", CODE)).admit(WRITER)
+    assert await begin_run(limits, limits.admit("shop", CODE)).admit(WRITER)
     limits.set_entries(make_entries(requests_at_once=1))
     assert limits.find_token_allowance("shop") is None
