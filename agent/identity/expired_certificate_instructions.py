@@ -45,6 +45,11 @@ def token_command(claims: Claims) -> str:
     return shlex.join(words)
 
 
+def find_former_folder(state_dir: Path) -> Path:
+    """Return where ``join_commands`` moves the state folder."""
+    return Path(f"{state_dir}.old")
+
+
 def join_commands(state_dir: Path, config: Path | None) -> str:
     """Commands that let the machine join again with a token, as one line for a shell.
 
@@ -52,7 +57,7 @@ def join_commands(state_dir: Path, config: Path | None) -> str:
     """
     option = "" if config is None else f" --config {shlex.quote(str(config))}"
     stop, start = _SERVICE if config is None else (f"atoll stop{option}", f"atoll run{option}")
-    old, moved = shlex.quote(str(state_dir)), shlex.quote(f"{state_dir}.old")
+    old, moved = shlex.quote(str(state_dir)), shlex.quote(str(find_former_folder(state_dir)))
     return f"{stop}; mv {old} {moved}; atoll join TOKEN{option}; {start}"
 
 

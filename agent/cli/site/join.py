@@ -21,6 +21,7 @@ from agent.cli.shared.standard_streams import report
 from agent.cli.shared.text_files import read_line
 from agent.cli.site.enrolment import enrol
 from agent.cli.site.environment_proxy import keep_proxy
+from agent.cli.site.former_usage import take_former_usage
 from agent.cli.site.join_conversation import REFUSED, IssuedCredentials, Ways, admit
 from agent.cli.site.new_site_files import (
     add_settings,
@@ -150,6 +151,7 @@ def _join(args: argparse.Namespace, token: Token | PrivateEnrolmentKey, is_wante
     asyncio.run(_keep_seeds(settings, admission.seeds))
     done = complete_join(settings.identity_dir, chain=reply.chain, root=reply.root, trust=reply.trust)
     keep_root_certificate(done.root, config)
+    usage = take_former_usage(settings, done)
     adopt(settings, config)
     claims = done.identity.claims
     if args.json:
@@ -164,6 +166,7 @@ def _join(args: argparse.Namespace, token: Token | PrivateEnrolmentKey, is_wante
                 "seeds": list(admission.seeds),
                 "proxy": None if admission.proxy is None else str(admission.proxy),
                 "config": str(config),
+                "former_usage": usage,
             }
         )
     else:
@@ -175,6 +178,8 @@ def _join(args: argparse.Namespace, token: Token | PrivateEnrolmentKey, is_wante
             print(f"settings   {config}")
         if is_proxy_new:
             print(f"proxy      {admission.proxy}, from the environment: there is no direct connection")
+        if usage:
+            print(f"usage      {usage}")
     start_or_advise(args, notes)
     return 0
 

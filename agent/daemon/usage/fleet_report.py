@@ -75,7 +75,9 @@ class FleetUsage:
         latest = {head.ledger.site: head for head in sorted(counted, key=lambda head: head.changed_at)}
         names = {site: head.ledger.site_name for site, head in latest.items()} | dict(sites)
         copied_until = {
-            names[site]: head.changed_at for site, head in latest.items() if sites.get(site) not in lists.answers
+            _name_owner(head.ledger, sites): head.changed_at
+            for site, head in latest.items()
+            if sites.get(site) not in lists.answers
         }
         for name in sorted({names.get(receipt.site, receipt.site_name) for receipt in lost}):
             problems[name] = f"{problems[name]}; {LOSS}" if name in problems else LOSS
@@ -175,6 +177,12 @@ class FleetUsage:
             if page.next is not None:
                 waiting.append(replace(wanted, after=page.next))
         return sums
+
+
+def _name_owner(ledger: Ledger, sites: Mapping[SiteId, str]) -> str:
+    if ledger.site in sites:
+        return sites[ledger.site]
+    return f"{ledger.site_name} (replaced)" if ledger.site_name in sites.values() else ledger.site_name
 
 
 def _join_pages(pages: list[LedgerList]) -> LedgerList:

@@ -13,7 +13,7 @@ import aiohttp
 import openai
 import pytest
 from chromium import Chromium
-from daemon_cluster import ROOT, that_met, wait_for
+from daemon_cluster import ROOT, that_met, token_for, wait_for
 
 from agent.client import Client
 from agent.drivers.database.usage_store import UsageStore
@@ -223,6 +223,24 @@ def test_usage_with_a_residency_is_neither_copied_nor_reported_abroad(fleet):
     wait_for(lambda: any(head.ledger.receipt_for for head in heads_at(tower)), 60, "a receipt has come", fleet.sites)
     assert not report(tower)["problems"]
     assert not report(tower, "--application", "shop")["problems"]
+
+
+def test_a_machine_that_joins_again_brings_the_usage_that_it_has_counted_alone(fleet):
+    hub, core, tower = fleet.sites
+    for site in (hub, tower):
+        site.stop()
+    wait_for(lambda: core.model("gemma", "1")["state"] == "ready", 60, of=[core])
+    fleet.chat(core)
+    core.stop()
+    for site in (hub, tower):
+        site.start().wait_ready()
+    core.state_dir.rename(f"{core.state_dir}.old")
+    assert "is taken over" in core.cli("join", token_for(hub, "core")).stdout
+    core.start().wait_ready()
+    fleet.wait_for_all()
+    found = wait_for(lambda: (found := report(hub, "--application", "shop"))["is_complete"] and found, 60)
+    assert completed(found["rows"]) == {"shop": fleet.counted["shop"]}
+    assert list(found["copied_until"]) == ["core (replaced)"]
 
 
 async def test_the_page_shows_a_viewer_the_report_and_a_missing_site(fleet, tmp_path):
