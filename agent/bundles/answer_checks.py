@@ -23,6 +23,13 @@ SOME_HELD_OUT: Final = "some held-out"
 """The other held-out rows are refused as requests, usually for an empty cell."""
 GENERATED: Final = "generated"
 
+CONSTANT: Final = "constant"
+"""The model's outputs are exactly the same for generated inputs of every size."""
+FAINT: Final = "faint"
+"""They move far less than before training. That is also so in a model that has learned to take very large inputs."""
+
+Reaction = Annotated[str, AtMost(16)]
+"""``CONSTANT`` or ``FAINT``; empty if the model reacts to its input, or if that is unknown."""
 AnswerForm = Annotated[str, AtMost(16)]
 """``PREDICT``, ``NAMES``, ``OUTPUTS`` or ``TENSORS``; empty if the form is unknown, or the job has no code."""
 CheckedRows = Annotated[str, AtMost(16)]

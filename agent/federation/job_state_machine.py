@@ -397,6 +397,7 @@ class JobMachine:
                 done.carried,
                 done.outliers,
                 Findings(answers=done.answers, rows=done.rows),
+                done.reaction,
             )
         )
         if not is_wanted:

@@ -8,7 +8,7 @@ needs no paths; a trainer writes its results under the given name in its job's f
 from dataclasses import dataclass, field
 from typing import Annotated, Literal
 
-from agent.bundles.answer_checks import AnswerForm, CheckedRows
+from agent.bundles.answer_checks import AnswerForm, CheckedRows, Reaction
 from agent.bundles.code_bundle import RANKS_MAX, Classes
 from agent.bundles.code_failure_location import CodeFault
 from agent.bundles.column_kinds import GpuState
@@ -430,6 +430,7 @@ class Written:
     mixes_rows: bool = False
     """The exported model's answer for a row depends on the others in its batch."""
     answers: AnswerForm = ""
+    reaction: Reaction = ""
 
 
 @dataclass(frozen=True, slots=True)

@@ -108,7 +108,8 @@ class _Output:
     outliers: tuple[Digest, ...] = ()
     answers: str = ""
     rows: str = ""
-    """``answers`` and ``rows`` are as in ``WorkDone``."""
+    reaction: str = ""
+    """``answers``, ``rows`` and ``reaction`` are as in ``WorkDone``."""
 
 
 class EffectRunner:
@@ -438,7 +439,7 @@ class EffectRunner:
         )
         _log.info("job %s: ONNX model agrees with PyTorch within %.1e", the_job.id, model.error_max)
         # It is temporary: in the trainer's folder it would count against the code's limit.
-        return _Output(model.path, answers=model.answers, rows=model.rows)
+        return _Output(model.path, answers=model.answers, rows=model.rows, reaction=model.reaction)
 
     def _data(self, the_job: Job, *, is_asked: bool = False) -> LocalData | None:
         """Return the data that the job may use here.
@@ -645,7 +646,7 @@ class EffectRunner:
                 if made.is_temporary:
                     await asyncio.to_thread(_unlink, made.path, made.carried)
             event: job.JobEvent = job.WorkDone(
-                effect.token, digest, size, carried, made.outliers, made.answers, made.rows
+                effect.token, digest, size, carried, made.outliers, made.answers, made.rows, made.reaction
             )
             self._stored(digest, *(() if carried is None else (carried,)))
         except (AtollError, OSError) as error:

@@ -1,16 +1,15 @@
 """Lists the checks of a job's model, each as passed, failed or not measured."""
 
-from math import sqrt
-
 from agent.bundles.answer_checks import HELD_OUT, SOME_HELD_OUT, TENSORS
 from agent.daemon.api.json_bodies import Json
 from agent.federation.rounds.early_stopping import evaluation_of_result
 from agent.federation.rounds.publication_gate import (
-    DEVIATIONS,
+    AUC_OF_GUESSES,
+    IGNORES_INPUT,
     ONLY_NOISE,
     ONLY_TENSORS,
     has_trained_start,
-    share_variance,
+    ranks_well,
 )
 from agent.federation.state.job_register_transitions import (
     NO_FINDINGS,
@@ -23,7 +22,6 @@ from agent.federation.state.job_register_transitions import (
 from agent.foundation.check_result import CheckResult
 from agent.wire.catalog_documents import Job
 
-AUC_OF_GUESSES = 0.5
 NO_METRICS = ModelCheck(CheckResult.NOT_MEASURED, "no metrics of the result are known here")
 
 
@@ -51,8 +49,9 @@ def _has_result(value: JobValue) -> bool:
 
 
 def _check_learning(job: Job, value: JobValue) -> ModelCheck:
-    if ONLY_NOISE in value.reason:
-        return ModelCheck(CheckResult.FAILED, ONLY_NOISE)
+    for why in (ONLY_NOISE, IGNORES_INPUT):
+        if why in value.reason:
+            return ModelCheck(CheckResult.FAILED, why)
     result = evaluation_of_result(job, value)
     if result is None or not result.metrics:
         return NO_METRICS
@@ -66,24 +65,18 @@ def _check_exact_learning(job: Job, metrics: dict[str, float], *, is_at_chance: 
     if "accuracy" not in metrics or metrics.get("chance", 1.0) >= 1:
         return ModelCheck(CheckResult.NOT_MEASURED, "only a classifier's built-in metrics tell what guessing reaches")
     figures = f"accuracy is {metrics['accuracy']:.4g}, and guessing reaches {metrics['chance']:.4g}"
-    if is_at_chance and _ranks_well(job, metrics):  # with a rare class, accuracy hardly moves
+    if is_at_chance and ranks_well(job, metrics):  # with a rare class, accuracy hardly moves
         return ModelCheck(CheckResult.PASSED, f"auc is {metrics['auc']:.4g}, although {figures}")
     if is_at_chance and metrics["accuracy"] - metrics["chance"] > SKILL_LEAST * (1 - metrics["chance"]):
         return ModelCheck(CheckResult.NOT_MEASURED, f"{figures}, on too few held-out rows to tell")
     return ModelCheck(CheckResult.FAILED if is_at_chance else CheckResult.PASSED, figures)
 
 
-def _ranks_well(job: Job, metrics: dict[str, float]) -> bool:
-    if "auc" not in metrics:
-        return False
-    return metrics["auc"] - AUC_OF_GUESSES > DEVIATIONS * sqrt(share_variance(job, "auc", metrics))
-
-
 def _check_noisy_learning(job: Job, metrics: dict[str, float]) -> ModelCheck:
     if "auc" not in metrics:
         return ModelCheck(CheckResult.NOT_MEASURED, "these noisy counts do not tell what guessing reaches")
     figure = f"auc is {metrics['auc']:.4g}"
-    if _ranks_well(job, metrics):
+    if ranks_well(job, metrics):
         return ModelCheck(CheckResult.PASSED, f"{figure}, and guessing reaches {AUC_OF_GUESSES}")
     return ModelCheck(CheckResult.NOT_MEASURED, f"{figure}, which noise alone may explain; test the model before use")
 

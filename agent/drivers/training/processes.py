@@ -23,7 +23,7 @@ from functools import partial
 from pathlib import Path
 from zlib import crc32
 
-from agent.bundles.answer_checks import FALLBACKS, NAMES, PREDICT, TENSORS, AnswerForm, CheckedRows
+from agent.bundles.answer_checks import FALLBACKS, NAMES, PREDICT, TENSORS, AnswerForm, CheckedRows, Reaction
 from agent.bundles.code_bundle import Classes
 from agent.drivers.launcher.attempt import LOOK_S, Launcher, delete_earlier_attempts
 from agent.drivers.processes.files_passed_to_workers import opened
@@ -123,6 +123,7 @@ class Exported:
     answers: AnswerForm = ""
     rows: CheckedRows = ""
     """The kind of rows on which the export has checked the answers itself."""
+    reaction: Reaction = ""
 
 
 @dataclass(frozen=True, slots=True)
@@ -593,9 +594,8 @@ class Trainers:
                     what = "there is too little memory to export the model to ONNX"
                     raise OutOfMemory(what, why=error.what, summary=what) from None
         answers = reply.answers if reply.answers in (PREDICT, NAMES, *FALLBACKS) else ""
-        made = Exported(
-            self._result(job, request.file, trainer.folder.name), reply.error_max, reply.mixes_rows, answers
-        )
+        path = self._result(job, request.file, trainer.folder.name)
+        made = Exported(path, reply.error_max, reply.mixes_rows, answers, reaction=reply.reaction)
         if data is not None or code is None or answers in ("", TENSORS):
             return made
         verdict = await self.check(job, None, parameters, made.path, code)

@@ -63,6 +63,7 @@ from agent.federation.rounds.publication_gate import (
     explain_hold,
     find_restart,
     has_trained_start,
+    ignores_input,
     is_only_noise,
     measure_base,
 )
@@ -242,7 +243,7 @@ class Aggregator:
         self._chosen_at = self._restart_sought_at = NEVER
         self._exported: tuple[Digest, int] | None = None
         self._not_exported_because = ""
-        self._fallback, self._of_export = "", NO_FINDINGS
+        self._fallback, self._of_export, self._reaction = "", NO_FINDINGS, ""
         """What the sites have limited the export to, and what it says of itself."""
         # What is to be committed.
         self._change: Change | None = None
@@ -458,10 +459,14 @@ class Aggregator:
             of_cycle = (known for known in self._history.rounds.values() if known.round > self._value.cycle.after)
             rounds = [known.round_metrics for known in of_cycle if known.round_metrics]
             is_noise = is_only_noise(self._job, Measurement(metrics, evaluation.by_site), rounds)
-            replaces = start_check and (self._value.cycle.versions or self._context.would_replace(self._job))
+            replaces = bool(self._value.cycle.versions) or self._context.would_replace(self._job)
             loses_names = findings.answers == TENSORS and self._context.serves_named_rows(self._job)
             held_because = explain_hold(
-                self._job, start_check if replaces else None, is_noise=is_noise, loses_names=loses_names
+                self._job,
+                start_check if replaces else None,
+                is_noise=is_noise,
+                loses_names=loses_names,
+                is_constant=replaces and ignores_input(self._job, self._reaction, metrics),
             )
             reason = UNPUBLISHED + why if why else held_because
             if reason:
@@ -887,6 +892,7 @@ class Aggregator:
         carried: Digest | None = None,
         outliers: tuple[Digest, ...] = (),
         of_export: Findings = NO_FINDINGS,
+        reaction: str = "",
     ) -> bool:
         """Replicate a result, then commit it; return False if it is not wanted."""
         if token != self._token:
@@ -900,6 +906,7 @@ class Aggregator:
             self._secure((digest,), initialise(digest, self.epoch, operation), now)
         elif self.phase == "exporting":
             self._exported, self._of_export = (digest, size), of_export
+            self._reaction = reaction
             self._finish(now)
         elif self.phase == "averaging":
             self._counted = tuple(replace(one, is_outlier=one.offer.update in outliers) for one in self._counted)

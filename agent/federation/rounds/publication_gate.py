@@ -1,8 +1,8 @@
 """Decides from a job's metrics whether its model is held back instead of published.
 
 A model is held back only on clear evidence: it is worse than the one that it started from, it refuses the requests
-that the served one takes, or a job with ``epsilon`` has used next to no rows. Only figures that have left the sites
-already are read, so this costs no privacy.
+that the served one takes, it ignores its input, or a job with ``epsilon`` has used next to no rows. Only figures that
+have left the sites already are read, so this costs no privacy.
 """
 
 from collections.abc import Mapping, Sequence
@@ -10,7 +10,7 @@ from dataclasses import dataclass, field, replace
 from math import sqrt
 from typing import Final
 
-from agent.bundles.answer_checks import NAMES
+from agent.bundles.answer_checks import CONSTANT, FAINT, NAMES
 from agent.federation.state.job_register_transitions import (
     HELD_BACK,
     Contributions,
@@ -34,6 +34,12 @@ LOSS_MARGIN_MIN: Final = 0.05
 SHARE_MARGIN_MAX: Final = 0.25
 ROWS_MIN: Final = 20
 """With a wider margin or fewer rows, a ruined model could pass."""
+FAR_SHARE: Final = 0.1
+FAR_RELATIVE: Final = 0.5
+"""A share or an error that has worsened so far does not pass, even if chance may explain it."""
+AUC_OF_GUESSES: Final = 0.5
+USEFUL_AUC: Final = 0.7
+"""From here on, a model that reacts faintly may be one that works on large inputs."""
 COLLAPSE: Final = {"auc": 0.3, "f1": 0.5}
 """A model whose metrics both fall so far has become nearly constant."""
 COLLAPSE_DEVIATIONS: Final = 0.6
@@ -50,6 +56,7 @@ CLIPPED_MEAN: Final = 0.4
 """The mean of Gaussian noise whose negative values become 0, in deviations."""
 ONLY_TENSORS: Final = "it takes only tensors, and the served version takes rows by name (atoll job try says why)"
 ONLY_NOISE: Final = "it is probably noise, because the code has used next to none of the held-out rows"
+IGNORES_INPUT: Final = "its answers hardly depend on the input (look at weight decay and the learning rate)"
 
 
 @dataclass(frozen=True, slots=True)
@@ -69,6 +76,7 @@ class _Change:
     gain: float
     margin: float
     is_precise: bool
+    is_far_worse: bool
 
 
 def measure_base(content: Contributions | None) -> Measurement:
@@ -134,17 +142,24 @@ def compare(
     changes = [_measure_change(job, metric, before, after) for metric in _choose_metrics(job, {*before} & {*after})]
     if not changes:
         return ModelCheck(CheckResult.NOT_MEASURED, "no metric is known to decide; name one as best in the job file")
+    doubtful = [one for one in changes if one.is_far_worse and -one.gain <= widening * one.margin]
     for change in changes:
         if change.gain > widening * change.margin:
-            return ModelCheck(CheckResult.PASSED, f"{change.text} {when}")
+            return _pass_unless_doubtful(change, doubtful, when)
     if _has_collapsed(job, before, after, widening):
         changes = [replace(_measure_change(job, "auc", before, after), margin=0.0)]
     for change in changes:
         if -change.gain > widening * change.margin:
             return ModelCheck(CheckResult.FAILED, f"{change.text} {when}")
-    if changes[0].is_precise:
-        return ModelCheck(CheckResult.PASSED, f"{changes[0].text} {when}")
-    return ModelCheck(CheckResult.NOT_MEASURED, f"{changes[0].text} {when}, on too few held-out rows to tell")
+    if not changes[0].is_precise:
+        doubtful.append(changes[0])
+    return _pass_unless_doubtful(changes[0], doubtful, when)
+
+
+def _pass_unless_doubtful(change: _Change, doubtful: Sequence[_Change], when: str) -> ModelCheck:
+    if doubtful:
+        return ModelCheck(CheckResult.NOT_MEASURED, f"{doubtful[0].text} {when}, on too few held-out rows to tell")
+    return ModelCheck(CheckResult.PASSED, f"{change.text} {when}")
 
 
 def _has_collapsed(job: Job, before: dict[str, float], after: dict[str, float], widening: float) -> bool:
@@ -172,13 +187,16 @@ def _measure_change(job: Job, metric: str, before: dict[str, float], after: dict
     if metric == name and 0 <= before[name] <= 1 and 0 <= after[name] <= 1:
         error = sqrt(share_variance(job, name, before) + share_variance(job, name, after))
         margin = max(SHARE_MARGIN_MIN, DEVIATIONS * error)
-        return _Change(text, gain, margin, margin <= SHARE_MARGIN_MAX)
+        return _Change(text, gain, margin, margin <= SHARE_MARGIN_MAX, -gain > FAR_SHARE)
     # Sites report no spread. That of a mean of squared Gaussian errors is sqrt(2 / rows) of itself, and there are two.
     rows = max(1.0, min(before["holdout"], after["holdout"]))
     margin = abs(before[name]) * max(RELATIVE_MARGIN_MIN, DEVIATIONS * sqrt(4 / rows))
+    far = abs(before[name]) * FAR_RELATIVE
     if name == "loss" and "accuracy" in before:
         margin = max(margin, LOSS_MARGIN_MIN)
-    return _Change(text, gain if metric == name else -gain, margin, rows >= ROWS_MIN)
+        far = max(far, LOSS_MARGIN_MIN)
+    gain = gain if metric == name else -gain
+    return _Change(text, gain, margin, rows >= ROWS_MIN, -gain > far)
 
 
 def share_variance(job: Job, name: str, metrics: Mapping[str, float]) -> float:
@@ -237,6 +255,24 @@ def is_only_noise(job: Job, result: Measurement, rounds: Sequence[RoundMetrics])
     return found <= rows_from_noise(reports) and found < expected - hidden_by_noise
 
 
+def ranks_well(job: Job, metrics: Mapping[str, float]) -> bool:
+    """Whether the AUC is clearly better than that of guesses."""
+    if "auc" not in metrics:
+        return False
+    return metrics["auc"] - AUC_OF_GUESSES > DEVIATIONS * sqrt(share_variance(job, "auc", metrics))
+
+
+def ignores_input(job: Job, reaction: str, result: Metrics) -> bool:
+    """Whether the export has found a constant model, and the metrics of real rows do not contradict that.
+
+    Generated inputs cannot tell a faded model from one that takes raw prices, so a faint one also needs a poor AUC.
+    """
+    metrics = dict(result)
+    if ranks_well(job, metrics) or metrics.get("accuracy", 0.0) > metrics.get("chance", 1.0) + SHARE_MARGIN_MIN:
+        return False
+    return reaction == CONSTANT or (reaction == FAINT and metrics.get("auc", 1.0) < USEFUL_AUC)
+
+
 def find_published_form(job: Job, value: JobValue) -> tuple[int, str]:
     """Return the date of a job's newest version, and its ``AnswerForm``; 0 if the job has published none."""
     if value.cycle.versions:
@@ -250,7 +286,9 @@ def find_published_form(job: Job, value: JobValue) -> tuple[int, str]:
     return published_ms, NAMES if job.trees else form
 
 
-def explain_hold(job: Job, check: ModelCheck | None, *, is_noise: bool, loses_names: bool = False) -> str:
+def explain_hold(
+    job: Job, check: ModelCheck | None, *, is_noise: bool, loses_names: bool = False, is_constant: bool = False
+) -> str:
     """Return why the model is held back, and how to use it anyway; empty if it is published."""
     if job.publish_if_worse:
         return ""
@@ -260,6 +298,8 @@ def explain_hold(job: Job, check: ModelCheck | None, *, is_noise: bool, loses_na
         why = ONLY_TENSORS
     elif check is not None and check.result == CheckResult.FAILED:
         why = f"it is clearly worse than its start: {check.reason}"
+    elif is_constant:
+        why = IGNORES_INPUT
     else:
         return ""
     return (

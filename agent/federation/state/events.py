@@ -3,7 +3,7 @@
 from dataclasses import dataclass
 from typing import Literal
 
-from agent.bundles.answer_checks import AnswerForm, CheckedRows
+from agent.bundles.answer_checks import AnswerForm, CheckedRows, Reaction
 from agent.bundles.error_summary import Cause
 from agent.federation.state.job_register_transitions import Evaluation, JobValue
 from agent.foundation.database_write_requests import Write
@@ -159,6 +159,8 @@ class WorkDone:
     """What an exported model takes and gives."""
     rows: CheckedRows = ""
     """The kind of rows on which an export has checked its answers itself."""
+    reaction: Reaction = ""
+    """How an exported model reacts to its input."""
 
 
 @dataclass(frozen=True, slots=True)

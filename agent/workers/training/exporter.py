@@ -10,7 +10,7 @@ from typing import Any
 import torch
 from torch import Tensor, nn
 
-from agent.bundles.answer_checks import NAMES, OUTPUTS, PREDICT, TENSORS
+from agent.bundles.answer_checks import FAINT, NAMES, OUTPUTS, PREDICT, TENSORS
 from agent.bundles.code_bundle import CodeBundle
 from agent.serving.inheritance.contract import read_contract
 from agent.serving.named.model_names import ModelNames
@@ -21,6 +21,7 @@ from agent.workers.data.samples import first_inputs
 from agent.workers.training.answers.comparison import quietly
 from agent.workers.training.answers.predict_export import describe_predict, export_with_predict
 from agent.workers.training.answers.verdict import CLASSIFIER_NOTE
+from agent.workers.training.constant_outputs import find_reaction
 from agent.workers.training.default_loop import scaled
 from agent.workers.training.export import Inputs, call, export_checked, named_inputs
 from agent.workers.training.hugging_face.classifier_names import ClassifierUse, classifier_use
@@ -54,7 +55,7 @@ class Exporter:
     reported: Sequence[ColumnInfo] = ()
     """The columns as the job's sites have reported them."""
 
-    def write(self, file: Path, fallback: str, contract_text: str = "") -> Written:
+    def write(self, file: Path, fallback: str, contract_text: str, build_untrained: Callable[[], nn.Module]) -> Written:
         """Write the ONNX file; ``fallback``: as in ``ExportRequest``. ``contract_text``: ``Job.contract``.
 
         Raises:
@@ -79,7 +80,10 @@ class Exporter:
             names = replace(names, prediction=None) if fallback else names
         with file.open("wb") as out:
             out.writelines(published_parts(made.content, names, contract, self.reported))
-        return Written(made.error_max, made.mixes_rows, _form(names))
+        reaction = find_reaction(self.model, inputs, build_untrained)
+        if reaction and self.bundle.has_predict:
+            reaction = FAINT  # ``predict`` may add rules of its own, so the metrics must agree
+        return Written(made.error_max, made.mixes_rows, _form(names), reaction)
 
     def write_fine_tuned(self, model: FineTuned, kind: str, file: Path, fallback: str) -> Written:
         """Write a model of transformers as the ``kind`` that a job publishes.

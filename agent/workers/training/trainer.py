@@ -802,7 +802,7 @@ class Trainer:
             kind = "" if request.as_folder else job.publish_as
             return exporter.write_fine_tuned(self._fine_tuned(model), kind, file, request.fallback)
         if job.code:
-            return exporter.write(file, request.fallback, job.contract)
+            return exporter.write(file, request.fallback, job.contract, lambda: self._initial()[0])
         table, load = (recipes.table_for(parameters.label, job.recipe, None), self._loaded_code().function("load"))
         assert load is not None, "every recipe has one"
         made = export_checked(model, {"image": load(table)[0].float()}, "logits")

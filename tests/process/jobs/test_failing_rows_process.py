@@ -80,12 +80,12 @@ def test_code_that_is_approved_already_is_checked_too(sites):
     wait_for(lambda: wanted in json.dumps(hospital.get("/1/status")), 120, "the finding", sites)
 
 
-def test_a_model_that_takes_only_tensors_does_not_replace_one_that_takes_rows(sites):
+def test_a_model_that_takes_only_tensors_or_is_constant_does_not_replace_a_working_one(sites):
     hub, hospital = sites
 
-    def train(inputs):
+    def train(inputs, more=""):
         load = f'def load(table): return {inputs}[:, None] / 3000, (table["age"] > 1500).long()\n'
-        (hub.folder / "risk.py").write_text(CODE + load)
+        (hub.folder / "risk.py").write_text(CODE + load + more)
         job = submit(hub, 'rounds = 1\npublish = "old"\n')
         wait_for(lambda: hospital.cli("code", "approve", job["code"], ok=False).stdout, 120, "the approval", sites)
         return wait_for_end(sites, job)
@@ -94,3 +94,7 @@ def test_a_model_that_takes_only_tensors_does_not_replace_one_that_takes_rows(si
     shown = train('table["age"].cumsum(0).sqrt()')
     assert shown["is_held_back"]
     assert "takes only tensors" in shown["reason"]
+    shown = train('table["age"]', "def train(model, data): model.weight.data.zero_()\n")
+    assert shown["is_held_back"]
+    assert "hardly depend on the input" in shown["reason"]
+    assert (shown["checks"][0]["name"], shown["checks"][0]["result"]) == ("learning", "failed")

@@ -11,6 +11,7 @@ from agent.federation.rounds.publication_gate import (
     compare,
     explain_hold,
     find_restart,
+    ignores_input,
     is_only_noise,
 )
 from agent.federation.state.job_register_transitions import ModelCheck, evaluation, unbegun
@@ -50,6 +51,19 @@ def of(holdout=500, **metrics):
             of(235, accuracy=0.78, auc=0.55, f1=0.06, sites=2),
             "failed",
         ),
+        (
+            replace(PRIVATE, rounds=2),
+            of(300, accuracy=0.8867, auc=0.967, f1=0.39, sites=1),
+            of(300, accuracy=0.9267, auc=0.5926, f1=0.3125, sites=1),
+            "not_measured",
+        ),
+        (
+            JOB,
+            of(200, accuracy=0.8, auc=0.9, chance=0.97),
+            of(200, accuracy=0.97, auc=0.6, chance=0.97),
+            "not_measured",
+        ),
+        (JOB, of(25, mse=2.0), of(25, mse=3.4), "not_measured"),
         (PRIVATE, of(60, accuracy=0.9), of(60, accuracy=0.6), "not_measured"),
         (PRIVATE, of(accuracy=0.9), of(accuracy=0.6), "failed"),
     ],
@@ -84,6 +98,28 @@ def test_the_author_can_publish_a_worse_model_and_older_sites_agree_on_the_terms
     assert "publish_if_worse = true" in explain_hold(JOB, ModelCheck("failed", ""), is_noise=False)
     assert not explain_hold(anyway, ModelCheck("failed", ""), is_noise=True)
     assert terms_digest(anyway) == terms_digest(JOB)
+
+
+@pytest.mark.parametrize(
+    ("job", "reaction", "result", "wanted"),
+    [
+        (PRIVATE, "constant", (), True),
+        (PRIVATE, "constant", of(60, accuracy=0.9, auc=0.9, f1=0.5), True),
+        (PRIVATE, "faint", of(300, accuracy=0.9267, auc=0.5926, f1=0.3125), True),
+        (PRIVATE, "faint", of(60, accuracy=0.9, auc=0.9, f1=0.5), False),
+        (PRIVATE, "", of(accuracy=0.9, auc=0.5, f1=0.0), False),
+        (JOB, "faint", of(mse=2.0), False),
+        (JOB, "faint", of(50_000, auc=0.6), False),
+        (JOB, "constant", of(accuracy=0.9, chance=0.3), False),
+    ],
+)
+def test_a_model_counts_as_constant_only_if_its_metrics_allow_that(job, reaction, result, wanted):
+    assert ignores_input(job, reaction, result) == wanted
+
+
+def test_the_author_can_publish_a_constant_model():
+    assert "hardly depend on the input" in explain_hold(JOB, None, is_noise=False, is_constant=True)
+    assert not explain_hold(replace(JOB, publish_if_worse=True), None, is_noise=False, is_constant=True)
 
 
 @pytest.mark.parametrize(("accuracy", "wanted"), [(0.5, b"best"), (0.89, None)])

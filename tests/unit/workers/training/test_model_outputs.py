@@ -9,6 +9,7 @@ import torch
 from torch import Tensor, nn
 
 from agent.training.trainer_messages import AttemptFailed
+from agent.workers.training.constant_outputs import find_reaction
 from agent.workers.training.default_loop import evaluate, train_locally
 from agent.workers.training.export import mixes_rows, named_inputs, to_onnx
 from agent.workers.training.model_outputs import named_tensors
@@ -114,3 +115,46 @@ def test_a_model_that_computes_across_its_batch_is_found() -> None:
     assert mixes_rows(nn.BatchNorm1d(2, track_running_stats=False).eval(), x)
     assert not mixes_rows(nn.BatchNorm1d(2).eval(), x)
     assert not mixes_rows(Model(lambda y, _: (y.softmax(1), y.sum(), y.T)), x)
+
+
+class Network(nn.Module):
+    """Two layers whose weights have been multiplied by ``gain``, between two functions."""
+
+    def __init__(self, gain, before=nn.Identity(), after=nn.Identity()) -> None:  # noqa: B008 - they have no state
+        super().__init__()
+        torch.manual_seed(0)
+        self.layers = nn.Sequential(nn.Linear(2, 16), nn.ReLU(), nn.Linear(16, 2))
+        self.before, self.after = before, after
+        for layer in self.layers[::2]:
+            layer.weight.data *= gain
+
+    def forward(self, x):
+        return self.after(self.layers(self.before(x)))
+
+
+@pytest.mark.parametrize(
+    ("gain", "steps", "wanted"),
+    [
+        (0.0, {}, "constant"),
+        (0.0, {"after": torch.sigmoid}, "constant"),
+        (0.03, {}, "faint"),
+        (0.03, {"before": lambda prices: (prices - 3e5) / 1e5}, "faint"),
+        (1.0, {}, ""),
+        (1.0, {"before": lambda prices: (prices - 3e5) / 1e5}, ""),
+        (1.0, {"before": lambda pixels: pixels / 255}, ""),
+        (1.0, {"before": lambda nanoseconds: nanoseconds / 1e18}, ""),
+        (1.0, {"before": lambda years: (years == 2020).float()}, ""),
+        (1.0, {"after": lambda y: (y - 30).sigmoid()}, ""),
+        (0.0, {"after": lambda y: (1e4 * y).sigmoid()}, ""),
+        (0.0, {"after": lambda y: y.argmax(1)}, ""),
+        (0.0, {"before": lambda codes: torch.eye(3)[codes.long(), 0]}, ""),
+    ],
+)
+def test_a_model_that_ignores_its_input_is_told_from_one_that_takes_other_inputs(gain, steps, wanted) -> None:
+    assert find_reaction(Network(gain, **steps), {"x": torch.zeros(1, 2)}, lambda: Network(1.0, **steps)) == wanted
+
+
+def test_the_search_for_a_constant_model_uses_no_value_of_the_example_and_guesses_no_token_ids() -> None:
+    row = torch.full((1, 2), torch.nan)
+    assert find_reaction(Network(0.0), {"x": row}, lambda: Network(1.0)) == "constant"
+    assert not find_reaction(Network(0.0), {"x": torch.ones(1, 2).long()}, lambda: Network(1.0))
