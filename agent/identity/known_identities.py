@@ -162,6 +162,10 @@ class KnownIdentities:
             )
         )
 
+    def reinstated(self) -> list[Identity]:
+        """The replaced sites that may return, because their replacement is revoked."""
+        return [identity for site in self._retirements if (identity := self.get(site)) is not None]
+
     def is_gone(self, site: SiteId) -> bool:
         """Whether ``site`` is revoked or retired, so that it can never return."""
         return site in self._trust.revoked() or site in self.retired()

@@ -227,6 +227,8 @@ class SiteQuestions:
             return min(found, key=lambda member: member.state in LOST)
         if name in self._away():
             raise _offline(name, "its certificate has expired")
+        if any(identity.claims.name == name for identity in site.identities.reinstated()):
+            raise _offline(name, f"the site that had replaced it is revoked; to end it too: atoll site retire {name}")
         raise NotFound(f"no site is called {name!r:.80}", mend="atoll members lists them")
 
 

@@ -58,7 +58,9 @@ class AdminTrust:
         sites: list[Json] = []
         members, expired = site.swim.members(), [one for one, _ in self.expired()]
         here = {site.me, *(key for key, one in members.items() if one.state == "alive")}
-        for identity in (site.identity, *map(site.identities.get, members), *expired):
+        listed = {site.me, *members, *(identity.site for identity in expired)}
+        reinstated = [identity for identity in site.identities.reinstated() if identity.site not in listed]
+        for identity in (site.identity, *map(site.identities.get, members), *expired, *reinstated):
             if identity is not None:
                 name = names[identity.site] = identity.claims.name
                 certified.setdefault(identity.issuer, []).append(name)

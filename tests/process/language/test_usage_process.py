@@ -262,3 +262,15 @@ async def test_the_page_shows_a_viewer_the_report_and_a_missing_site(fleet, tmp_
             await browser.until("document.body.textContent.includes('bank, shop: no answer.')")
         finally:
             await browser.close()
+
+
+def test_a_replaced_machine_is_named_and_can_be_retired_after_its_replacement(fleet):
+    hub, _, tower = fleet.sites
+    tower.start().wait_ready()
+    fleet.wait_for_all()
+    hub.cli("site", "retire", "core", "--grace", "0s", "--force")
+    (group,) = report(hub, "--application", "shop")["unanswered"]
+    assert (group["sites"], "atoll site retire core" in group["why"]) == (["core"], True), group
+    hub.cli("site", "retire", "core", "--grace", "0s")
+    found = report(hub, "--application", "shop")
+    assert (completed(found["rows"]), found["is_complete"]) == ({"shop": fleet.counted["shop"]}, True)
