@@ -26,7 +26,7 @@ const CHARTS = [
   { title: "Completed requests", figure: (rows) => count(rows, "completed") },
   { title: "Tokens", figure: tokens },
   { title: "Compute time, s", figure: (rows) => used(rows, "compute_s") },
-  { title: "Latency target met, %", figure: percentMet, rankBy: "target_missed", low: undefined, high: 100, empty: "No requests with a target" },
+  { title: "Latency target met, %", figure: percentMet, rank: (rows) => sum(rows, "target_missed"), low: undefined, high: 100, empty: "No requests with a target" },
   { title: "Failed and refused requests", figure: (rows) => count(rows, "failed", "refused") },
   { title: "Requests over a limit", figure: (rows) => count(rows, "limited") },
 ];
@@ -132,9 +132,9 @@ const stepOf = (time, period) => Number(period === "day" ? time.slice(8, 10) : t
 function drawCharts(report, parts) {
   const period = report.by[1];
   const steps = listSteps(report);
-  const charts = CHARTS.map(({ figure, rankBy = "requests", ...options }) => {
-    const key = parts.length > LINES_MAX + 1 ? rankBy : "requests"; // a few keep their colours in all charts
-    const ranked = parts.toSorted((a, b) => sum(b.rows, key) - sum(a.rows, key));
+  const charts = CHARTS.map(({ figure, rank = figure, ...options }) => {
+    const size = parts.length > LINES_MAX + 1 ? rank : (rows) => sum(rows, "requests"); // a few keep their colours in all charts
+    const ranked = parts.map((part) => ({ ...part, size: size(part.rows) })).toSorted((a, b) => b.size - a.size);
     const others = { name: "all others", rows: ranked.slice(LINES_MAX).flatMap((part) => part.rows) };
     const drawn = ranked.length > LINES_MAX + 1 ? [...ranked.slice(0, LINES_MAX), others] : ranked;
     const lines = drawn.map(({ name, rows }) => ({ name, byStep: grouped(rows, (row) => stepOf(row[period], period)) }));
