@@ -39,6 +39,7 @@ from agent.serving.trace_context import SPAN_BYTES
 from agent.serving.usage.latency_targets import meets_target
 from agent.wire.gateway_control_messages import KnownModel
 from agent.wire.history_points import WHOLE_SITE
+from agent.wire.residency_matching import is_within
 
 OUTCOME_CHARS_MAX = 200
 
@@ -130,7 +131,11 @@ class RequestRecorder:
             has_met = meets_target(entry, ending, outcome.first_s, outcome.took_s)
             metrics.target_met += has_met is True
             metrics.target_missed += has_met is False
-        self._state.usage.note(outcome, wall_s(), residency=entry.residency, has_met_target=has_met)
+        view = self._state.router.view
+        is_outside = outcome.status == FORBIDDEN and not is_within(view.jurisdiction, entry.residency, view.groups)
+        self._state.usage.note(
+            outcome, wall_s(), residency=entry.residency, is_refused_outside=is_outside, has_met_target=has_met
+        )
 
     def note_unread(self, application: str, status: int) -> None:
         """Count the usage of a request that was refused before its model was known."""

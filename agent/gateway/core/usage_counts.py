@@ -45,6 +45,7 @@ class UsageCounts:
         now: float,
         *,
         residency: tuple[str, ...] = (),
+        is_refused_outside: bool = False,
         has_met_target: bool | None = None,
         requests: int = 1,
         is_unmeasured: bool = False,
@@ -52,6 +53,7 @@ class UsageCounts:
         """Count a request that has entered the fleet here, and has ended at the Unix time ``now``.
 
         ``residency``: that of the application, for a request that was refused before it had labels.
+        ``is_refused_outside``: it got 403 at a site that this residency excludes.
         ``requests``: 0 to add figures to a request that is counted already; ``is_unmeasured``: some are still missing.
         """
         if not outcome.account and outcome.application != LOCAL:  # a stream, or another process of this site
@@ -59,7 +61,9 @@ class UsageCounts:
         application = outcome.account or LOCAL
         labels: Labels | None = ()
         routing = outcome.routing
-        if routing is not None and (routing.residency or routing.bounds):
+        if is_refused_outside and outcome.last is None:
+            pass  # it has never entered the residency, which may have no site that could keep a copy of this
+        elif routing is not None and (routing.residency or routing.bounds):
             # No model has seen such a request, and its label may name a place without sites, which could get no report.
             is_turned_away = outcome.last is None and (outcome.is_limited or outcome.status == FORBIDDEN)
             own = residency if is_turned_away else routing.residency

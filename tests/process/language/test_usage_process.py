@@ -206,6 +206,15 @@ def test_forwarded_tensors_have_compute_time_and_a_replay_is_not_counted(fleet):
     assert (bad["outcome"], bad["requests"], bad["target_missed"]) == ("invalid", 1, 0)
 
 
+def test_a_refusal_for_a_residency_without_sites_leaves_reports_complete(fleet, tmp_path):
+    (tmp_path / "nowhere.toml").write_text('[application.nowhere]\nresidency = ["JP"]')
+    fleet.hub.cli("apply", str(tmp_path / "nowhere.toml"), "--yes")
+    token = fleet.hub.json("app", "token", "create", "nowhere", "--fleet")["token"]
+    assert not fleet.request(fleet.hub, "models/double/infer", TENSORS, Authorization=f"Bearer {token}")
+    found = report(fleet.tower, "--application", "nowhere")
+    assert ([row["outcome"] for row in found["rows"]], found["is_complete"]) == (["refused"], True)
+
+
 def test_usage_with_a_residency_is_neither_copied_nor_reported_abroad(fleet):
     hub, core, tower = fleet.sites
     assert not fleet.request(hub, "models/double/infer", TENSORS, **{"Atoll-Residency": "JP"})
