@@ -7,7 +7,8 @@ requests at once, and takes 50 ms for each token. Both applications have a token
 
 The neighbour asks for 40 tokens, 20 times a second, without waiting for answers, at the three priorities in turn. The
 measurement begins after 15 s, when its requests fill the queues. The other application then asks for 100 streams of two
-tokens, one after the other, also at the three priorities. Both ask at the same site.
+tokens, one after the other, also at the three priorities. Both ask at the same site. In the last run, the model
+has a fallback after 2 s, on a second server of the same kind.
 """
 
 import asyncio
@@ -35,6 +36,8 @@ FILL_S = 15.0
 PROBES = 100
 PAUSE_S = 0.05
 PRIORITIES = ("high", "normal", "low")
+UPSTREAM = '[upstreams.{}]\nurl = "{}"\nrequests = {}\n'
+FALLBACK = '[fallback.chat]\nmodel = "spare"\nafter_s = 2'
 
 
 def answer_slowly(places: threading.Semaphore, handler: Handler) -> None:
@@ -120,21 +123,26 @@ async def measure(site: Daemon, quiet: str, noisy: str) -> list[Row]:
 def main() -> int:
     """Measure and publish."""
     harness.argument_parser(__doc__).parse_args()
-    server = SmallModelServer("m")
+    servers = {"chat": SmallModelServer("m"), "spare": SmallModelServer("m")}
 
     def settings(site: Daemon) -> None:
         if site.name == "hub":
-            site.configure(f'[upstreams.gpu]\nurl = "{server.url}"\nrequests = {PLACES}')
+            site.configure("".join(UPSTREAM.format(name, server.url, PLACES) for name, server in servers.items()))
 
-    with server, that_met({"hub": "DE", "tower": "DE"}, settings) as (hub, tower):
-        hub.cli("model", "push", "m", "--upstream", "gpu", "--name", "chat")
-        server.routes["/v1/chat/completions"] = partial(answer_slowly, threading.Semaphore(PLACES))
-        create = partial(hub.cli, "app", "token", "create", "--fleet", "--scope", "infer:chat")
+    with servers["chat"], servers["spare"], that_met({"hub": "DE", "tower": "DE"}, settings) as (hub, tower):
+        for name, server in servers.items():
+            hub.cli("model", "push", "m", "--upstream", name, "--name", name)
+            server.routes["/v1/chat/completions"] = partial(answer_slowly, threading.Semaphore(PLACES))
+        create = partial(hub.cli, "app", "token", "create", "--fleet", "--scope", "infer:*")
         tokens = [create(name).stdout.strip() for name in ("voice", "batch")]
         tables = {}
         for title, site in (("At the hub", hub), ("Through a tower", tower)):
             wait_for(lambda site=site: asyncio.run(is_answering(site, tokens)))
             tables[title] = asyncio.run(measure(site, *tokens))
+        (hub.folder / "fallback.toml").write_text(FALLBACK)
+        hub.cli("apply", str(hub.folder / "fallback.toml"), "--yes")
+        wait_for(lambda: "spare" in tower.cli("get", "fallback").stdout)
+        tables["Through a tower, with a fallback"] = asyncio.run(measure(tower, *tokens))
     publish("neighbours", tables)
     return 0
 
