@@ -134,8 +134,10 @@ def _create_for_fleet(args: argparse.Namespace) -> dict[str, Any]:
     body: Scope | EntryToken = Scope("scope", args.name, (digest,), scopes, expires_at_s, args.jurisdictions)
     if entry is not None:
         body = EntryToken(TOKEN, token_id(digest), args.name, digest, scopes, expires_at_s, args.jurisdictions)
-        if older := client.get("/1/applications/sites")["older"]:
-            print(f"note: older sites refuse this token: {abridged(older, NAMES_SHOWN_MAX)}", file=sys.stderr)
+        sites = client.get("/1/applications/sites")
+        for kind, what in (("older", "refuse this token"), ("absent", "refuse this token until they are back")):
+            if sites[kind]:
+                print(f"note: {kind} sites {what}: {abridged(sites[kind], NAMES_SHOWN_MAX)}", file=sys.stderr)
     submit_bodies(client, signer, [body])
     return {
         "token": token,

@@ -1,5 +1,7 @@
 """Finds the sites whose release does not know the entries of applications, and those within an entry's residency."""
 
+from collections.abc import Callable
+
 from aiohttp import web
 
 from agent.daemon.api.json_bodies import answer
@@ -42,12 +44,13 @@ def check_enforcement(site: Site) -> list[Finding]:
     return [Finding("application-entries", "advice", evidence, "upgrade these sites", readers=Reader.DOCTOR)]
 
 
-def sites_route(site: Site) -> web.RouteDef:
-    """Return the route by which commands learn of the older sites, and how many sites are within a residency."""
+def sites_route(site: Site, list_absent: Callable[[], list[str]]) -> web.RouteDef:
+    """Return the route by which commands learn of older and absent sites, and how many sites are within a residency."""
 
     async def show(request: web.Request) -> web.Response:
         residency = [place for place in request.query.get("residency", "").split(",") if place]
-        return answer({"older": list_older_sites(site), "within": _count_sites_within(site, residency)})
+        within = _count_sites_within(site, residency)
+        return answer({"older": list_older_sites(site), "absent": list_absent(), "within": within})
 
     return web.get("/1/applications/sites", show)
 

@@ -122,7 +122,7 @@ async def wire_models(core: Core, audit: AuditLog, connections: GatewayConnectio
         views=VIEWS,
         routes=[
             web.get("/1/publishing/served", served),
-            sites_route(site),
+            sites_route(site, core.questions.list_offline),
             *rollouts.routes(core.questions),
             *(route for part in with_routes for route in part.routes()),
         ],
