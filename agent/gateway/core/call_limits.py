@@ -44,17 +44,17 @@ class CallLimits:
         while True:
             try:
                 permit = self._limits.admit_call(self._allowance, model, self._spent)
-                break
             except OverLimit as error:
                 if not self._awaited:
                     self.refusal = CallRefusal(error_body(str(error), error.code), error.headers["Retry-After"])
                     raise
+            else:
+                if not is_stream:
+                    self._awaited.add(permit)
+                self.refusal = None
+                return permit
             self._has_ended.clear()
             await self._has_ended.wait()
-        if not is_stream:
-            self._awaited.add(permit)
-        self.refusal = None
-        return permit
 
     def finish(self, permit: Permit, tokens: int) -> None:
         """Hold a call's tokens in place of their estimate."""
