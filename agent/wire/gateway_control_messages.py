@@ -29,7 +29,7 @@ from agent.wire.model_inventory import find_model
 from agent.wire.model_kinds import KINDS, ONNX, ModelKind
 from agent.wire.origin import ORIGINS_MAX, Origin
 from agent.wire.residency_matching import GROUPS_MAX, Group, RulesDigest
-from agent.wire.usage_records import UsageCounted, UsageReportAsked, UsageReportMade, UsageWanted
+from agent.wire.usage_records import UsageCounted, UsageReportAsked, UsageReportMade, UsageShutOut, UsageWanted
 from agent.wire.worker_messages import LivenessCheck, ModelKey, Pong, Text
 
 IdempotencyKey = Annotated[bytes, Length(16)]
@@ -720,6 +720,7 @@ TO_GATEWAY = Tagged(
         19: MovableModels,
         40: UsageWanted,
         41: UsageReportMade,
+        42: UsageShutOut,
         50: Grants,
         51: ReportsWanted,
         52: LimitsResumed,

@@ -202,6 +202,13 @@ class UsageWanted:
 
 
 @dataclass(frozen=True, slots=True)
+class UsageShutOut:
+    """Control process to gateway: whether the members refuse this site as revoked; its trust log may lack that."""
+
+    is_shut_out: bool
+
+
+@dataclass(frozen=True, slots=True)
 class UsageReportAsked:
     """Gateway to control process: an application asks for its usage."""
 

@@ -21,6 +21,7 @@ from agent.daemon.usage.copies import UsageCopies
 from agent.daemon.usage.fleet_report import FleetUsage
 from agent.daemon.usage.gaps import UsageGaps
 from agent.daemon.usage.gateway_usage import GatewayUsage
+from agent.daemon.usage.shut_out import keep_gateway_told
 from agent.daemon.usage.site_usage import SiteUsage
 from agent.drivers.database.usage_store import UsageStore
 from agent.drivers.system.clock import wall_s
@@ -107,7 +108,13 @@ def wire_usage(core: Core, inference: GatewayProcess) -> UsageFeature:
         checks=[open_to_members(usage.check)],
         slow_checks=[itemized(copies.check), itemized(gateway.check_targets)],
         holdings={USAGE: open_to_members(hand_over)},
-        tasks=[usage.keep_writing, usage.keep_expiring, copies.keep_copying, gaps.keep_updating],
+        tasks=[
+            usage.keep_writing,
+            usage.keep_expiring,
+            copies.keep_copying,
+            gaps.keep_updating,
+            partial(keep_gateway_told, core, inference.post),
+        ],
     )
 
 

@@ -78,7 +78,14 @@ from agent.wire.gateway_control_messages import (
 from agent.wire.gateway_settings import GatewaySettings
 from agent.wire.limit_messages import CoordinatorUnheard, Grants, LimitsResumed, ReportsWanted
 from agent.wire.membership_records import Address
-from agent.wire.usage_records import REPORT_S_MAX, UsageCounted, UsageReportAsked, UsageReportMade, UsageWanted
+from agent.wire.usage_records import (
+    REPORT_S_MAX,
+    UsageCounted,
+    UsageReportAsked,
+    UsageReportMade,
+    UsageShutOut,
+    UsageWanted,
+)
 from agent.wire.worker_messages import LivenessCheck, Pong
 
 AUDIT_TIMEOUT_S = 5.0
@@ -234,6 +241,8 @@ class ControlChannel:
                     assert self.on_relay is not None, "set before the first message"
                     near, far = _sockets(descriptors)
                     self.on_relay(message, near, far)
+                case UsageShutOut():
+                    state.usage.is_shut_out = message.is_shut_out
                 case UsageWanted():
                     state.usage.is_closed |= message.closes
                     self._report_usage(message.call)

@@ -151,7 +151,7 @@ class RequestRecorder:
         """
         outcome.requested = request.routing.model.name
         usage = self._state.usage
-        if outcome.is_entry and (usage.is_closed or usage.is_revoked):
+        if outcome.is_entry and (usage.is_closed or usage.is_revoked or usage.is_shut_out):
             self._check_retired(outcome)
         elif outcome.is_entry:
             outcome.is_awaited = True
@@ -170,7 +170,8 @@ class RequestRecorder:
         """No report will have the request. In 0.4, a retired site has still run its own models, so that stays."""
         state = self._state
         is_served_here = any(state.local(model.key) for model in state.view.versions(outcome.requested))
-        if outcome.account in state.applications or not (is_served_here or state.usage.is_revoked):
+        is_alone = state.usage.is_revoked or state.usage.is_shut_out
+        if outcome.account in state.applications or not (is_served_here or is_alone):
             raise Busy("this site is retired", why="it can no longer report usage", mend="ask another site")
 
     def _settle(self, permit: Permit, outcome: RequestOutcome) -> None:

@@ -36,6 +36,8 @@ class UsageCounts:
         self.is_closed = False
         """The site is about to be retired, so it refuses the requests whose usage nobody would get."""
         self.is_revoked = False
+        self.is_shut_out = False
+        """The site was revoked while it was away, and knows that only from the refusals of the others."""
         self.under_way = 0
         """The requests that began before the site was closed, and whose figures are still to come."""
 

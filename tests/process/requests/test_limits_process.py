@@ -194,3 +194,17 @@ def test_a_quota_warns_once_and_survives_the_loss_of_its_coordinator_and_a_resta
     first.stop()
     first.start().wait_ready()
     assert fleet.send(first, "lasting", INFER, TENSORS).json()["code"] == "insufficient_quota"
+
+
+def test_a_site_that_was_retired_while_it_was_away_refuses_applications_when_it_returns(fleet):
+    hub, _, south = fleet.sites
+    for site in fleet.sites:
+        if site.process is not None:
+            site.crash()
+    hub.start().wait_ready()
+    wait_for(lambda: hub.alive() == {"hub"}, 60, of=[hub])
+    assert "until they are back: north, south" in hub.cli("app", "token", "create", "late", "--fleet").stderr
+    hub.cli("site", "retire", "south", "--yes")
+    south.start().wait_ready()
+    wait_for(lambda: "this site is retired" in fleet.send(south, "single", INFER, TENSORS).text, 60, of=[south])
+    assert fleet.http.post(f"http://{south.http}{INFER}", json=TENSORS).is_success, "as in 0.4, without an entry"
