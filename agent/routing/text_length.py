@@ -96,16 +96,16 @@ def outline(body: bytes, header_bytes: int | None) -> TextOutline:
 def _read_answer_max(content: dict[str, Any]) -> int | None:
     """Servers differ in which of these fields they obey, so the largest counts. llama-server takes -1 for no limit."""
     limits = [content[name] for name in _ANSWER_LIMITS if content.get(name) is not None]
-    return max(limits) if limits and all(map(_is_number, limits)) else None
+    return int(max(limits)) if limits and all(map(_is_number, limits)) else None
 
 
 def _count_answers(content: dict[str, Any]) -> int:
     """Each prompt of a list gets ``n`` answers, which llama-server also calls ``n_cmpl``."""
-    answers: int = max((content[name] for name in ("n", "n_cmpl") if _is_number(content.get(name))), default=1)
+    answers = max((int(content[name]) for name in ("n", "n_cmpl") if _is_number(content.get(name))), default=1)
     prompts = content.get("prompt")
     is_list = isinstance(prompts, list) and prompts and not isinstance(prompts[0], int)
     return answers * len(content["prompt"]) if is_list else answers
 
 
 def _is_number(value: Any) -> bool:
-    return type(value) is int and 0 < value < NUMBER_MAX
+    return type(value) in (int, float) and 1 <= value < NUMBER_MAX  # llama-server takes 4.0 for 4

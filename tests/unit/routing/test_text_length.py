@@ -66,6 +66,7 @@ def test_long_words_beside_an_image_are_read_once() -> None:
         ({"max_tokens": 1, "n_predict": 400}, 400, 1),
         ({"max_tokens": 1, "n_predict": -1}, None, 1),
         ({"max_tokens": 100, "n_cmpl": 4}, 100, 4),
+        ({"max_tokens": 100.0, "n_cmpl": 4.0}, 100, 4),
         ({"max_tokens": 100, "n": 2, "prompt": ["a", "b", "c"]}, 100, 6),
         ({"max_tokens": 100, "prompt": [7, 8, 9]}, 100, 1),
     ],
