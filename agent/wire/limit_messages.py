@@ -136,7 +136,7 @@ class LimitsResumed:
 
 @dataclass(frozen=True, slots=True)
 class CoordinatorUnheard:
-    """Tells a gateway that these reports were not sent, because the site does not hear their coordinator."""
+    """Tells a gateway that its reports will probably get no answer: the site does not hear their coordinator."""
 
     applications: Annotated[tuple[Name, ...], AtMost(BATCH_MAX)]
 

@@ -116,9 +116,9 @@ class Exchange:
         waiting = self._outbox[coordinator]
         while waiting:
             message = LimitReports(tuple(waiting.pop(name) for name in split(waiting)[0]))
-            if not _is_heard(self._core, coordinator):
+            site = self._core.site
+            if not _is_heard(self._core, coordinator) or (site.swim.is_isolated and coordinator != site.me):
                 self._post(CoordinatorUnheard(tuple(report.application for report in message.reports)))
-                continue
             with suppress(AtollError):  # the gateway repeats its reports
                 reply = await call_site(self._core, coordinator, message)
                 if isinstance(reply, Grants):

@@ -33,4 +33,4 @@ def _is_shut_out(core: Core) -> bool:
     renewable = issuer_removed(core.site.identity.issuer)
     refusals = (said for said in core.mesh.refusals.values() if renewable not in said)
     is_revoked = any(cause_of_refusal(HTTPStatus.FORBIDDEN, said) is UnreachableReason.WE_REVOKED for said in refusals)
-    return is_revoked and not living_names(core.site)
+    return is_revoked and (core.site.swim.is_isolated or not living_names(core.site))
