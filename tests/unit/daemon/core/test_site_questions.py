@@ -49,7 +49,7 @@ def made(me=ROME, name="rome", state="alive", call=None, level=OWN_LEVEL) -> Sit
     site: Any = SimpleNamespace(
         me=me,
         identity=named(name),
-        identities=SimpleNamespace(get={other: named(its_name)}.get, groups=()),
+        identities=SimpleNamespace(get={other: named(its_name)}.get, groups=(), reinstated=list),
         swim=SimpleNamespace(members=lambda: {other: member}),
         trust=SimpleNamespace(admin_names=dict, admins=lambda: {key_id(KEY.public_key()): KEY.public_key()}),
     )

@@ -42,6 +42,7 @@ def test_an_answer_has_all_that_the_run_has_measured(ends: Ends) -> None:
     work = ends.link.receive()
     assert work is not None
     ran = replace(RunStats(*range(2, 2 + len(fields(RunStats)))), is_first=False, is_estimate=True, server="rack:80")
+    ran = replace(ran, called=RunStats().called)  # the gateway adds the calls
     work.input_us, work.rows = 70, 80
     work.answer(200, None, 0, ran)
     found = ends.answer()[0].ran
