@@ -92,6 +92,11 @@ class IdempotencyCache:
             answered = known.answer
         else:
             raise _spent()
+        if answered.is_call_limited and known.answer is not None:  # its 429 would ask for repeats that cannot succeed
+            raise KeySpent(
+                "the request of this idempotency key has run until its application reached a limit",
+                mend="send it with a new key if it may run again",
+            )
         self.replayed += 1
         return replace(answered, ran=RunStats(is_first=False), is_replayed=True)
 

@@ -5,6 +5,7 @@ import time
 from collections.abc import Callable
 from dataclasses import replace
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 
@@ -14,7 +15,7 @@ from agent.gateway.core.request_outcomes import Measurement, RequestOutcome
 from agent.gateway.requests import idempotency as module
 from agent.gateway.requests.idempotency import IdempotencyCache
 from agent.routing.site_eligibility import RoutingRequest
-from agent.serving.error_responses import DeadlineExceeded, KeyReused, KeySpent, RequestLost
+from agent.serving.error_responses import CALL_LIMITED, DeadlineExceeded, KeyReused, KeySpent, RequestLost
 from agent.serving.request_endings import Ending
 from agent.serving.shared_memory_doorbell import RunStats
 from agent.wire.gateway_control_messages import KnownModel, model_key
@@ -105,6 +106,15 @@ async def test_a_request_whose_client_leaves_and_repeats_it_is_billed_once_with_
     await handle()
     (billed,) = (outcome for outcome in outcomes if outcome.is_entry)
     assert (billed.ending, billed.compute_us, billed.usage.prompt_tokens) == (Ending.ANSWERED, 5, 7)
+
+
+async def test_a_repeat_of_code_that_a_limit_has_stopped_is_told_to_use_a_new_key(world: World) -> None:
+    ran = RunStats(prompt_tokens=7, error_status=CALL_LIMITED, called=(Mock(),))
+    world.act = lambda: replace(ANSWER, status=429, ran=ran)
+    assert (await world.ask()).status == 429
+    with pytest.raises(KeySpent, match="new key"):
+        await world.ask()
+    assert world.runs == 1
 
 
 async def test_who_asks_again_hears_the_same_and_nothing_runs(world: World) -> None:
