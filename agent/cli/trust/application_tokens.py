@@ -138,7 +138,7 @@ def _create_for_fleet(args: argparse.Namespace) -> dict[str, Any]:
         for kind, what in (("older", "refuse this token"), ("absent", "refuse this token until they are back")):
             if sites[kind]:
                 print(f"note: {kind} sites {what}: {abridged(sites[kind], NAMES_SHOWN_MAX)}", file=sys.stderr)
-    submit_bodies(client, signer, [body])
+    (result,) = submit_bodies(client, signer, [body])
     return {
         "token": token,
         "id": token_id(digest),
@@ -146,7 +146,7 @@ def _create_for_fleet(args: argparse.Namespace) -> dict[str, Any]:
         "scopes": list(body.scopes),
         "is_fleet": True,
         "expires_at": float(expires_at_s) or None,
-        "is_in_force": True,
+        "is_in_force": result.get("is_in_force", True),  # a site that still runs 0.4 does not say
     }
 
 

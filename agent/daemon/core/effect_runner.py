@@ -95,6 +95,9 @@ class Serving(Protocol):
     def view_changed(self, member: SiteId | None) -> None:
         """Send a change of the gateway's view soon."""
 
+    async def tell_applications(self) -> bool:
+        """Send the tokens and entries of applications at once; return whether the gateway has confirmed them."""
+
 
 @dataclass(frozen=True, slots=True)
 class _Output:

@@ -17,12 +17,14 @@ from agent.identity.document_signing import check_author, labels_of
 from agent.identity.jurisdiction_parsing import check_labels, zones_of
 from agent.site.long_site_lists import require_readable
 from agent.site.site_events_and_effects import DrainRequested, LeaveRequested, Submitted
-from agent.wire.catalog_documents import Document, FleetSettings, Stamp, Submitter
+from agent.wire.catalog_documents import Document, FleetSettings, Scope, Stamp, Submitter
+from agent.wire.documents.application import ApplicationEntry, EntryToken
 from agent.wire.documents.kinds import key_of
 from agent.wire.limits import DOCUMENT_BYTES_MAX, DOCUMENTS_PER_REQUEST_MAX
 from agent.wire.messagepack_codec import unpack
 
 STOP_GRACE_S = 0.2
+APPLICATION_BODIES = (ApplicationEntry, EntryToken, Scope)
 
 
 class AdminCommands:
@@ -53,7 +55,8 @@ class AdminCommands:
 
         Returns:
             One for each, in order. Keys: kind, name, accepted (bool: False if what is here is
-            newer or equal), reason. Stored durably and announced when this returns.
+            newer or equal), reason; for an application's entry or token also is_in_force (this site's
+            gateway has confirmed it). Stored durably and announced when this returns.
 
         Raises:
             Malformed: a document does not decode. None is taken.
@@ -81,10 +84,17 @@ class AdminCommands:
         token, future = self._core.effect_runner.expect()
         self._core.driver.feed(Submitted(token, tuple(decoded)))
         errors = await future
-        return [
+        rows: list[Json] = [
             {"kind": key_of(body).kind, "name": key_of(body).name, "accepted": not error, "reason": error}
             for body, error in zip(bodies, errors, strict=True)
         ]
+        # A script's next request may rely on a new token, a revocation or a limit.
+        for_gateway = [row for row, body in zip(rows, bodies, strict=True) if isinstance(body, APPLICATION_BODIES)]
+        if for_gateway and (inference := self._core.effect_runner.inference) is not None:
+            is_in_force = await inference.tell_applications()
+            for row in for_gateway:
+                row["is_in_force"] = is_in_force
+        return rows
 
     def check_intent(self, author: bytes, kind: str, labels: Sequence[str]) -> None:
         """Raise now what ``submit`` would raise for a document's author (empty: not known yet) and labels."""
