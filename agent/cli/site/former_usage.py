@@ -15,6 +15,11 @@ from agent.identity.expired_certificate_instructions import find_former_folder
 def take_former_usage(settings: SiteSettings, keys: keystore.SiteKeys) -> str:
     """Return what has become of the usage in the former state folder, for the operator; empty if it has none."""
     folder = find_former_folder(settings.state_dir)
+    inner = folder / settings.state_dir.name  # where `mv` puts it if a folder is left from an earlier time
+    return "; ".join(filter(None, (_take_folder(each, settings, keys) for each in (inner, folder))))
+
+
+def _take_folder(folder: Path, settings: SiteSettings, keys: keystore.SiteKeys) -> str:
     try:
         files = [path for path in folder.glob(f"{settings.usage_path.name}*") if not path.is_symlink()]
         if not files:
