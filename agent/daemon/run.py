@@ -120,7 +120,7 @@ async def _start(
     core.add(wire_learning(core, audit.log))
     core.add(wire_moves(core, trust, audit.log))
     core.add(wire_fleet_settings(core, stored, models.inference))
-    usage = core.add(wire_usage(core, models.inference))
+    usage = core.add(await wire_usage(core, models.inference))
     core.add(await wire_limits(core, models.inference, usage.fleet))
 
     # These need each other, so they start once all are wired: timers, child processes, renewal, discovery.

@@ -27,7 +27,7 @@ async def wire_limits(core: Core, inference: GatewayProcess, usage: FleetUsage) 
     await exchange.last.load()
     exchange.follow_catalog()
     inference.on_limit_reports = exchange.receive
-    inference.on_gateway_start = exchange.resume_gateway
+    inference.on_gateway_start.append(exchange.resume_gateway)
     core.effect_runner.on_trust.append(exchange.follow_catalog)
     core.lifecycle.close_later(exchange.close)
     return Feature(

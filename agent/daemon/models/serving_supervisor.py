@@ -126,8 +126,8 @@ class GatewayProcess:
         """Called with each report of ended requests, to add them to the site's history."""
         self.on_usage: Callable[[UsageCounted | UsageReportAsked], None] = lambda _: None
         self.on_limit_reports: Callable[[LimitReports], None] = lambda _: None
-        self.on_gateway_start: Callable[[], None] = lambda: None
-        """What this posts reaches a new gateway after the applications, and before it can answer a request."""
+        self.on_gateway_start: list[Callable[[], None]] = []
+        """What these post reaches a new gateway after the applications, and before it can answer a request."""
         self._settings = settings
         self.gateway = ChildProcess(
             "gateway",
@@ -160,7 +160,8 @@ class GatewayProcess:
     # --- gateway ---------------------------------------------------------------------------------
     def _gateway_started(self) -> None:
         self._post_applications()
-        self.on_gateway_start()
+        for tell_gateway in self.on_gateway_start:
+            tell_gateway()
         self.view.restart()
         self.workers.gateway_started()
 

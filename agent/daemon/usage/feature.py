@@ -21,7 +21,7 @@ from agent.daemon.usage.copies import UsageCopies
 from agent.daemon.usage.fleet_report import FleetUsage
 from agent.daemon.usage.gaps import UsageGaps
 from agent.daemon.usage.gateway_usage import GatewayUsage
-from agent.daemon.usage.shut_out import keep_gateway_told
+from agent.daemon.usage.shut_out import ShutOut
 from agent.daemon.usage.site_usage import SiteUsage
 from agent.drivers.database.usage_store import UsageStore
 from agent.drivers.system.clock import wall_s
@@ -47,7 +47,7 @@ class UsageFeature(Feature):
     fleet: FleetUsage
 
 
-def wire_usage(core: Core, inference: GatewayProcess) -> UsageFeature:
+async def wire_usage(core: Core, inference: GatewayProcess) -> UsageFeature:
     """Store the gateway's counts, copy them to other sites, and report them."""
     usage = SiteUsage(core.settings.usage_path, lambda: core.site.identities.groups)
     copies = UsageCopies(core.site, core.mesh, usage, core.settings.state_dir)
@@ -56,7 +56,10 @@ def wire_usage(core: Core, inference: GatewayProcess) -> UsageFeature:
     )
     gateway = GatewayUsage(core, usage, fleet, inference.post)
     gaps = UsageGaps(core.site, core.store, usage)
+    shut_out = ShutOut(core, inference.post)
+    await shut_out.load()
     inference.on_usage = gateway.receive
+    inference.on_gateway_start.append(shut_out.tell_gateway)
 
     async def show(request: web.Request) -> web.StreamResponse:
         return await answer_slowly(request, fleet.report(read_query(request.query, wall_s())))
@@ -108,13 +111,7 @@ def wire_usage(core: Core, inference: GatewayProcess) -> UsageFeature:
         checks=[open_to_members(usage.check)],
         slow_checks=[itemized(copies.check), itemized(gateway.check_targets)],
         holdings={USAGE: open_to_members(hand_over)},
-        tasks=[
-            usage.keep_writing,
-            usage.keep_expiring,
-            copies.keep_copying,
-            gaps.keep_updating,
-            partial(keep_gateway_told, core, inference.post),
-        ],
+        tasks=[usage.keep_writing, usage.keep_expiring, copies.keep_copying, gaps.keep_updating, shut_out.keep_looking],
     )
 
 

@@ -5,32 +5,62 @@ No member sends it the trust log any more, so it can only go by their refusals.
 
 import asyncio
 from collections.abc import Callable
+from contextlib import suppress
 from http import HTTPStatus
 from typing import Final
 
 from agent.daemon.core.feature_interface import Core
-from agent.daemon.core.site_names import living_names
+from agent.daemon.core.store_queries import read_meta
 from agent.drivers.mesh.unreachable_reason import cause_of_refusal
+from agent.foundation.database_write_requests import Put
+from agent.foundation.errors import AtollError
 from agent.identity.certificates import issuer_removed
 from agent.site.unreachable_reason_codes import UnreachableReason
 from agent.wire.usage_records import UsageShutOut
 
+KEY: Final = "usage_shut_out"
+"""Row of the table ``meta``. After a restart, the site may be out of reach of those who could tell it again."""
 LOOK_EVERY_S: Final = 2.0
 
 
-async def keep_gateway_told(core: Core, post: Callable[[object], bool]) -> None:
-    """Run until cancelled. The news is repeated, because the gateway may have restarted."""
-    was_shut_out = False
-    while True:
-        await asyncio.sleep(LOOK_EVERY_S)
-        is_shut_out = _is_shut_out(core)
-        if (is_shut_out or was_shut_out) and post(UsageShutOut(is_shut_out)):
-            was_shut_out = is_shut_out
+class ShutOut:
+    """Keeps the gateway and the database told whether the members refuse this site."""
 
+    def __init__(self, core: Core, post: Callable[[object], bool]) -> None:
+        self._core = core
+        self._post = post
+        self._is_shut_out = False
+        self._stored = False
 
-def _is_shut_out(core: Core) -> bool:
-    """One member's word is not enough while another still talks to this site."""
-    renewable = issuer_removed(core.site.identity.issuer)
-    refusals = (said for said in core.mesh.refusals.values() if renewable not in said)
-    is_revoked = any(cause_of_refusal(HTTPStatus.FORBIDDEN, said) is UnreachableReason.WE_REVOKED for said in refusals)
-    return is_revoked and (core.site.swim.is_isolated or not living_names(core.site))
+    async def load(self) -> None:
+        """Read what the site knew before its restart."""
+        self._is_shut_out = self._stored = bool(await read_meta(self._core.store, KEY))
+
+    def tell_gateway(self) -> None:
+        """Call this also for each new gateway."""
+        self._post(UsageShutOut(self._is_shut_out))
+
+    async def keep_looking(self) -> None:
+        """Run until cancelled."""
+        while True:
+            await asyncio.sleep(LOOK_EVERY_S)
+            # One member's word is not enough while another still talks to this site.
+            is_shut_out = (self._is_shut_out or self._is_refused()) and not self._is_answered()
+            if is_shut_out != self._is_shut_out:
+                self._is_shut_out = is_shut_out
+                self.tell_gateway()
+            if is_shut_out != self._stored:
+                with suppress(AtollError):  # a failing disk has a finding of its own
+                    await self._core.store.commit((Put("meta", {"key": KEY, "value": int(is_shut_out)}),))
+                    self._stored = is_shut_out
+
+    def _is_refused(self) -> bool:
+        renewable = issuer_removed(self._core.site.identity.issuer)
+        refusals = (said for said in self._core.mesh.refusals.values() if renewable not in said)
+        return any(cause_of_refusal(HTTPStatus.FORBIDDEN, said) is UnreachableReason.WE_REVOKED for said in refusals)
+
+    def _is_answered(self) -> bool:
+        """Members from before the restart count as alive until their probes have failed, so that is no proof."""
+        swim = self._core.site.swim
+        living = (member for member in swim.members().values() if member.state == "alive")
+        return not swim.is_isolated and any(member.rtt_s is not None or member.is_relayed for member in living)

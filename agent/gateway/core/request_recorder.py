@@ -132,7 +132,8 @@ class RequestRecorder:
             metrics.target_met += has_met is True
             metrics.target_missed += has_met is False
         view = self._state.router.view
-        is_outside = outcome.status == FORBIDDEN and not is_within(view.jurisdiction, entry.residency, view.groups)
+        is_turned_away = outcome.status == FORBIDDEN or outcome.is_limited
+        is_outside = is_turned_away and not is_within(view.jurisdiction, entry.residency, view.groups)
         self._state.usage.note(
             outcome, wall_s(), residency=entry.residency, is_refused_outside=is_outside, has_met_target=has_met
         )
@@ -151,7 +152,7 @@ class RequestRecorder:
         """
         outcome.requested = request.routing.model.name
         usage = self._state.usage
-        if outcome.is_entry and (usage.is_closed or usage.is_revoked or usage.is_shut_out):
+        if outcome.is_entry and usage.is_retired:
             self._check_retired(outcome)
         elif outcome.is_entry:
             outcome.is_awaited = True

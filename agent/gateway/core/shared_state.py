@@ -410,6 +410,8 @@ class SiteState:
             return "the site is starting"
         if self._view.is_draining:
             return "the site is draining"
+        if self.applications and self.usage.is_retired:
+            return "the site is retired"
         if self._view.refuses_all:
             return self._view.throttled_because
         if self._view.local and not self.is_worker_up:

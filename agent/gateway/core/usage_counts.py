@@ -41,6 +41,11 @@ class UsageCounts:
         self.under_way = 0
         """The requests that began before the site was closed, and whose figures are still to come."""
 
+    @property
+    def is_retired(self) -> bool:
+        """Whether no report will have the requests that begin now."""
+        return self.is_closed or self.is_revoked or self.is_shut_out
+
     def note(
         self,
         outcome: RequestOutcome,
@@ -55,7 +60,7 @@ class UsageCounts:
         """Count a request that has entered the fleet here, and has ended at the Unix time ``now``.
 
         ``residency``: that of the application, for a request that was refused before it had labels.
-        ``is_refused_outside``: it got 403 at a site that this residency excludes.
+        ``is_refused_outside``: it got 403, or 429 for a limit, at a site that this residency excludes.
         ``requests``: 0 to add figures to a request that is counted already; ``is_unmeasured``: some are still missing.
         """
         if not outcome.account and outcome.application != LOCAL:  # a stream, or another process of this site

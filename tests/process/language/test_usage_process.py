@@ -8,6 +8,7 @@ import urllib.request
 from collections import Counter, defaultdict
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
+from pathlib import Path
 
 import aiohttp
 import openai
@@ -207,12 +208,13 @@ def test_forwarded_tensors_have_compute_time_and_a_replay_is_not_counted(fleet):
 
 
 def test_a_refusal_for_a_residency_without_sites_leaves_reports_complete(fleet, tmp_path):
-    (tmp_path / "nowhere.toml").write_text('[application.nowhere]\nresidency = ["JP"]')
+    (tmp_path / "nowhere.toml").write_text('[application.nowhere]\nresidency = ["JP"]\nrequests_per_minute = 1')
     fleet.hub.cli("apply", str(tmp_path / "nowhere.toml"), "--yes")
     token = fleet.hub.json("app", "token", "create", "nowhere", "--fleet")["token"]
-    assert not fleet.request(fleet.hub, "models/double/infer", TENSORS, Authorization=f"Bearer {token}")
+    for _ in range(3):
+        assert not fleet.request(fleet.hub, "models/double/infer", TENSORS, Authorization=f"Bearer {token}")
     found = report(fleet.tower, "--application", "nowhere")
-    assert ([row["outcome"] for row in found["rows"]], found["is_complete"]) == (["refused"], True)
+    assert ({row["outcome"] for row in found["rows"]}, found["is_complete"]) == ({"refused", "limited"}, True)
 
 
 def test_usage_with_a_residency_is_neither_copied_nor_reported_abroad(fleet):
@@ -243,7 +245,9 @@ def test_a_machine_that_joins_again_brings_the_usage_that_it_has_counted_alone(f
     core.stop()
     for site in (hub, tower):
         site.start().wait_ready()
-    core.state_dir.rename(f"{core.state_dir}.old")
+    former = Path(f"{core.state_dir}.old")
+    former.mkdir()  # left from an earlier time, so `mv` puts the folder inside
+    shutil.move(core.state_dir, former)
     assert "is taken over" in core.cli("join", token_for(hub, "core")).stdout
     core.start().wait_ready()
     fleet.wait_for_all()

@@ -208,3 +208,10 @@ def test_a_site_that_was_retired_while_it_was_away_refuses_applications_when_it_
     south.start().wait_ready()
     wait_for(lambda: "this site is retired" in fleet.send(south, "single", INFER, TENSORS).text, 60, of=[south])
     assert fleet.http.post(f"http://{south.http}{INFER}", json=TENSORS).is_success, "as in 0.4, without an entry"
+    assert not fleet.http.get(f"http://{south.http}/v2/health/ready").is_success
+
+    hub.stop()
+    south.stop()
+    south.start().wait_ready()
+    wait_for(lambda: fleet.http.post(f"http://{south.http}{INFER}", json=TENSORS).is_success, 60, of=[south])
+    assert "this site is retired" in fleet.send(south, "single", INFER, TENSORS).text, "nobody can tell it again"
