@@ -259,7 +259,7 @@ def commit(checkout: Path = ROOT) -> str:
         return done.stdout.strip()
 
     is_dirty = git("diff", "--name-only", "HEAD", "--", ":!benchmarks/results", ":!docs/pictures/scaling.svg")
-    return (git("rev-parse", "--short", "HEAD") or "unknown") + ("-dirty" if is_dirty else "")
+    return (git("rev-parse", "--short=8", "HEAD") or "unknown") + ("-dirty" if is_dirty else "")
 
 
 def _machine() -> str:
