@@ -7,7 +7,7 @@ from contextlib import aclosing
 import pytest
 
 from agent.serving.language.token_estimates import estimate_prompt
-from agent.workers.upstream import model_server_requests, stream_usage
+from agent.workers.upstream import model_server_answers, stream_usage
 from tests.unit.drivers.small_model_server import Handler, SmallModelServer
 from tests.unit.workers.fake_gateway import TURN
 from tests.unit.workers.upstream.test_model_server_requests import QUESTION, answering, content
@@ -99,7 +99,7 @@ async def test_the_finish_reason_waits_for_the_usage_but_not_for_long(monkeypatc
         send(handler, text)
 
     monkeypatch.setattr(Handler, "event", send_usage_late)
-    monkeypatch.setattr(model_server_requests, "USAGE_WAIT_S", wait_s)
+    monkeypatch.setattr(model_server_answers, "USAGE_WAIT_S", wait_s)
     with SmallModelServer("llama3.2:3b") as small:
         async with answering(small) as (worker, _), aclosing(worker.ask(**QUESTION, stream=True)) as replies:
             reply = await anext(replies)

@@ -1,0 +1,144 @@
+"""What is known of a request while a model server has it, and how it has ended."""
+
+import threading
+import time
+from dataclasses import dataclass, field, replace
+from typing import Any
+
+from agent.drivers.network.model_server_client import OK, ModelServer, ServerConnection
+from agent.foundation.errors import AtollError, Unreachable
+from agent.serving.error_responses import status_of
+from agent.serving.language.answer_reading import AnswerReading
+from agent.serving.language.token_cost import ANSWER_TOKEN_COST
+from agent.serving.language.token_estimates import estimate_prompt
+from agent.serving.request import InferRequest
+from agent.serving.request_endings import BAD_GATEWAY, Ending, ending_of
+from agent.serving.shared_memory_doorbell import NOT_RUN, RunStats
+from agent.workers.runtime.exceptions import Terminated
+from agent.workers.runtime.request_state import Work
+from agent.workers.upstream.request_copies import ServerRequest
+from agent.workers.upstream.server_pool import Turn
+
+
+@dataclass(slots=True, eq=False)
+class Attempt:
+    """A request's turn at one server."""
+
+    work: Work
+    request: InferRequest
+    tried: tuple[ModelServer, ...]
+    """The request's servers so far, the present one last."""
+    turn: Turn
+    may_move: bool
+    """Whether the request may go to another server if this one answers with an error."""
+    sent: ServerRequest | None = None
+    status: int = 0
+    """Of the server's latest answer."""
+    has_error: bool = False
+    """The server has run the request, and answered with an error."""
+    is_gone: bool = False
+    """The server lacks the model or the path, or has ``OWN_TROUBLE``; the request is not to blame."""
+    is_cut_off: bool = False
+    is_final: bool = False
+    """Whether the answer has begun, so that no other server may be tried."""
+    failure: str = "its answers break off or report an error"
+    is_grave: bool = False
+    """This and ``failure``: as for ``ServerPool.give_back``."""
+    ending: Ending = Ending.FAILED
+    ran: RunStats = NOT_RUN
+    """As sent with the latest piece of the answer."""
+
+    @property
+    def server(self) -> ModelServer:
+        """The one that has the request now."""
+        return self.tried[-1]
+
+
+class AnswerTooLarge(Unreachable):
+    """The answer does not fit the slot, and no other server's would."""
+
+
+class NotTaken(Unreachable):
+    """The server has answered with an error or a status of ``NOT_TAKEN``, and there is another server."""
+
+
+@dataclass(slots=True, eq=False)
+class Exchange:
+    """A request that the server has."""
+
+    attempt: Attempt
+    work: Work
+    connection: ServerConnection
+    content: dict[str, Any]
+    reading: AnswerReading
+    heard_at: float = field(default_factory=time.monotonic)
+    """When the request was sent, or the last piece of a stream came."""
+    writing: threading.Lock = field(default_factory=threading.Lock)
+    """Held by the thread that uses the slot."""
+    unfinished: bytes = b""
+    """The beginning of a stream's next event."""
+    held: bytes = b""
+    """Events that wait for the stream's end, but not beyond ``held_until``."""
+    held_until: float = 0.0
+    first_at: float = 0.0
+    """When the first piece of a stream came."""
+    estimated_prompt: int | None = None
+    """Tokens; None until an answer needs the estimate."""
+    hedge_at: float = 0.0
+    """No copy goes to another server before this time."""
+    is_encoded: bool = False
+    """Whether the server has answered with vectors or scores, which have no tokens of their own."""
+    is_native: bool = False
+    """Whether the server answers in the client's API, for which the gateway has sent a translation too."""
+
+
+def ending_of_answer(ran: RunStats) -> Ending:
+    """Return how an attempt has ended whose answer was passed on."""
+    return ending_of(ran.error_status or OK, is_broken=ran.answer_tokens > 0)
+
+
+def ending_of_error(attempt: Attempt, error: AtollError) -> Ending:
+    """Return how an attempt has ended that has raised this error."""
+    if attempt.ran.error_status:  # clients leave at an error event
+        return ending_of_answer(attempt.ran)
+    if isinstance(error, Terminated):
+        return Ending.HUNG if time.monotonic() >= attempt.work.deadline else Ending.STOPPED
+    return ending_of(status_of(error), is_broken=attempt.is_final)
+
+
+def measure_exchange(exchange: Exchange) -> RunStats:
+    """Return how long the server has taken for how many tokens."""
+    run_us = exchange.work.stats().run_us
+    reading = exchange.reading
+    prompt = reading.prompt_tokens
+    answer = reading.answer_tokens
+    lacks_prompt = not reading.has_usage and (answer > 0 or exchange.is_encoded)
+    if lacks_prompt:
+        if exchange.estimated_prompt is None:
+            exchange.estimated_prompt = estimate_prompt(exchange.content)
+        prompt = exchange.estimated_prompt
+    if exchange.first_at:
+        prompt_us = round((exchange.first_at - exchange.work.run_at) * 1e6)
+    else:
+        prompt_us = round(run_us * prompt / max(prompt + answer * ANSWER_TOKEN_COST, 1))
+    return RunStats(
+        run_us=run_us,
+        prompt_tokens=prompt,
+        prompt_us=prompt_us,
+        answer_tokens=answer,
+        cached_tokens=reading.cached_tokens,
+        is_estimate=lacks_prompt or reading.unreported_tokens > 0,
+        error_status=reading.error_status,
+        server=exchange.attempt.server.label,
+    )
+
+
+def stats_of_failure(attempts: list[Attempt]) -> RunStats:
+    """Return the tokens so far, without a run time, so that the gateway may ask another site.
+
+    The client gets 503 if servers have dropped its request, but that is a failure and no overload.
+    """
+    last = attempts[-1]
+    is_dropped = last.ending is Ending.FAILED and any(attempt.is_cut_off for attempt in attempts)
+    error_status = last.ran.error_status or (BAD_GATEWAY if is_dropped else 0)
+    return replace(last.ran, run_us=0, error_status=error_status, server=last.server.label)
