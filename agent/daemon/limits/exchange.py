@@ -101,6 +101,8 @@ class Exchange:
 
     def receive(self, message: LimitReports) -> None:
         """Pass on the gateway's reports."""
+        site = self._core.site
+        unheard = []
         for report in message.reports:
             coordinator = self._directory.coordinators.get(report.application)
             if coordinator is None:
@@ -111,14 +113,15 @@ class Exchange:
                 self._outbox[coordinator] = {}
                 self._core.driver.spawn(self._send_reports(coordinator))
             self._outbox[coordinator][report.application] = report
+            if not _is_heard(self._core, coordinator) or (site.swim.is_isolated and coordinator != site.me):
+                unheard.append(report.application)
+        if unheard:  # at once, because these reports may wait behind a call that gets no answer
+            self._post(CoordinatorUnheard(tuple(unheard)))
 
     async def _send_reports(self, coordinator: SiteId) -> None:
         waiting = self._outbox[coordinator]
         while waiting:
             message = LimitReports(tuple(waiting.pop(name) for name in split(waiting)[0]))
-            site = self._core.site
-            if not _is_heard(self._core, coordinator) or (site.swim.is_isolated and coordinator != site.me):
-                self._post(CoordinatorUnheard(tuple(report.application for report in message.reports)))
             with suppress(AtollError):  # the gateway repeats its reports
                 reply = await call_site(self._core, coordinator, message)
                 if isinstance(reply, Grants):
