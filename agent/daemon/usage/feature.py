@@ -52,7 +52,11 @@ async def wire_usage(core: Core, inference: GatewayProcess) -> UsageFeature:
     usage = SiteUsage(core.settings.usage_path, lambda: core.site.identities.groups)
     copies = UsageCopies(core.site, core.mesh, usage, core.settings.state_dir)
     fleet = FleetUsage(
-        core.questions, partial(_list_sites, core), partial(list_entries, core.site), partial(_find_place, core)
+        core.questions,
+        partial(_list_sites, core),
+        partial(list_entries, core.site),
+        partial(_find_place, core),
+        partial(_find_last_name, core),
     )
     gateway = GatewayUsage(core, usage, fleet, inference.post)
     gaps = UsageGaps(core.site, core.store, usage)
@@ -126,3 +130,8 @@ def _list_sites(core: Core) -> dict[SiteId, str]:
 def _find_place(core: Core, other: SiteId) -> str:
     identity = core.site.identity if other == core.site.me else core.site.identities.get(other)
     return "" if identity is None else identity.claims.jurisdiction
+
+
+def _find_last_name(core: Core, other: SiteId) -> str:
+    identity = core.site.identities.known(other)
+    return "" if identity is None else identity.claims.name

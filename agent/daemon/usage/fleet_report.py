@@ -7,7 +7,7 @@ If no site may get all ledgers, the report is made in parts. A ledger belongs to
 """
 
 import asyncio
-from collections import defaultdict
+from collections import Counter, defaultdict
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, replace
 from datetime import UTC, datetime, timedelta
@@ -50,6 +50,8 @@ class FleetUsage:
     list_entries: Callable[[], Mapping[str, ApplicationEntry]]
     find_place: Callable[[SiteId], str]
     """Returns the jurisdiction of a site."""
+    find_last_name: Callable[[SiteId], str] = lambda _: ""
+    """Returns the name of a retired site, if this site still knows it. Its ledgers may have an earlier one."""
 
     async def report(self, query: UsageQuery) -> Json:
         """Return what the present recipient may get; docs/operate/usage.md explains the keys.
@@ -73,12 +75,10 @@ class FleetUsage:
         sums, counted = await self._sum_ledgers(asked, lists, sites)
         problems = {name: listed.problem for name, listed in lists.answers.items() if listed.problem}
         latest = {head.ledger.site: head for head in sorted(counted, key=lambda head: head.changed_at)}
-        names = {site: head.ledger.site_name for site, head in latest.items()} | dict(sites)
-        copied_until = {
-            _name_owner(head.ledger, sites): head.changed_at
-            for site, head in latest.items()
-            if sites.get(site) not in lists.answers
-        }
+        names = {site: self.find_last_name(site) or head.ledger.site_name for site, head in latest.items()}
+        names.update(sites)
+        absent = {site: head.changed_at for site, head in latest.items() if sites.get(site) not in lists.answers}
+        copied_until = _name_owners(absent, names, sites)
         for name in sorted({names.get(receipt.site, receipt.site_name) for receipt in lost}):
             problems[name] = f"{problems[name]}; {LOSS}" if name in problems else LOSS
         for name, gap in describe_gaps(gaps, query, names):
@@ -179,10 +179,21 @@ class FleetUsage:
         return sums
 
 
-def _name_owner(ledger: Ledger, sites: Mapping[SiteId, str]) -> str:
-    if ledger.site in sites:
-        return sites[ledger.site]
-    return f"{ledger.site_name} (replaced)" if ledger.site_name in sites.values() else ledger.site_name
+def _name_owners(
+    times: Mapping[SiteId, float], names: Mapping[SiteId, str], sites: Mapping[SiteId, str]
+) -> dict[str, float]:
+    """Give each site a key of its own, although retired ones may have had the name of another."""
+    bearers = Counter(sites.values())
+    named = {}
+    for site in sorted(times, key=times.__getitem__, reverse=True):
+        name = names[site]
+        if site in sites:
+            named[name] = times[site]
+            continue
+        later = bearers[name]
+        bearers[name] += 1
+        named[name + {0: "", 1: " (replaced)"}.get(later, f" (replaced {later})")] = times[site]
+    return named
 
 
 def _join_pages(pages: list[LedgerList]) -> LedgerList:

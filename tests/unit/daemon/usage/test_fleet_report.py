@@ -70,6 +70,13 @@ async def test_the_latest_copy_counts_once_also_after_a_rename(sites):
     assert (summary(report), report["copied_until"]) == ((2, True), {})
 
 
+async def test_each_retired_site_is_listed_by_its_last_name(sites):
+    sites.usage["hub"].note(draft("pole"), key(), ONE)
+    fleet = FleetUsage(sites, lambda: {site_id("hub"): "hub"}, dict, lambda _: "DE", lambda _: "hub")
+    report = await fleet.report(read_query({}, NOW))
+    assert set(report["copied_until"]) == {"hub (replaced)", "hub (replaced 2)"}
+
+
 @pytest.mark.parametrize(
     ("question", "error", "reason"),
     [(USAGE_LEDGERS, TooOld("older"), "too_old"), (USAGE_SUMS, Unreachable("lost"), "silent")],
