@@ -1,6 +1,7 @@
 """Notices that this site was revoked or replaced while it was away, so that nobody will get its usage.
 
-No member sends it the trust log any more, so it can only go by their refusals.
+No member sends it the trust log any more, so it can only go by their refusals. After a restart or a restore, it may
+be out of their reach, so a file with its id remembers that.
 """
 
 import asyncio
@@ -10,31 +11,31 @@ from http import HTTPStatus
 from typing import Final
 
 from agent.daemon.core.feature_interface import Core
-from agent.daemon.core.store_queries import read_meta
 from agent.drivers.mesh.unreachable_reason import cause_of_refusal
-from agent.foundation.database_write_requests import Put
-from agent.foundation.errors import AtollError
+from agent.drivers.system.state_files import replace_file
+from agent.foundation.state_entries import StateFile
 from agent.identity.certificates import issuer_removed
 from agent.site.unreachable_reason_codes import UnreachableReason
 from agent.wire.usage_records import UsageShutOut
 
-KEY: Final = "usage_shut_out"
-"""Row of the table ``meta``. After a restart, the site may be out of reach of those who could tell it again."""
 LOOK_EVERY_S: Final = 2.0
 
 
 class ShutOut:
-    """Keeps the gateway and the database told whether the members refuse this site."""
+    """Keeps the gateway and the disk told whether the members refuse this site."""
 
     def __init__(self, core: Core, post: Callable[[object], bool]) -> None:
         self._core = core
         self._post = post
+        self._path = core.settings.state_dir / StateFile.SHUT_OUT
         self._is_shut_out = False
         self._stored = False
 
     async def load(self) -> None:
         """Read what the site knew before its restart."""
-        self._is_shut_out = self._stored = bool(await read_meta(self._core.store, KEY))
+        with suppress(OSError):  # the members tell it again
+            self._stored = await asyncio.to_thread(self._path.read_bytes) == self._core.site.me
+        self._is_shut_out = self._stored
 
     def tell_gateway(self) -> None:
         """Call this also for each new gateway."""
@@ -50,9 +51,15 @@ class ShutOut:
                 self._is_shut_out = is_shut_out
                 self.tell_gateway()
             if is_shut_out != self._stored:
-                with suppress(AtollError):  # a failing disk has a finding of its own
-                    await self._core.store.commit((Put("meta", {"key": KEY, "value": int(is_shut_out)}),))
-                    self._stored = is_shut_out
+                with suppress(OSError):  # a failing disk has a finding of its own
+                    await asyncio.to_thread(self._store)
+
+    def _store(self) -> None:
+        if self._is_shut_out:
+            replace_file(self._path, self._core.site.me)
+        else:
+            self._path.unlink(missing_ok=True)
+        self._stored = self._is_shut_out
 
     def _is_refused(self) -> bool:
         renewable = issuer_removed(self._core.site.identity.issuer)

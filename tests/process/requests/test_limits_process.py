@@ -196,8 +196,11 @@ def test_a_quota_warns_once_and_survives_the_loss_of_its_coordinator_and_a_resta
     assert fleet.send(first, "lasting", INFER, TENSORS).json()["code"] == "insufficient_quota"
 
 
-def test_a_site_that_was_retired_while_it_was_away_refuses_applications_when_it_returns(fleet):
+def test_a_site_that_was_retired_while_it_was_away_refuses_applications_when_it_returns(fleet, tmp_path):
     hub, _, south = fleet.sites
+    (tmp_path / "passphrase").write_text("correct horse battery staple")
+    backup = (str(tmp_path / "south.backup"), "--passphrase-file", str(tmp_path / "passphrase"))
+    south.cli("backup", *backup)
     for site in fleet.sites:
         if site.process is not None:
             site.crash()
@@ -212,6 +215,7 @@ def test_a_site_that_was_retired_while_it_was_away_refuses_applications_when_it_
 
     hub.stop()
     south.stop()
+    south.cli("restore", *backup, "--replace")
     south.start().wait_ready()
     wait_for(lambda: fleet.http.post(f"http://{south.http}{INFER}", json=TENSORS).is_success, 60, of=[south])
     assert "this site is retired" in fleet.send(south, "single", INFER, TENSORS).text, "nobody can tell it again"
