@@ -28,11 +28,11 @@ def _take_folder(folder: Path, settings: SiteSettings, keys: keystore.SiteKeys) 
         if former.cluster != keys.cluster:
             return ""
         if (jurisdiction := former.identity.claims.jurisdiction) != keys.identity.claims.jurisdiction:
-            return f"that in {folder} is NOT taken over, because it was counted in {jurisdiction}"
+            return f"the usage in {folder} is NOT taken over, because it was counted in {jurisdiction}"
         _merge_copy(files, settings)
     except (AtollError, OSError) as error:  # the site has joined all the same
-        return f"that in {folder} is NOT all taken over, so keep the folder: {error}"
-    return f"that in {folder} is taken over"
+        return f"the usage in {folder} is NOT all taken over, so keep the folder: {error}"
+    return f"the usage in {folder} is taken over"
 
 
 def _merge_copy(files: list[Path], settings: SiteSettings) -> None:

@@ -187,13 +187,17 @@ def _name_owners(
     named = {}
     for site in sorted(times, key=times.__getitem__, reverse=True):
         name = names[site]
-        if site in sites:
-            named[name] = times[site]
-            continue
-        later = bearers[name]
-        bearers[name] += 1
-        named[name + {0: "", 1: " (replaced)"}.get(later, f" (replaced {later})")] = times[site]
+        if site not in sites:
+            name = _mark_replaced(name, successors=bearers[name])
+            bearers[names[site]] += 1
+        named[name] = times[site]
     return named
+
+
+def _mark_replaced(name: str, successors: int) -> str:
+    if successors == 0:
+        return name
+    return f"{name} (replaced)" if successors == 1 else f"{name} (replaced {successors})"
 
 
 def _join_pages(pages: list[LedgerList]) -> LedgerList:

@@ -22,7 +22,7 @@ LOOK_EVERY_S: Final = 2.0
 
 
 class ShutOut:
-    """Keeps the gateway and the disk told whether the members refuse this site."""
+    """Follows whether the members refuse this site, stores that, and tells the gateway."""
 
     def __init__(self, core: Core, post: Callable[[object], bool]) -> None:
         self._core = core
@@ -38,7 +38,7 @@ class ShutOut:
         self._is_shut_out = self._stored
 
     def tell_gateway(self) -> None:
-        """Call this also for each new gateway."""
+        """Send the present state; a new gateway needs it too."""
         self._post(UsageShutOut(self._is_shut_out))
 
     async def keep_looking(self) -> None:

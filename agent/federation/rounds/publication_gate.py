@@ -142,7 +142,7 @@ def compare(
     changes = [_measure_change(job, metric, before, after) for metric in _choose_metrics(job, {*before} & {*after})]
     if not changes:
         return ModelCheck(CheckResult.NOT_MEASURED, "no metric is known to decide; name one as best in the job file")
-    doubtful = [one for one in changes if one.is_far_worse and -one.gain <= widening * one.margin]
+    doubtful = [change for change in changes if change.is_far_worse and -change.gain <= widening * change.margin]
     for change in changes:
         if change.gain > widening * change.margin:
             return _pass_unless_doubtful(change, doubtful, when)

@@ -82,7 +82,7 @@ def read_query(given: Mapping[str, str], now: float) -> UsageQuery:
     today = datetime.fromtimestamp(now, zone).date()
     since, until = _read_days(given, today)
     if since > until:
-        raise UsageError(f"since ({since}) is later than until ({until})")
+        raise UsageError(f"since ({since}) is later than until ({until})", mend="swap the two days")
     oldest = today - timedelta(KEPT_DAYS)
     if since < oldest:
         raise UsageError(f"usage is kept for {KEPT_DAYS} days", mend=f"begin with {oldest} or later")

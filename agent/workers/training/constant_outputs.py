@@ -32,12 +32,12 @@ def find_reaction(model: nn.Module, inputs: Inputs, build_untrained: Callable[[]
 
     The untrained model shows that the generated inputs are of a kind that this code can react to.
     """
-    if not all(one.is_floating_point() for one in inputs.values()):
+    if not all(tensor.is_floating_point() for tensor in inputs.values()):
         return ""  # nothing tells which token ids or codes occur
     with quietly():  # the code may refuse generated inputs
         if _spread(_run(model, inputs, SCALES[0])).max() <= SPREAD_MAX:
             pair = (model, build_untrained())
-            return _compare(*(torch.stack([_run(one, inputs, scale) for scale in SCALES]) for one in pair))
+            return _compare(*(torch.stack([_run(module, inputs, scale) for scale in SCALES]) for module in pair))
     return ""
 
 
@@ -63,13 +63,13 @@ def _spread(outputs: Tensor) -> Tensor:
 def _run(model: nn.Module, inputs: Inputs, scale: float) -> Tensor:
     """Return all outputs of each generated row. Half of the rows have no negative number."""
     generator = torch.Generator().manual_seed(1)
-    values = sum(one.shape[1:].numel() for one in inputs.values())
+    values = sum(tensor.shape[1:].numel() for tensor in inputs.values())
     rows = min(max(VALUES_MAX // values, ROWS_MIN), ROWS_MAX)
-    batch = {name: scale * torch.randn(rows, *one.shape[1:], generator=generator) for name, one in inputs.items()}
-    for one in batch.values():
-        one[::2].abs_()
+    batch = {name: scale * torch.randn(rows, *tensor.shape[1:], generator=generator) for name, tensor in inputs.items()}
+    for tensor in batch.values():
+        tensor[::2].abs_()
     with torch.no_grad():
-        outputs = [one for _, one in named_tensors(call(model.eval().float().cpu(), batch))]
-    if not all(one.is_floating_point() and len(one) == rows for one in outputs):
-        raise TypeError("a rare decision may never be reached")
-    return torch.cat([one.reshape(rows, -1) for one in outputs], 1)
+        outputs = [output for _, output in named_tensors(call(model.eval().float().cpu(), batch))]
+    if not all(output.is_floating_point() and len(output) == rows for output in outputs):
+        raise TypeError("only numbers for each row can be compared: generated inputs may never reach a rare class")
+    return torch.cat([output.reshape(rows, -1) for output in outputs], 1)
