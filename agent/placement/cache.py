@@ -1,0 +1,248 @@
+"""The copies that one site has taken, and the rules by which it takes and evicts them.
+
+Each forwarded request earns its model a *credit*: the latency that a copy would have saved. Time uses the credit up, at
+the price of the memory: a small rent, plus the worth of the copies that would have to go. The site takes the model
+once the credit pays for the download. This is rent-or-buy (Karlin et al. 1988) in the form of a CUSUM test (Page 1954):
+a crowd earns a copy in seconds, while chance almost never does.
+"""
+
+import math
+from dataclasses import dataclass
+from typing import Final, NamedTuple
+
+from agent.placement.demand import Demand, Worth
+from agent.placement.events import Emit, GiveUp, Take
+from agent.placement.surroundings import CopyStage, Surroundings
+
+DOWNLOAD_BYTES_PER_S: Final = 200e6
+"""One second of saved latency pays for a download of this size."""
+RENT_S_PER_S: Final = 0.0003
+RENT_BYTES: Final = 200e6
+"""A copy must save ``RENT_S_PER_S``, and as much again for each ``RENT_BYTES`` of memory."""
+REQUESTS_MIN: Final = 20
+"""The credit must be that of so many requests, however small the model is."""
+MARGIN: Final = 1.5
+"""A copy replaces others only if it is worth this many times as much."""
+LATE_FACTOR: Final = 10.0
+"""Against the download and the rent, the latency of an application that misses its target counts so many times."""
+EVICTIONS_COUNTED_MAX: Final = 6.0
+"""Each recent eviction doubles the credit that a model needs, so that bursts do not swap two models for ever."""
+SETTLE_S: Final = 20.0
+"""A new copy is not evicted for a better one until the requests of other sites have found it."""
+FIRST_REQUEST_S: Final = 10.0
+"""Time for the request that has waited for a copy to hear of it."""
+QUIET_S: Final = 2.0
+"""After so long without a request, a model's last copy makes room for a request that waits."""
+LAST_COPY_QUIET_S: Final = 60.0
+"""The same for requests that would only be answered sooner."""
+SLOWER_S_MAX: Final = 0.01
+"""A copy that answers this much later than another site would is given up."""
+BLOCKED_S: Final = 300.0
+"""A copy that cannot be fetched or loaded is forgotten after this time, so that demand can try it again."""
+
+
+@dataclass(slots=True)
+class Copy:
+    """A model that this site has taken."""
+
+    reason: str
+    stage: CopyStage
+    since: float
+    """When it reached its stage."""
+
+
+class Eviction(NamedTuple):
+    """The copies that would make room for a model."""
+
+    models: tuple[str, ...] = ()
+    saved_s_per_s: float = 0.0
+    """Their worth, as far as it counts against that model."""
+
+
+class Cache:
+    """Owns the copies."""
+
+    def __init__(self, surroundings: Surroundings, demand: Demand, emit: Emit) -> None:
+        self._surroundings = surroundings
+        self._demand = demand
+        self._emit = emit
+        self.copies: dict[str, Copy] = {}
+        self._ranking: list[tuple[str, Worth]] = []
+        self._ranked_at = -math.inf
+
+    # --- changes ---------------------------------------------------------------------------------
+    def take(self, model: str, reason: str, eviction: Eviction, now: float) -> None:
+        """Take a model in place of others."""
+        for victim in eviction.models:
+            self.evict(victim, f"{model} needs its memory", now)
+        self.copies[model] = Copy(reason, "arriving", now)
+        self._emit(Take(model, reason))
+
+    def evict(self, model: str, reason: str, now: float) -> None:
+        """Give up a copy that still has some use."""
+        self._demand.of(model).evictions.add(1, now)
+        self.give_up(model, reason)
+
+    def give_up(self, model: str, reason: str) -> None:
+        """Give up a copy."""
+        del self.copies[model]
+        self._ranked_at = -math.inf
+        self._demand.note_given_up(model)
+        self._emit(GiveUp(model, reason))
+
+    def follow_site(self, now: float) -> None:
+        """Note how far each copy is, and drop those that may not be here any more."""
+        surroundings = self._surroundings
+        for model, copy in list(self.copies.items()):
+            if model not in surroundings.terms:
+                del self.copies[model]  # its deployment decides again, and may well keep it here
+                self._ranked_at = -math.inf
+            elif reason := surroundings.why_excluded(model):
+                self.give_up(model, reason)
+            elif (stage := surroundings.stage(model)) != copy.stage:
+                copy.stage = stage
+                copy.since = now
+
+    def tidy(self, now: float) -> None:
+        """Take the required models, and give up the copies that are useless or no longer fit."""
+        surroundings = self._surroundings
+        for model, reason in surroundings.required().items():
+            if model not in self.copies and not surroundings.why_excluded(model):
+                self.take(model, reason, Eviction(), now)
+        for model, worth in self._rank(now):
+            if reason := self._why_useless(model, worth, now):
+                self.give_up(model, reason)
+        for model, worth in self._rank(now):
+            if self.free_bytes >= 0:
+                break
+            if self._may_evict(model, worth, now, is_urgent=True):
+                self.give_up(model, "this site has too little memory for it")
+
+    def _why_useless(self, model: str, worth: Worth, now: float) -> str:
+        copy = self.copies[model]
+        idle_s = self._surroundings.terms[model].idle_s
+        unused_s = now - max(copy.since, self._demand.of(model).used_at)
+        if copy.stage == "blocked":
+            return "it cannot be served here" if unused_s > BLOCKED_S else ""
+        if copy.stage != "ready":
+            return ""
+        if unused_s > idle_s:
+            return f"it has had no request for {idle_s:g} s"
+        if worth.saving_s < -SLOWER_S_MAX and not worth.is_last:
+            return "another site answers sooner than this one"
+        return ""
+
+    # --- memory ----------------------------------------------------------------------------------
+    @property
+    def free_bytes(self) -> int:
+        """Memory that no copy uses; negative if they use too much."""
+        terms = self._surroundings.terms
+        used_bytes = sum(terms[model].memory_bytes for model, copy in self.copies.items() if copy.stage != "blocked")
+        return self._surroundings.room_bytes - used_bytes
+
+    def why_kept(self, model: str) -> str:
+        """Why a copy stays whatever it is worth; empty if it does not."""
+        if reason := self._surroundings.why_pinned(model):
+            return reason
+        return "it is one of the replicas_min" if self._surroundings.keeps_minimum(model) else ""
+
+    def why_too_large(self, model: str) -> str:
+        """Why a model does not fit even after all possible evictions; empty if it would."""
+        terms = self._surroundings.terms
+        needed_bytes = terms[model].memory_bytes
+        if needed_bytes <= self.free_bytes:
+            return ""
+        kept = (other for other, copy in self.copies.items() if copy.stage != "blocked" and self.why_kept(other))
+        room_bytes = max(self._surroundings.room_bytes - sum(terms[other].memory_bytes for other in kept), 0)
+        if needed_bytes <= room_bytes:
+            return ""
+        return f"it needs {needed_bytes / 2**20:.1f} MiB, and serving.sessions_bytes leaves {room_bytes / 2**20:.1f}"
+
+    def find_room(self, model: str, now: float, *, is_late: bool = False, is_urgent: bool = False) -> Eviction | None:
+        """Return the least useful copies that leave enough memory; None if those that may go do not."""
+        terms = self._surroundings.terms
+        missing_bytes = terms[model].memory_bytes - self.free_bytes
+        if missing_bytes <= 0:
+            return Eviction()
+        chosen: list[tuple[str, Worth]] = []
+        for other, worth in self._rank(now):
+            if missing_bytes <= 0 or (worth.is_late and not (is_late or is_urgent)):
+                break
+            if self._may_evict(other, worth, now, is_urgent=is_urgent):
+                chosen.append((other, worth))
+                missing_bytes -= terms[other].memory_bytes
+        if missing_bytes > 0:
+            return None
+
+        # A large copy at the end may have made small ones before it unnecessary.
+        victims: list[str] = []
+        lost_s_per_s = 0.0
+        for other, worth in reversed(chosen):
+            if missing_bytes + terms[other].memory_bytes <= 0:
+                missing_bytes += terms[other].memory_bytes
+                continue
+            victims.append(other)
+            if worth.is_late or not is_late:
+                lost_s_per_s += max(worth.saved_s_per_s, 0.0)
+        return Eviction(tuple(victims), lost_s_per_s)
+
+    def _rank(self, now: float) -> list[tuple[str, Worth]]:
+        """Return the copies that need not stay, the least useful for its memory first."""
+        if now != self._ranked_at:
+            terms = self._surroundings.terms
+            valued = [(model, self._demand.worth(model, now)) for model in self.copies if not self.why_kept(model)]
+            valued.sort(key=lambda pair: (pair[1].is_late, pair[1].saved_s_per_s / terms[pair[0]].memory_bytes))
+            self._ranking = valued
+            self._ranked_at = now
+        return self._ranking
+
+    def _may_evict(self, model: str, worth: Worth, now: float, *, is_urgent: bool) -> bool:
+        copy = self.copies[model]
+        if copy.stage != "ready":
+            return copy.stage == "paused"
+        used_at = self._demand.of(model).used_at
+        if not is_urgent:
+            return now - copy.since >= SETTLE_S and (not worth.is_last or now - used_at >= LAST_COPY_QUIET_S)
+        if used_at < copy.since:
+            return now - copy.since >= FIRST_REQUEST_S
+        return not worth.is_last or now - used_at >= QUIET_S
+
+    # --- credit ----------------------------------------------------------------------------------
+    def rent_s_per_s(self, model: str) -> float:
+        """What a copy must save to be worth free memory."""
+        return RENT_S_PER_S * (1 + self._surroundings.terms[model].memory_bytes / RENT_BYTES)
+
+    def is_late(self, model: str, now: float) -> bool:
+        """Whether an application misses its target for lack of a copy."""
+        return any(flow.is_late(now) for flow in self._demand.of(model).flows.values())
+
+    def earn(self, model: str, requests: int, saved_s: float, now: float) -> bool:
+        """Credit a model with what a copy would have saved some requests; returns whether it has earned one."""
+        demand = self._demand.of(model)
+        elapsed_s = 0.0 if demand.credited_at == -math.inf else now - demand.credited_at
+        demand.credited_at = now
+        is_late = self.is_late(model, now)
+        discount = LATE_FACTOR if is_late else 1.0
+        credit_s = demand.credit_s + saved_s - elapsed_s * self.rent_s_per_s(model) / discount
+        eviction = self.find_room(model, now, is_late=is_late) if credit_s > 0 and saved_s > 0 else None
+        if eviction is None:
+            demand.credit_s = 0.0
+            return False
+        credit_s -= elapsed_s * MARGIN * eviction.saved_s_per_s
+
+        download_s = self._download_bytes(model) / DOWNLOAD_BYTES_PER_S / discount
+        needed_s = max(download_s, REQUESTS_MIN * saved_s / requests)
+        needed_s *= 2 ** min(demand.evictions.at(now), EVICTIONS_COUNTED_MAX)
+        demand.credit_s = min(max(credit_s, 0.0), needed_s)
+        return credit_s >= needed_s and not self.why_too_costly(model, now)
+
+    def why_too_costly(self, model: str, now: float) -> str:
+        """A metered site downloads a model only once forwarding has cost as many bytes."""
+        if not self._surroundings.is_metered:
+            return ""
+        if self._demand.of(model).forwarded_bytes.at(now) >= self._download_bytes(model):
+            return ""
+        return "its link is metered, and the download is larger than a day's requests and answers"
+
+    def _download_bytes(self, model: str) -> int:
+        return 0 if self._surroundings.has_files(model) else self._surroundings.terms[model].file_bytes

@@ -1,0 +1,120 @@
+"""A coordinator's count of one model's copies, which keeps it within ``replicas_max``.
+
+Gossip shows only copies that are ready, so in a crowd every site would begin a download. Each therefore claims its copy
+first. The count is not stored: the next coordinator learns it from gossip and from the sites' repeated claims.
+"""
+
+import math
+from collections.abc import Collection
+from typing import Final
+
+from agent.foundation.ids import SiteId
+from agent.placement.cache import MARGIN
+from agent.wire.placement_messages import Claim, Verdict
+
+PROMISE_S: Final = 20.0
+"""A site that fetches a model repeats its claim several times within this."""
+NEWS_S: Final = 10.0
+"""Time for all sites to hear of a change among the copies."""
+
+
+class CopyCount:
+    """The copies of one model."""
+
+    def __init__(self) -> None:
+        self._holders: Collection[SiteId] = frozenset()
+        self._replicas_max = 0
+        self._promised_until: dict[SiteId, float] = {}
+        self._claims: dict[SiteId, Claim] = {}
+        self._replaced: SiteId | None = None
+        """The holder that goes when the promised copy is ready."""
+        self._leaving_until: dict[SiteId, float] = {}
+        self._changed_at = -math.inf
+
+    def follow(self, holders: Collection[SiteId], replicas_max: int, now: float) -> None:
+        """Take the sites whose copies are ready."""
+        if replicas_max != self._replicas_max or holders != self._holders:
+            self._holders = frozenset(holders)
+            self._replicas_max = replicas_max
+            self._changed_at = now
+        promised = self._promised_until.items()
+        self._promised_until = {site: until for site, until in promised if now < until and site not in holders}
+        leaving = self._leaving_until.items()
+        self._leaving_until = {site: until for site, until in leaving if now < until and site in holders}
+        self._claims = {site: claim for site, claim in self._claims.items() if self.has(site)}
+        if self.copies <= replicas_max:
+            self._replaced = None
+
+    @property
+    def copies(self) -> int:
+        """The copies that are ready or promised, and are to stay."""
+        return len(self._holders) + len(self._promised_until) - len(self._leaving_until)
+
+    def has(self, site: SiteId) -> bool:
+        """Whether a site has a copy, or is about to."""
+        return site in self._holders or site in self._promised_until
+
+    def promise(self, site: SiteId, now: float) -> None:
+        """Count a copy that is on its way."""
+        if site not in self._holders:
+            self._promised_until[site] = now + PROMISE_S
+
+    def judge(self, site: SiteId, claim: Claim, now: float) -> Verdict:
+        """Decide on a claim."""
+        if claim.stage == "ready":
+            self._claims[site] = claim
+            return self._judge_holder(site, now)
+        if claim.stage != "arriving" and not self.has(site) and self.copies >= self._replicas_max:
+            is_unsettled = claim.stage == "awaited" and now - self._changed_at < NEWS_S
+            if self._promised_until or self.copies > self._replicas_max or is_unsettled:
+                return "wait"
+            self._replaced = self._find_replaced(claim)
+            if self._replaced is None:
+                return "no"
+        self._claims[site] = claim
+        self.promise(site, now)
+        return "yes"
+
+    def _judge_holder(self, site: SiteId, now: float) -> Verdict:
+        if site in self._leaving_until:
+            return "no"
+        surplus = len(self._holders) - len(self._leaving_until) - self._replicas_max
+        if surplus <= 0:
+            return "yes"
+        are_all_heard = all(holder in self._claims for holder in self._holders)
+        if not are_all_heard and now - self._changed_at < NEWS_S:
+            return "wait"
+
+        def usefulness(holder: SiteId) -> tuple[bool, bool, float]:
+            claim = self._claims[holder]
+            return holder != self._replaced, claim.is_late, claim.requests_per_s * claim.saving_s
+
+        if site not in sorted(self._list_movable(), key=usefulness)[:surplus]:
+            return "yes"
+        self._leaving_until[site] = now + PROMISE_S
+        return "no"
+
+    def _list_movable(self) -> list[SiteId]:
+        return [
+            site
+            for site, claim in self._claims.items()
+            if site in self._holders and site not in self._leaving_until and not claim.is_pinned
+        ]
+
+    def _find_replaced(self, wanted: Claim) -> SiteId | None:
+        """Return the holder that is clearly less useful than the claimed copy would be."""
+        losses = []
+        for site in self._list_movable():
+            held = self._claims[site]
+            lost_s_per_s = held.requests_per_s * held.saving_s
+            is_late = held.is_late
+            if site == wanted.nearest:
+                # It has counted the claimant's requests as its own, and the others could go to the claimant.
+                lost_s_per_s = (held.requests_per_s - wanted.requests_per_s) * min(held.saving_s, wanted.saving_s)
+                is_late &= MARGIN * wanted.requests_per_s < held.requests_per_s or wanted.is_late
+            losses.append((is_late, MARGIN * lost_s_per_s, site))
+        if not losses:
+            return None
+        is_late, lost_s_per_s, site = min(losses)
+        is_better = (wanted.is_late, wanted.requests_per_s * wanted.saving_s) > (is_late, lost_s_per_s)
+        return site if is_better else None

@@ -1,0 +1,228 @@
+"""One site's decisions on the models that follow demand, as one pure machine.
+
+The site is a cache. It counts its ``demand``, and its ``cache`` says which model has earned a copy and which must go.
+Three conversations connect the sites:
+
+- ``referrals``: demand that a site does not meet itself adds up at a nearby site, usually its hub.
+- ``claims``: a model's coordinator counts its copies (``copy_count``), so that they stay within ``replicas_max``.
+- ``searches``: a copy that is needed at once is offered to one site after the other.
+
+No site can be told to take a model. Each applies its own rules, which ``surroundings`` brings in.
+"""
+
+from collections import defaultdict, deque
+from collections.abc import Iterable
+from typing import Final, assert_never
+
+from agent.foundation.ids import SiteId
+from agent.foundation.state_machine_interface import NEVER, Woke
+from agent.placement.cache import Cache, Copy
+from agent.placement.claims import Claims
+from agent.placement.copy_count import CopyCount
+from agent.placement.demand import Demand
+from agent.placement.events import Answered, Called, Effect, Event, Respond, Send
+from agent.placement.referrals import Referrals
+from agent.placement.searches import Searches
+from agent.placement.surroundings import Surroundings
+from agent.wire.placement_messages import (
+    REASON_CHARS_MAX,
+    Claim,
+    ClaimVerdicts,
+    CopyAnswer,
+    CopyClaims,
+    CopyWanted,
+    DemandCounted,
+    DemandReferred,
+    ModelsDeclined,
+    PlacementCall,
+    PlacementReply,
+    Verdict,
+)
+
+DECIDE_EVERY_S: Final = 2.0
+REJOIN_S: Final = 5.0
+"""After its start, a site needs this time to hear which copies exist."""
+MEMORY_IN_USE: Final = "models that are in use fill its memory"
+
+
+class DemandPlacement:
+    """The machine (``Machine[Event, Effect]``)."""
+
+    def __init__(self, surroundings: Surroundings, now: float) -> None:
+        self._surroundings = surroundings
+        self._effects: deque[Effect] = deque()
+        emit = self._effects.append
+        self.demand = Demand(surroundings)
+        self.cache = Cache(surroundings, self.demand, emit)
+        self.claims = Claims(surroundings, self.demand, self.cache, emit)
+        self.searches = Searches(surroundings, self._count_of, emit)
+        self._referrals = Referrals(surroundings, self.demand, self.cache, emit)
+        self._counts: defaultdict[str, CopyCount] = defaultdict(CopyCount)
+        self._earnings: dict[str, tuple[int, float]] = {}
+        """Since the last decision, by model: the requests that a copy would have answered, and the seconds saved."""
+        self._decide_at = now
+        self._rejoined_at = now + REJOIN_S
+
+    def adopt(self, models: Iterable[str], now: float) -> None:
+        """Keep models that the site has served before its restart, or before they began to follow demand."""
+        for model in models:
+            self.cache.copies.setdefault(model, Copy("it was served here before", "arriving", now))
+
+    def step(self, event: Event, now: float) -> list[Effect]:
+        """Handle one event."""
+        self.cache.follow_site(now)
+        match event:
+            case DemandCounted():
+                self._counted(event, now)
+            case Called(call, sender, message):
+                self._effects.append(Respond(call, self._answer(sender, message, now)))
+            case Answered(sent, reply):
+                self._answered(sent, reply, now)
+            case Woke():
+                if now >= self._decide_at:
+                    self._decide(now)
+            case _:
+                assert_never(event)
+        return self._take_effects(now)
+
+    def wake_at(self) -> float:
+        """When the next decision or call is due."""
+        return min(self._decide_at if self._surroundings.terms else NEVER, self.searches.wake_at())
+
+    def _take_effects(self, now: float) -> list[Effect]:
+        """Return the effects, after answering the calls that this site makes to itself."""
+        effects: list[Effect] = []
+        while True:
+            self.searches.ask_due(now)
+            self.claims.flush()
+            if not self._effects:
+                return effects
+            while self._effects:
+                effect = self._effects.popleft()
+                if isinstance(effect, Send) and effect.site == self._surroundings.me:
+                    self._answered(effect, self._answer(effect.site, effect.message, now), now)
+                else:
+                    effects.append(effect)
+
+    # --- own demand ------------------------------------------------------------------------------
+    def _counted(self, counted: DemandCounted, now: float) -> None:
+        surroundings = self._surroundings
+        for counts in counted.rows:
+            model = counts.model
+            if model not in surroundings.terms:
+                continue
+            self.demand.count(counts, counted.span_s, now)
+            self._referrals.count(counts, counted.span_s, now)
+            if counts.is_awaited:
+                self.searches.note_awaited(model, counts.label, now)
+            if counts.own and model not in self.cache.copies and surroundings.allows(counts.label, surroundings.me):
+                self._note_earning(model, counts.own, self.demand.saving_s(model, counts.label, now))
+
+    def _note_earning(self, model: str, requests: int, saving_s: float) -> None:
+        requests_before, saved_s = self._earnings.get(model, (0, 0.0))
+        self._earnings[model] = requests_before + requests, saved_s + requests * saving_s
+
+    def _decide(self, now: float) -> None:
+        surroundings = self._surroundings
+        terms = surroundings.terms
+        self._decide_at = now + DECIDE_EVERY_S
+        for known in (self.demand.models, self._counts, self._earnings, self.searches.failures):
+            for model in known.keys() - terms.keys():
+                del known[model]
+        self.cache.tidy(now)
+
+        earned = [
+            model
+            for model, (requests, saved_s) in self._earnings.items()
+            if model not in self.cache.copies
+            and not surroundings.why_unable(model)
+            and self.cache.earn(model, requests, saved_s, now)
+        ]
+        self._claim_best(earned, now)
+        self._earnings.clear()
+        self.claims.renew(now)
+        self._referrals.send_due(now)
+        if now >= self._rejoined_at:
+            self.searches.check_minimum(now)
+
+    def _claim_best(self, earned: list[str], now: float) -> None:
+        """Claim all that fit into free memory, and one more: each has been compared with the same victims."""
+        terms = self._surroundings.terms
+
+        def usefulness(model: str) -> tuple[bool, float]:
+            return self.cache.is_late(model, now), self._earnings[model][1] / terms[model].memory_bytes
+
+        free_bytes = max(self.cache.free_bytes, 0)
+        is_first = True
+        for model in sorted(earned, key=usefulness, reverse=True):
+            if is_first or terms[model].memory_bytes <= free_bytes:
+                if not self.claims.is_refused(model, now):  # else it would keep all others waiting
+                    free_bytes -= terms[model].memory_bytes
+                    is_first = False
+                self.claims.claim_earned(model, now)
+
+    # --- calls -----------------------------------------------------------------------------------
+    def _answer(self, sender: SiteId, message: PlacementCall, now: float) -> PlacementReply:
+        match message:
+            case DemandReferred():
+                return self._take_referrals(message, now)
+            case CopyWanted():
+                return self._consider(message, now)
+            case CopyClaims(claims):
+                return ClaimVerdicts(tuple(self._judge(sender, claim, now) for claim in claims))
+            case _:
+                assert_never(message)
+
+    def _answered(self, sent: Send, reply: object, now: float) -> None:
+        match sent.message:
+            case DemandReferred():
+                self._referrals.answered(sent.site, sent.message, reply, now)
+            case CopyWanted():
+                self.searches.answered(sent, reply, now)
+            case CopyClaims():
+                self.claims.answered(sent.message, reply, now)
+            case _:
+                assert_never(sent.message)
+
+    def _take_referrals(self, message: DemandReferred, now: float) -> ModelsDeclined:
+        surroundings = self._surroundings
+        declined = []
+        for referral in message.referrals:
+            model = referral.model
+            if model not in surroundings.terms or not surroundings.allows(referral.label, surroundings.me):
+                declined.append(model)
+                continue
+            self.demand.count_referral(referral, now)
+            if surroundings.why_unable(model) or (model not in self.cache.copies and self.cache.why_too_large(model)):
+                declined.append(model)
+            else:
+                self._note_earning(model, referral.requests, referral.saving_s)
+        return ModelsDeclined(tuple(declined))
+
+    def _consider(self, wanted: CopyWanted, now: float) -> CopyAnswer:
+        surroundings = self._surroundings
+        model = wanted.model
+        if model not in surroundings.terms:
+            return CopyAnswer("later", "the deployment has not arrived")
+        is_taken = model in self.cache.copies
+        if reason := surroundings.why_unable(model) or ("" if is_taken else self.cache.why_too_large(model)):
+            return CopyAnswer("never", reason[:REASON_CHARS_MAX])
+        if is_taken:
+            return CopyAnswer("accepted")
+        if self.claims.is_refused(model, now, is_awaited=True):
+            return CopyAnswer("full", "replicas_max is reached by copies that cannot get this request")
+        eviction = self.cache.find_room(model, now, is_urgent=True)
+        if eviction is None or (eviction.models and not wanted.may_evict):
+            return CopyAnswer("later", MEMORY_IN_USE)
+        self.claims.claim_wanted(wanted, now)
+        return CopyAnswer("accepted")
+
+    def _judge(self, sender: SiteId, claim: Claim, now: float) -> Verdict:
+        if claim.model not in self._surroundings.terms:
+            return "wait"
+        return self._count_of(claim.model, now).judge(sender, claim, now)
+
+    def _count_of(self, model: str, now: float) -> CopyCount:
+        count = self._counts[model]
+        count.follow(self._surroundings.holders(model), self._surroundings.terms[model].replicas_max, now)
+        return count

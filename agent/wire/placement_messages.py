@@ -1,0 +1,156 @@
+"""What gateways and sites tell each other about models that follow demand (``agent.placement``)."""
+
+from dataclasses import dataclass
+from typing import Annotated, Final, Literal
+
+from agent.wire.membership_records import Counter, Jurisdictions, Name, Site
+from agent.wire.messagepack_codec import AtMost, Range
+
+ROWS_MAX: Final = 256
+"""Rows of one message, which then takes a few milliseconds to handle. More go into further messages."""
+REASON_CHARS_MAX: Final = 800
+ONLY_HERE: Final = (".",)
+"""The label of requests that may not leave their site. No jurisdiction has this name."""
+AMOUNT_MAX: Final = 1e12
+
+Amount = Annotated[float, Range(0.0, AMOUNT_MAX)]
+Reason = Annotated[str, AtMost(REASON_CHARS_MAX)]
+
+
+# --- between gateway and control process ---------------------------------------------------------
+@dataclass(slots=True)
+class ModelCounts:
+    """The requests for one model with one residency label. Times are sums, in seconds."""
+
+    model: Name
+    label: Jurisdictions = ()
+    own: Counter = 0
+    """Requests that have entered the fleet at this site."""
+    received: Counter = 0
+    """Requests that other sites have forwarded."""
+    runs: Counter = 0
+    """Those of both kinds that this site has answered."""
+    run_s: Amount = 0.0
+    queue_s: Amount = 0.0
+    forwards: Counter = 0
+    away_s: Amount = 0.0
+    """What the forwards took beyond the round trip."""
+    overhead_s: Amount = 0.0
+    """The part of ``away_s`` in which no model ran."""
+    forwarded_bytes: Counter = 0
+    has_target: bool = False
+    """Whether an application with a latency target has asked."""
+    judged: Counter = 0
+    """Own requests with a latency target that this site has not answered itself."""
+    late: Counter = 0
+    """Those of them that have missed it."""
+    late_allowed: Amount = 0.0
+    """How many may miss it, by their applications' ``target_share``."""
+    is_awaited: bool = False
+    """Whether a request waits because no site can answer it."""
+    is_running: bool = False
+    """Whether a worker of this site has had a request, finished or not."""
+
+
+@dataclass(frozen=True, slots=True)
+class DemandCounted:
+    """The gateway's counts of the last ``span_s`` seconds."""
+
+    span_s: Amount
+    rows: Annotated[tuple[ModelCounts, ...], AtMost(ROWS_MAX)]
+
+
+@dataclass(frozen=True, slots=True)
+class NoHostFound:
+    """No site takes a model for which requests wait."""
+
+    model: Name
+    label: Jurisdictions
+    reason: Reason
+    is_final: bool
+    """False if waiting may still help."""
+
+
+# --- between sites -------------------------------------------------------------------------------
+@dataclass(frozen=True, slots=True)
+class Referral:
+    """Requests that the sender would forward to the receiver, if that had the model."""
+
+    model: Name
+    label: Jurisdictions
+    requests: Counter
+    span_s: Amount
+    saving_s: Amount
+    """How much sooner each would be answered."""
+    is_late: bool
+
+
+@dataclass(frozen=True, slots=True)
+class DemandReferred:
+    """Tells a nearby site of demand that the sender cannot meet itself. The reply is ``ModelsDeclined``."""
+
+    referrals: Annotated[tuple[Referral, ...], AtMost(ROWS_MAX)]
+
+
+@dataclass(frozen=True, slots=True)
+class ModelsDeclined:
+    """The referred models that the receiver cannot take, so that the sender turns to the next site."""
+
+    models: Annotated[tuple[Name, ...], AtMost(ROWS_MAX)]
+
+
+@dataclass(frozen=True, slots=True)
+class CopyWanted:
+    """Asks a site to take a model now. The reply is ``CopyAnswer``."""
+
+    model: Name
+    is_awaited: bool
+    """A request waits for it. Otherwise the model has fewer copies than its ``replicas_min``."""
+    may_evict: bool
+    """No site has had free memory."""
+
+
+@dataclass(frozen=True, slots=True)
+class CopyAnswer:
+    """``later``: other models use its memory. ``full``: the model may have no further copy at any site."""
+
+    verdict: Literal["accepted", "later", "never", "full"]
+    reason: Reason = ""
+
+
+@dataclass(frozen=True, slots=True)
+class Claim:
+    """A site's claim to one of a model's ``replicas_max`` copies."""
+
+    model: Name
+    stage: Literal["wanted", "awaited", "arriving", "ready"]
+    """With the first two, the site has no copy yet; ``awaited``: a request waits for it."""
+    requests_per_s: Amount = 0.0
+    saving_s: Amount = 0.0
+    """What the copy saves each of these requests."""
+    is_late: bool = False
+    is_pinned: bool = False
+    nearest: Site | None = None
+    """The site that would otherwise answer them."""
+
+
+@dataclass(frozen=True, slots=True)
+class CopyClaims:
+    """Goes to the coordinator of these models. The reply is ``ClaimVerdicts``."""
+
+    claims: Annotated[tuple[Claim, ...], AtMost(ROWS_MAX)]
+
+
+Verdict = Literal["yes", "wait", "no"]
+"""``wait``: the copies are changing, so ask again. ``no`` tells a site that has a copy to give it up."""
+
+
+@dataclass(frozen=True, slots=True)
+class ClaimVerdicts:
+    """One for each claim, in their order."""
+
+    verdicts: Annotated[tuple[Verdict, ...], AtMost(ROWS_MAX)]
+
+
+PlacementCall = DemandReferred | CopyWanted | CopyClaims
+PlacementReply = ModelsDeclined | CopyAnswer | ClaimVerdicts
