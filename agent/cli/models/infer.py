@@ -115,14 +115,26 @@ def _send_form(args: argparse.Namespace) -> int:
 def streamed_answers(response: HTTPResponse) -> Iterator[str]:
     """Yield the answers of a model that gives several, each when it comes."""
     is_error = False
-    while line := response.readline():
-        field, _, text = line.rstrip(b"\n").partition(b": ")
+    for line in _read_lines(response):
+        field, _, text = line.partition(b": ")
         if field == b"event":
             is_error = text == b"error"
         elif field == b"data" and is_error:
             raise AtollError("the model has failed", why=str(json.loads(text)["error"]))
         elif field == b"data":
             yield text.decode("utf-8", "replace")
+
+
+def _read_lines(response: HTTPResponse) -> Iterator[bytes]:
+    """``readline`` would take a connection that breaks between two chunks for the end of the body."""
+    begun = bytearray()
+    while piece := response.read1():
+        *ends, rest = piece.split(b"\n")
+        for end in ends:
+            yield bytes(begun) + end
+            begun.clear()
+        begun += rest
+    yield bytes(begun)
 
 
 def _form(values: list[str], boundary: str) -> bytes:
