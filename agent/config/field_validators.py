@@ -10,6 +10,7 @@ from pathlib import Path
 from urllib.parse import urlsplit
 
 from agent.foundation.errors import UsageError
+from agent.foundation.public_urls import host_of_public_url
 from agent.foundation.toml_reading import Matches
 from agent.foundation.valid_name_patterns import JURISDICTION, MODEL, NAME
 from agent.serving.fair_queue import read_share
@@ -122,6 +123,14 @@ def server_url(value: object) -> str | None:
         return "has a user or password; write the key into a file, and set key_file"
     if not is_server or not is_host(parts.hostname or "") or parts.query or parts.fragment:
         return f"is {str(value)!r}; it must be the address of a server, {example}"
+    return None
+
+
+def url_for_clients(value: object) -> str | None:
+    """The address at which applications outside the sites connect. It is not repeated, as it may hold a password."""
+    host = host_of_public_url(str(value))
+    if host is None or is_nobodys(host):
+        return "must be the address that clients connect to, without a path, such as https://berlin.ai.example.org"
     return None
 
 

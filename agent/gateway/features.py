@@ -9,6 +9,7 @@ from agent.gateway.rest.gateway_parts import Gateway
 from agent.gateway.rest.open_inference_routes import open_inference_routes
 from agent.gateway.rest.own_limits import limit_routes
 from agent.gateway.rest.own_usage import usage_routes
+from agent.gateway.rest.site_choice import site_choice_routes
 from agent.gateway.rest.stopped_requests import stopped_request_routes
 from agent.gateway.rest.stream_events import stream_routes
 
@@ -20,6 +21,7 @@ FEATURES: Final = (
     feedback_routes,
     usage_routes,
     limit_routes,
+    site_choice_routes,
     stopped_request_routes,
 )
 

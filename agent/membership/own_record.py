@@ -155,9 +155,13 @@ class OwnRecord:
         if is_cut:
             while (room := _room(record)) < 0 and record.serving:  # long addresses leave less
                 record = replace(record, serving=record.serving[:-1])
+            if room < 0:  # the mesh needs all other fields, and clients can use other sites meanwhile
+                record = replace(record, public_url="")
+                room = _room(record)
             record = replace(record, inventory=self.inventory.head(room))
         self.serving = self._serving
-        self.record = self._wanted = record
+        self.record = record
+        self._wanted = replace(record, public_url=self._wanted.public_url)
         self.signed = self._sign(record)
         self._published_at, self.due_at, self._minor_at = now, NEVER, NEVER
 

@@ -23,7 +23,9 @@ def valid_here(scopes: Iterable[Scope], jurisdiction: str, groups: Sequence[Grou
     Tokens beyond ``FLEET_TOKENS_MAX`` are ignored. Every site ignores the same tokens.
     """
     found = [
-        ApplicationToken(one.name, digest, one.scopes, float(one.expires_at_s), is_fleet=True)
+        ApplicationToken(
+            one.name, digest, one.scopes, float(one.expires_at_s), is_fleet=True, jurisdictions=one.jurisdictions
+        )
         for one in sorted(scopes, key=lambda scope: scope.name)
         if one.is_active and one.name not in RESERVED and is_within(jurisdiction, one.jurisdictions, groups)
         for digest in one.tokens

@@ -209,6 +209,19 @@ class OutlierDetection(Generic[H]):
         """Whether it has failed and not recovered yet, whoever is to blame. It is then a poor second choice."""
         return any(record.is_out for record in self._records(host, application))
 
+    def is_failing(self, host: H, now: float, application: str | None = _EVERYONE) -> bool:
+        """Whether a request would probably fail there, even if it would at other hosts too.
+
+        That ends when a real request is due as its trial: a host that all clients avoid could never recover.
+        """
+        return any(
+            record.is_out
+            and not record.answers_in_a_row
+            and now < record.due_at + COPY_WAIT_S
+            and (name == application or self._is_shown(host, name, record))
+            for name, record in self.troubled.get(host, {}).items()
+        )
+
     def due(self, now: float, *, is_stream: bool) -> list[H]:
         """Return the hosts that should get a copy of a request that another host has answered."""
         found = []

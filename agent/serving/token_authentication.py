@@ -100,6 +100,8 @@ class Application:
     scopes: frozenset[str] | None = None
     models: tuple[str, ...] = ()
     """Patterns of the only models that its entry allows; empty: any."""
+    valid_in: tuple[str, ...] | None = None
+    """The jurisdictions whose sites accept its token; empty: all. None: only this site does."""
 
     def require(self, needs: Sequence[str]) -> None:
         """Check that the token has one of the scopes ``needs``, and that the application's entry allows it.
@@ -156,10 +158,7 @@ class TokenAuthenticator:
 
     def add(self, tokens: Iterable[ApplicationToken]) -> None:
         """Accept further tokens."""
-        self._by_start |= {
-            token.hash[:_START_BYTES]: (token, Application(token.name, frozenset(token.scopes), token.models))
-            for token in tokens
-        }
+        self._by_start |= {token.hash[:_START_BYTES]: (token, _application_of(token)) for token in tokens}
 
     def list_tokens(self) -> list[ApplicationToken]:
         """Return all that it accepts."""
@@ -200,6 +199,11 @@ class TokenAuthenticator:
             return _NO_TOKEN
         why = why if self._by_start else f"{why}; there is no token at this site yet"
         raise Unauthenticated("this site requires a token", why=why, mend=MAKE_ONE, reason="missing")
+
+
+def _application_of(token: ApplicationToken) -> Application:
+    valid_in = token.jurisdictions if token.is_fleet else None
+    return Application(token.name, frozenset(token.scopes), token.models, valid_in)
 
 
 def _invalid(reason: str, what: str, why: str = "") -> Unauthenticated:

@@ -188,4 +188,5 @@ def remote_site(site: Site, other: SiteId) -> RemoteSite | None:
         is_unrelayed=is_unrelayed,
         may_be_relayed=is_hidden(record) or not is_unrelayed,
         pays_for_traffic=record.is_metered,
+        public_url=record.public_url,
     )

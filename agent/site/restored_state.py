@@ -154,4 +154,5 @@ class SiteCapabilities:
     has_launcher: bool = False
     relays: bool = True
     relay_in: tuple[str, ...] = ()
+    public_url: str = ""
     """See ``SiteRecord``."""

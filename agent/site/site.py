@@ -183,6 +183,7 @@ class Site:
             closed=0 if settings.listens else int(NOT_LISTENING),
             addresses=addresses,
             relay_in=settings.relay_in,
+            public_url=settings.public_url,
             settings=stored.settings_progress,
             features=int(
                 BITS_FOR_OLDER_SITES

@@ -156,6 +156,8 @@ class RemoteSite:
     """It is hidden, or the last connection to it was relayed."""
     pays_for_traffic: bool = False
     """Its own link is metered, so it gets only requests that no other site can answer."""
+    public_url: Text = ""
+    """As in its record, so it may be any text."""
 
     def served(self, key: bytes) -> Served | None:
         """Its entry for a model; None if it does not serve it."""
@@ -324,6 +326,8 @@ class ApplicationToken:
     """It is from the catalog, so its name means the same at all sites."""
     models: tuple[str, ...] = ()
     """``ApplicationEntry.models``, which narrow its scopes."""
+    jurisdictions: Jurisdictions = ()
+    """Where sites accept a token of the fleet; empty: everywhere."""
 
 
 @dataclass(frozen=True, slots=True)

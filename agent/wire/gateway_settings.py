@@ -76,3 +76,5 @@ class GatewaySettings:
     """The ``person`` of the data sets that collect. A request may have these fields even if its model does not."""
     tensors_dir: str = ""
     """Where the gateway remembers what applications' tensors mean."""
+    public_url: str = ""
+    """Where applications outside the sites reach this one."""

@@ -44,6 +44,9 @@ SETTINGS_CHARS_MAX = 24 << 10
 ADDRESSES_MAX = 4
 """Announced addresses of a site: a name and an address of each IP version, and one more."""
 
+PUBLIC_URL_CHARS_MAX = 80
+"""A scheme, a host of 64 characters and a port; it is a part of the site's record."""
+
 HOMES_MAX = 2
 """Relays to which a hidden site stays connected, so that one of them may fail."""
 

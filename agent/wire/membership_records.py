@@ -14,6 +14,7 @@ from agent.wire.limits import (
     ADDRESSES_MAX,
     HOMES_MAX,
     NAME_CHARS_MAX,
+    PUBLIC_URL_CHARS_MAX,
     RELAY_PLACES_MAX,
     RUMOR_BYTES_MAX,
     SERVING_PER_RECORD_MAX,
@@ -295,6 +296,8 @@ class SiteRecord:
     """It stops only to start again, so requests that no other site can answer wait for it."""
     level: Annotated[int, Range(0, 2**32 - 1)] = omitted(0)
     """Its highest ``Capability``, which this release may not know; 0 before release 0.5. Test it with ``supports``."""
+    public_url: Annotated[str, AtMost(PUBLIC_URL_CHARS_MAX)] = omitted("")
+    """Where applications outside the sites reach it; empty: nowhere."""
 
 
 LOAD_PERCENT_MAX = 10**8

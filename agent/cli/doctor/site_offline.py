@@ -216,7 +216,7 @@ def _applications(settings: SiteSettings) -> Finding:
         who += f", over TLS with a certificate that expires in {left.days} days"
         if left.days < SERVED_DAYS_MIN:
             mends.append(f"renew {listen.http_certificate}: the agent reloads it when it changes")
-    elif not listen.is_local:
+    elif not (listen.is_local or listen.is_behind_tls_proxy):
         mends.append("set [listen] http_certificate: tokens and data are sent unencrypted")
     return fine(f"{who}, at {where}", "; ".join(mends))
 

@@ -16,12 +16,14 @@ from agent.config.field_validators import (
     network_interface,
     proxy_exception,
     proxy_url,
+    url_for_clients,
 )
+from agent.config.sections.pasted_secrets import token_in_url
 from agent.config.sections.strictness import allows_fewer, later_in
 from agent.drivers.network.virtual_interfaces import BRIDGES
 from agent.foundation.setting_declaration import ANY_ADMIN, DELEGATED, AtLeast, setting
 from agent.foundation.toml_reading import Between, Each, LengthLimit
-from agent.wire.limits import ADDRESSES_MAX, RELAY_PLACE_CHARS_MAX, RELAY_PLACES_MAX
+from agent.wire.limits import ADDRESSES_MAX, PUBLIC_URL_CHARS_MAX, RELAY_PLACE_CHARS_MAX, RELAY_PLACES_MAX
 
 NO_PROXY_MAX = 256
 """Each is compared at every new connection; companies list some dozens."""
@@ -39,8 +41,9 @@ class ListenPart:
         "auto", DELEGATED, is_live=True, stricter=later_in("never", "auto", "always"), harmless=("always",)
     )
     """Whether applications need a token (`atoll app token create`) for HTTP, gRPC and metrics. `auto`: only if
-    `http_host` is not loopback. `always`: on loopback too, for instance behind a proxy. `never`: anyone who can reach
-    the port may use it. A token that is sent is always checked; health checks need none."""
+    `http_host` is not loopback, or `public_url` is set. `always`: on loopback too, for instance behind a proxy.
+    `never`: anyone who can reach the port may use it. A token that is sent is always checked; `/v2/health` needs
+    none."""
 
     http_certificate: Annotated[Path | None, absolute_path] = setting(
         None, DELEGATED, example="/etc/atoll/tls/fullchain.pem"
@@ -59,6 +62,12 @@ class ListenPart:
     http_names: Annotated[tuple[str, ...], LengthLimit(16), Each(host_name)] = setting((), DELEGATED)
     """Names that browsers and programs may use for this machine, besides its addresses and local names. Requests for
     other names are refused (against DNS rebinding)."""
+
+    public_url: Annotated[str | None, LengthLimit(PUBLIC_URL_CHARS_MAX), url_for_clients] = setting(
+        None, DELEGATED, example="https://berlin.ai.example.org", holds_secret=token_in_url
+    )
+    """Address at which clients outside the sites reach `http_port` of this site, directly or through a proxy. All sites
+    list it for the applications that may use this one. Its host counts as one of `http_names`."""
 
     grpc_port: Annotated[int, Between(0, 65_535)] = setting(8001, DELEGATED)
     """TCP port for applications that use gRPC, at `http_host`. 0: no gRPC."""
@@ -88,7 +97,12 @@ class ListenPart:
     @property
     def is_local(self) -> bool:
         """Whether only programs of this machine can be applications."""
-        return is_loopback(self.http_host)
+        return is_loopback(self.http_host) and self.public_url is None  # a proxy may connect over loopback
+
+    @property
+    def is_behind_tls_proxy(self) -> bool:
+        """Whether applications reach it only through a proxy on this machine that ends TLS."""
+        return is_loopback(self.http_host) and (self.public_url or "").startswith("https://")
 
     @property
     def is_token_required(self) -> bool:

@@ -66,6 +66,7 @@ def capabilities(settings: SiteSettings, hardware: Hardware, program: Program) -
         has_launcher=bool(settings.training.launcher.command),
         relays=settings.relay.enabled,
         relay_in=settings.network.relay_in,
+        public_url=settings.listen.public_url or "",
         abilities=Abilities(
             len(hardware.gpus),
             usable_memory_bytes(),

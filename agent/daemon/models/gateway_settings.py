@@ -6,6 +6,7 @@ from collections.abc import Mapping
 from agent.bundles.column_kinds import column_name
 from agent.config.settings import SiteSettings
 from agent.daemon.core.kept_listener import GRPC, HTTP
+from agent.foundation.public_urls import host_of_public_url
 from agent.serving.fair_queue import read_share
 from agent.wire.gateway_settings import GatewayLimits, GatewaySettings
 
@@ -34,13 +35,15 @@ def gateway_settings(
         quiet_runs=quiet_runs,
     )
     descriptors = {name: one.fileno() for name, one in kept.items()}
+    public_host = host_of_public_url(listen.public_url or "")
     return GatewaySettings(
         identity_dir=str(settings.identity_dir),
         blob_dir=str(settings.blobs_dir),
         limits=limits,
         http_host=listen.http_host,
         http_port=listen.http_port,
-        http_names=listen.http_names,
+        http_names=(*listen.http_names, public_host) if public_host else listen.http_names,
+        public_url=listen.public_url or "",
         http_certificate=chain,
         http_key=key,
         http_fd=descriptors.get(HTTP),

@@ -30,7 +30,7 @@ from agent.serving.model_signature import Signature
 from agent.serving.request_endings import Ending, ending_of
 from agent.serving.token_authentication import infer
 from agent.wire.documents.fallback import FALLBACKS_MAX
-from agent.wire.gateway_control_messages import KNOWN_MAX
+from agent.wire.gateway_control_messages import KNOWN_MAX, KnownModel
 
 FALLBACK_HEADER: Final = "Atoll-Fallback"
 """In a response: ``NAME:VERSION`` of the model that has answered in place of the requested one."""
@@ -114,6 +114,11 @@ class ModelFallback:
                         return await self._metadata.signature(routing, request.id, is_default=True)
             raise
 
+    def list_known_fallbacks(self, request: InferenceRequest) -> list[RoutingRequest]:
+        """Return the routings to the fallbacks that the request would get, without asking any site for metadata."""
+        allowed = self._list_allowed(request, is_data=False) if _has_fallback(request) else []
+        return [routing for routing in allowed if not self._known_misfit(request.model, routing.model)]
+
     async def _try_models(
         self, request: InferenceRequest, outcome: RequestOutcome, attempt: _Attempt[_Response]
     ) -> _Response:
@@ -158,6 +163,10 @@ class ModelFallback:
 
     async def _list_fallbacks(self, request: InferenceRequest, *, is_data: bool) -> list[RoutingRequest]:
         """Return the routings to those models of the chain that may answer this request."""
+        allowed = self._list_allowed(request, is_data=is_data)
+        return [routing for routing in allowed if not await self._find_misfit(request, routing)]
+
+    def _list_allowed(self, request: InferenceRequest, *, is_data: bool) -> list[RoutingRequest]:
         view = self._state.view
         model = request.model
         seen = [model.name]
@@ -167,9 +176,7 @@ class ModelFallback:
             with suppress(AtollError):  # it is no longer deployed, or not allowed
                 model = resolve(view, model.fallback, None)
                 self._require_right(request, model.name)
-                routing = self._route(request.routing, model.name, is_data=is_data)
-                if not await self._find_misfit(request, routing):
-                    found.append(routing)
+                found.append(self._route(request.routing, model.name, is_data=is_data))
         return found
 
     def _require_right(self, request: InferenceRequest, name: str) -> None:
@@ -198,16 +205,22 @@ class ModelFallback:
             bounds.append(PolicyLabel(f"model {first.model.name}", first.model.residency))
         return replace(routing, bounds=tuple(dict.fromkeys(bounds)))
 
+    def _known_misfit(self, first: KnownModel, second: KnownModel) -> str | None:
+        """Return why one version cannot answer for another; None if they have yet to be compared."""
+        if first.kind.takes_text or second.kind.takes_text:  # a language model refuses a task that it lacks
+            return "" if first.kind.takes_text == second.kind.takes_text else OTHER_KIND
+        return self._misfits.get((first.key, second.key))
+
     async def _find_misfit(self, request: InferenceRequest, routing: RoutingRequest) -> str:
         """Compare two versions while both are served, because nobody may have the first one's metadata later."""
         first = request.model
         second = routing.model
-        if first.kind.takes_text or second.kind.takes_text:  # a language model refuses a task that it lacks
-            return "" if first.kind.takes_text == second.kind.takes_text else OTHER_KIND
+        if (known := self._known_misfit(first, second)) is not None:
+            return known
         pair = first.key, second.key
         now_s = monotonic_s()
-        if pair in self._misfits or now_s < self._compare_at.get(pair, 0.0):
-            return self._misfits.get(pair, "")
+        if now_s < self._compare_at.get(pair, 0.0):
+            return ""
         if len(self._misfits) + len(self._compare_at) >= KNOWN_MAX:
             self._misfits.clear()
             self._compare_at.clear()

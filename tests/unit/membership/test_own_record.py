@@ -162,6 +162,7 @@ def test_the_longest_record_fits_and_its_models_become_known(count) -> None:
         level=most,
         incarnation=most << 30,
         minor=most,
+        public_url="x" * limits.PUBLIC_URL_CHARS_MAX,
         relay_in=("x" * limits.RELAY_PLACE_CHARS_MAX,) * limits.RELAY_PLACES_MAX,
     )
     trial = RolloutProgress(bytes(8), Stage.TRYING, most, most, most, Gate.ERRORS, is_up=True)
@@ -181,6 +182,7 @@ def test_the_longest_record_fits_and_its_models_become_known(count) -> None:
         mine.change(LocalChanged(serving=serving), 1.0)
         mine.publish(1.0)
         arrived = STATEMENTS.unpack(mine.signed.body, RUMOR_BYTES_MAX)
+        assert arrived.public_url == first.public_url or change is longest
         assert other.take_record(arrived, mine.signed, 1.0) is StatementResult.NEWS
         assert other.take_inventory(site("me"), mine.inventory.packed, is_its_own=False)
         assert other.views[site("me")].ready == {one.key for one in serving}

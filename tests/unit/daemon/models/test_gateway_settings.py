@@ -17,3 +17,9 @@ def test_ports_that_are_switched_off_shares_and_kept_sockets_survive_the_channel
         assert (found, found.http_fd, found.grpc_fd) == (sent, kept.fileno(), None)
     assert (found.grpc_port, found.metrics_port) == (None, 8002)
     assert found.limits.weights == (("camera", 3), ("site paris", 2))
+
+
+def test_a_public_url_is_an_accepted_name_and_requires_tokens_on_loopback_too() -> None:
+    sent = gateway_settings(SiteSettings(listen=ListenPart(public_url="https://berlin.example:444")), "", {})
+    assert sent.http_names == ("berlin.example",)
+    assert sent.limits.is_token_required

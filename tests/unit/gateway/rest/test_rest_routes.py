@@ -51,7 +51,9 @@ async def test_every_route_refuses_a_missing_token_and_one_without_its_scope():
                 assert f"lacks the scope {' or '.join(route.scope.needs(names))}" in await response.text()
             else:
                 admitted.append(route.template)
-    assert admitted == ["/v1/models", "/v1/{path}", "/v2/usage", "/v2/limits"], "these show only the token's own"
+    assert admitted == ["/v1/models", "/v1/{path}", "/v2/usage", "/v2/limits", "/v2/addresses"], (
+        "these show only the token's own"
+    )
 
 
 async def test_a_site_that_is_starting_asks_clients_to_list_its_models_later():

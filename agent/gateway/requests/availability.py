@@ -1,0 +1,70 @@
+"""Whether this site can get a model answered now, for balancers and clients that choose among sites.
+
+It reads only what the router knows already, so no model runs or loads, and nothing is counted. A full queue does not
+make a site unavailable: its requests would fill the next site, until none is left.
+"""
+
+from collections.abc import Sequence
+
+from agent.foundation.errors import Busy
+from agent.gateway.core.shared_state import SiteState
+from agent.routing.site_eligibility import RoutingRequest
+from agent.routing.site_selection import WHOLE_SITE
+
+
+def why_out_of_service(state: SiteState) -> str:
+    """Return why clients should leave this site, whatever they ask; empty if they need not.
+
+    The other causes of ``SiteState.why_not_ready`` concern only its own workers, so it can still forward.
+    """
+    if state.shutdown.is_begun:
+        return "the site is stopping"
+    if state.usage.is_retired:
+        return "the site is retired"
+    return "the site is draining" if state.view.is_draining else ""
+
+
+def can_get_answer(state: SiteState, routing: RoutingRequest, application: str, now_s: float) -> bool:
+    """Return whether the router has a site for the request that is not known to fail it."""
+    key = routing.model.key
+    is_failing = state.health.detection.is_failing
+    if not state.eligibility(routing).removed and not is_failing((state.view.site, key), now_s, application):
+        return True
+    # This also starts the health checks of the best candidates, so an idle site notices when it loses them.
+    candidates = state.router.candidates(routing, {}, now_s, application=application)
+    return any(
+        candidate.remote is not None
+        and not state.checks.obstacle(candidate.remote)
+        and not is_failing((candidate.site, WHOLE_SITE), now_s)
+        and not is_failing((candidate.site, key), now_s, application)
+        for candidate, _ in candidates
+    )
+
+
+def first_available(
+    state: SiteState, routings: Sequence[RoutingRequest], application: str, now_s: float
+) -> RoutingRequest:
+    """Return the first of the routings to a model and to its fallbacks that would be answered.
+
+    Raises:
+        Busy: none would, or clients should leave this site.
+    """
+    requested = routings[0]
+    why = why_out_of_service(state)
+    if not why:
+        for routing in routings:
+            if can_get_answer(state, routing, application, now_s):
+                return routing
+        why = _explain(state, requested, now_s)
+    raise Busy(
+        f"site {state.view.name} cannot get model {requested.model.name!r} answered now",
+        why=why,
+        mend="ask another site",
+    )
+
+
+def _explain(state: SiteState, routing: RoutingRequest, now_s: float) -> str:
+    if not state.eligibility(routing).removed or state.router.can_answer(routing, now_s):
+        return "its recent requests have failed at every site that may answer"
+    error = state.router.no_site_error(routing, is_worker_up=state.is_up(routing.model.key))
+    return error.why or error.what

@@ -1,0 +1,79 @@
+"""When a tower says that it can get a model of its hubs answered."""
+
+from dataclasses import replace
+
+import pytest
+
+from agent.foundation.errors import Busy
+from agent.gateway.core.shared_state import SiteState
+from agent.gateway.requests.availability import can_get_answer, first_available
+from agent.routing.site_eligibility import RoutingRequest
+from agent.serving.outlier_detection import COPY_WAIT_S, FAILURES_IN_A_ROW, PAUSE_S_MAX
+from agent.serving.request_endings import Ending
+from agent.wire.gateway_control_messages import KnownModel, RemoteSite, ViewChange
+from agent.wire.gateway_settings import GatewayLimits
+from agent.wire.membership_records import Served
+
+KEY = b"k" * 8
+ROUTING = RoutingRequest(KnownModel(KEY, "chat", "1", True, ()))
+HUB = RemoteSite(b"a" * 32, "a", "r", "core", "DE", "h", 1, "alive", False, 1.0, 0.0, (Served(KEY, 1000),))
+OTHER_HUB = replace(HUB, site=b"b" * 32, name="b")
+
+
+def tower(*hubs):
+    state = SiteState(GatewayLimits())
+    state.apply(ViewChange(bytes(32), "tower", "DE", False, known=(ROUTING.model,), sites=hubs))
+    return state
+
+
+def ask(state, hubs, ending, now_s=0.0, application="phone"):
+    attempts = ()
+    for hub in hubs:
+        attempts += (state.health.detection.begin((hub.site, KEY), application, now_s, attempts),)
+        state.health.detection.end(attempts[-1], ending, now_s)
+
+
+@pytest.mark.parametrize("change", [{"closed": "a firewall"}, {"is_draining": True}, {"serving": ()}])
+def test_a_hub_that_takes_no_request_does_not_count(change):
+    assert not can_get_answer(tower(replace(HUB, **change)), ROUTING, "phone", 0.0)
+    assert can_get_answer(tower(replace(HUB, **change), OTHER_HUB), ROUTING, "phone", 0.0)
+
+
+def test_a_busy_hub_counts_and_an_unreachable_one_does_not():
+    state = tower(HUB)
+    state.site_latency.busy(HUB.site, 10.0, 0.0)
+    assert can_get_answer(state, ROUTING, "phone", 1.0)
+    state.site_latency.unreachable(HUB.site, 1.0)
+    assert not can_get_answer(state, ROUTING, "phone", 1.0)
+
+
+@pytest.mark.parametrize("hubs", [[HUB], [HUB, OTHER_HUB]])
+def test_a_model_that_fails_everywhere_is_unavailable_between_its_trials(hubs):
+    state = tower(*hubs)
+    for _ in range(FAILURES_IN_A_ROW):
+        assert can_get_answer(state, ROUTING, "balancer", 0.0)
+        ask(state, hubs, Ending.FAILED)
+    assert not can_get_answer(state, ROUTING, "balancer", 1.0)
+    trial_at = PAUSE_S_MAX + COPY_WAIT_S
+    assert can_get_answer(state, ROUTING, "balancer", trial_at)
+    ask(state, hubs, Ending.FAILED, trial_at)
+    assert not can_get_answer(state, ROUTING, "balancer", trial_at + 1)
+
+
+def test_the_bad_requests_of_one_application_do_not_fail_the_check_of_others():
+    state = tower(HUB)
+    for _ in range(FAILURES_IN_A_ROW):
+        ask(state, [HUB], Ending.FAILED)
+    ask(state, [HUB], Ending.ANSWERED, 1.0, "car")
+    assert not can_get_answer(state, ROUTING, "phone", 2.0)
+    assert can_get_answer(state, ROUTING, "balancer", 2.0)
+
+
+def test_a_retired_or_stopping_site_sends_clients_away():
+    state = tower(HUB)
+    state.usage.is_closed = True
+    with pytest.raises(Busy, match="retired"):
+        first_available(state, [ROUTING], "phone", 0.0)
+    state.shutdown.begin(1.0)
+    with pytest.raises(Busy, match="stopping"):
+        first_available(state, [ROUTING], "phone", 0.0)
