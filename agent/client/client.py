@@ -17,6 +17,8 @@ from agent.client import frames
 from agent.client.commands import Commands
 from agent.client.job import Job
 from agent.client.model_calls import ModelCalls
+from agent.client.nearest.failover import Failover
+from agent.client.nearest.trusted_hosts import TrustedHosts
 from agent.client.progress import Progress, warn
 from agent.client.usage_reports import read_own_usage, spell_parameters, usage_frame
 from agent.client.values import is_a
@@ -42,6 +44,8 @@ class Client:
         socket: its admin socket, instead of ``config``.
         url: the HTTP endpoint of a site on any machine, which suffices to ask models and read events.
         token: an application's token, if that endpoint requires one.
+        nearest_of: other sites that may get the token and the data: URLs, hosts, ``*.DOMAIN``, networks, or ``*``.
+            ``ask`` then uses the nearest of those that the fleet lists, and another one if that fails.
         key: the file with an admin's or submitter's key; by default the site's own.
         timeout_s: how long to wait for a model's answer, or for the site to come back while reading events.
         quiet: show no progress. Warnings still go to standard error.
@@ -54,12 +58,14 @@ class Client:
         socket: File | None = None,
         url: str | None = None,
         token: str | None = None,
+        nearest_of: str | Iterable[str] = (),
         key: File | None = None,
         timeout_s: float = 120.0,
         quiet: bool = False,
     ) -> None:
         if "://" in str(config):
             raise UsageError("the first argument is a site's settings file", mend="write Client(url=...)")
+        self._failover = Failover(TrustedHosts(url, nearest_of), token, timeout_s) if nearest_of else None
         self._commands = Commands(_absolute(config), _absolute(socket), _absolute(key), quiet)
         self._site = argparse.Namespace(
             config=_absolute(config),
@@ -84,6 +90,7 @@ class Client:
         id: object = None,  # noqa: A002 - its name in feedback
         person: object = None,
         residency: str | Iterable[str] = (),
+        idempotency_key: str | None = None,
     ) -> Any:
         """Return a model's answer: plain values, bytes for a file, and a list of the parts if the model streams.
 
@@ -95,13 +102,20 @@ class Client:
             id: your name for the request, for ``feedback``. With a DataFrame, one for each row.
             person: whom it is about, so that the site can forget them. With a DataFrame, one for each row.
             residency: the only jurisdictions that may process it.
+            idempotency_key: a new UUID, if the model must run at most once. Not for a DataFrame.
         """
-        calls = ModelCalls(self._site, model, residency)
+        calls = ModelCalls(self._site, model, residency, self._failover)
         if is_a(inputs, "pandas", "DataFrame"):
+            if idempotency_key is not None:
+                raise UsageError(
+                    "a DataFrame takes no idempotency_key",
+                    why="it may need several requests",
+                    mend="ask for each row with a key of its own",
+                )
             rows: Any = inputs
             batches = calls.ask_rows(rows, id, person, is_quiet=self._commands.is_quiet)
             return frames.answers(batches, rows.index, has_text_labels=calls.has_text_labels)
-        return calls.ask(inputs, id, person)
+        return calls.ask(inputs, id, person, idempotency_key)
 
     def feedback(self, model: str, labels: "Mapping[Any, object] | Series") -> int:
         """Send the right answers to earlier requests, by their ids, and return the number of labelled rows.
@@ -110,7 +124,7 @@ class Client:
         """
         if not (isinstance(labels, Mapping) or is_a(labels, "pandas", "Series")):
             raise UsageError("the labels have no ids", mend="give {id: label}, or a Series whose index has the ids")
-        return ModelCalls(self._site, model).feedback(labels)
+        return ModelCalls(self._site, model, failover=self._failover).feedback(labels)
 
     def events(self, stream: str, *, after: int = 0) -> "DataFrame":
         """Return the events of a stream that this site still has, or those after the event with this id."""

@@ -8,6 +8,7 @@ from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import closing
 from dataclasses import replace
 from functools import cached_property, partial
+from http.client import HTTPResponse
 from itertools import chain
 from typing import Any, NamedTuple
 from urllib.parse import quote
@@ -19,6 +20,8 @@ from agent.cli.models.infer import model_path, streamed_answers
 from agent.cli.shared.client import read_body
 from agent.client import frames
 from agent.client.column_batches import ask_ahead, batch_rows, read_frame, write_frame
+from agent.client.nearest.exchange import Request
+from agent.client.nearest.failover import ID_HEADER, KEY_HEADER, RESIDENCY_HEADER, Failover
 from agent.client.progress import Progress, RowProgress, warn
 from agent.client.values import JSON, body_of, is_a, is_missing, key_text, request_id, row_of
 from agent.foundation.errors import AtollError, Busy, NotFound, UsageError
@@ -46,14 +49,21 @@ class _Batch(NamedTuple):
 class ModelCalls:
     """The requests of one call of the client."""
 
-    def __init__(self, site: argparse.Namespace, model: str, residency: str | Iterable[str] = ()) -> None:
+    def __init__(
+        self,
+        site: argparse.Namespace,
+        model: str,
+        residency: str | Iterable[str] = (),
+        failover: Failover | None = None,
+    ) -> None:
+        self._failover = failover
         self._site = site
         self._model = quote(model, safe=":")
-        self._endpoint = endpoint_of(site)
+        self._endpoint = None if failover else endpoint_of(site)
         labels = residency if isinstance(residency, str) else ",".join(residency)
-        self._headers = {"Atoll-Residency": labels} if labels else {}
+        self._headers = {RESIDENCY_HEADER: labels} if labels else {}
 
-    def ask(self, inputs: Any, request: object, person: object) -> Any:
+    def ask(self, inputs: Any, request: object, person: object, idempotency_key: str | None = None) -> Any:
         """Return the answer to one request."""
         if is_a(inputs, "pandas", "Series"):
             inputs = inputs.drop(self._unused(inputs.index, has_person=person is not None))
@@ -61,7 +71,7 @@ class ModelCalls:
             columns = self._name_numbered_columns(inputs.shape[1])
             if columns:
                 inputs = [row_of(dict(zip(columns, row, strict=True))) for row in inputs.tolist()]
-        return self._ask(*body_of(inputs), request, person)
+        return self._ask(*body_of(inputs), request, person, idempotency_key)
 
     def ask_rows(self, table: Any, ids: object, persons: object, *, is_quiet: bool = True) -> list[Any]:
         """Return the answers for the rows of a DataFrame, as a DataFrame for each batch."""
@@ -171,7 +181,8 @@ class ModelCalls:
         unknown = []
         for request, label in given:
             try:
-                labelled += self._send(path, *body_of({"id": request, **_label_field(label)}), {})["labelled"]
+                body, kind = body_of({"id": request, **_label_field(label)})
+                labelled += self._send(path, body, kind, {}, request)["labelled"]
             except NotFound as error:  # a site may keep only a part of the requests
                 unknown.append(error.why or error.what)
         if unknown and len(unknown) == len(given):
@@ -244,31 +255,47 @@ class ModelCalls:
         half = len(table) // 2
         return [*self._ask_batch(send, table.iloc[:half]), *self._ask_batch(send, table.iloc[half:])]
 
-    def _ask(self, body: bytes, kind: str, request: object, person: object) -> Any:
-        headers = {} if request is None else {"Atoll-Request-Id": request_id(request)}
+    def _ask(self, body: bytes, kind: str, request: object, person: object, idempotency_key: str | None = None) -> Any:
+        headers = {} if request is None else {ID_HEADER: request_id(request)}
+        if idempotency_key is not None:  # the site says which characters it takes
+            headers[KEY_HEADER] = quote(str(idempotency_key), safe=":")
         if person is not None:  # in UTF-8, although ``http.client`` encodes headers as Latin-1
             headers["Atoll-Person"] = key_text(person).encode().decode("latin-1")
         return self._send(model_path(self._model, "ask"), body, kind, headers)
 
-    def _send(self, path: str, body: bytes | None, kind: str, headers: Mapping[str, str]) -> Any:
-        headers = {"Content-Type": kind, **self._headers, **headers}
+    def _send(
+        self, path: str, body: bytes | None, kind: str, headers: Mapping[str, str], feedback_for: str = ""
+    ) -> Any:
+        request = Request(path, {"Content-Type": kind, **self._headers, **headers}, body)
         give_up_at = time.monotonic() + min(BUSY_S, self._site.timeout)
         while True:
             try:
-                with gateway_response(self._site, path, body, headers, self._endpoint) as (response, _):
-                    if (answered := response.headers.get_content_type()) == "text/event-stream":
-                        return [*map(json.loads, streamed_answers(response))]
-                    content = read_body(response, ANSWER_BYTES_MAX)
+                return self._send_once(request, feedback_for)
             except Busy as error:
                 if time.monotonic() + error.retry_after_s > give_up_at:
                     raise
                 time.sleep(error.retry_after_s)
-                continue
-            if HEADER_NAME in response.headers:
-                return Message(content, int(response.headers[HEADER_NAME]))
-            if answered == JSON:
-                return json.loads(content)
-            return content.decode() if answered == "text/plain" else content
+
+    def _send_once(self, request: Request, feedback_for: str) -> Any:
+        if self._failover is None:
+            sent = gateway_response(self._site, request.path, request.body, request.headers, self._endpoint)
+            with sent as (response, _):
+                return _read_answer(response)
+        if feedback_for:
+            return self._failover.send_feedback(self._model, feedback_for, request, _read_answer)
+        return self._failover.send(self._model, request, _read_answer)
+
+
+def _read_answer(response: HTTPResponse) -> Any:
+    kind = response.headers.get_content_type()
+    if kind == "text/event-stream":
+        return [*map(json.loads, streamed_answers(response))]
+    content = read_body(response, ANSWER_BYTES_MAX)
+    if HEADER_NAME in response.headers:
+        return Message(content, int(response.headers[HEADER_NAME]))
+    if kind == JSON:
+        return json.loads(content)
+    return content.decode() if kind == "text/plain" else content
 
 
 def _has_texts(array: Any) -> bool:

@@ -1,0 +1,188 @@
+"""Which requests of the client go on to another site, with servers on loopback that fail on command."""
+
+import json
+from contextlib import suppress
+from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+from threading import Event, Semaphore, Thread
+
+import pytest
+
+from agent.client import AtollError, Client, OutcomeUnknown, Refused, Unreachable, model_calls
+from agent.client.nearest import exchange, model_sites
+from agent.gateway.core.peer_calls import LOST_HEADER
+from tests.unit.virtual_time import block_until
+
+
+class Site(ThreadingHTTPServer):
+    def __init__(self, name, host, distance_s):
+        super().__init__((host, 0), Handler)
+        self.name, self.distance_s = name, distance_s
+        self.url = f"http://{host}:{self.server_port}"
+        self.listed, self.gets, self.posts = [], [], []
+        self.fault = self.refusal = None
+        self.stopped = Event()
+        self.checked = Semaphore(0)
+        Thread(target=self.serve_forever, args=(0.005,), daemon=True).start()
+
+    def stop(self):
+        self.stopped.set()
+        self.shutdown()
+        self.server_close()
+
+
+class Handler(BaseHTTPRequestHandler):
+    def log_message(self, *_):
+        pass
+
+    def do_GET(self):
+        site = self.server
+        site.gets.append(self.path)
+        if site.refusal:
+            self.answer(site.refusal, {"error": f"GET {self.path}"})
+        elif self.path.startswith("/v2/addresses"):
+            self.answer(200, {"addresses": [{"url": other.url} for other in site.listed]})
+        elif self.path.endswith("/available"):
+            self.answer(200, {"name": "m", "answered_by": "m:1"})
+        elif site.fault != "hangs":
+            self.answer(200, {"live": True})
+            site.checked.release()
+
+    def do_POST(self):
+        site = self.server
+        self.rfile.read(int(self.headers["Content-Length"]))
+        site.posts.append(self.path.rpartition("/")[2])
+        match site.fault:
+            case None:
+                self.answer(200, {"labelled": 1} if self.path.endswith("feedback") else site.name)
+            case "is slow":
+                for _ in range(2 * exchange.SILENT_CHECKS):
+                    site.checked.acquire()
+                self.answer(200, site.name)
+            case "hangs":
+                site.stopped.wait()
+            case "loses a worker":
+                self.answer(503, {}, {LOST_HEADER: "true"})
+            case "breaks a stream":
+                self.wfile.write(b"HTTP/1.1 200 OK\r\nContent-Type: text/event-stream\r\n")
+                self.wfile.write(b"Transfer-Encoding: chunked\r\n\r\n9\r\ndata: 1\n\n\r\n")
+            case int(status):
+                self.answer(status, {}, {"Location": site.listed[-1].url + self.path})
+
+    def answer(self, status, content, headers=()):
+        self.send_response(status)
+        for name, value in {"Content-Type": "application/json", **dict(headers)}.items():
+            self.send_header(name, value)
+        with suppress(ConnectionError):
+            self.end_headers()
+            self.wfile.write(json.dumps(content).encode())
+
+
+@pytest.fixture
+def sites(monkeypatch):
+    """The probes are real, but their times are given, so that a busy machine cannot change the order."""
+    found = [Site("near", "127.0.0.2", 0.01), Site("far", "127.0.0.3", 0.1)]
+    by_url = {site.url: site for site in found}
+    probe = model_sites.ModelSites._probe
+    monkeypatch.setattr(
+        model_sites.ModelSites, "_probe", lambda self, url: probe(self, url)._replace(took_s=by_url[url].distance_s)
+    )
+    monkeypatch.setattr(model_sites, "STRAGGLERS_S", 60)
+    monkeypatch.setattr(model_sites, "wall_s", lambda: 0.0)
+    monkeypatch.setattr(exchange, "WATCH_S", 0.01)
+    monkeypatch.setattr(model_calls, "BUSY_S", 0)
+    for site in found:
+        site.listed = found
+    yield found
+    for site in found:
+        site.stop()
+
+
+@pytest.fixture
+def client(sites):
+    near, far = sites
+    found = Client(url=far.url, nearest_of="127.0.0.0/8", timeout_s=3600)
+    assert found.ask("m", "text") == "near"
+    near.posts.clear()
+    return found
+
+
+@pytest.mark.parametrize("fault", ["disconnects", "hangs", 401, 404, 502, 503, 504])
+def test_a_request_goes_on_at_the_next_site_and_later_ones_begin_there(sites, client, fault):
+    near, _ = sites
+    near.fault = fault
+    assert [client.ask("m", "text") for _ in range(2)] == ["far", "far"]
+    assert near.posts == ["ask"]
+
+
+@pytest.mark.parametrize("fault", ["loses a worker", "breaks a stream", 307, 400, 403, 429, 500])
+def test_refusals_crashes_and_begun_streams_reach_no_other_site(sites, client, fault):
+    near, far = sites
+    near.fault = fault
+    with pytest.raises(AtollError):
+        client.ask("m", "text")
+    assert far.posts == []
+
+
+def test_a_slow_model_at_a_living_site_is_waited_for(sites, client):
+    sites[0].fault = "is slow"
+    assert client.ask("m", "text") == "near"
+
+
+def test_an_idempotency_key_stays_at_the_site_that_may_have_run_it(sites, client):
+    near, far = sites
+    near.fault = "disconnects"
+    with pytest.raises(OutcomeUnknown):
+        client.ask("m", "text", idempotency_key="k")
+    near.fault = None
+    assert client.ask("m", "text", idempotency_key="k") == "near"
+    near.stop()
+    with pytest.raises(OutcomeUnknown):
+        client.ask("m", "text", idempotency_key="k")
+    assert far.posts == []
+
+
+def test_an_idempotency_key_that_was_never_sent_goes_to_the_next_site(sites, client):
+    sites[0].stop()
+    assert client.ask("m", "text", idempotency_key="k") == "far"
+
+
+def test_a_moving_client_changes_its_site_and_feedback_follows_each_request(sites, client, monkeypatch):
+    near, far = sites
+    client.ask("m:1", "text", id="first")
+    near.distance_s = 1.0
+    assert client.ask("m", "text") == "near"
+    monkeypatch.setattr(model_sites, "wall_s", lambda: model_sites.FRESH_S)
+    block_until(lambda: client.ask("m", "text", id="second") == "far")
+    assert client.feedback("m", {"first": 1, "second": 0}) == 2
+    assert near.posts[-1] == far.posts[-1] == "feedback"
+
+
+def test_after_a_long_pause_no_request_goes_by_the_old_list(sites, client, monkeypatch):
+    near, far = sites
+    near.listed = far.listed = [far]
+    monkeypatch.setattr(model_sites, "wall_s", lambda: model_sites.USABLE_S)
+    assert client.ask("m", "text") == "far"
+
+
+@pytest.mark.parametrize("nearest_of", [(), "127.0.0.3"])
+def test_a_site_that_the_user_has_not_allowed_is_never_contacted(sites, nearest_of):
+    near, far = sites
+    assert Client(url=far.url, nearest_of=nearest_of).ask("m", "text") == "far"
+    assert near.gets == near.posts == []
+    assert bool(far.gets) == bool(nearest_of)
+
+
+def test_a_site_of_an_earlier_release_gets_the_requests_itself(sites):
+    sites[1].refusal = 404
+    assert Client(url=sites[1].url, nearest_of="*").ask("m", "text") == "far"
+
+
+def test_the_error_of_the_first_site_is_raised_if_no_other_is_known(sites):
+    near, _ = sites
+    client = Client(url=near.url, nearest_of="*")
+    near.refusal = 401
+    with pytest.raises(Refused, match="401"):
+        client.ask("m", "text")
+    near.stop()
+    with pytest.raises(Unreachable, match="refused"):
+        client.ask("m", "text")
