@@ -63,6 +63,7 @@ nav:
       - operate/history.md
       - operate/limits.md
       - operate/applications.md
+      - operate/outside-clients.md
       - operate/usage.md
       - operate/metrics.md
       - operate/alerts.md
@@ -73,6 +74,7 @@ nav:
   - Call models:
       - call/index.md
       - call/python.md
+      - call/nearest-site.md
       - call/requests.md
       - call/language-models.md
       - call/clients.md

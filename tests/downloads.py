@@ -49,7 +49,7 @@ def fetch_for_system_tier() -> None:
     provide("promtool", "prometheus")
     unpack(CACHE / "alertmanager", "prometheus-alertmanager")
     unpack(CACHE / "slurm", *SLURM.split())
-    for server in ("nginx", "caddy"):
+    for server in ("nginx", "caddy", "haproxy"):
         unpack(CACHE / server, server, with_dependencies=True)
     cameras.mediamtx()
     smollm()
