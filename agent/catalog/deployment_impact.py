@@ -44,7 +44,7 @@ def lose(
     deployment, version = wanted
     selected = [one for one in sites if selects(deployment, version.residency, one.place, groups)]
     kept = {one.site for one in selected}
-    if deployment.replicas and len(having & kept) > deployment.replicas:
+    if deployment.replicas and not deployment.replicas_max and len(having & kept) > deployment.replicas:
         candidates = [ReplicaCandidate(one.site, one.place.tier, one.capacity, one.is_spared) for one in selected]
         kept = set(holders(deployment.model, deployment.replicas, candidates))
     return sorted(one.place.name for one in sites if one.site in having - kept)

@@ -74,6 +74,18 @@ class PlacementCandidate:
     is_spared: bool = False
     """See ``ReplicaCandidate``."""
 
+    def declines(self, key: bytes) -> bool:
+        """Whether another site has to serve a version in its place."""
+        return bool(self.refuses) and (key in self.refuses or handover_key(key) in self.refuses)
+
+
+def handover_key(key: bytes) -> bytes:
+    """Return the key that a site announces as refused while it serves a version only until another site does.
+
+    A list of models cannot have the version's own key as both served and refused.
+    """
+    return bytes(byte ^ 0xFF for byte in key)
+
 
 @dataclass(frozen=True, slots=True)
 class Placement:
@@ -88,10 +100,14 @@ class Placement:
     """The sites chosen for its replicas, best first; empty if all matching sites serve it."""
     unable: str = ""
     """Why this site cannot serve it; then another site is chosen."""
+    lacks_hardware: bool = False
+    """The model would run here, but the deployment asks for more than this machine has."""
 
 
 Rivals = Callable[[Deployment, ModelVersion], Sequence[PlacementCandidate]]
 """Gives the other sites, or at least those that rank highest for a deployment's replicas."""
+Copies = Callable[[str], tuple[SiteId, ...]]
+"""Gives the sites that have taken a model which follows demand."""
 
 
 class ModelCatalog(Protocol):
@@ -114,10 +130,11 @@ def placements(
     groups: Sequence[Group] = (),
     *,
     name: str | None = None,
+    copies: Copies = lambda _: (),
 ) -> list[Placement]:
     """Evaluate all deployments for this site, by model name; with a ``name``, only that model's."""
     deployments = [deployment for deployment in catalog.of_kind(Deployment) if name is None or deployment.model == name]
-    return [_evaluate(deployment, catalog, me, rivals, abilities, groups) for deployment in deployments]
+    return [_evaluate(deployment, catalog, me, rivals, copies, abilities, groups) for deployment in deployments]
 
 
 def unable(placed: Sequence[Placement]) -> dict[bytes, str]:
@@ -150,37 +167,72 @@ def as_set(names: tuple[str, ...]) -> Collection[str]:
     return known[1]
 
 
+def why_not_here(
+    deployment: Deployment, model: ModelVersion, place: SiteProperties, abilities: Abilities, groups: Sequence[Group]
+) -> str:
+    """Return why this site may not have a copy; empty if it may."""
+    return (
+        _why_not_selected(deployment, place, groups)
+        or _why_outside(model, place, groups)
+        or _lacking(deployment, model, abilities)
+    )
+
+
 def _evaluate(
     deployment: Deployment,
     catalog: ModelCatalog,
     me: PlacementCandidate,
     rivals: Rivals,
+    copies: Copies,
     abilities: Abilities,
     groups: Sequence[Group],
 ) -> Placement:
-    if reason := _why_not_selected(deployment, me.place, groups):
-        return Placement(deployment, None, reason)
     model = catalog.model(deployment.model, deployment.version)
+    holding = copies(deployment.model) if deployment.replicas_max else ()
+    reason = _why_not_selected(deployment, me.place, groups)
     if model is None:
-        reason = f"version {deployment.version} of {deployment.model} is not in the catalog"
+        reason = reason or f"version {deployment.version} of {deployment.model} is not in the catalog"
         return Placement(deployment, None, reason)
-    if not is_within(me.place.jurisdiction, model.residency, groups):
-        allowed = ", ".join(model.residency)
-        reason = f"its residency is {allowed}; this site is in {me.place.jurisdiction}"
-        return Placement(deployment, None, reason)
+    if reason := reason or _why_outside(model, me.place, groups):
+        return Placement(deployment, None, reason, tuple(site for site in holding if site != me.site))
+
     lacking = _lacking(deployment, model, abilities)
     if not deployment.replicas:
         missing = "" if _lacking_hardware(deployment, abilities) else lacking_packages(model, abilities)
         refused = Placement(deployment, model, "", (), missing)  # reported, since others cannot know what is installed
-        return refused if missing else Placement(deployment, None if lacking else model, lacking)
-    others = rivals(deployment, model)
+        found = refused if missing else Placement(deployment, None if lacking else model, lacking)
+    elif not deployment.replicas_max:
+        found = _place_replicas(deployment, model, me, rivals(deployment, model), lacking, groups)
+    elif me.site in holding:
+        found = Placement(deployment, model, "", holding, lacking)
+    else:
+        found = Placement(deployment, None, lacking or "it follows demand, and this site has not taken it", holding)
+    if lacking and lacking == _lacking_hardware(deployment, abilities):
+        return replace(found, lacks_hardware=True)
+    return found
+
+
+def _place_replicas(
+    deployment: Deployment,
+    model: ModelVersion,
+    me: PlacementCandidate,
+    others: Sequence[PlacementCandidate],
+    lacking: str,
+    groups: Sequence[Group],
+) -> Placement:
     chosen = tuple(chosen_among(deployment, model, (replace(me, refuses=frozenset()), *others), groups))
     if me.site in chosen:
         return Placement(deployment, model, "", chosen, lacking)
-    names = {one.site: one.place.name for one in others}
+    names = {other.site: other.place.name for other in others}
     names_text = ", ".join(names[site] for site in chosen) or "nobody: no site can take it"
     reason = f"its {deployment.replicas} replicas are at {names_text}"
     return Placement(deployment, None, reason, chosen, lacking)
+
+
+def _why_outside(model: ModelVersion, place: SiteProperties, groups: Sequence[Group]) -> str:
+    if is_within(place.jurisdiction, model.residency, groups):
+        return ""
+    return f"its residency is {', '.join(model.residency)}; this site is in {place.jurisdiction}"
 
 
 def chosen_among(
@@ -191,18 +243,23 @@ def chosen_among(
     candidates = [
         ReplicaCandidate(one.site, one.place.tier, one.capacity, one.is_spared)
         for one in sites
-        if one.is_taking and key not in one.refuses and selects(deployment, model.residency, one.place, groups)
+        if one.is_taking and not one.declines(key) and selects(deployment, model.residency, one.place, groups)
     ]
     return holders(deployment.model, deployment.replicas, candidates)
 
 
 def _lacking(deployment: Deployment, model: ModelVersion, abilities: Abilities) -> str:
     """Return which required resource this machine lacks; empty if none."""
+    return lacking_software(model, abilities) or _lacking_hardware(deployment, abilities)
+
+
+def lacking_software(model: ModelVersion, abilities: Abilities) -> str:
+    """Return which server or package the model needs and this site lacks; empty if none."""
     if model.kind.needs_upstream and model.upstream_name not in abilities.upstreams:
         return f"this site has no [upstreams.{model.upstream_name}]"
     if model.kind.needs_llama_server and not abilities.has_llama_server:
         return NO_LLAMA_SERVER
-    return lacking_packages(model, abilities) or _lacking_hardware(deployment, abilities)
+    return lacking_packages(model, abilities)
 
 
 def lacking_packages(model: ModelVersion, abilities: Abilities) -> str:

@@ -11,7 +11,7 @@ Availability affects only which of the allowed sites serve; residency is checked
 
 import hashlib
 import math
-from collections.abc import Collection, Iterable, Mapping
+from collections.abc import Iterable
 from dataclasses import dataclass
 from functools import lru_cache
 
@@ -19,9 +19,6 @@ from agent.foundation.ids import SiteId
 
 TIERS = ("edge", "regional", "core")
 """Order of preference, nearest to the users first."""
-LINGER_S = 60.0
-"""Time for which a site that is no longer chosen keeps serving, so that an unstable site does not make others
-load and unload."""
 SCORES_REMEMBERED_MAX = 65_536
 """Cache size: a thousand sites with sixty deployments. A hash takes a microsecond."""
 
@@ -47,7 +44,7 @@ def holders(model: str, replicas: int, candidates: Iterable[ReplicaCandidate]) -
         candidates: each site once, in any order.
     """
     ranked = sorted(
-        (candidate.is_spared, _tier(candidate.tier), -_score(candidate.site, model, candidate.capacity), candidate.site)
+        (candidate.is_spared, _tier(candidate.tier), -score(candidate.site, model, candidate.capacity), candidate.site)
         for candidate in candidates
         if candidate.capacity > 0
     )
@@ -59,29 +56,8 @@ def _tier(name: str) -> int:
 
 
 @lru_cache(SCORES_REMEMBERED_MAX)
-def _score(site: SiteId, model: str, capacity: float) -> float:
+def score(site: SiteId, model: str, capacity: float) -> float:
+    """Return a site's score for a model; the highest wins."""
     digest = hashlib.sha256(b"atoll replica\0" + site + model.encode()).digest()
     point = (int.from_bytes(digest[:8], "big") + 0.5) / 2**64  # in (0, 1)
     return -capacity / math.log(point)
-
-
-class Lingering:
-    """Models that a site keeps serving for a while after it is no longer chosen."""
-
-    def __init__(self) -> None:
-        self._since: dict[bytes, float] = {}
-
-    def update(self, outside: Collection[bytes], missing: Mapping[bytes, Collection[SiteId]], now: float) -> set[bytes]:
-        """Return which of ``outside`` to keep.
-
-        Args:
-            outside: keys of models that are ready here, but for which other sites are chosen.
-            missing: chosen sites that do not serve the model yet; it is kept until they do.
-            now: monotonic seconds.
-        """
-        self._since = {key: self._since.get(key, now) for key in outside}
-        return {key for key, since in self._since.items() if missing.get(key) or now < since + LINGER_S}
-
-    def wake_at(self) -> float:
-        """Return when the first one may end; in the past if it waits for its successors."""
-        return min(self._since.values(), default=math.inf) + LINGER_S

@@ -127,6 +127,8 @@ def read_named(text: str, source: str, check: CheckSettings) -> tuple[str, dict[
     sections = _take_sections(given)
     file, problems = read_table(keys_of(_FILE), _FILE, given)
     problems += _problems_of_sections(sections, check)
+    if file is not None:
+        problems += _problems_of_replicas(given.get("deployment", {}))
     if file is None or problems:
         raise ConfigError(f"{source} has {format_problem_count(problems)}", why=listed(problems, text))
     bodies: list[Body] = []
@@ -139,6 +141,19 @@ def read_named(text: str, source: str, check: CheckSettings) -> tuple[str, dict[
                 body = replace(body, rollout=_note_written_defaults(body.rollout, written, type(table.rollout)()))
             bodies.append(body)
     return file.name, {key_of(body): body for body in bodies}
+
+
+def _problems_of_replicas(deployments: Mapping[str, Mapping[str, Any]]) -> Iterator[Problem]:
+    for model, table in deployments.items():
+        found = {}
+        if "replicas_max" not in table:
+            found = {key: "needs replicas_max" for key in ("replicas_min", "idle_s") if key in table}
+        elif "replicas" in table:
+            found["replicas"] = "is a fixed number; beside replicas_max, write replicas_min"
+        elif table.get("replicas_min", 0) > table["replicas_max"]:
+            found["replicas_min"] = "is greater than replicas_max"
+        for key, why in found.items():
+            yield Problem(("deployment", model, key), f"deployment.{model}.{key} {why}")
 
 
 def _note_written_defaults(terms: Rollout, written: Mapping[str, object], defaults: object) -> Rollout:
@@ -159,7 +174,8 @@ def _body(kind: DocumentKind[Any], name: str, table: object) -> Any:
         values["kind"] = kind.name
     if kind.body is Fallback:
         values.update(name=name_fallback(name), requested=name)
-    return kind.body(**values)
+    body = kind.body(**values)
+    return body.readable_by_older_sites() if isinstance(body, Deployment) else body
 
 
 def _fields(target: type, table: Any) -> dict[str, Any]:
@@ -236,6 +252,8 @@ def table_of(body: Body) -> dict[str, object]:
         return _settings_table(body)
     if isinstance(body, Job):
         return _job_table(body)
+    if isinstance(body, Deployment) and body.replicas_max:
+        body = replace(body, replicas=0)  # it follows from ``replicas_min``
     table = kind_of(body).table
     return {} if table is None else _table(body, table)
 

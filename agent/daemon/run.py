@@ -29,6 +29,7 @@ from agent.daemon.models.feature import wait_for_gateway, wire_models
 from agent.daemon.models.serving_supervisor import GatewayProcess
 from agent.daemon.moves.feature import wire_moves
 from agent.daemon.page.feature import wire_page
+from agent.daemon.placement.feature import wire_placement
 from agent.daemon.startup import open_core
 from agent.daemon.storage.feature import wire_storage
 from agent.daemon.streams.feature import wire_streams
@@ -115,6 +116,7 @@ async def _start(
     hardware = core.add(wire_hardware(core))
     placer = models.inference.workers.placer
     hardware.sensors.judge_gpus_apart(core.hardware.gpus, placer.ledger.training, placer.take_heat)
+    core.add(wire_placement(core, models.inference))
     core.add(wire_storage(core, audit.log))
     core.add(wire_streams(core, audit.log))
     core.add(wire_learning(core, audit.log))

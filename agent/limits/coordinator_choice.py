@@ -1,4 +1,4 @@
-"""Chooses an application's coordinator from the members. Sites that see the same members choose alike."""
+"""Chooses the coordinator of an application or a model. Sites that see the same members choose alike."""
 
 import hashlib
 from collections.abc import Iterable
@@ -7,6 +7,7 @@ from functools import partial
 from typing import Final
 
 from agent.foundation.ids import SiteId
+from agent.wire.membership_records import SiteRecord
 
 COORDINATORS_MAX: Final = 8
 """Few enough that a site keeps its connections to them, and sends many reports in one call."""
@@ -20,6 +21,11 @@ class Candidate:
     """The gravest first, such as a metered link."""
     site: SiteId
     is_alive: bool
+
+
+def list_drawbacks(record: SiteRecord, tier: str) -> tuple[bool, ...]:
+    """Return the ``Candidate.drawbacks`` of a site."""
+    return record.is_metered, bool(record.closed or record.homes), tier == "edge", tier != "core"
 
 
 class CoordinatorChoice:

@@ -66,7 +66,10 @@ def local_models(site: Site) -> tuple[LocalModel, ...]:
             key,
             item.version.name,
             item.version.version,
-            item.stage == "ready",
+            # A request that has waited for the model needs its job's code too.
+            site.site_models.can_answer(item.version.name, item.version.version)
+            if item.version.name in site.placement.loadable
+            else item.stage == "ready",
             item.reason,
             item.version.residency,
             item.metadata,
@@ -124,6 +127,7 @@ def known_models(site: Site) -> tuple[KnownModel, ...]:
         decided = overrides.get(name, number)
         unloaded = str(decided) if decided is not None and not decided.is_served else ""
         is_default, key = default.get(name) == number, model_key(name, number)
+        loaded_version, loads_in = site.placement.loadable.get(name, ("", ()))
         found.append(
             KnownModel(
                 key,
@@ -140,6 +144,8 @@ def known_models(site: Site) -> tuple[KnownModel, ...]:
                 fallback=fallbacks[name].model if name in fallbacks else "",
                 fallback_after_s=fallbacks[name].after_s if name in fallbacks else 0.0,
                 weights_id=identify_weights(version) if name in paired else b"",
+                follows_demand=bool(loaded_version) and not version.kind.is_attached,
+                loads_in=loads_in if number == loaded_version else (),
             )
         )
     return tuple(found)

@@ -142,7 +142,8 @@ class ViewChanges:
         blobs = self._site.site_blobs
         on_trial = blobs.rollouts.tried_elsewhere()
         fallbacks = tuple(self._site.catalog.of_kind(Fallback))
-        basis = self._site.versions.basis(), tuple(blobs.overrides), self._missing.changes, on_trial, fallbacks
+        decided = tuple(blobs.overrides), fallbacks, blobs.placement.loadable
+        basis = self._site.versions.basis(), decided, self._missing.changes, on_trial
         if basis != self._told_basis:
             self._told_basis = basis
             # For a moment, a model may have two default versions, but never none.

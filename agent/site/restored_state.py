@@ -143,6 +143,10 @@ class SiteCapabilities:
     jobs_kept: int = JOBS_KEPT
     """Ended jobs whose rounds and updates are kept."""
     abilities: Abilities = Abilities()  # noqa: RUF009 - immutable
+    model_memory_bytes: int = 1 << 30
+    """For all loaded models together."""
+    model_processes: int = 1
+    """Of each model whose processes answer one request at a time."""
     program: Program = Program()
     maintenance: MaintenanceWindows = ALWAYS
     only_upgrade: str | None = None

@@ -33,6 +33,7 @@ from agent.identity.trust_log import TrustLog
 from agent.membership import events as swim_events
 from agent.membership.records_and_accusations import Read, read_statement
 from agent.membership.settings import Settings as SwimSettings
+from agent.placement.events import Called
 from agent.serving.named.model_names import needs_code
 from agent.site.code_permission import CodePermission, not_run
 from agent.site.jobs import NEW_JOB_S, SiteJobContext, SiteJobs
@@ -67,6 +68,7 @@ from agent.site.site_events_and_effects import (
     LeaveRequested,
     LoadMeasured,
     LookedBack,
+    MemoryMeasured,
     ModelFailed,
     ModelOverridden,
     ModelReady,
@@ -120,6 +122,7 @@ from agent.wire.mesh_calls import (
     SyncRequest,
     Testify,
 )
+from agent.wire.placement_messages import CopyClaims, CopyWanted, DemandCounted, DemandReferred
 from agent.wire.secure_sum_messages import MaskWanted
 from agent.wire.statistics_messages import MaskedSumsWanted, StatisticsWanted
 from agent.wire.usage_records import KeepUsage
@@ -269,16 +272,17 @@ class Site:
             rollouts=stored.rollouts,
             own_versions=stored.own_versions,
             last_served=stored.last_served,
-            abilities=settings.abilities,
+            settings=lambda: self.settings,
             permission=self.code_permission,
             transfers=transfers,
             lost_s=stored.lost_s,
-            sources=lambda: self.settings.sources,
             rng=rng,
             emit=self.emit,
             ask=self.ask,
             update_record=self._members.step,
+            now=now,
         )
+        self.placement = site_blobs.placement
         self.blob_retention = BlobRetention(
             site_blobs=site_blobs,
             catalog=self.catalog,
@@ -421,6 +425,10 @@ class Site:
                 self.site_blobs.measured(event, now)
                 self.upgrade.gateway_reported()
                 self.inbound.ports_opened(now)
+            case MemoryMeasured(by_model):
+                self.placement.surroundings.measured(by_model)
+            case DemandCounted():
+                self.placement.step(event, now)
             case GatewayViewInUse(models, is_draining):
                 self.site_blobs.gateway_answers(models, now)
                 self._outbox.append(GatewayChanged())  # wakes those who wait for a model
@@ -630,6 +638,8 @@ class Site:
                 item = self.site_models.items.get(key)
                 reason = "this model is not deployed there" if item is None else item.reason
                 self._outbox.append(SendReply(event.call, Declined(reason)))
+            case DemandReferred() | CopyWanted() | CopyClaims():
+                self.placement.step(Called(event.call, event.sender, message), now)
             case InventoriesWanted():
                 reply = self._members.inventories.answer(message)
                 self._outbox.append(SendReply(event.call, reply))
@@ -772,6 +782,7 @@ class Site:
     def _throttled(self, event: Throttled, now: float) -> None:
         """Stop or resume training as the machine is throttled; the gateway does the same with requests."""
         self.throttled = event
+        self.placement.surroundings.throttled_because = event.reason if event.step else ""
         self._rest_or_train(now)
         self._outbox.append(GatewayChanged())
 

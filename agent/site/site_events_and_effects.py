@@ -21,6 +21,7 @@ from agent.wire.installer_messages import Journal
 from agent.wire.limits import BLOB_BYTES_MAX
 from agent.wire.membership_records import Address, Comparison, Device, Endpoint, Passport
 from agent.wire.mesh_calls import Call, Reply
+from agent.wire.placement_messages import DemandCounted, NoHostFound
 
 # These mean the same to a job and to every other part of a site.
 BlobStored = job.BlobStored
@@ -252,6 +253,13 @@ class LoadMeasured:
 
 
 @dataclass(frozen=True, slots=True)
+class MemoryMeasured:
+    """What the processes of models take, bytes by key. Models in shared workers are left out."""
+
+    by_model: Mapping[bytes, int]
+
+
+@dataclass(frozen=True, slots=True)
 class GatewayViewInUse:
     """The gateway has started to use a new view, so other sites may send it requests."""
 
@@ -376,6 +384,8 @@ SiteEvent = (
     | WorkerUp
     | WorkerDown
     | LoadMeasured
+    | MemoryMeasured
+    | DemandCounted
     | GatewayViewInUse
     | PowerMeasured
     | Throttled
@@ -470,6 +480,8 @@ class UnloadModel:
     key: bytes
     is_at_once: bool = False
     """Do not wait for its requests: it may not run any more."""
+    may_finish: bool = field(default=False, compare=False)
+    """It has only moved to another site, so even its longest answers are awaited."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -559,6 +571,7 @@ SiteEffect = (
     | PauseFetch
     | LoadModel
     | UnloadModel
+    | NoHostFound
     | GatewayChanged
     | MemberMoved
     | Resolved

@@ -70,6 +70,8 @@ class Capability(IntEnum):
     """It reports which conditions of a rollout it has measured, and answers ``accuracy-readiness``."""
     APPLICATIONS = 23
     """It enforces the entries of applications, and tells other sites whose request it forwards."""
+    DEMAND = 24
+    """It takes models by demand, and reads ``handover_key`` among the refusals of others."""
 
 
 OWN_LEVEL: Final = int(max(Capability))

@@ -224,6 +224,11 @@ class Rollout:
     """The id of the one attempt that may pass with conditions that no site has measured."""
 
 
+IDLE_S = 3600.0
+IDLE_S_MIN = 10.0
+"""Time for the request that has waited for a copy to reach it."""
+
+
 @dataclass(frozen=True, slots=True)
 class Deployment(Body):
     """Where a model is served: at each site that matches all non-empty lists."""
@@ -252,6 +257,23 @@ class Deployment(Body):
     """Only on sites with at least this much free power, watts; 0: no limit."""
     replaces_unproven: bool = omitted(False, compare=False)
     """The version before this one had not passed its rollout (``catalog/rollout_history.py``)."""
+    replicas_max: Annotated[int, Range(0, 10_000)] = omitted(0)
+    """If set, the matching sites take the model by demand (``agent.placement``).
+
+    Older sites read only ``replicas``, which is then ``replicas_min``, or 1 if that is 0.
+    """
+    replicas_min: Annotated[int, Range(0, 10_000)] = omitted(1)
+    idle_s: Annotated[float, Range(IDLE_S_MIN, WAIT_S_MAX)] = omitted(IDLE_S)
+    """A copy beyond ``replicas_min`` is given up after so long without a request."""
+
+    @property
+    def asks_for_hardware(self) -> bool:
+        """Whether it has needs of which only each site knows whether it meets them."""
+        return bool(self.accelerator or self.memory_bytes_min or self.power_free_w_min)
+
+    def readable_by_older_sites(self) -> Self:
+        """Return it with the ``replicas`` that goes with ``replicas_max``."""
+        return replace(self, replicas=max(self.replicas_min, 1)) if self.replicas_max else self
 
 
 @dataclass(frozen=True, slots=True)

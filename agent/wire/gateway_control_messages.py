@@ -28,6 +28,7 @@ from agent.wire.messagepack_codec import AtMost, Length, Range, Tagged
 from agent.wire.model_inventory import find_model
 from agent.wire.model_kinds import KINDS, ONNX, ModelKind
 from agent.wire.origin import ORIGINS_MAX, Origin
+from agent.wire.placement_messages import DemandCounted, NoHostFound
 from agent.wire.residency_matching import GROUPS_MAX, Group, RulesDigest
 from agent.wire.usage_records import UsageCounted, UsageReportAsked, UsageReportMade, UsageShutOut, UsageWanted
 from agent.wire.worker_messages import LivenessCheck, ModelKey, Pong, Text
@@ -111,6 +112,9 @@ class KnownModel:
     """From the model's ``Fallback``, if it has one."""
     weights_id: Annotated[bytes, AtMost(8)] = b""
     """See ``identify_weights``; only for models that have or are a fallback."""
+    follows_demand: bool = False
+    loads_in: tuple[Name, ...] = ()
+    """The jurisdictions of the running sites that may load this version for a request."""
 
     @property
     def kind(self) -> ModelKind:
@@ -729,6 +733,7 @@ TO_GATEWAY = Tagged(
         51: ReportsWanted,
         52: LimitsResumed,
         53: CoordinatorUnheard,
+        60: NoHostFound,
     }
 )
 FROM_GATEWAY = Tagged(
@@ -756,6 +761,7 @@ FROM_GATEWAY = Tagged(
         40: UsageCounted,
         41: UsageReportAsked,
         50: LimitReports,
+        60: DemandCounted,
     }
 )
 

@@ -36,6 +36,16 @@ from agent.wire.membership_records import (
     Site,
 )
 from agent.wire.messagepack_codec import AtMost, Length, Range, Tagged, omitted
+from agent.wire.placement_messages import (
+    ClaimVerdicts,
+    CopyAnswer,
+    CopyClaims,
+    CopyWanted,
+    DemandReferred,
+    ModelsDeclined,
+    PlacementCall,
+    PlacementReply,
+)
 from agent.wire.secure_sum_messages import (
     MaskedVector,
     MaskWanted,
@@ -798,6 +808,7 @@ Call = (
     | LimitReports
     | ReportsWanted
     | BalancesWanted
+    | PlacementCall
 )
 Reply = (
     SyncReply
@@ -828,6 +839,7 @@ Reply = (
     | SumReply
     | Grants
     | Statements
+    | PlacementReply
 )
 DerivesFrom = Literal["job", "itemized", "open to members", "no data"]
 """What the reply to a call derives from. ``job``: the rows of the named job, whose residency then applies.
@@ -867,6 +879,9 @@ _CALLS: dict[int, tuple[type, DerivesFrom]] = {
     80: (LimitReports, "open to members"),
     81: (ReportsWanted, "no data"),
     82: (BalancesWanted, "itemized"),
+    90: (DemandReferred, "open to members"),
+    91: (CopyWanted, "open to members"),
+    92: (CopyClaims, "open to members"),
 }
 CALLS = Tagged({tag: call for tag, (call, _) in _CALLS.items()})
 CALL_DERIVES_FROM = dict(_CALLS.values())
@@ -903,5 +918,8 @@ REPLIES = Tagged(
         70: UsageKept,
         80: Grants,
         82: Statements,
+        90: ModelsDeclined,
+        91: CopyAnswer,
+        92: ClaimVerdicts,
     }
 )

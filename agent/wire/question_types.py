@@ -278,6 +278,32 @@ class SiteDownloads(TypedDict):
     downloads: list[Json]
 
 
+class SiteDemand(TypedDict):
+    """One model that follows demand, at one site."""
+
+    model: str
+    copy: str
+    """``arriving``, ``paused``, ``ready``, ``blocked`` or ``leaving``; empty without one."""
+    requests_per_s: float
+    """Of the site's own applications."""
+    received_per_s: float
+    why: str
+    is_late: bool
+    """Its applications miss their latency target when another site answers."""
+    can_take: bool
+    lacks_capacity: bool
+    """A copy would be worthwhile and is allowed here, but the site cannot take it."""
+    is_overloaded: bool
+    unplaced: str
+    """Why the site has found no host for a copy that is needed."""
+
+
+class Placements(TypedDict):
+    """A row for each model of which the site has a copy or demand."""
+
+    models: list[SiteDemand]
+
+
 class WaitingCode(TypedDict):
     """What the code with each digest still lacks."""
 

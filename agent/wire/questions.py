@@ -90,6 +90,7 @@ ACCURACY_READINESS = Question(
     "open to members",
     Capability.MEASURED_CONDITIONS,
 )
+PLACEMENT = Question("placement", types.ModelWanted, types.Placements, "members", "load", Capability.DEMAND)
 DOWNLOADS = Question("downloads", types.Nothing, types.SiteDownloads, "members", "no data", _SINCE_0_4)
 ROLLOUT_REASONS = Question("rollout-reasons", types.Nothing, dict[str, str], "members", "open to members", _SINCE_0_4)
 VERDICTS = Question("verdicts", types.Nothing, types.Json, "members", "itemized", _SINCE_0_4)

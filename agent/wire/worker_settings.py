@@ -20,6 +20,8 @@ Each additional request makes the others a little slower.
 """
 CPU_SLOTS_MIN, GPU_SLOTS_MIN = 16, 64
 """Requests that a worker of ONNX models holds by default. Those of a GPU fill its largest batch."""
+SESSIONS_PART = 0.4
+"""Default share of the machine's memory for all sessions together."""
 GPU_START_S_MAX = 240.0
 """Time to open a GPU: gigabytes of libraries may come from a cold SD card, first for a rehearsal."""
 

@@ -319,7 +319,7 @@ def found(folder: Path, name: str, jurisdiction: str = "DE", **options: Any) -> 
     return founder
 
 
-def make_founder(founder: Daemon, jurisdiction: str = "DE") -> None:
+def make_founder(founder: Daemon, jurisdiction: str = "DE", tier: str = "edge") -> None:
     """Write the keys that ``atoll init`` makes."""
     founder.state_dir.mkdir(mode=0o700, parents=True, exist_ok=True)
     (founder.folder / "passphrase").write_text(f"{PASSPHRASE}\n")
@@ -327,7 +327,7 @@ def make_founder(founder: Daemon, jurisdiction: str = "DE") -> None:
         founder.identity_dir,
         name=founder.name,
         region=f"region-{founder.name}",
-        tier="edge",
+        tier=tier,
         jurisdiction=jurisdiction,
         roles=(),
         passphrase=PASSPHRASE,

@@ -34,6 +34,7 @@ from agent.cli.models.language_conversion import GOLDEN as GENERATES
 from agent.cli.models.language_conversion import NotConverted, converted, is_language_model
 from agent.cli.models.mlflow_folder import is_mlflow_folder, unwrap_mlflow
 from agent.cli.models.model_files import ModelFile, opened
+from agent.cli.models.placement import why_unplaced
 from agent.cli.models.push_documents import PushPlan, blobs_in, draft_documents, has_other_bytes, read_golden
 from agent.cli.models.removal_confirmation import NAMES_SHOWN_MAX, confirm_losses
 from agent.cli.models.repeated_options import check_options_repeated, given_prefixes
@@ -363,11 +364,22 @@ def _push(
         names = abridged([*map(clean, older)], NAMES_SHOWN_MAX)
         print(f"atoll: sites of earlier releases only forward its requests: {names}", file=sys.stderr)
     warn_of_unmeasured(client, changed)
-    if args.no_wait or not expected or is_rollout(deployment):
+    if args.no_wait or not expected or is_rollout(deployment) or _waits_for_request(client, args, deployment):
         if args.json:
             print_json({"digest": digest, "results": results, **getattr(args, "facts", {})})
         return 0
     return _wait(client, args, {name: site_ids.get(name, "") for name in expected}, deployment, version)
+
+
+def _waits_for_request(client: AdminClient, args: argparse.Namespace, deployment: Deployment) -> bool:
+    """Whether no site loads the version before its first request; says so."""
+    if not deployment.replicas_max or deployment.replicas_min:
+        return False
+    if any(model["holders"] for model in client.get("/1/placement/copies", model=deployment.model)["models"]):
+        return False
+    if not args.json:
+        print("the first request loads it")
+    return True
 
 
 def _checked(client: AdminClient, plan: PushPlan) -> ModelVersion:
@@ -417,13 +429,21 @@ def _checked(client: AdminClient, plan: PushPlan) -> ModelVersion:
         return checked
 
 
-def _print_published(plan: PushPlan, length: int) -> None:
-    version, deployment = plan.version, plan.deployment
+def _describe_sites(deployment: Deployment) -> str:
     where = abridged(deployment.sites, ROWS_MAX) or "every allowed site"
-    if deployment.replicas:
+    if deployment.replicas_max:
+        among = abridged(deployment.sites, ROWS_MAX) or "the allowed sites"
+        where = f"{deployment.replicas_min} to {deployment.replicas_max} copies by demand, among {among}"
+    elif deployment.replicas:
         where = f"{deployment.replicas} of the allowed sites"
     for places in filter(None, (deployment.tiers, deployment.regions, deployment.jurisdictions)):
         where += f" in {' or '.join(places)}"
+    return where
+
+
+def _print_published(plan: PushPlan, length: int) -> None:
+    version, deployment = plan.version, plan.deployment
+    where = _describe_sites(deployment)
     if version.kind.needs_upstream:
         where += f" with [upstreams.{version.upstream_name}]"
     if version.kind.needs_llama_server:
@@ -524,7 +544,7 @@ def _wait(
     elif not state.is_settled:
         raise AtollError(
             f"{args.name}:{args.version} is not ready everywhere after {span(args.timeout)}",
-            why="; ".join(filter(None, (str(state), progress.line()))),
+            why="; ".join(filter(None, (str(state), progress.line(), why_unplaced(client, deployment)))),
             mend="downloads go on, and --no-wait skips this wait; check later with `atoll model status`;"
             " `atoll members` shows which sites are alive",
         )

@@ -18,7 +18,7 @@ from agent.cli.shared.client import AdminClient
 from agent.cli.shared.text_files import read_text
 from agent.foundation.errors import UsageError
 from agent.foundation.ids import ID_BYTES, Digest
-from agent.wire.catalog_documents import Body, Deployment, ModelVersion
+from agent.wire.catalog_documents import IDLE_S_MIN, WAIT_S_MAX, Body, Deployment, ModelVersion
 from agent.wire.documents.file_tables import golden_question
 from agent.wire.documents.kinds import key_of
 from agent.wire.limits import GOLDEN_CHARS_MAX
@@ -165,10 +165,47 @@ def wanted_deployment(
     args: argparse.Namespace, placed: Mapping[str, Any], here: str, kind: ModelKind, version: str
 ) -> Deployment:
     """Where the version is to be served; ``placed``: the answer of ``/1/publishing``, ``here``: this site's name."""
+    former = present_deployment(placed)
+    return _with_demand(args, _select_sites(args, former, here, kind, version), former)
+
+
+def _with_demand(args: argparse.Namespace, wanted: Deployment, former: Deployment | None) -> Deployment:
+    """Apply the numbers of copies, which are inherited unless ``--replicas`` or ``--everywhere`` fixes them."""
+    if args.replicas and args.replicas_max:
+        raise UsageError("--replicas is a fixed number", mend="beside --replicas-max, give --replicas-min")
+    inherited = wanted
+    if former is not None and (args.replicas_max or not (args.replicas or args.everywhere)):
+        inherited = former
+    replicas_max = args.replicas_max or inherited.replicas_max
+    if not replicas_max:
+        if args.replicas_min is not None or args.idle is not None:
+            raise UsageError(
+                "--replicas-min and --idle are for a model that follows demand", mend="add --replicas-max N"
+            )
+        return wanted
+
+    replicas_min = inherited.replicas_min if args.replicas_min is None else args.replicas_min
+    idle_s = inherited.idle_s if args.idle is None else args.idle
+    if replicas_min > replicas_max:
+        raise UsageError(
+            f"a model cannot have at least {replicas_min} copies and at most {replicas_max}",
+            mend="lower --replicas-min, or raise --replicas-max",
+        )
+    if not IDLE_S_MIN <= idle_s <= WAIT_S_MAX:
+        raise UsageError(f"--idle must be between {IDLE_S_MIN:g}s and 7d")
+    wanted = replace(wanted, replicas_min=replicas_min, replicas_max=replicas_max, idle_s=idle_s)
+    return wanted.readable_by_older_sites()
+
+
+def _select_sites(
+    args: argparse.Namespace, former: Deployment | None, here: str, kind: ModelKind, version: str
+) -> Deployment:
     if not (args.sites or _is_selective(args)):
-        if (former := present_deployment(placed)) is not None:
-            return replace(former, version=version, is_active=True)
-        return Deployment(args.name, version, () if kind.needs_upstream else (here,))
+        if former is None:
+            return Deployment(args.name, version, () if kind.needs_upstream or args.replicas_max else (here,))
+        if args.replicas_max and not former.replicas_max and len(former.sites) == 1:
+            former = replace(former, sites=())  # the default of its first push, which would leave demand no choice
+        return replace(former, version=version, is_active=True)
     return Deployment(
         model=args.name,
         version=version,

@@ -1,7 +1,8 @@
-"""``atoll model status``: each site's state for a model, and how far its download is."""
+"""``atoll model status``: each site's state for a model, how far its download is, and where its demand is."""
 
 import argparse
 
+from agent.cli.models.placement import print_placement, read_placement
 from agent.cli.shared.config_lookup import admin_client
 from agent.cli.shared.download_progress import progress_of
 from agent.cli.shared.output import ROWS_MAX, print_json, print_table, print_unanswered
@@ -29,6 +30,7 @@ def status(args: argparse.Namespace) -> int:
             download = None if state == "ready" else downloads.get(site)
             rows.append({"model": ":".join(key), "site": site, "state": state, "reason": reason, "download": download})
     rows.sort(key=lambda row: row["state"] == "ready")
+    placement = read_placement(client, name)
     if args.json:
         print_json(
             {
@@ -36,6 +38,7 @@ def status(args: argparse.Namespace) -> int:
                 "silent": found["silent"],
                 "not_asked": found["not_asked"],
                 "unanswered": found.get("unanswered"),
+                "placement": placement,
             }
         )
         return 0
@@ -58,4 +61,5 @@ def status(args: argparse.Namespace) -> int:
     print_unanswered(found, "no progress is known of")
     if "unanswered" not in found and (found["silent"] or found["not_asked"]):  # the agent here is older
         print(f"no progress is known of {len(found['silent']) + found['not_asked']} sites")
+    print_placement(placement, is_detailed=bool(name))
     return 0

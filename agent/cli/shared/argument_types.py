@@ -102,6 +102,11 @@ def count(text: str) -> int:
     return int(text)
 
 
+def count_or_zero(text: str) -> int:
+    """As ``count``, from 0 on."""
+    return 0 if text == "0" else count(text)
+
+
 def share(text: str) -> float:
     """A share of samples, from 0.01 to 0.9."""
     if not re.fullmatch(r"0?\.\d{1,6}", text) or not 0.01 <= float(text) <= 0.9:  # noqa: PLR2004 - as in settings

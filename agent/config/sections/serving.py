@@ -1,5 +1,6 @@
 """Inference at a site, and the servers to which it passes requests on."""
 
+import os
 import shutil
 from dataclasses import dataclass
 from pathlib import Path
@@ -26,6 +27,8 @@ from agent.wire.worker_settings import UPSTREAM_REQUESTS_MAX
 
 RUN_THREADS_MAX = 64
 """Threads of one run of a model: its operators are too small to divide among more."""
+PROCESSES_MAX = 8
+"""Most processes of one model, if the operator sets no number."""
 UPSTREAMS_MAX = 32
 """More servers than run beside one site."""
 LLAMA_REQUESTS_MAX = 64
@@ -53,6 +56,10 @@ class ModelCodePart:
 
     log_mib: Annotated[int, Between(5, 1024)] = setting(10, ANY_ADMIN)
     """Size of a model's log, MiB; only the end is kept. See `atoll model logs`."""
+
+    def count_processes(self) -> int:
+        """Return ``processes``, or its default on this machine."""
+        return self.processes or min(PROCESSES_MAX, len(os.sched_getaffinity(0)) + 1)
 
 
 @dataclass(frozen=True, slots=True)
@@ -161,7 +168,8 @@ class ServingPart:
 
     sessions_bytes: Annotated[int, AtLeast(0, high=1 << 50)] = setting(0, ANY_ADMIN, is_live=True)
     """Memory for all loaded models together, bytes. Beyond it, the least recently used model is unloaded, and loaded
-    again when it is needed. 0: 40 % of the memory of the machine or the control group."""
+    again when it is needed. Models that follow demand get what the others leave of it; see docs/publish/placement.md.
+    0: 40 % of the memory of the machine or the control group."""
 
     blob_bytes_per_s: Annotated[int, AtLeast(0, high=1 << 40)] = setting(0, ANY_ADMIN, is_live=True)
     """Bandwidth for models, parameters and updates that other sites fetch here, bytes a second, shared equally among

@@ -14,6 +14,7 @@ from agent.hardware.runtime_settings import Hardware
 from agent.hardware.sysfs_facts import usable_memory_bytes
 from agent.site.restored_state import Program, SiteCapabilities
 from agent.wire.model_kinds import MODEL_PACKAGES
+from agent.wire.worker_settings import SESSIONS_PART
 
 REASON_CHARS_MAX = 200
 """Of a site's reason not to train; the record of a round cuts longer ones."""
@@ -67,6 +68,8 @@ def capabilities(settings: SiteSettings, hardware: Hardware, program: Program) -
         relays=settings.relay.enabled,
         relay_in=settings.network.relay_in,
         public_url=settings.listen.public_url or "",
+        model_memory_bytes=settings.serving.sessions_bytes or round(SESSIONS_PART * usable_memory_bytes()),
+        model_processes=settings.serving.code.count_processes(),
         abilities=Abilities(
             len(hardware.gpus),
             usable_memory_bytes(),

@@ -64,6 +64,7 @@ from agent.wire.gateway_control_messages import Traffic
 from agent.wire.internal.learning_messages import LABELLED
 from agent.wire.mesh_calls import Call, Declined, Reply, Summand, UpdateParts
 from agent.wire.messagepack_codec import pack
+from agent.wire.placement_messages import NoHostFound
 
 SMALL_BLOB_BYTES_MAX = 4 << 20
 """Enough for the contributions of 10,000 sites; larger blobs are never read into this process."""
@@ -88,6 +89,9 @@ class Serving(Protocol):
 
     def model(self, effect: LoadModel | UnloadModel) -> None:
         """Load or unload a model version."""
+
+    def post(self, message: object) -> bool:
+        """Send a message to the gateway."""
 
     def label(self, effect: job.Label) -> None:
         """Send the residency label of one blob at once."""
@@ -233,6 +237,9 @@ class EffectRunner:
             case LoadModel() | UnloadModel():
                 if self.inference is not None:
                     self.inference.model(effect)
+            case NoHostFound():
+                if self.inference is not None:
+                    self.inference.post(effect)
             case job.Label():  # the gateway may then serve the blob to other sites
                 if self.inference is not None:
                     self.inference.label(effect)

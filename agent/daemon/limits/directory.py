@@ -4,7 +4,7 @@ from collections.abc import Iterable, Iterator
 
 from agent.foundation.ids import SiteId
 from agent.limits.coordinator import FEW_SITES, Coordinator
-from agent.limits.coordinator_choice import Candidate, CoordinatorChoice
+from agent.limits.coordinator_choice import Candidate, CoordinatorChoice, list_drawbacks
 from agent.limits.terms import read_limits, read_zone
 from agent.membership.member import REACHABLE
 from agent.site.application_entries import list_entries
@@ -74,8 +74,7 @@ class Directory:
         for record, is_alive in ((site.swim.record, True), *others):
             identity = site.identity if record.site == site.me else site.identities.get(record.site)
             if identity is not None and supports(record, Capability.APPLICATIONS):
-                tier = identity.claims.tier
-                drawbacks = (record.is_metered, bool(record.closed or record.homes), tier == "edge", tier != "core")
+                drawbacks = list_drawbacks(record, identity.claims.tier)
                 yield Candidate(drawbacks, record.site, is_alive), identity.claims.jurisdiction
 
     def keep_allowed(self, other: SiteId, applications: set[str]) -> set[str]:

@@ -10,6 +10,8 @@ UNLOAD_AFTER_S = 1.0
 waiting."""
 REQUEST_S_MAX = 60.0
 """Longest time that a request can wait (``wire.gateway_settings.GatewayLimits``)."""
+ANSWER_S_MAX = 86_400.0
+"""Longest time that an answer can take: the largest ``serving.text_max_s``."""
 
 
 class DelayedUnloads:
@@ -19,16 +21,16 @@ class DelayedUnloads:
         """``after_s``: how long an unwanted model stays loaded, so that requests already sent for it are answered."""
         self.after_s, self._unload = after_s, unload
         self._timers: dict[bytes, asyncio.TimerHandle] = {}
-        self.requests_under_way: Callable[[], int] = int
-        """Number of unanswered requests that the gateway reported last."""
+        self.is_in_use: Callable[[bytes], bool] = lambda _: False
+        """Tells whether a model may have unanswered requests."""
 
-    def begin(self, key: bytes, *, is_at_once: bool = False) -> None:
-        """Unload the model soon, or without waiting for its requests."""
+    def begin(self, key: bytes, *, is_at_once: bool = False, may_finish: bool = False) -> None:
+        """Unload the model soon; the flags are those of ``UnloadModel``."""
         self.cancel(key)
         if is_at_once:
             self._unload(key)
             return
-        self._later(key, self.after_s, monotonic_s() + REQUEST_S_MAX)
+        self._later(key, self.after_s, monotonic_s() + (ANSWER_S_MAX if may_finish else REQUEST_S_MAX))
 
     def __contains__(self, key: bytes) -> bool:
         """Whether the model is to be unloaded."""
@@ -49,8 +51,7 @@ class DelayedUnloads:
         self._timers[key] = loop.call_later(after_s, self._due, key, until)
 
     def _due(self, key: bytes, until: float) -> None:
-        """Unload a model when the gateway has no unanswered requests, because some may be for it."""
-        if self.requests_under_way() and monotonic_s() < until:
+        if self.is_in_use(key) and monotonic_s() < until:
             self._later(key, UNLOAD_AFTER_S, until)
             return
         del self._timers[key]

@@ -27,6 +27,7 @@ from agent.site.application_entries import list_entries
 from agent.site.gateway_view import known_models, view_of
 from agent.site.model_load_overrides import ALL
 from agent.site.models.devices import device_name
+from agent.site.models.handovers import HANDED_OVER
 from agent.site.models.lifecycle import ModelState
 from agent.site.site import Site
 from agent.site.site_events_and_effects import ModelOverridden, ModelReleased
@@ -219,6 +220,8 @@ class AdminModels:
 
     def _reason(self, item: ModelState) -> str:
         reason = item.reason or self._decided(item.version)
+        if not reason and item.version.name in self._driver.site.versions.handovers.kept:
+            reason = HANDED_OVER
         if item.is_failing and not item.reason:
             key = model_key(item.version.name, item.version.version)
             reason = why_failing(self._inference.traffic, self._driver.site.me, key)

@@ -38,6 +38,7 @@ from agent.wire import gateway_control_messages, worker_messages
 from agent.wire.gateway_settings import GatewaySettings
 from agent.wire.limit_messages import LimitReports
 from agent.wire.live_settings import updated
+from agent.wire.placement_messages import DemandCounted
 from agent.wire.usage_records import UsageCounted, UsageReportAsked
 
 GATEWAY_END_S = 3.0
@@ -144,12 +145,12 @@ class GatewayProcess:
         )
         self.view = ViewSender(changes, self._send, spawn, self._post_changed_applications)
         self.workers = Workers(plan, blobs=blobs, to_gateway=self._post, feed=feed, spawn=spawn)
-        self.workers.unloads.requests_under_way = self._requests_under_way
+        self.workers.unloads.is_in_use = self._is_in_use
         self.workers.count_applications = lambda: len({token.name for token in applications()[0]} - {PAGE})
 
-    def _requests_under_way(self) -> int:
-        traffic = self.traffic
-        return 0 if traffic is None else traffic.in_flight + traffic.in_flight_code
+    def _is_in_use(self, key: bytes) -> bool:
+        demand = () if self.traffic is None else self.traffic.demand
+        return any(key == requested for requested, _, _ in demand) or self.workers.is_running(key)
 
     def _post(self, message: object, descriptors: Sequence[int] = ()) -> bool:
         return self.gateway.post(gateway_control_messages.TO_GATEWAY.pack(message), descriptors)
@@ -223,6 +224,8 @@ class GatewayProcess:
                 self.model_requests.note(counts, monotonic_s())
             case gateway_control_messages.RequestsEnded():
                 self.on_requests(message)
+            case DemandCounted():
+                self._feed(message)
             case LimitReports():
                 self.on_limit_reports(message)
             case UsageCounted() | UsageReportAsked():

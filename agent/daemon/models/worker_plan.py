@@ -7,7 +7,7 @@ from pathlib import Path
 
 from agent.bundles.code_bundle import HASH_SEED
 from agent.config.data_origins import dataset_origin
-from agent.config.sections.serving import RUN_THREADS_MAX, UpstreamPart
+from agent.config.sections.serving import PROCESSES_MAX, RUN_THREADS_MAX, UpstreamPart
 from agent.config.settings import SiteSettings
 from agent.daemon.models.delayed_unloads import UNLOAD_AFTER_S
 from agent.drivers.processes.shared_memory import SLOTS_MAX, slot_bytes
@@ -38,8 +38,6 @@ from agent.wire.worker_settings import (
     WorkerSettings,
 )
 
-PROCESSES_MAX = 8
-"""Most processes of one model, if the operator sets no number."""
 CODE_THREADS_MIN = 4
 """A Python model's processes divide the cores, but most of them are idle most of the time."""
 TEXT_PART = 8
@@ -282,7 +280,7 @@ def worker_plan(settings: SiteSettings, hardware: Hardware, site_name: str) -> W
         ),
         devices=_devices(count, hardware.gpus),
         slots=-(-serving.slots // count) or _slots(runs, count, has_gpus=bool(hardware.gpus)),
-        processes=code.processes or min(PROCESSES_MAX, len(os.sched_getaffinity(0)) + 1),
+        processes=code.count_processes(),
         torch_processes=code.processes or 1,
         slot_bytes=slot_bytes(serving.request_bytes_max),
         providers=hardware.providers,

@@ -19,7 +19,7 @@ from agent.daemon.api.json_bodies import answer
 from agent.daemon.api.roles import PageRoute
 from agent.daemon.models.accuracy_gate import AccuracyGate
 from agent.daemon.models.dedicated_workers import DedicatedWorkers
-from agent.daemon.models.delayed_unloads import UNLOAD_AFTER_S, DelayedUnloads
+from agent.daemon.models.delayed_unloads import ANSWER_S_MAX, UNLOAD_AFTER_S, DelayedUnloads
 from agent.daemon.models.late_driver import LateDriver
 from agent.daemon.models.model_files import ModelFiles, closed_afterwards
 from agent.daemon.models.placer import Placer
@@ -45,8 +45,6 @@ LOGS_EVERY_S = 1.0
 RETIRE_LOOK_S = 0.2
 SUCCESSOR_S_MAX = 60.0
 """How long a worker that is being replaced takes new requests while the next one starts."""
-ANSWER_S_MAX = 86_400.0
-"""Longest time that an answer can take: the largest ``serving.text_max_s``."""
 
 
 class Workers:
@@ -220,7 +218,7 @@ class Workers:
         """Load or unload a model version."""
         if isinstance(effect, UnloadModel):
             self._gate.forget(effect.key)
-            self.unloads.begin(effect.key, is_at_once=effect.is_at_once)
+            self.unloads.begin(effect.key, is_at_once=effect.is_at_once, may_finish=effect.may_finish)
         else:
             self._gate.admit(effect, self._load)
 
@@ -383,6 +381,19 @@ class Workers:
         return [web.get("/1/models/{name}/log", log), PageRoute("viewer", web.get("/1/gpus", open_to_members(gpus)))]
 
     # --- status ----------------------------------------------------------------------------------
+    def is_running(self, key: bytes) -> bool:
+        """Whether a dedicated worker runs a request for a model; the gateway reports that up to a second later."""
+        workers = self._dedicated[key].workers if key in self._dedicated else ()
+        return any(worker.child.pid is not None and worker.links.running() for worker in workers)
+
+    def list_processes(self) -> dict[bytes, list[int]]:
+        """The process ids of each model whose dedicated workers have all loaded it."""
+        return {
+            key: [worker.child.pid for worker in group.workers if worker.child.pid is not None]
+            for key, group in self._dedicated.items()
+            if group.loaded >= max(len(group.workers), 1)
+        }
+
     def crash_loops(self, now: float) -> list[str]:
         """The models whose workers keep ending, one sentence each."""
         return [text for group in self._dedicated.values() if (text := group.crash_loop(now))]

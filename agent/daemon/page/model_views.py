@@ -75,6 +75,7 @@ class PageModels:
         unit, places = self._places()
         known = [one for one in known_models(site) if find in one.name]
         shown, versions = known[:VERSIONS_SHOWN_MAX], site.versions.all_versions()
+        terms = site.placement.surroundings.terms
         width = len(places)
         starts = {one.key: number * width for number, one in enumerate(shown)}
         letters = bytearray(b"." * (width * len(shown)))
@@ -107,6 +108,7 @@ class PageModels:
                     "residency": list(version.residency),
                     "is_default": one.is_default,
                     "is_retired": version.is_retired,
+                    **({"is_on_request": True} if one.loads_in and not terms[one.name].replicas_min else {}),
                     "sites": letters[starts[one.key] : starts[one.key] + width].decode(),
                 }
                 for one in shown

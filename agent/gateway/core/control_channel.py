@@ -78,6 +78,7 @@ from agent.wire.gateway_control_messages import (
 from agent.wire.gateway_settings import GatewaySettings
 from agent.wire.limit_messages import CoordinatorUnheard, Grants, LimitsResumed, ReportsWanted
 from agent.wire.membership_records import Address
+from agent.wire.placement_messages import DemandCounted, NoHostFound
 from agent.wire.usage_records import (
     REPORT_S_MAX,
     UsageCounted,
@@ -129,6 +130,7 @@ class ControlChannel:
         self._channel = channel
         self._state = state
         state.application_limits.post = lambda reports: channel.post(FROM_GATEWAY.pack(reports))
+        state.demand.post = self._post_demand
         self._calls: dict[int, asyncio.Future[_Reply]] = {}
         """Replies that are awaited, by number of the call."""
         self._metrics_reply: asyncio.Future[str] | None = None
@@ -255,6 +257,8 @@ class ControlChannel:
                     await self._take_tokens(message)
                 case Grants() | ReportsWanted() | LimitsResumed() | CoordinatorUnheard():
                     state.application_limits.receive(message)
+                case NoHostFound():
+                    state.demand.note_refusal(message, monotonic_s())
                 case LivenessCheck():
                     with contextlib.suppress(Busy):  # a control process that is behind pings again
                         await self._channel.send(FROM_GATEWAY.pack(Pong()))
@@ -519,11 +523,16 @@ class ControlChannel:
             self._report_view()
             self._report_usage()
             traffic = self._traffic()
+            self._state.demand.report((key for key, _, _ in traffic.demand), monotonic_s())
             if traffic != reported:
                 with contextlib.suppress(Busy):  # a control process that is behind gets the next
                     await self._channel.send(FROM_GATEWAY.pack(traffic))
                     reported = traffic
             await asyncio.sleep(TRAFFIC_EVERY_S)
+
+    def _post_demand(self, counted: DemandCounted) -> None:
+        with contextlib.suppress(Busy, Unreachable):  # a lost second only delays a copy
+            self._channel.post(FROM_GATEWAY.pack(counted))
 
     def _report_usage(self, call: int = 0) -> None:
         with contextlib.suppress(Busy, Unreachable):  # the counts stay for the next time

@@ -223,6 +223,8 @@ class RequestRecorder:
         self, request_id: str, model: KnownModel, outcome: RequestOutcome, *, is_received: bool = False
     ) -> None:
         self._state.history.note(model.name, _counted_status(outcome), outcome.took_s, is_received=is_received)
+        if model.follows_demand:
+            self._state.demand.note_request(outcome, self._state.applications.get(outcome.account))
         by_model = self._state.metrics.of(model.name, model.version)
         if outcome.has_begun:
             by_model.note_first_token(outcome.first_s)
@@ -248,7 +250,7 @@ class RequestRecorder:
         elif status == HTTPStatus.REQUEST_ENTITY_TOO_LARGE and key not in self._state.router.view.previous_keys:
             self._state.version_counts[key].invalid += 1
 
-    def run(self, request: InferenceRequest, turn: QueueTurn | None = None) -> Measurement:
+    def run(self, request: InferenceRequest, turn: QueueTurn | None = None) -> Measurement:  # noqa: C901 - a call would cost every request
         """Count a run in this site's workers for or against the model version, and its tokens."""
         routing = request.routing
         model = routing.model
@@ -267,6 +269,8 @@ class RequestRecorder:
                 outcome.is_from_model = outcome.is_complete and not model.kind.is_shared
                 self._count_for_other_versions(request, outcome)
                 self._note_stopped_run(outcome, turn)
+            elif model.follows_demand:
+                self._state.demand.note_run(routing, outcome)
             judged = outcome
             if request.has_failed_before and outcome.ending is Ending.FAILED and not outcome.is_broken:
                 judged = replace(outcome, ending=Ending.INVALID)
@@ -359,6 +363,8 @@ class RequestRecorder:
             self._late.note_forward(request, receiver)
         if (remote := self._state.remote(receiver)) is not None:
             self._span("client", "forward", request.id, request.model, outcome, {"atoll.receiver": remote.name})
+            if outcome.model is not None and outcome.model.follows_demand:
+                self._state.demand.note_forward(request.routing, outcome, remote.rtt_ms / 1000, len(request.body))
 
 
 def _excuse_limit(run: RequestOutcome) -> RequestOutcome:

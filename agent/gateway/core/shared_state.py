@@ -21,6 +21,7 @@ from agent.gateway.core.application_limits import ApplicationLimits
 from agent.gateway.core.attempt_health import AttemptHealth
 from agent.gateway.core.code_worker_pool import CodeModels
 from agent.gateway.core.dead_peer_cancellation import PeerFailures
+from agent.gateway.core.demand_counts import DemandCounts
 from agent.gateway.core.history_counts import HistoryCounts
 from agent.gateway.core.metrics import GatewayMetrics, QueueMetrics, VersionCounts
 from agent.gateway.core.request_spans import RequestSpans
@@ -77,6 +78,7 @@ class SiteState:
         self.router = Router(rng or Random())  # noqa: S311 - a choice among equals
         self.site_latency, self.checks = self.router.latency, self.router.checks
         self.health = AttemptHealth(self.router)
+        self.demand = DemandCounts(self.router.view, monotonic_s())
         self.peer_failures = PeerFailures()
         self.access: TokenAuthenticator | None = None
         """Checks tokens; None until the control process has sent them, which it does before the first view."""
@@ -154,6 +156,7 @@ class SiteState:
         rules = view.vocabulary, view.groups, view.policies
         self.router.apply(change, monotonic_s())
         self.peer_failures.follow(view.sites)
+        self.demand.wake_waiting()
         for model in change.local:
             self.admission.seed(model.key, model.service_us)
             if model.key not in self.version_counts:

@@ -8,6 +8,7 @@ from collections.abc import Sequence
 
 from agent.foundation.errors import Busy
 from agent.gateway.core.shared_state import SiteState
+from agent.gateway.requests.cold_start import has_copy, is_loaded_on_request
 from agent.routing.site_eligibility import RoutingRequest
 from agent.routing.site_selection import WHOLE_SITE
 
@@ -30,6 +31,8 @@ def can_get_answer(state: SiteState, routing: RoutingRequest, application: str, 
     is_failing = state.health.detection.is_failing
     if not state.eligibility(routing).removed and not is_failing((state.view.site, key), now_s, application):
         return True
+    if routing.model.follows_demand and not has_copy(state, routing):
+        return is_loaded_on_request(state, routing)
     # This also starts the health checks of the best candidates, so an idle site notices when it loses them.
     candidates = state.router.candidates(routing, {}, now_s, application=application)
     return any(

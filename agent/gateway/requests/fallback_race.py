@@ -144,6 +144,7 @@ class FallbackRace(Generic[_Response]):
                 asked.permit = None
         outcome = copy(self._outcome)
         outcome.model = routing.model
+        outcome.routing = routing
         attempt = ModelAttempt[_Response](asked, outcome, watch)
         watch.start(asked, on_overdue=self._has_changed.set, on_begun=partial(self._choose, attempt))
         self._tasks[attempt] = asyncio.create_task(self._run(attempt))

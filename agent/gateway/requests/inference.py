@@ -106,7 +106,7 @@ class InferenceHandler:
         """
         if request.watch is not None:
             return request.watch.follow(request, self._stream_any_version(request))
-        if self._state.view.stand_ins or request.on_answer is not None:
+        if self._state.view.stand_ins or request.on_answer is not None or request.routing.model.follows_demand:
             return self._stream_any_version(request)
         return self._stream(request)
 

@@ -13,6 +13,7 @@ from agent.gateway.core.inference_dataclasses import InferenceRequest
 from agent.gateway.core.long_responses import in_turns
 from agent.gateway.core.shared_state import SiteState
 from agent.gateway.forwarding.forwarding import Forwarding
+from agent.gateway.requests.cold_start import is_loaded_on_request
 from agent.gateway.requests.stand_in_fallback import try_versions
 from agent.routing.site_eligibility import RoutingRequest, evaluate_local
 from agent.serving.error_responses import OK, error_message, error_of
@@ -49,12 +50,12 @@ class ServerMetadata:
         return {"name": self._state.limits.server_name, "version": agent.__version__, "extensions": list(EXTENSIONS)}
 
     def is_ready(self, routing: RoutingRequest) -> bool:
-        """Return whether any site can answer a request now."""
+        """Return whether any site can answer a request now, or would load the model for it."""
         state = self._state
         local = evaluate_local(state.view, routing, is_worker_up=state.is_up(routing.model.key))
         if not local.removed:
             return True
-        return state.router.can_answer(routing, monotonic_s())
+        return state.router.can_answer(routing, monotonic_s()) or is_loaded_on_request(state, routing)
 
     async def repository(self, *, is_ready_only: bool) -> AsyncIterator[list[dict[str, str]]]:
         """List the models of the catalog and their state here, some at a time (model repository extension)."""
@@ -68,6 +69,8 @@ class ServerMetadata:
         if local is None or local.is_candidate:
             where = [one.name for one in islice(self._state.router.serving(known.key), NAMED_MAX)]
             elsewhere = f"served by {', '.join(where)}" if where else "served nowhere"
+            if known.loads_in and not where:
+                elsewhere = "loaded when a request comes"
             reason = "; ".join(part for part in (known.unloaded, elsewhere) if part)
         return {
             "name": known.name,
@@ -104,7 +107,9 @@ class ServerMetadata:
         Raises:
             AtollError: no site that serves the model may or can answer.
         """
-        deadline = monotonic_s() + METADATA_TIMEOUT_S
+        # Only a loaded model tells its metadata, and many clients read that before their first request.
+        may_wait = routing.model.follows_demand and routing.model.name not in self._state.view.stand_ins
+        deadline = monotonic_s() + (self._state.limits.deadline_max_s if may_wait else METADATA_TIMEOUT_S)
         request = InferenceRequest(request_id, routing, None, b"", deadline, is_default=is_default)
         found = await try_versions(self._state, request, lambda asked: self._signature(asked.routing, request_id))
         model = request.model

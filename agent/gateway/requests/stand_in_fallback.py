@@ -1,6 +1,7 @@
 """Gives a request to this site's stand-in (``site.models.stand_ins``) if the sites with the default version fail.
 
-Every route uses ``try_versions``. A caller never gets parts of the answers of two versions.
+Every route uses ``try_versions``, which also waits for a model without a copy (``cold_start``). A caller never gets
+parts of the answers of two versions.
 """
 
 import asyncio
@@ -14,6 +15,7 @@ from agent.foundation.errors import Busy, Unreachable
 from agent.foundation.state_machine_interface import NEVER
 from agent.gateway.core.inference_dataclasses import InferenceRequest, extended_deadline
 from agent.gateway.core.shared_state import SiteState
+from agent.gateway.requests.cold_start import with_copy
 from agent.routing.site_eligibility import RoutingRequest
 from agent.serving.error_responses import DeadlineExceeded, KeyReused, deadline_exceeded
 
@@ -35,6 +37,8 @@ async def try_versions(
     """
     has_stand_in = request.is_default and request.model.name in state.view.stand_ins
     if not (has_stand_in and state.eligibility(request.routing).removed):
+        if request.routing.model.follows_demand:
+            return await with_copy(state, request, attempt)
         return await attempt(request)
     fallback = _Fallback(state, request)
     may_repeat = request.idempotency_key is None

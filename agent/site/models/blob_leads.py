@@ -71,6 +71,8 @@ class BlobLeads:
         """The sites that are to serve a version; none if only an operator has loaded it here."""
         for placed in self._versions.placements(as_written=True, name=version.name):
             deployment = placed.deployment
+            if deployment.replicas_max:
+                return [self._swim.record.site]  # no other is known to fetch it now
             if deployment.version == version.version:
                 return list(placed.holders) or self._selected(deployment, version.residency)
         if job is None:

@@ -89,6 +89,11 @@ class ModelState:
         return self.needs_fetch and self.failures >= STUCK_AFTER
 
     @property
+    def is_delayed(self) -> bool:
+        """Whether its load waits for something else, such as its server."""
+        return self.stage == "loading" and self.reason != BEING_LOADED
+
+    @property
     def is_at_worker(self) -> bool:
         """Whether a worker has loaded it, or was told to."""
         return self.stage in ("loading", "ready")

@@ -28,6 +28,9 @@ class _Entry:
     """All that decides whether rollouts wait for it."""
     fitness: tuple[object, ...] = ()
     """All that decides whether it is chosen for replicas."""
+    served: frozenset[bytes] = _NO_KEYS
+    """As ``ready``, but also while it is suspect."""
+    ignores_demand: bool = False
 
 
 _NOBODY = _Entry()
@@ -54,7 +57,10 @@ class MemberIndex:
         self._serving = Counter[bytes]()
         self._trials: dict[bytes, dict[SiteId, RolloutProgress]] = {}
         self._stages = Counter[tuple[bytes, Stage]]()
-        self._older = self._ignoring_metering = 0
+        self._older = self._ignoring_metering = self._ignoring_demand = 0
+        self._servers: dict[bytes, set[SiteId]] = {}
+        self.fitness_changes = 0
+        """How often ``changed_for_replicas`` has got a member."""
         self.ready_changes = 0
         """How often ``ready`` has changed."""
         self.changed_for_rollouts: set[SiteId] = set()
@@ -76,6 +82,23 @@ class MemberIndex:
     def all_spare_metered(self) -> bool:
         """Whether every living member places replicas at metered sites last."""
         return not self._ignoring_metering
+
+    @property
+    def all_follow_demand(self) -> bool:
+        """Whether every living member has ``Capability.DEMAND``."""
+        return not self._ignoring_demand
+
+    def watch(self, keys: Collection[bytes]) -> None:
+        """Keep the ``servers`` of these versions. For all, that would take too much memory in a large cluster."""
+        new = set(keys) - self._servers.keys()
+        self._servers = {key: self._servers.get(key, set()) for key in keys}
+        for site, entry in self._entries.items() if new else ():
+            for key in entry.served & new:
+                self._servers[key].add(site)
+
+    def servers(self, key: bytes) -> Collection[SiteId]:
+        """The living members that serve a watched version."""
+        return self._servers[key]
 
     def is_spared(self, record: SiteRecord) -> bool:
         """Whether a site gets replicas last. All must agree on that, or an older site would not take its place."""
@@ -100,6 +123,11 @@ class MemberIndex:
             self._entries[site] = after
         self._older += after.is_older - before.is_older
         self._ignoring_metering += after.ignores_metering - before.ignores_metering
+        self._ignoring_demand += after.ignores_demand - before.ignores_demand
+        if self._servers and before.served is not after.served:
+            for key in (before.served ^ after.served) & self._servers.keys():
+                self._servers[key] ^= {site}
+                self._is_for_rollouts = True  # which take place among the copies
         if before.ready is not after.ready:
             came, went = after.ready - before.ready, before.ready - after.ready
             if _recount(self._serving, came, went):
@@ -112,6 +140,7 @@ class MemberIndex:
             self._is_for_rollouts = True
         if before.fitness != after.fitness:
             self.changed_for_replicas.add(site)
+            self.fitness_changes += 1
             self._is_for_replicas = True
 
     def take_news(self) -> MemberNews:
@@ -164,6 +193,7 @@ def _entry_of(member: Member | None, identity: Identity | None) -> _Entry:
     record, is_living = member.record, member.state in REACHABLE
     is_older = is_living and not has_one_port(record)
     ignores_metering = is_living and not supports(record, Capability.SPARES_METERED)
+    ignores_demand = is_living and not supports(record, Capability.DEMAND)
     claims = None if identity is None else identity.claims
     return _Entry(
         member.ready if member.state == "alive" else _NO_KEYS,
@@ -171,5 +201,7 @@ def _entry_of(member: Member | None, identity: Identity | None) -> _Entry:
         is_older,
         ignores_metering,
         (member.state, record.status, claims),
-        (is_living, is_older, ignores_metering, _fitness(record), member.refused, claims),
+        (is_living, is_older, ignores_metering, ignores_demand, _fitness(record), member.refused, claims),
+        member.ready if is_living else _NO_KEYS,
+        ignores_demand,
     )

@@ -5,13 +5,13 @@ before another site can request it.
 """
 
 import math
-from collections.abc import Callable, Collection, Mapping
+from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import replace
 from functools import partial
 from random import Random
 
 from agent.catalog.catalog import Catalog
-from agent.catalog.deployment_site_matching import Abilities, unable
+from agent.catalog.deployment_site_matching import handover_key, unable
 from agent.catalog.own_versions import OwnVersion, OwnVersions
 from agent.catalog.rollout import GONE_BACK, RolloutState
 from agent.federation.state import events as job
@@ -29,12 +29,15 @@ from agent.site.model_load_overrides import (
     WHO_CHARS_MAX,
     ModelOverride,
     ModelOverrides,
+    NameAndVersion,
     allowed_versions,
     find_versions,
 )
 from agent.site.models.blob_labels import BlobLabels
 from agent.site.models.blob_leads import BlobLeads
 from agent.site.models.blob_search import BlobSearch
+from agent.site.models.demand_placement import SitePlacement
+from agent.site.models.demand_surroundings import SiteSurroundings
 from agent.site.models.lifecycle import SiteModels
 from agent.site.models.member_index import MemberIndex
 from agent.site.models.rollouts import Rollouts
@@ -53,6 +56,7 @@ from agent.site.site_events_and_effects import (
     Persist,
     Resolved,
     SiteEffect,
+    UnloadModel,
 )
 from agent.site.transfer_hours import TransferHours
 from agent.wire.catalog_documents import Job, ModelVersion, Rollout
@@ -87,24 +91,25 @@ class SiteBlobs:
         rollouts: Mapping[str, tuple[bytes, RolloutState]],
         own_versions: Collection[OwnVersion],
         last_served: Collection[ModelVersion],
-        abilities: Abilities,
+        settings: Callable[[], SiteCapabilities],
         permission: CodePermission,
         transfers: TransferHours,
         lost_s: float,
-        sources: Callable[[], Collection[str]],
         rng: Random,
         emit: Callable[[SiteEffect], None],
         ask: AskSite,
         update_record: Callable[[LocalChanged, float], None],
+        now: float,
     ) -> None:
         """``emit`` takes effects in order; ``update_record`` changes this site's record.
 
-        ``rollouts``: state from the database, by model. ``lost_s``: see ``StoredState``. ``sources``: of streams.
+        ``rollouts``: state from the database, by model. ``lost_s``: see ``StoredState``.
         """
+        abilities = settings().abilities
         self._catalog, self._swim = catalog, swim
         self._identities, self._site_jobs = identities, site_jobs
         self._emit, self._update_record = emit, update_record
-        self._transfers, self._lost_s, self._sources = transfers, lost_s, sources
+        self._transfers, self._lost_s, self._settings = transfers, lost_s, settings
         self.held = held
         self.damaged_here: set[Digest] = set()
         """Complete blobs that are damaged on this site's disk and were not fetched again yet."""
@@ -143,8 +148,21 @@ class SiteBlobs:
             self.rollouts,
             self.index,
             StandIns(last_served, self.site_models, abilities.memory_bytes),
-            sources,
+            lambda: settings().sources,
         )
+        surroundings = SiteSurroundings(
+            claims=claims,
+            swim=swim,
+            identities=identities,
+            index=self.index,
+            versions=self.versions,
+            site_models=self.site_models,
+            rollouts=self.rollouts,
+            overrides=overrides,
+            settings=settings,
+        )
+        self.placement = SitePlacement(surroundings, swim, self.versions.stand_ins, emit, ask, self.update_models, now)
+        self.rollouts.copies = self.placement.list_copies
         self.search = BlobSearch(swim, identities, rng, emit, ask)
         self.leads = BlobLeads(catalog, swim, identities, site_jobs, self.versions)
         self.answered: frozenset[bytes] = frozenset()
@@ -158,7 +176,9 @@ class SiteBlobs:
         """Work out which models to serve here, and fetch, load or unload accordingly."""
         self._update_at, self._updated_at = NEVER, now
         self.rollouts.deployed.refresh()
-        self._check_rollouts(now)
+        self.placement.read_catalog(now)
+        if self._check_rollouts(now):
+            self.placement.read_catalog(now)  # this site's versions may have changed
         placed = self.versions.placements()
         versions = self.versions.to_serve(placed, now)
         for version in versions:
@@ -169,10 +189,16 @@ class SiteBlobs:
         if self._lost_s and self._transfers.text:
             from agent.site.models.models_after_restore import needed_at_once  # noqa: PLC0415 - few sites need it
 
-            needed = needed_at_once(self._catalog, self.versions, versions, self._sources(), self._lost_s)
+            needed = needed_at_once(self._catalog, self.versions, versions, self._settings().sources, self._lost_s)
             self.site_models.needed_at_once = needed
-        for effect in self.site_models.want(versions, now, unable(placed)):
-            self._emit(effect)
+        before = dict(self.site_models.items)
+        staying = [placement for placement in placed if placement.deployment.model not in self.versions.handovers.kept]
+        for effect in self.site_models.want(versions, now, unable(staying)):
+            if isinstance(effect, UnloadModel) and self.versions.may_finish(before[effect.key].version):
+                self._emit(replace(effect, may_finish=True))
+            else:
+                self._emit(effect)
+        self.placement.surroundings.count_memory()
         self.serving_changed(now)
 
     def schedule_update(self, now: float) -> None:
@@ -223,6 +249,7 @@ class SiteBlobs:
         """Do what is due."""
         self.search.woke(now)
         self.members_changed(now)  # this site's own record may just have been published
+        self.placement.woke(now)
         is_due = now >= min(self._rollouts_at, self.rollouts.wake_at())
         if now >= self._placement_at() or (is_due and self._check_rollouts(now)):
             self.update_models(now)  # one record tells of stages and models
@@ -231,7 +258,8 @@ class SiteBlobs:
 
     def wake_at(self) -> float:
         """When the next placement, rollout check or fetch is due."""
-        return min(self._placement_at(), self._rollouts_at, self.rollouts.wake_at(), self.search.wake_at())
+        parts_at = min(self.rollouts.wake_at(), self.search.wake_at(), self.placement.machine.wake_at())
+        return min(self._placement_at(), self._rollouts_at, parts_at)
 
     def _placement_at(self) -> float:
         lingers_until = max(self.versions.wake_at(), self._updated_at + LOOK_INTERVAL_S)
@@ -277,6 +305,11 @@ class SiteBlobs:
             for key, item in items
             if item.stage == "refused" or (item.is_stuck and item.stage != "ready")
         ]
+        serving += [
+            Served(handover_key(model_key(model, move.successor.version)), 0, True)
+            for model, move in self.versions.handovers.kept.items()
+            if move.placement.unable
+        ]
         return tuple(serving)
 
     # --- loading and unloading by an operator ----------------------------------------------------
@@ -315,6 +348,8 @@ class SiteBlobs:
         if event.is_served:
             targets = self.check_loadable(event.name, event.version)
             planned = {(one.name, one.version) for one in self.versions.planned()}
+            if event.name in self.placement.surroundings.offered:
+                planned = self._plan_by_demand(targets, now)
             numbers = [one.version for one in targets]
             writes: list[Write] = self.overrides.load(event.name, event.version, numbers, planned, decided.who, wall_s)
             for one in targets:
@@ -326,6 +361,16 @@ class SiteBlobs:
         self._emit(Noted(f"model {decided.reference} is {decided}"))
         self.update_models(now)
         self._emit(Resolved(event.token, ("",)))
+
+    def _plan_by_demand(self, targets: Sequence[ModelVersion], now: float) -> set[NameAndVersion]:
+        """Return the versions whose load needs no override: a load pins a copy, unless it only ends an unload."""
+        name = targets[0].name
+        offered = self.placement.surroundings.offered[name]
+        number = offered.version.version
+        if not self.overrides.is_unloaded(name, number) or self.placement.surroundings.why_not_here(name):
+            return set()
+        self.placement.machine.adopt([name], now)
+        return {(name, number)}
 
     def measured(self, found: LoadMeasured, now: float) -> None:
         """Take the gateway's measurements."""

@@ -1,6 +1,6 @@
 """The members that rank highest for each deployment with replicas, so that placement need not rank everybody again."""
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 
 from agent.catalog.deployment_site_matching import PlacementCandidate, chosen_among, place_of
 from agent.foundation.ids import SiteId
@@ -35,6 +35,11 @@ class ReplicaShortlists:
         """
         is_callable = not record.closed if self._index.has_older else is_reachable(record)
         return record.status == "alive" and is_callable
+
+    def candidates(self) -> Mapping[SiteId, PlacementCandidate]:
+        """Return all living members."""
+        self._catch_up()
+        return self._candidates
 
     def of(self, deployment: Deployment, model: ModelVersion) -> Sequence[PlacementCandidate]:
         """Return the members that would get the deployment's replicas if this site were left out."""

@@ -11,7 +11,7 @@ from dataclasses import dataclass, replace
 from typing import Literal
 from zlib import crc32
 
-from agent.catalog.deployment_site_matching import Placement, SiteProperties, place_of, selects
+from agent.catalog.deployment_site_matching import Copies, Placement, SiteProperties, place_of, selects
 from agent.catalog.own_versions import OwnVersions
 from agent.catalog.rollout import (
     FAILED_COUNTS_KEY,
@@ -124,6 +124,8 @@ class Rollouts:
         """This site's progress in an upgrade of the agent (``site/upgrade.py``)."""
         self.is_verdict_public: Callable[[str], bool] = lambda _dataset: True
         """Whether every member may know what a comparison on a data set has found."""
+        self.copies: Copies = lambda _: ()
+        """Set by the owner, because placement by demand reads this object too."""
         self.counts_all = False
         """Whether an upgrade needs the requests of all models."""
         self.counts_for_settings = False
@@ -329,7 +331,8 @@ class Rollouts:
 
     def peers(self, deployment: Deployment) -> dict[SiteId, RolloutPeer]:
         """The other sites in a rollout."""
-        return self._peers(deployment, self._holders.get(deployment.model, ()), self._swim.members())
+        holders = self.copies(deployment.model) if deployment.replicas_max else self._holders.get(deployment.model, ())
+        return self._peers(deployment, holders, self._swim.members())
 
     # --- changes ---------------------------------------------------------------------------------
     def count_requests(self, counts: Mapping[bytes, RequestCounts]) -> None:
@@ -401,7 +404,7 @@ class Rollouts:
                 continue
             assert deployment.rollout is not None
             part = self.part_in(deployment) or self._begin(deployment, now)
-            if not self._is_included(one):
+            if not self._is_included(one, part):
                 if part.state.stage in GONE_BACK:  # keep the result after a replica moved away
                     present[deployment.model] = part
                 continue
@@ -489,14 +492,24 @@ class Rollouts:
         self._crashed = {key: one for key, one in self._crashed.items() if key in watched}
 
     # --- what a part sees ------------------------------------------------------------------------
-    def _is_included(self, placed: Placement) -> bool:
+    def _is_included(self, placed: Placement, part: SiteRollout) -> bool:
         """Whether this site is among the sites of a rollout."""
+        if placed.deployment.replicas_max and part.state.stage is Stage.ENDED:
+            return True  # its report must outlast its copy, or the next copy would have the previous version
+        if part.state.stage is Stage.WAITING and self._admits_no_copies(placed.deployment):
+            return False
         if placed.deployment.replicas:
             return self._swim.record.site in placed.holders
         version = self.deployed.model(placed.deployment.model, placed.deployment.version)
         return version is not None and selects(
             placed.deployment, version.residency, self._place, self._identities.groups
         )
+
+    def _admits_no_copies(self, deployment: Deployment) -> bool:
+        """Whether the rollout is over, so that a site which takes the model by demand loads only the new version."""
+        assert deployment.rollout is not None
+        follows_demand = bool(deployment.replicas_max)
+        return follows_demand and not deployment.rollout.better_on and self._has_ended_elsewhere(deployment)
 
     def _local_version(self, placed: Placement, part: SiteRollout) -> LocalVersion:
         deployment = placed.deployment
@@ -560,7 +573,7 @@ class Rollouts:
     def _current_peers(self, deployment: Deployment, holders: tuple[SiteId, ...]) -> _Peers:
         """As ``_peers``; only the members that changed since the last check are looked at again."""
         version = self.deployed.model(deployment.model, deployment.version)
-        basis = (deployment, version, holders, self._identities.groups)
+        basis = (deployment, version, holders, self._identities.groups, self._admits_no_copies(deployment))
         known = self._known_peers.get(deployment.model)
         if known is None or known[0] != basis:
             found = self._peers(deployment, holders, self._swim.members())
@@ -591,6 +604,7 @@ class Rollouts:
         trials = self._index.trials(rollout_id(deployment))
         found: _Peers = {}
         is_from_job = self.deployed.is_from_job(deployment)
+        is_over = self._admits_no_copies(deployment)
         for site in among:
             member, identity, trial = (members.get(site), self._identities.get(site), trials.get(site))
             if member is None or identity is None or member.state == "left" or version is None:
@@ -598,7 +612,9 @@ class Rollouts:
             if is_from_job and not supports(member.record, Capability.STANDING_JOBS):
                 continue  # it keeps the written version
             is_included = selects(deployment, version.residency, place_of(identity.claims), groups)
-            if deployment.replicas and chosen:
+            if deployment.replicas_max:
+                is_included = trial is not None or (site in chosen and not is_over)
+            elif deployment.replicas and chosen:
                 is_included = site in chosen
             if not is_included and not (trial is not None and trial.stage in _FAILURES):
                 continue

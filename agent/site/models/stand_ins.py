@@ -44,6 +44,7 @@ class StandIns:
         usable: Callable[[ModelVersion], ModelVersion | None],
         served_elsewhere: Container[bytes],
         lacking_code: Container[str],
+        handed_over: Container[str],
         now: float,
     ) -> None:
         """Choose the stand-ins.
@@ -53,9 +54,12 @@ class StandIns:
             usable: returns the current document of a version, or None if the version may not answer here any more.
             served_elsewhere: the keys of the versions that are ready at other sites.
             lacking_code: the models that have just turned out to need their job's code, which is not loaded yet.
+            handed_over: the models that stay only until other sites serve them.
             now: monotonic seconds.
         """
-        self._last_served = {name: version for name, version in self._last_served.items() if name in deployed}
+        self._last_served = {
+            name: version for name, version in self._last_served.items() if name in deployed or name in handed_over
+        }
         self._awaited = {model_key(name, version.version): version for name, version in deployed.items()}
         self.note_ready(lacking_code)
         self._retry_at = {key: at for key, at in self._retry_at.items() if key in self._awaited}
@@ -73,6 +77,10 @@ class StandIns:
     def last_served(self) -> Mapping[str, ModelVersion]:
         """Return the last version that has answered here, by model."""
         return self._last_served
+
+    def forget(self, name: str) -> None:
+        """The site has given a model up."""
+        self._last_served.pop(name, None)
 
     def note_ready(self, lacking_code: Container[str] = ()) -> None:
         """Remember the deployed versions that have become ready."""

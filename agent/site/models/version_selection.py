@@ -5,19 +5,25 @@ site serves that version, the former one stays loaded, so a broken new version n
 one away. After that it stays as a stand-in until this site has the new one ready too.
 """
 
-from collections.abc import Callable, Collection, Iterable, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from dataclasses import replace
 
 from agent.catalog.catalog import Catalog
-from agent.catalog.deployment_site_matching import Abilities, Placement, PlacementCandidate, place_of, placements
-from agent.catalog.replica_placement import Lingering
-from agent.foundation.ids import SiteId
+from agent.catalog.deployment_site_matching import (
+    Abilities,
+    Placement,
+    PlacementCandidate,
+    lacking_software,
+    place_of,
+    placements,
+)
 from agent.identity.claims import Claims
 from agent.identity.known_identities import KnownIdentities
 from agent.membership.swim import Swim
 from agent.serving.named.model_names import needs_code
 from agent.site.jobs import SiteJobs
 from agent.site.model_load_overrides import ModelOverrides
+from agent.site.models.handovers import Handovers, Move
 from agent.site.models.lifecycle import SiteModels
 from agent.site.models.member_index import MemberIndex
 from agent.site.models.replica_shortlists import ReplicaShortlists
@@ -52,10 +58,11 @@ class ModelVersions:
         self._claims, self._catalog, self._site_jobs = claims, catalog, site_jobs
         self._site_models, self._swim, self._overrides = site_models, swim, overrides
         self._identities, self._rollouts, self._sources = identities, rollouts, sources
-        self._index, self._shortlists = index, ReplicaShortlists(swim, identities, index)
+        self._index, self.shortlists = index, ReplicaShortlists(swim, identities, index)
         self.abilities = abilities
         """What this machine can do now."""
-        self._lingering, self.stand_ins = Lingering(), stand_ins
+        self.stand_ins = stand_ins
+        self.handovers = Handovers(place_of(claims), swim, identities, self.shortlists)
         self.candidates: set[bytes] = set()
         """Keys of the versions that are loaded only for a comparison; they answer no application and no other site."""
         self.is_awaiting_successor = False
@@ -113,6 +120,8 @@ class ModelVersions:
     def to_serve(self, placed: Sequence[Placement], now: float) -> list[ModelVersion]:
         """All versions to serve here: placed by the catalog, overridden, or kept for a while."""
         place = self._claims.jurisdiction
+        self.handovers.update(self._list_moves(placed), now)
+        placed = [placement for placement in placed if placement.deployment.model not in self.handovers.kept]
         chosen = self._overrides.apply(self._planned(placed), self.loadable(), place, self._identities.groups)
         chosen += self._kept_by_rollouts(chosen)
         self.candidates -= {model_key(v.name, v.version) for v in chosen}  # they are ready as successors
@@ -121,7 +130,8 @@ class ModelVersions:
         chosen += former
         kept = self._kept_for_successor(chosen)
         self.is_awaiting_successor = bool(kept or former or self.stand_ins.versions)
-        found = [*chosen, *self._kept_for_replicas(chosen, placed, now), *kept]
+        found = [*chosen, *kept]
+        found += [move.served for move in self.handovers.kept.values() if move.served not in found]
         keys = {model_key(v.name, v.version) for v in found} if self.stand_ins.versions else set()
         found += [version for key, version in self.stand_ins.versions.items() if key not in keys]
         present = {(v.name, v.version) for v in found}
@@ -142,27 +152,36 @@ class ModelVersions:
         ``name``: only the deployment of this model.
         """
         record = self._swim.record
-        is_taking, is_spared = self._shortlists.takes_replicas(record), self._index.is_spared(record)
+        is_taking, is_spared = self.shortlists.takes_replicas(record), self._index.is_spared(record)
         me = PlacementCandidate(record.site, place_of(self._claims), record.capacity, is_taking, is_spared=is_spared)
         deployed = self._rollouts.deployed
         catalog = deployed if as_written else RolloutCatalog(deployed, self._rollouts)
 
         def placed(site: PlacementCandidate, model: str | None) -> list[Placement]:
-            return placements(catalog, site, self._shortlists.of, self.abilities, self._identities.groups, name=model)
+            return placements(
+                catalog,
+                site,
+                self.shortlists.of,
+                self.abilities,
+                self._identities.groups,
+                name=model,
+                copies=self._rollouts.copies,
+            )
 
         # Sparing a site must not blind its cameras. Others cannot know of them, so such a replica is an extra one.
-        needed = self._needed_by_streams() if is_spared else set()
+        needed = self.needed_by_streams(with_callees=True) if is_spared else set()
         unspared = replace(me, is_spared=False)
         return [
             placed(unspared, placement.deployment.model)[0] if placement.deployment.model in needed else placement
             for placement in placed(me, name)
         ]
 
-    def _needed_by_streams(self) -> set[str]:
-        """The models of this site's streams; with a Python model also all served ones, since it may call them."""
+    def needed_by_streams(self, *, with_callees: bool) -> set[str]:
+        """The models of this site's streams. ``with_callees``: beside a Python model, also all served ones."""
         streams = [stream for stream in self._catalog.of_kind(Stream) if any(map(stream.reads, self._sources()))]
         names, served = {stream.model.partition(":")[0] for stream in streams}, self.stand_ins.last_served()
-        return names | {*served} if any(served[name].kind.calls_models for name in names & {*served}) else names
+        may_call = with_callees and any(served[name].kind.calls_models for name in names & {*served})
+        return names | {*served} if may_call else names
 
     @property
     def has_replicas(self) -> bool:
@@ -171,16 +190,20 @@ class ModelVersions:
 
     def wake_at(self) -> float:
         """When to check versions again that are kept until other replicas are ready."""
-        return min(self._lingering.wake_at(), self.stand_ins.wake_at())
+        return min(self.handovers.wake_at(), self.stand_ins.wake_at())
 
     def _planned(self, placed: Sequence[Placement]) -> list[ModelVersion]:
         versions = [one.model for one in placed if one.model is not None]
         known = {(v.name, v.version) for v in versions}
+        # A job's own sites must not keep a version that is to follow demand.
+        written = self._catalog.of_kind(Deployment)
+        following = {deployment.model for deployment in written if deployment.replicas_max and deployment.is_active}
         versions += [
             version
             for version, sites in newest(self._not_retired())
             if self._claims.is_among(sites)
             and (version.name, version.version) not in known
+            and (version.name not in following or self._rollouts.deployed.is_passed_over(version))
             and not self._rollouts.deployed.is_gated(version)
             and is_within(self._claims.jurisdiction, version.residency, self._identities.groups)
         ]
@@ -201,19 +224,28 @@ class ModelVersions:
         place, groups = self._claims.jurisdiction, self._identities.groups
         return not is_unloaded and is_within(place, version.residency, groups)
 
-    def _choose_stand_ins(self, chosen: Sequence[ModelVersion], now: float) -> None:
-        def usable(remembered: ModelVersion) -> ModelVersion | None:
-            version = self._catalog.model(remembered.name, remembered.version) or remembered
-            is_allowed = self._may_stay(version) and not version.is_retired
-            return version if is_allowed and self._site_models.is_complete(version) else None
+    def _usable(self, remembered: ModelVersion) -> ModelVersion | None:
+        """Return the current document of a version that has answered here; None if it may not any more."""
+        version = self._catalog.model(remembered.name, remembered.version) or remembered
+        is_allowed = self._may_stay(version) and not version.is_retired
+        return version if is_allowed and self._site_models.is_complete(version) else None
 
+    def may_finish(self, version: ModelVersion) -> bool:
+        """Whether a version that is unloaded has only moved, so that its last answers may take their time."""
+        deployment = self._rollouts.deployed.deployment(version.name)
+        if deployment is None or not deployment.is_active or version.name in self.stand_ins.last_served():
+            return False
+        is_within_deployment = is_within(self._claims.jurisdiction, deployment.jurisdictions, self._identities.groups)
+        return is_within_deployment and self._usable(version) is not None
+
+    def _choose_stand_ins(self, chosen: Sequence[ModelVersion], now: float) -> None:
         numbers = self.deployed()
         deployed = {version.name: version for version in chosen if numbers.get(version.name) == version.version}
         items = self._site_models.items
         lacking_code = {
             load.name for load in self._loads_for(chosen) if model_key(load.name, load.version) not in items
         }
-        self.stand_ins.update(deployed, usable, self._index.ready, lacking_code, now)
+        self.stand_ins.update(deployed, self._usable, self._index.ready, lacking_code, self.handovers.kept, now)
 
     def _former(self, chosen: Sequence[ModelVersion]) -> list[ModelVersion]:
         """The predecessor of each version that is broken or not approved here and that no site serves.
@@ -241,37 +273,25 @@ class ModelVersions:
                 found += former[: (*is_refused, False).index(False) + 1]
         return found
 
-    def _kept_for_replicas(
-        self, chosen: Sequence[ModelVersion], placed: Sequence[Placement], now: float
-    ) -> list[ModelVersion]:
-        """Versions that moved to other sites and stay here until those have them ready."""
-        present = {(v.name, v.version) for v in chosen}
-        members = self._swim.members()
-        outside: dict[bytes, ModelVersion] = {}
-        missing: dict[bytes, list[SiteId]] = {}
-        for one in placed:
-            number = one.deployment.version
-            version = self._rollouts.deployed.model(one.deployment.model, number)
-            key = model_key(one.deployment.model, number)
-            item = self._site_models.items.get(key)
-            if (
-                one.holders
-                and one.model is None
-                and not one.unable
-                and version is not None
-                and (version.name, version.version) not in present
-                and not self._overrides.is_unloaded(version.name, version.version)
-                and key not in self.candidates
-                and item is not None
-                and item.stage == "ready"
-            ):
-                outside[key] = version
-                missing[key] = [s for s in one.holders if s not in members or key not in members[s].ready]
-        if self._swim.record.status == "draining":  # its own streams and applications may have nowhere else to go
-            self._lingering.update({}, {}, now)
-            return [outside[key] for key in sorted(outside)]
-        kept = self._lingering.update(outside, missing, now)
-        return [outside[key] for key in sorted(kept)]
+    def _list_moves(self, placed: Sequence[Placement]) -> Iterator[Move]:
+        """Yield the models that this site has served, that are now placed elsewhere, and that need not stop at once."""
+        place = self._claims.jurisdiction
+        groups = self._identities.groups
+        for placement in placed:
+            deployment = placement.deployment
+            remembered = self.stand_ins.last_served().get(deployment.model)
+            if remembered is None or not deployment.is_active:
+                continue
+            # An older site would not see that it has to take the replica.
+            must_leave = placement.lacks_hardware and self._index.all_follow_demand
+            if (placement.model is not None or placement.unable) and not must_leave:
+                continue
+            served = self._usable(remembered)
+            successor = self._rollouts.model(deployment.model, deployment.version)
+            if served is None or successor is None or lacking_software(served, self.abilities):
+                continue
+            if all(is_within(place, label, groups) for label in (deployment.jurisdictions, successor.residency)):
+                yield Move(placement, served, successor)
 
     def _kept_for_successor(self, versions: Sequence[ModelVersion]) -> list[ModelVersion]:
         """Versions that stay because no site serves their successor yet."""

@@ -12,9 +12,12 @@ from agent.wire.catalog_documents import (
     COLUMNS_MAX,
     ERROR_RATE_MAX,
     HEALTHY_S,
+    IDLE_S,
+    IDLE_S_MIN,
     PATIENCE_S,
     PRIORITY_MAX,
     RESTART_P99_RATIO_MAX,
+    WAIT_S_MAX,
 )
 from agent.wire.limits import BLOB_BYTES_MAX, GOLDEN_CHARS_MAX, MEMBERS_MAX, MODEL_FILES_MAX, UPSTREAM_CHARS_MAX
 
@@ -118,6 +121,9 @@ class DeploymentTable:
     regions: Annotated[tuple[str, ...], LengthLimit(64), Each(IS_NAME)] = ()
     jurisdictions: Places = ()
     replicas: Annotated[int, Between(0, 10_000)] = 0
+    replicas_min: Annotated[int, Between(0, 10_000)] = 1
+    replicas_max: Annotated[int, Between(1, 10_000)] = 0
+    idle_s: Annotated[float, Between(IDLE_S_MIN, WAIT_S_MAX)] = IDLE_S
     accelerator: Literal["", "gpu"] = ""
     memory_bytes_min: Annotated[int, Between(0, 2**62)] = 0
     power_free_w_min: Annotated[float, Between(0.0, 1e6)] = 0.0

@@ -20,7 +20,7 @@ from agent.foundation.errors import AtollError, Malformed
 from agent.hardware.sysfs_facts import usable_memory_bytes
 from agent.serving.batch_selection import BatchSettings
 from agent.wire.worker_messages import AttachGateway, LoadModel, ModelLoaded, ModelRefused, ModelUnreadable, UnloadModel
-from agent.wire.worker_settings import DeviceSettings, OnnxSettings
+from agent.wire.worker_settings import SESSIONS_PART, DeviceSettings, OnnxSettings
 from agent.workers.onnx.device_start import begin_gpu_duties, confine_with_devices
 from agent.workers.onnx.holdout_accuracy_check import check_accuracy
 from agent.workers.onnx.models import PARALLEL_MAX, MemoryReader, ModelLoader
@@ -35,8 +35,6 @@ from agent.workers.runtime.request_state import open_connection
 from agent.workers.runtime.session import CPU_PROVIDER, RUNTIME
 
 METADATA_CHARS_MAX = 65_536
-SESSIONS_PART = 0.4
-"""Default share of the machine's memory for all sessions together."""
 PARALLEL_PART = 0.125
 """The share of the machine's memory for second sessions, which only save time."""
 MACHINE_BYTES = usable_memory_bytes()

@@ -2,10 +2,8 @@
 
 from collections import Counter
 
-from agent.catalog.replica_placement import LINGER_S, Lingering, ReplicaCandidate, holders
+from agent.catalog.replica_placement import ReplicaCandidate, holders
 from agent.foundation.ids import SiteId
-
-KEY = b"k" * 8
 
 
 def site(number: int) -> SiteId:
@@ -52,19 +50,3 @@ def test_the_edge_is_chosen_first_and_what_it_cannot_hold_goes_to_the_region_and
 
 def test_a_site_without_capacity_takes_no_part() -> None:
     assert holders("m", 2, edge(2, capacity=0.0)) == []
-
-
-def test_nobody_leaves_before_those_who_follow_serve_and_a_minute_has_passed() -> None:
-    lingering = Lingering()
-    assert lingering.update({KEY}, {KEY: [site(1)]}, 0.0) == {KEY}
-    assert lingering.update({KEY}, {KEY: []}, LINGER_S - 1) == {KEY}
-    assert lingering.update({KEY}, {KEY: [site(1)]}, LINGER_S) == {KEY}
-    assert lingering.update({KEY}, {KEY: []}, LINGER_S) == set()
-
-
-def test_who_is_chosen_again_starts_over() -> None:
-    lingering = Lingering()
-    lingering.update({KEY}, {}, 0.0)
-    lingering.update(set(), {}, LINGER_S - 1)
-    assert lingering.update({KEY}, {}, LINGER_S) == {KEY}
-    assert lingering.wake_at() == 2 * LINGER_S

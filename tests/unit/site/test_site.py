@@ -9,6 +9,7 @@ from agent.foundation.ids import SiteId
 from agent.membership.coordinates import Coordinate
 from agent.membership.events import RememberPlace
 from agent.site.mesh.state_sync import DOCUMENTS_PER_MESSAGE_MAX
+from agent.site.models.handovers import NEWS_S
 from agent.site.restored_state import COORDINATE_KEY
 from agent.site.site_events_and_effects import (
     Ask,
@@ -370,7 +371,7 @@ def test_a_model_that_asks_for_power_goes_where_it_is_free_and_leaves_when_it_is
     assert (one.stage() == "ready", other.stage()) == (False, "ready")
     world.feed(one, PowerMeasured(80.0))
     world.feed(other, PowerMeasured(20.0))
-    world.run(5)
+    world.run(5 + NEWS_S)
     assert (one.stage(), other.stage() == "ready") == ("ready", False)
 
 

@@ -4,6 +4,7 @@ import { deployment } from "./deploy.js";
 import { downloadsPanel } from "./downloads.js";
 import { badge, byName, bytes, choice, element, explanation, inPlace, mountItems, number, plural, searchField, setChildren, setText, table, unansweredText, withQuery } from "./elements.js";
 import { trial } from "./model_trial.js";
+import { placementPanel, shortagePanel } from "./placement.js";
 import { lineChart, sparkline } from "./plots.js";
 import { progress, rolloutPanel } from "./rollouts.js";
 import { legend, siteMap } from "./site_map.js";
@@ -120,7 +121,7 @@ function showAll(place, site) {
         const coming = told.rollouts.find((each) => each.model === name && !each.is_stopped && each.established !== each.version);
         const others = one.versions.length > 1 ? ` and ${one.versions.length - 1} more` : "";
         const versions = coming ? `rollout ${coming.previous} → ${coming.version}` : `version ${one.shown.version}${others}`;
-        setText(version, `${KINDS[one.shown.kind] ?? one.shown.kind}, ${versions}`);
+        setText(version, `${KINDS[one.shown.kind] ?? one.shown.kind}, ${versions}${one.shown.is_on_request ? ", loaded on request" : ""}`);
         const now = one.letters + Object.values(one.others);
         if (drawn !== now) where.replaceChildren(siteMap(one.letters, told.sites, one.name, one.others));
         drawn = now;
@@ -154,7 +155,9 @@ function showAll(place, site) {
   });
   const stopWidth = siteMap.onChange(() => draw(true));
   const stopGpus = showGpus(place, site);
-  return () => (stop(), stopRequests(), stopWidth(), stopGpus());
+  const shortages = shortagePanel(site);
+  list.before(shortages.element);
+  return () => (stop(), stopRequests(), stopWidth(), stopGpus(), shortages.stop());
 }
 
 /** Adds the GPUs of the site that serves the page, if it has any; returns what ends their updates. */
@@ -198,7 +201,7 @@ export function grouped(versions) {
       })
       .join("");
     model.trouble = [...model.letters].filter((letter) => "fxa".includes(letter)).length;
-    if (!/[ro]/.test(model.letters) && !model.shown.is_retired) model.trouble += 1000;
+    if (!/[ro]/.test(model.letters) && !model.shown.is_retired && !model.shown.is_on_request) model.trouble += 1000;
   }
   return [...found.values()];
 }
@@ -223,6 +226,7 @@ function showModel(place, site, name) {
   const latency = lineChart({ title: "p99 in ms, last 5 minutes", x: "minutes", y: "ms", low: 0 });
   const rollout = rolloutPanel(site);
   const downloads = downloadsPanel(site, "model", name);
+  const placement = placementPanel(site, name);
   const places = table({
     caption: `Sites that serve ${name}`,
     key: (row) => `${row.name} ${row.version}`,
@@ -243,7 +247,7 @@ function showModel(place, site, name) {
   const missing = element("p", { class: "hint" });
   let drawn = []; // sites and versions that have lines
   const tried = site.isAdmin() ? trial(site, name) : null;
-  const stack = element("div", { class: "stack" }, element("section", { class: "panel long" }, element("h3", {}, "Served at"), finding, places.element, missing), plots, rollout.element, downloads.element);
+  const stack = element("div", { class: "stack" }, element("section", { class: "panel long" }, element("h3", {}, "Served at"), finding, places.element, missing), placement.element, plots, rollout.element, downloads.element);
   let isFirst = true;
   place.append(
     element("p", {}, element("a", { href: "#/models" }, "All models"), " · ", element("a", { href: `#/history//${encodeURIComponent(name)}` }, "Its history")),
@@ -288,7 +292,7 @@ function showModel(place, site, name) {
     if (isFirst) stack.prepend(...(answer.rollout ? [rollout.element] : []), ...(busy.length ? [plots] : [])); // what begins later pushes nothing down
     isFirst = false;
   }
-  return () => (stop(), downloads.stop());
+  return () => (stop(), downloads.stop(), placement.stop());
 }
 
 function row(version, one, windowS) {

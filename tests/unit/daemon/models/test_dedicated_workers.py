@@ -191,14 +191,14 @@ async def test_code_that_does_not_end_is_killed_and_often_that_is_a_problem(rig)
 
 async def test_requests_under_way_are_answered_before_the_processes_end(rig):
     first, *_ = await rig.served()
-    rig.workers.unloads.requests_under_way = lambda: 1
+    rig.workers.unloads.is_in_use = lambda _: True
     rig.workers.model(UnloadModel(KEY))
     await asyncio.sleep(0.01)
     assert not first.is_stopped
     rig.events.clear()
     await rig.load()  # wanted again: it still runs
     assert isinstance(rig.events[0], ModelReady)
-    rig.workers.unloads.requests_under_way = int
+    rig.workers.unloads.is_in_use = lambda _: False
     rig.workers.model(UnloadModel(KEY))
     await asyncio.sleep(0.01)
     await rig.settled()
@@ -208,7 +208,7 @@ async def test_requests_under_way_are_answered_before_the_processes_end(rig):
 
 async def test_code_that_may_not_run_any_more_ends_at_once(rig):
     await rig.served()
-    rig.workers.unloads.requests_under_way = lambda: 1
+    rig.workers.unloads.is_in_use = lambda _: True
     rig.workers.model(UnloadModel(KEY, is_at_once=True))
     await rig.settled()
     assert all(child.is_stopped for child in rig.children)

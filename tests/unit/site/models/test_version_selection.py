@@ -4,8 +4,8 @@ from dataclasses import replace
 
 import pytest
 
-from agent.catalog.replica_placement import LINGER_S
 from agent.foundation.ids import SiteId
+from agent.site.models.handovers import LINGER_S
 from agent.site.restored_state import StoredState
 from agent.site.site_events_and_effects import DrainRequested
 from tests.unit.site.sites_of_one_cluster import Node, World, deployment, model

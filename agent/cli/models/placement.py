@@ -1,0 +1,99 @@
+"""Shows where the demand for models is, where their copies are and why, and which region lacks capacity."""
+
+from typing import Any
+
+from agent.cli.shared.client import AdminClient
+from agent.cli.shared.output import ROWS_MAX, abridged, clean, print_table, print_unanswered
+from agent.foundation.errors import NotFound
+from agent.wire.catalog_documents import Deployment
+
+NAMES_SHOWN_MAX = 5
+
+Json = dict[str, Any]
+
+
+def read_placement(client: AdminClient, model: str) -> Json:
+    """Return the report on one model, or on all that follow demand."""
+    try:
+        return client.get("/1/placement", model=model)
+    except NotFound:  # the agent here is older
+        return {"models": [], "unanswered": []}
+
+
+def why_unplaced(client: AdminClient, deployment: Deployment) -> str:
+    """Say why no site takes a needed copy; empty if that is not known."""
+    models = read_placement(client, deployment.model)["models"] if deployment.replicas_max else []
+    return "".join(clean(model["unplaced"]) for model in models)
+
+
+def print_placement(report: Json, *, is_detailed: bool) -> None:
+    """Print the report; nothing if no model follows demand."""
+    models = report["models"]
+    if not models:
+        return
+    print()
+    if is_detailed:
+        _print_model(models[0])
+    else:
+        _print_overview(models)
+    print_unanswered(report, "no demand is known of")
+
+
+def _print_overview(models: list[Json]) -> None:
+    models = sorted(models, key=lambda model: (not _name_shortages(model), -model["requests_per_s"]))
+    rows = [
+        (
+            model["model"],
+            f"{model['requests_per_s']:g}",
+            f"{len(model['holders'])} ({model['replicas_min']} to {model['replicas_max']})",
+            abridged(model["holders"], NAMES_SHOWN_MAX),
+            _name_shortages(model),
+        )
+        for model in models[:ROWS_MAX]
+    ]
+    print_table(("follows demand", "requests/s", "copies", "at", "lacks capacity"), rows, nothing="")
+    if len(models) > ROWS_MAX:
+        print(f"--json lists all {len(models)} models")
+    print("atoll model status NAME shows a model's regions, and the reason for each copy")
+
+
+def _name_shortages(model: Json) -> str:
+    if model["unplaced"]:
+        return "no site takes it"
+    return abridged([region["region"] for region in model["regions"] if region["shortage"]], NAMES_SHOWN_MAX)
+
+
+def _print_model(model: Json) -> None:
+    bounds = f"{model['replicas_min']} to {model['replicas_max']} copies"
+    print(f"{model['model']} follows demand with {bounds}, and has {len(model['holders'])}")
+    if model["unplaced"]:
+        print(f"no site takes a copy that is needed: {clean(model['unplaced'])}")
+    regions = sorted(model["regions"], key=lambda region: not region["shortage"])
+    print_table(
+        ("region", "requests/s", "copies", "lacks capacity"),
+        [
+            (region["region"], f"{region['requests_per_s']:g}", str(region["copies"]), region["shortage"])
+            for region in regions[:ROWS_MAX]
+        ],
+        nothing="It has had no requests lately.",
+    )
+    if not (sites := model["sites"]):
+        return
+    print()
+    print_table(
+        ("site", "region", "requests/s", "from others", "copy", "why"),
+        [
+            (
+                site["site"],
+                site["region"],
+                f"{site['requests_per_s']:g}",
+                f"{site['received_per_s']:g}",
+                site["copy"] or "none",
+                site["why"],
+            )
+            for site in sites[:ROWS_MAX]
+        ],
+        nothing="",
+    )
+    if len(sites) > ROWS_MAX:
+        print(f"--json lists all {len(sites)} sites")

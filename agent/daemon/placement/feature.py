@@ -1,0 +1,28 @@
+"""Wires the reports on placement by demand."""
+
+from functools import partial
+
+from aiohttp import web
+
+from agent.daemon.api.derived import answer_with, itemized, open_to_members
+from agent.daemon.api.roles import PageRoute
+from agent.daemon.core.feature_interface import Core, Feature
+from agent.daemon.models.serving_supervisor import GatewayProcess
+from agent.daemon.placement.fleet_report import FleetPlacement
+from agent.daemon.placement.model_memory import keep_measuring
+from agent.daemon.placement.site_report import answer_placement, check_placement
+from agent.wire.questions import PLACEMENT
+
+
+def wire_placement(core: Core, inference: GatewayProcess) -> Feature:
+    """Sites are asked only while somebody looks."""
+    fleet = FleetPlacement(core.site, core.questions)
+    return Feature(
+        routes=[
+            PageRoute("viewer", web.get("/1/placement", itemized(fleet.show))),
+            web.get("/1/placement/copies", fleet.show_copies),
+        ],
+        questions=[answer_with(PLACEMENT, partial(answer_placement, core.site), core.input_origins)],
+        slow_checks=[open_to_members(partial(check_placement, core.site))],
+        tasks=[partial(keep_measuring, core.driver, inference.workers)],
+    )

@@ -1,0 +1,62 @@
+"""This site's demand and copies, and what it has failed to place."""
+
+from collections.abc import Iterator, Mapping
+from typing import Any, Final
+
+from agent.daemon.core.findings import Finding
+from agent.drivers.system.clock import monotonic_s
+from agent.placement.explanation import FAILURE_SHOWN_S, Explanation, explain
+from agent.site.models.handovers import HANDED_OVER
+from agent.site.site import Site
+from agent.wire.question_types import Placements, SiteDemand
+
+MODELS_TOLD_MAX: Final = 200
+"""Rows in an answer about all models, those in trouble and the busiest first: about 60 KB."""
+
+
+async def answer_placement(site: Site, arguments: Mapping[str, Any], _by: str) -> Placements:
+    """Answer for one ``model``, or for all."""
+    now = monotonic_s()
+    placement = site.placement
+    placement.catch_up(now)
+    placement.machine.cache.follow_site(now)
+    rows = []
+    for model in placement.surroundings.terms:
+        is_wanted = arguments.get("model") in (None, model)
+        if is_wanted and (found := explain(placement.machine, placement.surroundings, model, now)) is not None:
+            rows.append(_describe(site, model, found))
+    rows.sort(key=lambda row: (bool(row["unplaced"]), row["requests_per_s"] + row["received_per_s"]), reverse=True)
+    return {"models": rows[:MODELS_TOLD_MAX]}
+
+
+def _describe(site: Site, model: str, found: Explanation) -> SiteDemand:
+    surroundings = site.placement.surroundings
+    is_unable = bool(surroundings.why_unable(model))
+    is_leaving = model in site.versions.handovers.kept
+    return {
+        "model": model,
+        "copy": "leaving" if is_leaving else found.stage,
+        "requests_per_s": round(float(found.own_per_s), 2),
+        "received_per_s": round(float(found.received_per_s), 2),
+        "why": HANDED_OVER if is_leaving else found.reason,
+        "is_late": found.is_late,
+        "can_take": not (is_unable or found.lacks_memory or site.placement.machine.cache.why_too_large(model)),
+        "lacks_capacity": found.lacks_memory or (is_unable and surroundings.is_selected(model)),
+        "is_overloaded": found.is_overloaded,
+        "unplaced": found.unplaced,
+    }
+
+
+def check_placement(site: Site) -> Iterator[Finding]:
+    """Report each model for which this site has lately found no host."""
+    now = monotonic_s()
+    for model, (reason, failed_at) in sorted(site.placement.machine.searches.failures.items()):
+        if now - failed_at < FAILURE_SHOWN_S and model in site.placement.loadable:
+            yield Finding(
+                "placement",
+                "advice",
+                f"no site takes a copy of model {model} that is needed: {reason}",
+                f"atoll model status {model} shows what the sites lack",
+                scope="models",
+                alert_key=f"placement {model}",
+            )

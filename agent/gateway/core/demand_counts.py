@@ -1,0 +1,137 @@
+"""Counts the requests for models that follow demand, until the control process takes them (``agent.placement``)."""
+
+import asyncio
+from collections import Counter
+from collections.abc import Callable, Iterable
+from typing import Final
+
+from agent.foundation.errors import Refused
+from agent.gateway.core.request_outcomes import RequestOutcome
+from agent.routing.policy_residency_labels import forwarded_label
+from agent.routing.site_eligibility import RESIDENCY_MAX, RoutingRequest
+from agent.routing.view import View
+from agent.serving.request_endings import Ending
+from agent.serving.usage.latency_targets import meets_target
+from agent.wire.documents.application import ApplicationEntry
+from agent.wire.placement_messages import ONLY_HERE, ROWS_MAX, DemandCounted, ModelCounts, NoHostFound
+
+FLOWS_MAX: Final = 4096
+"""Pairs of model and label that are counted in one second, or whose refusal is kept; callers may invent labels."""
+REFUSED_S: Final = 1.0
+"""What a request is taken to have lost if the other site had no room for it."""
+
+Flow = tuple[str, tuple[str, ...]]
+"""A model's name, and where its requests may be answered."""
+
+
+class DemandCounts:
+    """The counts since the last report, and the requests that wait for a copy."""
+
+    def __init__(self, view: View, now: float) -> None:
+        self._view = view
+        self._rows: dict[Flow, ModelCounts] = {}
+        self._since = now
+        self.waiting = Counter[Flow]()
+        self.refusals: dict[Flow, tuple[NoHostFound, float]] = {}
+        """The control process's last word that no site takes a model, and when it came."""
+        self.changed = asyncio.Event()
+        """Set, and then replaced, when a waiting request should look again."""
+        self.post: Callable[[DemandCounted], None] = lambda _: None
+
+    def flow_of(self, routing: RoutingRequest) -> Flow:
+        """Return the flow of a request."""
+        if routing.stays_here:
+            return routing.model.name, ONLY_HERE
+        try:
+            label = forwarded_label(routing.residency, routing.bounds, self._view.groups)
+        except Refused:
+            label = ONLY_HERE
+        return routing.model.name, tuple(sorted(label))[:RESIDENCY_MAX]
+
+    def note_request(self, outcome: RequestOutcome, entry: ApplicationEntry | None) -> None:
+        """Count a request that has ended; ``entry``: that of its application."""
+        routing = outcome.routing
+        if routing is None or outcome.ending is Ending.INVALID:
+            return
+        row = self._row(self.flow_of(routing))
+        if routing.hops:
+            row.received += 1
+        else:
+            row.own += 1
+        if entry is None or (has_met := meets_target(entry, outcome.ending, outcome.first_s, outcome.took_s)) is None:
+            return
+        row.has_target = True
+        if not routing.hops and outcome.site != self._view.name:
+            row.judged += 1
+            row.late += not has_met
+            row.late_allowed += 1 - entry.target_share
+
+    def note_run(self, routing: RoutingRequest, outcome: RequestOutcome) -> None:
+        """Count an answer of this site's workers."""
+        row = self._row(self.flow_of(routing))
+        row.runs += 1
+        row.run_s += (outcome.ran.compute_us or outcome.ran.run_us) / 1e6
+        row.queue_s += outcome.ran.queue_us / 1e6
+
+    def note_forward(self, routing: RoutingRequest, outcome: RequestOutcome, rtt_s: float, body_bytes: int) -> None:
+        """Count a forward to another site."""
+        if outcome.ending is Ending.OVERLOADED:
+            away_s = overhead_s = REFUSED_S
+        elif outcome.ending is Ending.ANSWERED:
+            away_s = max(outcome.took_s - rtt_s, 0.0)
+            # A text shares the model with others, and a stream lasts as long as its client takes to read it.
+            is_comparable = outcome.compute_us and not (outcome.has_begun or routing.model.kind.takes_text)
+            overhead_s = max(away_s - outcome.compute_us / 1e6, 0.0) if is_comparable else 0.0
+        else:
+            return
+        row = self._row(self.flow_of(routing))
+        row.forwards += 1
+        row.away_s += away_s
+        row.overhead_s += overhead_s
+        row.forwarded_bytes += body_bytes + outcome.answer_bytes
+
+    def report(self, running: Iterable[bytes], now: float) -> None:
+        """Post the counts. ``running``: the keys of the versions that workers have had since the last report."""
+        for flow in self.waiting:
+            self._row(flow).is_awaited = True
+        by_model = {model: row for (model, _), row in self._rows.items()}
+        for known in map(self._view.known.get, running):
+            if known is not None and known.follows_demand:
+                (by_model.get(known.name) or self._row((known.name, ()))).is_running = True
+        rows = tuple(self._rows.values())
+        span_s = now - self._since
+        self._rows = {}
+        self._since = now
+        for first in range(0, len(rows), ROWS_MAX):
+            self.post(DemandCounted(span_s, rows[first : first + ROWS_MAX]))
+
+    def begin_waiting(self, flow: Flow) -> None:
+        """Count a request that waits for a copy. The first one is reported at once."""
+        self.waiting[flow] += 1
+        if self.waiting[flow] == 1:
+            self.post(DemandCounted(0.0, (ModelCounts(*flow, is_awaited=True),)))
+
+    def end_waiting(self, flow: Flow) -> None:
+        """The request waits no longer."""
+        self.waiting[flow] -= 1
+        if not self.waiting[flow]:
+            del self.waiting[flow]
+
+    def note_refusal(self, refusal: NoHostFound, now: float) -> None:
+        """Take the control process's word."""
+        if len(self.refusals) >= FLOWS_MAX:
+            self.refusals.clear()
+        self.refusals[refusal.model, refusal.label] = refusal, now
+        self.wake_waiting()
+
+    def wake_waiting(self) -> None:
+        """Have the waiting requests look again."""
+        if self.waiting:
+            self.changed.set()
+            self.changed = asyncio.Event()
+
+    def _row(self, flow: Flow) -> ModelCounts:
+        row = self._rows.get(flow) or ModelCounts(*flow)
+        if len(self._rows) < FLOWS_MAX:
+            self._rows[flow] = row
+        return row

@@ -1,0 +1,139 @@
+"""Lets a request wait for a model that follows demand and has no copy which may answer it.
+
+The gateway only says that a request waits. The control process finds a site (``agent.placement.searches``), and the
+view shows when that one is ready.
+"""
+
+import asyncio
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
+from dataclasses import replace
+from typing import Final, TypeVar
+
+from agent.drivers.system.clock import monotonic_s
+from agent.foundation.errors import AtollError, Busy, Unreachable
+from agent.gateway.core.inference_dataclasses import InferenceRequest
+from agent.gateway.core.request_outcomes import Declined
+from agent.gateway.core.shared_state import SiteState
+from agent.routing.site_eligibility import HOPS_MAX, RoutingRequest, is_allowed_in, resolve
+from agent.serving.error_responses import DeadlineExceeded
+from agent.wire.placement_messages import NoHostFound
+
+WAITING_MAX: Final = 768
+WAITING_PER_MODEL_MAX: Final = 512
+"""Each request holds a connection, and other models need some too."""
+LOOK_S: Final = 0.25
+"""Workers and health checks change without a new view."""
+CHECK_S: Final = 3.0
+"""Time for a health check of a site that a request could not reach."""
+REFUSED_AT_ONCE_S: Final = 1.0
+"""For so long after a refusal, further requests get it too, instead of having all sites asked again."""
+UNREADY_S: Final = 15.0
+"""For so long after a refusal, the model does not count as ready."""
+
+_Response = TypeVar("_Response")
+
+
+def has_copy(state: SiteState, routing: RoutingRequest) -> bool:
+    """Whether a site can answer now; the one that has forwarded the request counts."""
+    if routing.excluded:
+        routing = replace(routing, excluded=frozenset())
+    return not state.eligibility(routing).removed or state.router.can_answer(routing, monotonic_s())
+
+
+def may_be_loaded(state: SiteState, routing: RoutingRequest) -> bool:
+    """Whether a running site may take the model and answer the request."""
+    view = state.view
+    known = view.known.get(routing.model.key)
+    if known is None or not known.loads_in or routing.hops >= HOPS_MAX or state.shutdown.is_begun:
+        return False
+    places = {view.jurisdiction} & {*known.loads_in} if routing.stays_here else known.loads_in
+    return any(is_allowed_in(view, place, routing) for place in places)
+
+
+def is_loaded_on_request(state: SiteState, routing: RoutingRequest) -> bool:
+    """Whether a request would have the model loaded, as far as is known without asking any site."""
+    if not may_be_loaded(state, routing):
+        return False
+    refusal = _refusal_since(state, routing, monotonic_s() - UNREADY_S)
+    return refusal is None or not refusal.is_final
+
+
+async def with_copy(
+    state: SiteState, request: InferenceRequest, attempt: Callable[[InferenceRequest], Awaitable[_Response]]
+) -> _Response:
+    """Call ``attempt`` once the model has a copy, and again if the site with the last one has died."""
+    await wait_for_copy(state, request)
+    try:
+        return await attempt(request)
+    except Unreachable as error:  # not raised for a request that must not run twice, and may have run
+        if not await _has_lost_last_copy(state, request, error):
+            raise
+    await wait_for_copy(state, request)
+    return await attempt(request)
+
+
+async def wait_for_copy(state: SiteState, request: InferenceRequest) -> None:
+    """Return when a site can answer, or waiting cannot help; ``request.model`` may then be a new default version.
+
+    Raises:
+        Busy: no site takes the model, or too many requests wait.
+        DeadlineExceeded: it is not loaded in time.
+    """
+    if has_copy(state, request.routing) or not may_be_loaded(state, request.routing):
+        return
+    demand = state.demand
+    flow = demand.flow_of(request.routing)
+    name = request.model.name
+    if demand.waiting[flow] >= WAITING_PER_MODEL_MAX or demand.waiting.total() >= WAITING_MAX:
+        raise Busy(f"model {name!r} is being loaded", why="too many requests wait for models", mend="try again later")
+    since = monotonic_s() - REFUSED_AT_ONCE_S
+    _check_hope(state, request, since)
+    demand.begin_waiting(flow)
+    try:
+        while True:
+            with suppress(TimeoutError):
+                async with asyncio.timeout(min(LOOK_S, request.deadline - monotonic_s())):
+                    await demand.changed.wait()
+            if request.is_default:
+                request.routing = replace(request.routing, model=resolve(state.view, name, None))
+            if has_copy(state, request.routing) or not may_be_loaded(state, request.routing):
+                return
+            _check_hope(state, request, since)
+    finally:
+        demand.end_waiting(flow)
+
+
+async def _has_lost_last_copy(state: SiteState, request: InferenceRequest, error: Unreachable) -> bool:
+    """Whether the site that could not be reached had the only copy; its health check shows that in a moment."""
+    if isinstance(error, Declined) or request.routing.hops or not may_be_loaded(state, request.routing):
+        return False
+    until = min(monotonic_s() + CHECK_S, request.deadline - LOOK_S)
+    while has_copy(state, request.routing):
+        if monotonic_s() >= until:
+            return False
+        await asyncio.sleep(LOOK_S)
+    return True
+
+
+def _check_hope(state: SiteState, request: InferenceRequest, since: float) -> None:
+    name = request.model.name
+    refusal = _refusal_since(state, request.routing, since)
+    if refusal is not None and refusal.is_final:
+        mend = f"try again later; atoll model status {name} shows what the sites lack"
+        raise Busy(f"no site can take model {name!r}", why=refusal.reason, mend=mend)
+    if monotonic_s() >= request.deadline:
+        raise _late_error(name, _refusal_since(state, request.routing, monotonic_s() - 3 * REFUSED_AT_ONCE_S))
+
+
+def _late_error(model: str, refusal: NoHostFound | None) -> AtollError:
+    return DeadlineExceeded(
+        f"model {model!r} was not loaded before the request's deadline",
+        why="it had no copy, and the load goes on" if refusal is None else refusal.reason,
+        mend="ask again; with replicas_min = 1, a copy is always ready",
+    )
+
+
+def _refusal_since(state: SiteState, routing: RoutingRequest, since: float) -> NoHostFound | None:
+    refusal, at = state.demand.refusals.get(state.demand.flow_of(routing), (None, since))
+    return refusal if at >= since else None

@@ -1,0 +1,115 @@
+"""Runs ``agent.placement.machine`` as a part of the site: turns its effects into calls, loads and unloads."""
+
+from collections.abc import Callable, Mapping
+from functools import partial
+from typing import Final, assert_never
+
+from agent.foundation.ids import SiteId
+from agent.foundation.state_machine_interface import Woke
+from agent.membership.swim import Swim
+from agent.placement.events import Answered, Event, GiveUp, Respond, Send, Take
+from agent.placement.machine import DemandPlacement
+from agent.site.models.demand_surroundings import SiteSurroundings
+from agent.site.models.stand_ins import StandIns
+from agent.site.site_events_and_effects import AskSite, CallEnded, GatewayChanged, Noted, SendReply, SiteEffect
+from agent.wire.placement_messages import NoHostFound
+
+CALL_TIMEOUT_S: Final = 5.0
+
+
+class SitePlacement:
+    """The machine, and what the rest of the site needs to know of it."""
+
+    def __init__(
+        self,
+        surroundings: SiteSurroundings,
+        swim: Swim,
+        stand_ins: StandIns,
+        emit: Callable[[SiteEffect], None],
+        ask: AskSite,
+        update_models: Callable[[float], None],
+        now: float,
+    ) -> None:
+        """``update_models`` fetches, loads and unloads; it calls ``read_catalog`` and ``list_copies``."""
+        self.surroundings = surroundings
+        self.machine = DemandPlacement(surroundings, now)
+        surroundings.taken = self.machine.cache.copies
+        self._swim = swim
+        self._stand_ins = stand_ins
+        self._emit = emit
+        self._ask = ask
+        self._update_models = update_models
+        self.loadable: Mapping[str, tuple[str, tuple[str, ...]]] = {}
+        """For the gateway, by model: the version that a request can have loaded, and in which jurisdictions."""
+
+    def read_catalog(self, now: float) -> None:
+        """Follow the deployments."""
+        surroundings = self.surroundings
+        surroundings.read_catalog()
+        self.catch_up(now)
+        served = (model for model in self._stand_ins.last_served() if model in surroundings.terms)
+        self.machine.adopt([model for model in served if not surroundings.why_excluded(model)], now)
+
+    def catch_up(self, now: float) -> None:
+        """Follow the members; call it before reading ``surroundings``."""
+        surroundings = self.surroundings
+        if not surroundings.catch_up(now) and len(self.loadable) == len(surroundings.offered):
+            return
+        surroundings.count_memory()  # an older site may have come or gone, which changes the terms
+        loadable = {
+            model: (offered.version.version, surroundings.host_jurisdictions(model))
+            for model, offered in surroundings.offered.items()
+        }
+        if loadable != self.loadable:
+            self.loadable = loadable
+            self._emit(GatewayChanged())
+
+    def list_copies(self, model: str) -> tuple[SiteId, ...]:
+        """The sites that have a model ready, and this one if it has taken it."""
+        surroundings = self.surroundings
+        if model not in surroundings.offered:
+            return ()
+        is_here = model in surroundings.taken and not surroundings.why_excluded(model)
+        return tuple(sorted(surroundings.other_holders(model) | ({surroundings.me} if is_here else set())))
+
+    def woke(self, now: float) -> None:
+        """Do what is due."""
+        if now >= self.machine.wake_at():
+            self.step(Woke(), now)
+
+    def step(self, event: Event, now: float) -> None:
+        """Pass an event to the machine, and carry out its effects."""
+        self.catch_up(now)
+        members = self._swim.members()
+        unsent = []
+        effects = self.machine.step(event, now)
+        for effect in effects:
+            match effect:
+                case Send(site, message) if site in members:
+                    self._ask(
+                        site, members[site].record.endpoint, message, CALL_TIMEOUT_S, partial(self._ended, effect)
+                    )
+                case Send():
+                    unsent.append(effect)
+                case Respond(call, reply):
+                    self._emit(SendReply(call, reply))
+                case Take(model, reason):
+                    self._emit(Noted(f"this site takes model {model}: {reason}"))
+                case GiveUp():
+                    self._give_up(effect)
+                case NoHostFound():
+                    self._emit(effect)
+                case _:
+                    assert_never(effect)
+        if any(isinstance(effect, Take | GiveUp) for effect in effects):
+            self._update_models(now)
+        for sent in unsent:
+            self.step(Answered(sent, None), now)
+
+    def _give_up(self, effect: GiveUp) -> None:
+        self._emit(Noted(f"this site gives up model {effect.model}: {effect.reason}"))
+        if not self.surroundings.why_excluded(effect.model):  # a copy that the catalog has moved is handed over
+            self._stand_ins.forget(effect.model)
+
+    def _ended(self, sent: Send, ended: CallEnded, now: float) -> None:
+        self.step(Answered(sent, ended.reply), now)

@@ -1,0 +1,113 @@
+"""Three real sites offer more models than fit their memory, and hand a model over without losing a request."""
+
+import json
+from concurrent.futures import ThreadPoolExecutor
+
+import numpy as np
+import pytest
+import tritonclient.grpc
+from daemon_cluster import that_met, wait_for
+from demand_cluster import ask, busy, call, holders, push, write_model
+
+from tests.unit.workers.small_decoder import language_folder
+
+pytestmark = [pytest.mark.process, pytest.mark.timeout(400)]
+
+ON_REQUEST = ("--replicas-min", "0", "--replicas-max", "2")
+SETTINGS = {
+    "berlin": "[serving.code]\nprocesses = 1",
+    "bonn": "[serving]\nsessions_bytes = 7000000",
+    "paris": "[serving.code]\nprocesses = 1",
+}
+
+
+@pytest.fixture(scope="module")
+def sites():
+    places = {"berlin": "DE", "bonn": "DE", "paris": "FR"}
+    with that_met(places, lambda site: site.configure(SETTINGS[site.name])) as sites:
+        yield sites
+
+
+def test_a_site_answers_for_more_models_than_fit_its_memory(sites, tmp_path):
+    berlin, bonn, _ = sites
+    for number in range(4):
+        told = push(sites, write_model(tmp_path / "m.onnx", number, 2), f"m{number}", *ON_REQUEST, "--sites", "bonn")
+        assert "the first request loads it" in told
+    assert call(berlin, "/v2/models/m0/available").status == 200
+    assert bonn.get("/1/status")["models"] == []
+
+    for number in (0, 1, 2, 3, 0):
+        assert ask(berlin, f"m{number}")[:3] == (200, "bonn", f"[{number}.0]")
+        assert len(bonn.get("/1/status")["models"]) <= 2
+
+
+def test_a_model_that_fits_nowhere_is_refused_with_the_reason(sites, tmp_path):
+    berlin = sites[0]
+    push(sites, write_model(tmp_path / "m.onnx", 5, 9), "huge", *ON_REQUEST, "--sites", "bonn")
+    answer = ask(berlin, "huge")
+    assert answer.status == 503
+    assert "at bonn, it needs 9.6 MiB" in answer.text
+    assert call(berlin, "/v2/models/huge/available").status == 503
+    assert "no site takes a copy of model huge" in berlin.cli("doctor", ok=False).stdout
+
+
+def test_a_crowd_waits_for_one_load_and_a_label_gets_a_copy_where_it_may_be_answered(sites, tmp_path):
+    berlin = sites[0]
+    push(sites, write_model(tmp_path / "m.onnx", 6), "crowd", *ON_REQUEST)
+    assert ask(berlin, "crowd", {"Atoll-Residency": "US"}).status == 403
+    with ThreadPoolExecutor(20) as crowd:
+        answers = list(crowd.map(lambda _: ask(berlin, "crowd"), range(20)))
+    assert {answer[:3] for answer in answers} == {(200, "berlin", "[6.0]")}
+    assert ask(berlin, "crowd", {"Atoll-Residency": "FR"})[:2] == (200, "paris")
+
+
+def test_tritons_client_reads_the_metadata_of_a_model_without_a_copy_and_asks_it(sites, tmp_path):
+    push(sites, write_model(tmp_path / "m.onnx", 7), "triton", *ON_REQUEST, "--sites", "paris")
+    with tritonclient.grpc.InferenceServerClient(f"{sites[0].host}:8001") as client:
+        assert client.is_model_ready("triton")
+        (described,) = client.get_model_metadata("triton").inputs
+        tensor = tritonclient.grpc.InferInput(described.name, [1], described.datatype)
+        tensor.set_data_from_numpy(np.zeros(1, np.int64))
+        assert client.infer("triton", [tensor]).as_numpy("y").tolist() == [7.0]
+
+
+def test_a_streamed_chat_waits_for_its_language_model_and_listing_models_loads_none(sites, tmp_path):
+    bonn = sites[1]
+    push(sites, str(language_folder(tmp_path / "smol")), "smol", *ON_REQUEST)
+    assert [model["id"] for model in json.loads(call(bonn, "/v1/models").text)["data"]] == ["smol"]
+    assert not holders(sites, "smol")
+    chat = {"model": "smol", "messages": [{"role": "user", "content": "Hello"}], "max_tokens": 3, "stream": True}
+    answer = call(bonn, "/v1/chat/completions", chat)
+    assert answer.text.endswith("data: [DONE]\n\n")
+    assert holders(sites, "smol") == {answer.site} != {"bonn"}
+
+
+def test_code_is_loaded_only_where_it_is_approved(sites, tmp_path):
+    (tmp_path / "serve.py").write_text("def answer(text: str) -> str:\n    return text.upper()\n")
+    push(sites, str(tmp_path / "serve.py"), "shout", *ON_REQUEST)
+    answer = call(sites[2], "/v2/models/shout/ask", {"text": "hello"})
+    assert (answer.status, answer.site) == (200, "berlin")
+    assert "HELLO" in answer.text
+    assert "its code is not approved here" in wait_for(
+        lambda: next(line for line in sites[2].cli("model", "status", "shout").stdout.splitlines() if " none " in line)
+    )
+
+
+def test_no_request_fails_while_a_model_moves(sites, tmp_path):
+    berlin, bonn, _ = sites
+    file = write_model(tmp_path / "m.onnx", 8, 20)
+    push(sites, file, "moved", "--sites", "berlin")
+    with busy(bonn, "moved") as answers:
+        berlin.cli("model", "push", file, "--name", "moved", "--sites", "paris", "--yes")
+        wait_for(lambda: holders(sites, "moved") == {"paris"} == {answers[-1].site}, 30, "it has moved", sites)
+    assert {answer[:3] for answer in answers} == {(200, "berlin", "[8.0]"), (200, "paris", "[8.0]")}
+
+
+def test_a_request_gets_a_new_copy_if_the_site_with_the_only_one_has_died(sites, tmp_path):
+    """Last of this module: it leaves two sites."""
+    berlin, _, paris = sites
+    push(sites, write_model(tmp_path / "m.onnx", 9), "orphan", *ON_REQUEST)
+    assert ask(paris, "orphan").site == "paris"
+    wait_for(lambda: berlin.json("route", "explain", "orphan")["chosen"] == "paris")
+    paris.crash()
+    assert ask(berlin, "orphan")[:3] == (200, "berlin", "[9.0]")
