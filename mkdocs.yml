@@ -91,6 +91,7 @@ nav:
       - publish/precision.md
       - publish/gguf.md
       - publish/upstreams.md
+      - publish/placement.md
       - publish/fallback.md
       - publish/python-models.md
       - publish/rollouts.md
@@ -168,6 +169,7 @@ nav:
       - design/scaling.md
       - design/serving.md
       - design/limits.md
+      - design/placement.md
       - design/streams.md
       - design/trained-models.md
       - design/training.md
