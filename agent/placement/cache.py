@@ -7,6 +7,7 @@ a crowd earns a copy in seconds, while chance almost never does.
 """
 
 import math
+from collections.abc import Iterable
 from dataclasses import dataclass
 from typing import Final, NamedTuple
 
@@ -14,9 +15,9 @@ from agent.placement.demand import Demand, Worth
 from agent.placement.events import Emit, GiveUp, Take
 from agent.placement.surroundings import CopyStage, Surroundings
 
-DOWNLOAD_BYTES_PER_S: Final = 200e6
+DOWNLOAD_BYTES_PER_S: Final = 1e9
 """One second of saved latency pays for a download of this size."""
-RENT_S_PER_S: Final = 0.0003
+RENT_S_PER_S: Final = 1e-5
 RENT_BYTES: Final = 200e6
 """A copy must save ``RENT_S_PER_S``, and as much again for each ``RENT_BYTES`` of memory."""
 REQUESTS_MIN: Final = 20
@@ -34,7 +35,7 @@ FIRST_REQUEST_S: Final = 10.0
 QUIET_S: Final = 2.0
 """After so long without a request, a model's last copy makes room for a request that waits."""
 LAST_COPY_QUIET_S: Final = 60.0
-"""The same for requests that would only be answered sooner."""
+"""The same for requests that would only be answered sooner, unless its demand has clearly ended."""
 SLOWER_S_MAX: Final = 0.01
 """A copy that answers this much later than another site would is given up."""
 BLOCKED_S: Final = 300.0
@@ -69,6 +70,13 @@ class Cache:
         self.copies: dict[str, Copy] = {}
         self._ranking: list[tuple[str, Worth]] = []
         self._ranked_at = -math.inf
+        self._used_bytes: int | None = None
+        self._kept_bytes: int | None = None
+
+    def forget_sums(self) -> None:
+        """Drop what was computed over all copies, because they or the surroundings may have changed."""
+        self._ranked_at = -math.inf
+        self._used_bytes = self._kept_bytes = None
 
     # --- changes ---------------------------------------------------------------------------------
     def take(self, model: str, reason: str, eviction: Eviction, now: float) -> None:
@@ -76,6 +84,7 @@ class Cache:
         for victim in eviction.models:
             self.evict(victim, f"{model} needs its memory", now)
         self.copies[model] = Copy(reason, "arriving", now)
+        self.forget_sums()
         self._emit(Take(model, reason))
 
     def evict(self, model: str, reason: str, now: float) -> None:
@@ -86,17 +95,17 @@ class Cache:
     def give_up(self, model: str, reason: str) -> None:
         """Give up a copy."""
         del self.copies[model]
-        self._ranked_at = -math.inf
+        self.forget_sums()
         self._demand.note_given_up(model)
         self._emit(GiveUp(model, reason))
 
     def follow_site(self, now: float) -> None:
         """Note how far each copy is, and drop those that may not be here any more."""
         surroundings = self._surroundings
+        self.forget_sums()
         for model, copy in list(self.copies.items()):
             if model not in surroundings.terms:
                 del self.copies[model]  # its deployment decides again, and may well keep it here
-                self._ranked_at = -math.inf
             elif reason := surroundings.why_excluded(model):
                 self.give_up(model, reason)
             elif (stage := surroundings.stage(model)) != copy.stage:
@@ -107,38 +116,54 @@ class Cache:
         """Take the required models, and give up the copies that are useless or no longer fit."""
         surroundings = self._surroundings
         for model, reason in surroundings.required().items():
-            if model not in self.copies and not surroundings.why_excluded(model):
-                self.take(model, reason, Eviction(), now)
-        for model, worth in self._rank(now):
-            if reason := self._why_useless(model, worth, now):
+            if model in surroundings.terms and model not in self.copies and not surroundings.why_excluded(model):
+                self.take(model, reason, self.find_room(model, now, is_urgent=True) or Eviction(), now)
+        for model in list(self.copies):
+            if (reason := self._why_useless(model, now)) and not self.why_kept(model):
                 self.give_up(model, reason)
+        if self.free_bytes < 0:
+            self._shrink(now)
+
+    def _shrink(self, now: float) -> None:
         for model, worth in self._rank(now):
             if self.free_bytes >= 0:
                 break
             if self._may_evict(model, worth, now, is_urgent=True):
                 self.give_up(model, "this site has too little memory for it")
 
-    def _why_useless(self, model: str, worth: Worth, now: float) -> str:
+    def _why_useless(self, model: str, now: float) -> str:
         copy = self.copies[model]
         idle_s = self._surroundings.terms[model].idle_s
-        unused_s = now - max(copy.since, self._demand.of(model).used_at)
+        demand = self._demand.of(model)
+        unused_s = now - max(copy.since, demand.used_at)
         if copy.stage == "blocked":
             return "it cannot be served here" if unused_s > BLOCKED_S else ""
         if copy.stage != "ready":
             return ""
         if unused_s > idle_s:
             return f"it has had no request for {idle_s:g} s"
-        if worth.saving_s < -SLOWER_S_MAX and not worth.is_last:
-            return "another site answers sooner than this one"
+        if any(flow.slowness_s(now) for flow in demand.flows.values()):
+            worth = self._demand.worth(model, now)
+            if worth.saving_s < -SLOWER_S_MAX and not worth.is_last:
+                return "another site answers sooner than this one"
         return ""
 
     # --- memory ----------------------------------------------------------------------------------
     @property
     def free_bytes(self) -> int:
         """Memory that no copy uses; negative if they use too much."""
+        if self._used_bytes is None:
+            self._used_bytes = self._sum_bytes(self._list_deployed())
+        return self._surroundings.room_bytes - self._used_bytes
+
+    def _list_deployed(self) -> list[str]:
+        """Between two steps, a copy may outlast its deployment."""
         terms = self._surroundings.terms
-        used_bytes = sum(terms[model].memory_bytes for model, copy in self.copies.items() if copy.stage != "blocked")
-        return self._surroundings.room_bytes - used_bytes
+        return [model for model in self.copies if model in terms]
+
+    def _sum_bytes(self, models: Iterable[str]) -> int:
+        terms = self._surroundings.terms
+        return sum(terms[model].memory_bytes for model in models if self.copies[model].stage != "blocked")
 
     def why_kept(self, model: str) -> str:
         """Why a copy stays whatever it is worth; empty if it does not."""
@@ -152,8 +177,9 @@ class Cache:
         needed_bytes = terms[model].memory_bytes
         if needed_bytes <= self.free_bytes:
             return ""
-        kept = (other for other, copy in self.copies.items() if copy.stage != "blocked" and self.why_kept(other))
-        room_bytes = max(self._surroundings.room_bytes - sum(terms[other].memory_bytes for other in kept), 0)
+        if self._kept_bytes is None:
+            self._kept_bytes = self._sum_bytes(filter(self.why_kept, self._list_deployed()))
+        room_bytes = max(self._surroundings.room_bytes - self._kept_bytes, 0)
         if needed_bytes <= room_bytes:
             return ""
         return f"it needs {needed_bytes / 2**20:.1f} MiB, and serving.sessions_bytes leaves {room_bytes / 2**20:.1f}"
@@ -190,7 +216,8 @@ class Cache:
         """Return the copies that need not stay, the least useful for its memory first."""
         if now != self._ranked_at:
             terms = self._surroundings.terms
-            valued = [(model, self._demand.worth(model, now)) for model in self.copies if not self.why_kept(model)]
+            movable = [model for model in self._list_deployed() if not self.why_kept(model)]
+            valued = [(model, self._demand.worth(model, now)) for model in movable]
             valued.sort(key=lambda pair: (pair[1].is_late, pair[1].saved_s_per_s / terms[pair[0]].memory_bytes))
             self._ranking = valued
             self._ranked_at = now
@@ -202,7 +229,8 @@ class Cache:
             return copy.stage == "paused"
         used_at = self._demand.of(model).used_at
         if not is_urgent:
-            return now - copy.since >= SETTLE_S and (not worth.is_last or now - used_at >= LAST_COPY_QUIET_S)
+            quiet_s = LAST_COPY_QUIET_S if worth.requests_per_s else QUIET_S
+            return now - copy.since >= SETTLE_S and (not worth.is_last or now - used_at >= quiet_s)
         if used_at < copy.since:
             return now - copy.since >= FIRST_REQUEST_S
         return not worth.is_last or now - used_at >= QUIET_S
@@ -226,15 +254,20 @@ class Cache:
         credit_s = demand.credit_s + saved_s - elapsed_s * self.rent_s_per_s(model) / discount
         eviction = self.find_room(model, now, is_late=is_late) if credit_s > 0 and saved_s > 0 else None
         if eviction is None:
+            demand.is_outbid = credit_s > 0 and saved_s > 0
             demand.credit_s = 0.0
             return False
         credit_s -= elapsed_s * MARGIN * eviction.saved_s_per_s
+        demand.is_outbid = credit_s <= 0
 
         download_s = self._download_bytes(model) / DOWNLOAD_BYTES_PER_S / discount
         needed_s = max(download_s, REQUESTS_MIN * saved_s / requests)
         needed_s *= 2 ** min(demand.evictions.at(now), EVICTIONS_COUNTED_MAX)
         demand.credit_s = min(max(credit_s, 0.0), needed_s)
-        return credit_s >= needed_s and not self.why_too_costly(model, now)
+        if credit_s < needed_s or self.why_too_costly(model, now):
+            return False
+        # Referrals come in batches, so a few that coincide can fill the credit without any rise in demand.
+        return self._demand.worth(model, now).saved_s_per_s > MARGIN * eviction.saved_s_per_s
 
     def why_too_costly(self, model: str, now: float) -> str:
         """A metered site downloads a model only once forwarding has cost as many bytes."""

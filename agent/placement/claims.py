@@ -21,6 +21,8 @@ REFRESH_S: Final = 300.0
 """A coordinator that has restarted hears again what each copy is worth within this time."""
 CHANGE_FACTOR: Final = 1.2
 """A greater change of a copy's worth is told at once."""
+FOUND_S: Final = 6.0
+"""Time for other sites to hear of a new copy, and to send it some requests."""
 REFUSAL_S: Final = 10.0
 """For so long, a refusal also stands for a request that waits."""
 
@@ -67,6 +69,9 @@ class Claims:
     def renew(self, now: float) -> None:
         """Repeat the claims that a coordinator needs: for copies on their way, and if the model may have no more."""
         surroundings = self._surroundings
+        for model in [model for model in self._sent if model not in surroundings.terms]:
+            if self._sent[model].verdict is not None:
+                del self._sent[model]
         for model, copy in self._cache.copies.items():
             sent = self._sent.get(model)
             if sent is not None and (sent.verdict is None or now < sent.at + AGAIN_S):
@@ -139,9 +144,14 @@ class Claims:
             min(worth.requests_per_s, AMOUNT_MAX),
             min(max(worth.saving_s, 0.0), AMOUNT_MAX),
             worth.is_late,
-            bool(surroundings.why_pinned(model)),
+            self._is_unmeasured(model, now) or bool(surroundings.why_pinned(model)),
             None if nearest is None else nearest.site,
         )
+
+    def _is_unmeasured(self, model: str, now: float) -> bool:
+        """A copy seems useless until other sites' requests have found it, and would be replaced at once."""
+        copy = self._cache.copies.get(model)
+        return copy is None or copy.stage != "ready" or now - copy.since < FOUND_S + self._demand.span_s
 
     def _is_news(self, claim: Claim, sent: _Sent, now: float) -> bool:
         before = sent.claim

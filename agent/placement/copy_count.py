@@ -37,6 +37,8 @@ class CopyCount:
             self._holders = frozenset(holders)
             self._replicas_max = replicas_max
             self._changed_at = now
+        elif not (self._promised_until or self._leaving_until):
+            return
         promised = self._promised_until.items()
         self._promised_until = {site: until for site, until in promised if now < until and site not in holders}
         leaving = self._leaving_until.items()
@@ -62,7 +64,8 @@ class CopyCount:
     def judge(self, site: SiteId, claim: Claim, now: float) -> Verdict:
         """Decide on a claim."""
         if claim.stage == "ready":
-            self._claims[site] = claim
+            if self.has(site):
+                self._claims[site] = claim
             return self._judge_holder(site, now)
         if claim.stage != "arriving" and not self.has(site) and self.copies >= self._replicas_max:
             is_unsettled = claim.stage == "awaited" and now - self._changed_at < NEWS_S

@@ -9,8 +9,9 @@ from dataclasses import dataclass, field
 from typing import Final, NamedTuple
 
 from agent.foundation.ids import SiteId
-from agent.placement.estimates import FadingSum, RecentMean, RequestRate
-from agent.placement.surroundings import Label, Surroundings
+from agent.placement.estimates import WINDOWS_S, FadingSum, RecentMean, RequestRate
+from agent.placement.referred_demand import ReferredDemand
+from agent.placement.surroundings import Label, Neighbor, Surroundings
 from agent.wire.placement_messages import ModelCounts, Referral
 
 LABELS_MAX: Final = 32
@@ -32,6 +33,8 @@ IN_USE_PER_S: Final = 1.0
 """A site outside of a label hears this rate if there was a request within ``IN_USE_S``, and otherwise 0."""
 DAY_S: Final = 86_400.0
 EVICTIONS_REMEMBERED_S: Final = 4 * 3600.0
+BURSTY_EVICTIONS: Final = 2.5
+"""A model that was lately evicted so often comes in bursts. Its long-term rate counts, so a pause does not evict it."""
 
 
 class Worth(NamedTuple):
@@ -56,8 +59,7 @@ class Flow:
 
     own: RequestRate = field(default_factory=RequestRate)
     received: RequestRate = field(default_factory=RequestRate)
-    referred: RequestRate = field(default_factory=RequestRate)
-    referred_saving_s: RecentMean = field(default_factory=RecentMean)
+    referred: ReferredDemand = field(default_factory=ReferredDemand)
     run_s: RecentMean = field(default_factory=RecentMean)
     queue_s: RecentMean = field(default_factory=RecentMean)
     away_s: RecentMean = field(default_factory=RecentMean)
@@ -67,11 +69,19 @@ class Flow:
     ran_at: float = -math.inf
     target_at: float = -math.inf
     late_referral_at: float = -math.inf
+    referred_on_at: float = -math.inf
+    """When this site last referred them to another."""
 
     @property
     def seen_at(self) -> float:
         """The time of the last request or referral."""
         return max(self.own.counted_at, self.received.counted_at, self.referred.counted_at)
+
+    def rates_per_s(self, now: float, *, is_long_term: bool) -> tuple[float, float]:
+        """Return the rates of its own requests and of the received ones."""
+        if is_long_term:
+            return self.own.mean_per_s(WINDOWS_S[0], now), self.received.mean_per_s(WINDOWS_S[0], now)
+        return self.own.per_s(now), self.received.per_s(now)
 
     def is_late(self, now: float) -> bool:
         """Whether its applications miss their targets when another site answers."""
@@ -82,9 +92,11 @@ class Flow:
 
     def slowness_s(self, now: float) -> float:
         """How much longer this site takes for a request than others do."""
+        if self.run_s.value <= SLOWER_FACTOR * self.away_s.value:
+            return 0.0
         if min(self.run_s.samples, self.away_s.samples) < SAMPLES_MIN or now - self.ran_at > SLOWNESS_REMEMBERED_S:
             return 0.0
-        return max(self.run_s.value - SLOWER_FACTOR * self.away_s.value, 0.0)
+        return self.run_s.value - SLOWER_FACTOR * self.away_s.value
 
 
 @dataclass(slots=True)
@@ -98,6 +110,8 @@ class ModelDemand:
     credit_s: float = 0.0
     """What a copy would lately have saved beyond the price of its memory."""
     credited_at: float = -math.inf
+    is_outbid: bool = False
+    """Whether more useful models filled the memory when it was last credited."""
 
     def flow(self, label: Label) -> Flow:
         """Return a label's flow, which may be new."""
@@ -114,6 +128,8 @@ class Demand:
     def __init__(self, surroundings: Surroundings) -> None:
         self._surroundings = surroundings
         self.models: dict[str, ModelDemand] = {}
+        self.span_s = 0.0
+        """How often the gateway reports."""
 
     def of(self, model: str) -> ModelDemand:
         """Return a model's demand, which may be none yet."""
@@ -126,6 +142,8 @@ class Demand:
         demand = self.of(counts.model)
         if counts.runs or counts.is_running:
             demand.used_at = now
+        if counts.own or counts.received:
+            self.span_s = span_s
         flow = demand.flow(counts.label)
         if counts.own:
             flow.own.add(counts.own, span_s, now)
@@ -143,11 +161,10 @@ class Demand:
             flow.target_at = now
             flow.late_share.add(counts.late - counts.late_allowed, counts.judged)
 
-    def count_referral(self, referral: Referral, now: float) -> None:
+    def count_referral(self, sender: SiteId, referral: Referral, now: float) -> None:
         """Take the demand of a nearby site."""
         flow = self.of(referral.model).flow(referral.label)
-        flow.referred.add(referral.requests, referral.span_s, now)
-        flow.referred_saving_s.add(referral.saving_s * referral.requests, referral.requests)
+        flow.referred.add(sender, referral, now)
         if referral.is_late:
             flow.late_referral_at = flow.target_at = now
 
@@ -161,10 +178,11 @@ class Demand:
 
     def saving_s(self, model: str, label: Label, now: float) -> float:
         """Return how much sooner this site answers a request than any other; negative if it is slower."""
-        nearest = self._surroundings.nearest_copy(model, label)
+        return self._saving_s(model, self.of(model).flow(label), self._surroundings.nearest_copy(model, label), now)
+
+    def _saving_s(self, model: str, flow: Flow, nearest: Neighbor | None, now: float) -> float:
         if nearest is None:
             return START_S + self._surroundings.terms[model].file_bytes / START_BYTES_PER_S
-        flow = self.of(model).flow(label)
         return nearest.rtt_s + max(flow.overhead_s.value, FORWARD_S) - flow.slowness_s(now)
 
     def worth(self, model: str, now: float, told_to: SiteId | None = None) -> Worth:
@@ -172,7 +190,9 @@ class Demand:
         surroundings = self._surroundings
         requests_per_s = saved_s_per_s = 0.0
         is_late = is_last = False
-        for label, flow in self.of(model).flows.items():
+        demand = self.of(model)
+        is_bursty = demand.evictions.at(now) >= BURSTY_EVICTIONS
+        for label, flow in demand.flows.items():
             if not surroundings.allows(label, surroundings.me):
                 continue
             nearest = surroundings.nearest_copy(model, label)
@@ -182,10 +202,14 @@ class Demand:
                     requests_per_s += IN_USE_PER_S
                     saved_s_per_s += IN_USE_PER_S * (START_S if nearest is None else nearest.rtt_s + FORWARD_S)
                 continue
-            direct_per_s = flow.own.per_s(now) + flow.received.per_s(now)
-            referred_per_s = flow.referred.per_s(now)
-            requests_per_s += direct_per_s + referred_per_s
-            saved_s_per_s += direct_per_s * self.saving_s(model, label, now)
-            saved_s_per_s += referred_per_s * flow.referred_saving_s.value
+            saving_s = self._saving_s(model, flow, nearest, now)
+            own_per_s, received_per_s = flow.rates_per_s(now, is_long_term=is_bursty)
+            referred_per_s, referred_s_per_s = flow.referred.total(now)
+            # Once the copy is ready, the referred requests are among the received ones.
+            expected_per_s = max(referred_per_s - received_per_s, 0.0)
+            requests_per_s += own_per_s + received_per_s + expected_per_s
+            saved_s_per_s += (own_per_s + received_per_s) * saving_s
+            if expected_per_s:
+                saved_s_per_s += expected_per_s * (referred_s_per_s / referred_per_s - flow.slowness_s(now))
             is_late |= flow.is_late(now)
         return Worth(requests_per_s, saved_s_per_s, is_late, is_last)

@@ -32,6 +32,9 @@ class Explanation(NamedTuple):
 
 def explain(machine: DemandPlacement, surroundings: Surroundings, model: str, now: float) -> Explanation | None:
     """Return None if the site has neither a copy nor demand."""
+    if model not in surroundings.terms:
+        return None
+    machine.cache.forget_sums()
     copy = machine.cache.copies.get(model)
     flows = machine.demand.of(model).flows.values()
     unplaced, failed_at = machine.searches.failures.get(model, ("", now))

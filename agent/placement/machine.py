@@ -87,7 +87,8 @@ class DemandPlacement:
 
     def wake_at(self) -> float:
         """When the next decision or call is due."""
-        return min(self._decide_at if self._surroundings.terms else NEVER, self.searches.wake_at())
+        has_models = self._surroundings.terms or self.cache.copies
+        return min(self._decide_at if has_models else NEVER, self.searches.wake_at())
 
     def _take_effects(self, now: float) -> list[Effect]:
         """Return the effects, after answering the calls that this site makes to itself."""
@@ -127,7 +128,7 @@ class DemandPlacement:
         terms = surroundings.terms
         self._decide_at = now + DECIDE_EVERY_S
         for known in (self.demand.models, self._counts, self._earnings, self.searches.failures):
-            for model in known.keys() - terms.keys():
+            for model in [model for model in known if model not in terms]:
                 del known[model]
         self.cache.tidy(now)
 
@@ -165,7 +166,7 @@ class DemandPlacement:
     def _answer(self, sender: SiteId, message: PlacementCall, now: float) -> PlacementReply:
         match message:
             case DemandReferred():
-                return self._take_referrals(message, now)
+                return self._take_referrals(sender, message, now)
             case CopyWanted():
                 return self._consider(message, now)
             case CopyClaims(claims):
@@ -184,7 +185,7 @@ class DemandPlacement:
             case _:
                 assert_never(sent.message)
 
-    def _take_referrals(self, message: DemandReferred, now: float) -> ModelsDeclined:
+    def _take_referrals(self, sender: SiteId, message: DemandReferred, now: float) -> ModelsDeclined:
         surroundings = self._surroundings
         declined = []
         for referral in message.referrals:
@@ -192,11 +193,13 @@ class DemandPlacement:
             if model not in surroundings.terms or not surroundings.allows(referral.label, surroundings.me):
                 declined.append(model)
                 continue
-            self.demand.count_referral(referral, now)
+            self.demand.count_referral(sender, referral, now)
             if surroundings.why_unable(model) or (model not in self.cache.copies and self.cache.why_too_large(model)):
                 declined.append(model)
-            else:
+            elif model not in self.cache.copies:
                 self._note_earning(model, referral.requests, referral.saving_s)
+                if self.demand.of(model).is_outbid:
+                    self._referrals.pass_on(referral, now)
         return ModelsDeclined(tuple(declined))
 
     def _consider(self, wanted: CopyWanted, now: float) -> CopyAnswer:

@@ -9,7 +9,7 @@ from agent.placement.cache import Cache
 from agent.placement.demand import FORWARD_S, SAMPLES_MIN, Demand, Flow
 from agent.placement.events import Emit, Send
 from agent.placement.surroundings import Label, Neighbor, Surroundings
-from agent.wire.placement_messages import ROWS_MAX, DemandReferred, ModelCounts, ModelsDeclined, Referral
+from agent.wire.placement_messages import AMOUNT_MAX, ROWS_MAX, DemandReferred, ModelCounts, ModelsDeclined, Referral
 
 EVERY_S: Final = 4.0
 METERED_EVERY_S: Final = 20.0
@@ -52,6 +52,14 @@ class Referrals:
         if requests := counts.own + counts.received:
             self._unsent.setdefault((counts.model, counts.label), _Unsent(now - span_s)).requests += requests
 
+    def pass_on(self, referral: Referral, now: float) -> None:
+        """Take referred requests for which this site has no memory to spare, so that a higher tier hears of them."""
+        key = referral.model, referral.label
+        if key not in self._unsent:
+            referred_at = self._demand.of(referral.model).flow(referral.label).referred_on_at
+            self._unsent[key] = _Unsent(max(now - referral.span_s, referred_at))
+        self._unsent[key].requests += referral.requests
+
     def send_due(self, now: float) -> None:
         """Send what has gathered."""
         surroundings = self._surroundings
@@ -66,7 +74,11 @@ class Referrals:
             del self._unsent[model, label]
             if flow is not None and (found := self._choose(model, label, flow, now)) is not None:
                 site, saving_s = found
-                by_site[site].append(Referral(model, label, unsent.requests, span_s, saving_s, flow.is_late(now)))
+                flow.referred_on_at = now
+                # Sums of other sites' figures may exceed what the wire allows.
+                requests = min(unsent.requests, int(AMOUNT_MAX))
+                span_s = min(span_s, AMOUNT_MAX)
+                by_site[site].append(Referral(model, label, requests, span_s, saving_s, flow.is_late(now)))
         for site, referrals in by_site.items():
             for first in range(0, len(referrals), ROWS_MAX):
                 self._emit(Send(site, DemandReferred(tuple(referrals[first : first + ROWS_MAX]))))

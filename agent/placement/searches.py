@@ -53,7 +53,8 @@ class Searches:
     def check_minimum(self, now: float) -> None:
         """Begin a search for each coordinated model that has too few copies."""
         for model in self._surroundings.coordinated():
-            if (model, None) not in self._searches and self._lacks_copies(model, now):
+            is_unsought = model in self._surroundings.terms and (model, None) not in self._searches
+            if is_unsought and self._lacks_copies(model, now):
                 self._searches[model, None] = HostSearch(model, now + MISSING_S, is_awaited=False)
 
     def wake_at(self) -> float:

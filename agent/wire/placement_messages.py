@@ -130,6 +130,7 @@ class Claim:
     """What the copy saves each of these requests."""
     is_late: bool = False
     is_pinned: bool = False
+    """The copy must stay, or is too new to know its worth."""
     nearest: Site | None = None
     """The site that would otherwise answer them."""
 
