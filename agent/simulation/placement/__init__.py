@@ -1,0 +1,1 @@
+"""A fleet in which every site runs the real placement by demand. ``world`` is the place to begin."""
