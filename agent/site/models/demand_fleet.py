@@ -5,7 +5,7 @@ from dataclasses import dataclass, field
 from itertools import islice
 from typing import Final
 
-from agent.catalog.deployment_site_matching import PlacementCandidate, place_of, selects
+from agent.catalog.deployment_site_matching import PlacementCandidate, handover_key, place_of, selects
 from agent.catalog.replica_placement import TIERS, score
 from agent.foundation.ids import SiteId, short
 from agent.identity.claims import Claims
@@ -71,6 +71,7 @@ class DemandFleet:
         self.offered: Mapping[str, Offered] = {}
         self._basis: object = None
         self._sites: dict[SiteId, PlacementCandidate] = {}
+        self._refusing: dict[bytes, list[SiteId]] = {}
         self._by_selectors: dict[object, _Selection] = {}
         self._by_model: dict[str, _Selection] = {}
         self._coordinators: dict[str, SiteId] = {}
@@ -100,6 +101,10 @@ class DemandFleet:
         members = self._swim.members()
         self._sites = {site: found for site, found in self._shortlists.candidates().items() if site in members}
         self._sites[self.me] = me
+        self._refusing = {}
+        for site, candidate in self._sites.items():
+            for key in candidate.refuses:
+                self._refusing.setdefault(key, []).append(site)
         self._by_selectors.clear()
         self._by_model.clear()
         self._coordinators.clear()
@@ -115,7 +120,12 @@ class DemandFleet:
 
     def other_holders(self, model: str) -> set[SiteId]:
         """As ``holders``, without this site."""
-        return self._servers(model) & self._selection(model).selected
+        return (self._servers(model) - self.leaving(model)) & self._selection(model).selected
+
+    def leaving(self, model: str) -> set[SiteId]:
+        """The other sites that serve a model only until another site does."""
+        keys = self.offered[model].keys if self._refusing else ()
+        return {site for key in keys for site in self._refusing.get(handover_key(key), ())}
 
     # --- see ``Surroundings`` --------------------------------------------------------------------
     def nearest_copy(self, model: str, label: Label) -> Neighbor | None:

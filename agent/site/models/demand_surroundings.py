@@ -116,8 +116,10 @@ class SiteSurroundings(DemandFleet):
 
     def _terms_of(self, offered: Offered) -> Terms:
         deployment = offered.deployment
-        # An older site cannot have a model loaded for its requests, so one copy stays.
-        replicas_min = deployment.replicas_min if self._index.all_follow_demand else deployment.replicas
+        replicas_min = deployment.replicas_min
+        is_handed_over = deployment.model in self._versions.handovers.kept or self.leaving(deployment.model)
+        if is_handed_over or not self._index.all_follow_demand:  # an older site cannot wait for a load
+            replicas_min = max(replicas_min, 1)
         version = offered.version
         return Terms(
             replicas_min, deployment.replicas_max, deployment.idle_s, version.bytes, self._memory_bytes(version)

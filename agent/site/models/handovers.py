@@ -7,7 +7,7 @@ from collections.abc import Iterable
 from dataclasses import dataclass
 from typing import Final
 
-from agent.catalog.deployment_site_matching import Placement, SiteProperties, selects
+from agent.catalog.deployment_site_matching import Placement, SiteProperties, handover_key, selects
 from agent.foundation.ids import SiteId
 from agent.foundation.state_machine_interface import NEVER
 from agent.identity.known_identities import KnownIdentities
@@ -78,6 +78,14 @@ class Handovers:
                 pause_s = min(max((now - handover.began_at) / 30, LOOK_S), LOOK_S_MAX)
                 self._wake_at = min(self._wake_at, ends_at, now + pause_s)
 
+    def list_announced(self) -> list[bytes]:
+        """Return the ``handover_key`` of each model that no other site would take unless it hears of the handover."""
+        return [
+            handover_key(model_key(model, move.successor.version))
+            for model, move in self.kept.items()
+            if move.placement.unable or move.placement.deployment.replicas_max
+        ]
+
     def wake_at(self) -> float:
         """When ``update`` is due."""
         return self._wake_at
@@ -97,8 +105,6 @@ class Handovers:
         handover.all_ready_at = min(handover.all_ready_at, now) if is_complete else NEVER
         ends_at = handover.all_ready_at + NEWS_S + len(members) / NEWS_SITES_PER_S
 
-        if deployment.replicas_max and not deployment.replicas_min and successors:
-            return min(ends_at, handover.began_at + PATIENCE_S)  # without requests, no site takes it
         if not deployment.replicas or deployment.replicas_max:
             return min(ends_at, handover.first_ready_at + PATIENCE_S)
         if placement.lacks_hardware or not selects(deployment, (), self._place, self._identities.groups):

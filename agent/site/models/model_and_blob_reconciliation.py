@@ -11,7 +11,7 @@ from functools import partial
 from random import Random
 
 from agent.catalog.catalog import Catalog
-from agent.catalog.deployment_site_matching import handover_key, unable
+from agent.catalog.deployment_site_matching import unable
 from agent.catalog.own_versions import OwnVersion, OwnVersions
 from agent.catalog.rollout import GONE_BACK, RolloutState
 from agent.federation.state import events as job
@@ -305,11 +305,7 @@ class SiteBlobs:
             for key, item in items
             if item.stage == "refused" or (item.is_stuck and item.stage != "ready")
         ]
-        serving += [
-            Served(handover_key(model_key(model, move.successor.version)), 0, True)
-            for model, move in self.versions.handovers.kept.items()
-            if move.placement.unable
-        ]
+        serving += [Served(key, 0, True) for key in self.versions.handovers.list_announced()]
         return tuple(serving)
 
     # --- loading and unloading by an operator ----------------------------------------------------

@@ -1,0 +1,172 @@
+"""Whole site machines take a model by demand, within each site's own rules."""
+
+from dataclasses import replace
+
+import pytest
+
+from agent.site.gateway_view import known_models
+from agent.site.site_events_and_effects import BlobStored, DrainRequested, MemoryMeasured, ModelOverridden, Throttled
+from agent.wire.capability_levels import Capability
+from agent.wire.catalog_documents import Rollout
+from agent.wire.gateway_control_messages import model_key
+from agent.wire.membership_records import Stage
+from agent.wire.placement_messages import DemandCounted, ModelCounts, NoHostFound
+from tests.unit.site.sites_of_one_cluster import World, deployment, model, remembered
+
+ON_REQUEST = replace(deployment(), replicas=1, replicas_min=0, replicas_max=3, idle_s=10.0)
+IN_WAVES = replace(ON_REQUEST, version="2", rollout=Rollout("1", 7, (50.0,), observe_s=15.0))
+
+
+@pytest.fixture
+def world():
+    world = World()
+    first, *_ = world.fleet("DE", "DE", "FR")
+    for number in "12":
+        world.feed(first, BlobStored(model(number).manifest))
+    world.submit(first, model(), model("2"), ON_REQUEST)
+    world.run(3)
+    return world
+
+
+def serving(world, version="1"):
+    living = (node for node in world.nodes if node.site.me not in world.down)
+    return {node.number for node in living if node.stage(version) == "ready"}
+
+
+def wait_at(world, node, label=()):
+    for _ in range(3):
+        if not serving(world) | serving(world, "2") or label:
+            world.feed(node, DemandCounted(0.0, (ModelCounts("m", label, is_awaited=True),)))
+        world.run(1)
+
+
+def keep_busy(world, nodes, seconds):
+    for _ in range(seconds):
+        for node in nodes:
+            runs = 20 if node.site.site_models.items else 0
+            world.feed(node, DemandCounted(1.0, (ModelCounts("m", own=20, runs=runs),)))
+        world.run(1)
+
+
+def test_a_model_comes_for_a_request_and_goes_when_it_is_idle(world):
+    assert not serving(world)
+    wait_at(world, world.nodes[1])
+    assert serving(world) == {2}
+    world.run(14)
+    assert not serving(world)
+
+
+@pytest.mark.parametrize(
+    "event", [Throttled(1, "too hot"), DrainRequested(is_draining=True), ModelOverridden(1, "m", "", False, "her")]
+)
+def test_a_site_that_may_take_no_copy_has_another_site_answer(world, event):
+    node = world.nodes[1]
+    world.feed(node, event)
+    world.run(1)
+    wait_at(world, node)
+    keep_busy(world, [node], 6)
+    assert serving(world) in ({1}, {3})
+
+
+def test_a_model_stays_within_its_residency_however_busy_it_is_abroad(world):
+    abroad = world.nodes[2]
+    world.submit(abroad, model(residency=("DE",)))
+    wait_at(world, abroad)
+    keep_busy(world, [abroad], 6)
+    assert serving(world) in ({1}, {2})
+    assert not abroad.fetched
+    assert known_models(abroad.site)[0].loads_in == ("DE",)
+
+
+def test_a_load_pins_a_copy_and_a_load_after_an_unload_does_not(world):
+    node = world.nodes[1]
+    wait_at(world, node)
+    world.feed(node, ModelOverridden(1, "m", "", True, "her"))
+    world.run(15)
+    assert serving(world) == {2}
+    world.feed(node, ModelOverridden(2, "m", "", False, "her"))
+    world.feed(node, ModelOverridden(3, "m", "", True, "her"))
+    assert serving(world) == {2}
+    world.run(15)
+    assert not serving(world)
+
+
+def test_a_copy_outlasts_a_restart(world):
+    node = world.nodes[1]
+    wait_at(world, node)
+    world.add(stored=remembered(node), again=node)
+    world.run(3)
+    assert serving(world) == {2}
+
+
+def test_the_minimum_is_restored_after_a_death(world):
+    world.submit(world.nodes[0], replace(ON_REQUEST, replicas=2, replicas_min=2))
+    world.run(20)
+    before = serving(world)
+    assert len(before) == 2
+    world.down.add(world.nodes[max(before) - 1].site.me)
+    world.run(15)
+    assert serving(world) == {1, 2, 3} - {max(before)}
+
+
+def test_fixed_copies_beyond_the_maximum_go_and_the_busy_one_stays(world):
+    world.submit(world.nodes[0], deployment())
+    world.run(2)
+    world.submit(world.nodes[0], replace(ON_REQUEST, replicas_max=1, idle_s=3600.0))
+    keep_busy(world, world.nodes[2:], 20)
+    assert serving(world) == {3}
+    assert len(world.nodes[2].loaded) == 1
+
+
+def test_a_rollout_goes_through_the_copies_and_its_result_outlasts_them(world):
+    first, second, third = world.nodes
+    keep_busy(world, [first, second], 6)
+    world.submit(first, IN_WAVES)
+    keep_busy(world, [first, second], 12)
+    assert serving(world, "2") in ({1}, {2})
+    keep_busy(world, [first, second], 8)
+    assert serving(world, "2") == {1, 2}
+    world.run(30)
+    assert not serving(world) | serving(world, "2")
+
+    wait_at(world, third)
+    assert [load.version.version for load in third.loaded] == ["2"]
+
+
+def test_a_failed_rollout_is_not_repeated_by_the_next_copy(world):
+    first, _, third = world.nodes
+    first.refuses.add("2")
+    world.submit(first, IN_WAVES)
+    wait_at(world, first)
+    assert first.site.site_blobs.rollouts.parts["m"].state.stage is Stage.FAILED
+    world.run(16)
+    wait_at(world, third)
+    assert [load.version.version for load in third.loaded] == ["1"]
+
+
+def test_a_copy_keeps_its_version_if_the_next_one_is_broken(world):
+    node = world.nodes[1]
+    node.refuses.add("2")
+    wait_at(world, node)
+    world.submit(node, replace(ON_REQUEST, version="2"))
+    keep_busy(world, [node], 12)
+    assert serving(world) == {2}
+
+
+def test_a_model_that_was_measured_to_be_too_large_is_not_taken_again(world):
+    node = world.nodes[2]
+    wait_at(world, node, ("FR",))
+    world.feed(node, MemoryMeasured({model_key("m", "1"): 2 << 30}))
+    world.run(12)
+    wait_at(world, node, ("FR",))
+    assert not serving(world)
+    refusal = next(effect for effect in reversed(node.others) if isinstance(effect, NoHostFound))
+    assert "at site-3, it needs 2048.0 MiB" in refusal.reason
+
+
+def test_one_copy_stays_while_an_older_site_is_alive(world, monkeypatch):
+    monkeypatch.setattr("agent.site.site.OWN_LEVEL", int(Capability.APPLICATIONS))
+    older = world.add()
+    world.meet(older, world.nodes[0])
+    world.run(25)
+    assert serving(world) in ({1}, {2}, {3})
