@@ -43,3 +43,13 @@ def test_a_last_copy_with_a_request_now_and_then_is_not_evicted_again_and_again(
     fleet.run(1500)
     assert fleet.copies("rare") == {"tower"}
     assert len(fleet.moves) <= 15
+
+
+def test_alternating_bursts_at_two_sites_do_not_move_the_only_copy_for_ever():
+    fleet = Fleet([core(), tower()], only=model(replicas_max=1))
+    for burst in range(30):
+        fleet.ask("core", "only", 5 * (burst % 2))
+        fleet.ask("tower", "only", 5 * (1 - burst % 2))
+        fleet.run(40)
+    assert len(fleet.moves) > 2
+    assert fleet.moves[-1].at < fleet.now / 2
