@@ -31,6 +31,7 @@ nav:
 
   - Start:
       - start/index.md
+      - examples/metro/README.md
       - examples/shops/README.md
       - examples/factory/README.md
       - examples/hospitals/README.md

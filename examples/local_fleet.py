@@ -132,6 +132,14 @@ class Site:
             raise Failed(f"{self.name} does not start:\n{self.log.read_text()[-2000:]}")
         return (self.state / "run/agent.sock").exists() and self.atoll("status", quiet=True, check=False)
 
+    def kill(self):
+        """End the agent and its workers without warning."""
+        # `self.process` is not the agent if `atoll` is a launcher.
+        processes = self.json("status", check=False)["processes"]
+        agent = next(process["pid"] for process in processes if process["name"] == "control")
+        os.killpg(agent, signal.SIGKILL)
+        self.process.wait()
+
     def stop(self):
         if self.process:
             self.process.terminate()
@@ -171,10 +179,10 @@ class Fleet:
             self.issuer = site
             self.admin_key, self.root_key = site.state / "identity/admin.key", site.state / "identity/operator/root.key"
         site.start()
-        until(f"{self.issuer.name} sees {name}", lambda: name in self._alive())
+        until(f"{self.issuer.name} sees {name}", lambda: name in self.alive())
         return site
 
-    def _alive(self):
+    def alive(self):
         return [member["name"] for member in self.issuer.json("members")["members"] if member["status"] == "alive"]
 
     def keep_open(self, site):
