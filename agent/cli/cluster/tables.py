@@ -149,13 +149,19 @@ def models(args: argparse.Namespace) -> int:
                 size(row["bytes"]),
                 row["residency"] or "anywhere",
                 row["digest"][:12],
-                _places(row["sites"]) or ("retired" if row["is_retired"] else ""),
+                _places(row["sites"]) or _why_nowhere(row),
             )
             for row in answer["models"]
         ],
         nothing="No models; `atoll model push` publishes one.",
     )
     return 0
+
+
+def _why_nowhere(version: dict[str, Any]) -> str:
+    if version["is_retired"]:
+        return "retired"
+    return "loaded on request" if version["deployed"] and version.get("follows_demand") else ""
 
 
 def _is_unreachable(row: dict[str, Any]) -> bool:

@@ -54,7 +54,7 @@ def status(args: argparse.Namespace) -> int:
             )
             for row in rows[:ROWS_MAX]
         ],
-        nothing="Nothing is served or downloaded.",
+        nothing="No site has a copy now." if placement["models"] else "Nothing is served or downloaded.",
     )
     if len(rows) > ROWS_MAX:
         print(f"--json lists all {len(rows)} rows")

@@ -45,7 +45,7 @@ async def _served(core: Core, spec: JobSpec) -> Json:
         return {}
     members = [member for member in site.swim.members().values() if member.state == "alive"]
     # The requests are made up, so any site may answer them if this one cannot.
-    callers = list_callers(core, "learning")
+    callers = list_callers(core, "learning", spec.publish)
     with closing(GatewayClient(core.settings.calls_socket)) as client:
         if not any(known.is_active for known in deployments):  # the job may be the first to publish this model
             try:

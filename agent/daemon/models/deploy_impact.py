@@ -75,7 +75,8 @@ class DeployImpact:
         versions = [found for key, found in self._versions.items() if key[0] == name and number in ("", key[1])]
         if ready_at(self._site, identity.site, versions):
             return True
-        if (deployment := deployments.get(name)) is None or deployment.replicas:
+        # A site takes a model that follows demand as soon as one of its streams names it.
+        if (deployment := deployments.get(name)) is None or (deployment.replicas and not deployment.replicas_max):
             return False
         place = place_of(identity.claims)
         groups = self._site.trust.groups

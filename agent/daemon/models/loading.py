@@ -114,6 +114,7 @@ class AdminModels:
                 "is_code": version.is_code,
                 "kind": version.kind.name,
                 "published_ms": version.published_ms,
+                **({"follows_demand": True} if version.name in site.placement.loadable else {}),
                 "sites": self._places(version, others[model_key(*known)]),
             }
             for known, version in every

@@ -107,7 +107,10 @@ class AdminRollouts:
         report = wave_report(
             terms, order, sites, _compared if terms.better_on else _counts, me=None if part is None else part.me
         )
-        here = own_progress(part, "it is not meant by the deployment")
+        why_outside = "it is not meant by the deployment"
+        if deployment.replicas_max:
+            why_outside = "it is not among the copies" if sites else "no site has a copy; the first request begins it"
+        here = own_progress(part, why_outside)
         if part is not None and part.state.stage in GONE_BACK:
             here["waiting"] = ""
         elif part is not None:

@@ -13,13 +13,16 @@ JURISDICTIONS_MAX: Final = 64
 """As many as a request may name."""
 
 
-def list_callers(core: Core, application: str) -> tuple[Caller, Caller]:
+def list_callers(core: Core, application: str, model: str) -> tuple[Caller, Caller]:
     """Return a caller for this site and one for any site; they are for requests without data."""
     site = core.site
     members = [member for member in site.swim.members().values() if member.state == "alive"]
-    identities = filter(None, (site.identities.get(member.site) for member in members))
+    identities = (site.identity, *filter(None, (site.identities.get(member.site) for member in members)))
     anywhere = sorted({identity.claims.jurisdiction for identity in identities})
-    return Caller(application), Caller(application, residency=tuple(anywhere[:JURISDICTIONS_MAX]))
+    at_any_site = Caller(application, residency=tuple(anywhere[:JURISDICTIONS_MAX]))
+    if model.partition(":")[0] in site.placement.loadable:  # a caller for this site would have a copy made here
+        return at_any_site, at_any_site
+    return Caller(application), at_any_site
 
 
 async def find_served_metadata(core: Core, model: str) -> Json:
@@ -29,7 +32,7 @@ async def find_served_metadata(core: Core, model: str) -> Json:
         return {}
     problem = ""
     with closing(GatewayClient(core.settings.calls_socket)) as client:
-        for caller in list_callers(core, "push"):
+        for caller in dict.fromkeys(list_callers(core, "push", model)):
             try:
                 return {"metadata": (await client.metadata(model, caller)).body.decode()}
             except AtollError as error:
