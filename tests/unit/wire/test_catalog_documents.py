@@ -36,6 +36,9 @@ class NewerDeployment:
     rollout: None = None
     power_free_w_min: float = 0.0
     replaces_unproven: bool = False
+    replicas_max: int = 0
+    replicas_min: int = 1
+    idle_s: float = 3600.0
     colour: str = "green"
 
 

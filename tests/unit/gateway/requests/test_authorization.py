@@ -70,7 +70,7 @@ def test_the_name_of_the_application_is_that_of_its_token() -> None:
 
 
 def test_every_operation_says_what_a_token_must_be_for_alike_over_http_and_grpc() -> None:
-    over_http = {route.handler.__name__: route.scope for route in ROUTES}
+    over_http = {getattr(route.handler, "func", route.handler).__name__: route.scope for route in ROUTES}
     assert set(METHODS) == set(server._SCOPES)
     alike = {
         "ServerLive": "live",
