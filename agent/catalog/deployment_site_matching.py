@@ -87,6 +87,11 @@ def handover_key(key: bytes) -> bytes:
     return bytes(byte ^ 0xFF for byte in key)
 
 
+def unplaced_key(key: bytes) -> bytes:
+    """Return the key that a model's coordinator announces as refused while no site takes a copy that is needed."""
+    return bytes(byte ^ 0x55 for byte in key)
+
+
 @dataclass(frozen=True, slots=True)
 class Placement:
     """What a deployment means for this site."""

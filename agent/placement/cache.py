@@ -9,9 +9,10 @@ a crowd earns a copy in seconds, while chance almost never does.
 import math
 from collections.abc import Iterable
 from dataclasses import dataclass
+from itertools import takewhile
 from typing import Final, NamedTuple
 
-from agent.placement.demand import Demand, Worth
+from agent.placement.demand import START_BYTES_PER_S, Demand, Worth
 from agent.placement.events import Emit, GiveUp, Take
 from agent.placement.surroundings import CopyStage, Surroundings
 
@@ -22,6 +23,8 @@ RENT_BYTES: Final = 200e6
 """A copy must save ``RENT_S_PER_S``, and as much again for each ``RENT_BYTES`` of memory."""
 REQUESTS_MIN: Final = 20
 """The credit must be that of so many requests, however small the model is."""
+REQUESTS_PER_IDLE_MIN: Final = 4
+"""With fewer requests in a model's ``idle_s``, its copy would keep coming and going."""
 MARGIN: Final = 1.5
 """A copy replaces others only if it is worth this many times as much."""
 LATE_FACTOR: Final = 10.0
@@ -36,6 +39,8 @@ QUIET_S: Final = 2.0
 """After so long without a request, a model's last copy makes room for a request that waits."""
 LAST_COPY_QUIET_S: Final = 60.0
 """The same for requests that would only be answered sooner, unless its demand has clearly ended."""
+TURN_S: Final = 10.0
+"""If all copies are in use, one that has served for so long, and for as long as a load may take, makes room."""
 SLOWER_S_MAX: Final = 0.01
 """A copy that answers this much later than another site would is given up."""
 BLOCKED_S: Final = 300.0
@@ -182,21 +187,40 @@ class Cache:
         room_bytes = max(self._surroundings.room_bytes - self._kept_bytes, 0)
         if needed_bytes <= room_bytes:
             return ""
-        return f"it needs {needed_bytes / 2**20:.1f} MiB, and serving.sessions_bytes leaves {room_bytes / 2**20:.1f}"
+        room_mib = room_bytes / 2**20
+        return f"it needs {needed_bytes / 2**20:.1f} MiB, and serving.sessions_bytes leaves {room_mib:.1f} MiB"
 
     def find_room(self, model: str, now: float, *, is_late: bool = False, is_urgent: bool = False) -> Eviction | None:
         """Return the least useful copies that leave enough memory; None if those that may go do not."""
+        if self._surroundings.terms[model].memory_bytes <= self.free_bytes:
+            return Eviction()
+        ranked = takewhile(lambda pair: is_late or is_urgent or not pair[1].is_late, self._rank(now))
+        movable = (pair for pair in ranked if self._may_evict(*pair, now, is_urgent=is_urgent))
+        return self._choose_victims(model, movable, is_late=is_late)
+
+    def find_turn(self, model: str, now: float) -> Eviction | None:
+        """As ``find_room``, but a model's last copy goes even while it is in use, once it has had its turn."""
+        movable = (
+            (other, worth)
+            for other, worth in self._rank(now)
+            if self._has_had_turn(other, now) or self._may_evict(other, worth, now, is_urgent=True)
+        )
+        return self._choose_victims(model, movable, is_late=False)
+
+    def _has_had_turn(self, model: str, now: float) -> bool:
+        copy = self.copies[model]
+        load_s = self._surroundings.terms[model].memory_bytes / START_BYTES_PER_S
+        return copy.stage == "ready" and now - copy.since >= max(TURN_S, load_s)
+
+    def _choose_victims(self, model: str, movable: Iterable[tuple[str, Worth]], *, is_late: bool) -> Eviction | None:
         terms = self._surroundings.terms
         missing_bytes = terms[model].memory_bytes - self.free_bytes
-        if missing_bytes <= 0:
-            return Eviction()
         chosen: list[tuple[str, Worth]] = []
-        for other, worth in self._rank(now):
-            if missing_bytes <= 0 or (worth.is_late and not (is_late or is_urgent)):
+        for other, worth in movable:
+            chosen.append((other, worth))
+            missing_bytes -= terms[other].memory_bytes
+            if missing_bytes <= 0:
                 break
-            if self._may_evict(other, worth, now, is_urgent=is_urgent):
-                chosen.append((other, worth))
-                missing_bytes -= terms[other].memory_bytes
         if missing_bytes > 0:
             return None
 
@@ -251,7 +275,8 @@ class Cache:
         demand.credited_at = now
         is_late = self.is_late(model, now)
         discount = LATE_FACTOR if is_late else 1.0
-        credit_s = demand.credit_s + saved_s - elapsed_s * self.rent_s_per_s(model) / discount
+        upkeep_s_per_s = saved_s / max(requests, 1) * REQUESTS_PER_IDLE_MIN / self._surroundings.terms[model].idle_s
+        credit_s = demand.credit_s + saved_s - elapsed_s * max(self.rent_s_per_s(model) / discount, upkeep_s_per_s)
         eviction = self.find_room(model, now, is_late=is_late) if credit_s > 0 and saved_s > 0 else None
         if eviction is None:
             demand.is_outbid = credit_s > 0 and saved_s > 0
@@ -262,7 +287,8 @@ class Cache:
 
         download_s = self._download_bytes(model) / DOWNLOAD_BYTES_PER_S / discount
         needed_s = max(download_s, REQUESTS_MIN * saved_s / requests)
-        needed_s *= 2 ** min(demand.evictions.at(now), EVICTIONS_COUNTED_MAX)
+        if not is_late or eviction.saved_s_per_s:  # models that meet their targets cannot take its place again
+            needed_s *= 2 ** min(demand.evictions.at(now), EVICTIONS_COUNTED_MAX)
         demand.credit_s = min(max(credit_s, 0.0), needed_s)
         if credit_s < needed_s or self.why_too_costly(model, now):
             return False
@@ -275,7 +301,7 @@ class Cache:
             return ""
         if self._demand.of(model).forwarded_bytes.at(now) >= self._download_bytes(model):
             return ""
-        return "its link is metered, and the download is larger than a day's requests and answers"
+        return "its link is metered, and forwarding has so far cost fewer bytes than the download"
 
     def _download_bytes(self, model: str) -> int:
         return 0 if self._surroundings.has_files(model) else self._surroundings.terms[model].file_bytes

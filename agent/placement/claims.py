@@ -126,6 +126,8 @@ class Claims:
     def _take(self, model: str, wanted: CopyWanted | None, now: float) -> None:
         cache = self._cache
         eviction = cache.find_room(model, now, is_late=cache.is_late(model, now), is_urgent=wanted is not None)
+        if eviction is None and wanted is not None and wanted.is_overdue:
+            eviction = cache.find_turn(model, now)
         if eviction is None or self._surroundings.why_unable(model):
             return
         if wanted is None:
@@ -146,6 +148,7 @@ class Claims:
             worth.is_late,
             self._is_unmeasured(model, now) or bool(surroundings.why_pinned(model)),
             None if nearest is None else nearest.site,
+            self._demand.list_sole_labels(model, now),
         )
 
     def _is_unmeasured(self, model: str, now: float) -> bool:
@@ -158,6 +161,8 @@ class Claims:
         if now >= sent.at + REFRESH_S or sent.coordinator != self._surroundings.coordinator(claim.model):
             return True
         if (claim.stage, claim.is_late, claim.is_pinned) != (before.stage, before.is_late, before.is_pinned):
+            return True
+        if claim.sole_for != before.sole_for:
             return True
         lower, higher = sorted(told.requests_per_s * told.saving_s for told in (before, claim))
         return higher > CHANGE_FACTOR * lower + self._cache.rent_s_per_s(claim.model)

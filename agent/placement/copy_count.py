@@ -5,12 +5,13 @@ first. The count is not stored: the next coordinator learns it from gossip and f
 """
 
 import math
-from collections.abc import Collection
+from collections.abc import Callable, Collection
 from typing import Final
 
 from agent.foundation.ids import SiteId
 from agent.placement.cache import MARGIN
-from agent.wire.placement_messages import Claim, Verdict
+from agent.placement.surroundings import Label
+from agent.wire.placement_messages import ONLY_HERE, Claim, Verdict
 
 PROMISE_S: Final = 20.0
 """A site that fetches a model repeats its claim several times within this."""
@@ -21,7 +22,9 @@ NEWS_S: Final = 10.0
 class CopyCount:
     """The copies of one model."""
 
-    def __init__(self) -> None:
+    def __init__(self, allows: Callable[[Label, SiteId], bool]) -> None:
+        """``allows``: see ``Surroundings``."""
+        self._allows = allows
         self._holders: Collection[SiteId] = frozenset()
         self._replicas_max = 0
         self._promised_until: dict[SiteId, float] = {}
@@ -52,6 +55,11 @@ class CopyCount:
         """The copies that are ready or promised, and are to stay."""
         return len(self._holders) + len(self._promised_until) - len(self._leaving_until)
 
+    @property
+    def has_promises(self) -> bool:
+        """Whether a copy is on its way."""
+        return bool(self._promised_until)
+
     def has(self, site: SiteId) -> bool:
         """Whether a site has a copy, or is about to."""
         return site in self._holders or site in self._promised_until
@@ -71,7 +79,7 @@ class CopyCount:
             is_unsettled = claim.stage == "awaited" and now - self._changed_at < NEWS_S
             if self._promised_until or self.copies > self._replicas_max or is_unsettled:
                 return "wait"
-            self._replaced = self._find_replaced(claim)
+            self._replaced = self._find_replaced(site, claim)
             if self._replaced is None:
                 return "no"
         self._claims[site] = claim
@@ -87,15 +95,18 @@ class CopyCount:
         are_all_heard = all(holder in self._claims for holder in self._holders)
         if not are_all_heard and now - self._changed_at < NEWS_S:
             return "wait"
-
-        def usefulness(holder: SiteId) -> tuple[bool, bool, float]:
-            claim = self._claims[holder]
-            return holder != self._replaced, claim.is_late, claim.requests_per_s * claim.saving_s
-
-        if site not in sorted(self._list_movable(), key=usefulness)[:surplus]:
+        if site not in sorted(self._list_movable(), key=self._usefulness)[:surplus]:
             return "yes"
         self._leaving_until[site] = now + PROMISE_S
         return "no"
+
+    def _usefulness(self, holder: SiteId) -> tuple[bool, bool, bool, float]:
+        claim = self._claims[holder]
+        return holder != self._replaced, bool(claim.sole_for), claim.is_late, claim.requests_per_s * claim.saving_s
+
+    def _may_answer_for(self, site: SiteId, held: Claim) -> bool:
+        """Whether all requests of a copy would still have a site if it moved to this one."""
+        return all(label != ONLY_HERE and self._allows(label, site) for label in held.sole_for)
 
     def _list_movable(self) -> list[SiteId]:
         return [
@@ -104,10 +115,15 @@ class CopyCount:
             if site in self._holders and site not in self._leaving_until and not claim.is_pinned
         ]
 
-    def _find_replaced(self, wanted: Claim) -> SiteId | None:
+    def _find_replaced(self, claimant: SiteId, wanted: Claim) -> SiteId | None:
         """Return the holder that is clearly less useful than the claimed copy would be."""
+        movable = self._list_movable()
+        harmless = [site for site in movable if self._may_answer_for(claimant, self._claims[site])]
+        if wanted.stage == "awaited" and harmless:  # a later answer for some is better than none for others
+            return min(harmless, key=self._usefulness)
+
         losses = []
-        for site in self._list_movable():
+        for site in movable if wanted.stage == "awaited" else harmless:
             held = self._claims[site]
             lost_s_per_s = held.requests_per_s * held.saving_s
             is_late = held.is_late

@@ -12,10 +12,8 @@ from agent.foundation.ids import SiteId
 from agent.placement.estimates import WINDOWS_S, FadingSum, RecentMean, RequestRate
 from agent.placement.referred_demand import ReferredDemand
 from agent.placement.surroundings import Label, Neighbor, Surroundings
-from agent.wire.placement_messages import ModelCounts, Referral
+from agent.wire.placement_messages import LABELS_MAX, ModelCounts, Referral
 
-LABELS_MAX: Final = 32
-"""Labels for which one model's demand is kept apart; callers may invent any number. The longest unused goes."""
 FORWARD_S: Final = 0.002
 """The least that forwarding costs beyond the round trip: an audit entry, and a second gateway."""
 START_S: Final = 1.0
@@ -28,6 +26,8 @@ SLOWER_FACTOR: Final = 1.5
 SLOWNESS_REMEMBERED_S: Final = 6 * 3600.0
 TARGET_REMEMBERED_S: Final = 300.0
 """For so long after its last request, an application that missed its target still counts first."""
+LABEL_REMEMBERED_S: Final = 300.0
+"""For so long after its last request, a label keeps the only copy that may answer it from moving away."""
 IN_USE_S: Final = 15.0
 IN_USE_PER_S: Final = 1.0
 """A site outside of a label hears this rate if there was a request within ``IN_USE_S``, and otherwise 0."""
@@ -175,6 +175,18 @@ class Demand:
         for flow in demand.flows.values():
             flow.received = RequestRate()
             flow.queue_s = RecentMean()
+
+    def list_sole_labels(self, model: str, now: float) -> tuple[Label, ...]:
+        """See ``Claim.sole_for``."""
+        surroundings = self._surroundings
+        return tuple(
+            label
+            for label, flow in self.of(model).flows.items()
+            if label
+            and now - flow.seen_at < LABEL_REMEMBERED_S
+            and surroundings.allows(label, surroundings.me)
+            and surroundings.nearest_copy(model, label) is None
+        )
 
     def saving_s(self, model: str, label: Label, now: float) -> float:
         """Return how much sooner this site answers a request than any other; negative if it is slower."""

@@ -4,6 +4,7 @@ from typing import Final, NamedTuple
 
 from agent.placement.cache import MARGIN
 from agent.placement.demand import Worth
+from agent.placement.estimates import RequestRate
 from agent.placement.machine import DemandPlacement
 from agent.placement.referrals import is_overloaded
 from agent.placement.surroundings import Surroundings
@@ -48,19 +49,24 @@ def explain(machine: DemandPlacement, surroundings: Surroundings, model: str, no
     if copy is None:
         reason, lacks_memory = _why_absent(machine, surroundings, model, worth, now)
     elif copy.stage == "ready":
-        reason = _why_present(machine, model, worth, now)
+        reason = surroundings.why_unable(model) or _why_present(machine, model, worth, now)
     else:
         reason = surroundings.why_unable(model) or copy.reason
     return Explanation(
         stage="" if copy is None else copy.stage,
-        own_per_s=sum(flow.own.mean_per_s(SHOWN_WINDOW_S, now) for flow in flows),
-        received_per_s=sum(flow.received.mean_per_s(SHOWN_WINDOW_S, now) for flow in flows),
+        own_per_s=sum(_shown_per_s(flow.own, now) for flow in flows),
+        received_per_s=sum(_shown_per_s(flow.received, now) for flow in flows),
         reason=reason,
         is_late=worth.is_late,
         lacks_memory=lacks_memory,
         is_overloaded=any(is_overloaded(flow, now) for flow in flows),
         unplaced=unplaced,
     )
+
+
+def _shown_per_s(rate: RequestRate, now: float) -> float:
+    """A fading mean would show demand for minutes after it has ended."""
+    return rate.mean_per_s(SHOWN_WINDOW_S, now) if now - rate.counted_at < SHOWN_WINDOW_S else 0.0
 
 
 def _why_present(machine: DemandPlacement, model: str, worth: Worth, now: float) -> str:
@@ -95,6 +101,8 @@ def _why_absent(
     flows = machine.demand.of(model).flows
     if flows and not any(surroundings.allows(label, surroundings.me) for label in flows):
         reason = "the residency of its requests excludes this site"
+    elif not worth.requests_per_s:
+        reason = "its requests have ended"
     elif worth.saving_s < 0:
         reason = "another site answers sooner than this one"
     elif machine.claims.is_refused(model, now):

@@ -17,14 +17,18 @@ FIRST_HOSTS: Final = 12
 FURTHER_HOSTS: Final = 20
 """Each round asks the best sites, and as many of the others in turn: only a site knows whether it has a GPU."""
 ASK_AGAIN_S: Final = 1.0
+PATIENT_ROUNDS: Final = 2
+"""After so many rounds, a request no longer waits for a copy to fall idle."""
 SILENT: Final = CopyAnswer("later", "it does not answer")
 
 
 class HostSearch:
     """One search, in rounds."""
 
-    def __init__(self, model: str, due_at: float, *, is_awaited: bool) -> None:
+    def __init__(self, model: str, due_at: float, *, is_awaited: bool, is_check: bool = False) -> None:
         self.model = model
+        self.is_check = is_check
+        """See ``CopyWanted``; it ends when a request comes."""
         self.due_at = due_at
         self.asked: Send | None = None
         """The call whose answer is outstanding."""
@@ -32,6 +36,7 @@ class HostSearch:
         """Of the present round, or else of the last."""
         self._is_awaited = is_awaited
         self._queue: deque[tuple[SiteId, bool]] = deque()
+        self._rounds = 0
         self._further_asked = 0
         self._has_asked_all = False
 
@@ -54,12 +59,14 @@ class HostSearch:
         self._further_asked = 0 if self._has_asked_all else self._further_asked + FURTHER_HOSTS
         self._queue = deque((site, False) for site in chosen)
         self.refusals = {}
+        self._rounds += not self.is_check
 
     def ask(self) -> Send:
         """Return the next call."""
         site, may_evict = self._queue[0]
         self.due_at = NEVER
-        self.asked = Send(site, CopyWanted(self.model, self._is_awaited, may_evict))
+        is_overdue = self._is_awaited and self._rounds > PATIENT_ROUNDS
+        self.asked = Send(site, CopyWanted(self.model, self._is_awaited, may_evict, self.is_check, is_overdue))
         return self.asked
 
     def answered(self, reply: object, now: float) -> bool:

@@ -57,7 +57,7 @@ class DemandPlacement:
         self.claims = Claims(surroundings, self.demand, self.cache, emit)
         self.searches = Searches(surroundings, self._count_of, emit)
         self._referrals = Referrals(surroundings, self.demand, self.cache, emit)
-        self._counts: defaultdict[str, CopyCount] = defaultdict(CopyCount)
+        self._counts: defaultdict[str, CopyCount] = defaultdict(lambda: CopyCount(surroundings.allows))
         self._earnings: dict[str, tuple[int, float]] = {}
         """Since the last decision, by model: the requests that a copy would have answered, and the seconds saved."""
         self._decide_at = now
@@ -114,8 +114,8 @@ class DemandPlacement:
                 continue
             self.demand.count(counts, counted.span_s, now)
             self._referrals.count(counts, counted.span_s, now)
-            if counts.is_awaited:
-                self.searches.note_awaited(model, counts.label, now)
+            if counts.is_awaited or counts.is_checked:
+                self.searches.note_awaited(model, counts.label, now, is_check=not counts.is_awaited)
             if counts.own and model not in self.cache.copies and surroundings.allows(counts.label, surroundings.me):
                 self._note_earning(model, counts.own, self.demand.saving_s(model, counts.label, now))
 
@@ -130,6 +130,8 @@ class DemandPlacement:
         for known in (self.demand.models, self._counts, self._earnings, self.searches.failures):
             for model in [model for model in known if model not in terms]:
                 del known[model]
+        for model in [model for model, count in self._counts.items() if count.has_promises]:
+            self._count_of(model, now)  # or a copy that has come and gone would still count as promised
         self.cache.tidy(now)
 
         earned = [
@@ -144,7 +146,7 @@ class DemandPlacement:
         self.claims.renew(now)
         self._referrals.send_due(now)
         if now >= self._rejoined_at:
-            self.searches.check_minimum(now)
+            self.searches.check_coordinated(now)
 
     def _claim_best(self, earned: list[str], now: float) -> None:
         """Claim all that fit into free memory, and one more: each has been compared with the same victims."""
@@ -210,11 +212,19 @@ class DemandPlacement:
         is_taken = model in self.cache.copies
         if reason := surroundings.why_unable(model) or ("" if is_taken else self.cache.why_too_large(model)):
             return CopyAnswer("never", reason[:REASON_CHARS_MAX])
-        if is_taken:
+        if wanted.is_check and (reason := surroundings.why_doubtful(model)):
+            return CopyAnswer("never", reason)
+        if is_taken or wanted.is_check:
             return CopyAnswer("accepted")
+        return self._claim_wanted(wanted, now)
+
+    def _claim_wanted(self, wanted: CopyWanted, now: float) -> CopyAnswer:
+        model = wanted.model
         if self.claims.is_refused(model, now, is_awaited=True):
             return CopyAnswer("full", "replicas_max is reached by copies that cannot get this request")
         eviction = self.cache.find_room(model, now, is_urgent=True)
+        if eviction is None and wanted.is_overdue:
+            eviction = self.cache.find_turn(model, now)
         if eviction is None or (eviction.models and not wanted.may_evict):
             return CopyAnswer("later", MEMORY_IN_USE)
         self.claims.claim_wanted(wanted, now)

@@ -22,7 +22,10 @@ MISSING_S: Final = 1.0
 """Before a missing copy is replaced: a site that changes its version, for one, claims its copy again."""
 RETRY_S: Final = 10.0
 """The pause after no site has taken a missing copy."""
+CHECK_S: Final = 60.0
+"""How often a coordinator checks that a model without copies would get one; ``RETRY_S`` while it would not."""
 REASONS_SHOWN: Final = 3
+NO_HOST: Final = "its deployment selects no further site that is running and may answer"
 
 _Key = tuple[str, Label | None]
 """A model, and the label of the requests that wait; None for ``replicas_min``."""
@@ -39,23 +42,44 @@ class Searches:
         self._awaited_at: dict[_Key, float] = {}
         self.failures: dict[str, tuple[str, float]] = {}
         """By model: why the last round found no site, and when."""
+        self.unplaced: set[str] = set()
+        """The coordinated models that all sites have refused."""
+        self._checked_at: dict[str, float] = {}
 
-    def note_awaited(self, model: str, label: Label, now: float) -> None:
-        """A request waits for a copy."""
+    def note_awaited(self, model: str, label: Label, now: float, *, is_check: bool = False) -> None:
+        """A request waits for a copy; with ``is_check``, somebody only asks whether it would get one."""
         key = model, label
         if key not in self._searches:
             if len(self._awaited_at) >= SEARCHES_MAX:
                 return
             delay_s = UNREACHED_S if self._is_served(model, label) else 0.0
-            self._searches[key] = HostSearch(model, now + delay_s, is_awaited=True)
+            self._searches[key] = HostSearch(model, now + delay_s, is_awaited=True, is_check=is_check)
+        elif is_check and not self._searches[key].is_check:
+            return
+        self._searches[key].is_check = is_check
         self._awaited_at[key] = now
 
-    def check_minimum(self, now: float) -> None:
-        """Begin a search for each coordinated model that has too few copies."""
-        for model in self._surroundings.coordinated():
-            is_unsought = model in self._surroundings.terms and (model, None) not in self._searches
-            if is_unsought and self._lacks_copies(model, now):
-                self._searches[model, None] = HostSearch(model, now + MISSING_S, is_awaited=False)
+    def check_coordinated(self, now: float) -> None:
+        """Begin a search for each coordinated model that has too few copies, and a check for each that has none."""
+        surroundings = self._surroundings
+        checked_before = self._checked_at
+        self._checked_at = {}
+        lacking = set()
+        for model in filter(surroundings.terms.__contains__, surroundings.coordinated()):
+            if self._lacks_copies(model, now):
+                lacking.add(model)
+                self._searches.setdefault((model, None), HostSearch(model, now + MISSING_S, is_awaited=False))
+            elif not (surroundings.terms[model].replicas_min or surroundings.holders(model)):
+                lacking.add(model)
+                self._checked_at[model] = checked_before.get(model, -NEVER)
+                if now >= self._checked_at[model] + (RETRY_S if model in self.unplaced else CHECK_S):
+                    self._checked_at[model] = now
+                    self.note_awaited(model, (), now, is_check=True)
+        self.unplaced &= lacking
+
+    def is_searching(self, model: str) -> bool:
+        """Whether the sites are being asked on behalf of requests without a label."""
+        return (model, ()) in self._searches
 
     def wake_at(self) -> float:
         """When the next call is due."""
@@ -84,7 +108,10 @@ class Searches:
             self._end(key)
         elif search.answered(reply, now):
             self.failures.pop(model, None)
-            if label is None:  # from now on, the site's claims show whether its copy arrives
+            self.unplaced.discard(model)
+            if search.is_check:
+                self._end(key)
+            elif label is None:  # from now on, the site's claims show whether its copy arrives
                 self._count_of(model, now).promise(sent.site, now)
                 self._searches[key] = HostSearch(model, now, is_awaited=False)
         elif not search.is_in_round:
@@ -117,7 +144,7 @@ class Searches:
         if label is None:
             count = self._count_of(model, now)
             return [site for site in hosts if not count.has(site)]
-        nearest = [neighbor.site for neighbor in surroundings.neighbors(model, label)]
+        nearest = [neighbor.site for neighbor in surroundings.neighbors(model, label) if neighbor.site in hosts]
         if surroundings.me in hosts and (not surroundings.is_metered or surroundings.has_files(model)):
             nearest.insert(0, surroundings.me)
         holders = surroundings.holders(model)
@@ -130,8 +157,11 @@ class Searches:
         reasons = [f"at {self._surroundings.name_of(site)}, {answer.reason}" for site, answer in refusals]
         if (others := len(search.refusals) - REASONS_SHOWN) > 0:
             reasons.append(f"{others} more have declined")
-        reason = "; ".join(reasons)[:REASON_CHARS_MAX] or "no further site that may have it is running"
-        self.failures[model] = reason, now
+        reason = "; ".join(reasons)[:REASON_CHARS_MAX] or NO_HOST
+        if search.is_hopeless or not search.is_check:
+            self.failures[model] = reason, now
+        if search.is_hopeless and not label and self._surroundings.coordinator(model) == self._surroundings.me:
+            self.unplaced.add(model)
         search.due_at = now + (RETRY_S if label is None else ASK_AGAIN_S)
         if label is not None:
             self._emit(NoHostFound(model, label, reason, search.is_hopeless))

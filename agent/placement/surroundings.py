@@ -53,6 +53,9 @@ class Surroundings(Protocol):
     def why_unable(self, model: str) -> str:
         """Why it cannot take a copy now, memory aside, or why its copy is not arriving; empty if all is well."""
 
+    def why_doubtful(self, model: str) -> str:
+        """Why a copy that it takes now would hardly answer a waiting request; empty if it would."""
+
     def why_pinned(self, model: str) -> str:
         """Why it must keep its copy; empty if it need not."""
 

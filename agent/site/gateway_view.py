@@ -8,6 +8,7 @@ from agent.hardware.load_shedding import ALL
 from agent.membership.member_addresses import has_one_port, is_hidden
 from agent.serving.fallback_fit import identify_weights
 from agent.site.mesh.inbound_reachability import closed_reason, unreachable_reason
+from agent.site.models.demand_placement import Loadable
 from agent.site.site import Site
 from agent.wire.catalog_documents import Policy
 from agent.wire.documents.fallback import Fallback
@@ -127,7 +128,7 @@ def known_models(site: Site) -> tuple[KnownModel, ...]:
         decided = overrides.get(name, number)
         unloaded = str(decided) if decided is not None and not decided.is_served else ""
         is_default, key = default.get(name) == number, model_key(name, number)
-        loaded_version, loads_in = site.placement.loadable.get(name, ("", ()))
+        loadable = site.placement.loadable.get(name, Loadable())
         found.append(
             KnownModel(
                 key,
@@ -144,8 +145,10 @@ def known_models(site: Site) -> tuple[KnownModel, ...]:
                 fallback=fallbacks[name].model if name in fallbacks else "",
                 fallback_after_s=fallbacks[name].after_s if name in fallbacks else 0.0,
                 weights_id=identify_weights(version) if name in paired else b"",
-                follows_demand=bool(loaded_version) and not version.kind.is_attached,
-                loads_in=loads_in if number == loaded_version else (),
+                follows_demand=bool(loadable.version) and not version.kind.is_attached,
+                # While a site tries a new version, the former one is the default.
+                loads_in=loadable.jurisdictions if is_default or number == loadable.version else (),
+                is_unplaced=loadable.is_unplaced,
             )
         )
     return tuple(found)

@@ -145,6 +145,8 @@ class SiteCapabilities:
     abilities: Abilities = Abilities()  # noqa: RUF009 - immutable
     model_memory_bytes: int = 1 << 30
     """For all loaded models together."""
+    spare_bytes: int = 1 << 30
+    """Disk space for the files of models that no site has loaded."""
     model_processes: int = 1
     """Of each model whose processes answer one request at a time."""
     program: Program = Program()

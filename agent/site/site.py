@@ -783,6 +783,8 @@ class Site:
         """Stop or resume training as the machine is throttled; the gateway does the same with requests."""
         self.throttled = event
         self.placement.surroundings.throttled_because = event.reason if event.step else ""
+        if self.placement.loadable:
+            self.site_blobs.update_models(now)
         self._rest_or_train(now)
         self._outbox.append(GatewayChanged())
 

@@ -115,6 +115,8 @@ class KnownModel:
     follows_demand: bool = False
     loads_in: tuple[Name, ...] = ()
     """The jurisdictions of the running sites that may load this version for a request."""
+    is_unplaced: bool = False
+    """All of them have lately refused to."""
 
     @property
     def kind(self) -> ModelKind:

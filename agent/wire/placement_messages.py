@@ -12,6 +12,8 @@ REASON_CHARS_MAX: Final = 800
 ONLY_HERE: Final = (".",)
 """The label of requests that may not leave their site. No jurisdiction has this name."""
 AMOUNT_MAX: Final = 1e12
+LABELS_MAX: Final = 32
+"""Labels for which one model's demand is kept apart; callers may invent any number. The longest unused goes."""
 
 Amount = Annotated[float, Range(0.0, AMOUNT_MAX)]
 Reason = Annotated[str, AtMost(REASON_CHARS_MAX)]
@@ -50,6 +52,8 @@ class ModelCounts:
     """Whether a request waits because no site can answer it."""
     is_running: bool = False
     """Whether a worker of this site has had a request, finished or not."""
+    is_checked: bool = False
+    """Whether a balancer or a client has asked if a request would get a copy."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -108,6 +112,10 @@ class CopyWanted:
     """A request waits for it. Otherwise the model has fewer copies than its ``replicas_min``."""
     may_evict: bool
     """No site has had free memory."""
+    is_check: bool = False
+    """The site only says whether it could take the model."""
+    is_overdue: bool = False
+    """No site has had an unused copy either, so models take turns."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -133,6 +141,8 @@ class Claim:
     """The copy must stay, or is too new to know its worth."""
     nearest: Site | None = None
     """The site that would otherwise answer them."""
+    sole_for: Annotated[tuple[Jurisdictions, ...], AtMost(LABELS_MAX)] = ()
+    """The labels of recent requests that no other copy may answer."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -110,3 +110,27 @@ def test_idle_copies_go_except_for_replicas_min():
         fleet.run(40)
         assert fleet.named["tower"].ready == at_tower
     assert fleet.named["core"].ready == {"kept"}
+
+
+def test_busy_models_that_do_not_fit_together_take_turns():
+    names = ["ash", "birch", "pine", "spruce"]
+    fleet = Fleet([core(room_bytes=30 * MB)], **dict.fromkeys(names, model(10 * MB, replicas_min=0)))
+    for name in names:
+        fleet.ask("core", name, 10)
+    for _ in range(5):
+        served = set()
+        for _ in range(20):
+            fleet.run(1)
+            served |= fleet.named["core"].ready
+        assert served == set(names)
+
+
+def test_the_only_copy_moves_to_where_it_may_answer_all_requests_and_stays():
+    fleet = Fleet([core(jurisdiction="US"), hub()], shared=model(replicas_max=1))
+    fleet.ask("core", "shared", 20)
+    fleet.run(30)
+    fleet.ask("hub", "shared", 0.5, label=("EU",))
+    fleet.run(30)
+    for _ in range(30):
+        fleet.run(5)
+        assert fleet.copies("shared") == {"hub"}

@@ -377,7 +377,10 @@ def _waits_for_request(client: AdminClient, args: argparse.Namespace, deployment
         return False
     if any(model["holders"] for model in client.get("/1/placement/copies", model=deployment.model)["models"]):
         return False
-    if not args.json:
+    if reason := client.get("/1/placement/hosts", model=deployment.model)["unplaced"]:
+        args.facts = {**getattr(args, "facts", {}), "unplaced": reason}
+        print(f"atoll: no site can load {deployment.model} now, so its requests fail: {clean(reason)}", file=sys.stderr)
+    elif not args.json:
         print("the first request loads it")
     return True
 

@@ -1,6 +1,7 @@
 """What this site can do and allows, from its settings and hardware, in the form that the site's machine takes."""
 
 import importlib.util
+import shutil
 from dataclasses import replace
 
 from agent.catalog.deployment_site_matching import Abilities
@@ -69,6 +70,7 @@ def capabilities(settings: SiteSettings, hardware: Hardware, program: Program) -
         relay_in=settings.network.relay_in,
         public_url=settings.listen.public_url or "",
         model_memory_bytes=settings.serving.sessions_bytes or round(SESSIONS_PART * usable_memory_bytes()),
+        spare_bytes=_count_spare_bytes(settings),
         model_processes=settings.serving.code.count_processes(),
         abilities=Abilities(
             len(hardware.gpus),
@@ -88,3 +90,9 @@ def capabilities_after(running: SiteCapabilities, settings: SiteSettings, hardwa
     """The capabilities after a reload. Programs that were installed since the start count only after the next one."""
     found = capabilities(settings, hardware, running.program)
     return replace(found, abilities=replace(running.abilities, upstreams=found.abilities.upstreams))
+
+
+def _count_spare_bytes(settings: SiteSettings) -> int:
+    """A quarter of the space for blobs, which leaves room for the models that the site serves."""
+    folder = next(folder for folder in (settings.blobs_dir, *settings.blobs_dir.parents) if folder.exists())
+    return (settings.storage.blob_bytes_max or shutil.disk_usage(folder).total) // 4

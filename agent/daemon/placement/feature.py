@@ -9,6 +9,7 @@ from agent.daemon.api.roles import PageRoute
 from agent.daemon.core.feature_interface import Core, Feature
 from agent.daemon.models.serving_supervisor import GatewayProcess
 from agent.daemon.placement.fleet_report import FleetPlacement
+from agent.daemon.placement.host_check import check_hosts
 from agent.daemon.placement.model_memory import keep_measuring
 from agent.daemon.placement.site_report import answer_placement, check_placement
 from agent.wire.questions import PLACEMENT
@@ -21,6 +22,7 @@ def wire_placement(core: Core, inference: GatewayProcess) -> Feature:
         routes=[
             PageRoute("viewer", web.get("/1/placement", itemized(fleet.show))),
             web.get("/1/placement/copies", fleet.show_copies),
+            web.get("/1/placement/hosts", partial(check_hosts, core.driver)),
         ],
         questions=[answer_with(PLACEMENT, partial(answer_placement, core.site), core.input_origins)],
         slow_checks=[open_to_members(partial(check_placement, core.site))],

@@ -28,6 +28,8 @@ KEPT_MAX: Final = 16
 """Models whose answers are kept."""
 SITES_MAX: Final = 1000
 """Sites that are asked about one model. About all models, only ``LISTED_MAX`` are."""
+DEMAND_PER_S_MIN: Final = 0.1
+"""A few stray requests make no shortage."""
 SERVING: Final = ("ready", "arriving")
 
 _Answers = FleetAnswers[list[SiteDemand]]
@@ -121,7 +123,7 @@ def _find_shortage(rows: Sequence[Json], copies: int) -> str:
     serving = [row for row in rows if row["copy"] in SERVING]
     if serving and len(serving) >= copies and all(row["is_overloaded"] for row in serving):
         return "requests queue at all of its copies"
-    has_demand = any(row["requests_per_s"] for row in rows)
+    has_demand = sum(row["requests_per_s"] for row in rows) >= DEMAND_PER_S_MIN
     if serving or copies or not has_demand or any(row["can_take"] for row in rows):
         return ""
     return next((f"at {row['site']}, {row['why']}" for row in rows if row["lacks_capacity"]), "")

@@ -1,9 +1,10 @@
 """This site's demand and copies, and what it has failed to place."""
 
+import math
 from collections.abc import Iterator, Mapping
 from typing import Any, Final
 
-from agent.daemon.core.findings import Finding
+from agent.daemon.core.findings import Finding, Reader
 from agent.drivers.system.clock import monotonic_s
 from agent.placement.explanation import FAILURE_SHOWN_S, Explanation, explain
 from agent.site.models.handovers import HANDED_OVER
@@ -48,15 +49,18 @@ def _describe(site: Site, model: str, found: Explanation) -> SiteDemand:
 
 
 def check_placement(site: Site) -> Iterator[Finding]:
-    """Report each model for which this site has lately found no host."""
+    """Report each model for which no host was found lately. Only a site that has searched sends an alert."""
     now = monotonic_s()
-    for model, (reason, failed_at) in sorted(site.placement.machine.searches.failures.items()):
-        if now - failed_at < FAILURE_SHOWN_S and model in site.placement.loadable:
+    for model, loadable in sorted(site.placement.loadable.items()):
+        reason, failed_at = site.placement.machine.searches.failures.get(model, ("", -math.inf))
+        has_searched = now - failed_at < FAILURE_SHOWN_S
+        if has_searched or loadable.is_unplaced:
             yield Finding(
                 "placement",
                 "advice",
-                f"no site takes a copy of model {model} that is needed: {reason}",
+                f"no site takes a copy of model {model} that is needed" + (f": {reason}" if has_searched else ""),
                 f"atoll model status {model} shows what the sites lack",
-                scope="models",
+                scope="models" if has_searched else "elsewhere",
+                readers=Reader.ALL if has_searched else Reader.DOCTOR,
                 alert_key=f"placement {model}",
             )

@@ -19,6 +19,8 @@ FLOWS_MAX: Final = 4096
 """Pairs of model and label that are counted in one second, or whose refusal is kept; callers may invent labels."""
 REFUSED_S: Final = 1.0
 """What a request is taken to have lost if the other site had no room for it."""
+CHECK_EVERY_S: Final = 5.0
+"""A balancer checks every second, and each question to the sites costs calls."""
 
 Flow = tuple[str, tuple[str, ...]]
 """A model's name, and where its requests may be answered."""
@@ -31,6 +33,8 @@ class DemandCounts:
         self._view = view
         self._rows: dict[Flow, ModelCounts] = {}
         self._since = now
+        self._checked: set[Flow] = set()
+        self._checks_end_at = now
         self.waiting = Counter[Flow]()
         self.refusals: dict[Flow, tuple[NoHostFound, float]] = {}
         """The control process's last word that no site takes a model, and when it came."""
@@ -110,6 +114,15 @@ class DemandCounts:
         self.waiting[flow] += 1
         if self.waiting[flow] == 1:
             self.post(DemandCounted(0.0, (ModelCounts(*flow, is_awaited=True),)))
+
+    def note_check(self, flow: Flow, now: float) -> None:
+        """Have the sites asked, now and then, whether one could take a model."""
+        if now >= self._checks_end_at:
+            self._checked.clear()
+            self._checks_end_at = now + CHECK_EVERY_S
+        if flow not in self._checked and len(self._checked) < ROWS_MAX:
+            self._checked.add(flow)
+            self.post(DemandCounted(0.0, (ModelCounts(*flow, is_checked=True),)))
 
     def end_waiting(self, flow: Flow) -> None:
         """The request waits no longer."""

@@ -8,7 +8,7 @@ from collections.abc import Sequence
 
 from agent.foundation.errors import Busy
 from agent.gateway.core.shared_state import SiteState
-from agent.gateway.requests.cold_start import has_copy, is_loaded_on_request
+from agent.gateway.requests.cold_start import find_refusal, has_copy, is_loaded_on_request, may_be_loaded
 from agent.routing.site_eligibility import RoutingRequest
 from agent.routing.site_selection import WHOLE_SITE
 
@@ -32,6 +32,8 @@ def can_get_answer(state: SiteState, routing: RoutingRequest, application: str, 
     if not state.eligibility(routing).removed and not is_failing((state.view.site, key), now_s, application):
         return True
     if routing.model.follows_demand and not has_copy(state, routing):
+        if may_be_loaded(state, routing):
+            state.demand.note_check(state.demand.flow_of(routing), now_s)
         return is_loaded_on_request(state, routing)
     # This also starts the health checks of the best candidates, so an idle site notices when it loses them.
     candidates = state.router.candidates(routing, {}, now_s, application=application)
@@ -69,5 +71,7 @@ def first_available(
 def _explain(state: SiteState, routing: RoutingRequest, now_s: float) -> str:
     if not state.eligibility(routing).removed or state.router.can_answer(routing, now_s):
         return "its recent requests have failed at every site that may answer"
+    if reason := find_refusal(state, routing):
+        return f"no site can take it: {reason}"
     error = state.router.no_site_error(routing, is_worker_up=state.is_up(routing.model.key))
     return error.why or error.what

@@ -53,10 +53,15 @@ def may_be_loaded(state: SiteState, routing: RoutingRequest) -> bool:
 
 def is_loaded_on_request(state: SiteState, routing: RoutingRequest) -> bool:
     """Whether a request would have the model loaded, as far as is known without asking any site."""
-    if not may_be_loaded(state, routing):
-        return False
+    return may_be_loaded(state, routing) and not find_refusal(state, routing)
+
+
+def find_refusal(state: SiteState, routing: RoutingRequest) -> str:
+    """Return why the sites have lately refused the model; empty if they have not."""
     refusal = _refusal_since(state, routing, monotonic_s() - UNREADY_S)
-    return refusal is None or not refusal.is_final
+    if refusal is not None and refusal.is_final:
+        return refusal.reason
+    return f"atoll model status {routing.model.name} says why" if routing.model.is_unplaced else ""
 
 
 async def with_copy(

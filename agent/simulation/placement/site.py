@@ -51,6 +51,10 @@ class SimulatedSite:
         """How far a copy is."""
         return "ready" if model in self.ready else "arriving"
 
+    def why_doubtful(self, model: str) -> str:
+        """A simulated site knows all of its obstacles in advance."""
+        return self.why_unable(model)
+
     def has_files(self, model: str) -> bool:
         """Whether the model needs no download."""
         return model in self.ready

@@ -114,6 +114,10 @@ class BlobSearch:
                 self._pause_check_at = 0.0
             self._try(digest, search)
 
+    def is_running(self, digest: Digest) -> bool:
+        """Whether a blob is being sought or fetched."""
+        return digest in self._searches
+
     def likely_holders(self, leads: Leads) -> list[SiteId]:
         """``SOURCES_MAX`` living members that may have the file, the most likely first."""
         allowed = self._allowed(leads.residency)

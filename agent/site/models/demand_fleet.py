@@ -2,10 +2,11 @@
 
 from collections.abc import Collection, Iterable, Iterator, Mapping
 from dataclasses import dataclass, field
+from functools import partial
 from itertools import islice
 from typing import Final
 
-from agent.catalog.deployment_site_matching import PlacementCandidate, handover_key, place_of, selects
+from agent.catalog.deployment_site_matching import PlacementCandidate, handover_key, place_of, selects, unplaced_key
 from agent.catalog.replica_placement import TIERS, score
 from agent.foundation.ids import SiteId, short
 from agent.identity.claims import Claims
@@ -123,9 +124,22 @@ class DemandFleet:
         return (self._servers(model) - self.leaving(model)) & self._selection(model).selected
 
     def leaving(self, model: str) -> set[SiteId]:
-        """The other sites that serve a model only until another site does."""
+        """The other sites whose copy needs a successor: it has moved or fails, or the site is too hot."""
         keys = self.offered[model].keys if self._refusing else ()
         return {site for key in keys for site in self._refusing.get(handover_key(key), ())}
+
+    def is_told_unplaced(self, model: str) -> bool:
+        """Whether another site coordinates the model, and says that all have refused it."""
+        keys = self.offered[model].keys if self._refusing else ()
+        return any(self.coordinator(model) in self._refusing.get(unplaced_key(key), ()) for key in keys)
+
+    def is_among_first(self, model: str, count: int) -> bool:
+        """Whether this site is among so many of the best ``hosts``. Most sites know after a few comparisons."""
+        if not self.is_selected(model):
+            return False
+        own_rank = self._rank(model, self.me)
+        better = (site for site in self._selection(model).hosts if self._rank(model, site) < own_rank)
+        return len(list(islice(better, count))) < count
 
     # --- see ``Surroundings`` --------------------------------------------------------------------
     def nearest_copy(self, model: str, label: Label) -> Neighbor | None:
@@ -148,17 +162,14 @@ class DemandFleet:
 
     def hosts(self, model: str, label: Label) -> Iterable[SiteId]:
         """In the order of ``ranked``."""
-        return self.ranked(model, (site for site in self._selection(model).hosts if self.allows(label, site)))
+        hosts = self._selection(model).hosts
+        if self._swim.is_isolated:  # such a site declares no other dead
+            hosts = [site for site in hosts if site == self.me]
+        return self.ranked(model, (site for site in hosts if self.allows(label, site)))
 
     def ranked(self, model: str, sites: Iterable[SiteId]) -> list[SiteId]:
         """Sort sites for a copy that serves the whole fleet: cores first, and then by a hash that favors capacity."""
-
-        def rank(site: SiteId) -> tuple[bool, int, float]:
-            candidate = self._sites[site]
-            tier = TIERS.index(candidate.place.tier)
-            return self._record(site).is_metered, -tier, -score(site, model, candidate.capacity)
-
-        return sorted(sites, key=rank)
+        return sorted(sites, key=partial(self._rank, model))
 
     def allows(self, label: Label, site: SiteId) -> bool:
         """A site that is not known is outside of every label."""
@@ -183,6 +194,11 @@ class DemandFleet:
         return self._sites[site].place.name if site in self._sites else short(site)
 
     # --- caches ----------------------------------------------------------------------------------
+    def _rank(self, model: str, site: SiteId) -> tuple[bool, int, float]:
+        candidate = self._sites[site]
+        tier = TIERS.index(candidate.place.tier)
+        return self._record(site).is_metered, -tier, -score(site, model, candidate.capacity)
+
     def _servers(self, model: str) -> set[SiteId]:
         return set[SiteId]().union(*map(self._index.servers, self.offered[model].keys))
 

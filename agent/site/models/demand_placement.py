@@ -2,19 +2,31 @@
 
 from collections.abc import Callable, Mapping
 from functools import partial
-from typing import Final, assert_never
+from typing import Final, NamedTuple, assert_never
 
+from agent.catalog.deployment_site_matching import unplaced_key
 from agent.foundation.ids import SiteId
-from agent.foundation.state_machine_interface import Woke
 from agent.membership.swim import Swim
 from agent.placement.events import Answered, Event, GiveUp, Respond, Send, Take
 from agent.placement.machine import DemandPlacement
 from agent.site.models.demand_surroundings import SiteSurroundings
 from agent.site.models.stand_ins import StandIns
 from agent.site.site_events_and_effects import AskSite, CallEnded, GatewayChanged, Noted, SendReply, SiteEffect
+from agent.site.transfer_hours import TransferHours
+from agent.wire.gateway_control_messages import model_key
 from agent.wire.placement_messages import NoHostFound
 
 CALL_TIMEOUT_S: Final = 5.0
+
+
+class Loadable(NamedTuple):
+    """What a request can have loaded of one model."""
+
+    version: str = ""
+    jurisdictions: tuple[str, ...] = ()
+    """Of the sites that may load it."""
+    is_unplaced: bool = False
+    """Its coordinator finds no site for a copy."""
 
 
 class SitePlacement:
@@ -25,6 +37,7 @@ class SitePlacement:
         surroundings: SiteSurroundings,
         swim: Swim,
         stand_ins: StandIns,
+        transfers: TransferHours,
         emit: Callable[[SiteEffect], None],
         ask: AskSite,
         update_models: Callable[[float], None],
@@ -36,11 +49,13 @@ class SitePlacement:
         surroundings.taken = self.machine.cache.copies
         self._swim = swim
         self._stand_ins = stand_ins
+        self._transfers = transfers
         self._emit = emit
         self._ask = ask
         self._update_models = update_models
-        self.loadable: Mapping[str, tuple[str, tuple[str, ...]]] = {}
-        """For the gateway, by model: the version that a request can have loaded, and in which jurisdictions."""
+        self.loadable: Mapping[str, Loadable] = {}
+        """For the gateway, by model."""
+        self._unplaced = frozenset[str]()
 
     def read_catalog(self, now: float) -> None:
         """Follow the deployments."""
@@ -53,16 +68,29 @@ class SitePlacement:
     def catch_up(self, now: float) -> None:
         """Follow the members; call it before reading ``surroundings``."""
         surroundings = self.surroundings
-        if not surroundings.catch_up(now) and len(self.loadable) == len(surroundings.offered):
+        unplaced = self.machine.searches.unplaced
+        is_same = len(self.loadable) == len(surroundings.offered) and unplaced == self._unplaced
+        if not surroundings.catch_up(now) and is_same:
             return
+        self._unplaced = frozenset(unplaced)
         surroundings.count_memory()  # an older site may have come or gone, which changes the terms
         loadable = {
-            model: (offered.version.version, surroundings.host_jurisdictions(model))
+            model: Loadable(
+                offered.version.version,
+                surroundings.host_jurisdictions(model),
+                model in unplaced or surroundings.is_told_unplaced(model),
+            )
             for model, offered in surroundings.offered.items()
         }
         if loadable != self.loadable:
             self.loadable = loadable
             self._emit(GatewayChanged())
+
+    def list_announced(self) -> list[bytes]:
+        """Return the keys that tell other sites of missing copies."""
+        unplaced = (model for model in self._unplaced if model in self.loadable and self.loadable[model].jurisdictions)
+        keys = [unplaced_key(model_key(model, self.loadable[model].version)) for model in unplaced]
+        return keys + self.surroundings.list_announced()
 
     def list_copies(self, model: str) -> tuple[SiteId, ...]:
         """The sites that have a model ready, and this one if it has taken it."""
@@ -72,14 +100,12 @@ class SitePlacement:
         is_here = model in surroundings.taken and not surroundings.why_excluded(model)
         return tuple(sorted(surroundings.other_holders(model) | ({surroundings.me} if is_here else set())))
 
-    def woke(self, now: float) -> None:
-        """Do what is due."""
-        if now >= self.machine.wake_at():
-            self.step(Woke(), now)
-
     def step(self, event: Event, now: float) -> None:
         """Pass an event to the machine, and carry out its effects."""
         self.catch_up(now)
+        surroundings = self.surroundings
+        surroundings.why_no_transfers = self._transfers.why_waiting() if self._transfers.closed_for_s(now) else ""
+        is_news = surroundings.follow_failures()
         members = self._swim.members()
         unsent = []
         effects = self.machine.step(event, now)
@@ -101,7 +127,8 @@ class SitePlacement:
                     self._emit(effect)
                 case _:
                     assert_never(effect)
-        if any(isinstance(effect, Take | GiveUp) for effect in effects):
+        is_news |= self.machine.searches.unplaced != self._unplaced
+        if is_news or any(isinstance(effect, Take | GiveUp) for effect in effects):
             self._update_models(now)
         for sent in unsent:
             self.step(Answered(sent, None), now)

@@ -4,7 +4,7 @@ from collections import defaultdict
 from collections.abc import Callable, Collection, Mapping
 from typing import Final
 
-from agent.catalog.deployment_site_matching import why_not_here
+from agent.catalog.deployment_site_matching import handover_key, why_not_here
 from agent.foundation.ids import SiteId
 from agent.identity.claims import Claims
 from agent.identity.known_identities import KnownIdentities
@@ -25,6 +25,8 @@ SESSION_BYTES: Final = 1 << 20
 PROCESS_BYTES: Final = 80 << 20
 TORCH_PROCESS_BYTES: Final = 300 << 20
 """What a model is assumed to take beyond its files, until its processes are measured."""
+REPLACED_MAX: Final = 2
+"""Failing copies that get a successor. A model that fails everywhere must not spread to all sites."""
 
 
 class SiteSurroundings(DemandFleet):
@@ -58,6 +60,11 @@ class SiteSurroundings(DemandFleet):
         """The memory that each version's processes have last taken here."""
         self._excluded: dict[str, str] = {}
         self._required: dict[str, str] = {}
+        self._failing: set[str] = set()
+        """The copies that fail their requests, and do not count."""
+        self._failed_loads: set[bytes] = set()
+        """The versions whose last load here has failed."""
+        self.why_no_transfers = ""
 
     def read_catalog(self) -> None:
         """Find the models that follow demand, and which of them this site may have."""
@@ -86,6 +93,23 @@ class SiteSurroundings(DemandFleet):
         self._measured_bytes.update(by_model)
         self.count_memory()
 
+    def follow_failures(self) -> bool:
+        """Note which loads and copies fail; returns whether ``list_announced`` has changed."""
+        before = self._failing
+        self._failing = set()
+        for model in self.taken:
+            if model not in self.offered or (item := self._item(model)) is None:
+                continue
+            key = model_key(model, item.version.version)
+            if item.stage == "refused" and not (item.is_forbidden or item.unable):
+                self._failed_loads.add(key)
+            elif item.stage == "ready":
+                self._failed_loads.discard(key)
+                is_failing = item.is_failing and not self._is_in_rollout(model)  # which has its own way back
+                if is_failing and (model in before or len(self.leaving(model)) < REPLACED_MAX):
+                    self._failing.add(model)
+        return self._failing != before
+
     def count_memory(self) -> None:
         """Work out ``terms`` and ``room_bytes``, after the loaded models or their measurements have changed."""
         self.terms = {model: self._terms_of(offered) for model, offered in self.offered.items()}
@@ -94,6 +118,7 @@ class SiteSurroundings(DemandFleet):
         items = self._site_models.items
         known = {key for offered in self.offered.values() for key in offered.keys} | items.keys()
         self._measured_bytes = {key: size for key, size in self._measured_bytes.items() if key in known}
+        self._failed_loads &= known
         # The second version of a copy counts too: it may stay for a whole rollout.
         copies = {model_key(model, self.offered[model].version.version) for model in self.taken if model in self.terms}
         others = (item.version for key, item in items.items() if key not in copies and item.stage != "refused")
@@ -117,7 +142,8 @@ class SiteSurroundings(DemandFleet):
     def _terms_of(self, offered: Offered) -> Terms:
         deployment = offered.deployment
         replicas_min = deployment.replicas_min
-        is_handed_over = deployment.model in self._versions.handovers.kept or self.leaving(deployment.model)
+        model = deployment.model
+        is_handed_over = model in self._versions.handovers.kept or self._needs_successor(model) or self.leaving(model)
         if is_handed_over or not self._index.all_follow_demand:  # an older site cannot wait for a load
             replicas_min = max(replicas_min, 1)
         version = offered.version
@@ -134,6 +160,18 @@ class SiteSurroundings(DemandFleet):
         if kind.needs_torch or kind.packages:
             return version.bytes + TORCH_PROCESS_BYTES
         return version.bytes + PROCESS_BYTES * (1 if kind.is_concurrent else self._settings().model_processes)
+
+    def _needs_successor(self, model: str) -> bool:
+        return model in self.taken and (bool(self.throttled_because) or model in self._failing)
+
+    def _is_in_rollout(self, model: str) -> bool:
+        part = self._rollouts.parts.get(model)
+        return part is not None and part.keeps_previous
+
+    def list_announced(self) -> list[bytes]:
+        """Return the ``handover_key`` of each copy that answers no other site now, so that another takes its place."""
+        models = (model for model in self.taken if model in self.offered and self._needs_successor(model))
+        return [handover_key(model_key(model, self.offered[model].version.version)) for model in models]
 
     def _item(self, model: str) -> ModelState | None:
         return self._site_models.items.get(model_key(model, self.offered[model].version.version))
@@ -154,19 +192,42 @@ class SiteSurroundings(DemandFleet):
             return reason
         if self._swim.record.status != "alive":
             return "the site is draining"
+        if model in self._failing:
+            return "its copy fails its requests"
+        if (len(self._sites) == 1 or self._swim.is_isolated) and not (
+            self.has_files(model) or self.stage(model) == "ready"
+        ):
+            return "its files are not here, and no other site is in reach"
         if (item := self._item(model)) is not None:
-            return item.reason if self.stage(model) in ("paused", "blocked") else ""
-        version = self.offered[model].version
+            return self._describe_obstacle(item) if self.stage(model) in ("paused", "blocked") else ""
+        return self._why_forbidden(self.offered[model].version)
+
+    def _why_forbidden(self, version: ModelVersion) -> str:
         permission = self._site_models.permission
         if version.kind.runs_library and permission.fault(version.manifest) is None:
             return permission.why_no_models(version.kind)  # only its files tell whether it needs an approval
         return permission.refusal_of_model(version)
 
+    def _describe_obstacle(self, item: ModelState) -> str:
+        """Other sites and applications read this, and the text of an error may repeat data."""
+        if item.is_put_off or item.is_forbidden or item.unable:
+            return item.reason
+        what = "its files cannot be fetched" if item.is_stuck else "it cannot be loaded"
+        return f"{what} (atoll status at {self._place.name} says why)"
+
+    def why_doubtful(self, model: str) -> str:
+        """A request has the site try all the same."""
+        if model in self.taken:
+            return ""
+        if model_key(model, self.offered[model].version.version) in self._failed_loads:
+            return "its last load has failed"
+        return "" if self.has_files(model) else self.why_no_transfers
+
     def why_pinned(self, model: str) -> str:
         """A rollout would lose its evidence with the copy, and a site the version that it has chosen."""
-        part = self._rollouts.parts.get(model)
-        if part is not None and part.keeps_previous:
+        if self._is_in_rollout(model):
             return "it takes part in a rollout"
+        part = self._rollouts.parts.get(model)
         if part is not None and part.comparison not in (Comparison.NONE, Comparison.UNABLE):
             return "this site chooses its version by its own samples"
         return self._required.get(model, "")
@@ -189,12 +250,13 @@ class SiteSurroundings(DemandFleet):
     def holders(self, model: str) -> Collection[SiteId]:
         """Others as gossip has last told."""
         holders = self.other_holders(model)
-        if model in self.taken and self.is_selected(model) and self.stage(model) == "ready":
+        is_counted = model in self.taken and self.is_selected(model) and not self._needs_successor(model)
+        if is_counted and self.stage(model) == "ready":
             holders.add(self.me)
         return holders
 
     def keeps_minimum(self, model: str) -> bool:
-        """By ``ranked``. A drained site keeps its copy until others have the minimum."""
+        """By ``ranked``. A drained or hot site keeps its copy until others have the minimum."""
         if not (replicas_min := self.terms[model].replicas_min) or self.stage(model) != "ready":
             return False
         holders = self.holders(model)

@@ -17,7 +17,7 @@ from agent.catalog.rollout import GONE_BACK, RolloutState
 from agent.federation.state import events as job
 from agent.foundation.database_write_requests import Write
 from agent.foundation.ids import Digest, short
-from agent.foundation.state_machine_interface import NEVER
+from agent.foundation.state_machine_interface import NEVER, Woke
 from agent.identity.claims import Claims
 from agent.identity.known_identities import KnownIdentities
 from agent.membership.events import LocalChanged
@@ -41,6 +41,7 @@ from agent.site.models.demand_surroundings import SiteSurroundings
 from agent.site.models.lifecycle import SiteModels
 from agent.site.models.member_index import MemberIndex
 from agent.site.models.rollouts import Rollouts
+from agent.site.models.spare_files import SpareFiles
 from agent.site.models.stand_ins import StandIns
 from agent.site.models.trained_versions import DeployedCatalog, Published, load_versions
 from agent.site.models.version_selection import ModelVersions
@@ -161,10 +162,13 @@ class SiteBlobs:
             overrides=overrides,
             settings=settings,
         )
-        self.placement = SitePlacement(surroundings, swim, self.versions.stand_ins, emit, ask, self.update_models, now)
+        self.placement = SitePlacement(
+            surroundings, swim, self.versions.stand_ins, transfers, emit, ask, self.update_models, now
+        )
         self.rollouts.copies = self.placement.list_copies
         self.search = BlobSearch(swim, identities, rng, emit, ask)
         self.leads = BlobLeads(catalog, swim, identities, site_jobs, self.versions)
+        self._spare_files = SpareFiles(surroundings, held, self.search.is_running, self._fetch_spare)
         self.answered: frozenset[bytes] = frozenset()
         """Keys of the models that the gateway has confirmed to answer for."""
         """Models that the gateway answers for."""
@@ -249,7 +253,9 @@ class SiteBlobs:
         """Do what is due."""
         self.search.woke(now)
         self.members_changed(now)  # this site's own record may just have been published
-        self.placement.woke(now)
+        if now >= self.placement.machine.wake_at():
+            self.placement.step(Woke(), now)
+            self._spare_files.fetch_due(self._settings().spare_bytes, now)
         is_due = now >= min(self._rollouts_at, self.rollouts.wake_at())
         if now >= self._placement_at() or (is_due and self._check_rollouts(now)):
             self.update_models(now)  # one record tells of stages and models
@@ -305,7 +311,8 @@ class SiteBlobs:
             for key, item in items
             if item.stage == "refused" or (item.is_stuck and item.stage != "ready")
         ]
-        serving += [Served(key, 0, True) for key in self.versions.handovers.list_announced()]
+        leaving = {*self.versions.handovers.list_announced(), *self.placement.list_announced()}
+        serving += [Served(key, 0, True) for key in sorted(leaving)]
         return tuple(serving)
 
     # --- loading and unloading by an operator ----------------------------------------------------
@@ -523,6 +530,15 @@ class SiteBlobs:
         for digest in self.site_models.needed(version):
             if digest not in self.held:
                 self.search.find(digest, leads, BLOB_BYTES_MAX, partial(self.site_models.must_pause, digest))
+
+    def _fetch_spare(self, version: ModelVersion) -> None:
+        if self._catalog.model(version.name, version.version) is None:
+            return  # the sites of a job keep its result
+        leads = replace(self.leads.of_model(version), fetchers=())
+        missing = set(version.blobs) - self.held
+        self._label_models(missing)
+        for digest in sorted(missing):
+            self.search.find(digest, leads, BLOB_BYTES_MAX)
 
     def _accuracy_required(self, version: ModelVersion) -> Judged | None:
         """The accuracy that a version must reach by its rollout; None if none is required."""

@@ -3,9 +3,11 @@
 import json
 from concurrent.futures import ThreadPoolExecutor
 
+import aiohttp
 import numpy as np
 import pytest
 import tritonclient.grpc
+from chromium import Chromium
 from daemon_cluster import that_met, wait_for
 from demand_cluster import ask, busy, call, holders, push, write_model
 
@@ -43,12 +45,38 @@ def test_a_site_answers_for_more_models_than_fit_its_memory(sites, tmp_path):
 
 def test_a_model_that_fits_nowhere_is_refused_with_the_reason(sites, tmp_path):
     berlin = sites[0]
-    push(sites, write_model(tmp_path / "m.onnx", 5, 9), "huge", *ON_REQUEST, "--sites", "bonn")
+    paris = sites[2]
+    file = str(write_model(tmp_path / "m.onnx", 5, 9))
+    pushed = berlin.cli("model", "push", file, "--name", "huge", *ON_REQUEST, "--sites", "bonn")
+    assert "at bonn, it needs" in pushed.stderr
+    wait_for(lambda: "a copy of model huge" in paris.cli("doctor", ok=False).stdout, 20, "paris hears of it")
+    assert call(paris, "/v2/models/huge/ready").status != 200
+    wait_for(lambda: "at bonn, it needs" in call(berlin, "/v2/models/huge/available").text, 10, "the check fails")
     answer = ask(berlin, "huge")
     assert answer.status == 503
     assert "at bonn, it needs 9.6 MiB" in answer.text
     assert call(berlin, "/v2/models/huge/available").status == 503
     assert "no site takes a copy of model huge" in berlin.cli("doctor", ok=False).stdout
+
+
+async def test_the_web_ui_shows_demand_copies_and_what_the_sites_lack(sites, tmp_path):
+    berlin = sites[0]
+    url = berlin.json("ui", "--read-only")["url"]
+    async with aiohttp.ClientSession() as http:
+        browser = await Chromium.start(http, tmp_path)
+        try:
+            await browser.show(1280, 1200)
+            with busy(berlin, "huge"), busy(berlin, "m0"):
+                await browser.go(f"{url}/models")
+                await browser.until("document.querySelector('.shortages')?.innerText.includes('at bonn, it needs')")
+                await browser.picture(tmp_path / "models.png")
+                await browser.run("location.hash = '#/models/m0'")
+                for text in ("no other copy may answer its requests", "berlin is not among its sites"):
+                    await browser.until(f"document.querySelector('.placement')?.innerText.includes('{text}')")
+                await browser.picture(tmp_path / "model.png")
+            assert browser.errors == []
+        finally:
+            await browser.close()
 
 
 def test_a_crowd_waits_for_one_load_and_a_label_gets_a_copy_where_it_may_be_answered(sites, tmp_path):

@@ -11,14 +11,14 @@ def claim(stage, per_s, **options):
 
 
 def count_with_one_copy(**options):
-    count = CopyCount()
+    count = CopyCount(lambda _label, _site: True)
     count.follow({b"old"}, 1, 0.0)
     count.judge(b"old", claim("ready", 10, **options), 0.0)
     return count
 
 
 def test_a_promised_copy_counts_until_its_site_falls_silent():
-    count = CopyCount()
+    count = CopyCount(lambda _label, _site: True)
     count.follow(set(), 1, 0.0)
     assert count.judge(b"first", claim("wanted", 1), 0.0) == "yes"
     assert count.judge(b"second", claim("wanted", 100), 1.0) == "wait"

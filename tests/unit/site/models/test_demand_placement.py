@@ -5,7 +5,14 @@ from dataclasses import replace
 import pytest
 
 from agent.site.gateway_view import known_models
-from agent.site.site_events_and_effects import BlobStored, DrainRequested, MemoryMeasured, ModelOverridden, Throttled
+from agent.site.site_events_and_effects import (
+    BlobStored,
+    DrainRequested,
+    LoadMeasured,
+    MemoryMeasured,
+    ModelOverridden,
+    Throttled,
+)
 from agent.wire.capability_levels import Capability
 from agent.wire.catalog_documents import Rollout
 from agent.wire.gateway_control_messages import model_key
@@ -68,6 +75,19 @@ def test_a_site_that_may_take_no_copy_has_another_site_answer(world, event):
     assert serving(world) in ({1}, {3})
 
 
+@pytest.mark.parametrize("index", range(3))
+def test_the_only_copy_gets_a_successor_while_its_site_is_too_hot_to_answer_others(world, index):
+    node = world.nodes[index]
+    world.submit(node, replace(ON_REQUEST, replicas_max=1, idle_s=3600.0))
+    wait_at(world, node)
+    world.feed(node, Throttled(1, "too hot"))
+    world.run(8)
+    assert len(serving(world) - {node.number}) == 1
+    world.feed(node, Throttled(0, ""))
+    world.run(20)
+    assert len(serving(world)) == 1
+
+
 def test_a_model_stays_within_its_residency_however_busy_it_is_abroad(world):
     abroad = world.nodes[2]
     world.submit(abroad, model(residency=("DE",)))
@@ -89,6 +109,33 @@ def test_a_load_pins_a_copy_and_a_load_after_an_unload_does_not(world):
     assert serving(world) == {2}
     world.run(15)
     assert not serving(world)
+
+
+def test_a_check_loads_nothing_and_fails_at_a_site_without_peers_and_files(world):
+    world.run(8)
+    node = next((node for node in world.nodes if not node.site.held), world.nodes[0])
+    node.site.held.clear()
+    others = [other for other in world.nodes if other is not node]
+    check = DemandCounted(0.0, (ModelCounts("m", is_checked=True),))
+    world.feed(node, check)
+    world.run(3)
+    assert not serving(world)
+    world.down.update(other.site.me for other in others)
+    world.run(60)
+    world.feed(node, check)
+    *_, refusal = (effect for effect in node.others if isinstance(effect, NoHostFound))
+    assert refusal.is_final
+    assert "no other site is in reach" in refusal.reason
+
+
+def test_a_model_whose_requests_are_rarer_than_its_idle_time_is_not_taken(world):
+    world.submit(world.nodes[0], replace(ON_REQUEST, replicas_min=1))
+    world.run(8)
+    node = next(node for node in world.nodes if node.number not in serving(world))
+    for _ in range(12):
+        world.feed(node, DemandCounted(1.0, (ModelCounts("m", own=3),)))
+        world.run(12)
+    assert not node.loaded
 
 
 def test_a_copy_outlasts_a_restart(world):
@@ -170,3 +217,87 @@ def test_one_copy_stays_while_an_older_site_is_alive(world, monkeypatch):
     world.meet(older, world.nodes[0])
     world.run(25)
     assert serving(world) in ({1}, {2}, {3})
+
+
+def test_a_model_that_was_never_asked_for_outlasts_the_site_of_its_push(world):
+    world.run(8)
+    assert not serving(world)
+    world.down.add(world.nodes[0].site.me)
+    wait_at(world, world.nodes[2])
+    assert serving(world) == {3}
+
+
+def test_spare_files_stay_within_the_residency_and_within_the_disk(world):
+    first, second, abroad = world.nodes
+    versions = model(name="domestic", residency=("DE",)), replace(model(name="huge"), bytes=2 << 30)
+    for version in versions:
+        world.feed(first, BlobStored(version.manifest))
+        world.submit(first, version, replace(ON_REQUEST, model=version.name))
+    world.run(10)
+    assert [version.manifest in second.site.held for version in versions] == [True, False]
+    assert not any(version.manifest in abroad.site.held for version in versions)
+
+
+def fail_requests(world, node):
+    world.feed(node, LoadMeasured(0.0, {}, failing=frozenset({(node.site.me, model_key("m", "1"))})))
+
+
+@pytest.mark.parametrize("index", range(3))
+def test_a_failing_copy_gets_a_successor(world, index):
+    node = world.nodes[index]
+    world.submit(node, replace(ON_REQUEST, replicas_max=1, idle_s=3600.0))
+    wait_at(world, node)
+    fail_requests(world, node)
+    world.run(10)
+    assert len(serving(world) - {node.number}) == 1
+
+
+def test_a_model_that_fails_everywhere_does_not_spread_to_all_sites():
+    world = World()
+    first, *_ = world.fleet(*["DE"] * 5)
+    world.feed(first, BlobStored(model().manifest))
+    world.submit(first, model(), replace(ON_REQUEST, replicas_min=1, replicas_max=1, idle_s=3600.0))
+    for _ in range(12):
+        world.run(4)
+        for node in world.nodes:
+            fail_requests(world, node)
+    assert len(serving(world)) == 3
+
+
+def test_all_sites_know_that_a_model_fits_nowhere_until_a_smaller_version_comes(world):
+    first = world.nodes[0]
+    world.submit(first, replace(model(), bytes=2 << 30))
+    world.run(8)
+    assert all(known_models(node.site)[0].is_unplaced for node in world.nodes)
+    world.submit(first, replace(ON_REQUEST, version="2"))
+    world.run(14)
+    assert not any(known.is_unplaced for node in world.nodes for known in known_models(node.site))
+
+
+def test_a_broken_model_stays_unavailable_and_its_error_stays_at_the_site(world, monkeypatch):
+    monkeypatch.setattr("agent.placement.cache.BLOCKED_S", 5.0)
+    node = world.nodes[1]
+    node.refuses.add("1")
+    world.submit(node, replace(ON_REQUEST, sites=("site-2",)))
+    wait_at(world, node)
+    world.run(30)
+    assert not node.site.site_models.items
+    assert known_models(world.nodes[0].site)[0].is_unplaced
+    reasons = " ".join(effect.reason for effect in node.others if isinstance(effect, NoHostFound))
+    assert "it cannot be loaded" in reasons
+    assert "it is broken" not in reasons
+
+
+def test_a_move_to_a_minimum_of_0_ends_with_the_new_version_at_the_new_site(world):
+    world.submit(world.nodes[0], deployment(sites=("site-2",)))
+    world.run(3)
+    world.submit(world.nodes[0], replace(ON_REQUEST, version="2", sites=("site-3",), idle_s=3600.0))
+    world.run(15)
+    assert (serving(world), serving(world, "2")) == (set(), {3})
+
+
+def test_requests_may_wait_for_the_default_version_while_a_rollout_fetches_the_next(world):
+    node = world.nodes[1]
+    world.submit(node, model("3"), replace(IN_WAVES, version="3"))
+    world.feed(node, DemandCounted(0.0, (ModelCounts("m", is_awaited=True),)))
+    assert all(known.loads_in for known in known_models(node.site) if known.is_default)
