@@ -8,14 +8,17 @@ import json
 import os
 import re
 import signal
+import socket
 import ssl
 import subprocess
-from contextlib import closing, contextmanager
+import sys
+from contextlib import ExitStack, closing, contextmanager, suppress
 from types import SimpleNamespace
 
 import pytest
 from certificates import certificate
 from daemon_cluster import ROOT, new_address, that_met, wait_for
+from namespaces import MUST_RUN, lan, why_not
 from released_sites import released_program
 
 from agent.client import Client, Refused
@@ -34,6 +37,22 @@ residency = ["DE"]
 [fallback.chat]
 model = "spare"
 """
+SLOW_SITE = """
+import asyncio, ssl, sys
+from aiohttp import web
+
+async def answer(request):
+    await asyncio.sleep(float(request.query.get("takes_s", 0)))
+    return web.Response()
+
+tls = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+tls.load_cert_chain(*sys.argv[1:])
+app = web.Application()
+app.router.add_route("*", "/{path:.*}", answer)
+web.run_app(app, port=8000, ssl_context=tls)
+"""
+SILENCE_S = 25
+"""A little longer than the recipe waits for a site whose packets are lost."""
 
 
 class Fleet(SimpleNamespace):
@@ -111,20 +130,20 @@ def fleet(tmp_path_factory):
         yield found
 
 
-@pytest.fixture(scope="module")
-def haproxy(fleet):
+@contextmanager
+def run_recipe(chain, key, *, bind, sites, token="", within=()):
     """The manual's configuration, with only its addresses, files and account replaced."""
     page = (ROOT / "docs/operate/outside-clients.md").read_text()
     recipe = re.search(r"```text\n(global\n.*?)```", page, re.DOTALL)[1]
-    pem = fleet.key.with_name("haproxy.pem")
-    pem.write_text(fleet.authorities.read_text() + fleet.key.read_text())
+    pem = key.with_name("haproxy.pem")
+    pem.write_text(chain.read_text() + key.read_text())
     for shown, real in {
         "user haproxy": "",
-        ":443": f"{fleet.balancer}:8000",
+        ":443": bind,
         "/etc/haproxy/ai.example.org.pem": pem,
-        "/etc/ssl/certs/ca-certificates.crt": fleet.authorities,
-        "berlin.ai.example.org:8000": fleet.berlin.http,
-        "hamburg.ai.example.org:8000": fleet.hamburg.http,
+        "/etc/ssl/certs/ca-certificates.crt": chain,
+        "berlin.ai.example.org:8000": sites[0],
+        "hamburg.ai.example.org:8000": sites[1],
         "berlin.ai.example.org": "localhost",
         "hamburg.ai.example.org": "localhost",
     }.items():
@@ -133,14 +152,21 @@ def haproxy(fleet):
     assert "example.org" not in recipe
     pem.with_suffix(".cfg").write_text(recipe)
     command = [unpacked_program("haproxy", CACHE / "haproxy", ("haproxy",)), "-db", "-f", pem.with_suffix(".cfg")]
-    environment = {"ATOLL_TOKEN": fleet.tokens["balancer"], "LD_LIBRARY_PATH": library_path(CACHE / "haproxy")}
+    environment = {"ATOLL_TOKEN": token, "LD_LIBRARY_PATH": library_path(CACHE / "haproxy")}
     log = pem.with_suffix(".log")
-    with log.open("w") as output, subprocess.Popen(command, env=environment, stderr=output) as process:
+    with log.open("w") as output, subprocess.Popen([*within, *command], env=environment, stderr=output) as process:
         try:
-            wait_for(lambda: balanced_sites(fleet) == {"berlin", "hamburg"}, what=f"HAProxy starts, see {log}")
             yield log
         finally:
             process.kill()
+
+
+@pytest.fixture(scope="module")
+def haproxy(fleet):
+    sites, token = (fleet.berlin.http, fleet.hamburg.http), fleet.tokens["balancer"]
+    with run_recipe(fleet.authorities, fleet.key, bind=f"{fleet.balancer}:8000", sites=sites, token=token) as log:
+        wait_for(lambda: balanced_sites(fleet) == {"berlin", "hamburg"}, what=f"HAProxy starts, see {log}")
+        yield log
 
 
 def balanced_sites(fleet, headers=()):
@@ -260,3 +286,43 @@ def test_a_tower_without_peers_is_ready_but_fails_the_check(fleet, haproxy):
     status, answer = fleet.chat(fleet.balancer)
     assert status == 503
     assert "chat" in answer["error"]["message"]
+
+
+@pytest.mark.skipif(bool(why_not()) and not MUST_RUN, reason=why_not())
+def test_haproxy_waits_for_a_slow_model_but_not_for_a_site_whose_packets_are_lost(tmp_path):
+    chain, key = certificate(tmp_path)
+    tls = ssl.create_default_context(cafile=chain)
+    entrance = str(tmp_path / "in")  # a Unix socket can be reached from outside the namespace
+
+    def connect():
+        plain = stack.enter_context(socket.socket(socket.AF_UNIX))
+        plain.settimeout(2 * SILENCE_S)
+        plain.connect(entrance)
+        connection = stack.enter_context(closing(http.client.HTTPConnection("localhost")))
+        connection.sock = tls.wrap_socket(plain, server_hostname="localhost")
+        return connection
+
+    def send(connection, takes_s=0):
+        connection.request("POST", f"/?takes_s={takes_s}", b"{}", {"Idempotency-Key": "same-site"})
+        return connection
+
+    def status_of(connection):
+        with suppress(ConnectionError), connection.getresponse() as response:
+            return response.status
+        return "closed"
+
+    with lan("balancer", "site") as machines, ExitStack() as stack:
+        balancer, site = machines.values()
+        balancer.add("10.9.0.1/24")
+        site.add("10.9.0.2/24")
+        stack.callback(stack.enter_context(site.popen(sys.executable, "-c", SLOW_SITE, chain, key)).kill)
+        wait_for(lambda: ":8000" in site.run("ss", "-ltn"))
+        stack.enter_context(run_recipe(chain, key, bind=entrance, sites=["10.9.0.2:8000"] * 2, within=balancer.within))
+        wait_for(lambda: status_of(send(connect())) == 200)
+        waiting, kept = send(connect(), 3600), connect()
+        assert status_of(send(kept, SILENCE_S)) == 200
+        site.cable("down")
+        send(kept)
+        for connection in (waiting, kept):
+            connection.sock.settimeout(SILENCE_S)
+            assert status_of(connection) in (502, "closed")
