@@ -8,6 +8,7 @@ from pathlib import Path
 from tempfile import TemporaryDirectory
 from types import ModuleType
 from typing import TYPE_CHECKING, Any, Literal, TypeAlias
+from urllib.parse import quote
 
 from agent.cli.models.table_push import describe_library, describe_unchecked
 from agent.cli.shared.config_lookup import admin_client
@@ -46,6 +47,7 @@ class Client:
         token: an application's token, if that endpoint requires one.
         nearest_of: other sites that may get the token and the data: URLs, hosts, ``*.DOMAIN``, networks, or ``*``.
             ``ask`` then uses the nearest of those that the fleet lists, and another one if that fails.
+            A host or domain may have a ``:PORT``.
         key: the file with an admin's or submitter's key; by default the site's own.
         timeout_s: how long to wait for a model's answer, or for the site to come back while reading events.
         quiet: show no progress. Warnings still go to standard error.
@@ -65,6 +67,8 @@ class Client:
     ) -> None:
         if "://" in str(config):
             raise UsageError("the first argument is a site's settings file", mend="write Client(url=...)")
+        if not nearest_of and nearest_of not in ((), None):
+            warn("atoll: nearest_of is empty, so no other site can take over")
         self._failover = Failover(TrustedHosts(url, nearest_of), token, timeout_s) if nearest_of else None
         self._commands = Commands(_absolute(config), _absolute(socket), _absolute(key), quiet)
         self._site = argparse.Namespace(
@@ -116,6 +120,13 @@ class Client:
             batches = calls.ask_rows(rows, id, person, is_quiet=self._commands.is_quiet)
             return frames.answers(batches, rows.index, has_text_labels=calls.has_text_labels)
         return calls.ask(inputs, id, person, idempotency_key)
+
+    def nearest_sites(self, model: str, *, residency: str | Iterable[str] = ()) -> list[str]:
+        """Return the URLs of the sites in the order in which ``ask`` would try them now. It needs ``nearest_of``."""
+        if self._failover is None:
+            raise UsageError("without nearest_of, a client uses only one site", mend="give Client url= and nearest_of=")
+        labels = residency if isinstance(residency, str) else ",".join(residency)
+        return self._failover.ranked(quote(model, safe=":"), labels)
 
     def feedback(self, model: str, labels: "Mapping[Any, object] | Series") -> int:
         """Send the right answers to earlier requests, by their ids, and return the number of labelled rows.

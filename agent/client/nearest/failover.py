@@ -85,6 +85,12 @@ class Failover:
             return answer
         raise next((error for error in errors if isinstance(error, Busy)), errors[0])
 
+    def ranked(self, model: str, residency: str) -> list[str]:
+        """Return the URLs in the order in which ``send`` would try them."""
+        with self._lock:
+            sites = self._sites_for(model, residency)
+        return sites.ranked()
+
     def send_feedback(self, model: str, request_id: str, request: Request, read: Callable[[HTTPResponse], T]) -> T:
         """Send a label to the site that has kept its request; to ``url`` if this client has not made that."""
         site = self._site_of_id.get(_name_request(model, request_id), self._hosts.seeds[0])

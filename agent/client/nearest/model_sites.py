@@ -13,7 +13,6 @@ from agent.cli.models.infer import model_path
 from agent.client.nearest.exchange import CONNECT_S, Exchange, Request, read_small
 from agent.client.nearest.search import Availability, Probe, Ranking, search
 from agent.client.nearest.trusted_hosts import TrustedHosts
-from agent.client.progress import warn
 from agent.drivers.system.clock import monotonic_s, wall_s
 from agent.foundation.errors import AtollError, Busy, Malformed, NotFound, Refused, RemoteFault
 
@@ -43,7 +42,6 @@ class ModelSites:
         """Unix time, because the monotonic clock stands still while a device sleeps."""
         self._failed_at: dict[str, float] = {}
         """The sites of the ranking that have failed a request."""
-        self._has_warned = False
         self._searching = Lock()
         self._changing = Lock()
 
@@ -135,14 +133,13 @@ class ModelSites:
             urls = [str(address["url"]) for address in answer["addresses"][:LISTED_MAX]]
         except NotFound as error:
             if is_seed and "/v2/addresses" in error.why:  # a site of an earlier release
+                self._hosts.warn_if_none_matches(source, ())
                 return [source]
             raise
         except (KeyError, TypeError):
             raise _not_a_site(source) from None
         trusted = [url for url in urls if self._hosts.allows(url)]
-        if urls and not trusted and not self._has_warned:
-            self._has_warned = True
-            warn(f"atoll: all listed sites are outside nearest_of or lack TLS, such as {urls[0]!r:.100}")
+        self._hosts.warn_if_none_matches(source, urls)
         if is_seed and answer.get("may_use_this_site"):  # it may have no public URL, or another one
             trusted.append(source)
         return [*dict.fromkeys(trusted)]

@@ -1,8 +1,10 @@
 """Where the user lets the client send its token and data. Any member can announce any address."""
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from ipaddress import IPv4Network, IPv6Network, ip_address, ip_network
+from urllib.parse import urlsplit
 
+from agent.client.progress import warn
 from agent.foundation.errors import UsageError
 from agent.foundation.public_urls import host_of_public_url
 
@@ -18,7 +20,9 @@ class TrustedHosts:
         if url is None:
             raise UsageError("nearest_of needs a site to begin with", mend="give url= too")
         self._needs_tls = url.startswith("https://")
-        self._names: list[str] = []
+        self._has_warned = False
+        self._names: list[tuple[str, int | None]] = []
+        """Hosts and patterns, each with its port if only that one is allowed."""
         self._networks: list[IPv4Network | IPv6Network] = []
         self.seeds: list[str] = []
         """The URLs that the user has given, ``url`` first."""
@@ -32,15 +36,31 @@ class TrustedHosts:
 
     def allows(self, url: str) -> bool:
         """Whether the client may contact a URL that a site has listed."""
+        return url == self.seeds[0] or self._matches(url)
+
+    def warn_if_none_matches(self, source: str, listed: Sequence[str]) -> None:
+        """Warn once. A misspelt ``nearest_of`` would otherwise go unnoticed until ``url`` is down."""
+        if self._has_warned or any(map(self._matches, listed)) or source != self.seeds[0]:
+            return
+        self._has_warned = True
+        others = [url for url in listed if url != source]
+        why = "it lists no other site with a public_url that this request may use"
+        if others:
+            why = f"they have other addresses or lack TLS, such as {others[0]!r:.100}"
+        warn(f"atoll: nearest_of matches none of the sites that {source} lists, so none can take over: {why}")
+
+    def _matches(self, url: str) -> bool:
         host = host_of_public_url(url)
         if host is None or (self._needs_tls and not url.startswith("https://")):
             return False
-        if url in self.seeds or "*" in self._names:
+        port = urlsplit(url).port or (443 if url.startswith("https://") else 80)
+        names = [name for name, only_port in self._names if only_port in (None, port)]
+        if url in self.seeds[1:] or "*" in names or host in names:
             return True
         try:
             address = ip_address(host)
         except ValueError:
-            return any(host.endswith(name[1:]) if name.startswith("*.") else host == name for name in self._names)
+            return any(host.endswith(name[1:]) for name in names if name.startswith("*."))
         return any(address in network for network in self._networks)
 
     def _add_seed(self, url: str) -> None:
@@ -61,10 +81,20 @@ class TrustedHosts:
         try:
             self._networks.append(ip_network(text, strict=False))
         except ValueError:
-            name = text.removeprefix("*.")
-            if text != "*" and host_of_public_url(f"https://{name}") != name:
-                raise UsageError(
-                    f"nearest_of has {entry!r}, which names no hosts",
-                    mend='give a URL, a host, a domain like "*.ai.example.org", or a network like "203.0.113.0/24"',
-                ) from None
-            self._names.append(text)
+            self._add_name(text, entry)
+
+    def _add_name(self, text: str, entry: object) -> None:
+        if text == "*":
+            self._names.append((text, None))
+            return
+        url = f"{'https' if self._needs_tls else 'http'}://{text.removeprefix('*.')}"
+        host = host_of_public_url(url)
+        if host is None:
+            raise UsageError(
+                f"nearest_of has {entry!r}, which names no hosts",
+                mend='give a URL, a host, a domain like "*.ai.example.org", or a network like "203.0.113.0/24"',
+            ) from None
+        port, is_domain = urlsplit(url).port, text.startswith("*.")
+        self._names.append((f"*.{host}" if is_domain else host, port))
+        if port and not is_domain:
+            self._add_seed(url)

@@ -186,3 +186,32 @@ def test_the_error_of_the_first_site_is_raised_if_no_other_is_known(sites):
     near.stop()
     with pytest.raises(Unreachable, match="refused"):
         client.ask("m", "text")
+
+
+@pytest.mark.parametrize("nearest_of", ["*.misspelt.example", "203.0.113.0/24", [], ""])
+@pytest.mark.parametrize("is_alone", [False, True])
+def test_nearest_of_that_matches_no_site_causes_one_warning(sites, capsys, nearest_of, is_alone):
+    _, far = sites
+    far.listed = [far] if is_alone else sites
+    client = Client(url=far.url, nearest_of=nearest_of)
+    assert client.ask("m", "text") == client.ask("other", "text") == "far"
+    (warning,) = capsys.readouterr().err.splitlines()
+    assert "nearest_of" in warning
+
+
+def test_the_client_shows_its_sites_in_the_order_in_which_it_asks_them(sites, capsys):
+    near, far = sites
+    client = Client(url=far.url, nearest_of=near.url)
+    assert client.nearest_sites("m") == [near.url, far.url]
+    near.fault = 503
+    client.ask("m", "text")
+    assert client.nearest_sites("m") == [far.url, near.url]
+    with pytest.raises(AtollError, match="nearest_of"):
+        Client(url=far.url).nearest_sites("m")
+    assert not capsys.readouterr().err
+
+
+def test_a_host_with_a_port_lets_the_client_start_while_url_is_down(sites):
+    near, far = sites
+    far.stop()
+    assert Client(url=far.url, nearest_of=near.url.removeprefix("http://")).ask("m", "text") == "near"

@@ -20,6 +20,14 @@ from agent.client.nearest.trusted_hosts import TrustedHosts
         ("203.0.113.0/24", "https://203.0.113.9", True),
         ("203.0.113.0/24", "https://203.0.113.9.example", False),
         ("2001:db8::/32", "https://[2001:db8::7]:8000", True),
+        ("B.example:8000", "https://b.example:8000", True),
+        ("b.example:8000", "https://b.example", False),
+        ("b.example:443", "https://b.example", True),
+        ("*.ai.example:8000", "https://b.ai.example:8000", True),
+        ("*.ai.example:8000", "https://b.ai.example:8001", False),
+        ("*.113.9:8000", "https://203.0.113.9:8000", False),
+        ("203.0.113.9:443", "https://203.0.113.9", True),
+        ("[2001:db8::7]:8000", "https://[2001:db8::7]:8000", True),
         ("*", "https://b.example", True),
         ("*", "http://b.example", False),
         ("*", "https://b.example:99999", False),
@@ -32,7 +40,7 @@ def test_only_named_hosts_with_tls_are_allowed(entry, url, is_allowed):
 @pytest.mark.parametrize(
     ("url", "entry"),
     [(None, "*"), ("a.example:8000", "*")]
-    + [("https://a.example", entry) for entry in (True, "10.*", "b.example:80", "http://b.example", [""])],
+    + [("https://a.example", entry) for entry in (True, "10.*", "b.example:0", "b:x", "http://b.example", [""])],
 )
 def test_unclear_or_unsafe_arguments_are_refused(url, entry):
     with pytest.raises(UsageError):
