@@ -15,7 +15,14 @@ from agent.routing.policy_residency_labels import (
     require_label,
 )
 from agent.routing.score import Prediction, predict
-from agent.routing.site_eligibility import Eligibility, RoutingRequest, evaluate_sites, parse_residency, resolve
+from agent.routing.site_eligibility import (
+    Eligibility,
+    RoutingRequest,
+    evaluate_sites,
+    is_allowed_in,
+    parse_residency,
+    resolve,
+)
 from agent.routing.site_selection import (
     Breaker,
     Late,
@@ -61,6 +68,8 @@ class Explanation:
     removed: tuple[Eligibility, ...]
     text: TextLength | None = None
     """Length of the last request to a language model, to which the decision applies; None for other models."""
+    loads_in: tuple[str, ...] = ()
+    """If no copy may answer: the jurisdictions whose sites would be asked to load one while the request waits."""
 
     def as_dict(self) -> dict[str, Any]:
         """Return the JSON form of the admin API and ``atoll route explain --json``."""
@@ -72,6 +81,7 @@ class Explanation:
             "request_residency": list(self.residency),
             "policies": list(self.policies),
             "chosen": self.chosen,
+            "loads_in": [*map(folded, self.loads_in)],
             "prompt_tokens": None if self.text is None else self.text.prompt,
             "answer_tokens": None if self.text is None else self.text.answer,
             "candidates": [
@@ -170,6 +180,7 @@ def explain(
         candidates=tuple(found),
         removed=tuple(site for site in sites if site.removed),
         text=text,
+        loads_in=() if found else tuple(place for place in known.loads_in if is_allowed_in(view, place, request)),
     )
 
 

@@ -156,3 +156,11 @@ def test_a_text_goes_where_its_conversation_was_and_the_reason_is_told() -> None
     assert found["paris"] == (900, 1400.0)
     assert found["home"][0] == 0
     assert explain(View(VIEW), "m").as_dict()["prompt_tokens"] is None
+
+
+@pytest.mark.parametrize(("residency", "places"), [((), ["DE", "FR"]), (["FR"], ["FR"]), (["US"], [])])
+def test_a_model_without_a_copy_is_loaded_where_the_labels_allow(residency: list[str], places: list[str]) -> None:
+    served = replace(VIEW, known=(replace(MODEL, follows_demand=True, loads_in=("DE", "FR")),))
+    assert explain(View(served), "m", residency=residency).as_dict()["loads_in"] == []
+    told = explain(View(replace(served, local=(), sites=())), "m", residency=residency).as_dict()
+    assert (told["chosen"], told["loads_in"]) == ("", places)
