@@ -7,6 +7,7 @@ from contextlib import suppress
 from agent.config.holding_kinds import LOCAL_MODELS, ONLY_COPIES, ONLY_SERVED, HoldingKind
 from agent.daemon.core.holdings import Change, Finder
 from agent.drivers.mesh.client import MeshClient
+from agent.drivers.system.clock import monotonic_s
 from agent.foundation.errors import AtollError
 from agent.foundation.ids import Digest, SiteId
 from agent.membership.member import Member
@@ -41,8 +42,27 @@ class ModelHoldings:
         versions = ready_at(self._site, target, self._site.versions.all_versions().values())
         return {version.name for version in versions if change.affects(version.name)}
 
-    def _only_served(self, target: SiteId, _: Change) -> list[str]:
-        return _named(ready_at(self._site, target, self._not_served_elsewhere(target)))
+    def _only_served(self, target: SiteId, change: Change) -> list[str]:
+        versions = ready_at(self._site, target, self._not_served_elsewhere(target))
+        if change.operation == "drain":  # unlike a retired site, a drained one still hands out the files
+            versions = [version for version in versions if not self._would_load_elsewhere(version, target)]
+        return _named(versions)
+
+    def _would_load_elsewhere(self, version: ModelVersion, target: SiteId) -> bool:
+        """Whether the version follows demand, and another site can be expected to take it at once."""
+        site = self._site
+        site.placement.catch_up(monotonic_s())
+        offered = site.placement.surroundings.offered.get(version.name)
+        if offered is None or offered.version.version != version.version:
+            return False
+        kind = version.kind
+        needs_software = kind.needs_upstream or kind.needs_llama_server or kind.needs_torch or kind.needs_sandbox
+        if needs_software or offered.deployment.asks_for_hardware:
+            return False  # only each site knows whether it has these, or has approved the code
+        key = model_key(version.name, version.version)
+        records = [site.swim.record, *(member.record for member in self._living(target) if key not in member.refused)]
+        able = {record.site for record in records if not record.is_metered} - {target}
+        return not able.isdisjoint(site.placement.surroundings.hosts(version.name, ()))
 
     def _living(self, target: SiteId) -> list[Member]:
         members = self._site.swim.members().values()

@@ -1,0 +1,31 @@
+"""Which models an operation on their only server is warned of."""
+
+from dataclasses import replace
+
+import pytest
+
+from agent.config.holding_kinds import ONLY_SERVED
+from agent.daemon.core.holdings import Change
+from agent.daemon.models import holdings
+from agent.site.site_events_and_effects import BlobStored, DrainRequested, ModelOverridden
+from tests.unit.site.sites_of_one_cluster import World, deployment, model
+
+
+@pytest.mark.parametrize("obstacle", ["", "residency", "drained", "hardware", "retirement"])
+def test_a_drain_warns_of_a_model_that_follows_demand_only_if_no_other_site_would_load_it(monkeypatch, obstacle):
+    world = World()
+    monkeypatch.setattr(holdings, "monotonic_s", lambda: world.now)
+    server, other = world.fleet("DE", "FR")
+    by_demand = replace(deployment(), replicas=1, replicas_min=0, replicas_max=2)
+    if obstacle == "hardware":
+        by_demand = replace(by_demand, accelerator="gpu")
+    world.feed(server, BlobStored(model().manifest))
+    world.submit(server, model(residency=("DE",) if obstacle == "residency" else ()), by_demand)
+    world.feed(server, ModelOverridden(1, "m", "", True, "her"))
+    world.feed(other, DrainRequested(is_draining=obstacle == "drained"))
+    world.run(5)
+    assert server.stage() == "ready"
+    change = Change("retire" if obstacle == "retirement" else "drain")
+    for asked in (server, other):
+        find = holdings.ModelHoldings(asked.site, None).finders()[ONLY_SERVED]
+        assert find(server.site.me, change) == (["m:1"] if obstacle else [])
