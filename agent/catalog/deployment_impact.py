@@ -7,7 +7,7 @@ from agent.catalog.deployment_site_matching import SiteProperties, selects
 from agent.catalog.replica_placement import ReplicaCandidate, holders
 from agent.foundation.ids import SiteId
 from agent.wire.catalog_documents import Deployment, ModelVersion
-from agent.wire.residency_matching import Group
+from agent.wire.residency_matching import Group, is_within
 
 
 @dataclass(frozen=True, slots=True)
@@ -42,6 +42,15 @@ def lose(
     """
     having = {one.site for one in sites if one.serves or _should_have(present, one, groups)}
     deployment, version = wanted
+    if present is not None and deployment.is_active:
+        # A site that is handing the model over has lost it by an earlier change, unless this one stops it at once.
+        labels = deployment.jurisdictions, version.residency
+        having -= {
+            holder.site
+            for holder in sites
+            if not selects(present[0], present[1].residency, holder.place, groups)
+            and all(is_within(holder.place.jurisdiction, label, groups) for label in labels)
+        }
     selected = [one for one in sites if selects(deployment, version.residency, one.place, groups)]
     kept = {one.site for one in selected}
     if deployment.replicas and not deployment.replicas_max and len(having & kept) > deployment.replicas:

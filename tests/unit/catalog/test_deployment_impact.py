@@ -40,3 +40,9 @@ def test_fewer_replicas_than_sites_that_serve_it_are_a_loss_and_enough_are_none(
     assert len(lose(EVERYWHERE, (Deployment("m", "1", (), replicas=1), version()), SITES, ())) == 2
     replicas = Deployment("m", "1", (), replicas=2), version()
     assert lose(replicas, (Deployment("m", "2", (), replicas=2), version("2")), SITES, ()) == []
+
+
+def test_a_site_that_hands_a_model_over_loses_it_again_only_if_it_must_stop_at_once():
+    moved = Deployment("m", "1", ("c",)), version()
+    assert lose(moved, (Deployment("m", "2", ("c",)), version("2")), SITES, ()) == []
+    assert lose(moved, (Deployment("m", "2", ("c",)), version("2", ("FR",))), SITES, ()) == ["a", "b"]
