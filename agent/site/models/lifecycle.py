@@ -398,6 +398,8 @@ class SiteModels:
         item = self.items.get(key)
         if item is None:
             return [UnloadModel(key)]
+        if item.stage == "fetching" and not item.is_damaged:
+            return []  # it has loaded other content, which has meanwhile lost this name
         item.stage, item.reason = "ready", item.reason if item.is_damaged else ""
         item.providers, item.metadata, item.service_us = providers, metadata, service_us
         version = item.version
