@@ -4,15 +4,16 @@ import http.client
 import socket
 import ssl
 from collections.abc import Callable, Iterator, Mapping
-from contextlib import closing, contextmanager, nullcontext, suppress
+from contextlib import contextmanager, nullcontext, suppress
 from dataclasses import dataclass
 from http import HTTPStatus
-from threading import Event, Thread
+from threading import Event, Lock, Thread
 from typing import Final, TypeVar
 from urllib.parse import urlsplit
 
 from agent.cli.models.gateway_request import error_of
 from agent.cli.shared.client import read_body
+from agent.client.nearest.idle_connections import IdleConnections
 from agent.foundation.errors import AtollError, Unreachable
 
 CONNECT_S: Final = 3.0
@@ -20,6 +21,9 @@ CONNECT_S: Final = 3.0
 WATCH_S: Final = 1.0
 SILENT_CHECKS: Final = 2
 """A site hangs if it misses so many checks in a row, which are ``WATCH_S`` apart. A slow model misses none."""
+UNACKNOWLEDGED_S: Final = 8.0
+"""A kept connection is dead if its data is not acknowledged for as long as a site may hang. Health checks cannot tell:
+after this machine has changed its network, their new connections work."""
 SMALL_BYTES_MAX: Final = 1 << 20
 """Far above any error, check or list of addresses."""
 LOST_HEADER: Final = "Atoll-Request-Lost"
@@ -45,8 +49,20 @@ def read_small(response: http.client.HTTPResponse) -> bytes:
 class Exchange:
     """A request and its response. It follows no redirect, which could lead the token to any host."""
 
-    def __init__(self, url: str, tls: ssl.SSLContext, before_sending: Callable[[], None] = lambda: None) -> None:
-        """``before_sending`` is called once there is a connection; from then on, the site may get the request."""
+    def __init__(
+        self,
+        url: str,
+        tls: ssl.SSLContext,
+        before_sending: Callable[[], None] = lambda: None,
+        idle: IdleConnections | None = None,
+    ) -> None:
+        """``before_sending`` is called once there is a connection; from then on, the site may get the request.
+
+        Without ``idle``, the connection is a new one, and is closed afterwards.
+        """
+        self._idle = idle
+        self._is_read = False
+        self._aborting = Lock()
         self._before_sending = before_sending
         self._url = url
         self._tls = tls
@@ -64,23 +80,60 @@ class Exchange:
         *,
         is_watched: bool = False,
     ) -> T:
-        """Return what ``read`` makes of the response; ``is_watched``: give up early if the site hangs.
+        """Return what ``read`` makes of the response; the request is sent at most once.
+
+        ``is_watched``: another site can take over, so give up early if this one hangs.
 
         Raises:
             AtollError: there was no answer, or an error.
         """
         try:
-            with closing(self._make_connection(min(CONNECT_S, timeout_s))) as connection:
-                connection.connect()
+            with self._connect(min(CONNECT_S, timeout_s), may_break=is_watched) as connection:
                 connection.sock.settimeout(timeout_s)
                 with self._watch(connection.sock) if is_watched else nullcontext():
                     return self._converse(connection, request, read)
         except (OSError, http.client.HTTPException) as error:
+            if self._idle is not None:  # if this machine has changed its network, all of them are dead
+                self._idle.clear()
             raise Unreachable(
                 f"no answer from {self._url}",
                 why="it answers no health checks" if self._has_hung else str(error) or type(error).__name__,
                 mend="check this machine's network, and try again",
             ) from error
+
+    @contextmanager
+    def _connect(self, timeout_s: float, *, may_break: bool) -> Iterator[http.client.HTTPConnection]:
+        connection = self._reuse(timeout_s, may_break=may_break) or self._make_connection(timeout_s)
+        try:
+            if connection.sock is None:
+                connection.connect()
+            yield connection
+        finally:
+            if self._idle is not None and self._is_read and connection.sock is not None and not self._has_hung:
+                _limit_unacknowledged(connection.sock, 0)
+                self._idle.keep(self._url, connection)
+            else:
+                connection.close()
+
+    def _reuse(self, timeout_s: float, *, may_break: bool) -> http.client.HTTPConnection | None:
+        """A kept connection may have died unnoticed, which looks like a site that has run the request and crashed.
+
+        So the request cannot be sent again. Unless another site may get it, a round trip tests the connection first.
+        """
+        if self._idle is None or (connection := self._idle.take(self._url)) is None:
+            return None
+        if may_break and _limit_unacknowledged(connection.sock, UNACKNOWLEDGED_S):
+            return connection
+        with suppress(OSError, http.client.HTTPException):
+            connection.sock.settimeout(timeout_s)
+            connection.request("GET", "/v2/health/ready")  # a site that is stopping is still live
+            with connection.getresponse() as response:
+                read_small(response)
+                if response.status == HTTPStatus.OK:
+                    return connection
+        connection.close()
+        self._idle.clear()
+        return None
 
     def _make_connection(self, timeout_s: float) -> http.client.HTTPConnection:
         parts = urlsplit(self._url)
@@ -99,7 +152,9 @@ class Exchange:
             self.has_crashed_worker = LOST_HEADER in response.headers
             if response.status != HTTPStatus.OK:
                 raise error_of(response, read_small(response))
-            return read(response)
+            answer = read(response)
+            self._is_read = response.isclosed()
+            return answer
 
     @contextmanager
     def _watch(self, connected: socket.socket) -> Iterator[None]:
@@ -110,7 +165,8 @@ class Exchange:
         try:
             yield
         finally:
-            is_over.set()
+            with self._aborting:  # from now on, the connection may be that of another request
+                is_over.set()
 
     def _abort_if_silent(self, connected: socket.socket, is_over: Event) -> None:
         missed = 0
@@ -121,7 +177,16 @@ class Exchange:
                     check.run(Request("/v2/health/live", {}), read_small, CONNECT_S)
                 missed = 0 if check.status else missed + 1
                 if missed >= SILENT_CHECKS and not self.is_stream:
-                    self._has_hung = True
-                    with suppress(OSError):
-                        connected.shutdown(socket.SHUT_RDWR)
+                    with self._aborting, suppress(OSError):
+                        if not is_over.is_set():
+                            self._has_hung = True
+                            connected.shutdown(socket.SHUT_RDWR)
                     return
+
+
+def _limit_unacknowledged(connected: socket.socket, limit_s: float) -> bool:
+    """Return whether this system can; 0 restores its default."""
+    with suppress(AttributeError, OSError):
+        connected.setsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT, round(limit_s * 1000))
+        return True
+    return False

@@ -12,6 +12,7 @@ from typing import Final, TypeVar
 from urllib.parse import quote
 
 from agent.client.nearest.exchange import Exchange, Request
+from agent.client.nearest.idle_connections import IdleConnections
 from agent.client.nearest.model_sites import ModelSites
 from agent.client.nearest.trusted_hosts import TrustedHosts
 from agent.foundation.errors import AtollError, Busy, OutcomeUnknown, Unreachable
@@ -49,6 +50,7 @@ class Failover:
         self._timeout_s = timeout_s
         self._authorization = {"Authorization": f"Bearer {quote(token.strip())}"} if token else {}
         self._tls = ssl.create_default_context()
+        self._idle = IdleConnections()
         self._sites_for = lru_cache(RANKINGS_MAX)(self._make_sites)
         self._lock = Lock()
         self._site_of_id: dict[str, str] = {}
@@ -67,7 +69,7 @@ class Failover:
         errors: list[AtollError] = []
         for url, has_others in _take_turns(sites):
             site = url if key is None else self._site_of_key.get(key, url)
-            exchange = Exchange(site, self._tls, partial(self._bind_key, key, site))
+            exchange = Exchange(site, self._tls, partial(self._bind_key, key, site), self._idle)
             try:
                 answer = self._run(exchange, request, read, is_watched=has_others and key is None)
             except AtollError as error:
@@ -94,7 +96,7 @@ class Failover:
     def send_feedback(self, model: str, request_id: str, request: Request, read: Callable[[HTTPResponse], T]) -> T:
         """Send a label to the site that has kept its request; to ``url`` if this client has not made that."""
         site = self._site_of_id.get(_name_request(model, request_id), self._hosts.seeds[0])
-        return self._run(Exchange(site, self._tls), request, read, is_watched=False)
+        return self._run(Exchange(site, self._tls, idle=self._idle), request, read, is_watched=False)
 
     def _run(self, exchange: Exchange, request: Request, read: Callable[[HTTPResponse], T], *, is_watched: bool) -> T:
         authorized = replace(request, headers={**request.headers, **self._authorization})

@@ -115,7 +115,7 @@ class ModelSites:
         return probes
 
     def _probe(self, url: str) -> Probe:
-        """The time includes the handshakes, as that of a request does."""
+        """Always on a new connection: a kept one would favor the site that is in use."""
         begun_at = monotonic_s()
         try:
             answer = self._get(url, model_path(self._model, "available"))

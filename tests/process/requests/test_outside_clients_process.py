@@ -222,11 +222,14 @@ def test_the_client_goes_on_at_another_site_when_its_gateway_hangs(fleet):
     answer = client.ask("chat", CHAT)
     (used,) = (site for site in (fleet.berlin, fleet.hamburg) if count_requests(fleet, site))
     gateway = used.pid_of("gateway")
+    os.kill(used.process.pid, signal.SIGSTOP)  # or it would replace the gateway before the client gives up
     os.kill(gateway, signal.SIGSTOP)
     try:
         assert client.ask("chat", CHAT) == answer
     finally:
         os.kill(gateway, signal.SIGCONT)
+        os.kill(used.process.pid, signal.SIGCONT)
+    wait_for(lambda: fleet.listed(fleet.hub) == fleet.listed(used) == {"hub", "berlin", "hamburg"}, 60)
 
 
 @pytest.mark.usefixtures("haproxy")

@@ -1,9 +1,12 @@
 """Which requests of the client go on to another site, with servers on loopback that fail on command."""
 
 import json
+import os
+import socket
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
-from threading import Event, Semaphore, Thread
+from threading import Barrier, Event, Semaphore, Thread
 
 import pytest
 
@@ -19,6 +22,9 @@ class Site(ThreadingHTTPServer):
         self.name, self.distance_s = name, distance_s
         self.url = f"http://{host}:{self.server_port}"
         self.listed, self.gets, self.posts = [], [], []
+        self.connections = []
+        """That of each POST."""
+        self.before_answer = self.before_check = lambda: True
         self.fault = self.refusal = None
         self.stopped = Event()
         self.checked = Semaphore(0)
@@ -28,14 +34,24 @@ class Site(ThreadingHTTPServer):
         self.stopped.set()
         self.shutdown()
         self.server_close()
+        self.close_connections()
+
+    def close_connections(self):
+        for connection in self.connections:
+            with suppress(OSError):
+                connection.shutdown(socket.SHUT_RDWR)
 
 
 class Handler(BaseHTTPRequestHandler):
+    protocol_version = "HTTP/1.1"
+    disable_nagle_algorithm = True
+
     def log_message(self, *_):
         pass
 
     def do_GET(self):
         site = self.server
+        self.close_connection = True  # unless it is answered
         site.gets.append(self.path)
         if site.refusal:
             self.answer(site.refusal, {"error": f"GET {self.path}"})
@@ -43,7 +59,7 @@ class Handler(BaseHTTPRequestHandler):
             self.answer(200, {"addresses": [{"url": other.url} for other in site.listed]})
         elif self.path.endswith("/available"):
             self.answer(200, {"name": "m", "answered_by": "m:1"})
-        elif site.fault != "hangs":
+        elif site.fault != "hangs" and site.before_check():
             self.answer(200, {"live": True})
             site.checked.release()
 
@@ -51,6 +67,9 @@ class Handler(BaseHTTPRequestHandler):
         site = self.server
         self.rfile.read(int(self.headers["Content-Length"]))
         site.posts.append(self.path.rpartition("/")[2])
+        site.connections.append(self.connection)
+        site.before_answer()
+        self.close_connection = True
         match site.fault:
             case None:
                 self.answer(200, {"labelled": 1} if self.path.endswith("feedback") else site.name)
@@ -69,12 +88,15 @@ class Handler(BaseHTTPRequestHandler):
                 self.answer(status, {}, {"Location": site.listed[-1].url + self.path})
 
     def answer(self, status, content, headers=()):
+        body = json.dumps(content).encode()
+        self.close_connection = False
         self.send_response(status)
+        self.send_header("Content-Length", str(len(body)))
         for name, value in {"Content-Type": "application/json", **dict(headers)}.items():
             self.send_header(name, value)
         with suppress(ConnectionError):
             self.end_headers()
-            self.wfile.write(json.dumps(content).encode())
+            self.wfile.write(body)
 
 
 @pytest.fixture
@@ -215,3 +237,54 @@ def test_a_host_with_a_port_lets_the_client_start_while_url_is_down(sites):
     near, far = sites
     far.stop()
     assert Client(url=far.url, nearest_of=near.url.removeprefix("http://")).ask("m", "text") == "near"
+
+
+@pytest.mark.parametrize("key", [None, "k"])
+def test_requests_share_a_connection_until_the_site_closes_it(sites, client, key):
+    near, _ = sites
+    client.ask("m", "text", idempotency_key=key)
+    assert len({*near.connections}) == 1
+    assert ("/v2/health/ready" in near.gets) == bool(key)
+    near.close_connections()
+    assert client.ask("m", "text", idempotency_key=key) == "near"
+    assert near.posts == ["ask", "ask"]
+
+
+@pytest.mark.parametrize("key", [None, "k"])
+def test_a_request_that_no_other_site_can_take_is_not_risked_on_a_dying_connection(sites, key):
+    near, _ = sites
+    client = Client(url=near.url, nearest_of="*" if key else near.url)
+    client.ask("m", "text")
+    near.before_check = lambda: False
+    assert client.ask("m", "text", idempotency_key=key) == "near"
+    assert len({*near.connections}) == len(near.posts) == 2
+
+
+@pytest.mark.parametrize(("name", "value"), [("getpid", os.getppid), ("wall_s", lambda: 1e12)])
+def test_no_connection_is_reused_by_another_process_or_after_a_pause(sites, client, monkeypatch, name, value):
+    monkeypatch.setattr(f"agent.client.nearest.idle_connections.{name}", value)
+    assert client.ask("m", "text") == "near"
+    assert len({*sites[0].connections}) == 2
+
+
+def test_each_thread_has_its_own_connection_and_only_some_are_kept(sites, client, monkeypatch):
+    near, _ = sites
+    monkeypatch.setattr("agent.client.nearest.idle_connections.IDLE_MAX", 2)
+    monkeypatch.setattr(exchange, "WATCH_S", 60)
+    near.before_answer = Barrier(4, timeout=30).wait
+    with ThreadPoolExecutor(4) as threads:
+        assert [*threads.map(client.ask, "mmmm", "abcd")] == ["near"] * 4
+    assert len({*near.connections}) == 4
+    block_until(lambda: sum(connection.fileno() >= 0 for connection in {*near.connections}) == 2)
+
+
+def test_a_check_that_fails_after_the_answer_does_not_cut_the_next_request(sites, client, monkeypatch):
+    near, _ = sites
+    is_checked, is_reused = Event(), Event()
+    monkeypatch.setattr(exchange, "SILENT_CHECKS", 1)
+    near.before_check = lambda: is_checked.set() or not is_reused.wait(30)
+    near.before_answer = is_checked.wait
+    assert client.ask("m", "text") == "near"
+    monkeypatch.setattr(exchange, "WATCH_S", 60)
+    near.before_answer = lambda: is_reused.set() or near.stopped.wait(0.2)
+    assert client.ask("m", "text") == "near"
