@@ -172,6 +172,7 @@ def explain(
         found.sort(key=lambda site: (not _relieves_drained_site(site), not site.eligibility.is_local))
     elif here and not _is_forwarded(found[here], found[0]):
         found.insert(0, found.pop(here))
+    loads_in = () if found or known.is_unplaced else known.loads_in
     return Explanation(
         model=known,
         residency=label,
@@ -180,7 +181,7 @@ def explain(
         candidates=tuple(found),
         removed=tuple(site for site in sites if site.removed),
         text=text,
-        loads_in=() if found else tuple(place for place in known.loads_in if is_allowed_in(view, place, request)),
+        loads_in=tuple(place for place in loads_in if is_allowed_in(view, place, request)),
     )
 
 

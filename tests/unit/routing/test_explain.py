@@ -164,3 +164,8 @@ def test_a_model_without_a_copy_is_loaded_where_the_labels_allow(residency: list
     assert explain(View(served), "m", residency=residency).as_dict()["loads_in"] == []
     told = explain(View(replace(served, local=(), sites=())), "m", residency=residency).as_dict()
     assert (told["chosen"], told["loads_in"]) == ("", places)
+
+
+def test_no_load_is_promised_for_a_model_that_all_sites_have_refused() -> None:
+    refused = replace(MODEL, follows_demand=True, loads_in=("DE",), is_unplaced=True)
+    assert not explain(View(replace(VIEW, known=(refused,), local=(), sites=())), "m").loads_in
