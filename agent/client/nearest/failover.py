@@ -13,7 +13,7 @@ from urllib.parse import quote
 
 from agent.client.nearest.exchange import Exchange, Request
 from agent.client.nearest.idle_connections import IdleConnections
-from agent.client.nearest.model_sites import ModelSites
+from agent.client.nearest.model_sites import KnownSites, ModelSites
 from agent.client.nearest.trusted_hosts import TrustedHosts
 from agent.foundation.errors import AtollError, Busy, OutcomeUnknown, Unreachable
 
@@ -50,6 +50,7 @@ class Failover:
         self._timeout_s = timeout_s
         self._authorization = {"Authorization": f"Bearer {quote(token.strip())}"} if token else {}
         self._tls = ssl.create_default_context()
+        self._known = KnownSites()
         self._idle = IdleConnections()
         self._sites_for = lru_cache(RANKINGS_MAX)(self._make_sites)
         self._lock = Lock()
@@ -113,7 +114,7 @@ class Failover:
 
     def _make_sites(self, model: str, residency: str) -> ModelSites:
         headers = self._authorization | ({RESIDENCY_HEADER: residency} if residency else {})
-        return ModelSites(self._hosts, self._tls, model, headers)
+        return ModelSites(self._hosts, self._known, self._tls, model, headers)
 
 
 def _take_turns(sites: ModelSites) -> Iterator[tuple[str, bool]]:

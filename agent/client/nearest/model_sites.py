@@ -11,7 +11,7 @@ from typing import Any, Final
 
 from agent.cli.models.infer import model_path
 from agent.client.nearest.exchange import CONNECT_S, Exchange, Request, read_small
-from agent.client.nearest.search import Availability, Probe, Ranking, search
+from agent.client.nearest.search import CONTACTS_MAX, Availability, Probe, Ranking, search
 from agent.client.nearest.trusted_hosts import TrustedHosts
 from agent.drivers.system.clock import monotonic_s, wall_s
 from agent.foundation.errors import AtollError, Busy, Malformed, NotFound, Refused, RemoteFault
@@ -28,12 +28,26 @@ LISTED_MAX: Final = 32
 """Addresses that are taken from one list, each of which needs a thread. Sites list half as many."""
 
 
+class KnownSites:
+    """The best sites of a client's latest searches, so that a search for another model does not depend on ``url``."""
+
+    def __init__(self) -> None:
+        self.urls: tuple[str, ...] = ()
+
+    def note(self, ranking: Ranking) -> None:
+        """Of two threads that do this at once, either may win."""
+        self.urls = tuple(dict.fromkeys((*ranking.sites, *ranking.contacts, *self.urls)))[:CONTACTS_MAX]
+
+
 class ModelSites:
     """The sites for one model. Safe for several threads. An idle client sends nothing."""
 
-    def __init__(self, hosts: TrustedHosts, tls: ssl.SSLContext, model: str, headers: Mapping[str, str]) -> None:
+    def __init__(
+        self, hosts: TrustedHosts, known: KnownSites, tls: ssl.SSLContext, model: str, headers: Mapping[str, str]
+    ) -> None:
         """``model`` is quoted for a URL, and ``headers`` has the token and the residency."""
         self._hosts = hosts
+        self._known = known
         self._tls = tls
         self._model = model
         self._headers = headers
@@ -83,8 +97,10 @@ class ModelSites:
         with self._searching:
             if not self._is_older(AFTER_FAILURE_S):
                 return
+            former = Ranking(self._ranking.sites, self._ranking.contacts + self._known.urls)
             try:
-                self._ranking = search(self._hosts.seeds, self._ranking, self._probe_all, self._list_sites)
+                self._ranking = search(self._hosts.seeds, former, self._probe_all, self._list_sites)
+                self._known.note(self._ranking)
             except (RemoteFault, Busy):
                 if not self._ranking.sites:
                     raise

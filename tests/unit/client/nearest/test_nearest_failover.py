@@ -288,3 +288,9 @@ def test_a_check_that_fails_after_the_answer_does_not_cut_the_next_request(sites
     monkeypatch.setattr(exchange, "WATCH_S", 60)
     near.before_answer = lambda: is_reused.set() or near.stopped.wait(0.2)
     assert client.ask("m", "text") == "near"
+
+
+def test_a_client_that_knows_other_sites_asks_a_second_model_while_its_url_is_down(sites, client):
+    _, far = sites
+    far.stop()
+    assert client.ask("second", "text") == "near"
