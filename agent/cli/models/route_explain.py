@@ -24,7 +24,7 @@ def explain(args: argparse.Namespace) -> int:
     print(f"the request may be answered: {request}; the model may run: {held}")
     if answer["policies"]:
         print(f"limited by policies: {clean(answer['policies'])}")
-    print(f"goes to: {clean(answer['chosen']) if answer['chosen'] else 'no site'}")
+    print(f"goes to: {_destination(answer)}")
     if answer.get("prompt_tokens") is not None:
         known = [
             f"; {clean(one['name'])} has read {one['known_tokens']} of them before"
@@ -58,6 +58,18 @@ def explain(args: argparse.Namespace) -> int:
         nothing="There are no candidates.",
     )
     return 0
+
+
+def _destination(answer: dict[str, Any]) -> str:
+    if answer["chosen"]:
+        return clean(answer["chosen"])
+    if not (places := answer.get("loads_in")):
+        return "no site"
+    where = f" in {clean(places)}" if all(places) else ""  # a site need not have a jurisdiction
+    return (
+        f"a site{where} that loads the model while the request waits\n"
+        f"no copy may answer it yet; if no site can take one, `atoll model status {clean(answer['model'])}` says why"
+    )
 
 
 def _who(row: dict[str, Any]) -> list[object]:

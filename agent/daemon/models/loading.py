@@ -131,7 +131,8 @@ class AdminModels:
         Returns:
             Keys: model, version, model_residency [str], request_residency [str], policies [str]
             (the names of those that narrow where it may be answered), chosen (site
-            name; empty if none may), candidates (allowed, best first), removed. Keys of each site:
+            name; empty if none may), candidates (allowed, best first), removed, loads_in (the jurisdictions
+            in which a site would load it for the request). Keys of each site:
             site, name, is_local, jurisdiction; of a candidate also predicted_ms (the score),
             rtt_ms, queue_ms, service_ms, penalty_ms, known_tokens (of the prompt, read there before);
             of a removed one removed_by (the reason). For a language model, prompt_tokens and

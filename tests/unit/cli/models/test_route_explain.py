@@ -35,3 +35,13 @@ def test_for_a_text_the_lengths_and_who_knows_its_beginning_are_shown(
     monkeypatch.setattr(canned, "explain", lambda *_: told)
     expected = "for an answer of 20 tokens to a prompt of 1000; berlin has read 900 of them before"
     assert atoll("route", "explain", "smol").out.splitlines()[3] == expected
+
+
+def test_a_request_that_waits_for_a_load_is_not_said_to_go_nowhere(
+    canned: "CannedSite", atoll: "Atoll", monkeypatch: pytest.MonkeyPatch
+) -> None:
+    told = canned.explain("magika", [], "local") | {"chosen": "", "candidates": [], "loads_in": ["DE", "FR"]}
+    monkeypatch.setattr(canned, "explain", lambda *_: told)
+    assert "goes to: a site in DE, FR that loads the model" in atoll("route", "explain", "magika").out
+    del told["loads_in"]  # an agent of an earlier release
+    assert "goes to: no site" in atoll("route", "explain", "magika").out
