@@ -35,6 +35,7 @@ class _Sent:
     wanted: CopyWanted | None
     refused_since: float
     verdict: Verdict | None = None
+    has_arrived: bool = False
 
 
 class Claims:
@@ -72,6 +73,8 @@ class Claims:
         for model in [model for model in self._sent if model not in surroundings.terms]:
             if self._sent[model].verdict is not None:
                 del self._sent[model]
+        for model in list(self._sent):
+            self._drop_if_void(model, now)
         for model, copy in self._cache.copies.items():
             sent = self._sent.get(model)
             if sent is not None and (sent.verdict is None or now < sent.at + AGAIN_S):
@@ -114,8 +117,20 @@ class Claims:
             if model not in self._cache.copies:
                 if sent.verdict == "yes" and claim.stage in ("wanted", "awaited"):
                     self._take(model, sent.wanted, now)
+                    self._drop_if_void(model, now)
             elif sent.verdict == "no" and claim.stage == "ready" and not self._surroundings.why_pinned(model):
                 self._cache.evict(model, "replicas_max is reached, and the other copies are of more use", now)
+
+    def _drop_if_void(self, model: str, now: float) -> None:
+        """Give back a granted claim whose copy has found no room or cannot come, so that another site may have it."""
+        sent = self._sent[model]
+        if sent.verdict != "yes" or sent.has_arrived or sent.claim.stage in ("ready", "dropped"):
+            return
+        copy = self._cache.copies.get(model)
+        if copy is None or copy.stage in ("paused", "blocked"):
+            self._send(Claim(model, "dropped"), None, now)
+        else:
+            sent.has_arrived = copy.stage == "ready"
 
     def _judge_alone(self, claim: Claim) -> Verdict:
         """A silent coordinator stops nothing. Any surplus is given up once it answers again."""

@@ -71,6 +71,9 @@ class CopyCount:
 
     def judge(self, site: SiteId, claim: Claim, now: float) -> Verdict:
         """Decide on a claim."""
+        if claim.stage == "dropped":
+            self._promised_until.pop(site, None)
+            return "yes"
         if claim.stage == "ready":
             if self.has(site):
                 self._claims[site] = claim

@@ -131,8 +131,9 @@ class Claim:
     """A site's claim to one of a model's ``replicas_max`` copies."""
 
     model: Name
-    stage: Literal["wanted", "awaited", "arriving", "ready"]
-    """With the first two, the site has no copy yet; ``awaited``: a request waits for it."""
+    stage: Literal["wanted", "awaited", "arriving", "ready", "dropped"]
+    """With the first two, the site has no copy yet; ``awaited``: a request waits for it. ``dropped``: the copy that was
+    promised will not come."""
     requests_per_s: Amount = 0.0
     saving_s: Amount = 0.0
     """What the copy saves each of these requests."""

@@ -134,3 +134,12 @@ def test_the_only_copy_moves_to_where_it_may_answer_all_requests_and_stays():
     for _ in range(30):
         fleet.run(5)
         assert fleet.copies("shared") == {"hub"}
+
+
+def test_a_site_that_has_claimed_more_models_than_fit_leaves_the_rest_to_others_at_once():
+    names = ["ash", "birch", "pine"]
+    fleet = Fleet([core(), tower(room_bytes=MB)], **dict.fromkeys(names, model(MB, replicas_min=0, replicas_max=1)))
+    for name in names:
+        fleet.ask("tower", name, 10)
+    fleet.run(6)
+    assert all(len(fleet.copies(name)) == 1 for name in names)
