@@ -42,11 +42,14 @@ class ModelHoldings:
         versions = ready_at(self._site, target, self._site.versions.all_versions().values())
         return {version.name for version in versions if change.affects(version.name)}
 
-    def _only_served(self, target: SiteId, change: Change) -> list[str]:
-        versions = ready_at(self._site, target, self._not_served_elsewhere(target))
-        if change.operation == "drain":  # unlike a retired site, a drained one still hands out the files
-            versions = [version for version in versions if not self._would_load_elsewhere(version, target)]
-        return _named(versions)
+    async def _only_served(self, target: SiteId, change: Change) -> list[str]:
+        unserved = self._not_served_elsewhere(target)
+        ready = ready_at(self._site, target, unserved)
+        lost = _named(version for version in ready if not self._would_load_elsewhere(version, target))
+        offered = _named(model.version for model in self._site.placement.surroundings.offered.values())
+        if change.operation == "retire" and offered:  # a drained site still hands out its files
+            lost += sorted({*await self._only_copies(target, change)}.intersection(offered).difference(lost))
+        return lost
 
     def _would_load_elsewhere(self, version: ModelVersion, target: SiteId) -> bool:
         """Whether the version follows demand, and another site can be expected to take it at once."""

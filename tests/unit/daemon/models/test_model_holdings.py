@@ -11,8 +11,8 @@ from agent.site.site_events_and_effects import BlobStored, DrainRequested, Model
 from tests.unit.site.sites_of_one_cluster import World, deployment, model
 
 
-@pytest.mark.parametrize("obstacle", ["", "residency", "drained", "hardware", "retirement"])
-def test_a_drain_warns_of_a_model_that_follows_demand_only_if_no_other_site_would_load_it(monkeypatch, obstacle):
+@pytest.mark.parametrize("obstacle", ["", "residency", "drained", "hardware"])
+async def test_a_drain_warns_of_a_model_that_follows_demand_only_if_no_other_site_would_load_it(monkeypatch, obstacle):
     world = World()
     monkeypatch.setattr(holdings, "monotonic_s", lambda: world.now)
     server, other = world.fleet("DE", "FR")
@@ -25,7 +25,17 @@ def test_a_drain_warns_of_a_model_that_follows_demand_only_if_no_other_site_woul
     world.feed(other, DrainRequested(is_draining=obstacle == "drained"))
     world.run(5)
     assert server.stage() == "ready"
-    change = Change("retire" if obstacle == "retirement" else "drain")
+    change = Change("drain")
     for asked in (server, other):
         find = holdings.ModelHoldings(asked.site, None).finders()[ONLY_SERVED]
-        assert find(server.site.me, change) == (["m:1"] if obstacle else [])
+        assert await find(server.site.me, change) == (["m:1"] if obstacle else [])
+
+
+async def test_a_site_is_not_retired_with_the_only_files_of_a_model_that_has_no_copy():
+    world = World()
+    node = world.add()
+    world.feed(node, BlobStored(model().manifest))
+    world.submit(node, model(), replace(deployment(), replicas=1, replicas_min=0, replicas_max=2))
+    find = holdings.ModelHoldings(node.site, None).finders()[ONLY_SERVED]
+    assert await find(node.site.me, Change("retire")) == ["m:1"]
+    assert await find(node.site.me, Change("drain")) == []
