@@ -34,6 +34,10 @@ VIEWS = [
 ]
 
 
+async def no_placement(_):
+    return web.json_response({"models": [], "unanswered": []})
+
+
 async def no_streams(_request):
     return web.json_response({"streams": [], "missing": [], "metered": [], "asked": 0, "site_count": 0})
 
@@ -89,6 +93,7 @@ class SimulatedPage:
         routes = [*self.sites.routes(self._reports, self.folder / "none.key"), *self.views.routes()]
         routes += questions.routes(self.sites, self.key)
         routes += [PageRoute("viewer", web.get("/1/streams/fleet", no_data(no_streams)))]
+        routes += [PageRoute("viewer", web.get("/1/placement", no_data(no_placement)))]
         routes += history_routes(self.sites.rows)
         if self._fleet is not None:
             own = self._fleet.routes(self._reports)

@@ -54,6 +54,12 @@ export function trial(site, name) {
   }
   const query = () => new URLSearchParams({ name, ...(version.value ? { version: version.value } : {}) });
 
+  // Only looking at the page must not take another model's memory.
+  const wake = element("button", { type: "button", class: "wake" }, "Load the model to try it");
+  wake.addEventListener("click", () => {
+    fields.replaceChildren(element("p", { class: "hint" }, "Loading the model …"));
+    describe();
+  });
   version.addEventListener("change", describe);
   stop.addEventListener("click", () => asking?.abort());
   form.addEventListener("submit", async (event) => {
@@ -109,8 +115,11 @@ export function trial(site, name) {
         known = now;
       }
       // A site that restarts serves nothing for a moment: what was entered stays.
-      setText(missing, serving.length ? "" : "No site serves it now.");
-      if (!serving.length) send.disabled = true;
+      const loadsOnRequest = rows.some((row) => row.follows_demand);
+      setText(missing, serving.length || loadsOnRequest ? "" : "No site serves it now.");
+      if (!serving.length && loadsOnRequest) {
+        if (described === null && !wake.isConnected) fields.replaceChildren(...fields.querySelectorAll(".problem"), wake);
+      } else if (!serving.length) send.disabled = true;
       else if (described !== version.value) describe();
       else send.disabled = !read || Boolean(asking);
     },
