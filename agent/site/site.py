@@ -403,6 +403,8 @@ class Site:
                 self._outbox += self.site_models.advance(now)
                 self.site_blobs.serving_changed(now)
                 self.site_blobs.schedule_update(now)  # the version before may take its place
+                if self.placement.surroundings.taken:  # or a waiting request would be refused meanwhile
+                    self.site_blobs.update_models(now)
             case AccuracyChecked(key, reason):
                 self.site_models.note_accuracy(key, reason)
                 self.site_blobs.update_models(now)

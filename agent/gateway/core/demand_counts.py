@@ -6,6 +6,7 @@ from collections.abc import Callable, Iterable
 from typing import Final
 
 from agent.foundation.errors import Refused
+from agent.gateway.core.release_pace import ReleasePace
 from agent.gateway.core.request_outcomes import RequestOutcome
 from agent.routing.policy_residency_labels import forwarded_label
 from agent.routing.site_eligibility import RESIDENCY_MAX, RoutingRequest
@@ -36,6 +37,7 @@ class DemandCounts:
         self._checked: set[Flow] = set()
         self._checks_end_at = now
         self.waiting = Counter[Flow]()
+        self.release = ReleasePace()
         self.refusals: dict[Flow, tuple[NoHostFound, float]] = {}
         """The control process's last word that no site takes a model, and when it came."""
         self.changed = asyncio.Event()

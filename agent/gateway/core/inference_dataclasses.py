@@ -116,6 +116,8 @@ class InferenceRequest:
     """Requests share a queue, or anything that is remembered, only if this is the same (``agent.serving.tenants``)."""
     permit: Permit | None = None
     """Set at the entry site and for a call between models, if the application has limits."""
+    may_be_repeated: bool = False
+    """An outer caller repeats it if its version is replaced, and converts the body anew; inner ones must not."""
 
     @property
     def is_call(self) -> bool:

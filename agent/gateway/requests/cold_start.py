@@ -28,6 +28,8 @@ CHECK_S: Final = 3.0
 """Time for a health check of a site that a request could not reach."""
 REFUSED_AT_ONCE_S: Final = 1.0
 """For so long after a refusal, further requests get it too, instead of having all sites asked again."""
+LINE_SHARE: Final = 0.8
+"""Of the time that is left after the load, a request may spend this share behind others that have waited too."""
 UNREADY_S: Final = 15.0
 """For so long after a refusal, the model does not count as ready."""
 
@@ -68,25 +70,31 @@ async def with_copy(
     state: SiteState, request: InferenceRequest, attempt: Callable[[InferenceRequest], Awaitable[_Response]]
 ) -> _Response:
     """Call ``attempt`` once the model has a copy, and again if the site with the last one has died."""
-    await wait_for_copy(state, request)
     try:
-        return await attempt(request)
+        return await _attempt_with_copy(state, request, attempt)
     except Unreachable as error:  # not raised for a request that must not run twice, and may have run
         if not await _has_lost_last_copy(state, request, error):
             raise
-    await wait_for_copy(state, request)
-    return await attempt(request)
+    return await _attempt_with_copy(state, request, attempt)
 
 
-async def wait_for_copy(state: SiteState, request: InferenceRequest) -> None:
+async def _attempt_with_copy(
+    state: SiteState, request: InferenceRequest, attempt: Callable[[InferenceRequest], Awaitable[_Response]]
+) -> _Response:
+    if has_copy(state, request.routing) or not may_be_loaded(state, request.routing):
+        return await attempt(request)
+    await _wait_for_copy(state, request)
+    async with state.demand.release.turn(request.model.name, LINE_SHARE * (request.deadline - monotonic_s())):
+        return await attempt(request)
+
+
+async def _wait_for_copy(state: SiteState, request: InferenceRequest) -> None:
     """Return when a site can answer, or waiting cannot help; ``request.model`` may then be a new default version.
 
     Raises:
         Busy: no site takes the model, or too many requests wait.
         DeadlineExceeded: it is not loaded in time.
     """
-    if has_copy(state, request.routing) or not may_be_loaded(state, request.routing):
-        return
     demand = state.demand
     flow = demand.flow_of(request.routing)
     name = request.model.name

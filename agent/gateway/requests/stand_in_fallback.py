@@ -11,11 +11,13 @@ from http import HTTPStatus
 from typing import TypeVar
 
 from agent.drivers.system.clock import monotonic_s
-from agent.foundation.errors import Busy, Unreachable
+from agent.foundation.errors import AtollError, Busy, Unreachable
+from agent.foundation.read_only_dataclass import copy_with
 from agent.foundation.state_machine_interface import NEVER
 from agent.gateway.core.inference_dataclasses import InferenceRequest, extended_deadline
 from agent.gateway.core.shared_state import SiteState
 from agent.gateway.requests.cold_start import with_copy
+from agent.gateway.requests.replaced_version import find_successor
 from agent.routing.site_eligibility import RoutingRequest
 from agent.serving.error_responses import DeadlineExceeded, KeyReused, deadline_exceeded
 
@@ -31,12 +33,14 @@ _Response = TypeVar("_Response")
 async def try_versions(
     state: SiteState, request: InferenceRequest, attempt: Callable[[InferenceRequest], Awaitable[_Response]]
 ) -> _Response:
-    """Call ``attempt``, and again for the stand-in if that fails; ``request.model`` is the stand-in then.
+    """Call ``attempt``, and again for the stand-in or the next version if that fails; ``request.model`` is that then.
 
     Versions may differ in their kind, inputs and classes, so ``attempt`` must include all that depends on those.
     """
     has_stand_in = request.is_default and request.model.name in state.view.stand_ins
     if not (has_stand_in and state.eligibility(request.routing).removed):
+        if request.is_default and not (request.may_be_repeated or request.routing.model.key in state.view.local):
+            return await _try_with_successor(state, request, attempt)
         if request.routing.model.follows_demand:
             return await with_copy(state, request, attempt)
         return await attempt(request)
@@ -53,6 +57,20 @@ async def try_versions(
         if not (is_late and may_repeat and await fallback.switch(first.text_until)):
             return response
     return await attempt(replace(request, is_default=False))
+
+
+async def _try_with_successor(
+    state: SiteState, request: InferenceRequest, attempt: Callable[[InferenceRequest], Awaitable[_Response]]
+) -> _Response:
+    request.may_be_repeated = True
+    unchanged = copy_with(request)  # an attempt may convert the body for its version
+    try:
+        return await try_versions(state, request, attempt)
+    except AtollError as error:
+        if (routing := await find_successor(state, request, error)) is None:
+            raise
+    request.routing = unchanged.routing = routing
+    return await try_versions(state, unchanged, attempt)
 
 
 class _Fallback:

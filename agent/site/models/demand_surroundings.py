@@ -101,13 +101,13 @@ class SiteSurroundings(DemandFleet):
             if model not in self.offered or (item := self._item(model)) is None:
                 continue
             key = model_key(model, item.version.version)
-            if item.stage == "refused" and not (item.is_forbidden or item.unable):
-                self._failed_loads.add(key)
-            elif item.stage == "ready":
+            if self.stage(model) == "ready":
                 self._failed_loads.discard(key)
                 is_failing = item.is_failing and not self._is_in_rollout(model)  # which has its own way back
                 if is_failing and (model in before or len(self.leaving(model)) < REPLACED_MAX):
                     self._failing.add(model)
+            elif item.stage == "refused" and not (item.is_forbidden or item.unable):
+                self._failed_loads.add(key)
         return self._failing != before
 
     def count_memory(self) -> None:

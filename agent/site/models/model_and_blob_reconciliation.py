@@ -171,7 +171,7 @@ class SiteBlobs:
         self._spare_files = SpareFiles(surroundings, held, self.search.is_running, self._fetch_spare)
         self.answered: frozenset[bytes] = frozenset()
         """Keys of the models that the gateway has confirmed to answer for."""
-        """Models that the gateway answers for."""
+        self._announced: dict[bytes, Served] = {}
         self._update_at, self._updated_at = NEVER, -math.inf
         self._rollouts_at = NEVER
 
@@ -306,6 +306,11 @@ class SiteBlobs:
             for key, item in items
             if item.stage == "ready" and key in self.answered
         ]
+        if any(item.stage == "ready" and key not in self.answered for key, item in items):
+            # One record exchanges a version for the next. After a record with neither, requests would find no site.
+            replaced = (self._announced.keys() & self.answered) - self.site_models.items.keys()
+            serving += [self._announced[key] for key in sorted(replaced)]
+        self._announced = {served.key: served for served in serving}
         serving += [
             Served(key, 0, True)
             for key, item in items

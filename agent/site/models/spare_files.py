@@ -1,6 +1,6 @@
-"""Keeps the files of models with ``replicas_min = 0`` on the disks of two sites that may serve them.
+"""Keeps the files of models that follow demand on the disks of two sites that may serve them.
 
-Nothing else fetches such a model before its first request, so it would be lost with the site of its push.
+With a ``replicas_min`` of 0 or 1, a model would otherwise be lost with the site of its push.
 """
 
 import math
@@ -56,7 +56,8 @@ class SpareFiles:
         kept = []
         for model, offered in self._surroundings.offered.items():
             fits = offered.version.bytes <= bytes_max
-            if fits and not offered.deployment.replicas_min and self._surroundings.is_among_first(model, KEEPERS):
+            is_rare = offered.deployment.replicas_min < KEEPERS
+            if fits and is_rare and self._surroundings.is_among_first(model, KEEPERS):
                 bytes_max -= offered.version.bytes
                 kept.append(offered.version)
         return kept

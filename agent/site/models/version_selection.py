@@ -196,8 +196,7 @@ class ModelVersions:
         versions = [one.model for one in placed if one.model is not None]
         known = {(v.name, v.version) for v in versions}
         # A job's own sites must not keep a version that is to follow demand.
-        written = self._catalog.of_kind(Deployment)
-        following = {deployment.model for deployment in written if deployment.replicas_max and deployment.is_active}
+        following = self._list_following()
         versions += [
             version
             for version, sites in newest(self._not_retired())
@@ -208,6 +207,11 @@ class ModelVersions:
             and is_within(self._claims.jurisdiction, version.residency, self._identities.groups)
         ]
         return versions
+
+    def _list_following(self) -> set[str]:
+        """Return the models that follow demand."""
+        written = self._catalog.of_kind(Deployment)
+        return {deployment.model for deployment in written if deployment.replicas_max and deployment.is_active}
 
     def _kept_by_rollouts(self, chosen: Sequence[ModelVersion]) -> list[ModelVersion]:
         """Previous versions that stay loaded until their rollout has ended."""
@@ -297,6 +301,8 @@ class ModelVersions:
         """Versions that stay because no site serves their successor yet."""
         chosen = {(v.name, v.version) for v in versions}
         successors, ready = self.deployed(), self._ready()
+        # A model that follows demand goes as a whole; ``_former`` brings its working version back with the next copy.
+        given_up = self._list_following() - {version.name for version in versions}
         kept = []
         for item in self._site_models.items.values():
             name, version = item.version.name, item.version.version
@@ -305,6 +311,7 @@ class ModelVersions:
                 item.stage in ("ready", "loading", "held")
                 and not item.version.kind.is_attached
                 and (name, version) not in chosen
+                and name not in given_up
                 and successor != version
                 and model_key(name, version) not in self.candidates
                 and model_key(name, successor) not in ready

@@ -61,7 +61,7 @@ def test_a_model_that_fits_nowhere_is_refused_with_the_reason(sites, tmp_path):
 
 async def test_the_web_ui_shows_demand_copies_and_what_the_sites_lack(sites, tmp_path):
     berlin = sites[0]
-    url = berlin.json("ui", "--read-only")["url"]
+    url = berlin.json("ui")["url"]
     async with aiohttp.ClientSession() as http:
         browser = await Chromium.start(http, tmp_path)
         try:
@@ -74,6 +74,11 @@ async def test_the_web_ui_shows_demand_copies_and_what_the_sites_lack(sites, tmp
                 for text in ("no other copy may answer its requests", "berlin is not among its sites"):
                     await browser.until(f"document.querySelector('.placement')?.innerText.includes('{text}')")
                 await browser.picture(tmp_path / "model.png")
+            await browser.run("location.hash = '#/models/m1'")
+            await browser.until("Boolean(document.querySelector('.wake'))")
+            assert not holders(sites, "m1")
+            await browser.run("document.querySelector('.wake').click()")
+            await browser.until("document.querySelector('.trial .primary')?.disabled === false")
             assert browser.errors == []
         finally:
             await browser.close()
@@ -129,6 +134,18 @@ def test_no_request_fails_while_a_model_moves(sites, tmp_path):
         berlin.cli("model", "push", file, "--name", "moved", "--sites", "paris", "--yes")
         wait_for(lambda: holders(sites, "moved") == {"paris"} == {answers[-1].site}, 30, "it has moved", sites)
     assert {answer[:3] for answer in answers} == {(200, "berlin", "[8.0]"), (200, "paris", "[8.0]")}
+
+
+@pytest.mark.parametrize("options", [(), ON_REQUEST], ids=["fixed", "by demand"])
+def test_no_forwarded_request_fails_while_new_versions_come(sites, tmp_path, options):
+    berlin, bonn, _ = sites
+    name = f"renewed{len(options)}"
+    push(sites, write_model(tmp_path / "m.onnx", 1), name, *options, "--sites", "paris")
+    with busy(bonn, name) as answers, busy(berlin, name) as more_answers:
+        for value in (2, 3, 4):
+            berlin.cli("model", "push", write_model(tmp_path / "m.onnx", value), "--name", name)
+        wait_for(lambda: answers and answers[-1].text == "[4.0]", 30, "the last version answers", sites)
+    assert [answer for answer in answers + more_answers if answer.status != 200] == []
 
 
 def test_a_request_gets_a_new_copy_if_the_site_with_the_only_one_has_died(sites, tmp_path):

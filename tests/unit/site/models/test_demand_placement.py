@@ -301,3 +301,15 @@ def test_requests_may_wait_for_the_default_version_while_a_rollout_fetches_the_n
     world.submit(node, model("3"), replace(IN_WAVES, version="3"))
     world.feed(node, DemandCounted(0.0, (ModelCounts("m", is_awaited=True),)))
     assert all(known.loads_in for known in known_models(node.site) if known.is_default)
+
+
+def test_the_version_before_a_broken_one_goes_when_it_is_idle_and_returns_for_a_request(world):
+    node = world.nodes[1]
+    node.refuses.add("2")
+    wait_at(world, node)
+    world.submit(node, replace(model("2"), published_ms=1), replace(ON_REQUEST, version="2", sites=("site-2",)))
+    world.run(15)
+    assert not node.site.site_models.items
+    wait_at(world, node)
+    assert serving(world) == {2}
+    assert not any(isinstance(effect, NoHostFound) for effect in node.others)

@@ -1,0 +1,34 @@
+"""Gives a forwarded request that names no version to the next one, if the other site has just replaced its version.
+
+This site hears of that by gossip, a moment after the refusal.
+"""
+
+import asyncio
+from dataclasses import replace
+from http import HTTPStatus
+from typing import Final
+
+from agent.drivers.system.clock import monotonic_s
+from agent.foundation.errors import AtollError, NotFound
+from agent.gateway.core.inference_dataclasses import InferenceRequest
+from agent.gateway.core.shared_state import SiteState
+from agent.gateway.forwarding.forwarding import ForwardDeclined
+from agent.routing.site_eligibility import RoutingRequest, resolve
+
+NEWS_S: Final = 5.0
+LOOK_S: Final = 0.05
+
+
+async def find_successor(state: SiteState, request: InferenceRequest, error: AtollError) -> RoutingRequest | None:
+    """Return the routing to the version that has replaced the request's; None if the error has another cause."""
+    is_gone_there = isinstance(error, ForwardDeclined) and error.status == HTTPStatus.NOT_FOUND
+    if not (is_gone_there or isinstance(error, NotFound)):
+        return None
+    name = request.model.name
+    is_expected = is_gone_there and any(known.key != request.model.key for known in state.view.versions(name))
+    until = min(monotonic_s() + NEWS_S, request.deadline - LOOK_S)
+    while (default := resolve(state.view, name, None)).key == request.model.key:
+        if not is_expected or monotonic_s() >= until:
+            return None
+        await asyncio.sleep(LOOK_S)
+    return replace(request.routing, model=default)
