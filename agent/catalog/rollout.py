@@ -65,6 +65,7 @@ PLACES_REMEMBERED_MAX: Final = 65_536
 LIVE_COUNTS_SITES_MAX = 32
 """In larger rollouts, a site reports its numbers only when its stage changes: each report reaches all sites."""
 NAMES_SHOWN = 3
+UNASKED: Final = "it has had no request yet"
 _BEGUN = (Stage.TRYING, Stage.PASSED, Stage.ENDED)
 _UNFINISHED = (Stage.WAITING, Stage.TRYING)
 GONE_BACK = (Stage.FAILED, Stage.STOPPED, Stage.ALONE)
@@ -131,6 +132,8 @@ class LocalVersion:
     """Whether any site has passed, even one that is no peer any more because it was stopped."""
     is_failing: bool = False
     """By the rule of health, which also sees requests that have not ended yet."""
+    follows_demand: bool = False
+    """Such a model is often unused, and the copies that come after its rollout are not observed."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -265,6 +268,8 @@ class SiteRollout:
     """Set by the owner: this site knew of the rollout before its restart, and stayed out of the waves."""
     _at_shared_error: Observation = field(default=NO_OBSERVATION, init=False)
     """The observation when both versions last failed on a request."""
+    _unasked_s: float = field(default=0.0, init=False)
+    """The observed time that does not count, because no site had a request."""
     _came_after_end: bool = field(default=False, init=False)
     _deadlines: dict[int, tuple[int, float]] = field(default_factory=dict, init=False)
     """For each wave that was waited for: the most sites that had passed, and since when."""
@@ -540,12 +545,19 @@ class SiteRollout:
         if here.state != "ready":
             # The error that has taken a model down is reported only afterwards. An agent has its own time to recover.
             observer.interrupt(keeps_counting=not self.MAY_END_AGENT)
+            self._unasked_s = 0.0
             return self.state
         if not observer.is_running:
             observer.begin(here.tried, now)
         observer.look(terms.observe_s, self.LATE_S, now)
         self._wake_at = observer.due_at
         if observer.observed_s < terms.observe_s and not (observer.was_off and _has_ended(peers)):
+            return self.state
+        if self._awaits_first_request(terms, peers, here):
+            self._unasked_s = observer.observed_s
+            self.why_waiting = self.why_held = UNASKED
+        is_begun_anew = self._unasked_s > 0 and terms.waived != self.id
+        if self.why_held == UNASKED or (is_begun_anew and observer.observed_s < self._unasked_s + terms.observe_s):
             return self.state
         if why := self._why_unproven(terms, peers, here):
             self.why_waiting = self.why_held = why
@@ -557,6 +569,14 @@ class SiteRollout:
             self._hold(needs)
             return self.state
         return RolloutState(Stage.PASSED)
+
+    def _awaits_first_request(self, terms: Rollout, peers: Mapping[SiteId, RolloutPeer], here: LocalVersion) -> bool:
+        """Whether this site is the last to pass, and would end the rollout of a version that nobody has asked."""
+        if not here.follows_demand or terms.better_on or terms.waived == self.id or _has_ended(peers):
+            return False
+        if self.counts.all or self.counts.asked or any(trial.requests for trial in _trials(peers)):
+            return False
+        return all(peer.stage in GONE_ON for peer in peers.values() if _is_awaited(peer))
 
     def _why_unproven(self, terms: Rollout, peers: Mapping[SiteId, RolloutPeer], here: LocalVersion) -> str:
         """Return why the requests so far speak neither for the version nor against it."""

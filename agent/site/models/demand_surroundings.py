@@ -5,6 +5,7 @@ from collections.abc import Callable, Collection, Mapping
 from typing import Final
 
 from agent.catalog.deployment_site_matching import handover_key, why_not_here
+from agent.catalog.rollout import UNASKED
 from agent.foundation.ids import SiteId
 from agent.identity.claims import Claims
 from agent.identity.known_identities import KnownIdentities
@@ -166,7 +167,7 @@ class SiteSurroundings(DemandFleet):
 
     def _is_in_rollout(self, model: str) -> bool:
         part = self._rollouts.parts.get(model)
-        return part is not None and part.keeps_previous
+        return part is not None and part.keeps_previous and part.why_held != UNASKED
 
     def list_announced(self) -> list[bytes]:
         """Return the ``handover_key`` of each copy that answers no other site now, so that another takes its place."""

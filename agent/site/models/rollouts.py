@@ -523,7 +523,15 @@ class Rollouts:
         has_passed = part.id in self._passed
         is_failing = item is not None and item.is_failing
         return LocalVersion(
-            state, reason, self._total(key), self._total(former), tested, why_no_accuracy, has_passed, is_failing
+            state,
+            reason,
+            self._total(key),
+            self._total(former),
+            tested,
+            why_no_accuracy,
+            has_passed,
+            is_failing,
+            follows_demand=bool(deployment.replicas_max),
         )
 
     def _after_comparison(self, deployment: Deployment, part: SiteRollout, here: LocalVersion) -> LocalVersion:

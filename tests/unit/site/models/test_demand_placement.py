@@ -4,6 +4,7 @@ from dataclasses import replace
 
 import pytest
 
+from agent.catalog.rollout_gates import RequestCounts
 from agent.site.gateway_view import known_models
 from agent.site.site_events_and_effects import (
     BlobStored,
@@ -52,6 +53,8 @@ def keep_busy(world, nodes, seconds):
         for node in nodes:
             runs = 20 if node.site.site_models.items else 0
             world.feed(node, DemandCounted(1.0, (ModelCounts("m", own=20, runs=runs),)))
+            counts = dict.fromkeys(node.site.site_models.items, RequestCounts(round(world.now)))
+            world.feed(node, LoadMeasured(0.0, {}, counts))
         world.run(1)
 
 
@@ -313,3 +316,19 @@ def test_the_version_before_a_broken_one_goes_when_it_is_idle_and_returns_for_a_
     wait_at(world, node)
     assert serving(world) == {2}
     assert not any(isinstance(effect, NoHostFound) for effect in node.others)
+
+
+@pytest.mark.parametrize("index", [0, 1])
+def test_a_rollout_without_requests_neither_ends_nor_keeps_its_copy_and_goes_on_with_the_next(world, index):
+    first = world.nodes[0]
+    wait_at(world, first)
+    world.submit(first, IN_WAVES)
+    world.run(30)
+    assert not serving(world) | serving(world, "2")
+
+    node = world.nodes[index]
+    wait_at(world, node)
+    keep_busy(world, [node], 3)
+    assert node.site.site_blobs.rollouts.parts["m"].state.stage is Stage.TRYING
+    keep_busy(world, [node], 30)
+    assert (serving(world), serving(world, "2")) == (set(), {node.number})
