@@ -42,6 +42,8 @@ KEPT_S: Final = 20.0
 HANDSHAKE_S: Final = 60.0
 """Pause between routine checks if there are too many sites to keep connections open; each check then costs 5
 kilobytes."""
+RELIED_S: Final = 5.0
+"""Pause between checks of a site on which the answer to a balancer rests."""
 METERED_S: Final = 6 * 3600.0
 """Pause between routine checks of a site that is reached over a metered link."""
 METERED_RETRY_S_MAX: Final = 600.0
@@ -101,6 +103,15 @@ class HealthCheckSchedule:
             remote = self._sites[site]
             path = self._paths[site] = _Path(remote, next_at=now_s if remote.closed else NEVER)
         path.used_at = now_s
+
+    def rely_on(self, remote: RemoteSite, now_s: float) -> None:
+        """Check a site often, because its turn may be minutes away; over a costly way, only while it is suspect."""
+        self.use(remote.site, now_s)
+        path = self._paths[remote.site]
+        is_costly = remote.is_metered or remote.needs_relay
+        is_due = now_s - path.checked_at >= RELIED_S and not path.is_under_way
+        if is_due and (remote.status == "suspect" or not is_costly):
+            path.next_at = min(path.next_at, now_s)
 
     def changed(self, remote: RemoteSite, now_s: float) -> None:
         """Take a member's new state; a changed address starts without history."""

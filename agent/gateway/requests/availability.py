@@ -5,12 +5,15 @@ make a site unavailable: its requests would fill the next site, until none is le
 """
 
 from collections.abc import Sequence
+from typing import Final
 
 from agent.foundation.errors import Busy
 from agent.gateway.core.shared_state import SiteState
 from agent.gateway.requests.cold_start import find_refusal, has_copy, is_loaded_on_request, may_be_loaded
 from agent.routing.site_eligibility import RoutingRequest
 from agent.routing.site_selection import WHOLE_SITE
+
+WATCHED_SITES: Final = 3
 
 
 def why_out_of_service(state: SiteState) -> str:
@@ -35,15 +38,17 @@ def can_get_answer(state: SiteState, routing: RoutingRequest, application: str, 
         if may_be_loaded(state, routing):
             state.demand.note_check(state.demand.flow_of(routing), now_s)
         return is_loaded_on_request(state, routing)
-    # This also starts the health checks of the best candidates, so an idle site notices when it loses them.
-    candidates = state.router.candidates(routing, {}, now_s, application=application)
-    return any(
-        candidate.remote is not None
+    usable = [
+        candidate.remote
+        for candidate, _ in state.router.candidates(routing, {}, now_s, application=application)
+        if candidate.remote is not None
         and not state.checks.obstacle(candidate.remote)
         and not is_failing((candidate.site, WHOLE_SITE), now_s)
         and not is_failing((candidate.site, key), now_s, application)
-        for candidate, _ in candidates
-    )
+    ]
+    for remote in usable[:WATCHED_SITES]:  # or a site without requests would not notice that it is cut off
+        state.checks.rely_on(remote, now_s)
+    return bool(usable)
 
 
 def first_available(

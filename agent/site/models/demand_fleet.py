@@ -95,7 +95,8 @@ class DemandFleet:
                 selection.by_distance = []
         record = self._swim.record
         me = PlacementCandidate(self.me, self._place, record.capacity, record.status == "alive")
-        basis = self._index.fitness_changes, len(self._swim.members()), me, record.closed, self._identities.groups
+        own_state = me, record.closed, self._swim.is_isolated
+        basis = self._index.fitness_changes, len(self._swim.members()), own_state, self._identities.groups
         if basis == self._basis or not self.offered:
             return False
         self._basis = basis

@@ -75,16 +75,17 @@ class SitePlacement:
         self._unplaced = frozenset(unplaced)
         surroundings.count_memory()  # an older site may have come or gone, which changes the terms
         loadable = {
-            model: Loadable(
-                offered.version.version,
-                surroundings.host_jurisdictions(model),
-                model in unplaced or surroundings.is_told_unplaced(model),
-            )
+            model: Loadable(offered.version.version, surroundings.host_jurisdictions(model), self._is_unplaced(model))
             for model, offered in surroundings.offered.items()
         }
         if loadable != self.loadable:
             self.loadable = loadable
             self._emit(GatewayChanged())
+
+    def _is_unplaced(self, model: str) -> bool:
+        if self._swim.is_isolated:  # its coordinator's word is out of date
+            return bool(self.surroundings.why_unable(model))
+        return model in self._unplaced or self.surroundings.is_told_unplaced(model)
 
     def list_announced(self) -> list[bytes]:
         """Return the keys that tell other sites of missing copies."""

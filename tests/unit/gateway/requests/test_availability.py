@@ -77,3 +77,22 @@ def test_a_retired_or_stopping_site_sends_clients_away():
     state.shutdown.begin(1.0)
     with pytest.raises(Busy, match="stopping"):
         first_available(state, [ROUTING], "phone", 0.0)
+
+
+@pytest.mark.parametrize(
+    ("change", "is_checked"),
+    [({}, True), ({"is_metered": True}, False), ({"is_metered": True, "status": "suspect"}, True)],
+)
+def test_an_idle_tower_with_many_peers_soon_notices_that_its_hub_is_cut_off(change, is_checked):
+    hub = replace(HUB, **change)
+    others = [replace(HUB, site=bytes([number]) * 32, serving=()) for number in range(1, 6)]
+    state = tower(hub, *others)
+    for remote in (*others, hub):
+        state.checks.use(remote.site, 0.0)
+        state.checks.reached(remote, 1.0 if remote is hub else 0.0)
+    state.checks.due(2.0)
+
+    assert can_get_answer(state, ROUTING, "balancer", 7.0)
+    for remote in state.checks.due(7.0):
+        state.checks.failed(remote, "no answer", 8.0)
+    assert can_get_answer(state, ROUTING, "balancer", 8.0) != is_checked

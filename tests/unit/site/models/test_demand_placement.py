@@ -125,6 +125,7 @@ def test_a_check_loads_nothing_and_fails_at_a_site_without_peers_and_files(world
     assert not serving(world)
     world.down.update(other.site.me for other in others)
     world.run(60)
+    assert known_models(node.site)[0].is_unplaced
     world.feed(node, check)
     *_, refusal = (effect for effect in node.others if isinstance(effect, NoHostFound))
     assert refusal.is_final
@@ -332,3 +333,12 @@ def test_a_rollout_without_requests_neither_ends_nor_keeps_its_copy_and_goes_on_
     assert node.site.site_blobs.rollouts.parts["m"].state.stage is Stage.TRYING
     keep_busy(world, [node], 30)
     assert (serving(world), serving(world, "2")) == (set(), {node.number})
+
+
+def test_a_new_version_with_a_narrower_residency_ends_the_copy_abroad_at_once(world):
+    abroad = world.nodes[2]
+    wait_at(world, abroad)
+    world.submit(abroad, model("2", residency=("DE",)), replace(ON_REQUEST, version="2"))
+    assert not serving(world)
+    wait_at(world, abroad)
+    assert serving(world, "2") in ({1}, {2})
