@@ -280,13 +280,17 @@ def test_each_thread_has_its_own_connection_and_only_some_are_kept(sites, client
 
 def test_a_check_that_fails_after_the_answer_does_not_cut_the_next_request(sites, client, monkeypatch):
     near, _ = sites
-    is_checked, is_reused = Event(), Event()
+    is_checked, is_reused, has_judged = Event(), Event(), Event()
+    abort_if_silent = exchange.Exchange._abort_if_silent
+    monkeypatch.setattr(
+        exchange.Exchange, "_abort_if_silent", lambda *given: abort_if_silent(*given) or has_judged.set()
+    )
     monkeypatch.setattr(exchange, "SILENT_CHECKS", 1)
     near.before_check = lambda: is_checked.set() or not is_reused.wait(30)
     near.before_answer = is_checked.wait
     assert client.ask("m", "text") == "near"
     monkeypatch.setattr(exchange, "WATCH_S", 60)
-    near.before_answer = lambda: is_reused.set() or near.stopped.wait(0.2)
+    near.before_answer = lambda: is_reused.set() or has_judged.wait(30)
     assert client.ask("m", "text") == "near"
 
 
