@@ -137,7 +137,7 @@ def test_no_request_fails_while_a_model_moves(sites, tmp_path):
 
 
 @pytest.mark.parametrize("options", [(), ON_REQUEST], ids=["fixed", "by demand"])
-def test_no_forwarded_request_fails_while_new_versions_come(sites, tmp_path, options):
+def test_no_forwarded_request_fails_while_versions_come_and_go(sites, tmp_path, options):
     berlin, bonn, _ = sites
     name = f"renewed{len(options)}"
     push(sites, write_model(tmp_path / "m.onnx", 1), name, *options, "--sites", "paris")
@@ -145,6 +145,8 @@ def test_no_forwarded_request_fails_while_new_versions_come(sites, tmp_path, opt
         for value in (2, 3, 4):
             berlin.cli("model", "push", write_model(tmp_path / "m.onnx", value), "--name", name)
         wait_for(lambda: answers and answers[-1].text == "[4.0]", 30, "the last version answers", sites)
+        berlin.cli("model", "remove", f"{name}:4", "--yes")
+        wait_for(lambda: answers[-1].text == "[3.0]", 30, "the one before it is back", sites)
     assert [answer for answer in answers + more_answers if answer.status != 200] == []
 
 

@@ -342,3 +342,12 @@ def test_a_new_version_with_a_narrower_residency_ends_the_copy_abroad_at_once(wo
     assert not serving(world)
     wait_at(world, abroad)
     assert serving(world, "2") in ({1}, {2})
+
+
+def test_an_idle_minimum_copy_does_not_pass_a_version_for_all_later_ones(world):
+    world.submit(world.nodes[0], replace(ON_REQUEST, replicas_min=1))
+    world.run(8)
+    (number,) = serving(world)
+    world.submit(world.nodes[0], replace(IN_WAVES, replicas_min=1))
+    world.run(40)
+    assert world.nodes[number - 1].site.site_blobs.rollouts.parts["m"].why_held == "it has had no request yet"
