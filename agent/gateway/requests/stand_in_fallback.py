@@ -38,12 +38,25 @@ async def try_versions(
     Versions may differ in their kind, inputs and classes, so ``attempt`` must include all that depends on those.
     """
     has_stand_in = request.is_default and request.model.name in state.view.stand_ins
-    if not (has_stand_in and state.eligibility(request.routing).removed):
-        if request.is_default and not (request.may_be_repeated or request.routing.model.key in state.view.local):
-            return await _try_with_successor(state, request, attempt)
-        if request.routing.model.follows_demand:
-            return await with_copy(state, request, attempt)
-        return await attempt(request)
+    if has_stand_in and state.eligibility(request.routing).removed:
+        return await _try_with_stand_in(state, request, attempt)
+    model = request.routing.model
+    unchanged = None
+    if request.is_default and not (request.may_be_repeated or model.key in state.view.local):
+        request.may_be_repeated = True
+        unchanged = copy_with(request)  # an attempt may convert the body for its version
+    try:
+        return await (with_copy(state, request, attempt) if model.follows_demand else attempt(request))
+    except AtollError as error:
+        if unchanged is None or (routing := await find_successor(state, request, error)) is None:
+            raise
+    request.routing = unchanged.routing = routing
+    return await try_versions(state, unchanged, attempt)
+
+
+async def _try_with_stand_in(
+    state: SiteState, request: InferenceRequest, attempt: Callable[[InferenceRequest], Awaitable[_Response]]
+) -> _Response:
     fallback = _Fallback(state, request)
     may_repeat = request.idempotency_key is None
     first = replace(request, is_default=False, on_answer=fallback.note_answer)
@@ -57,20 +70,6 @@ async def try_versions(
         if not (is_late and may_repeat and await fallback.switch(first.text_until)):
             return response
     return await attempt(replace(request, is_default=False))
-
-
-async def _try_with_successor(
-    state: SiteState, request: InferenceRequest, attempt: Callable[[InferenceRequest], Awaitable[_Response]]
-) -> _Response:
-    request.may_be_repeated = True
-    unchanged = copy_with(request)  # an attempt may convert the body for its version
-    try:
-        return await try_versions(state, request, attempt)
-    except AtollError as error:
-        if (routing := await find_successor(state, request, error)) is None:
-            raise
-    request.routing = unchanged.routing = routing
-    return await try_versions(state, unchanged, attempt)
 
 
 class _Fallback:
