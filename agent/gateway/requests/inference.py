@@ -295,8 +295,9 @@ class InferenceHandler:
         local = self._state.eligibility(request.routing)
         if local.removed.ground == "absent" and request.is_default:
             # Another version may have become the default while the body was received.
-            model = resolve(self._state.view, request.model.name, None)
-            if model != request.model and self._state.view.on_trial.get(model.name) != request.model:
+            asked = request.routing.model
+            model = resolve(self._state.view, asked.name, None)
+            if model is not asked and asked not in (model, self._state.view.on_trial.get(model.name)):
                 request = replace(request, routing=replace(request.routing, model=model))
                 local = self._state.eligibility(request.routing)
         return request, local

@@ -37,10 +37,10 @@ async def try_versions(
 
     Versions may differ in their kind, inputs and classes, so ``attempt`` must include all that depends on those.
     """
-    has_stand_in = request.is_default and request.model.name in state.view.stand_ins
+    model = request.routing.model
+    has_stand_in = request.is_default and model.name in state.view.stand_ins
     if has_stand_in and state.eligibility(request.routing).removed:
         return await _try_with_stand_in(state, request, attempt)
-    model = request.routing.model
     unchanged = None
     if request.is_default and not (request.may_be_repeated or model.key in state.view.local):
         request.may_be_repeated = True
