@@ -5,6 +5,7 @@ Run: make bench-placement
 Every site runs the real placement machine. Calls, gossip (2 s), downloads and loads are modelled, and nothing fails. A
 request goes to the nearest ready copy, and waits if there is none. Its latency is that wait, the round trip, and 2 ms
 if it is forwarded. The model's own time and queues are left out. A copy that is given up loses its files.
+The spare files that two real sites keep of each model are left out too; they would add up to 400 downloads.
 
 **Fleet.** 4 cores with 64 GB and 20 hubs with 16 GB lie in 3,000 by 1,500 km, at 15 ms of round trip for 1,000 km. 476
 towers with 1, 2 or 4 GB are 2 to 8 ms behind their hubs, and download 25 MB/s. Models have 5 MB to 4 GB, evenly on a
