@@ -2,6 +2,7 @@
 
 from collections.abc import AsyncIterator
 from dataclasses import replace
+from http import HTTPStatus
 from itertools import islice
 from typing import Any
 
@@ -14,6 +15,7 @@ from agent.gateway.core.long_responses import in_turns
 from agent.gateway.core.shared_state import SiteState
 from agent.gateway.forwarding.forwarding import Forwarding
 from agent.gateway.requests.cold_start import is_loaded_on_request
+from agent.gateway.requests.replaced_version import GoneThere
 from agent.gateway.requests.stand_in_fallback import try_versions
 from agent.routing.site_eligibility import RoutingRequest, evaluate_local
 from agent.serving.error_responses import OK, error_message, error_of
@@ -151,6 +153,8 @@ class ServerMetadata:
         path = f"/v2/models/{routing.model.name}/versions/{routing.model.version}"
         deadline = min(deadline, monotonic_s() + METADATA_TIMEOUT_S)
         status, body = await self._forwarding.fetch(routing, path, request_id, deadline)
+        if status == HTTPStatus.NOT_FOUND:
+            raise GoneThere(error_message(body))
         if status != OK:
             raise error_of(status, error_message(body))
         return signature_of_metadata(body)

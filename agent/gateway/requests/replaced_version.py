@@ -19,9 +19,14 @@ NEWS_S: Final = 5.0
 LOOK_S: Final = 0.05
 
 
+class GoneThere(NotFound):
+    """The site that was asked for a version's metadata does not have it any more."""
+
+
 async def find_successor(state: SiteState, request: InferenceRequest, error: AtollError) -> RoutingRequest | None:
     """Return the routing to the version that has replaced the request's; None if the error has another cause."""
-    is_gone_there = isinstance(error, ForwardDeclined) and error.status == HTTPStatus.NOT_FOUND
+    is_declined = isinstance(error, ForwardDeclined) and error.status == HTTPStatus.NOT_FOUND
+    is_gone_there = is_declined or isinstance(error, GoneThere)
     if not (is_gone_there or isinstance(error, NotFound)):
         return None
     name = request.model.name
