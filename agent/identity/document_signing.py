@@ -1,9 +1,10 @@
 """Signs catalog documents, and checks them before a site accepts them.
 
-A document is valid because an admin's key signed it, whoever delivered it.
+A document is valid because an admin's key signed it, or a key that an admin has allowed to, whoever delivered it.
 """
 
 from collections.abc import Container, Iterable, Mapping
+from dataclasses import replace
 from typing import cast
 
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey, Ed25519PublicKey
@@ -12,12 +13,15 @@ from agent.foundation.errors import Malformed, Refused
 from agent.foundation.ids import JobId, short
 from agent.identity.certificates import is_signed_with, key_id
 from agent.identity.claims import is_job_id, is_jurisdiction, is_model_name, is_name
+from agent.identity.publisher_scope import check_kind, check_signed
+from agent.identity.publishers import KeyHolder, find_holder
 from agent.identity.reviews import check_name, check_review
 from agent.identity.submitters import is_own, key_of_submitter
 from agent.wire.catalog_documents import (
     Body,
     Document,
     Job,
+    ModelVersion,
     Review,
     Reviewer,
     Stamp,
@@ -26,6 +30,7 @@ from agent.wire.catalog_documents import (
     Unsigned,
 )
 from agent.wire.documents.kinds import BODIES, KINDS, key_of, kind_of
+from agent.wire.documents.publisher import Publisher
 from agent.wire.limits import DOCUMENT_BYTES_MAX
 from agent.wire.messagepack_codec import pack
 
@@ -49,9 +54,12 @@ def sign_packed(admin_key: Ed25519PrivateKey, stamp: Stamp, packed: bytes) -> Do
 
 
 def check_document(
-    document: Document, admins: Mapping[bytes, Ed25519PublicKey], submitters: Iterable[Submitter] = ()
+    document: Document,
+    admins: Mapping[bytes, Ed25519PublicKey],
+    submitters: Iterable[Submitter] = (),
+    holders: Iterable[KeyHolder] = (),
 ) -> Body:
-    """The body of a document signed by an admin, or a job signed by a submitter.
+    """The body of a document signed by an admin, of a submitter's job, or of a document within a publisher's scope.
 
     A review is valid here only if it is an admin's own.
 
@@ -59,35 +67,70 @@ def check_document(
         document: as received.
         admins: who may sign now (``TrustLog.signers``).
         submitters: those in the catalog.
+        holders: the keys of the publishers in the catalog.
 
     Raises:
         Refused: its author may not sign it, or the signature is wrong.
         Malformed: it holds an invalid name or does not decode.
     """
-    is_admin = document.author in admins
-    key = admins.get(document.author) or key_of_submitter(document.author, submitters)
-    if key is None:
+    author = document.author
+    if (key := admins.get(author) or key_of_submitter(author, submitters)) is None:
+        return _check_publishers(document, find_holder(author, holders))
+    body = verified_body(document, key)
+    if (signer := kind_of(body).signer) == "reviewer":
+        check_review(document, cast("Review", body))  # an admin cannot sign for a reviewer
+    if signer == "invitation":
+        raise Refused("only the key of an invitation can accept it")
+    if author in admins or (signer == "admin or submitter" and is_own(JobId(key_of(body).name), author)):
+        return body
+    if (holder := find_holder(author, holders)) is None:
+        raise _only_submitter(author)
+    return _check_publishers(document, holder)
+
+
+def _check_publishers(document: Document, holder: KeyHolder | None) -> Body:
+    if holder is None:
         raise _no_admin(document.author)
+    body = verified_body(document, Ed25519PublicKey.from_public_bytes(holder.key))
+    check_signed(holder, document.stamp, body)
+    return as_publishers(body)
+
+
+def as_publishers(body: Body) -> Body:
+    """Return a body as it counts if a publisher has signed it."""
+    is_code = isinstance(body, ModelVersion) and body.kind.needs_approval
+    return replace(cast("ModelVersion", body), is_publishers_code=True) if is_code else body
+
+
+def verified_body(document: Document, key: Ed25519PublicKey) -> Body:
+    """The body of a document that this key has signed, whether or not it may; errors as ``check_document``."""
     unsigned = Unsigned(document.stamp, document.author, document.body)
     if not is_signed_with(key, document.signature, pack(unsigned)):
         raise Refused(f"document is not signed by {short(document.author)}")
     body: Body = BODIES.unpack(document.body, DOCUMENT_BYTES_MAX)
     check_names(body)
-    if (signer := kind_of(body).signer) == "reviewer":
-        check_review(document, cast("Review", body))  # an admin cannot sign for a reviewer
-    if not is_admin and not (signer == "admin or submitter" and is_own(JobId(key_of(body).name), document.author)):
-        raise _only_submitter(document.author)
     return body
 
 
-def check_author(author: bytes, kind: str, admins: Container[bytes], submitters: Iterable[Submitter] = ()) -> None:
-    """Raise the ``Refused`` that ``check_document`` would raise for any document of this author and kind."""
-    if author in admins:
+def check_author(
+    author: bytes,
+    kind: str,
+    admins: Container[bytes],
+    submitters: Iterable[Submitter] = (),
+    holder: KeyHolder | None = None,
+) -> None:
+    """Raise the ``Refused`` that a site would raise for any new document of this author and kind.
+
+    ``holder``: the result of ``holder_of``.
+    """
+    is_submitter = key_of_submitter(author, submitters) is not None
+    if author in admins or (is_submitter and kind in KINDS and KINDS[kind].signer == "admin or submitter"):
         return
-    if key_of_submitter(author, submitters) is None:
-        raise _no_admin(author)
-    if kind not in KINDS or KINDS[kind].signer != "admin or submitter":
-        raise _only_submitter(author)
+    if holder is None:
+        raise _only_submitter(author) if is_submitter else _no_admin(author)
+    if holder.refusal is not None:
+        raise holder.refusal
+    check_kind(holder, kind)
 
 
 def _no_admin(author: bytes) -> Refused:
@@ -115,7 +158,7 @@ def check_names(body: Body) -> None:
     """
     if isinstance(body, Job) and not is_job_id(body.id):
         raise Malformed(f"{body.id[:80]!r} is not a job id")
-    if isinstance(body, Reviewer | Review):
+    if isinstance(body, Reviewer | Review | Publisher):
         check_name(body)
     if isinstance(body, UnknownDocument) and body.kind in KINDS:
         raise Malformed(f"a document of an unknown kind calls itself a {body.kind}")

@@ -18,6 +18,7 @@ from agent.foundation.errors import Malformed, Refused
 from agent.foundation.ids import Digest, short
 from agent.identity.certificates import is_signed_with, key_id
 from agent.wire.catalog_documents import Document, Review, Reviewer, Unsigned
+from agent.wire.documents.publisher import Publisher
 from agent.wire.limits import REVIEWS_MAX
 from agent.wire.messagepack_codec import pack
 
@@ -39,7 +40,7 @@ def review(code: Digest, key: bytes, *, is_approved: bool) -> Review:
     return Review("review", hashlib.sha256(code + key).hexdigest(), code, key, is_approved)
 
 
-def check_name(body: Review | Reviewer) -> None:
+def check_name(body: Review | Reviewer | Publisher) -> None:
     """Check that the name follows from the content, so that a document can replace only one of the same key.
 
     Raises:

@@ -72,6 +72,8 @@ class Capability(IntEnum):
     """It enforces the entries of applications, and tells other sites whose request it forwards."""
     DEMAND = 24
     """It takes models by demand, and reads ``handover_key`` among the refusals of others."""
+    PUBLISHERS = 25
+    """It takes documents that a publisher's key has signed."""
 
 
 OWN_LEVEL: Final = int(max(Capability))

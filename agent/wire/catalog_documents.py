@@ -113,6 +113,11 @@ class ModelVersion(Body):
     """
     tensors_confirmed_ms: Counter = omitted(0)
     """When an admin has said that applications' tensors are meant for this version, ms of Unix time; 0: never."""
+    is_publishers_code: bool = omitted(False, compare=False)
+    """It is code that came from a publisher, so it needs approval also at sites that run all code of admins.
+
+    ``check_document`` sets it, and it is signed when an admin takes the document over. Older sites ignore it.
+    """
 
     @property
     def digest(self) -> Digest:
@@ -744,7 +749,7 @@ class Document:
 
     stamp: Stamp
     author: Identifier
-    """SHA-256 of the public key (SPKI) of an admin, the root, a ``Submitter`` or a ``Reviewer``."""
+    """SHA-256 of the public key (SPKI) of an admin, the root, a ``Submitter``, ``Reviewer`` or ``Publisher``."""
     body: Annotated[bytes, AtMost(DOCUMENT_BYTES_MAX)]
     """``BODIES.pack(...)``."""
     signature: Annotated[bytes, Length(64)] = field(default=b"")

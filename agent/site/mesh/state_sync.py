@@ -23,6 +23,7 @@ from agent.foundation.ids import SiteId, short
 from agent.identity.certificates import Identity
 from agent.identity.document_signing import check_document
 from agent.identity.known_identities import KnownIdentities
+from agent.identity.publishers import holders_in
 from agent.identity.reviews import ReviewKeys, check_review
 from agent.identity.trust_log import TrustLog
 from agent.membership.events import CATALOG_DIFFERS, PERIODIC, VIEWS_DIFFER
@@ -322,7 +323,9 @@ class StateSync:
         if (review := _review_in(document)) is not None:
             self.review_keys().require_known(document.author)
             return review
-        return check_document(document, self._trust.signers(), self._catalog.of_kind(Submitter))
+        return check_document(
+            document, self._trust.signers(), self._catalog.of_kind(Submitter), holders_in(self._catalog)
+        )
 
     def review_keys(self) -> ReviewKeys:
         """Who may review code."""

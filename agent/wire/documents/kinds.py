@@ -21,6 +21,7 @@ from agent.wire.documents.application import (
 )
 from agent.wire.documents.applied_file import FILE, AppliedFile
 from agent.wire.documents.fallback import FALLBACK, Fallback, FallbackTable
+from agent.wire.documents.publisher import KEY_CLAIM, PUBLISHER, KeyClaim, Publisher
 from agent.wire.documents.retired_issuer import RETIREMENT, RetiredIssuer
 from agent.wire.documents.site_move import MOVE, SiteMove
 from agent.wire.documents.stream import Stream, StreamTable
@@ -56,7 +57,8 @@ class DocumentKind(Generic[B]):
     expires: bool = False
     """Withdrawn documents are removed in the end (``catalog/document_lifetime.py``); otherwise they stay for ever."""
 
-    signer: Literal["admin", "admin without browser", "admin or submitter", "reviewer"] = "admin"
+    signer: Literal["admin", "admin without browser", "admin or submitter", "reviewer", "invitation"] = "admin"
+    """A publisher may sign some documents in an admin's place (``identity/publisher_scope.py``)."""
     effect: Literal["runs", "grants", "restricts", "other"] = "runs"
     """Whether it starts work, lets in the holder of a secret, or forbids something. This decides what remains of it
     when its signer is removed (``catalog/orphans.py``)."""
@@ -260,6 +262,27 @@ _ROWS: Final[tuple[DocumentKind[Any], ...]] = (
         models=lambda fallback: (fallback.requested, fallback.model),
         table=FallbackTable,
         table_name=tables.IS_MODEL,
+    ),
+    DocumentKind[Publisher](
+        23,
+        PUBLISHER,
+        Publisher,
+        names=lambda grant: (grant.owner, *grant.sites, *grant.regions, *grant.upstreams),
+        models=lambda grant: _examples(*grant.models, *grant.uses),
+        effect="grants",
+        summary=lambda grant: f"publisher {grant.owner}: atoll publisher list",
+    ),
+    DocumentKind[KeyClaim](
+        24,
+        KEY_CLAIM,
+        KeyClaim,
+        names=lambda claim: (claim.name,),
+        ending={},
+        is_in_use=lambda _: False,  # there is at most one for each publisher
+        signer="invitation",
+        effect="other",
+        needs=lambda _: Capability.PUBLISHERS,
+        summary=lambda claim: f"accepted invitation {claim.name[:8]}: atoll publisher list",
     ),
 )
 PROTECTED_JOB_TAG: Final = 12
