@@ -12,6 +12,7 @@ from typing import cast
 
 from agent.cli import parser
 from agent.cli.shared import standard_streams, unexpected_errors
+from agent.cli.shared.linux_commands import check_platform
 from agent.foundation.errors import AtollError
 
 Verb = Callable[[argparse.Namespace], int]
@@ -22,6 +23,7 @@ INTERRUPTED = 130
 
 def verb_of(run: str) -> Verb:
     """The function of ``module:function`` in ``agent.cli``."""
+    check_platform(run)
     module, _, function = run.partition(":")
     return cast("Verb", getattr(importlib.import_module(f"agent.cli.{module}"), function))
 

@@ -3,8 +3,6 @@
 It is beside the site's keys: a site may need these settings to reach the others, so they go into its backups.
 """
 
-import fcntl
-import os
 from contextlib import suppress
 from pathlib import Path
 
@@ -12,6 +10,7 @@ from agent.config.layers import Layers, OwnFile, read_own
 from agent.config.protections import protected
 from agent.config.settings import SiteSettings
 from agent.drivers.system import keystore
+from agent.drivers.system.file_descriptors import lock_folder
 from agent.drivers.system.state_files import read_state_file
 from agent.foundation.errors import AtollError, Corruption
 from agent.upgrades.settings_state import SettingsState, at_start, body_of, gone_back, to_start_with
@@ -105,12 +104,9 @@ class StoredDocuments:
 def _lock(folder: Path) -> bool:
     """Lock the folder until this program ends; False if another agent has, whose trial this one must not spoil."""
     try:
-        descriptor = os.open(folder, os.O_RDONLY | os.O_DIRECTORY)
+        lock_folder(folder, is_shared=False)
+    except (BlockingIOError, FileNotFoundError, NotADirectoryError, PermissionError):
+        return False  # without the folder, the start fails and says why
     except OSError:
-        return False  # the start fails, and says why
-    try:
-        fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
-    except OSError as error:
-        os.close(descriptor)
-        return not isinstance(error, BlockingIOError)  # some file systems have no locks
+        return True  # some file systems have no locks
     return True

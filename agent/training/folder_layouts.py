@@ -76,5 +76,5 @@ def coco_files(folder: Path, files: Sequence[Path]) -> list[Path]:
 def _has_coco_keys(path: Path) -> bool:
     if not path.stat().st_size:
         return False
-    with path.open("rb") as file, mmap.mmap(file.fileno(), 0, prot=mmap.PROT_READ) as content:
+    with path.open("rb") as file, mmap.mmap(file.fileno(), 0, access=mmap.ACCESS_READ) as content:
         return all(content.find(key) >= 0 for key in _COCO_KEYS)

@@ -24,6 +24,7 @@ OTHER_RENAMES = {
     "daemon/storage/database_copy.py": 1,
     "drivers/training/aggregation_process.py": 2,
     "drivers/training/launched_round.py": 1,
+    "workers/convert/model_builder.py": 1,
     "workers/training/hugging_face/publishing.py": 1,
     "drivers/blobs/file_writing.py": 2,  # from here on: the new name is the change
     "drivers/database/outbox.py": 1,

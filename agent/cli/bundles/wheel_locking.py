@@ -4,6 +4,7 @@ Each package gets the version that is installed here, with which the code was tr
 The packages of Atoll's own environment are at every site, so they are sent only if the code needs a certain version.
 Those that the code's process itself works with (``FIXED``) are never sent, and pip may not change their versions.
 pip then fetches the wheels, from the index that its own settings name. Nothing is built, here or at a site.
+``wheel_targets`` says for which kind of machine the wheels are.
 """
 
 import json
@@ -30,9 +31,10 @@ from packaging.version import Version
 from agent.bundles.fixed_packages import FIXED
 from agent.bundles.locked_wheels import WHEELS_BYTES_MAX, WHEELS_MAX, Wheel
 from agent.bundles.missing_packages import lacking
+from agent.cli.bundles.wheel_targets import WheelTarget, sites
 from agent.cli.shared.text_files import unreadable
 from agent.drivers.system.clock import wall_s
-from agent.drivers.system.installed_packages import version_of, wheel_tags
+from agent.drivers.system.installed_packages import version_of
 from agent.drivers.system.python_command import module_command
 from agent.drivers.system.short_process import run_process
 from agent.drivers.system.state_files import move_into_place
@@ -45,6 +47,8 @@ AT_SMALLEST_SITE = ("atoll-agent",)
 ONLY_WHEELS = ("--only-binary", ":all:", "--no-input", "--disable-pip-version-check", "--retries", "1")
 PIP_S_MAX = 6 * 3600.0
 """Enough to download ``WHEELS_BYTES_MAX`` at half a megabit per second."""
+RESOLUTIONS_MAX = 4
+"""For another kind of machine, pip overlooks what only that kind needs; each further run finds one more level."""
 LINES_SHOWN = 8
 CACHED_S = 30 * 86_400.0
 """Wheels that were not needed for so long are deleted from the cache."""
@@ -78,6 +82,8 @@ class _Found:
     names: set[str] = field(default_factory=set)
     lacking: dict[str, None] = field(default_factory=dict)
     """Requirements that no known package fulfils."""
+    unknown: list[str] = field(default_factory=list)
+    """Those of them whose package is not known in any version."""
     capped: set[str] = field(default_factory=set)
     """Packages of which a requirement rules out later versions."""
 
@@ -88,7 +94,9 @@ def wheels_folder(spec: JobSpec, job_file: Path) -> Path | None:
 
 
 @contextmanager
-def locked_wheels(needs: Sequence[str], folder: Path | None, *, is_library: bool = False) -> Iterator[LockedWheels]:
+def locked_wheels(
+    needs: Sequence[str], folder: Path | None, *, is_library: bool = False, target: WheelTarget | None = None
+) -> Iterator[LockedWheels]:
     """Collect the wheels of packages that sites may lack.
 
     Args:
@@ -96,12 +104,13 @@ def locked_wheels(needs: Sequence[str], folder: Path | None, *, is_library: bool
         folder: has all wheels; None: pip fetches them.
         is_library: they serve a model of tables. Its sites may lack the packages for training, and its process works
             with any numpy, so that may have another version too.
+        target: where they are to run; None: at sites.
 
     Raises:
         UsageError: a package has no wheel, or they are too large.
     """
     with tempfile.TemporaryDirectory(prefix="atoll-wheels-") as scratch:
-        files = _files(needs, folder, Path(scratch), is_library=is_library)
+        files = _files(needs, folder, Path(scratch), target or sites(), is_library=is_library)
         joined = Path(scratch, "wheels")
         with joined.open("wb") as out:
             lock = tuple(_append(file, out) for file in sorted(files, key=lambda one: one.name))
@@ -125,23 +134,25 @@ def _append(path: Path, joined: BinaryIO) -> Wheel:
     return Wheel(path.name, size, sha256)
 
 
-def _files(needs: Sequence[str], folder: Path | None, scratch: Path, *, is_library: bool) -> Sequence[Path]:
+def _files(
+    needs: Sequence[str], folder: Path | None, scratch: Path, target: WheelTarget, *, is_library: bool
+) -> Sequence[Path]:
     if folder is not None and not folder.is_dir():
         raise UsageError(f"there is no folder {folder}", mend=FOLDER_MEND)
     installed = dict(_installed())
-    own = _dependencies(AT_EVERY_SITE, installed, {}).names
+    own = _dependencies(AT_EVERY_SITE, installed, {}, target).names
     if is_library:
-        own = _dependencies(AT_SMALLEST_SITE, installed, {}).names - {"numpy"}
+        own = _dependencies(AT_SMALLEST_SITE, installed, {}, target).names - {"numpy"}
     ours = {name: installed[name] for name in own}
-    if (gpu := ours.get("onnxruntime-gpu")) is not None:
-        ours["onnxruntime"] = gpu  # the same modules
-    others = [need for need in needs if not _is_at_sites(need, ours)]
+    if (runtime := ours.get("onnxruntime-gpu") or installed.get("onnxruntime")) is not None:
+        ours["onnxruntime"] = runtime  # both builds have the same modules
+    others = [need for need in needs if not _is_at_sites(need, ours, target)]
     if not others:
         return ()
     if folder is not None:
-        return _in_folder(others, folder, ours)
+        return _in_folder(others, folder, ours, target)
     try:
-        return _fetched(others, installed, ours, scratch)
+        return _fetched(others, installed, ours, scratch, target)
     except UsageError as error:
         if lacking(others, version_of):
             raise
@@ -150,9 +161,9 @@ def _files(needs: Sequence[str], folder: Path | None, scratch: Path, *, is_libra
         return ()
 
 
-def _is_at_sites(need: str, ours: Mapping[str, _Package]) -> bool:
+def _is_at_sites(need: str, ours: Mapping[str, _Package], target: WheelTarget) -> bool:
     name = canonicalize_name(Requirement(need).name)
-    return name in ours and (name in FIXED or not _dependencies([need], {}, ours).lacking)
+    return name in ours and (name in FIXED or not _dependencies([need], {}, ours, target).lacking)
 
 
 def _fixed(ours: Mapping[str, _Package]) -> Mapping[str, _Package]:
@@ -175,21 +186,28 @@ def _installed() -> Iterator[tuple[str, _Package]]:
 
 
 def _fetched(
-    needs: Sequence[str], installed: Mapping[str, _Package], ours: Mapping[str, _Package], scratch: Path
+    needs: Sequence[str],
+    installed: Mapping[str, _Package],
+    ours: Mapping[str, _Package],
+    scratch: Path,
+    target: WheelTarget,
 ) -> Sequence[Path]:
     """Have pip fetch the packages and their dependencies."""
     fixed = _fixed(ours)
-    known, found = installed, _dependencies(needs, installed, fixed)
-    if found.lacking:
-        known = {**installed, **_resolved(needs, fixed, scratch)}
-        found = _dependencies(needs, known, fixed)
+    known, found = installed, _dependencies(needs, installed, fixed, target)
+    asked = list(needs)
+    for _ in range(RESOLUTIONS_MAX if target.markers else 1):
+        if found.lacking:
+            known = {**installed, **_resolved(asked, fixed, scratch, target)}
+            found = _dependencies(needs, known, fixed, target)
+            asked += found.unknown
     versions = {name: Version(known[name].version) for name in found.names}
     same = {name for name in found.names & ours.keys() if known[name].version == ours[name].version}
-    files = _with_public_builds({(name, versions[name]) for name in found.names - same}, scratch)
+    files = _with_public_builds({(name, versions[name]) for name in found.names - same}, scratch, target)
     # Installing the code's packages here may have downgraded some of Atoll's, of which sites have later versions.
     spare: Sequence[Path] = ()
     with suppress(UsageError):  # sites then use their own
-        spare = _downloaded({(name, versions[name]) for name in same & found.capped}, scratch)
+        spare = _downloaded({(name, versions[name]) for name in same & found.capped}, scratch, target)
     # A precaution must not tie the code to this kind of machine.
     return [*files, *(file for file in spare if _is_portable(file) or not all(map(_is_portable, files)))]
 
@@ -198,15 +216,15 @@ def _is_portable(wheel: Path) -> bool:
     return wheel.name.endswith("-none-any.whl")
 
 
-def _with_public_builds(wanted: set[tuple[str, Version]], scratch: Path) -> Sequence[Path]:
+def _with_public_builds(wanted: set[tuple[str, Version]], scratch: Path, target: WheelTarget) -> Sequence[Path]:
     try:
-        return _downloaded(wanted, scratch)
+        return _downloaded(wanted, scratch, target)
     except UsageError:
         # Builds such as 0.28.0+cpu are only in PyTorch's index. PyPI's does all but its compiled operators.
         public = {(name, Version(version.public) if name == "torchvision" else version) for name, version in wanted}
         if public == wanted:
             raise
-        return _downloaded(public, scratch)
+        return _downloaded(public, scratch, target)
 
 
 def cache_folder(name: str) -> Path:
@@ -214,7 +232,7 @@ def cache_folder(name: str) -> Path:
     return Path(os.environ.get("XDG_CACHE_HOME") or "~/.cache").expanduser() / "atoll" / name
 
 
-def _downloaded(wanted: set[tuple[str, Version]], scratch: Path) -> Sequence[Path]:
+def _downloaded(wanted: set[tuple[str, Version]], scratch: Path, target: WheelTarget) -> Sequence[Path]:
     """Have pip download these versions, unless they were needed before: pip takes seconds even with its own cache."""
     folder = cache_folder("wheels")
     try:
@@ -223,12 +241,12 @@ def _downloaded(wanted: set[tuple[str, Version]], scratch: Path) -> Sequence[Pat
     except OSError:  # a read-only home
         folder, unfinished = scratch, Path(mkdtemp(dir=scratch))
     try:
-        known = _usable(folder)
+        known = _usable(folder, target)
         if missing := sorted(f"{name}==={version}" for name, version in wanted - {*known}):
-            _pip(["download", "--no-deps", "--dest", str(unfinished), *missing], scratch)
+            _pip(["download", "--no-deps", *target.pip_options, "--dest", str(unfinished), *missing], scratch)
             for file in unfinished.iterdir():
                 move_into_place(file, folder / file.name)
-            known = _usable(folder)
+            known = _usable(folder, target)
     finally:
         rmtree(unfinished, ignore_errors=True)
     for one in wanted:
@@ -239,58 +257,67 @@ def _downloaded(wanted: set[tuple[str, Version]], scratch: Path) -> Sequence[Pat
     return [known[one] for one in wanted]
 
 
-def _usable(folder: Path) -> Mapping[tuple[str, Version], Path]:
-    """The wheels in the folder that this Python can load."""
-    tags = set(wheel_tags())
-    return {_name_of(file): file for file in folder.glob("*.whl") if tags & parse_wheel_filename(file.name)[3]}
+def _usable(folder: Path, target: WheelTarget) -> Mapping[tuple[str, Version], Path]:
+    """The wheels in the folder that the target can load."""
+    return {_name_of(file): file for file in folder.glob("*.whl") if target.tags & parse_wheel_filename(file.name)[3]}
 
 
-def _dependencies(needs: Sequence[str], known: Mapping[str, _Package], ours: Mapping[str, _Package]) -> _Found:
+def _dependencies(
+    needs: Sequence[str], known: Mapping[str, _Package], ours: Mapping[str, _Package], target: WheelTarget
+) -> _Found:
     """Follow the requirements of all packages, except those in ``ours``, which are only checked."""
     found, left, seen = _Found(), [Requirement(one) for one in needs], set[str]()
     while left:
         wanted = left.pop()
         name = canonicalize_name(wanted.name)
-        if str(wanted) in seen or (wanted.marker and not wanted.marker.evaluate({"extra": ""})):
+        if str(wanted) in seen or (wanted.marker and not wanted.marker.evaluate({**target.markers, "extra": ""})):
             continue
         seen.add(str(wanted))
         package = ours.get(name) or known.get(name)
         if package is None or not wanted.specifier.contains(package.version, prereleases=True):
             has = f" (sites have {package.version})" if package and name in ours else ""
             found.lacking[f"{wanted}{has}"] = None
+            if package is None:
+                wanted.marker = None  # pip would evaluate it for this machine
+                found.unknown.append(str(wanted))
         elif name not in ours:
             found.names.add(name)
             if any(limit.operator not in (">", ">=", "!=") for limit in wanted.specifier):
                 found.capped.add(name)
-            left += _required(package, wanted.extras)
+            left += _required(package, wanted.extras, target)
     return found
 
 
-def _required(package: _Package, extras: Iterable[str]) -> Iterator[Requirement]:
+def _required(package: _Package, extras: Iterable[str], target: WheelTarget) -> Iterator[Requirement]:
     for text in package.requires:
         try:
             one = Requirement(text)
         except InvalidRequirement:  # very old packages have some
             continue
-        wanted = [{"extra": extra} for extra in ("", *extras)]
+        wanted = [{**target.markers, "extra": extra} for extra in ("", *extras)]
         if one.marker is None or any(map(one.marker.evaluate, wanted)):
             one.marker = None
             yield one
 
 
-def _resolved(needs: Sequence[str], fixed: Mapping[str, _Package], scratch: Path) -> Mapping[str, _Package]:
+def _resolved(
+    needs: Sequence[str], fixed: Mapping[str, _Package], scratch: Path, target: WheelTarget
+) -> Mapping[str, _Package]:
     """The packages that pip would install here, with their versions."""
     constraints, report = scratch / "constraints.txt", scratch / "report.json"
     libraries = {name: package for name, package in fixed.items() if name != "atoll-agent"}
     limits = [f"{name}=={package.version}" for name, package in libraries.items()]
-    limits += [f"{need.name}{need.specifier}" for package in libraries.values() for need in _required(package, ())]
+    limits += [
+        f"{need.name}{need.specifier}" for package in libraries.values() for need in _required(package, (), target)
+    ]
     constraints.write_text("\n".join(limits))
-    _pip(["install", "--dry-run", "--report", str(report), "--constraint", str(constraints), *needs], scratch)
+    options = ["--dry-run", "--report", str(report), "--constraint", str(constraints), *target.pip_options]
+    _pip(["install", *options, *needs], scratch)
     found = (one["metadata"] for one in json.loads(report.read_bytes())["install"])
     return {canonicalize_name(one["name"]): _Package(one["version"], one.get("requires_dist", ())) for one in found}
 
 
-def _in_folder(needs: Sequence[str], folder: Path, ours: Mapping[str, _Package]) -> Sequence[Path]:
+def _in_folder(needs: Sequence[str], folder: Path, ours: Mapping[str, _Package], target: WheelTarget) -> Sequence[Path]:
     """The folder's wheels of these packages and their dependencies, for any kind of machine."""
     files = [*folder.glob("*.whl")]
     if not files:
@@ -304,9 +331,10 @@ def _in_folder(needs: Sequence[str], folder: Path, ours: Mapping[str, _Package])
         for file, (name, version) in named.items()
         if newest[name] == version
     }
-    found = _dependencies(needs, known, ours)
+    found = _dependencies(needs, known, ours, target)
     if found.lacking:  # the folder may have other versions of Atoll's packages
-        found = _dependencies(needs, known, {name: ours[name] for name in ours if name in FIXED or name not in known})
+        kept = {name: ours[name] for name in ours if name in FIXED or name not in known}
+        found = _dependencies(needs, known, kept, target)
     if found.lacking:
         missing = ", ".join(found.lacking)
         raise UsageError(

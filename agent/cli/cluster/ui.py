@@ -9,6 +9,7 @@ from pathlib import Path
 from agent.cli.shared.config_lookup import admin_client
 from agent.cli.shared.output import print_json
 from agent.cli.shared.text_files import create_private
+from agent.drivers.system.platforms import has_screen, is_root
 
 FILE = "atoll-page.html"
 """In the home folder, and not hidden there: browsers in a snap can read no other place."""
@@ -29,7 +30,7 @@ def open_page(args: argparse.Namespace, url: str) -> int:
     if "SSH_CONNECTION" in os.environ:
         host, _, port = url.split("/")[2].rpartition(":")
         print(f"From your own machine: ssh -L {port}:{host}:{port} THIS_SITE, then open it there.")
-    elif os.geteuid() != 0 and {"DISPLAY", "WAYLAND_DISPLAY"} & os.environ.keys():
+    elif has_screen() and not is_root():
         import webbrowser  # noqa: PLC0415 - only here
 
         with suppress(OSError, RuntimeError):  # no home folder: the link is printed

@@ -10,10 +10,12 @@ from pathlib import Path
 
 from agent.bundles.code_bundle import CodeBundle, words
 from agent.bundles.missing_packages import lacking
+from agent.cli.jobs.local_trainer import why_no_trainer
 from agent.cli.jobs.model_use import names_in
 from agent.cli.jobs.replaced_version import ReplacedVersion
 from agent.drivers.system.extras import install_advice
 from agent.drivers.system.installed_packages import version_of
+from agent.drivers.system.platforms import IS_LINUX
 from agent.drivers.training.processes import Trainers
 from agent.drivers.training.trainer_client import JobFiles
 from agent.federation.job_spec import JobSpec
@@ -35,14 +37,13 @@ def check_without_data(spec: JobSpec, code: CodeBundle, base: Path | None, *, ha
     """Build the model with its base; return the job's ``publish_as``.
 
     The model is also exported if the job publishes it and has an ``example``. These checks are left to the sites if
-    this machine lacks PyTorch or a package that the code needs, or if the model's shape depends on the data.
+    this machine lacks Linux, PyTorch or a package that the code needs, or if the model's shape depends on the data.
     ``has_kind``: the job file has ``publish_as``, even if its value is empty.
 
     Raises:
         UsageError: the job would fail at every site, or could not publish its result.
     """
-    missing = lacking((*_BUILDERS, *spec.needs), version_of)
-    why = f"this machine lacks {missing}" if missing else ""
+    why = why_no_trainer((*_BUILDERS, *spec.needs))
     if not why:
         with tempfile.TemporaryDirectory(prefix="atoll-submit-") as scratch:
             files = JobFiles(Path(scratch, "code"), base)
@@ -57,6 +58,7 @@ def check_without_data(spec: JobSpec, code: CodeBundle, base: Path | None, *, ha
                 return spec.publish_as or kind
     if code.has_base_folder and spec.publish and not has_kind and not code.has_predict:
         remedy = install_advice("train") if lacking(_BUILDERS, version_of) else "correct that"
+        remedy = remedy if IS_LINUX else "submit it from a machine with Linux"
         raise UsageError(
             "the model cannot be built here, so it is not known what the job publishes",
             why=why,
@@ -93,8 +95,8 @@ async def _exported_names(
     spec: JobSpec, code: CodeBundle | None, base: Path | None, replaced: ReplacedVersion, folder: Path
 ) -> ModelNames | None:
     columns, files = replaced.columns(spec), None
-    if missing := lacking((*_BUILDERS, *spec.needs), version_of):
-        raise AttemptFailed(f"this machine lacks {missing}")
+    if why := why_no_trainer((*_BUILDERS, *spec.needs)):
+        raise AttemptFailed(why)
     if len(columns) > COLUMNS_MAX or any(len(column.name.encode()) > NAME_CHARS_MAX for column in columns):
         raise AttemptFailed("it has too many columns, or their names are too long")
     if code is not None:

@@ -19,7 +19,7 @@ REMEDY = "define predict(model, inputs) to say what an answer is (docs/train/pre
 
 def names_in(model: Path) -> ModelNames | None:
     """Return the names stored in an ONNX file; None if it has none, like the model of a recipe for images."""
-    with model.open("rb") as file, mmap.mmap(file.fileno(), 0, prot=mmap.PROT_READ) as content:
+    with model.open("rb") as file, mmap.mmap(file.fileno(), 0, access=mmap.ACCESS_READ) as content:
         return read_names(read_notes(content).get(NOTE, ""))
 
 

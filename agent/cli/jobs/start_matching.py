@@ -13,14 +13,13 @@ from functools import partial
 from pathlib import Path
 
 from agent.bundles.code_bundle import Classes, CodeBundle, SourceFile
-from agent.bundles.missing_packages import lacking
 from agent.cli.jobs.checks_without_data import LOGS
+from agent.cli.jobs.local_trainer import why_no_trainer
 from agent.cli.jobs.start_parameters import Start
 from agent.cli.shared.catalog_document_submission import find_body
 from agent.cli.shared.client import AdminClient
 from agent.cli.shared.output import clean
 from agent.distribution.manifest import build, digest_of, encode
-from agent.drivers.system.installed_packages import version_of
 from agent.drivers.training.processes import Trainers
 from agent.drivers.training.trainer_client import JobFiles
 from agent.foundation.errors import AtollError, NotFound, UsageError
@@ -71,8 +70,8 @@ def _find_difference(client: AdminClient, start: Start, bundle: CodeBundle, base
 
 
 def _require_comparable(client: AdminClient, earlier: Job, start: Start, bundle: CodeBundle) -> None:
-    if missing := lacking(("torch", *bundle.needs), version_of):
-        raise UsageError(f"this machine lacks {missing}")
+    if why := why_no_trainer(("torch", *bundle.needs)):
+        raise UsageError(why)
     if any(row["digest"] == earlier.code.hex() and row["refused"] for row in client.get("/1/code")["code"]):
         raise UsageError("its code is revoked at this site")
     rounds = client.get(f"/1/jobs/{earlier.id}")["rounds_done"]

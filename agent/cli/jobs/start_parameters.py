@@ -12,18 +12,16 @@ import tempfile
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass
-from importlib.util import find_spec
 from pathlib import Path
 
 from agent.bundles.cell_values import OTHERS, ClassNumbers
 from agent.bundles.code_bundle import CodeBundle
 from agent.bundles.column_kinds import column_name, listed_columns
-from agent.bundles.missing_packages import lacking
+from agent.cli.jobs.local_trainer import why_no_trainer
 from agent.cli.jobs.result import ABOUT, PARTS, job_in
 from agent.cli.shared.client import AdminClient
 from agent.cli.shared.output import clean
 from agent.cli.shared.text_files import unreadable
-from agent.drivers.system.installed_packages import version_of
 from agent.drivers.training.processes import Trainers
 from agent.drivers.training.trainer_client import JobFiles
 from agent.federation.job_spec import JobSpec
@@ -262,7 +260,7 @@ def check_start_fits(spec: JobSpec, start: Start, bundle: CodeBundle | None, bas
     Raises:
         UsageError: they do not fit the model.
     """
-    if bundle is not None and find_spec("torch") and not lacking(spec.needs, version_of):
+    if bundle is not None and not why_no_trainer(("torch", *spec.needs)):
         code = start.path.with_name("code")
         code.write_bytes(bundle.packed())
         asyncio.run(_build(spec, JobFiles(code, base), start.path, code.with_name("jobs")))

@@ -25,6 +25,7 @@ from agent.cli.models.tokenizer_files import read_tokenizer
 from agent.cli.shared.output import clean
 from agent.drivers.processes.converter_process import run_converter
 from agent.drivers.system.extras import install_advice
+from agent.drivers.system.file_descriptors import open_without_link
 from agent.drivers.system.short_process import Outcome
 from agent.foundation.errors import UsageError
 from agent.serving.language.decoder_notes import decoder_notes
@@ -229,8 +230,7 @@ def _opened(built: Path, source: Path, notes: Mapping[str, str]) -> Iterator[tup
     weights = built / "model.onnx.data"
     with contextlib.ExitStack() as opening:
         if weights.is_file():
-            flags = os.O_RDONLY | os.O_CLOEXEC | os.O_NOFOLLOW
-            opened = opening.enter_context(os.fdopen(os.open(weights, flags), "rb"))
+            opened = opening.enter_context(os.fdopen(open_without_link(weights), "rb"))
             files.append(ModelFile(str(weights), opened, weights.stat().st_size))
         yield tuple(files)
 

@@ -158,7 +158,7 @@ def _add_inputs(args: argparse.Namespace, folder: Path, description: Mapping[str
         sample = write_sample(example, info, specs)
         if sample:
             args.rows = scratch / "input_example.json"
-            args.rows.write_text(sample)
+            args.rows.write_bytes(sample.encode())
             if not specs and not args.types:
                 print("atoll: the folder has no signature; if your rows are float32, give --types", file=sys.stderr)
             return

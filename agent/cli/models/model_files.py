@@ -20,6 +20,7 @@ from typing import BinaryIO, cast
 
 from agent.cli.shared.text_files import unreadable
 from agent.distribution.manifest import build, digest_of, encode
+from agent.drivers.system.file_descriptors import open_without_link
 from agent.foundation.errors import Malformed, UsageError
 from agent.foundation.ids import Digest
 from agent.foundation.zip_errors import ZIP_ERRORS
@@ -70,8 +71,10 @@ def opened(path: Path) -> Iterator[tuple[ModelFile, ...]]:
     """
     if path.is_dir() and not path.is_symlink() and len(found := list(path.glob("[!.]*.onnx"))) == 1:
         path = found[0]
-    if _HUB_NAME.fullmatch(str(path)) and not path.parent.exists():
-        raise UsageError(f"there is no folder {path}", mend=f"to download it from Hugging Face, push hf:{path}")
+    if _HUB_NAME.fullmatch(path.as_posix()) and not path.parent.exists():
+        raise UsageError(
+            f"there is no folder {path}", mend=f"to download it from Hugging Face, push hf:{path.as_posix()}"
+        )
     with ExitStack() as stack:
         given = _opened(_in_cache(path), stack)
         archive = _archive(given.content)
@@ -80,7 +83,7 @@ def opened(path: Path) -> Iterator[tuple[ModelFile, ...]]:
             return
         _check_type(given)
         # Not closed here, because the traceback of an error may still refer to it.
-        needed = _external_weights(mmap.mmap(given.content.fileno(), 0, prot=mmap.PROT_READ))
+        needed = _external_weights(mmap.mmap(given.content.fileno(), 0, access=mmap.ACCESS_READ))
         if needed is None:
             yield (given,)
             return
@@ -219,8 +222,7 @@ def _opened(path: Path, stack: ExitStack) -> ModelFile:
                 else ""
             )
             raise UsageError(f"{path} is not a model", why=why, mend=mend)
-        flags = os.O_RDONLY | os.O_CLOEXEC | os.O_NOFOLLOW | os.O_NONBLOCK
-        file = stack.enter_context(os.fdopen(os.open(path, flags), "rb"))
+        file = stack.enter_context(os.fdopen(open_without_link(path), "rb"))
     except OSError as error:
         raise unreadable(path, error) from None
     found = os.fstat(file.fileno())

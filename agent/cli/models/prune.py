@@ -81,4 +81,4 @@ def _path_in_checkout(file: Path) -> str:
         return "-"
     path = file.resolve()
     checkout = next((folder for folder in path.parents if (folder / ".git").exists()), None)
-    return str(path.relative_to(checkout) if checkout else path).encode(errors="replace").decode()
+    return (path.relative_to(checkout) if checkout else path).as_posix().encode(errors="replace").decode()

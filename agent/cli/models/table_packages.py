@@ -68,7 +68,7 @@ def list_needs(library: str, versions: Mapping[str, str]) -> list[str]:
         if is_older and not is_installed:
             needs.append(limit)
     xgboost = wanted.get("xgboost")
-    if xgboost is not None and sys.platform == "linux" and (not xgboost or Version(xgboost) >= FIRST_XGBOOST_FOR_CPU):
+    if xgboost is not None and (not xgboost or Version(xgboost) >= FIRST_XGBOOST_FOR_CPU):
         wanted["xgboost-cpu"] = wanted.pop("xgboost")
     needs += [f"{name}=={version}" if version else name for name, version in wanted.items()]
     return sorted(needs)
@@ -116,6 +116,11 @@ def pin_packages(names: Sequence[str]) -> list[str]:
     modules -= sys.stdlib_module_names
     packages = packages_distributions() if modules else {}
     return sorted({f"{name}=={version_of(name)}" for module in modules for name in packages.get(module, ())})
+
+
+def needs_of_this_machine(needs: Sequence[str]) -> list[str]:
+    """Return the needs of sites as macOS and Windows can fulfil them: XGBoost's build for CPUs is not made for Macs."""
+    return [re.sub("^xgboost-cpu", "xgboost", need) for need in needs]
 
 
 def unpack_others(needs: Sequence[str], wheels: LockedWheels) -> Path:

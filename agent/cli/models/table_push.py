@@ -16,6 +16,7 @@ from agent.bundles.code_bundle import CodeBundle
 from agent.bundles.fitted_files import ANSWERS_UNCHECKED, LAYOUT, SAVED_MODEL
 from agent.bundles.missing_packages import lacking
 from agent.cli.bundles.wheel_locking import LockedWheels, locked_wheels
+from agent.cli.bundles.wheel_targets import this_machine
 from agent.cli.models.code_bundling import open_blobs
 from agent.cli.models.model_files import ModelFile, opened
 from agent.cli.models.table_files import read_provenance
@@ -24,6 +25,7 @@ from agent.cli.models.table_packages import (
     complete_versions,
     find_installed,
     list_needs,
+    needs_of_this_machine,
     read_stated_versions,
     unpack_others,
 )
@@ -31,6 +33,7 @@ from agent.cli.shared.output import clean
 from agent.drivers.processes.converter_process import run_converter
 from agent.drivers.system.extras import install_advice
 from agent.drivers.system.installed_packages import version_of
+from agent.drivers.system.platforms import IS_LINUX
 from agent.foundation.errors import AtollError, UsageError
 from agent.wire.model_kinds import LIBRARY, ONNX, ModelKind
 
@@ -167,7 +170,7 @@ class _Preparation:
             print(f"atoll: fetching what this machine lacks for the model: {clean(lacked)}", file=sys.stderr)
             self._wheels = self._lock_wheels()
             self._bundle = self._make_bundle(complete_versions(self._versions, self._wheels))
-            return self._run_check(packages=unpack_others(self._bundle.needs, self._wheels))
+            return self._run_check(packages=self._unpack_packages(self._wheels))
         except AtollError as error:
             obstacle = ": ".join(filter(None, (error.what, error.why)))
         self._wheels = None
@@ -177,6 +180,14 @@ class _Preparation:
             why = f"packages are missing: {lacked}; {obstacle}"
             raise UsageError(self._what, why=why, mend=f"{install_advice('tables')}, or give --wheels")
         return self._check_with_installed(obstacle)
+
+    def _unpack_packages(self, of_sites: LockedWheels) -> Path:
+        """Return a folder with the packages that this machine lacks."""
+        if IS_LINUX:
+            return unpack_others(self._bundle.needs, of_sites)
+        needs = needs_of_this_machine(self._bundle.needs)
+        with locked_wheels(needs, self._args.wheels, is_library=True, target=this_machine()) as wheels:
+            return unpack_others(needs, wheels)
 
     def _check_with_installed(self, obstacle: str) -> dict[str, Any]:
         others = {name: saved for name, saved in self._versions.items() if saved not in ("", find_installed(name))}

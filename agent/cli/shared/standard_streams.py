@@ -5,6 +5,7 @@ import os
 import sys
 from typing import TextIO
 
+from agent.drivers.system.platforms import IS_WINDOWS
 from agent.foundation.errors import AtollError
 
 
@@ -17,7 +18,8 @@ def prepare() -> None:
         if stream is None:
             setattr(sys, name, _null("w"))
         elif hasattr(stream, "reconfigure"):
-            stream.reconfigure(errors="backslashreplace")
+            # Into files and pipes, Windows would write its old code page, in which `atoll apply` cannot read them.
+            stream.reconfigure(encoding="utf-8" if IS_WINDOWS else None, errors="backslashreplace")
 
 
 def report(error: AtollError, *, as_json: bool) -> None:

@@ -1,6 +1,5 @@
 """Inference at a site, and the servers to which it passes requests on."""
 
-import os
 import shutil
 from dataclasses import dataclass
 from pathlib import Path
@@ -18,6 +17,7 @@ from agent.config.field_validators import (
 )
 from agent.config.sections.pasted_secrets import key_in_options, token_in_url, token_in_urls
 from agent.config.sections.strictness import allows_fewer, allows_less_code
+from agent.drivers.system.platforms import usable_processors
 from agent.foundation.setting_declaration import ANY_ADMIN, DELEGATED, FILE_ONLY, REQUIRED, AtLeast, section, setting
 from agent.foundation.toml_reading import Between, Each, LengthLimit
 from agent.serving.fair_queue import APPLICATIONS_MAX
@@ -59,7 +59,7 @@ class ModelCodePart:
 
     def count_processes(self) -> int:
         """Return ``processes``, or its default on this machine."""
-        return self.processes or min(PROCESSES_MAX, len(os.sched_getaffinity(0)) + 1)
+        return self.processes or min(PROCESSES_MAX, usable_processors() + 1)
 
 
 @dataclass(frozen=True, slots=True)

@@ -17,12 +17,12 @@ import os
 import signal
 import socket
 import struct
-import sys
 import threading
 from collections import deque
 from collections.abc import Sequence
 from typing import Self
 
+from agent.drivers.system.platforms import IS_LINUX
 from agent.foundation.errors import Malformed, Unreachable
 
 FRAME_BYTES_MAX = 16 << 20
@@ -34,7 +34,7 @@ READ_BYTES = 1 << 16
 
 _HEADER = struct.Struct("!IB")
 _DESCRIPTOR = struct.Struct("i")
-_ANCILLARY_BYTES = socket.CMSG_SPACE(DESCRIPTORS_MAX * _DESCRIPTOR.size)
+_ANCILLARY_BYTES = socket.CMSG_SPACE(DESCRIPTORS_MAX * _DESCRIPTOR.size) if IS_LINUX else 0
 _PR_SET_PDEATHSIG = 1
 
 Frame = tuple[bytes, list[int]]
@@ -54,7 +54,7 @@ def inherited_descriptor() -> int:
 
 def exit_with_parent() -> None:
     """Let the kernel kill this process when the thread that started it ends (Linux only)."""
-    if sys.platform == "linux":
+    if IS_LINUX:
         ctypes.CDLL(None, use_errno=True).prctl(_PR_SET_PDEATHSIG, signal.SIGKILL, 0, 0, 0)
 
 

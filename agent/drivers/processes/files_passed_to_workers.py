@@ -5,6 +5,7 @@ import os
 from collections.abc import Iterator
 from pathlib import Path
 
+from agent.drivers.system.file_descriptors import open_without_link
 from agent.training.trainer_messages import AttemptFailed
 
 
@@ -12,7 +13,7 @@ from agent.training.trainer_messages import AttemptFailed
 def opened(path: Path) -> Iterator[int]:
     """Open a file read-only."""
     try:
-        descriptor = os.open(path, os.O_RDONLY | os.O_NOFOLLOW | os.O_CLOEXEC | os.O_NONBLOCK)
+        descriptor = open_without_link(path)
     except OSError as error:
         raise AttemptFailed(f"cannot read {path}", why=error.strerror or "") from None
     try:

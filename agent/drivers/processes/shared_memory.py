@@ -10,7 +10,6 @@ message.
 """
 
 import contextlib
-import fcntl
 import mmap
 import os
 import socket
@@ -23,6 +22,7 @@ from agent.drivers.system.linux_calls import (
     F_SEAL_GROW,
     F_SEAL_SEAL,
     F_SEAL_SHRINK,
+    fcntl,
     memfd_create,
 )
 from agent.foundation.errors import Malformed
@@ -82,7 +82,7 @@ class SharedSlots:
         descriptor = memfd_create("atoll-slots", may_seal=True)
         os.ftruncate(descriptor, HEADER_BYTES + slots * slot_bytes)
         os.pwrite(descriptor, _GEOMETRY.pack(_MAGIC, slots, slot_bytes), 0)
-        fcntl.fcntl(descriptor, F_ADD_SEALS, _SEALS)
+        fcntl(descriptor, F_ADD_SEALS, _SEALS)
         return cls(descriptor)
 
     def fileno(self) -> int:
@@ -146,7 +146,7 @@ class SharedSlots:
 
 def _check(descriptor: int) -> tuple[int, int]:
     try:
-        is_sealed = fcntl.fcntl(descriptor, F_GET_SEALS) & _SEALS == _SEALS
+        is_sealed = fcntl(descriptor, F_GET_SEALS) & _SEALS == _SEALS
         magic, slots, slot_bytes = _GEOMETRY.unpack(os.pread(descriptor, _GEOMETRY.size, 0))
         size = os.fstat(descriptor).st_size
     except (OSError, struct.error) as error:

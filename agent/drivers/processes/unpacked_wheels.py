@@ -7,8 +7,6 @@ uses are deleted, the least recently used first.
 
 import asyncio
 import contextlib
-import ctypes
-import fcntl
 import hashlib
 import itertools
 import json
@@ -22,9 +20,13 @@ from agent.bundles.code_bundle import CodeBundle
 from agent.bundles.locked_wheels import Wheel, wheels_needed
 from agent.drivers.processes.files_passed_to_workers import opened
 from agent.drivers.system.clock import wall_s
+from agent.drivers.system.file_descriptors import lock_folder
 from agent.drivers.system.installed_packages import version_of, wheel_tags
+from agent.drivers.system.linux_calls import syncfs
+from agent.drivers.system.platforms import IS_LINUX
 from agent.drivers.system.python_command import code_path, module_command
 from agent.drivers.system.short_process import run_process_async
+from agent.drivers.system.state_files import sync_path
 from agent.foundation.errors import AtollError
 from agent.training.trainer_messages import AttemptFailed
 
@@ -114,18 +116,24 @@ def _is_here(folder: Path) -> bool:
 
 def _finish(unfinished: Path, folder: Path) -> None:
     """Give the folder its name once its files are on disk: after a power cut some would be empty."""
-    descriptor = os.open(unfinished, os.O_RDONLY)
-    try:
-        # One call for thousands of files; ``os.sync`` would also wait for other disks.
-        if ctypes.CDLL(None, use_errno=True).syncfs(descriptor) != 0:
-            raise OSError(ctypes.get_errno(), os.strerror(ctypes.get_errno()))
-    finally:
-        os.close(descriptor)
+    _sync_files(unfinished)
     try:
         unfinished.rename(folder)
     except OSError:
         if not folder.exists():  # otherwise a job and a model have unpacked the same wheels at once
             raise
+
+
+def _sync_files(folder: Path) -> None:
+    if not IS_LINUX:
+        for path in folder.rglob("*"):
+            sync_path(path)
+        return
+    descriptor = os.open(folder, os.O_RDONLY)
+    try:
+        syncfs(descriptor)  # one call for thousands of files; ``os.sync`` would also wait for other disks
+    finally:
+        os.close(descriptor)
 
 
 def _places(wheels: Sequence[Wheel], chosen: Sequence[Wheel]) -> list[Place]:
@@ -156,11 +164,10 @@ def _size_of(folder: Path) -> int:
 
 
 def _is_used(folder: Path) -> bool:
-    descriptor = os.open(folder, os.O_RDONLY)
     try:
-        fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
+        descriptor = lock_folder(folder, is_shared=False)
     except BlockingIOError:
         return True
-    finally:
+    if descriptor is not None:
         os.close(descriptor)
     return False

@@ -5,11 +5,14 @@ from collections.abc import Iterator
 from contextlib import suppress
 from pathlib import Path
 
+from agent.drivers.system.platforms import IS_WINDOWS
 from agent.foundation.ids import ID_BYTES, Digest
 
 
 def synced(directory: Path) -> None:
-    """Make created, renamed and deleted names in ``directory`` durable (fsync)."""
+    """Make created, renamed and deleted names in ``directory`` durable (fsync). Windows has no such call."""
+    if IS_WINDOWS:
+        return
     descriptor = os.open(directory, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
     try:
         os.fsync(descriptor)

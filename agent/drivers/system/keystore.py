@@ -44,6 +44,8 @@ from cryptography.hazmat.primitives.serialization import (
 )
 
 from agent.drivers.system.directory_fsync_and_listing import synced
+from agent.drivers.system.file_descriptors import open_without_link
+from agent.drivers.system.platforms import IS_WINDOWS, is_root
 from agent.drivers.system.state_files import read_owner, replace_file
 from agent.foundation.errors import AtollError, ConfigError
 from agent.foundation.ids import SiteId
@@ -232,7 +234,7 @@ def prepare_join(directory: Path) -> JoinKeys:
     with _as_config_error(directory):
         directory.mkdir(mode=_FOLDER, parents=True, exist_ok=True)
         directory.chmod(_FOLDER)
-        if os.geteuid() == 0 and directory.stat().st_uid == 0:
+        if is_root() and directory.stat().st_uid == 0:
             # At a first boot, the agent's service starts while root still joins.
             owner = directory.parent.stat()
             os.chown(directory, owner.st_uid, owner.st_gid, follow_symlinks=False)
@@ -509,7 +511,7 @@ def _load_certificates(path: Path) -> tuple[bytes, ...]:
 # --- files ---------------------------------------------------------------------------------------
 def _read(path: Path, *, is_private: bool) -> bytes:
     try:
-        descriptor = os.open(path, os.O_RDONLY | os.O_NOFOLLOW | os.O_CLOEXEC)
+        descriptor = open_without_link(path)
     except PermissionError as error:
         raise ConfigError(
             f"this user may not read {path}",
@@ -522,7 +524,8 @@ def _read(path: Path, *, is_private: bool) -> bytes:
         status = os.fstat(file.fileno())
         if not stat.S_ISREG(status.st_mode) or status.st_size > FILE_BYTES_MAX:
             raise _damaged(path, "it is not a regular file, or it is too large")
-        if is_private and status.st_mode & 0o077:
+        # Windows has no modes: there, a file is as private as its folder.
+        if is_private and status.st_mode & 0o077 and not IS_WINDOWS:
             raise ConfigError(
                 f"{path} can be read by others",
                 why=f"its mode is {stat.S_IMODE(status.st_mode):04o}, it must be 0600",

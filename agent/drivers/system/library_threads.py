@@ -1,7 +1,6 @@
 """The threads of libraries in users' code, most of which start one for each processor of the whole machine."""
 
 import os
-import resource
 
 BLAS_VARIABLES = ("OMP_NUM_THREADS", "OPENBLAS_NUM_THREADS", "MKL_NUM_THREADS", "NUMEXPR_NUM_THREADS")
 POOL_VARIABLES = (
@@ -32,6 +31,8 @@ def with_stacks(memory_bytes: int, threads: int) -> int | None:
 
     The kernel counts the whole stack of each thread, although a thread uses a few pages of it.
     """
+    import resource  # noqa: PLC0415 - Windows lacks it, and commands import this module
+
     more = expected_threads(threads, os.cpu_count() or 1) - expected_threads(min(threads, 2), 2)
     stack_bytes = max(STACK_BYTES, resource.getrlimit(resource.RLIMIT_STACK)[0])
     return memory_bytes + max(0, more) * stack_bytes if memory_bytes else None

@@ -6,20 +6,21 @@ what users bring confine themselves (``agent.workers.sandbox``).
 
 import asyncio
 import os
-import select
-import signal
+import tempfile
 from collections.abc import Callable, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, suppress
 from dataclasses import dataclass
 from subprocess import DEVNULL, PIPE, Popen, TimeoutExpired
-from typing import Any, Final
+from typing import Any, BinaryIO, Final
 
 import psutil
 
 from agent.drivers.system.clock import monotonic_s
 from agent.drivers.system.cpu_starvation import cpu_wait_s
+from agent.drivers.system.file_descriptors import wait_for_pipes
 from agent.drivers.system.linux_calls import memfd_create
+from agent.drivers.system.platforms import IS_LINUX, IS_WINDOWS, KILLED
 from agent.drivers.system.python_command import without_python_settings
 from agent.foundation.hang_criteria import PATIENCE_MAX
 
@@ -92,10 +93,12 @@ async def run_process_async(command: Sequence[str], limit_s: float, **options: A
 
 def _start(command: Sequence[str], options: dict[str, Any]) -> Popen[bytes] | Outcome:
     options = {"stdin": DEVNULL, "stdout": PIPE, "stderr": PIPE, "env": without_python_settings(), **options}
+    if IS_WINDOWS and options["env"] is not None:  # without this, a program gets neither sockets nor random numbers
+        options["env"] = {"SYSTEMROOT": os.environ.get("SYSTEMROOT", ""), **options["env"]}
     try:
         with ExitStack() as stack:
-            if isinstance(given := options["stdin"], bytes):  # unlike a pipe, a file in memory takes all at once
-                options["stdin"] = file = stack.enter_context(os.fdopen(memfd_create("input"), "wb"))
+            if isinstance(given := options["stdin"], bytes):  # unlike a pipe, a file takes all at once
+                options["stdin"] = file = stack.enter_context(_nameless_file())
                 file.write(given)
                 file.seek(0)
             return Popen(command, **options)
@@ -103,24 +106,25 @@ def _start(command: Sequence[str], options: dict[str, Any]) -> Popen[bytes] | Ou
         return Outcome(f"the process cannot be started: {error.strerror}")
 
 
+def _nameless_file() -> BinaryIO:
+    """Return a new file, which Linux keeps in memory."""
+    return os.fdopen(memfd_create("input"), "wb") if IS_LINUX else tempfile.TemporaryFile()
+
+
 def _finish(process: Popen[bytes], limit_s: float, watch: Callable[[bytes], None] | None) -> Outcome:
     """Read the process's output until it ends or exceeds a limit."""
     output, errors, begun_at, allowed_s = bytearray(), bytearray(), monotonic_s(), limit_s
     pipes = {one.fileno(): kept for one, kept in ((process.stdout, output), (process.stderr, errors)) if one}
-    poller = select.poll()
-    for pipe in pipes:
-        poller.register(pipe, select.POLLIN)
     try:
         while (left_s := begun_at + allowed_s - monotonic_s()) > 0 and len(output) <= OUTPUT_BYTES_MAX:
             with suppress(TimeoutExpired):
                 process.wait(0 if pipes else min(left_s, LOOK_S))
             status = process.returncode
-            ready = poller.poll(1000 * min(left_s, LOOK_S) if status is None and pipes else 0)
+            ready = wait_for_pipes(pipes, min(left_s, LOOK_S) if status is None and pipes else 0)
             if status is not None and not ready:
                 return Outcome(_failure(status), status, False, bytes(output), errors.decode(errors="replace"))
-            for pipe, _ in ready:
+            for pipe in ready:
                 if not (piece := os.read(pipe, 1 << 16)):
-                    poller.unregister(pipe)
                     del pipes[pipe]
                     continue
                 pipes[pipe] += piece
@@ -140,7 +144,7 @@ def _finish(process: Popen[bytes], limit_s: float, watch: Callable[[bytes], None
 
 
 def _failure(status: int) -> str:
-    if status == -signal.SIGKILL:
+    if status == KILLED:
         return "the process was killed, probably for lack of memory"
     return f"the process ended with status {status}" if status else ""
 

@@ -13,6 +13,7 @@ from typing import BinaryIO, Final, TypeAlias, TypeVar
 
 from agent.drivers.system.directory_fsync_and_listing import synced
 from agent.drivers.system.disk_errors import fault_of
+from agent.drivers.system.platforms import IS_WINDOWS, is_root
 from agent.foundation.errors import AtollError, Corruption
 
 T = TypeVar("T")
@@ -58,15 +59,15 @@ def open_replacement(
     descriptor = os.open(draft, os.O_RDWR | os.O_CREAT | os.O_EXCL, mode)
     try:
         with os.fdopen(descriptor, "w+b") as file:
-            if mode == PUBLIC:
+            if mode == PUBLIC and not IS_WINDOWS:
                 os.fchmod(descriptor, mode)
-            if owner is not None and os.geteuid() == 0:
+            if owner is not None and is_root():
                 os.fchown(descriptor, *owner)
             yield file
             if is_durable:
                 file.flush()
                 os.fsync(descriptor)
-        draft.rename(path)
+        draft.replace(path)
     except BaseException:
         with suppress(OSError):
             draft.unlink()
@@ -78,7 +79,7 @@ def open_replacement(
 def move_into_place(draft: Path, path: Path) -> None:
     """Replace a file durably with one that a library or another process has written."""
     sync_path(draft)
-    draft.rename(path)
+    draft.replace(path)
     synced(path.parent)
 
 
@@ -91,7 +92,10 @@ def remove_file(path: Path) -> None:
 
 def sync_path(path: Path) -> None:
     """Wait until a file's content, or a folder's names, are on disk."""
-    descriptor = os.open(path, os.O_RDONLY)
+    if path.is_dir():
+        synced(path)
+        return
+    descriptor = os.open(path, os.O_WRONLY if IS_WINDOWS else os.O_RDONLY)  # Windows flushes only for a writer
     try:
         os.fsync(descriptor)
     finally:

@@ -29,7 +29,6 @@ SPARE_CPU_S = 5.0
 """CPU time beyond that of the allowed threads, for loading and other short work."""
 FIRST_CPU_S = 60.0
 """CPU time that a first round of own training is expected to take, for the progress that is shown."""
-_TICKS_PER_S = os.sysconf("SC_CLK_TCK")
 
 
 @dataclass(frozen=True, slots=True)
@@ -162,7 +161,7 @@ class CodeWatch:
             memory += _queued_bytes(Path(f"/proc/{self._pids[0]}/net"))
         files, files_bytes = _files(self._folder)
         return _Use(
-            cpu_s=ticks / _TICKS_PER_S,
+            cpu_s=ticks / os.sysconf("SC_CLK_TCK"),
             threads=threads,
             memory_bytes=memory,
             written_bytes=written,

@@ -15,6 +15,7 @@ from typing import Any, Literal, TypeVar
 
 from agent.drivers.processes.process_channel import Channel
 from agent.drivers.system.linux_calls import pidfd_open, pidfd_send_signal
+from agent.drivers.system.platforms import KILLED
 from agent.drivers.training.worker_process import WorkerProcess, channel_and_log
 from agent.training.gate_messages import FROM_GATE, TO_GATE
 from agent.training.trainer_messages import (
@@ -49,7 +50,6 @@ GOODBYE_S_MAX = 1.0
 """Time for workers to end when the site stops, which must take less than four seconds in all."""
 POLL_S = 0.02
 """Polling interval for a child's end without pidfd (before Linux 5.3)."""
-KILLED = -int(signal.SIGKILL)
 
 
 class ForkedChild:

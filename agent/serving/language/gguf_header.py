@@ -104,9 +104,11 @@ def read_header(descriptor: int) -> GgufHeader:
         Malformed: it is not a GGUF file, or is cut off before its last tensor.
     """
     size = os.fstat(descriptor).st_size
-    if os.pread(descriptor, len(MAGIC), 0) != MAGIC:
+    if size < len(MAGIC):
         raise Malformed("it is not a GGUF file")
-    with mmap.mmap(descriptor, min(size, HEADER_BYTES_MAX), prot=mmap.PROT_READ) as content:
+    with mmap.mmap(descriptor, min(size, HEADER_BYTES_MAX), access=mmap.ACCESS_READ) as content:
+        if content[: len(MAGIC)] != MAGIC:
+            raise Malformed("it is not a GGUF file")
         try:
             header, last_tensor_at = _Reader(content).header()
         except (struct.error, KeyError, OverflowError):

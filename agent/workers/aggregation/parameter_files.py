@@ -124,7 +124,7 @@ def mapped(descriptor: int) -> memoryview:
     size = os.fstat(descriptor).st_size
     if not 0 < size <= FILE_BYTES_MAX:
         raise Malformed(f"parameters of {size} bytes", why=f"the limit is {FILE_BYTES_MAX}")
-    return memoryview(mmap.mmap(descriptor, size, prot=mmap.PROT_READ))
+    return memoryview(mmap.mmap(descriptor, size, access=mmap.ACCESS_READ))
 
 
 def parse(content: bytes | memoryview) -> Stored:

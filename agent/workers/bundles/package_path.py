@@ -1,12 +1,11 @@
 """Lets the code of a job or model import the packages that it brings."""
 
 import ctypes
-import fcntl
-import os
 import sys
 from pathlib import Path
 
 from agent.bundles.fixed_packages import FIXED
+from agent.drivers.system.file_descriptors import lock_folder
 
 INSTALLED = ("site-packages", "dist-packages")
 OPENMP = Path(sys.base_prefix, "lib", "libgomp.so.1")
@@ -22,7 +21,7 @@ def add_packages(folder: Path) -> None:
     The folder stays locked until this process ends, so that it is not deleted
     (``agent.drivers.processes.unpacked_wheels``).
     """
-    fcntl.flock(os.open(folder, os.O_RDONLY), fcntl.LOCK_SH)
+    lock_folder(folder, is_shared=True)
     _forget_replaced(folder)
     if (folder / "lightgbm").is_dir() and OPENMP.is_file():
         ctypes.CDLL(str(OPENMP))

@@ -24,8 +24,9 @@ from pathlib import Path, PurePosixPath
 from typing import BinaryIO
 from zipfile import ZipFile
 
+from agent.drivers.system.platforms import IS_WINDOWS
 from agent.foundation.errors import Malformed
-from agent.workers.sandbox.sandbox import confine
+from agent.workers.sandbox.conversion_sandbox import confine_on_linux
 
 FILES_MAX = 100_000
 """Most files in all wheels together; SciPy has 1,500."""
@@ -97,6 +98,8 @@ def _place(wheel: str, name: str) -> PurePosixPath | None:
     """
     parts = name.removesuffix("/").split("/")
     is_inside = not {"", ".", ".."} & {*parts} and "\\" not in name
+    if IS_WINDOWS and ":" in name:  # a drive
+        is_inside = False
     if not is_inside or len(name) > NAME_CHARS_MAX or not name.isprintable():
         raise Malformed(f"{wheel} has a file with the name {name[:NAME_CHARS_MAX]!r}")
     if parts[0].endswith(".data"):
@@ -110,7 +113,8 @@ def _place(wheel: str, name: str) -> PurePosixPath | None:
 def unpack_all(source: BinaryIO, wheels: Sequence[Place], folder: Path) -> str:
     """Unpack and compile; return why that failed, or an empty text."""
     unpacking = Unpacking(folder)
-    tests = re.compile(f"{re.escape(str(folder))}/.+/tests/")  # over half the source of pandas, and never imported
+    # Over half the source of pandas, and never imported.
+    tests = re.compile(".+".join(map(re.escape, (f"{folder}{os.sep}", f"{os.sep}tests{os.sep}"))))
     try:
         for one in wheels:
             unpacking.unpack(source, one)
@@ -123,8 +127,9 @@ def unpack_all(source: BinaryIO, wheels: Sequence[Place], folder: Path) -> str:
 def main() -> int:
     """Return 0 if all is unpacked."""
     folder = Path(sys.argv[1])
-    os.nice(NICENESS)
-    confine(read=(), write=(folder,), memory_bytes=MEMORY_BYTES)
+    if not IS_WINDOWS:
+        os.nice(NICENESS)
+    confine_on_linux(read=(), write=(folder,), memory_bytes=MEMORY_BYTES)
     fault = unpack_all(sys.stdin.buffer, json.loads(sys.argv[2]), folder)
     sys.stdout.write(fault)
     return 1 if fault else 0

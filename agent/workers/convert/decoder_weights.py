@@ -98,7 +98,7 @@ def folder_tensors(path: Path) -> dict[str, Callable[[], Array]]:
     tensors: dict[str, Callable[[], Array]] = {}
     for name in weight_files(path):
         with name.open("rb") as file:
-            found = safetensors(mmap.mmap(file.fileno(), 0, prot=mmap.PROT_READ))
+            found = safetensors(mmap.mmap(file.fileno(), 0, access=mmap.ACCESS_READ))
         if twice := tensors.keys() & found.keys():
             raise NotSupported(f"{name.name} and another file both hold {min(twice)}")
         tensors |= found

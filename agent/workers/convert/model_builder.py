@@ -59,9 +59,9 @@ def _round_rest(folder: Path, bits: int) -> None:
     """Round the embeddings, and with 16 bits the other matrices too."""
     model = onnx.load(folder / "model.onnx", load_external_data=False)
     graph = model.graph
-    with (folder / DATA).open("rb") as file:
-        former = mmap.mmap(file.fileno(), 0, prot=mmap.PROT_READ)
-    (folder / DATA).unlink()
+    unrounded = (folder / DATA).rename(folder / f"{DATA}.unrounded")  # Windows cannot delete a mapped file
+    with unrounded.open("rb") as file:
+        former = mmap.mmap(file.fileno(), 0, access=mmap.ACCESS_READ)
     tables = {node.input[0]: node for node in graph.node if node.op_type == "Gather" and node.input[1] == "input_ids"}
     weights = {node.input[1] for node in graph.node if node.op_type == "MatMul"}
     shared = {name for node in graph.node if node.op_type != "Gather" for name in node.input}
@@ -88,6 +88,8 @@ def _round_rest(folder: Path, bits: int) -> None:
     )
     graph.CopyFrom(made)
     (folder / "model.onnx").write_bytes(model.SerializeToString())
+    former.close()
+    unrounded.unlink()
 
 
 def run(source: str, folder: str, precision: str) -> None:

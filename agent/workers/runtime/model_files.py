@@ -113,7 +113,7 @@ class Source:
             return
         if not os.fstat(weights.descriptor).st_size:
             raise Malformed("the file with the model's weights is empty")
-        with mmap.mmap(weights.descriptor, 0, prot=mmap.PROT_READ) as content:
+        with mmap.mmap(weights.descriptor, 0, access=mmap.ACCESS_READ) as content:
             if hashlib.sha256(content).digest() != weights.sha256:
                 raise Malformed("the file with the model's weights does not match its digest")
             yield content

@@ -839,7 +839,7 @@ def _explain_classes(table: ColumnTable, declared: Sequence[str]) -> None:
 
 
 def _mapped(descriptor: int) -> mmap.mmap:
-    return mmap.mmap(descriptor, 0, prot=mmap.PROT_READ)
+    return mmap.mmap(descriptor, 0, access=mmap.ACCESS_READ)
 
 
 def _bundle(descriptor: int) -> CodeBundle:

@@ -87,7 +87,7 @@ def downloaded(reference: str, use: SizeCheck = _PUSH, *, wants_projector: bool 
             choose = fetch_base if use.is_base or use.needs_folder else fetch_needed
             path = choose(names, wanted, fetch, folder)
             source = f"hf:{repository}@{about.sha}" + (f"/{wanted}" if wanted else "")
-            if wants_projector and (name := projector_for(str(path.relative_to(folder)), names)):
+            if wants_projector and (name := projector_for(path.relative_to(folder).as_posix(), names)):
                 fetch([name])
                 yield Download(path, source, folder / name)
             else:

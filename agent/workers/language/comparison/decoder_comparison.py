@@ -106,7 +106,7 @@ def compare_decoder(order: Order) -> str:
     original, alike = original_scores(order, tokens)
     graph = Path(order.graph)
     with graph.with_name(DATA).open("rb") as data:
-        weights = mmap.mmap(data.fileno(), 0, prot=mmap.PROT_READ)
+        weights = mmap.mmap(data.fileno(), 0, access=mmap.ACCESS_READ)
     content = graph.read_bytes() + encoded_notes(notes)
     served = _scores(content, weights, tokens, 1)
     if served.shape != original.shape:

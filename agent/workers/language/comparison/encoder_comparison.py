@@ -90,7 +90,7 @@ def mapped_weights(graph: Path, content: bytes) -> mmap.mmap | None:
     if (needed := weights_file(content)) is None:
         return None
     with graph.with_name(needed.name).open("rb") as file:
-        return mmap.mmap(file.fileno(), 0, prot=mmap.PROT_READ)
+        return mmap.mmap(file.fileno(), 0, access=mmap.ACCESS_READ)
 
 
 def _logits(scores: Floats, settings: EncoderSettings) -> Floats:

@@ -12,6 +12,7 @@ from typing import Any
 import numpy as np
 import numpy.typing as npt
 
+from agent.drivers.system.platforms import IS_LINUX
 from agent.workers.language.generation.schedule import Move
 
 UNRESERVED = 0x4000
@@ -31,6 +32,16 @@ def page_tokens(size: int, dtype: np.dtype[Any]) -> int:
     return mmap.PAGESIZE // gcd(mmap.PAGESIZE, size * dtype.itemsize)
 
 
+def _reserve(size: int) -> mmap.mmap:
+    """Return zeros that take memory only where they are written."""
+    if not IS_LINUX:  # a laptop, which compares a converted model with its original
+        return mmap.mmap(-1, size)
+    memory = mmap.mmap(-1, size, mmap.MAP_PRIVATE | mmap.MAP_ANONYMOUS | UNRESERVED)
+    with contextlib.suppress(OSError):  # a kernel without huge pages
+        memory.madvise(mmap.MADV_NOHUGEPAGE)  # they would allocate what no text has reached
+    return memory
+
+
 class CacheMemory:
     """Rows of keys and values."""
 
@@ -43,14 +54,10 @@ class CacheMemory:
         self._token_bytes = size * dtype.itemsize
         # Each head begins with a page, so that whole pages can be returned.
         shape = layers, rows, heads, round_up(tokens, page_tokens(size, dtype)), size
-        flags = mmap.MAP_PRIVATE | mmap.MAP_ANONYMOUS | UNRESERVED
         try:
-            self._memory = mmap.mmap(-1, prod(shape) * dtype.itemsize, flags)
+            self._memory = _reserve(prod(shape) * dtype.itemsize)
         except (OSError, OverflowError):
             raise MemoryError from None
-        with contextlib.suppress(OSError):  # a kernel without huge pages
-            # They would allocate what no text has reached.
-            self._memory.madvise(mmap.MADV_NOHUGEPAGE)
         self.values: npt.NDArray[Any] = np.frombuffer(self._memory, dtype).reshape(shape)
         """By layer, row, head and token."""
 
@@ -90,6 +97,9 @@ class CacheMemory:
 
     def _release(self, layer: int, row: int, first: int = 0) -> None:
         """Return the memory of a row's tokens from ``first`` on."""
+        if not IS_LINUX:
+            self.values[layer, row, :, first:] = 0
+            return
         _, rows, heads, tokens, _ = self.values.shape
         head_bytes = tokens * self._token_bytes
         begin = (layer * rows + row) * heads * head_bytes

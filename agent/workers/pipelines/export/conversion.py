@@ -88,7 +88,7 @@ def write_graphs(graphs: list[Any], notes: dict[str, str], target: Path) -> None
 def load_converted(folder: Path) -> Pipeline:
     """Load the files as a site does."""
     model = (folder / GRAPH).read_bytes()
-    with (folder / WEIGHTS).open("rb") as file, mmap.mmap(file.fileno(), 0, prot=mmap.PROT_READ) as weights:
+    with (folder / WEIGHTS).open("rb") as file, mmap.mmap(file.fileno(), 0, access=mmap.ACCESS_READ) as weights:
         return open_pipeline(
             model, read_notes(model), lambda graph: ModelSession(graph, "new", "1", (), weights=weights)
         )

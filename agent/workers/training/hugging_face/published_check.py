@@ -38,7 +38,7 @@ def check_published(model: FineTuned, kind: str, file: int, evaluate: Evaluate) 
         AttemptFailed: the file cannot be run, or the job's code fails.
     """
     with explained(NOT_RUN):
-        weights = mmap.mmap(file, 0, prot=mmap.PROT_READ)
+        weights = mmap.mmap(file, 0, access=mmap.ACCESS_READ)
         graph = bytes(split(weights)[0])
         if kind == "language":
             return CheckReply(_generates_alike(model, graph, weights, evaluate))

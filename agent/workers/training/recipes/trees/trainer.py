@@ -137,7 +137,7 @@ class TreesTrainer:
         """
         from agent.workers.training.answers.served_rows import served_rows  # noqa: PLC0415 - it loads ONNX Runtime
 
-        file = mmap.mmap(exported, 0, prot=mmap.PROT_READ)
+        file = mmap.mmap(exported, 0, access=mmap.ACCESS_READ)
         if _error(bytes(file), forest, self._held_out()) > ERROR_MAX:
             return CheckReply(agrees=False)
         if not (table := self._tables[1]).count:

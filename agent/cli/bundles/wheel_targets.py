@@ -1,0 +1,58 @@
+"""The kind of machine for which wheels are fetched.
+
+On Linux, sites are taken to be like this machine. A Mac or Windows cannot be like any site, so there the wheels are
+those for the most common one: x86-64, with the Python of the Debian package and the container images.
+"""
+
+from collections.abc import Mapping
+from dataclasses import dataclass
+from typing import Final
+
+from packaging.tags import Tag, compatible_tags, cpython_tags
+
+from agent.drivers.system.installed_packages import wheel_tags
+from agent.drivers.system.platforms import IS_LINUX
+
+PYTHON: Final = (3, 11)
+GLIBC_MINORS: Final = range(35, 4, -1)
+"""From the C library of Ubuntu 22.04, the oldest system that the packages support, down to that of manylinux1."""
+_OLD_NAMES: Final = ("manylinux2014", "manylinux2010", "manylinux1")
+
+
+@dataclass(frozen=True, slots=True)
+class WheelTarget:
+    """A Python on a kind of machine."""
+
+    tags: frozenset[Tag]
+    """Of the wheels that it can load."""
+    markers: Mapping[str, str]
+    """The environment markers in which it differs from this Python."""
+    pip_options: tuple[str, ...]
+
+
+def this_machine() -> WheelTarget:
+    """Return the Python that runs this command."""
+    return WheelTarget(frozenset(wheel_tags()), {}, ())
+
+
+def sites() -> WheelTarget:
+    """Return what sites are taken to be."""
+    return this_machine() if IS_LINUX else packaged_site()
+
+
+def packaged_site() -> WheelTarget:
+    """Return a site from the Debian package for x86-64."""
+    names = (*(f"manylinux_2_{minor}" for minor in GLIBC_MINORS), *_OLD_NAMES)
+    platforms = [f"{name}_x86_64" for name in names]
+    version, abi = "{}.{}".format(*PYTHON), "cp{}{}".format(*PYTHON)
+    tags = (*cpython_tags(PYTHON, [abi], platforms), *compatible_tags(PYTHON, abi, platforms))
+    markers = {
+        "os_name": "posix",
+        "sys_platform": "linux",
+        "platform_system": "Linux",
+        "platform_machine": "x86_64",
+        "python_version": version,
+        "python_full_version": f"{version}.0",
+    }
+    options = (f"--python-version={version}", "--implementation=cp", *(f"--platform={name}" for name in platforms))
+    return WheelTarget(frozenset(tags), markers, options)
