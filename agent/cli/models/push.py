@@ -138,7 +138,7 @@ def _push_unwrapped(args: argparse.Namespace) -> int:
         precision=args.precision,
         converts_gguf=partial(would_convert, args),
     )
-    with downloaded(str(args.file), use, wants_projector=wants_projector) as found:
+    with downloaded(args.file.as_posix(), use, wants_projector=wants_projector) as found:
         args.file, args.source = found.path, found.source
         args.projector = args.projector or found.projector
         _check_task(args)

@@ -82,7 +82,7 @@ def downloaded(reference: str, use: SizeCheck = _PUSH, *, wants_projector: bool 
                     _link(Path(cached).resolve(), folder / name)
 
         listed = ((one.rfilename, one.size or 0) for one in about.siblings or ())
-        names = {name: length for name, length in listed if not {"", ".."} & {*name.split("/")}}
+        names = {name: length for name, length in listed if _stays_inside(name)}
         try:
             choose = fetch_base if use.is_base or use.needs_folder else fetch_needed
             path = choose(names, wanted, fetch, folder)
@@ -96,6 +96,11 @@ def downloaded(reference: str, use: SizeCheck = _PUSH, *, wants_projector: bool 
             shown = f"hf:{repository}" + (f"@{revision}" if revision else "")
             what, why, mend = (one.replace(str(folder), shown) for one in (error.what, error.why, error.mend))
             raise type(error)(what, why=why, mend=mend) from None
+
+
+def _stays_inside(name: str) -> bool:
+    """Whether the name of a repository's file leads to a place below the folder, also on Windows."""
+    return not ({"", ".."} & {*name.split("/"), *Path(name).parts} or Path(name).anchor)
 
 
 def _link(source: Path, target: Path) -> None:

@@ -314,7 +314,7 @@ def test_a_renewal_that_is_cut_off_anywhere_leaves_a_usable_folder(
         if call == "open":
             broken.setattr(os, "open", cut_off)
         elif call == "rename":
-            broken.setattr(Path, "rename", cut_off)
+            broken.setattr(Path, "replace", cut_off)
         else:
             broken.setattr(os, "fsync", fsync)
         with pytest.raises(ConfigError, match="the power went"):
