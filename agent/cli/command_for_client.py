@@ -1,7 +1,7 @@
-"""Runs a command for ``agent.client``.
+"""Runs a command for ``agent.client`` in a process of its own.
 
 Standard input has JSON with the command's ``words``, its ``options`` as Python's keywords, and the ``key`` that signs.
-Its ``context`` has further attributes for the parsed arguments.
+A push may have ``client_options``, as in ``PushOptions``.
 The last line of standard output is JSON with ``code`` and ``result``, or with ``error``.
 """
 
@@ -20,6 +20,7 @@ from agent.cli.main import verb_of
 from agent.cli.shared import unexpected_errors
 from agent.foundation import errors
 
+PUSH = "models.push:push"
 ROUND = "\x1eround "
 """Begins a line of standard error that tells the progress."""
 PRINT_LINES = ("cluster.site_logs:", "jobs.status:watch", "streams.watch:")
@@ -29,11 +30,9 @@ PRINT_LINES = ("cluster.site_logs:", "jobs.status:watch", "streams.watch:")
 def reply_to(order: Mapping[str, Any]) -> dict[str, Any]:
     """Run the command, and return what the client gets."""
     try:
-        args = parsed(order["words"], order["options"])
-        if order["key"] and getattr(args, "admin_key", "") is None:
-            args.admin_key = Path(order["key"])
-        vars(args).update(order.get("context") or {})
-        args.tolerates_settings_errors = True
+        args = read_order(order)
+        if args.run == PUSH:
+            return {"code": 0, "result": _push(args)}
         args.on_round = lambda *state: print(ROUND + json.dumps(state), file=sys.stderr)
         with io.TextIOWrapper(output := io.BytesIO(), "utf-8", write_through=True) as text, redirect_stdout(text):
             code = verb_of(args.run)(args)
@@ -44,6 +43,23 @@ def reply_to(order: Mapping[str, Any]) -> dict[str, Any]:
         told = unexpected_errors.explained(error)
         kind = next(base.__name__ for base in type(told).__mro__ if base.__module__ == errors.__name__)
         return {"error": {"kind": kind, "what": told.what, "why": told.why, "mend": told.mend}}
+
+
+def _push(args: argparse.Namespace) -> dict[str, Any]:
+    from agent.cli.models.push import push_for_client  # noqa: PLC0415 - other commands need not wait for it
+    from agent.cli.shared.caller import command_caller  # noqa: PLC0415
+
+    return push_for_client(args, command_caller(args))
+
+
+def read_order(order: Mapping[str, Any]) -> argparse.Namespace:
+    """Return the command line that the client's JSON stands for."""
+    args = parsed(order["words"], order["options"])
+    if order["key"] and getattr(args, "admin_key", "") is None:
+        args.admin_key = Path(order["key"])
+    args.client_options = order.get("client_options")
+    args.tolerates_settings_errors = True
+    return args
 
 
 def parsed(words: list[str], options: Mapping[str, Any]) -> argparse.Namespace:
@@ -78,10 +94,9 @@ def _result(output: bytes, args: argparse.Namespace) -> Any:
     try:
         if args.run.startswith(PRINT_LINES) or getattr(args, "watch", False):
             return [json.loads(line) for line in output.splitlines()]
-        found = json.loads(output or b"null")
+        return json.loads(output or b"null")
     except ValueError:
         return output.decode(errors="replace")
-    return found | {"model": f"{args.name}:{args.version}"} if args.run == "models.push:push" else found
 
 
 if __name__ == "__main__":

@@ -6,10 +6,9 @@ Functions are named as ``module:function`` of ``agent.cli`` and imported only wh
 """
 
 import argparse
-import io
 import sys
+import threading
 from collections.abc import Iterator, Sequence
-from contextlib import redirect_stderr
 from functools import cache
 from gettext import gettext
 from itertools import takewhile
@@ -44,6 +43,8 @@ _TYPES = {"int": int, **vars(argument_types)}
 TABLE = "commands.txt"
 """The name of each folder's table of commands. The tables are text, so that no command imports another's packages."""
 _EXAMPLE = "$ "
+_PARSING = threading.Lock()
+"""A parser changes its own arguments while it parses."""
 
 # For each argument, argparse looks for files with translations of the same few words: half of the time of ``build``.
 vars(argparse)["_"] = cache(gettext)
@@ -110,6 +111,16 @@ class Parser(argparse.ArgumentParser):
             self._is_in_steps = False
 
 
+class _RaisingParser(Parser):
+    """A parser for other programs: it prints nothing, and raises ``UsageError`` instead of ending the process."""
+
+    def _print_message(self, message: str, file: object = None) -> None:
+        pass
+
+    def exit(self, status: int = 0, message: str | None = None) -> NoReturn:  # noqa: ARG002 - as in argparse
+        raise UsageError((message or "").partition(": error: ")[2].strip().removeprefix("argument "))
+
+
 class _DocumentKinds:
     """The choices of ``document_kind``. Their table is loaded only by the commands that have such an argument."""
 
@@ -120,13 +131,14 @@ class _DocumentKinds:
 
 
 @cache
-def build(*, is_asking: bool = False) -> argparse.ArgumentParser:
+def build(*, is_asking: bool = False, is_raising: bool = False) -> argparse.ArgumentParser:
     """Build the parser of all commands, once per process.
 
     Args:
         is_asking: there is a terminal, so options marked ``asked`` may be left out.
+        is_raising: wrong usage raises ``UsageError``.
     """
-    top = Parser(
+    top = (_RaisingParser if is_raising else Parser)(
         prog=PROGRAM,
         allow_abbrev=False,
         parents=[common()],
@@ -232,35 +244,35 @@ def parse(arguments: Sequence[str]) -> argparse.Namespace:
 
     The demo has a command line of its own, so what follows its name is passed on untouched.
     """
+    is_asking = sys.stdin is not None and sys.stdin.isatty()
+    # ``build(is_asking=False)`` would miss what the cache holds for ``build()``.
+    return _parse(build(is_asking=True) if is_asking else build(), arguments)
+
+
+def _parse(top: argparse.ArgumentParser, arguments: Sequence[str]) -> argparse.Namespace:
     common = argparse.Namespace(config=None, socket=None, json=False, arguments=())
     if arguments and arguments[0] == DEMO:
         common.run, common.arguments = "site.lifecycle:demo", tuple(arguments[1:])
         return common
-    is_asking = sys.stdin is not None and sys.stdin.isatty()
-    # ``build(is_asking=False)`` would miss what the cache holds for ``build()``.
-    top = build(is_asking=True) if is_asking else build()
     command, rest = _named_command(top, arguments)
     if _verbs(command) and rest and rest[0] == "help":
         # Without options: after ``--``, the command would take ``--help`` for an argument, and run.
         topic = takewhile(lambda word: word != "help" and not word.startswith("-"), rest[1:])
-        return parse([*command.prog.split()[1:], *topic, "--help"])
+        return _parse(top, [*command.prog.split()[1:], *topic, "--help"])
     if not rest and command.get_default("run") is None and "--json" not in arguments:
         command.exit(2, command.format_help())
     return top.parse_args(arguments, common)
 
 
 def parse_or_raise(arguments: Sequence[str]) -> argparse.Namespace:
-    """As ``parse``, but wrong usage raises ``UsageError``."""
-    with redirect_stderr(io.StringIO()) as usage:
-        try:
-            return parse(arguments)
-        except SystemExit:
-            raise UsageError(usage.getvalue().partition(": error: ")[2].strip().removeprefix("argument ")) from None
+    """As ``parse``, but for a program: wrong usage raises ``UsageError``, and any thread may call it."""
+    with _PARSING:
+        return _parse(build(is_raising=True), arguments)
 
 
 def repeated_options(words: Sequence[str]) -> set[str]:
     """The options of this command that are given once for each value."""
-    actions = _named_command(build(), words)[0]._actions  # noqa: SLF001 - argparse has no public list of options
+    actions = _named_command(build(is_raising=True), words)[0]._actions  # noqa: SLF001 - argparse has no public list of options
     return {name for action in actions if isinstance(action, argparse._AppendAction) for name in action.option_strings}  # noqa: SLF001 - as above
 
 

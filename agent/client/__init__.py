@@ -3,6 +3,7 @@
 The names in ``__all__`` are a stable interface. The modules of this package, and all others of ``agent``, are not.
 """
 
+from agent.cli.models.catalog_changes import CatalogChanges, CatalogEntry
 from agent.client.client import Client
 from agent.client.commands import CommandFailed
 from agent.client.job import Job, JobFailed
@@ -11,6 +12,8 @@ from agent.foundation.errors import AtollError, Busy, NotFound, OutcomeUnknown, 
 __all__ = [
     "AtollError",
     "Busy",
+    "CatalogChanges",
+    "CatalogEntry",
     "Client",
     "CommandFailed",
     "Job",

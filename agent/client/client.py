@@ -10,12 +10,12 @@ from types import ModuleType
 from typing import TYPE_CHECKING, Any, Literal, TypeAlias
 from urllib.parse import quote
 
+from agent.cli.models.catalog_changes import ApplyOptions, CatalogChanges
 from agent.cli.models.table_push import describe_library, describe_unchecked
-from agent.cli.shared.config_lookup import admin_client
 from agent.cli.streams.counts import count_rows
 from agent.cli.streams.watch import newest_id, read_events
 from agent.client import frames
-from agent.client.commands import Commands
+from agent.client.commands import STANDARD_INPUT, Commands, explaining_errors
 from agent.client.job import Job
 from agent.client.model_calls import ModelCalls
 from agent.client.nearest.failover import Failover
@@ -43,6 +43,7 @@ class Client:
     Args:
         config: the settings of a site on this machine; by default those of the installed one.
         socket: its admin socket, instead of ``config``.
+        context: the name of a login, instead of a site on this machine.
         url: the HTTP endpoint of a site on any machine, which suffices to ask models and read events.
         token: an application's token, if that endpoint requires one.
         nearest_of: other sites that may get the token and the data: URLs, hosts, ``*.DOMAIN``, networks, or ``*``.
@@ -58,6 +59,7 @@ class Client:
         config: File | None = None,
         *,
         socket: File | None = None,
+        context: str | None = None,
         url: str | None = None,
         token: str | None = None,
         nearest_of: str | Iterable[str] = (),
@@ -70,10 +72,10 @@ class Client:
         if not nearest_of and nearest_of not in ((), None):
             warn("atoll: nearest_of is empty, so no other site can take over")
         self._failover = Failover(TrustedHosts(url, nearest_of), token, timeout_s) if nearest_of else None
-        self._commands = Commands(_absolute(config), _absolute(socket), _absolute(key), quiet)
         self._site = argparse.Namespace(
             config=_absolute(config),
             socket=_absolute(socket),
+            context=context,
             url=url,
             token=token,
             token_file=None,
@@ -81,10 +83,17 @@ class Client:
             timeout=timeout_s,
             tolerates_settings_errors=True,
         )
+        self._commands = Commands(self._site, _absolute(key), is_quiet=quiet)
 
     def __repr__(self) -> str:
         """Name the site, but not the token."""
-        return f"<Client of {self._site.url or self._site.socket or self._site.config or 'the installed site'}>"
+        site = self._site
+        return f"<Client of {site.url or site.context or site.socket or site.config or 'the installed site'}>"
+
+    def status(self) -> dict[str, Any]:
+        """Return what ``atoll status --json`` prints, such as ``name``, ``state``, ``members`` and ``models``."""
+        with explaining_errors():
+            return self._local().admin().get("/1/status")
 
     def ask(
         self,
@@ -176,10 +185,10 @@ class Client:
         raises ``Unreachable``, unless ``partial`` is set.
         """
         parameters = spell_parameters(options)
-        if self._site.token or (self._site.url and not (self._site.config or self._site.socket)):
+        if self._site.token or self._has_only_url():
             report = read_own_usage(self._site, parameters)
         else:
-            report = admin_client(self._site).get("/1/usage", **parameters)
+            report = self._commands.admin().get("/1/usage", **parameters)
         return usage_frame(report, may_be_partial=partial)
 
     def describe(self, dataset: str, **options: Any) -> "DataFrame":
@@ -206,6 +215,25 @@ class Client:
             if not isinstance(options.get("rows"), str | PathLike | None):
                 _import_fitted_models().save_rows(Path(scratch), options)
             return str(commands.run("model push", [model], options, scratch=scratch)["model"])
+
+    def apply(self, file: File, *, prune: bool = False, same_file: bool = False, yes: bool = False) -> CatalogChanges:
+        """Apply a catalog file as ``atoll apply`` does, and return what has changed.
+
+        If sites would lose a model, that raises ``UsageError`` unless ``yes`` is set.
+        """
+        from agent.cli.models.catalog_file_commands import apply_file  # noqa: PLC0415 - slow to import
+
+        with explaining_errors():
+            return apply_file(
+                _apply_options(file, prune=prune, same_file=same_file), self._local().caller(is_confirmed=yes)
+            )
+
+    def diff(self, file: File, *, prune: bool = False, same_file: bool = False) -> CatalogChanges:
+        """Return what ``apply`` would change; ``differs`` says whether there is anything."""
+        from agent.cli.models.catalog_file_commands import diff_file  # noqa: PLC0415 - slow to import
+
+        with explaining_errors():
+            return diff_file(_apply_options(file, prune=prune, same_file=same_file), self._local().caller())
 
     def try_job(self, file: File, data: "File | DataFrame", **options: object) -> "DataFrame":
         """Run ``atoll job try``, which needs no site. Return the metrics by round, with its other results in ``attrs``.
@@ -234,13 +262,13 @@ class Client:
         self._say(f"submitted {found['id']}")
         if code := found.get("code"):
             self._say(f"at sites that require approval, run: atoll code approve {code[:12]}")
-        job = Job(found["id"], admin_client(self._site), self._commands)
+        job = Job(found["id"], self._commands.admin(), self._commands)
         return job.wait() if wait else job
 
     def job(self, job_id: str, /) -> Job:
         """Return a job that was submitted earlier; ``run("job list")`` has the ids."""
         commands = self._local()
-        admin = admin_client(self._site)
+        admin = commands.admin()
         return Job(admin.get(f"/1/jobs/{job_id}")["id"], admin, commands)
 
     def run(self, command: str, /, *arguments: object, check: bool = True, **options: object) -> Any:
@@ -251,8 +279,11 @@ class Client:
         """
         return self._local().run(command, arguments, options, check=check)
 
+    def _has_only_url(self) -> bool:
+        return bool(self._site.url) and not (self._site.config or self._site.socket or self._site.context)
+
     def _local(self) -> Commands:
-        if self._site.url and not (self._site.config or self._site.socket):  # the installed site may be another one
+        if self._has_only_url():  # the installed site or the current login may be another cluster
             raise UsageError(
                 "this needs a site on this machine",
                 why="a URL serves only ask, feedback, events, watch and usage",
@@ -273,12 +304,12 @@ class Client:
         return path
 
     def _push_fitted(self, model: object, scratch: str, options: dict[str, Any]) -> str:
-        context = {"client_options": [name for name, value in options.items() if value is not None]}
+        given = [name for name, value in options.items() if value is not None]
         path, decision = _import_fitted_models().save_fitted(model, Path(scratch), options)
         self._say(*decision.report)
         if decision.unchecked:
             warn(describe_unchecked(decision.unchecked))
-        found = self._commands.run("model push", [path], options, scratch=scratch, context=context)
+        found = self._commands.run("model push", [path], options, scratch=scratch, client_options=given)
         if decision.reason:
             self._say(*describe_library(found | {"reason": decision.reason}))
         return str(found["model"])
@@ -289,6 +320,12 @@ def _import_fitted_models() -> ModuleType:
     from agent.client import fitted_models  # noqa: PLC0415 - needs these packages
 
     return fitted_models
+
+
+def _apply_options(file: File, *, prune: bool, same_file: bool) -> ApplyOptions:
+    if Path(file) == STANDARD_INPUT:
+        raise UsageError("the client does not read standard input", mend="give the path of a catalog file")
+    return ApplyOptions(Path(file), prune, same_file)
 
 
 def _absolute(file: File | None) -> Path | None:

@@ -10,7 +10,7 @@ import pytest
 
 from agent import __version__
 from agent.cli.main import INTERRUPTED
-from agent.cli.models.catalog_file_commands import DIFFERS
+from agent.cli.models.catalog_changes import DIFFERS
 from agent.cli.site.join import NOT_ADMITTED, WRONG_USAGE
 from agent.config.reference import reference
 from tests.tidy.examples import PAGES

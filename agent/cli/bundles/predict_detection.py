@@ -5,10 +5,10 @@ only if it has the form that the manual describes and the code does not use it, 
 """
 
 import ast
-import sys
 from collections.abc import Sequence
 
 from agent.bundles.code_bundle import SourceFile
+from agent.cli.shared.reporting import note
 from agent.foundation.errors import UsageError
 
 NAME = "predict"
@@ -34,11 +34,10 @@ def has_predict(main: SourceFile, files: Sequence[SourceFile], wanted: bool | No
     if wanted is not None or not is_defined:
         return bool(wanted)
     if doubt := _doubt(function, files):
-        print(
+        note(
             f"atoll: predict does not give the model's answers, because {doubt}. "
             "If it takes the model and a table of rows,"
-            " write predict = true into the job file; predict = false ends this message",
-            file=sys.stderr,
+            " write predict = true into the job file; predict = false ends this message"
         )
     return not doubt
 

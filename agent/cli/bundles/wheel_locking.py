@@ -32,10 +32,11 @@ from agent.bundles.fixed_packages import FIXED
 from agent.bundles.locked_wheels import WHEELS_BYTES_MAX, WHEELS_MAX, Wheel
 from agent.bundles.missing_packages import lacking
 from agent.cli.bundles.wheel_targets import WheelTarget, sites
+from agent.cli.shared.reporting import note
 from agent.cli.shared.text_files import unreadable
 from agent.drivers.system.clock import wall_s
 from agent.drivers.system.installed_packages import version_of
-from agent.drivers.system.python_command import module_command
+from agent.drivers.system.python_command import module_command, without_python_settings
 from agent.drivers.system.short_process import run_process
 from agent.drivers.system.state_files import move_into_place
 from agent.federation.job_spec import JobSpec
@@ -157,7 +158,7 @@ def _files(
         if lacking(others, version_of):
             raise
         reason = f"{error.what}: {error.why}"  # the sites may have them, too
-        print(f"atoll: {reason}; so only sites that have the packages can run the code", file=sys.stderr)
+        note(f"atoll: {reason}; so only sites that have the packages can run the code")
         return ()
 
 
@@ -376,7 +377,8 @@ def _pip(arguments: Sequence[str], scratch: Path) -> None:
     """
     log = scratch / "pip.log"
     command = module_command("pip", *arguments[:1], *ONLY_WHEELS, "--log", str(log), *arguments[1:])
-    done = run_process(command, PIP_S_MAX)
+    # If pip is killed, its temporary files go with ours.
+    done = run_process(command, PIP_S_MAX, env={**without_python_settings(), "TMPDIR": str(scratch)})
     if done.status is None or done.status < 0:
         raise UsageError("pip cannot fetch the packages", why=done.failure, mend=f"try again, or {BRING}")
     if done.failure:

@@ -4,6 +4,7 @@ import argparse
 from dataclasses import asdict
 from typing import Any
 
+from agent.cli.shared.client import AdminClient, Json
 from agent.cli.shared.config_lookup import admin_client
 from agent.cli.shared.output import ROWS_MAX, abridged, clean, print_json, print_table, rounded, size, span
 from agent.daemon.api.site_listing import STATUSES, SiteFilter
@@ -12,16 +13,22 @@ from agent.drivers.system.clock import wall_s
 NAMES_MAX = 3
 
 
-def members(args: argparse.Namespace) -> int:
-    """Print the sites of the cluster; in a large cluster, only their numbers by region."""
+def read_members(client: AdminClient, args: argparse.Namespace) -> Json:
+    """Return the sites that ``atoll members`` asks for, or ``regions`` if they are too many for a person."""
     wanted = SiteFilter(args.region or "", args.status or "", args.find or "")
     is_whole = args.json or args.all or wanted != SiteFilter()
-    most = "" if is_whole else str(ROWS_MAX)
-    answer = admin_client(args).get("/1/members", **asdict(wanted), rows_max=most)
+    answer = client.get("/1/members", **asdict(wanted), rows_max="" if is_whole else str(ROWS_MAX))
+    if "regions" not in answer:
+        answer["members"] = wanted.apply(answer["members"])  # older agents send all
+    return answer
+
+
+def members(args: argparse.Namespace) -> int:
+    """Print the sites of the cluster; in a large cluster, only their numbers by region."""
+    answer = read_members(admin_client(args), args)
     if "regions" in answer:
         _print_regions(answer)
         return 0
-    answer["members"] = wanted.apply(answer["members"])  # older agents send all
     if args.json:
         print_json(answer)
         return 0
@@ -57,7 +64,7 @@ def members(args: argparse.Namespace) -> int:
             )
             for row in answer["members"]
         ],
-        nothing="No members." if wanted == SiteFilter() else "No site matches.",
+        nothing="No site matches." if args.region or args.status or args.find else "No members.",
         optional=("tier", "load", "site", "region", "jurisdiction", "serving"),
     )
     for row in answer["members"]:

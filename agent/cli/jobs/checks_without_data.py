@@ -3,7 +3,6 @@
 The job's code runs once, in the same sandbox as at a site.
 """
 
-import asyncio
 import tempfile
 from dataclasses import replace
 from pathlib import Path
@@ -13,6 +12,7 @@ from agent.bundles.missing_packages import lacking
 from agent.cli.jobs.local_trainer import why_no_trainer
 from agent.cli.jobs.model_use import names_in
 from agent.cli.jobs.replaced_version import ReplacedVersion
+from agent.drivers.system.blocking_call import run_blocking
 from agent.drivers.system.extras import install_advice
 from agent.drivers.system.installed_packages import version_of
 from agent.drivers.system.platforms import IS_LINUX
@@ -49,7 +49,7 @@ def check_without_data(spec: JobSpec, code: CodeBundle, base: Path | None, *, ha
             files = JobFiles(Path(scratch, "code"), base)
             files.code.write_bytes(replace(code, wheels=()).packed())
             try:
-                kind = asyncio.run(_build(spec, code, files, Path(scratch, "jobs")))
+                kind = run_blocking(_build(spec, code, files, Path(scratch, "jobs")))
             except AttemptFailed as error:
                 why = str(error).removesuffix(LOGS)
                 if error.cause == "code" and not any(one in why for one in OF_MACHINE):
@@ -78,7 +78,7 @@ def foreseen_differences(
         return replaced.warnings(None, kind)
     try:
         with tempfile.TemporaryDirectory(prefix="atoll-submit-") as scratch:
-            names = asyncio.run(_exported_names(spec, code, base, replaced, Path(scratch)))
+            names = run_blocking(_exported_names(spec, code, base, replaced, Path(scratch)))
     except AttemptFailed as error:
         why = str(error).removesuffix(LOGS)
         if error.summary == NO_EXAMPLE_HERE:

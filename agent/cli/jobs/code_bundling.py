@@ -4,7 +4,6 @@
 """
 
 import ast
-import sys
 from dataclasses import replace
 from pathlib import Path
 
@@ -12,6 +11,7 @@ from agent.bundles.code_bundle import CHECKPOINT, ROUND, CodeBundle, SourceFile,
 from agent.cli.bundles.predict_detection import has_predict
 from agent.cli.bundles.source_files import Advice, compile_sources, main_file, pack_sources, read_sources
 from agent.cli.jobs.detector_recipe import detector_bundle
+from agent.cli.shared.reporting import note
 from agent.federation.job_spec import JobSpec
 from agent.federation.job_spec_detector_keys import DETECTOR_CODE
 from agent.foundation.errors import UsageError
@@ -103,7 +103,7 @@ def _check_train(spec: JobSpec, main: SourceFile) -> bool:
         taken.append(one.arg)
         needed |= set() if default else {one.arg}
     if ROUND in {*taken} - needed - {*given}:
-        print(f"atoll: {ROUND_KEEPS_DEFAULT}", file=sys.stderr)
+        note(f"atoll: {ROUND_KEEPS_DEFAULT}")
     what = ""
     if unknown := [] if train.kwarg else sorted({*given} - {*taken}):
         what = f"train does not take the argument {unknown[0]!r}"

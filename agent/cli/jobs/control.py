@@ -2,32 +2,61 @@
 
 import argparse
 from collections.abc import Callable
-from dataclasses import replace
+from dataclasses import dataclass, replace
 
 from agent.cli.jobs.status import ENDED
-from agent.cli.shared.catalog_document_submission import find_body, load_signer, submit_bodies
-from agent.cli.shared.client import AdminClient
-from agent.cli.shared.config_lookup import admin_client
+from agent.cli.shared.caller import Caller, command_caller
+from agent.cli.shared.catalog_document_submission import find_body, submit_bodies
+from agent.cli.shared.client import AdminClient, Json
 from agent.cli.shared.output import clean, print_json
+from agent.cli.shared.reporting import reporting_to
 from agent.drivers.system.clock import wall_s
 from agent.federation.job_spec import BEGIN_WITHIN_DAYS, DAY_S
 from agent.foundation.errors import NotFound, UsageError
 from agent.wire.catalog_documents import Job
 
 
+@dataclass(frozen=True, slots=True)
+class JobChange:
+    """A job's state after a request to change it."""
+
+    id: str
+    state: str
+    is_changed: bool
+
+    def as_json(self) -> Json:
+        """Return what ``--json`` prints."""
+        return {"id": self.id, "state": self.state, "changed": self.is_changed}
+
+
 def cancel(args: argparse.Namespace) -> int:
-    """End the job for good, at every site."""
-    return _change(args, "cancelled", lambda job: replace(job, is_cancelled=True))
+    """Run ``atoll job cancel``."""
+    return _print_change(cancel_job(args.job, command_caller(args)), as_json=args.json)
 
 
 def pause(args: argparse.Namespace) -> int:
-    """Train and count nothing more until the job is resumed."""
-    return _change(args, "paused", lambda job: replace(job, is_paused=True))
+    """Run ``atoll job pause``."""
+    return _print_change(pause_job(args.job, command_caller(args)), as_json=args.json)
 
 
 def resume(args: argparse.Namespace) -> int:
+    """Run ``atoll job resume``."""
+    return _print_change(resume_job(args.job, command_caller(args)), as_json=args.json)
+
+
+def cancel_job(job_id: str, caller: Caller) -> JobChange:
+    """End the job for good, at every site."""
+    return _change(job_id, caller, "cancelled", lambda job: replace(job, is_cancelled=True))
+
+
+def pause_job(job_id: str, caller: Caller) -> JobChange:
+    """Train and count nothing more until the job is resumed."""
+    return _change(job_id, caller, "paused", lambda job: replace(job, is_paused=True))
+
+
+def resume_job(job_id: str, caller: Caller) -> JobChange:
     """Let a paused job go on from its last round."""
-    return _change(args, "running", _resumed)
+    return _change(job_id, caller, "running", _resumed)
 
 
 def _resumed(job: Job) -> Job:
@@ -44,21 +73,25 @@ def _resumed(job: Job) -> Job:
     return replace(job, is_paused=False, begin_by_s=begin_by_s)
 
 
-def _change(args: argparse.Namespace, wanted: str, changed: Callable[[Job], Job]) -> int:
-    client = admin_client(args)
-    state, job = _find(client, args.job)
+def _change(job_id: str, caller: Caller, wanted: str, changed: Callable[[Job], Job]) -> JobChange:
+    state, job = _find(caller.client, job_id)
     if state in ENDED and state != wanted:
         raise UsageError(f"job {job.id} has ended already: it is {state}", mend="atoll job submit starts a new one")
     after = changed(job)
-    is_changed = after != job
-    if is_changed:
-        submit_bodies(client, load_signer(args), [after])
-    if args.json:
-        print_json({"id": job.id, "state": wanted if is_changed else state, "changed": is_changed})
-    elif is_changed:
-        print(f"{job.id} is {wanted}; every site follows as soon as it hears of it")
+    if after == job:
+        return JobChange(job.id, state, is_changed=False)
+    with reporting_to(caller.reporter):
+        submit_bodies(caller.client, caller.signer, [after])
+    return JobChange(job.id, wanted, is_changed=True)
+
+
+def _print_change(change: JobChange, *, as_json: bool) -> int:
+    if as_json:
+        print_json(change.as_json())
+    elif change.is_changed:
+        print(f"{change.id} is {change.state}; every site follows as soon as it hears of it")
     else:
-        print(f"nothing to do: {job.id} is {clean(state)}")
+        print(f"nothing to do: {change.id} is {clean(change.state)}")
     return 0
 
 

@@ -10,9 +10,8 @@ from datetime import date, timedelta
 from typing import Any
 
 from agent.bundles.column_kinds import CLASSES, DATES, TEXT, column_name
-from agent.cli.shared.catalog_document_submission import load_signer
+from agent.cli.shared.caller import Caller, command_caller
 from agent.cli.shared.client import Json
-from agent.cli.shared.config_lookup import admin_client
 from agent.cli.shared.output import abridged, clean, print_json, print_table
 from agent.drivers.system.clock import wall_s
 from agent.foundation.errors import UsageError
@@ -45,7 +44,7 @@ def describe(args: argparse.Namespace) -> int:
         asked |= {"epsilon": args.epsilon or 0.0, "ranges": ranges}
     if args.group_column:
         asked["group_column"] = args.group_column
-    found = ask_statistics(args, asked)
+    found = ask_statistics(command_caller(args), asked)
     if args.json:
         print_json(found)
     elif found["sites"]:
@@ -64,10 +63,10 @@ def _end_of_range(text: str) -> float | str:
     return text
 
 
-def ask_statistics(args: argparse.Namespace, asked: Mapping[str, Any]) -> Json:
+def ask_statistics(caller: Caller, asked: Mapping[str, Any]) -> Json:
     """Sign the keys of a ``StatisticsRequest``, and have this site collect the sums of all."""
     parse_request(json.dumps(asked))  # reports a mistake before the agent is asked
-    signer, client = load_signer(args), admin_client(args)
+    signer, client = caller.signer, caller.client
     site = client.post("/1/sites/-/challenge")["site"]
     text = json.dumps({**asked, "site": site, "at": wall_s()})
     author, signature = key_id(signer.public_key()), signer.sign(signed_text(text))

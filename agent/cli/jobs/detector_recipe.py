@@ -1,7 +1,6 @@
 """Makes the code and the base of a job with ``recipe = "detector"``."""
 
 import json
-import sys
 import tempfile
 from collections.abc import Iterator
 from contextlib import contextmanager
@@ -17,6 +16,7 @@ from agent.cli.jobs.replaced_version import ReplacedVersion
 from agent.cli.models.hugging_face.pipeline_conversion import LABELS_SHOWN_MAX, PACKAGES, fitting_tasks
 from agent.cli.models.language_conversion import require_converter
 from agent.cli.shared.output import abridged, clean
+from agent.cli.shared.reporting import note
 from agent.drivers.processes.converter_process import run_converter
 from agent.federation.job_spec import JobSpec
 from agent.foundation.errors import UsageError
@@ -53,7 +53,7 @@ def detector_base(spec: JobSpec, folder: Path) -> Iterator[Path]:
             raise UsageError(what, why=clean(done.reason), mend=mend)
         if added := json.loads(done.text):
             names = clean(abridged(added, LABELS_SHOWN_MAX))
-            print(f"atoll: the base lacks these classes, so they begin untrained: {names}", file=sys.stderr)
+            note(f"atoll: the base lacks these classes, so they begin untrained: {names}")
         yield Path(made)
 
 

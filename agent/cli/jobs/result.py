@@ -16,11 +16,12 @@ from agent.cli.jobs.experiment_tracking import log_to_mlflow, steps_of
 from agent.cli.jobs.fine_tuned_folder import FINE_TUNED, unpack_folder
 from agent.cli.jobs.metrics_formatting import MEAN, means_in, metrics_of, names_in, note_on, number
 from agent.cli.jobs.tensorboard_events import event_file
+from agent.cli.shared.caller import Caller, command_caller
 from agent.cli.shared.catalog_document_submission import find_body
-from agent.cli.shared.client import AdminClient
-from agent.cli.shared.config_lookup import admin_client
+from agent.cli.shared.client import AdminClient, Json
 from agent.cli.shared.csv_tables import csv_text
 from agent.cli.shared.output import clean, print_json, size
+from agent.cli.shared.reporting import reporting_to, show_activity
 from agent.cli.shared.svg_line_chart import Chart, svg
 from agent.drivers.system.state_files import BY_UMASK, open_replacement
 from agent.foundation.errors import AtollError, NotFound, UsageError
@@ -52,10 +53,66 @@ class WrittenFiles:
     """Where TensorBoard and MLflow find the job."""
 
 
+@dataclass(frozen=True, slots=True)
+class ResultOptions:
+    """Whose result to write, and where; ``commands.txt`` explains the fields."""
+
+    job: str
+    out: Path | None = None
+    tensorboard: Path | None = None
+    mlflow: str | None = None
+    """Unlike the others, this changes the process: MLflow is configured through the environment."""
+
+
+@dataclass(frozen=True, slots=True)
+class JobResult:
+    """A job's result on this machine."""
+
+    status: Json
+    """The job as ``atoll job show --json`` prints it."""
+    written: WrittenFiles
+
+    def as_json(self) -> Json:
+        """Return what ``--json`` prints."""
+        status, written = self.status, self.written
+        return {
+            "id": status["id"],
+            "state": status["state"],
+            "folder": str(written.folder.absolute()),
+            "files": [path.relative_to(written.folder).as_posix() for path in written.files],
+            "missing": {name: str(error) for name, error in written.missing.items()},
+            "left_out": written.left_out,
+            **written.runs,
+            "final": status.get("final"),
+            "best": status.get("best"),
+            "checks": status.get("checks", []),
+            "mean_over_sites": means_in(status),
+        }
+
+
 def result(args: argparse.Namespace) -> int:
     """Write the files and name them; 1 if a part of the result could not be had."""
-    client = admin_client(args)
-    answer = client.get(f"/1/jobs/{args.job}")
+    found = write_result(read_result_options(args), command_caller(args))
+    if args.json:
+        print_json(found.as_json())
+    else:
+        _print_written(found.written)
+    return 1 if found.written.missing else 0
+
+
+def read_result_options(args: argparse.Namespace) -> ResultOptions:
+    """Return the options of a parsed ``atoll job result``."""
+    return ResultOptions(args.job, args.out, args.tensorboard, args.mlflow)
+
+
+def write_result(options: ResultOptions, caller: Caller) -> JobResult:
+    """Write a job's result into a folder. A part that cannot be had is no error, but is listed as missing."""
+    with reporting_to(caller.reporter):
+        return _write_result(caller.client, options)
+
+
+def _write_result(client: AdminClient, options: ResultOptions) -> JobResult:
+    answer = client.get(f"/1/jobs/{options.job}")
     answer.pop("rows_here", None)  # it has no noise, and the folder is made to be passed on
     repeat = answer.get("repeat") or {}
     if answer["state"] == "paused" and repeat.get("completed_cycle"):
@@ -63,17 +120,17 @@ def result(args: argparse.Namespace) -> int:
             answer["best"] = None  # it belongs to the open cycle
     elif answer["state"] in OPEN:
         raise UsageError(
-            f"{args.job} is not over: {clean(answer['state'])}, {answer['round']} of"
+            f"{options.job} is not over: {clean(answer['state'])}, {answer['round']} of"
             f" {answer['rounds']} rounds are done",
             why=clean(answer["reason"]) if answer["reason"] else "",
-            mend=f"atoll job watch {args.job} follows it to its end",
+            mend=f"atoll job watch {options.job} follows it to its end",
         )
     if not answer["round"]:
         raise NotFound(
-            f"{args.job} has no result: it has {clean(answer['state'])} before its first round",
+            f"{options.job} has no result: it has {clean(answer['state'])} before its first round",
             why=clean(answer["reason"]) if answer["reason"] else "",
         )
-    done = WrittenFiles(args.out or Path(args.job))
+    done = WrittenFiles(options.out or Path(options.job))
     tables = dict(_tables(answer))
     _prepare_folder(done.folder, answer["id"], {*tables, *PARTS, FINE_TUNED})
     for name, text in tables.items():
@@ -83,25 +140,24 @@ def result(args: argparse.Namespace) -> int:
             _fetch(client, done, name, part, answer)
     if answer.get("has_base") and not answer.get("evaluate_only"):
         _fetch_folder(client, done, answer)
-    _track(client, done, answer, args)
-    _print_result(done, answer, as_json=args.json)
-    return 1 if done.missing else 0
+    _track(client, done, answer, options)
+    return JobResult(answer, done)
 
 
-def _track(client: AdminClient, done: WrittenFiles, answer: dict[str, Any], args: argparse.Namespace) -> None:
+def _track(client: AdminClient, done: WrittenFiles, answer: dict[str, Any], options: ResultOptions) -> None:
     """Hand the metrics to the tools that the command names."""
-    if args.tensorboard is not None:
-        run = WrittenFiles(args.tensorboard / args.job)
+    if options.tensorboard is not None:
+        run = WrittenFiles(options.tensorboard / options.job)
         _prepare_folder(run.folder, answer["id"], set())
         _write(run, EVENTS, event_file(steps_of(answer)))
         if run.files:
             done.runs["tensorboard"] = str(run.folder.absolute())
         else:
             done.left_out["TensorBoard run"] = "the job has no metrics"
-    if args.mlflow:
+    if options.mlflow:
         try:
             job = find_body(client, Job, "job", answer["id"])
-            done.runs["mlflow"] = log_to_mlflow(args.mlflow, answer, job)
+            done.runs["mlflow"] = log_to_mlflow(options.mlflow, answer, job)
         except UsageError as error:
             done.missing["MLflow run"] = error
 
@@ -231,8 +287,8 @@ def _fetch(client: AdminClient, done: WrittenFiles, name: str, part: str, answer
     if part == "model" and is_personal and answer["state"] == "finished":  # else it has ``publish``
         done.left_out[name] = PERSONAL
         return
-    if part == "model" and sys.stderr.isatty() and not answer.get("published"):
-        print("exporting the model to ONNX ...", file=sys.stderr)
+    if part == "model" and not answer.get("published"):
+        show_activity("exporting the model to ONNX ...")
     try:
         _write(done, name, client.download(f"/1/jobs/{answer['id']}/result/{part}"))
     except _Unwritable:
@@ -247,8 +303,8 @@ def _fetch_folder(client: AdminClient, done: WrittenFiles, answer: dict[str, Any
     if is_only_model and (answer.get("final") or {}).get("is_personal") and answer["state"] == "finished":
         done.left_out[FINE_TUNED] = PERSONAL
         return
-    if is_only_model and sys.stderr.isatty():
-        print("merging the model ...", file=sys.stderr)
+    if is_only_model:
+        show_activity("merging the model ...")
     archive, target = done.folder / f".{FINE_TUNED}.tar", done.folder / FINE_TUNED
     try:
         _write(WrittenFiles(done.folder), archive.name, client.download(f"/1/jobs/{answer['id']}/result/folder"))
@@ -302,24 +358,7 @@ def _unwritable(path: Path, error: OSError) -> UsageError:
     return _Unwritable(f"cannot write {path}", why=why, mend="name another folder with --out")
 
 
-def _print_result(done: WrittenFiles, answer: dict[str, Any], *, as_json: bool) -> None:
-    if as_json:
-        print_json(
-            {
-                "id": answer["id"],
-                "state": answer["state"],
-                "folder": str(done.folder.absolute()),
-                "files": [path.relative_to(done.folder).as_posix() for path in done.files],
-                "missing": {name: str(error) for name, error in done.missing.items()},
-                "left_out": done.left_out,
-                **done.runs,
-                "final": answer.get("final"),
-                "best": answer.get("best"),
-                "checks": answer.get("checks", []),
-                "mean_over_sites": means_in(answer),
-            }
-        )
-        return
+def _print_written(done: WrittenFiles) -> None:
     for path in done.files:
         print(f"{path}  {size(path.stat().st_size)}")
     for tool, place in done.runs.items():

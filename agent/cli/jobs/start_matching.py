@@ -4,9 +4,7 @@ Weights follow inputs that have moved before the file is uploaded, so sites of e
 answers may still differ, the job says so, and its result has to reach the earlier job's metrics.
 """
 
-import asyncio
 import base64
-import sys
 from collections.abc import Callable
 from dataclasses import replace
 from functools import partial
@@ -19,7 +17,9 @@ from agent.cli.jobs.start_parameters import Start
 from agent.cli.shared.catalog_document_submission import find_body
 from agent.cli.shared.client import AdminClient
 from agent.cli.shared.output import clean
+from agent.cli.shared.reporting import note
 from agent.distribution.manifest import build, digest_of, encode
+from agent.drivers.system.blocking_call import run_blocking
 from agent.drivers.training.processes import Trainers
 from agent.drivers.training.trainer_client import JobFiles
 from agent.foundation.errors import AtollError, NotFound, UsageError
@@ -41,7 +41,7 @@ def match_start(start: Start, bundle: CodeBundle | None, base: Path | None, conn
         why = str(error).removesuffix(LOGS)
         difference = f"the base and inputs of {start.job} cannot be compared, so keep them as they were: {why}"
     if difference:
-        print(clean(f"atoll: {difference}. {CONSEQUENCE}"), file=sys.stderr)
+        note(clean(f"atoll: {difference}. {CONSEQUENCE}"))
     return bool(difference)
 
 
@@ -61,9 +61,9 @@ def _find_difference(client: AdminClient, start: Start, bundle: CodeBundle, base
     _require_comparable(client, earlier, start, bundle)
     columns = client.get(f"/1/jobs/{earlier.id}/columns")["columns"]
     outline = DataOutline(tuple(ColumnInfo(column["name"], column["kind"]) for column in columns))
-    reply = asyncio.run(_compare_inputs(earlier, code, bundle, base, start, outline))
+    reply = run_blocking(_compare_inputs(earlier, code, bundle, base, start, outline))
     if reply.has_moved:
-        print(clean(f"atoll: {start.job} had its inputs in another order; each keeps its weights"), file=sys.stderr)
+        note(clean(f"atoll: {start.job} had its inputs in another order; each keeps its weights"))
     if reply.is_alike:
         return ""
     return f"with this code, the parameters of {start.job} may give other answers; compare its inputs and their scales"

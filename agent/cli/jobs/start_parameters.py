@@ -4,10 +4,8 @@ Sites get a copy whose label names the job's residency, and take no other file. 
 that its author may download, and never from the digest of a blob that has to stay elsewhere.
 """
 
-import asyncio
 import json
 import shutil
-import sys
 import tempfile
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
@@ -21,7 +19,9 @@ from agent.cli.jobs.local_trainer import why_no_trainer
 from agent.cli.jobs.result import ABOUT, PARTS, job_in
 from agent.cli.shared.client import AdminClient
 from agent.cli.shared.output import clean
+from agent.cli.shared.reporting import note
 from agent.cli.shared.text_files import unreadable
+from agent.drivers.system.blocking_call import run_blocking
 from agent.drivers.training.processes import Trainers
 from agent.drivers.training.trainer_client import JobFiles
 from agent.federation.job_spec import JobSpec
@@ -112,7 +112,7 @@ def prepared_start(spec: JobSpec, job_file: Path, client: Callable[[], AdminClie
         moved = _find_moved_classes(client, job if is_result else "", spec)
         if moved:
             metadata[FORMER_NUMBERS] = json.dumps(moved, separators=(",", ":"))
-            print(clean(f"atoll: {job} had the classes of {listed_columns([*moved])} {MOVED}"), file=sys.stderr)
+            note(clean(f"atoll: {job} had the classes of {listed_columns([*moved])} {MOVED}"))
         copy = Path(scratch, f"start{SUFFIX}")
         _copy_with_label(source, copy, metadata, has_guard=bool(moved))
         yield Start(copy, job, source, metadata, is_result)
@@ -132,7 +132,7 @@ def _download(connect: Callable[[], AdminClient], spec: JobSpec, path: Path) -> 
     with path.open("wb") as file:
         file.writelines(client.download(f"/1/jobs/{job}/result/{part}"))
     if (shown.get("final") or {}).get("is_personal"):
-        print(f"atoll: {job} {PERSONAL}", file=sys.stderr)
+        note(f"atoll: {job} {PERSONAL}")
     return job
 
 
@@ -141,17 +141,17 @@ def _find_moved_classes(connect: Callable[[], AdminClient], job: str, spec: JobS
     if not spec.classes or spec.code in ("", DETECTOR_CODE):  # a detector matches classes by name
         return {}
     if not job:
-        print(f"atoll: {UNKNOWN_ORDER}", file=sys.stderr)
+        note(f"atoll: {UNKNOWN_ORDER}")
         return {}
     try:
         client = connect()
         code = client.get(f"/1/jobs/{job}").get("code")
         earlier = client.get(f"/1/code/{code}")["classes"] if code else {}
     except AtollError as error:  # a result can outlive its code, and a trial needs no site
-        print(clean(f"atoll: the classes of {job} cannot be compared, so keep their order: {error}"), file=sys.stderr)
+        note(clean(f"atoll: the classes of {job} cannot be compared, so keep their order: {error}"))
         return {}
     for warning in describe_unpaired(earlier, spec.classes):
-        print(clean(f"atoll: {warning}"), file=sys.stderr)
+        note(clean(f"atoll: {warning}"))
     return former_numbers(earlier, spec.classes)
 
 
@@ -263,7 +263,7 @@ def check_start_fits(spec: JobSpec, start: Start, bundle: CodeBundle | None, bas
     if bundle is not None and not why_no_trainer(("torch", *spec.needs)):
         code = start.path.with_name("code")
         code.write_bytes(bundle.packed())
-        asyncio.run(_build(spec, JobFiles(code, base), start.path, code.with_name("jobs")))
+        run_blocking(_build(spec, JobFiles(code, base), start.path, code.with_name("jobs")))
 
 
 async def _build(spec: JobSpec, files: JobFiles, start: Path, folder: Path) -> None:

@@ -6,10 +6,7 @@ same digest although the data have grown, and a job that continues or evaluates 
 did.
 """
 
-import argparse
-import asyncio
 import json
-import sys
 from collections.abc import Mapping
 from contextlib import suppress
 from dataclasses import replace
@@ -20,10 +17,12 @@ from agent.bundles.code_bundle import BUNDLE_BYTES_MAX, CodeBundle, SourceFile, 
 from agent.cli.bundles.source_files import pack_sources
 from agent.cli.jobs.dataset_description import NAMES_SHOWN, absent_columns, ask_statistics, notes
 from agent.cli.jobs.start_parameters import SUFFIX
+from agent.cli.shared.caller import Caller
 from agent.cli.shared.client import Json
-from agent.cli.shared.config_lookup import admin_client
 from agent.cli.shared.output import abridged, utc
+from agent.cli.shared.reporting import note
 from agent.cli.shared.text_files import read_text
+from agent.drivers.system.blocking_call import run_blocking
 from agent.drivers.system.clock import wall_s
 from agent.drivers.training.dataset_sums_process import read_sums
 from agent.federation.job_spec import JobSpec
@@ -40,7 +39,7 @@ JOBS_MAX = 500
 
 
 def with_statistics_of_sites(
-    bundle: CodeBundle | None, spec: JobSpec, job_file: Path, args: argparse.Namespace
+    bundle: CodeBundle | None, spec: JobSpec, job_file: Path, caller: Caller
 ) -> CodeBundle | None:
     """Add the statistics of all sites if the job asks for them.
 
@@ -55,19 +54,19 @@ def with_statistics_of_sites(
         return of_start
     path = _kept_path(spec, job_file)
     asked = _request(spec, bundle)
-    key = {**asked, "cluster": admin_client(args).get("/1/status")["cluster"]}
+    key = {**asked, "cluster": caller.client.get("/1/status")["cluster"]}
     if (kept := _read_kept(path)).get("request") == key:
         _tell(f"{_extent(kept)}, as of {utc(kept['at'])}; delete {path} for new ones")
         return _added(bundle, spec, job_file, kept)
-    found = ask_statistics(args, asked)
+    found = ask_statistics(caller, asked)
     if not found["sites"]:
         raise UsageError(
             "the job needs statistics",
             why="\n".join(notes(found)),
             mend="see docs/train/statistics.md, or remove statistics from the job file",
         )
-    for note in notes(found):
-        _tell(f"statistics: {note}")
+    for text in notes(found):
+        _tell(f"statistics: {text}")
     bundle = _added(bundle, spec, job_file, found)
     try:
         path.write_text(_json({"request": key, "at": int(wall_s()), **found}), encoding="utf-8")
@@ -95,7 +94,7 @@ def with_statistics_of_sample(bundle: CodeBundle, spec: JobSpec, job_file: Path,
         return of_start
     text = json.dumps(_request(spec, bundle))
     totals = Totals(parse_request(text))
-    sums = asyncio.run(read_sums(SumsRequest(sample, (ALL,), text)))
+    sums = run_blocking(read_sums(SumsRequest(sample, (ALL,), text)))
     if isinstance(sums, SumsFailed):
         raise UsageError(f"there are no statistics of {sample.path}", why=sums.reason)
     totals.add(sums)
@@ -203,4 +202,4 @@ def _json(found: Mapping[str, Any]) -> str:
 
 
 def _tell(text: str) -> None:
-    print(f"atoll: {text}", file=sys.stderr)
+    note(f"atoll: {text}")

@@ -3,39 +3,32 @@
 import argparse
 import json
 import re
-import sys
 from contextlib import ExitStack
-from dataclasses import replace
+from dataclasses import dataclass, replace
 from io import BytesIO
 from pathlib import Path
 from typing import Any
 
-from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
-
-from agent.cli.bundles.wheel_locking import locked_wheels, wheels_folder
+from agent.bundles.code_bundle import CodeBundle
+from agent.cli.bundles.wheel_locking import LockedWheels, locked_wheels, wheels_folder
 from agent.cli.jobs.base_model_checks import prepared_base
 from agent.cli.jobs.checks_without_data import check_without_data, foreseen_differences
 from agent.cli.jobs.code_bundling import make_bundle
 from agent.cli.jobs.detector_recipe import lost_classes
 from agent.cli.jobs.noise_cost import WHOLE_SITES
-from agent.cli.jobs.replaced_version import replaced_version
+from agent.cli.jobs.replaced_version import ReplacedVersion, replaced_version
 from agent.cli.jobs.start_matching import match_start
 from agent.cli.jobs.start_parameters import Start, check_start_fits, prepared_start
 from agent.cli.jobs.statistics_for_code import note_job, with_statistics_of_sites
 from agent.cli.jobs.status import ENDED, follow
-from agent.cli.shared.catalog_document_submission import (
-    check_can_publish,
-    find_bodies,
-    load_signer,
-    submit_bodies,
-    unpack_body,
-)
-from agent.cli.shared.client import AdminClient
-from agent.cli.shared.config_lookup import admin_client
+from agent.cli.shared.caller import Caller, command_caller
+from agent.cli.shared.catalog_document_submission import check_can_publish, find_bodies, submit_bodies, unpack_body
+from agent.cli.shared.client import AdminClient, Json
 from agent.cli.shared.output import clean, print_json
+from agent.cli.shared.reporting import note, reporting_to
 from agent.cli.shared.text_files import read_text
 from agent.cli.trust.submitters import is_submitter
-from agent.federation.job_spec import parse_job_spec
+from agent.federation.job_spec import JobSpec, parse_job_spec
 from agent.federation.job_spec_code_keys import BUNDLED
 from agent.federation.job_spec_detector_keys import with_detector_code
 from agent.foundation.errors import UsageError
@@ -48,15 +41,84 @@ FILE_BYTES_MAX = 1 << 20
 OLDER_AGENT = "this site still runs an older Atoll, so the classes may not get their weights; restart it first"
 
 
+@dataclass(frozen=True, slots=True)
+class SubmitOptions:
+    """A job file to submit."""
+
+    file: Path
+    replace: bool = False
+    """Cancel the standing jobs of the same name."""
+
+
+@dataclass(frozen=True, slots=True)
+class SubmittedJob:
+    """A job that the site has accepted."""
+
+    id: str
+    committee: tuple[str, ...]
+    """The sites that decide on its rounds."""
+    code: str
+    """The digest of its code, which operators approve; empty if it has none."""
+
+    def as_json(self) -> Json:
+        """Return what ``--json`` prints."""
+        return {"id": self.id, "committee": [*self.committee], **({"code": self.code} if self.code else {})}
+
+
+@dataclass(frozen=True, slots=True)
+class _PreparedJob:
+    """A checked job with its files, before anything is uploaded."""
+
+    spec: JobSpec
+    keys: Json
+    """The job file's keys, for the site's draft."""
+    code: CodeBundle | None
+    wheels: LockedWheels | None
+    base: Path | None
+    start: Start | None
+    is_start_altered: bool
+    replaced: ReplacedVersion
+
+
 def submit(args: argparse.Namespace) -> int:
-    """Check the file, let the site choose id and committee, sign, submit."""
-    with ExitStack() as temporary:
-        return _submit(args, temporary)
+    """Run ``atoll job submit``."""
+    caller = command_caller(args)
+    job = submit_job(SubmitOptions(args.file, args.replace), caller)
+    if not args.json:
+        print(f"submitted {job.id} (committee of {len(job.committee)})")
+        if job.code:
+            print(f"at sites that require approval, run: atoll code approve {job.code[:12]}")
+    elif args.watch:
+        print(json.dumps(job.as_json()), flush=True)  # each line is one object, this one too
+    else:
+        print_json(job.as_json())
+    return follow(caller.client, job.id, as_json=args.json) if args.watch else 0
+
+
+def submit_job(options: SubmitOptions, caller: Caller) -> SubmittedJob:
+    """Check the file, let the site choose id and committee, sign, and submit."""
+    with reporting_to(caller.reporter):
+        with ExitStack() as temporary:
+            prepared = _prepare(options.file, caller, temporary)
+            draft, job, older = caller.client.at_one_site(lambda: _upload_and_submit(prepared, caller))
+        # Only now, so that a refused job cancels nothing.
+        _settle_older(caller, older, replaces=options.replace)
+        note_job(prepared.spec, options.file, job.id)
+        # Older agents send no warning.
+        _warn(draft.get("warning"), WHOLE_SITES * (prepared.spec.privacy.unit == "site"))
+    return SubmittedJob(job.id, tuple(draft["committee"]), job.code.hex())
+
+
+def read_job_file(file: Path) -> tuple[Json, JobSpec]:
+    """Return the keys of a job file and what they mean; raises with every mistake in it."""
+    text = read_text(file, FILE_BYTES_MAX)
+    raw = parse_toml(text, file)
+    return raw, parse_job_spec(raw, text)
 
 
 def _warn(*warnings: str | None) -> None:
     for warning in filter(None, warnings):
-        print(f"atoll: {clean(warning)}", file=sys.stderr)
+        note(f"atoll: {clean(warning)}")
 
 
 def _standing_jobs(client: AdminClient, name: str, suffix: str) -> list[Job]:
@@ -67,13 +129,10 @@ def _standing_jobs(client: AdminClient, name: str, suffix: str) -> list[Job]:
     return [job for job in jobs if job.id not in ended]
 
 
-def _submit_beside(
-    client: AdminClient, signer: Ed25519PrivateKey, job: Job, older: list[Job], *, replaces: bool
-) -> None:
-    submit_bodies(client, signer, [job])  # first, so that a refused job cancels nothing
+def _settle_older(caller: Caller, older: list[Job], *, replaces: bool) -> None:
     for old in older:
         if replaces:
-            submit_bodies(client, signer, [replace(old, is_cancelled=True)])
+            submit_bodies(caller.client, caller.signer, [replace(old, is_cancelled=True)])
             _warn(f"cancelled {old.id}, which this job replaces; its versions keep serving")
         else:
             _warn(
@@ -97,63 +156,60 @@ def _draft_job(client: AdminClient, raw: dict[str, Any], start: Start | None) ->
     return draft, job
 
 
-def _submit(args: argparse.Namespace, temporary: ExitStack) -> int:
-    text = read_text(Path(args.file), FILE_BYTES_MAX)
-    raw = parse_toml(text, args.file)
-    spec = parse_job_spec(raw, text)  # reports every mistake before the agent is asked
+def _prepare(file: Path, caller: Caller, temporary: ExitStack) -> _PreparedJob:
+    raw, spec = read_job_file(file)  # before the agent is asked
     raw = with_detector_code(raw)
-    code = make_bundle(spec, Path(args.file)) if spec.code else None
-    signer, client = load_signer(args), admin_client(args)
+    code = make_bundle(spec, file) if spec.code else None
+    signer, client = caller.signer, caller.client
     check_can_publish(client, signer, "job", spec.residency)
-    code = with_statistics_of_sites(code, spec, Path(args.file), args)
-    code, base = temporary.enter_context(prepared_base(spec, Path(args.file), code))
+    code = with_statistics_of_sites(code, spec, file, caller)
+    code, base = temporary.enter_context(prepared_base(spec, file, code))
     has_kind = "publish_as" in raw
     if code and (base or spec.publish) and (kind := check_without_data(spec, code, base, has_kind=has_kind)):
         raw = {**raw, "publish_as": kind}
     replaced = replaced_version(client, spec, raw, has_predict=code is not None and code.has_predict)
     _warn(*foreseen_differences(spec, code, base, replaced, raw.get("publish_as", "")))
     _warn(*lost_classes(code, replaced))
-    start = temporary.enter_context(prepared_start(spec, Path(args.file), lambda: client))
+    start = temporary.enter_context(prepared_start(spec, file, lambda: client))
     is_start_altered = False
     if start is not None:
         check_start_fits(spec, start, code, base)
         is_start_altered = match_start(start, code, base, lambda: client)
-        raw |= {"start": start.upload(client), "start_job": start.job}
+    wheels = None
     if code is not None:
         raw = {key: value for key, value in raw.items() if key not in (*BUNDLED, "wheels")}
         if spec.protected_column:  # floors and ledgers read it from the job's document
             raw["group_column"] = spec.protected_column
-        with locked_wheels(spec.needs, wheels_folder(spec, Path(args.file))) as wheels:
-            bundle = replace(code, wheels=wheels.lock).packed()
-            raw["code"] = client.upload("/1/blobs", BytesIO(bundle), len(bundle))["digest"]
-            if wheels.lock:
-                with wheels.path.open("rb") as file:
-                    raw["wheels"] = client.upload("/1/blobs", file, wheels.size)["digest"]
-    if base is not None:
+        wheels = temporary.enter_context(locked_wheels(spec.needs, wheels_folder(spec, file)))
+        code = replace(code, wheels=wheels.lock)
+    return _PreparedJob(spec, raw, code, wheels, base, start, is_start_altered, replaced)
+
+
+def _upload(client: AdminClient, prepared: _PreparedJob) -> Json:
+    """Store the job's files at the site, and return the keys that name them."""
+    keys = {}
+    if (start := prepared.start) is not None:
+        keys |= {"start": start.upload(client), "start_job": start.job}
+    if prepared.code is not None:
+        bundle = prepared.code.packed()
+        keys["code"] = client.upload("/1/blobs", BytesIO(bundle), len(bundle))["digest"]
+    if (wheels := prepared.wheels) is not None and wheels.lock:
+        with wheels.path.open("rb") as file:
+            keys["wheels"] = client.upload("/1/blobs", file, wheels.size)["digest"]
+    if (base := prepared.base) is not None:
         with base.open("rb") as file:
-            raw["base"] = client.upload("/1/blobs", file, base.stat().st_size)["digest"]
-    draft, body = _draft_job(client, raw, start)
-    temporary.close()
-    body = replace(body, contract=replaced.contract, is_start_altered=is_start_altered)
-    author = key_id(signer.public_key())
+            keys["base"] = client.upload("/1/blobs", file, base.stat().st_size)["digest"]
+    return keys
+
+
+def _upload_and_submit(prepared: _PreparedJob, caller: Caller) -> tuple[Json, Job, list[Job]]:
+    """Return the site's draft, the job, and older standing jobs of its name. This can be repeated at another site."""
+    client = caller.client
+    draft, job = _draft_job(client, prepared.keys | _upload(client, prepared), prepared.start)
+    job = replace(job, contract=prepared.replaced.contract, is_start_altered=prepared.is_start_altered)
+    author = key_id(caller.signer.public_key())
     if is_submitter(client, author):
-        body = replace(body, id=own_job_id(body.id, author))
-    older = _standing_jobs(client, spec.name, body.id.removeprefix(draft["id"]))
-    _submit_beside(client, signer, body, older, replaces=args.replace)
-    note_job(spec, Path(args.file), body.id)
-    # Older agents send no warning.
-    _warn(draft.get("warning"), WHOLE_SITES * (spec.privacy.unit == "site"))
-    _print_submitted(args, body, draft["committee"])
-    return follow(client, body.id, as_json=args.json) if args.watch else 0
-
-
-def _print_submitted(args: argparse.Namespace, body: Job, committee: list[str]) -> None:
-    approved = {"code": body.code.hex()} if body.code else {}
-    if args.json:
-        # With --watch each line is one object, this one too.
-        submitted = {"id": body.id, "committee": committee, **approved}
-        print(json.dumps(submitted), flush=True) if args.watch else print_json(submitted)
-    else:
-        print(f"submitted {body.id} (committee of {len(body.committee)})")
-        if approved:
-            print(f"at sites that require approval, run: atoll code approve {body.code.hex()[:12]}")
+        job = replace(job, id=own_job_id(job.id, author))
+    older = _standing_jobs(client, prepared.spec.name, job.id.removeprefix(draft["id"]))
+    submit_bodies(client, caller.signer, [job])
+    return draft, job, older

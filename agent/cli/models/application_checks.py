@@ -1,11 +1,11 @@
 """Checks that the entries of applications will do what they say, before they are signed."""
 
-import sys
 from collections.abc import Iterable, Mapping
 from fnmatch import fnmatchcase
 
 from agent.cli.shared.client import AdminClient
 from agent.cli.shared.output import abridged
+from agent.cli.shared.reporting import note
 from agent.drivers.system.clock import wall_s
 from agent.foundation.errors import UsageError
 from agent.serving.cluster_wide_application_tokens import list_unenforced
@@ -75,4 +75,4 @@ def _check_entry(entry: ApplicationEntry, former: Body | None, models: set[str])
 
 
 def _note(text: str) -> None:
-    print(f"note: {text}", file=sys.stderr)
+    note(f"note: {text}")

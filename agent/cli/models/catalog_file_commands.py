@@ -3,7 +3,6 @@
 import argparse
 import base64
 import secrets
-import sys
 from collections.abc import Iterable
 from contextlib import suppress
 from dataclasses import asdict, replace
@@ -11,13 +10,20 @@ from pathlib import Path
 from typing import Any
 
 from agent.catalog.immutable_versions import content_differs
-from agent.catalog.pruning import Pruning
 from agent.catalog.rollout import at_once, is_rollout
 from agent.catalog.rollout import continued as continue_deployment
 from agent.catalog.rollout_history import find_unproven, is_same_change
 from agent.catalog.settings_documents import continued, with_attempt, with_waiver
 from agent.catalog.toml_format import DOCUMENTS_PER_FILE_MAX, changes, read_named, table_of, write
 from agent.cli.models.application_checks import check_applications
+from agent.cli.models.catalog_changes import (
+    DIFFERS,
+    ApplyOptions,
+    CatalogChanges,
+    CatalogEntry,
+    list_entries,
+    read_apply_options,
+)
 from agent.cli.models.fallback_checks import check_fallbacks
 from agent.cli.models.prune import confirm_pruning, plan_pruning
 from agent.cli.models.push_documents import blobs_in
@@ -26,10 +32,13 @@ from agent.cli.models.retire import find_version
 from agent.cli.models.rollout import continue_rollouts, note_outcome
 from agent.cli.models.stream_checks import check_streams
 from agent.cli.models.unmeasured_conditions import warn_of_unmeasured
+from agent.cli.shared.caller import Caller, command_caller
 from agent.cli.shared.catalog_document_submission import load_signer, submit_bodies, submit_packed, unpack_body
 from agent.cli.shared.client import AdminClient
 from agent.cli.shared.config_lookup import admin_client
+from agent.cli.shared.confirmation import confirmation_of
 from agent.cli.shared.output import clean, print_json, print_table, utc
+from agent.cli.shared.reporting import note, reporting_to
 from agent.cli.shared.text_files import read_text
 from agent.config.layers import problems_of_document
 from agent.foundation.errors import NotFound, Refused, UsageError
@@ -52,75 +61,74 @@ from agent.wire.documents.applied_file import FILE_ENTRIES_MAX
 from agent.wire.documents.kinds import key_of, kind_of
 from agent.wire.limits import NAME_CHARS_MAX
 
-DIFFERS = 3
-"""Exit code of ``diff``: neither a failure (1) nor wrong usage (2)."""
 FILE_BYTES_MAX = 64 << 20
 """Ten times a catalog of 50,000 documents; refuses a device given by mistake."""
 
 
 def apply(args: argparse.Namespace) -> int:
     """Sign and submit the documents of the file that differ from the catalog."""
-    name, wanted = _read(args.file)
-    client = admin_client(args)
-    present = _present(client)
-    trained = _trained_versions(client, wanted, present)
-    _check_versions(wanted, present | trained)
-    _check_contents(client, wanted)
-    wanted = continue_rollouts(client, _with_publish_times(client, wanted, present), present)
-    wanted = _with_attempts(client, wanted, present)
-    pruning = plan_pruning(client, args, name, wanted, present)
-    wanted = trained | wanted
-    differing = {key: body for key, body in wanted.items() if present.get(key) != body}
-    bodies = [note_outcome(client, body, present.get(key)) for key, body in (differing | pruning.pruned).items()]
-    bodies.sort(key=_submit_order)
-    check_streams(client, bodies)
-    check_applications(client, bodies, present)
-    check_fallbacks(client, bodies, present)
-    if bodies or pruning.records:
-        signer = load_signer(args)
-        confirm_pruning(args, pruning.pruned, confirm_losses(client, args, bodies))
-        # The records come last, so that a command that was interrupted prunes the rest when it is repeated.
-        submit_bodies(client, signer, [*bodies, *pruning.records])
-    _warn_of_unmatched_sites(client, wanted.values())
-    warn_of_unmeasured(client, bodies)
+    result = apply_file(read_apply_options(args), command_caller(args))
     if args.json:
-        _print_changed_as_json(differing | pruning.pruned, **(_pruning_keys(pruning) if name else {}))
+        print_json(result.as_apply_json())
         return 0
-    for key, body in wanted.items():
-        if key in differing:
-            _print_change(key, present.get(key), body)
-        elif key not in pruning.adopted:
-            print(f"{key.kind} {key.name} is unchanged")
-    _print_pruning(pruning)
-    if any(isinstance(body, FleetSettings) for body in bodies):
+    for entry in result.entries:
+        _print_entry(entry)
+    if any(entry.kind == "settings" for entry in result.changed):
         print("`atoll settings status` shows which sites take the settings, and which refuse them")
     return 0
 
 
 def diff(args: argparse.Namespace) -> int:
     """Print what ``apply`` would change; ``DIFFERS`` if it would change anything."""
-    (name, wanted), client = _read(args.file), admin_client(args)
-    present = _present(client)
-    wanted = continue_rollouts(client, _with_publish_times(client, wanted, present), present)
-    wanted = _with_attempts(client, wanted, present)
-    pruning = plan_pruning(client, args, name, wanted, present)
-    wanted = _trained_versions(client, wanted, present) | wanted
-    differing = {key: body for key, body in wanted.items() if present.get(key) != body}
+    result = diff_file(read_apply_options(args), command_caller(args))
     if args.json:
-        print_json(
-            {
-                "differs": [
-                    {"kind": key.kind, "name": key.name, "changes": changes(present.get(key), body)}
-                    for key, body in (differing | pruning.pruned).items()
-                ],
-                **(_pruning_keys(pruning) if name else {}),
-            }
-        )
+        print_json(result.as_diff_json())
     else:
-        for key, body in differing.items():
-            _print_change(key, present.get(key), body)
-        _print_pruning(pruning)
-    return DIFFERS if differing or pruning.pruned or pruning.adopted else 0
+        for entry in result.entries:
+            if entry.state != "unchanged":
+                _print_entry(entry)
+    return DIFFERS if result.differs else 0
+
+
+def apply_file(options: ApplyOptions, caller: Caller) -> CatalogChanges:
+    """Make the catalog what the file says, and return what that has changed."""
+    with reporting_to(caller.reporter):
+        name, wanted = _read(options.file)
+        client = caller.client
+        present = _present(client)
+        trained = _trained_versions(client, wanted, present)
+        _check_versions(wanted, present | trained)
+        _check_contents(client, wanted)
+        wanted = _completed(client, wanted, present)
+        pruning = plan_pruning(client, options, name, wanted, present)
+        wanted = trained | wanted
+        differing = {key: body for key, body in wanted.items() if present.get(key) != body}
+        bodies = [note_outcome(client, body, present.get(key)) for key, body in (differing | pruning.pruned).items()]
+        bodies.sort(key=_submit_order)
+        check_streams(client, bodies)
+        check_applications(client, bodies, present)
+        check_fallbacks(client, bodies, present)
+        if bodies or pruning.records:
+            signer = caller.signer
+            plans = confirm_losses(client, caller.confirmation, bodies)
+            confirm_pruning(caller.confirmation, pruning.pruned, plans)
+            # The records come last, so that a command that was interrupted prunes the rest when it is repeated.
+            submit_bodies(client, signer, [*bodies, *pruning.records])
+        _warn_of_unmatched_sites(client, wanted.values())
+        warn_of_unmeasured(client, bodies)
+    return CatalogChanges(name, tuple(list_entries(wanted, present, pruning)))
+
+
+def diff_file(options: ApplyOptions, caller: Caller) -> CatalogChanges:
+    """Return what ``apply_file`` would change. This needs no key."""
+    with reporting_to(caller.reporter):
+        name, wanted = _read(options.file)
+        client = caller.client
+        present = _present(client)
+        wanted = _completed(client, wanted, present)
+        pruning = plan_pruning(client, options, name, wanted, present)
+        wanted = _trained_versions(client, wanted, present) | wanted
+    return CatalogChanges(name, tuple(list_entries(wanted, present, pruning)))
 
 
 def get(args: argparse.Namespace) -> int:
@@ -207,7 +215,7 @@ def rollback(args: argparse.Namespace) -> int:
         )
     _check_restored_terms(client, found)
     # Scripts roll back with this command in an emergency: it must never wait for a person.
-    confirm_losses(client, args, [found], is_needed=False)
+    confirm_losses(client, confirmation_of(args), [found], is_needed=False)
     _warn_if_unproven(found, [body for _, body in documents])
     restored = _to_sign_again(found, present)
     changed = note_outcome(client, restored, present)
@@ -220,7 +228,7 @@ def rollback(args: argparse.Namespace) -> int:
     if args.json:
         _print_changed_as_json([key])
     else:
-        _print_change(key, present, found)
+        _print_entry(CatalogEntry(key.kind, key.name, "changed", tuple(changes(present, found))))
     _warn_if_paused(found)
     return 0
 
@@ -248,7 +256,7 @@ def _previous(documents: list[tuple[dict[str, Any], Body]]) -> tuple[dict[str, A
             "this site knows no earlier values that have passed; to withdraw it, apply it with is_active = false",
         )
     elif has_skipped:
-        print("atoll: WARNING: this site knows no other version that has passed its rollout", file=sys.stderr)
+        note("atoll: WARNING: this site knows no other version that has passed its rollout")
     return row, present
 
 
@@ -424,6 +432,12 @@ def _check_contents(client: AdminClient, wanted: dict[Key, Body]) -> None:
             raise content_differs(body.name, body.version, taken)
 
 
+def _completed(client: AdminClient, wanted: dict[Key, Body], present: dict[Key, Body]) -> dict[Key, Body]:
+    """Add what a file does not say, but the catalog has."""
+    wanted = continue_rollouts(client, _with_publish_times(client, wanted, present), present)
+    return _with_attempts(client, wanted, present)
+
+
 def _with_publish_times(client: AdminClient, wanted: dict[Key, Body], present: dict[Key, Body]) -> dict[Key, Body]:
     """Add the fields that catalog files lack to model versions: when, where and how each was published."""
     found, now_ms, here = dict(wanted), 0, b""
@@ -499,7 +513,7 @@ def _warn_of_unmatched_sites(client: AdminClient, bodies: Iterable[Body]) -> Non
 
 def _warn_if_unproven(body: Body, history: list[Body]) -> None:
     if body in find_unproven(history):
-        print("atoll: WARNING: that version has never passed its rollout", file=sys.stderr)
+        note("atoll: WARNING: that version has never passed its rollout")
 
 
 def _warn_if_paused(body: Body) -> None:
@@ -508,31 +522,26 @@ def _warn_if_paused(body: Body) -> None:
 
 
 def _warn_of_settings(name: str, warning: str) -> None:
-    print(f"atoll: WARNING: settings.{clean(name)}: {clean(warning)}", file=sys.stderr)
+    note(f"atoll: WARNING: settings.{clean(name)}: {clean(warning)}")
 
 
-def _print_changed_as_json(keys: Iterable[Key], **more: Any) -> None:
-    print_json({"changed": [*map(asdict, keys)], **more})
+def _print_changed_as_json(keys: Iterable[Key]) -> None:
+    print_json({"changed": [*map(asdict, keys)]})
 
 
-def _pruning_keys(pruning: Pruning) -> dict[str, Any]:
-    kept = [{**asdict(key), "reason": why} for key, why in pruning.kept.items()]
-    return {"pruned": [*map(asdict, pruning.pruned)], "kept": kept, "adopted": [*map(asdict, pruning.adopted)]}
-
-
-def _print_pruning(pruning: Pruning) -> None:
-    for key in pruning.adopted:
-        print(f"{key.kind} {key.name} is unchanged, and is recorded as an entry of this file")
-    for key in pruning.pruned:
-        print(f"{key.kind} {key.name} is pruned")
-    for key, why in pruning.kept.items():
-        print(f"{key.kind} {key.name} is not pruned: {why}")
-
-
-def _print_change(key: Key, former: Body | None, body: Body) -> None:
-    print(f"{key.kind} {clean(key.name)} {'is new' if former is None else 'changes'}")
-    for line in changes(former, body):
-        print(f"  {line}")
+def _print_entry(entry: CatalogEntry) -> None:
+    said = {
+        "new": "is new",
+        "changed": "changes",
+        "unchanged": "is unchanged",
+        "adopted": "is unchanged, and is recorded as an entry of this file",
+        "pruned": "is pruned",
+        "kept": f"is not pruned: {entry.reason}",
+    }
+    print(f"{entry.kind} {clean(entry.name)} {said[entry.state]}")
+    if entry.state != "pruned":
+        for line in entry.changes:
+            print(f"  {line}")
 
 
 def _stamp(row: dict[str, Any]) -> str:

@@ -1,10 +1,10 @@
 """Warns of a pushed version that lacks inputs or outputs of the served one. No site sees a caller miss an output."""
 
-import sys
 from contextlib import suppress
 
 from agent.cli.shared.client import AdminClient
 from agent.cli.shared.output import clean
+from agent.cli.shared.reporting import note
 from agent.foundation.errors import AtollError
 from agent.serving.model_signature import signature_of_metadata
 
@@ -25,8 +25,7 @@ def warn_of_changed_names(client: AdminClient, name: str, metadata: str) -> None
         ):
             if lost := sorted({spec.name for spec in former} - {spec.name for spec in present}):
                 names = clean(", ".join(lost[:NAMES_SHOWN_MAX]))
-                print(
+                note(
                     f"atoll: WARNING: this version lacks the {role} {names} of {name}:{clean(served.version)}."
-                    f" Applications and models that use it will fail; `atoll rollback deployment {name}` goes back.",
-                    file=sys.stderr,
+                    f" Applications and models that use it will fail; `atoll rollback deployment {name}` goes back."
                 )

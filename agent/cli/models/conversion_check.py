@@ -4,13 +4,13 @@
 """
 
 import json
-import sys
 import tempfile
 from collections.abc import Mapping
 from importlib.util import find_spec
 from pathlib import Path
 
 from agent.cli.shared.output import clean
+from agent.cli.shared.reporting import show_activity
 from agent.drivers.processes.converter_process import run_converter
 from agent.drivers.system.extras import install_advice
 from agent.foundation.errors import UsageError
@@ -41,8 +41,7 @@ def compare(source: Path, graph: Path, notes: Mapping[str, str], *, mend: str, *
     """
     if missing := [name for name in PACKAGES if find_spec(name) is None]:
         return not_compared(f"{missing[0]} is missing; {install_advice('language')}")
-    if sys.stderr.isatty():
-        print("atoll: comparing the model with its original", file=sys.stderr)
+    show_activity("atoll: comparing the model with its original")
     order = {"source": str(source.resolve()), "graph": str(graph.absolute()), "notes": notes, **more}
     with tempfile.TemporaryDirectory(prefix="atoll-") as folder:
         done = run_converter(CHECKER, folder=folder, limit_s=TIMEOUT_S, stdin=json.dumps(order).encode())

@@ -7,7 +7,6 @@ are added to the graph's file, so that a site needs nothing else (``agent.worker
 import contextlib
 import io
 import json
-import sys
 import tempfile
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from importlib.util import find_spec
@@ -21,6 +20,7 @@ from agent.cli.models.language_conversion import require_converter
 from agent.cli.models.model_files import ModelFile, opened
 from agent.cli.models.tokenizer_files import read_tokenizer
 from agent.cli.shared.output import clean
+from agent.cli.shared.reporting import note, show_activity
 from agent.drivers.processes.converter_process import run_converter
 from agent.drivers.system.extras import install_advice
 from agent.foundation.errors import UsageError
@@ -145,26 +145,24 @@ def converted_encoder(
 
 def _prompts_note(path: Path, modules: Sequence[Module], prefixes: Mapping[str, str]) -> str:
     """Return the note with the model's prefixes, and tell the user if ``input_type`` will find none."""
-    note = named_prompts(path, modules)
-    prompts = note["prompts"]
+    named = named_prompts(path, modules)
+    prompts = named["prompts"]
     for names in PROMPT_SYNONYMS:
         if names[0] in prefixes:
             prompts |= {name: prefixes[names[0]] for name in names if name in prompts}
     if not prefixes and not any(prompts.get(name) for names in PROMPT_SYNONYMS for name in names):
-        print(
+        note(
             "atoll: the model's files name no prefixes for queries and documents, so input_type adds none;"
-            " if its card names some, push it with --query-prefix and --document-prefix",
-            file=sys.stderr,
+            " if its card names some, push it with --query-prefix and --document-prefix"
         )
-    return json.dumps(note)
+    return json.dumps(named)
 
 
 def _rounded(
     path: Path, graph: Path, target: Path, notes: dict[str, str], report: Callable[[str], None] | None
 ) -> Path:
     """Write the model with weights of 8 bits into a new folder, and return its graph."""
-    if sys.stderr.isatty():
-        print("atoll: rounding the model to int8, which takes up to a minute", file=sys.stderr)
+    show_activity("atoll: rounding the model to int8, which takes up to a minute")
     target.mkdir()
     order = json.dumps(notes if report else {}).encode()
     # The graph's path is not resolved, because its data file lies beside the link in Hugging Face's cache.
@@ -215,8 +213,7 @@ def _export(path: Path, task: str, file: Path, reason: str) -> None:
             why=f"{reason}, and packages are missing: {', '.join(missing)}",
             mend=f"download {OWN_GRAPH} too, if the model has one; or {install_advice('language')}",
         )
-    if sys.stderr.isatty():
-        print(f"atoll: converting {path}, which takes up to a minute", file=sys.stderr)
+    show_activity(f"atoll: converting {path}, which takes up to a minute")
     done = run_converter(EXPORTER, task, path, file, folder=file.parent)
     if done.failure:
         raise UsageError(

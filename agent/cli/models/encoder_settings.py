@@ -7,7 +7,6 @@ Source: UKPLab/sentence-transformers ``base/model.py``, ``base/modules/``, ``sen
 and ``cross_encoder/model.py``.
 """
 
-import sys
 from base64 import b64encode
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
@@ -16,6 +15,7 @@ from typing import Any, Final
 
 from agent.cli.models.folder_files import read_json, tensor_names
 from agent.cli.shared.output import clean
+from agent.cli.shared.reporting import note
 from agent.foundation.errors import UsageError
 from agent.serving.language.tasks import EMBED
 
@@ -152,10 +152,9 @@ def _check_plain(path: Path, given: Mapping[str, Any]) -> None:
     if has_more or not is_mean:
         raise _missing(path / "modules.json", "the folder is one of sentence-transformers")
     if given or poolings:
-        print(
+        note(
             f"atoll: {path} has no modules.json, so a text gets the mean of its tokens' vectors, not normalized;"
-            " download that file if the model has one",
-            file=sys.stderr,
+            " download that file if the model has one"
         )
 
 

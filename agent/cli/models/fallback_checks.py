@@ -1,10 +1,10 @@
 """Refuses the fallbacks of a catalog file that could never answer, or would answer wrongly."""
 
-import sys
 from collections.abc import Iterable, Mapping
 
 from agent.cli.shared.client import AdminClient
 from agent.cli.shared.output import clean
+from agent.cli.shared.reporting import note
 from agent.foundation.errors import UsageError
 from agent.serving.fallback_fit import OTHER_KIND, OTHER_SPACE, find_misfit, identify_weights
 from agent.serving.model_signature import Signature, signature_of_metadata
@@ -63,7 +63,7 @@ def _check_fit(client: AdminClient, fallback: Fallback, catalog: Mapping[Key, Bo
             f"{fallback.model} cannot answer for {fallback.requested}", why=misfit, mend="name another model"
         )
     if first and second and first.kind.needs_upstream and second.kind.needs_upstream and not has_same_weights:
-        print(f"atoll: fallback.{fallback.requested} does not apply to /v1/embeddings: {OTHER_SPACE}", file=sys.stderr)
+        note(f"atoll: fallback.{fallback.requested} does not apply to /v1/embeddings: {OTHER_SPACE}")
 
 
 def _describe(
@@ -82,4 +82,4 @@ def _describe(
 
 
 def _warn(text: str) -> None:
-    print(f"atoll: WARNING: {clean(text)}", file=sys.stderr)
+    note(f"atoll: WARNING: {clean(text)}")

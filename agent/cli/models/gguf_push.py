@@ -1,8 +1,6 @@
 """Decides whether a GGUF model is published as it is, for llama-server, or converted so that all sites can serve it."""
 
-import argparse
 import base64
-import sys
 from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager, ExitStack, contextmanager
 from dataclasses import dataclass
@@ -11,11 +9,12 @@ from pathlib import Path
 from agent.cli.models.gguf_files import check_sizes, open_gguf
 from agent.cli.models.model_files import ModelFile
 from agent.cli.models.push_documents import draft_documents, present_deployment
+from agent.cli.models.push_options import PushOptions
 from agent.cli.models.removal_confirmation import NAMES_SHOWN_MAX
 from agent.cli.shared.catalog_document_submission import find_body
 from agent.cli.shared.client import AdminClient
-from agent.cli.shared.config_lookup import admin_client
 from agent.cli.shared.output import abridged, clean
+from agent.cli.shared.reporting import note
 from agent.foundation.errors import UsageError
 from agent.wire.catalog_documents import ModelVersion
 from agent.wire.documents.kinds import BODIES
@@ -44,21 +43,21 @@ class Sites:
 
 @contextmanager
 def gguf_model(
-    args: argparse.Namespace, convert: Callable[[Path], AbstractContextManager[Files]]
-) -> Iterator[tuple[ModelKind, Files]]:
-    """Open the files to publish; sets ``args.no_check`` if this site cannot try them.
+    client: AdminClient, options: PushOptions, convert: Callable[[Path], AbstractContextManager[Files]]
+) -> Iterator[tuple[ModelKind, Files, bool]]:
+    """Open the files to publish; the last value says whether this site can try them.
 
     Raises:
         UsageError: no site that it is for could serve the model; says why.
     """
     with ExitStack() as stack:
-        files = open_gguf(args.file, args.projector, stack)
+        files = open_gguf(options.file, options.projector, stack)
         path = Path(files[0].name)
-        if _must_convert(args, files):
-            yield LANGUAGE, stack.enter_context(convert(path))
+        if _must_convert(options, files):
+            yield LANGUAGE, stack.enter_context(convert(path)), True
             return
-        sites = _sites(admin_client(args), args)
-        if not args.as_is and len(files) == 1 and (reason := _why_converted(sites)):
+        sites = _sites(client, options)
+        if not options.as_is and len(files) == 1 and (reason := _why_converted(sites)):
             try:
                 converted = stack.enter_context(convert(path))
             except UsageError as error:
@@ -67,38 +66,40 @@ def gguf_model(
                     raise UsageError(error.what, why=error.why, mend=mend) from None
             else:
                 _note(f"it is converted, because {reason}; --as-is leaves it to llama-server")
-                yield LANGUAGE, converted
+                yield LANGUAGE, converted, True
                 return
-        if not (sites.able or args.as_is or sites.former is GGUF):
-            what = f"{args.file} needs llama-server, and none of its sites has it"
+        if not (sites.able or options.as_is or sites.former is GGUF):
+            what = f"{options.file} needs llama-server, and none of its sites has it"
             raise UsageError(what, why=_NOT_ONE_FILE, mend=_INSTALL)
         check_sizes(files)
-        _note_gaps(args, sites)
-        yield GGUF, files
+        _note_gaps(options, sites)
+        yield GGUF, files, sites.can_try
 
 
-def would_convert(args: argparse.Namespace) -> bool:
+def would_convert(client: AdminClient, options: PushOptions) -> bool:
     """Whether ``gguf_model`` would try to convert a model in one file."""
-    if args.as_is or args.projector:
+    if options.as_is or options.projector:
         return False
-    return _must_convert(args, ()) or bool(_why_converted(_sites(admin_client(args), args)))
+    return _must_convert(options, ()) or bool(_why_converted(_sites(client, options)))
 
 
-def check_no_gguf_options(args: argparse.Namespace) -> None:
+def check_no_gguf_options(options: PushOptions) -> None:
     """Raise ``UsageError`` if the command has options that only GGUF files take."""
-    given = {"--projector": args.projector, "--as-is": args.as_is, "--convert": args.convert}
+    given = {"--projector": options.projector, "--as-is": options.as_is, "--convert": options.convert}
     for option in filter(given.get, given):
-        raise UsageError(f"{option} does nothing for {args.file}", why="it is only for GGUF files", mend="leave it out")
+        raise UsageError(
+            f"{option} does nothing for {options.file}", why="it is only for GGUF files", mend="leave it out"
+        )
 
 
-def _must_convert(args: argparse.Namespace, files: Files) -> bool:
+def _must_convert(options: PushOptions, files: Files) -> bool:
     """Whether an option asks for what only a converted model has."""
-    given = {"--convert": args.convert, "--golden": args.golden, "--precision": args.precision}
+    given = {"--convert": options.convert, "--golden": options.golden, "--precision": options.precision}
     option = next(filter(given.get, given), "")
-    if option and (args.as_is or len(files) > 1):
+    if option and (options.as_is or len(files) > 1):
         raise UsageError(
             f"{option} is only for a GGUF file that is converted",
-            why="--as-is is given too" if args.as_is else _NOT_ONE_FILE,
+            why="--as-is is given too" if options.as_is else _NOT_ONE_FILE,
             mend="leave it out",
         )
     return bool(option)
@@ -115,22 +116,21 @@ def _why_converted(sites: Sites) -> str:
     return "" if sites.able else "none of its sites is known to have llama-server"
 
 
-def _note_gaps(args: argparse.Namespace, sites: Sites) -> None:
+def _note_gaps(options: PushOptions, sites: Sites) -> None:
     if sites.lacking:
         _note(f"there is no llama-server at {_names(sites.lacking)}; requests are forwarded from there")
-    if not (sites.can_try or args.no_check):
+    if not (sites.can_try or options.no_check):
         _note("it is not tried before it is published, because this site has no llama-server")
-        args.no_check = True
 
 
-def _sites(client: AdminClient, args: argparse.Namespace) -> Sites:
-    placed = client.get("/1/publishing", model=args.name)
-    version, deployment = draft_documents(client, args, GGUF)
+def _sites(client: AdminClient, options: PushOptions) -> Sites:
+    placed = client.get("/1/publishing", model=options.name)
+    version, deployment = draft_documents(client, options, GGUF)
     bodies = [base64.b64encode(BODIES.pack(one)).decode() for one in (version.as_kind(GGUF), deployment)]
     (plan,) = client.post("/1/publishing/plan", {"bodies": bodies})["plans"]
     present = present_deployment(placed)
-    numbers = filter(None, (args.version, present and present.version))
-    known = (find_body(client, ModelVersion, "model", f"{args.name}:{one}") for one in numbers)
+    numbers = filter(None, (options.version, present and present.version))
+    known = (find_body(client, ModelVersion, "model", f"{options.name}:{one}") for one in numbers)
     former = next((one.kind for one in known if one is not None), None)
     if "lacking" not in plan:  # an older agent
         return Sites((), tuple(plan["expected"]), False, former)
@@ -142,4 +142,4 @@ def _names(sites: tuple[str, ...]) -> str:
 
 
 def _note(text: str) -> None:
-    print(f"atoll: {text}", file=sys.stderr)
+    note(f"atoll: {text}")

@@ -11,7 +11,6 @@ import json
 import os
 import re
 import shutil
-import sys
 import tempfile
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from importlib.util import find_spec
@@ -23,6 +22,7 @@ from agent.cli.models.folder_files import architecture_of, checked_weights, conf
 from agent.cli.models.model_files import GRAPH_BYTES_MAX, ModelFile
 from agent.cli.models.tokenizer_files import read_tokenizer
 from agent.cli.shared.output import clean
+from agent.cli.shared.reporting import note, show_activity
 from agent.drivers.processes.converter_process import run_converter
 from agent.drivers.system.extras import install_advice
 from agent.drivers.system.file_descriptors import open_without_link
@@ -125,7 +125,7 @@ def converted(
     with tempfile.TemporaryDirectory(prefix="atoll-") as made:
         is_own, built = _convert(path, Path(made), precision), Path(made, "model")
         if is_default and precision != "int4" and _weights_bytes(built) > BLOB_BYTES_MAX:
-            print(f"atoll: it is too large with {precision}, so it gets int4", file=sys.stderr)
+            note(f"atoll: it is too large with {precision}, so it gets int4")
             shutil.rmtree(built)
             precision = "int4"
             _convert(path, Path(made), precision)
@@ -207,8 +207,7 @@ def _run(module: str, path: Path, folder: Path, precision: str) -> Outcome:
 
     _show_progress(0, "")
     outcome = run_converter(module, path, folder / "model", precision, folder=folder, watch=watch)
-    if sys.stderr.isatty():
-        print("\r\033[K", end="", file=sys.stderr, flush=True)
+    show_activity("", is_transient=True)
     return outcome
 
 
@@ -217,9 +216,8 @@ def _show_progress(share: float, text: str) -> None:
 
     It has no path, since only a line that fits can be overwritten.
     """
-    if sys.stderr.isatty():
-        bar = ("#" * round(min(share, 1) * BAR_CHARS)).ljust(BAR_CHARS, ".")
-        print(f"\r\033[Katoll: converting [{bar}] {text}", end="", file=sys.stderr, flush=True)
+    bar = ("#" * round(min(share, 1) * BAR_CHARS)).ljust(BAR_CHARS, ".")
+    show_activity(f"atoll: converting [{bar}] {text}", is_transient=True)
 
 
 @contextlib.contextmanager
@@ -256,5 +254,5 @@ def _notes(built: Path, source: Path, *, is_own: bool = False) -> Mapping[str, s
         generation,
         source=str(source),
         is_own=is_own,
-        warn=lambda text: print(f"atoll: {text}", file=sys.stderr),
+        warn=lambda text: note(f"atoll: {text}"),
     )

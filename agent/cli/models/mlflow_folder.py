@@ -3,21 +3,22 @@
 Source: mlflow ``models/model.py``, and ``save_model`` of each flavor.
 """
 
-import argparse
 import json
 import os
 import re
 import shutil
-import sys
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
+from dataclasses import replace
 from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import Any, Final
 
 from agent.cli.models.mlflow_inputs import list_types, write_sample
+from agent.cli.models.push_options import PushOptions
 from agent.cli.models.table_files import read_provenance, table_library
 from agent.cli.shared.output import clean
+from agent.cli.shared.reporting import note
 from agent.cli.shared.text_files import read_text
 from agent.drivers.system.extras import require
 from agent.foundation.errors import UsageError
@@ -52,44 +53,43 @@ def is_mlflow_folder(path: Path) -> bool:
 
 
 @contextmanager
-def unwrap_mlflow(args: argparse.Namespace) -> Iterator[None]:
-    """Make ``args.file`` the model itself, and add the options that the folder states and the user has not.
+def unwrap_mlflow(options: PushOptions) -> Iterator[PushOptions]:
+    """Yield options whose ``file`` is the model itself, with those that the folder states and the user has not.
 
     Raises:
         UsageError: the folder is damaged, or its format is not safe.
     """
-    folder = args.file
+    folder = options.file
     require("tables", f"{folder} cannot be read", ("yaml",))
     import yaml  # noqa: PLC0415 - an extra
 
     with TemporaryDirectory(prefix="atoll-") as scratch:
         try:
             description = yaml.safe_load(read_text(_find_part(folder, DESCRIPTION), DESCRIPTION_BYTES_MAX))
-            _unwrap(args, description, Path(scratch))
+            unwrapped = _unwrap(options, description, Path(scratch))
         except (yaml.YAMLError, AttributeError, LookupError, TypeError, ValueError, RecursionError) as error:
             why = clean(f"{type(error).__name__}: {error}"[:200])
             raise UsageError(f"{folder} is not as MLflow writes it", why=why, mend="copy or save it again") from None
-        args.source = folder.resolve().name
-        yield
+        yield replace(unwrapped, source=folder.resolve().name)
 
 
-def _unwrap(args: argparse.Namespace, description: Mapping[str, Any], scratch: Path) -> None:
-    folder = args.file
+def _unwrap(options: PushOptions, description: Mapping[str, Any], scratch: Path) -> PushOptions:
+    folder = options.file
     flavors = description["flavors"]
     table_flavor = next((name for name in SAFE_FORMATS if name in flavors), "")
     if table_flavor:
-        args.file = _find_table_file(folder, table_flavor, flavors)
-        args.saved_with = (*_list_versions(folder, args.file, flavors[table_flavor]), *(args.saved_with or ()))
-        _add_inputs(args, folder, description, scratch)
+        file = _find_table_file(folder, table_flavor, flavors)
+        saved_with = (*_list_versions(folder, file, flavors[table_flavor]), *(options.saved_with or ()))
+        options = _add_inputs(replace(options, saved_with=saved_with), folder, description, scratch)
     elif "onnx" in flavors:
-        args.file = _find_part(folder, flavors["onnx"]["data"])
+        file = _find_part(folder, flavors["onnx"]["data"])
     elif "sentence_transformers" in flavors:
-        args.file = _find_part(folder, "model.sentence_transformer")
+        file = _find_part(folder, "model.sentence_transformer")
     elif "transformers" in flavors:
-        args.file = _join_pipeline(folder, flavors["transformers"], scratch / "model")
+        file = _join_pipeline(folder, flavors["transformers"], scratch / "model")
         task = flavors["transformers"].get("task")
-        if args.task is None and task in TASKS | TORCH_TASKS:
-            args.task = task
+        if options.task is None and task in TASKS | TORCH_TASKS:
+            options = replace(options, task=task)
     elif "pytorch" in flavors:
         raise UsageError(
             f"{folder} has a model of PyTorch",
@@ -103,7 +103,8 @@ def _unwrap(args: argparse.Namespace, description: Mapping[str, Any], scratch: P
             mend="save it with mlflow.onnx or with skops, or serve it as Python code (docs/publish/python-models.md)",
         )
     if flavors.get("python_function", {}).get("config") or any(folder.glob("inference_config*")):
-        print("atoll: the folder's default options are not applied; send them in each request", file=sys.stderr)
+        note("atoll: the folder's default options are not applied; send them in each request")
+    return replace(options, file=file)
 
 
 def _find_part(folder: Path, name: str) -> Path:
@@ -147,25 +148,25 @@ def _list_versions(folder: Path, file: Path, flavor: Mapping[str, Any]) -> Itera
             yield f"{library}=={version}"
 
 
-def _add_inputs(args: argparse.Namespace, folder: Path, description: Mapping[str, Any], scratch: Path) -> None:
+def _add_inputs(options: PushOptions, folder: Path, description: Mapping[str, Any], scratch: Path) -> PushOptions:
     """Make the input example ``--rows``, or else the signature ``--columns`` and ``--types``."""
     specs = json.loads((description.get("signature") or {}).get("inputs") or "[]")
     info = description.get("saved_input_example_info") or {}
     if specs:
-        args.stated_by_folder = ("columns", "types", "rows")
-    if info and not (args.rows or args.answers):
+        options = replace(options, stated_by_folder=("columns", "types", "rows"))
+    if info and not (options.rows or options.answers):
         example = json.loads(read_text(_find_part(folder, info["artifact_path"]), EXAMPLE_BYTES_MAX))
         sample = write_sample(example, info, specs)
         if sample:
-            args.rows = scratch / "input_example.json"
-            args.rows.write_bytes(sample.encode())
-            if not specs and not args.types:
-                print("atoll: the folder has no signature; if your rows are float32, give --types", file=sys.stderr)
-            return
+            rows = scratch / "input_example.json"
+            rows.write_bytes(sample.encode())
+            if not specs and not options.types:
+                note("atoll: the folder has no signature; if your rows are float32, give --types")
+            return replace(options, rows=rows)
     names = tuple(spec.get("name") for spec in specs if spec["type"] != "tensor")
     if names and all(isinstance(name, str) for name in names):
-        args.columns = args.columns or names
-    args.types = args.types or list_types(info, specs, args.columns or ())
+        options = replace(options, columns=options.columns or names)
+    return replace(options, types=options.types or list_types(info, specs, options.columns or ()))
 
 
 def _join_pipeline(folder: Path, flavor: Mapping[str, Any], joined: Path) -> Path:

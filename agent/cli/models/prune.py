@@ -1,44 +1,42 @@
 """``--prune`` of ``atoll apply`` and ``diff``: identifies the file, and warns of what is withdrawn."""
 
-import argparse
-import sys
 from collections.abc import Mapping
 from dataclasses import replace
 from pathlib import Path
 
 from agent.catalog.pruning import Entries, Pruning, is_same_file, plan, plan_without_name, record_of
+from agent.cli.models.catalog_changes import ApplyOptions
 from agent.cli.models.removal_confirmation import NAMES_SHOWN_MAX, confirm
 from agent.cli.shared.client import AdminClient, Json
+from agent.cli.shared.confirmation import Confirmation
 from agent.cli.shared.output import abridged, clean
-from agent.cli.shared.removal_warnings import warn_first
+from agent.cli.shared.reporting import note
 from agent.foundation.errors import UsageError
 from agent.identity.submitters import author_of
 from agent.wire.catalog_documents import Deployment, Key, Submitter
 from agent.wire.documents.applied_file import FILE, AppliedFile
 
 
-def plan_pruning(
-    client: AdminClient, args: argparse.Namespace, name: str, wanted: Entries, present: Entries
-) -> Pruning:
+def plan_pruning(client: AdminClient, options: ApplyOptions, name: str, wanted: Entries, present: Entries) -> Pruning:
     """Return what the file with this name prunes and records.
 
     Raises:
         UsageError: it is not certain which entries have come from it.
     """
     if not name:
-        if args.prune:
+        if options.prune:
             raise UsageError(
-                f"--prune needs a name in {args.file}",
+                f"--prune needs a name in {options.file}",
                 why="its path does not identify it in other checkouts, so no site knows which entries came from it",
                 mend='add a first line such as name = "shops", and apply the file once before you remove entries',
             )
         return plan_without_name(wanted, present)
-    path = _path_in_checkout(args.file)
+    path = _path_in_checkout(options.file)
     if (record := record_of(name, present)) is None:
         record = AppliedFile(FILE, name, path)
-        if args.prune:
-            print(f"note: nothing is pruned, as no entry has come from a file named {name!r}", file=sys.stderr)
-    elif args.same_file:
+        if options.prune:
+            note(f"note: nothing is pruned, as no entry has come from a file named {name!r}")
+    elif options.same_file:
         record = replace(record, path=path)
     elif not is_same_file(record, path, wanted):
         raise UsageError(
@@ -46,18 +44,18 @@ def plan_pruning(
             why="two files with one name would prune each other's entries",
             mend="give this file a name of its own; or add --same-file if it was moved or renamed",
         )
-    return plan(record, wanted, present, _needed(client, present) if args.prune else {}, prune=args.prune)
+    return plan(record, wanted, present, _needed(client, present) if options.prune else {}, prune=options.prune)
 
 
-def confirm_pruning(args: argparse.Namespace, pruned: Entries, plans: Mapping[str, Json]) -> None:
+def confirm_pruning(confirmation: Confirmation, pruned: Entries, plans: Mapping[str, Json]) -> None:
     """Ask or warn as for other removals, since a line may be missing by mistake; ``plans``: of ``confirm_losses``."""
     losses = [
         f"{abridged(losing, NAMES_SHOWN_MAX)} would lose {key.name}"
         for key in pruned
         if key.kind == "deployment" and (losing := plans.get(key.name, {}).get("losing"))
     ]
-    confirm(args, "; ".join(losses))
-    warn_first(args, [f"--prune withdraws {key.kind} {key.name}" for key in pruned if key.kind != "deployment"])
+    confirm(confirmation, "; ".join(losses))
+    confirmation.warn([f"--prune withdraws {key.kind} {key.name}" for key in pruned if key.kind != "deployment"])
 
 
 def _needed(client: AdminClient, present: Entries) -> dict[Key, str]:

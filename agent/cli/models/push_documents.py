@@ -4,13 +4,13 @@ A new version is served where the one before it is, under the same residency lab
 same golden question. Options about the place replace the former place as a whole.
 """
 
-import argparse
 from collections.abc import Mapping, Sequence
 from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
 from agent.catalog.immutable_versions import content_differs
+from agent.cli.models.push_options import PushOptions
 from agent.cli.models.repeated_options import given_options
 from agent.cli.models.rollout import continue_rollouts
 from agent.cli.shared.catalog_document_submission import find_body, unpack_body
@@ -33,48 +33,48 @@ class PushPlan:
     def __init__(
         self,
         client: AdminClient,
-        args: argparse.Namespace,
+        options: PushOptions,
         blobs: Sequence[Digest],
         length: int,
         kind: ModelKind,
         *,
+        golden: str | None = None,
         default_golden: str = "",
         upstream: str = "",
     ) -> None:
         """Read from the agent how the model is published and placed now.
 
         ``blobs`` and ``length``: digests of the model's files, the graph first, and their total size. ``upstream``: see
-        ``ModelVersion``. ``default_golden``: see the attribute.
+        ``ModelVersion``. ``golden``: the text of ``options.golden``. ``default_golden``: see the attribute.
 
         Raises:
             Refused: the version is published with other bytes.
-            UsageError: this kind takes no golden question; ``args.golden`` is its text.
+            UsageError: this kind takes no golden question.
         """
-        self._client, self._args = client, args
+        self._client, self._golden = client, golden
         self._kind, self._upstream = kind, upstream
         self.default_golden = default_golden
         """The golden question of a version that has no other; empty if its kind has none."""
         self.metadata = ""
         """What the version's trial has reported; empty without one."""
-        rows = [row for row in client.get("/1/models", model=args.name)["models"] if row["name"] == args.name]
-        if args.version is None:
-            args.version = _next_version(rows, blobs)
-        known = next((row for row in rows if row["version"] == args.version), None)
+        rows = [row for row in client.get("/1/models", model=options.name)["models"] if row["name"] == options.name]
+        number = _next_version(rows, blobs) if options.version is None else options.version
+        known = next((row for row in rows if row["version"] == number), None)
         if known is not None and blobs_in(known) != tuple(blobs):
-            raise content_differs(args.name, args.version, [row["version"] for row in rows])
+            raise content_differs(options.name, number, [row["version"] for row in rows])
         self.is_known = known is not None
         """Whether the same bytes are published under this version."""
         self._here = client.get("/1/status")
-        self._placed = client.get("/1/publishing", model=args.name)
-        self._old_version = find_body(client, ModelVersion, "model", f"{args.name}:{args.version}")
-        self._old_deployment = find_body(client, Deployment, "deployment", args.name)
-        self.version = self._version(blobs, length, known)
-        self.deployment = self._in_waves(wanted_deployment(args, self._placed, self._here["name"], kind, args.version))
+        self._placed = client.get("/1/publishing", model=options.name)
+        self._old_version = find_body(client, ModelVersion, "model", f"{options.name}:{number}")
+        self._old_deployment = find_body(client, Deployment, "deployment", options.name)
+        self.version = self._version(options, number, blobs, length, known)
+        self.deployment = self._in_waves(wanted_deployment(options, self._placed, self._here["name"], kind, number))
 
     @property
     def is_golden_inherited(self) -> bool:
         """Whether the golden question is that of the version before."""
-        return bool(self.version.golden) and self._args.golden is None and not self.is_known
+        return bool(self.version.golden) and self._golden is None and not self.is_known
 
     @property
     def former_version(self) -> str:
@@ -94,17 +94,18 @@ class PushPlan:
         present = self._old_version, self._old_deployment
         return [body for body in (self.version, self.deployment) if body not in present]
 
-    def _version(self, blobs: Sequence[Digest], length: int, known: Mapping[str, Any] | None) -> ModelVersion:
-        args = self._args
+    def _version(
+        self, options: PushOptions, number: str, blobs: Sequence[Digest], length: int, known: Mapping[str, Any] | None
+    ) -> ModelVersion:
         former = self._old_version
         if former is None:
             like = self._placed if known is None else {**known, "golden": ""}
-            source = getattr(args, "source", args.file.name)  # only a download has one
+            source = options.file.name if options.source is None else options.source
             source = source[:SOURCE_CHARS_MAX] if known is None else known["source"]
             published_ms = int(self._client.get("/1/stamp")["wall_ms"]) if known is None else 0
             former = ModelVersion(
-                args.name,
-                args.version,
+                options.name,
+                number,
                 blobs[0],
                 length,
                 "onnx",
@@ -114,18 +115,18 @@ class PushPlan:
                 published_ms=published_ms,
                 weights=b"".join(blobs[1:2]),
                 more_files=tuple(blobs[2:]),
-                pushed_with=given_options(args),
+                pushed_with=given_options(options),
             ).as_kind(self._kind, self._upstream)
         if not former.kind.takes_golden:
             former = replace(former, golden="")  # no site knows what another server answers
         elif not former.golden:
             former = replace(former, golden=self.default_golden)
-        if args.residency is not None:
-            former = replace(former, residency=args.residency)
-        if args.golden is not None:
+        if options.residency is not None:
+            former = replace(former, residency=options.residency)
+        if self._golden is not None:
             if not former.kind.takes_golden:
                 raise UsageError("a model of another server takes no golden question")
-            former = replace(former, golden=args.golden)
+            former = replace(former, golden=self._golden)
         return replace(former, is_retired=False, origin=bytes.fromhex(self._here["site"]))
 
     def _in_waves(self, wanted: Deployment) -> Deployment:
@@ -140,19 +141,19 @@ class PushPlan:
         return settled
 
 
-def has_other_bytes(client: AdminClient, args: argparse.Namespace, blobs: Sequence[Digest]) -> bool:
+def has_other_bytes(client: AdminClient, options: PushOptions, blobs: Sequence[Digest]) -> bool:
     """Whether the push names a version that is published with other files."""
-    rows = client.get("/1/models", model=args.name)["models"]
-    known = [row for row in rows if row["name"] == args.name and row["version"] == args.version]
+    rows = client.get("/1/models", model=options.name)["models"]
+    known = [row for row in rows if row["name"] == options.name and row["version"] == options.version]
     return any(blobs_in(row) != tuple(blobs) for row in known)
 
 
-def draft_documents(client: AdminClient, args: argparse.Namespace, kind: ModelKind) -> tuple[ModelVersion, Deployment]:
+def draft_documents(client: AdminClient, options: PushOptions, kind: ModelKind) -> tuple[ModelVersion, Deployment]:
     """Return documents that select the same sites as those of the push, before its files are known."""
-    placed = client.get("/1/publishing", model=args.name)
-    deployment = wanted_deployment(args, placed, client.get("/1/status")["name"], kind, "0")
-    residency = tuple(placed["residency"]) if args.residency is None else args.residency
-    return ModelVersion(args.name, "0", Digest(bytes(ID_BYTES)), 0, "onnx", residency), deployment
+    placed = client.get("/1/publishing", model=options.name)
+    deployment = wanted_deployment(options, placed, client.get("/1/status")["name"], kind, "0")
+    residency = tuple(placed["residency"]) if options.residency is None else options.residency
+    return ModelVersion(options.name, "0", Digest(bytes(ID_BYTES)), 0, "onnx", residency), deployment
 
 
 def present_deployment(placed: Mapping[str, Any]) -> Deployment | None:
@@ -162,30 +163,30 @@ def present_deployment(placed: Mapping[str, Any]) -> Deployment | None:
 
 
 def wanted_deployment(
-    args: argparse.Namespace, placed: Mapping[str, Any], here: str, kind: ModelKind, version: str
+    options: PushOptions, placed: Mapping[str, Any], here: str, kind: ModelKind, version: str
 ) -> Deployment:
     """Where the version is to be served; ``placed``: the answer of ``/1/publishing``, ``here``: this site's name."""
     former = present_deployment(placed)
-    return _with_demand(args, _select_sites(args, former, here, kind, version), former)
+    return _with_demand(options, _select_sites(options, former, here, kind, version), former)
 
 
-def _with_demand(args: argparse.Namespace, wanted: Deployment, former: Deployment | None) -> Deployment:
+def _with_demand(options: PushOptions, wanted: Deployment, former: Deployment | None) -> Deployment:
     """Apply the numbers of copies, which are inherited unless ``--replicas`` or ``--everywhere`` fixes them."""
-    if args.replicas and args.replicas_max:
+    if options.replicas and options.replicas_max:
         raise UsageError("--replicas is a fixed number", mend="beside --replicas-max, give --replicas-min")
     inherited = wanted
-    if former is not None and (args.replicas_max or not (args.replicas or args.everywhere)):
+    if former is not None and (options.replicas_max or not (options.replicas or options.everywhere)):
         inherited = former
-    replicas_max = args.replicas_max or inherited.replicas_max
+    replicas_max = options.replicas_max or inherited.replicas_max
     if not replicas_max:
-        if args.replicas_min is not None or args.idle is not None:
+        if options.replicas_min is not None or options.idle is not None:
             raise UsageError(
                 "--replicas-min and --idle are for a model that follows demand", mend="add --replicas-max N"
             )
         return wanted
 
-    replicas_min = inherited.replicas_min if args.replicas_min is None else args.replicas_min
-    idle_s = inherited.idle_s if args.idle is None else args.idle
+    replicas_min = inherited.replicas_min if options.replicas_min is None else options.replicas_min
+    idle_s = inherited.idle_s if options.idle is None else options.idle
     if replicas_min > replicas_max:
         raise UsageError(
             f"a model cannot have at least {replicas_min} copies and at most {replicas_max}",
@@ -198,25 +199,25 @@ def _with_demand(args: argparse.Namespace, wanted: Deployment, former: Deploymen
 
 
 def _select_sites(
-    args: argparse.Namespace, former: Deployment | None, here: str, kind: ModelKind, version: str
+    options: PushOptions, former: Deployment | None, here: str, kind: ModelKind, version: str
 ) -> Deployment:
-    if not (args.sites or _is_selective(args)):
+    if not (options.sites or _is_selective(options)):
         if former is None:
-            return Deployment(args.name, version, () if kind.needs_upstream or args.replicas_max else (here,))
-        if args.replicas_max and not former.replicas_max and len(former.sites) == 1:
+            return Deployment(options.name, version, () if kind.needs_upstream or options.replicas_max else (here,))
+        if options.replicas_max and not former.replicas_max and len(former.sites) == 1:
             former = replace(former, sites=())  # the default of its first push, which would leave demand no choice
         return replace(former, version=version, is_active=True)
     return Deployment(
-        model=args.name,
+        model=options.name,
         version=version,
-        sites=args.sites,
-        tiers=args.tiers,
-        regions=args.regions,
-        replicas=args.replicas,
-        jurisdictions=args.jurisdictions,
-        accelerator="gpu" if args.gpu else "",
-        memory_bytes_min=args.memory_min,
-        power_free_w_min=args.power_min,
+        sites=options.sites,
+        tiers=options.tiers,
+        regions=options.regions,
+        replicas=options.replicas,
+        jurisdictions=options.jurisdictions,
+        accelerator="gpu" if options.gpu else "",
+        memory_bytes_min=options.memory_min,
+        power_free_w_min=options.power_min,
     )
 
 
@@ -233,10 +234,10 @@ def _next_version(rows: Sequence[Mapping[str, Any]], blobs: Sequence[Digest]) ->
     return next(same, str(max(numbers, default=0) + 1))
 
 
-def _is_selective(args: argparse.Namespace) -> bool:
+def _is_selective(options: PushOptions) -> bool:
     """Whether the sites are chosen by what they are, not by name."""
-    chosen = args.tiers, args.regions, args.jurisdictions, args.replicas, args.gpu
-    return any(map(bool, (args.everywhere, args.memory_min, args.power_min, *chosen)))
+    chosen = options.tiers, options.regions, options.jurisdictions, options.replicas, options.gpu
+    return any(map(bool, (options.everywhere, options.memory_min, options.power_min, *chosen)))
 
 
 def read_golden(path: Path) -> str:

@@ -1,14 +1,14 @@
 """Asks for confirmation before a change of the catalog removes a model from sites."""
 
-import argparse
 import base64
-import sys
 from collections.abc import Sequence
 from typing import Any
 
 from agent.cli.shared.catalog_document_submission import requests_of
 from agent.cli.shared.client import AdminClient, Json
+from agent.cli.shared.confirmation import Confirmation
 from agent.cli.shared.output import abridged, clean
+from agent.cli.shared.reporting import note
 from agent.foundation.errors import UsageError
 from agent.wire.catalog_documents import Body, Deployment, ModelVersion
 from agent.wire.documents.kinds import BODIES
@@ -19,7 +19,7 @@ _KEEP = "; to keep it there, name those sites too or leave out the placement opt
 
 
 def confirm_losses(
-    client: AdminClient, args: argparse.Namespace, bodies: Sequence[Body], *, is_needed: bool = True
+    client: AdminClient, confirmation: Confirmation, bodies: Sequence[Body], *, is_needed: bool = True
 ) -> dict[str, dict[str, Any]]:
     """Ask for confirmation if sites would lose a model; returns the plan of each changed deployment, by model.
 
@@ -43,7 +43,7 @@ def confirm_losses(
     withdrawn = {b.model for b in bodies if isinstance(b, Deployment) and not b.is_active}
     losses = [row for row in rows if row["losing"] and row["model"] not in withdrawn]
     texts = [f"{abridged(row['losing'], NAMES_SHOWN_MAX)} would lose {clean(row['model'])}" for row in losses]
-    confirm(args, "; ".join(texts), _KEEP if texts else "", is_needed=is_needed, holdings=holdings)
+    confirm(confirmation, "; ".join(texts), _KEEP if texts else "", is_needed=is_needed, holdings=holdings)
     return {row["model"]: row | {"is_confirmed": bool(texts or _refusals(holdings))} for row in rows}
 
 
@@ -69,12 +69,12 @@ def _sentences(holdings: Sequence[Json]) -> list[str]:
 
 
 def confirm(
-    args: argparse.Namespace, loss: str, keep: str = "", *, is_needed: bool = True, holdings: Sequence[Json] = ()
+    confirmation: Confirmation, loss: str, keep: str = "", *, is_needed: bool = True, holdings: Sequence[Json] = ()
 ) -> None:
     """Return if no site loses a model, or the user confirms it.
 
     Args:
-        args: the command line, with ``yes``.
+        confirmation: the consent, or how to get it.
         loss: the sites that lose a model.
         keep: how to avoid it.
         is_needed: False: without a terminal, only warn.
@@ -83,19 +83,17 @@ def confirm(
     Raises:
         UsageError: the user does not, or cannot be asked.
     """
-    told = vars(args).setdefault("told_holdings", set())  # a push checks its drafts, and then its documents
-    for text in _sentences([holding for holding in holdings if args.yes or holding["action"] != "refuse"]):
-        if text not in told:
-            print(f"note: {text}", file=sys.stderr)
-    told.update(_sentences(holdings))
+    for text in _sentences([holding for holding in holdings if confirmation.is_given or holding["action"] != "refuse"]):
+        if text not in confirmation.told:
+            note(f"note: {text}")
+    confirmation.told.update(_sentences(holdings))
     loss = "; ".join(filter(None, (loss, *_sentences(_refusals(holdings)))))
-    if not loss or args.yes:
+    if not loss or confirmation.is_given:
         return
-    if not args.json and sys.stdin.isatty():
-        print(f"{loss}. Continue? [y/N] ", end="", file=sys.stderr, flush=True)
-        if sys.stdin.readline().strip().lower() in ("y", "yes"):
+    if confirmation.has_terminal:
+        if confirmation.ask(f"{loss}. Continue?"):
             return
     elif not is_needed:
-        print(f"note: {loss}", file=sys.stderr)
+        note(f"note: {loss}")
         return
     raise UsageError(loss, why="the model would not be served there afterwards", mend=f"add --yes if you mean it{keep}")

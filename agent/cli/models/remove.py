@@ -8,13 +8,14 @@ from typing import Any
 
 from agent.catalog.rollout import at_once
 from agent.catalog.rollout_history import find_unproven
-from agent.cli.models.push import POLL_S
+from agent.cli.models.push_waiting import POLL_S
 from agent.cli.models.removal_confirmation import confirm, plan_changes
 from agent.cli.models.retire import find_version, refuse_if_deployed
 from agent.cli.models.rollout import note_outcome
 from agent.cli.shared.catalog_document_submission import find_bodies, find_body, load_signer, submit_bodies, unpack_body
 from agent.cli.shared.client import AdminClient
 from agent.cli.shared.config_lookup import admin_client
+from agent.cli.shared.confirmation import confirmation_of
 from agent.cli.shared.output import clean, print_json
 from agent.wire.catalog_documents import Body, Deployment, ModelVersion
 
@@ -42,7 +43,7 @@ def remove(args: argparse.Namespace) -> int:
         changed.append(replace(version, is_retired=True))
     served = [] if successor else _served_at(rows, number)
     loss = f"{', '.join(served)} would lose {name}" if served else ""
-    confirm(args, loss, holdings=plan_changes(client, [changed])[1])
+    confirm(confirmation_of(args), loss, holdings=plan_changes(client, [changed])[1])
     results = submit_bodies(client, load_signer(args), changed) if changed else []
     if args.json:
         print_json({"name": name, "version": number, "now": successor, "results": results})

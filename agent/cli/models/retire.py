@@ -7,6 +7,7 @@ from agent.cli.models.removal_confirmation import confirm, plan_changes
 from agent.cli.shared.catalog_document_submission import find_body, load_signer, submit_bodies
 from agent.cli.shared.client import AdminClient
 from agent.cli.shared.config_lookup import admin_client
+from agent.cli.shared.confirmation import confirmation_of
 from agent.cli.shared.output import print_json
 from agent.foundation.errors import NotFound, UsageError
 from agent.foundation.ids import Digest
@@ -22,7 +23,7 @@ def retire(args: argparse.Namespace) -> int:
     if not version.is_retired:
         refuse_if_deployed(client, name, number)
         retired = [replace(version, is_retired=True)]
-        confirm(args, "", holdings=plan_changes(client, [retired])[1])
+        confirm(confirmation_of(args), "", holdings=plan_changes(client, [retired])[1])
         submit_bodies(client, load_signer(args), retired)
     if args.json:
         print_json({"name": name, "version": number, "is_retired": True})

@@ -2,7 +2,6 @@
 
 import argparse
 import secrets
-import sys
 from collections.abc import Mapping
 from dataclasses import replace
 from typing import Any
@@ -15,6 +14,7 @@ from agent.cli.shared.catalog_document_submission import find_body, load_signer,
 from agent.cli.shared.client import AdminClient
 from agent.cli.shared.config_lookup import admin_client
 from agent.cli.shared.output import ROWS_MAX, abridged, clean, print_json, span
+from agent.cli.shared.reporting import note
 from agent.cli.shared.wave_tables import LATE_SHOWN_MAX, describe_check, print_checks, print_hold_hint, print_progress
 from agent.foundation.errors import NotFound, UsageError
 from agent.foundation.fleet_answers import merge_unanswered
@@ -73,10 +73,9 @@ def _warn_of_second_try(client: AdminClient, wanted: Deployment, present: Deploy
     rows = client.get("/1/documents/history", kind="deployment", name=wanted.model)["history"]
     unproven = find_unproven([unpack_body(row["body"]) for row in rows])
     if any(is_same_change(former, wanted) for former in unproven):
-        print(
+        note(
             f"atoll: WARNING: {wanted.model}:{wanted.version} did not pass an earlier rollout. Unless the rollout sets"
-            " error_rate_max or requests_min, it can now pass without a single request.",
-            file=sys.stderr,
+            " error_rate_max or requests_min, it can now pass without a single request."
         )
 
 

@@ -1,7 +1,6 @@
 """Checks streams against their models before either is published. Sites repeat this for each version that they use."""
 
 import json
-import sys
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from dataclasses import asdict
@@ -10,6 +9,7 @@ from functools import cache
 from agent.cli.shared.catalog_document_submission import unpack_body
 from agent.cli.shared.client import AdminClient, Json
 from agent.cli.shared.output import clean
+from agent.cli.shared.reporting import note
 from agent.drivers.system.python_command import module_command
 from agent.drivers.system.short_process import run_process
 from agent.foundation.errors import NotFound, UsageError
@@ -67,4 +67,4 @@ def _misfits(cases: Sequence[tuple[Stream, str, bool]]) -> Iterator[UsageError]:
 
 
 def _note(text: str) -> None:
-    print(f"note: {clean(text)}", file=sys.stderr)
+    note(f"note: {clean(text)}")

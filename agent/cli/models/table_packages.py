@@ -1,6 +1,5 @@
 """The packages and the code that a saved model of tables needs, here and at its sites."""
 
-import asyncio
 import re
 import sys
 from collections.abc import Mapping, Sequence
@@ -19,6 +18,7 @@ from agent.cli.bundles.source_files import compile_sources, main_file, pack_sour
 from agent.cli.bundles.wheel_locking import LockedWheels, cache_folder
 from agent.cli.models.code_bundling import ADVICE, read_needs
 from agent.drivers.processes.unpacked_wheels import UnpackedWheels
+from agent.drivers.system.blocking_call import run_blocking
 from agent.drivers.system.installed_packages import version_of, wheel_tags
 from agent.foundation.errors import UsageError
 
@@ -133,4 +133,4 @@ def unpack_others(needs: Sequence[str], wheels: LockedWheels) -> Path:
         name, version, *_ = parse_wheel_filename(wheel.file)
         if version_of(name) != str(version):
             others.append(wheel)
-    return asyncio.run(UnpackedWheels(cache_folder("packages")).unpack_chosen(wheels.lock, others, wheels.path))
+    return run_blocking(UnpackedWheels(cache_folder("packages")).unpack_chosen(wheels.lock, others, wheels.path))

@@ -1,8 +1,6 @@
 """Prepares a saved model of XGBoost, LightGBM, CatBoost or scikit-learn; ``agent.workers.tables`` does the checks."""
 
-import argparse
 import json
-import sys
 import tempfile
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import ExitStack, contextmanager
@@ -19,6 +17,7 @@ from agent.cli.bundles.wheel_locking import LockedWheels, locked_wheels
 from agent.cli.bundles.wheel_targets import this_machine
 from agent.cli.models.code_bundling import open_blobs
 from agent.cli.models.model_files import ModelFile, opened
+from agent.cli.models.push_options import PushOptions
 from agent.cli.models.table_files import read_provenance
 from agent.cli.models.table_packages import (
     bundle_code,
@@ -30,6 +29,7 @@ from agent.cli.models.table_packages import (
     unpack_others,
 )
 from agent.cli.shared.output import clean
+from agent.cli.shared.reporting import current_reporter, note
 from agent.drivers.processes.converter_process import run_converter
 from agent.drivers.system.extras import install_advice
 from agent.drivers.system.installed_packages import version_of
@@ -60,11 +60,11 @@ class PreparedTable:
     """Further keys for ``--json``."""
 
 
-def check_no_table_options(args: argparse.Namespace) -> None:
+def check_no_table_options(options: PushOptions) -> None:
     """Raise ``UsageError`` if an option for models of tables is given."""
-    if given := [option for option in (*OPTIONS, *OTHER_OPTIONS) if getattr(args, option)]:
+    if given := [option for option in (*OPTIONS, *OTHER_OPTIONS) if getattr(options, option)]:
         raise UsageError(
-            f"--{given[0].replace('_', '-')} does nothing for {args.file}",
+            f"--{given[0].replace('_', '-')} does nothing for {options.file}",
             why="it is for the files of XGBoost, LightGBM, CatBoost and skops",
             mend="leave it out",
         )
@@ -98,31 +98,33 @@ def describe_unchecked(unchecked: Sequence[str]) -> str:
 
 
 @contextmanager
-def prepare_table(args: argparse.Namespace, library: str) -> Iterator[PreparedTable]:
+def prepare_table(options: PushOptions, library: str, *, may_run_code: bool = True) -> Iterator[PreparedTable]:
     """Check the file, say how it is served, and open what is to be published.
+
+    Without ``may_run_code``, it runs only the packages that are installed here.
 
     Raises:
         UsageError: sites would not answer as the library that saved it does.
     """
-    if args.answers and not args.rows:
+    if options.answers and not options.rows:
         raise UsageError("--answers needs --rows", mend="give the rows that these are the answers for")
     with ExitStack() as stack:
-        yield _Preparation(args, library, stack).prepare()
+        yield _Preparation(options, library, stack, may_run_code=may_run_code).prepare()
 
 
 class _Preparation:
     """The steps of ``prepare_table``."""
 
-    def __init__(self, args: argparse.Namespace, library: str, stack: ExitStack) -> None:
-        self._args = args
+    def __init__(self, options: PushOptions, library: str, stack: ExitStack, *, may_run_code: bool) -> None:
+        self._options = options
         self._library = library
         self._stack = stack
-        self._what = f"{args.file} cannot be served"
-        self._is_web_ui = "publish" in args  # only the operator may run packages that are not installed
+        self._what = f"{options.file} cannot be served"
+        self._may_run_code = may_run_code
         self._folder = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="atoll-")))
-        provenance = read_provenance(args.file, library)
+        provenance = read_provenance(options.file, library)
         self._types = provenance.types
-        self._versions = provenance.versions | read_stated_versions(args.saved_with or ())
+        self._versions = provenance.versions | read_stated_versions(options.saved_with or ())
         self._bundle = self._make_bundle(self._versions)
         self._wheels: LockedWheels | None = None
 
@@ -137,25 +139,27 @@ class _Preparation:
             prepared = PreparedTable(ONNX, files, result)
         else:
             self._check_may_run(lacking(self._bundle.needs, version_of))  # the site is going to try it
-            fitted = {SAVED_MODEL: self._args.file.read_bytes(), LAYOUT: (self._folder / LAYOUT).read_bytes()}
+            fitted = {SAVED_MODEL: self._options.file.read_bytes(), LAYOUT: (self._folder / LAYOUT).read_bytes()}
             blobs = self._stack.enter_context(open_blobs(self._bundle, self._wheels or self._lock_wheels(), fitted))
             prepared = PreparedTable(LIBRARY, blobs, result | {"has_code": self._bundle.has_code})
             report += describe_library(prepared.facts)
-        if "client_options" not in self._args:  # otherwise the client has checked the model, and reports that
-            print(*map(clean, report), sep="\n", file=sys.stderr if self._args.json else sys.stdout)
+        if self._options.client_options is None:  # otherwise the client has checked the model, and reports that
+            current_reporter().finding("\n".join(map(clean, report)))
             if result["unchecked"]:
-                print(clean(describe_unchecked(result["unchecked"])), file=sys.stderr)
+                note(clean(describe_unchecked(result["unchecked"])))
         return prepared
 
     def _make_bundle(self, versions: Mapping[str, str]) -> CodeBundle:
-        return bundle_code(list_needs(self._library, versions), self._args.code, self._types, self._args.trust or ())
+        return bundle_code(
+            list_needs(self._library, versions), self._options.code, self._types, self._options.trust or ()
+        )
 
     def _check_may_run(self, lacked: str) -> None:
-        if lacked and self._is_web_ui:
+        if lacked and not self._may_run_code:
             raise UsageError(ONLY_INSTALLED, why=f"it lacks {clean(lacked)}", mend=USE_COMMAND)
 
     def _lock_wheels(self) -> LockedWheels:
-        return self._stack.enter_context(locked_wheels(self._bundle.needs, self._args.wheels, is_library=True))
+        return self._stack.enter_context(locked_wheels(self._bundle.needs, self._options.wheels, is_library=True))
 
     def _find_lacking(self) -> str:
         return lacking(self._bundle.needs, lambda name: find_installed(name.removesuffix("-cpu")) or None)
@@ -167,7 +171,7 @@ class _Preparation:
             return self._run_check()
         try:
             self._check_may_run(lacked)
-            print(f"atoll: fetching what this machine lacks for the model: {clean(lacked)}", file=sys.stderr)
+            note(f"atoll: fetching what this machine lacks for the model: {clean(lacked)}")
             self._wheels = self._lock_wheels()
             self._bundle = self._make_bundle(complete_versions(self._versions, self._wheels))
             return self._run_check(packages=self._unpack_packages(self._wheels))
@@ -192,13 +196,13 @@ class _Preparation:
     def _check_with_installed(self, obstacle: str) -> dict[str, Any]:
         others = {name: saved for name, saved in self._versions.items() if saved not in ("", find_installed(name))}
         named = " and ".join(f"version {version} of {name}" for name, version in others.items())
-        print(f"atoll: trying the installed packages instead, because {clean(obstacle)}", file=sys.stderr)
-        self._what = f"{self._args.file} cannot be served without {named}, which saved it"
+        note(f"atoll: trying the installed packages instead, because {clean(obstacle)}")
+        self._what = f"{self._options.file} cannot be served without {named}, which saved it"
         has_trees = any(name.endswith("TreeClassifier") for name in self._types)
         if has_trees and "scikit-learn" in others and Version(others["scikit-learn"]) < FIRST_WITH_SHARES:
             raise UsageError(self._what, why="later versions misread its trees", mend="give --wheels with that version")
         is_newer = "xgboost" in others and Version(others["xgboost"]) > Version(find_installed("xgboost"))
-        result = self._run_check(is_from_newer_xgboost=is_newer and not self._args.answers)
+        result = self._run_check(is_from_newer_xgboost=is_newer and not self._options.answers)
         if "why" in result:
             return result | {"mend": result["mend"] or PROVE_VERSION}
         if ANSWERS_UNCHECKED in result["unchecked"]:
@@ -208,16 +212,18 @@ class _Preparation:
         return result
 
     def _run_check(self, *, packages: Path | None = None, is_from_newer_xgboost: bool = False) -> dict[str, Any]:
-        args = self._args
-        options = {name: getattr(args, name) for name in ("columns", "classes", "target", "types", "runtime")}
-        options = {name: value for name, value in options.items() if value}
-        options |= {"categories": dict(args.categories or ()), "missing": read_missing(args.missing)}
-        order: dict[str, Any] = {"options": options, "is_from_newer_xgboost": is_from_newer_xgboost}
-        for name, path in (("rows", args.rows), ("answers", args.answers), ("packages", packages)):
+        options = self._options
+        stated = {name: getattr(options, name) for name in ("columns", "classes", "target", "types", "runtime")}
+        stated = {name: value for name, value in stated.items() if value}
+        stated |= {"categories": dict(options.categories or ()), "missing": read_missing(options.missing)}
+        order: dict[str, Any] = {"options": stated, "is_from_newer_xgboost": is_from_newer_xgboost}
+        for name, path in (("rows", options.rows), ("answers", options.answers), ("packages", packages)):
             order[name] = str(path.resolve()) if path else ""
         (self._folder / "bundle").write_bytes(self._bundle.packed())
         given = json.dumps(order).encode()
-        done = run_converter(CONVERTER, self._library, args.file, folder=self._folder, limit_s=TIMEOUT_S, stdin=given)
+        done = run_converter(
+            CONVERTER, self._library, options.file, folder=self._folder, limit_s=TIMEOUT_S, stdin=given
+        )
         if done.failure:
             mend = "save it again, or name the versions that saved it with --saved-with"
             raise UsageError(self._what, why=clean(done.reason.partition(" Stack trace:")[0]), mend=mend)

@@ -5,7 +5,6 @@ Such a push succeeds, because applications that ask by name are not affected. Si
 """
 
 import argparse
-import sys
 from dataclasses import replace
 
 from agent.cli.models.retire import find_version
@@ -13,6 +12,7 @@ from agent.cli.shared.catalog_document_submission import find_body, load_signer,
 from agent.cli.shared.client import AdminClient
 from agent.cli.shared.config_lookup import admin_client
 from agent.cli.shared.output import clean, print_json
+from agent.cli.shared.reporting import note
 from agent.foundation.errors import NotFound, UsageError
 from agent.serving.model_signature import signature_of_metadata
 from agent.serving.named.model_names import names_of
@@ -75,10 +75,9 @@ def mark_changed_tensors(
             "Applications that send tensors get wrong answers until they are adapted. Sites with"
             f" serving.refuse_changed_tensors = true refuse them instead, until `atoll model confirm {named}`."
         )
-    print(
+    note(
         f"atoll: WARNING: {named} changes the meaning of its tensors: {clean(change)}. Requests by column name are"
-        f" not affected. {consequence}",
-        file=sys.stderr,
+        f" not affected. {consequence}"
     )
     return replace(version, expected_tensors=expected)
 
@@ -97,7 +96,7 @@ def _read_served_meaning(client: AdminClient, name: str) -> TensorMeaning:
     if "metadata" in served:
         return read_meaning(signature_of_metadata(served["metadata"]))
     if "problem" in served:
-        print(f"atoll: the push cannot compare it with the served version: {clean(served['problem'])}", file=sys.stderr)
+        note(f"atoll: the push cannot compare it with the served version: {clean(served['problem'])}")
     return TensorMeaning("", {})
 
 

@@ -1,6 +1,5 @@
 """Reads a model's tokenizer and chat templates for its converted file, as transformers reads them."""
 
-import sys
 import tempfile
 from collections.abc import Mapping
 from importlib.util import find_spec
@@ -9,6 +8,7 @@ from typing import Any
 
 from agent.cli.models.folder_files import read_json
 from agent.cli.shared.output import clean
+from agent.cli.shared.reporting import note
 from agent.drivers.processes.converter_process import run_converter
 from agent.drivers.system.extras import install_advice
 from agent.foundation.errors import UsageError
@@ -38,9 +38,8 @@ def read_tokenizer(folder: Path) -> TokenizerFiles:
         if not (reason := _export(folder, Path(made))):
             return _read(Path(made))
     found = _read(folder, reason)
-    print(
-        f"atoll: tokenizer.json is used as it is, and may differ from the tokenizer that transformers builds: {reason}",
-        file=sys.stderr,
+    note(
+        f"atoll: tokenizer.json is used as it is, and may differ from the tokenizer that transformers builds: {reason}"
     )
     return found
 

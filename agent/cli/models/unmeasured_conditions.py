@@ -1,6 +1,5 @@
 """Says which conditions of a rollout cannot be measured, or what their measurement takes, before anything waits."""
 
-import sys
 from collections.abc import Iterable, Iterator, Mapping
 from typing import Any
 
@@ -9,6 +8,7 @@ from agent.catalog.rollout_conditions import KEYS, describe_needs, find_required
 from agent.catalog.rollout_gates import P99_OF_MIN
 from agent.cli.shared.client import AdminClient
 from agent.cli.shared.output import abridged, clean
+from agent.cli.shared.reporting import note
 from agent.foundation.check_result import CheckResult
 from agent.foundation.errors import AtollError, NotFound
 from agent.wire.catalog_documents import RESTART_P99_RATIO_MAX, Body, Deployment, FleetSettings, Rollout
@@ -21,7 +21,7 @@ def warn_of_unmeasured(client: AdminClient, bodies: Iterable[Body]) -> None:
     """Print what the documents that were just published may wait for."""
     for body in bodies:
         for line in _list_warnings(client, body):
-            print(f"atoll: {clean(line)}", file=sys.stderr)
+            note(f"atoll: {clean(line)}")
 
 
 def _list_warnings(client: AdminClient, body: Body) -> Iterator[str]:

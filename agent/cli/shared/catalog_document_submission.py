@@ -5,7 +5,6 @@ The admin key never leaves this process: the agent sees signed documents only.
 
 import argparse
 import base64
-import sys
 from collections.abc import Iterable, Iterator, Sequence
 from pathlib import Path
 from typing import Any, TypeVar, cast
@@ -15,6 +14,7 @@ from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 from agent.catalog.hybrid_clock import DIFFERS_MS
 from agent.cli.shared.client import AdminClient
 from agent.cli.shared.config_lookup import site_folders
+from agent.cli.shared.reporting import note
 from agent.drivers.system import keystore
 from agent.foundation.errors import AtollError, ConfigError, Malformed, Refused
 from agent.identity.certificates import key_id
@@ -176,8 +176,7 @@ def _warn_of_clock(ahead_s: float, heard: int) -> None:
     if abs(ahead_s) * 1000 < DIFFERS_MS:
         return
     where = "ahead of" if ahead_s > 0 else "behind"
-    print(
+    note(
         f"atoll: this site's clock is {abs(ahead_s):.0f} s {where} those of {heard} members; "
-        "beyond 300 s nothing can be signed here",
-        file=sys.stderr,
+        "beyond 300 s nothing can be signed here"
     )

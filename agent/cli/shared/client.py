@@ -8,10 +8,10 @@ import http.client
 import json
 import os
 import socket
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, BinaryIO
+from typing import TYPE_CHECKING, Any, BinaryIO, TypeVar
 from urllib.parse import quote, urlencode
 
 from agent.foundation.errors import (
@@ -32,6 +32,7 @@ if TYPE_CHECKING:
     from agent.wire.questions import Answer, Arguments, Question
 
 Json = dict[str, Any]
+T = TypeVar("T")
 
 TIMEOUT_S = 30.0
 """The agent answers from memory; the longest wait is for its disk."""
@@ -83,6 +84,10 @@ class AdminClient:
     def upload(self, path: str, file: BinaryIO, size: int) -> Json:
         """Stream ``size`` bytes of ``file``, and return the answer."""
         return self._request("POST", path, UPLOAD_TIMEOUT_S, file, size)
+
+    def at_one_site(self, work: Callable[[], T]) -> T:
+        """Call ``work``, whose requests must all reach the same site, such as uploads and their documents."""
+        return work()
 
     def download(self, path: str) -> Iterator[bytes]:
         """Yield the bytes of an answer; the agent may have to fetch or make them first."""

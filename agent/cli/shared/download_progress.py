@@ -1,10 +1,10 @@
 """Says how far the sites' downloads are."""
 
-import sys
 import time
 
 from agent.cli.shared.client import AdminClient, Json
 from agent.cli.shared.output import abridged, clean, size
+from agent.cli.shared.reporting import Reporter
 from agent.foundation.errors import AtollError
 from agent.wire.catalog_documents import ModelVersion
 
@@ -16,10 +16,10 @@ SITES_SHOWN_MAX = 8
 class PushProgress:
     """Tells of the downloads while a push waits for them."""
 
-    def __init__(self, client: AdminClient, version: ModelVersion, *, is_quiet: bool) -> None:
+    def __init__(self, client: AdminClient, version: ModelVersion, reporter: Reporter) -> None:
         self._client = client
         self._version = version
-        self._is_quiet = is_quiet
+        self._reporter = reporter
         self._shown = ""
         self._asked_at = time.monotonic()
         self._rows: list[Json] = []
@@ -36,11 +36,11 @@ class PushProgress:
         }
 
     def update(self, *, is_last: bool) -> None:
-        """Ask again after each ``PAUSE_S`` and at the end, and print the line if it has changed."""
+        """Ask again after each ``PAUSE_S`` and at the end, and report the line if it has changed."""
         if is_last or time.monotonic() >= self._asked_at + PAUSE_S:
             self._rows = _downloads(self._client, "model", self._version.name, self._version.version)
-            if (line := self.line()) not in ("", self._shown) and not (self._is_quiet or is_last):
-                print(line, file=sys.stderr)
+            if (line := self.line()) not in ("", self._shown) and not is_last:
+                self._reporter.progress(line)
             self._shown = line
             self._asked_at = time.monotonic()
 

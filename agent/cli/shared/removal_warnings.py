@@ -2,12 +2,12 @@
 
 import argparse
 import sys
-import time
 from collections.abc import Sequence
 from contextlib import suppress
 from typing import TYPE_CHECKING
 
 from agent.cli.shared.client import AdminClient, Json
+from agent.cli.shared.confirmation import confirmation_of
 from agent.cli.shared.output import clean
 from agent.foundation.errors import NotFound, RemoteFault, UsageError
 
@@ -15,23 +15,11 @@ if TYPE_CHECKING:
     from agent.config.holding_kinds import Operation
 
 NAMES_SHOWN_MAX = 20
-PAUSE_S = 15
-"""Time to read a few warnings."""
 
 
 def warn_first(args: argparse.Namespace, warnings: Sequence[str]) -> None:
-    """Print the warnings, and give a person time to stop the command.
-
-    It asks nothing: a script that is started at a terminal has that terminal as its input, and would wait for ever.
-    """
-    if warnings and hasattr(args, "confirm"):  # the web UI runs the command, and has a person to ask
-        args.confirm(warnings)
-        return
-    for text in warnings:
-        print(f"atoll: WARNING: {text}", file=sys.stderr)
-    if warnings and not (args.yes or args.json) and sys.stdin.isatty():
-        print(f"atoll: going on in {PAUSE_S} s; Ctrl-C stops, and changes nothing", file=sys.stderr)
-        time.sleep(PAUSE_S)
+    """Call ``Confirmation.warn`` for a command."""
+    confirmation_of(args).warn(warnings)
 
 
 def holdings_of(client: AdminClient, operation: "Operation", **which: str) -> list[Json]:

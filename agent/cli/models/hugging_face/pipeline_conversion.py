@@ -4,7 +4,6 @@
 """
 
 import contextlib
-import sys
 import tempfile
 from collections.abc import Callable, Iterator, Sequence
 from pathlib import Path
@@ -16,6 +15,7 @@ from agent.cli.models.folder_files import architecture_of, checked_weights, conf
 from agent.cli.models.language_conversion import failure_of, require_converter
 from agent.cli.models.model_files import ModelFile, opened
 from agent.cli.shared.output import abridged, clean
+from agent.cli.shared.reporting import note, show_activity
 from agent.drivers.processes.converter_process import run_converter
 from agent.foundation.errors import UsageError
 from agent.serving.hugging_face.torch_tasks import fitting_torch_tasks
@@ -113,9 +113,8 @@ def converted_pipeline(
     require_converter(path, (*PACKAGES, *TASKS[task].packages))
     if task == pipeline_task(path):  # the user may not know that there is a choice
         for other in fitting_tasks(path)[1:]:
-            print(f"atoll: the model is served for {task}; it also fits --task {other}", file=sys.stderr)
-    if sys.stderr.isatty():
-        print(f"atoll: converting the model for {task}, which takes about a minute", file=sys.stderr)
+            note(f"atoll: the model is served for {task}; it also fits --task {other}")
+    show_activity(f"atoll: converting the model for {task}, which takes about a minute")
     with tempfile.TemporaryDirectory(prefix="atoll-") as made:
         done = run_converter(
             EXPORTER, task, path, "compare" if report else "", precision or "fp32", *photos, folder=made

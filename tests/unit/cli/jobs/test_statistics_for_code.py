@@ -1,7 +1,6 @@
 """The copy of a job's statistics that stays beside the job file."""
 
 import json
-from argparse import Namespace
 from pathlib import Path
 from types import SimpleNamespace
 
@@ -18,8 +17,6 @@ def growing_data(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
     """Each answer of the sites has a hundred rows more."""
     rows = iter(range(100, 1000, 100))
     answer = {"sites": ["a"], "left_out": [], "columns": {"age": {"mean": 1.5}}}
-    client = SimpleNamespace(get=lambda _: {"cluster": "c"})
-    monkeypatch.setattr(statistics_for_code, "admin_client", lambda _: client)
     monkeypatch.setattr(statistics_for_code, "ask_statistics", lambda *_: {**answer, "rows": next(rows)})
     (tmp_path / "main.py").write_text("def model(): ...\n")
 
@@ -28,7 +25,8 @@ def files(folder: Path, **keys: object) -> dict[str, bytes]:
     spec = parse_job_spec({"name": "a", "code": "main.py", "dataset": "d", "statistics": ["Age"], **keys})
     (job_file := folder / "job.toml").touch()
     bundle = make_bundle(spec, job_file)
-    bundle = statistics_for_code.with_statistics_of_sites(bundle, spec, job_file, Namespace())
+    caller = SimpleNamespace(client=SimpleNamespace(get=lambda _: {"cluster": "c"}))
+    bundle = statistics_for_code.with_statistics_of_sites(bundle, spec, job_file, caller)
     statistics_for_code.note_job(spec, job_file, f"{spec.name}-00000001")
     return {one.path: one.content for one in bundle.files}
 

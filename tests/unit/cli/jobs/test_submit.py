@@ -92,3 +92,17 @@ def test_a_standing_job_of_the_same_name_is_named_or_replaced(atoll, canned, fou
     found = atoll("job", "submit", job, "--config", founded, *options)
     assert (found.code, [known.id for known in canned.known if known.id in found.err]) == (0, [old.id])
     assert [body.id for body in canned.bodies if body.is_cancelled] == [old.id] * len(options)
+
+
+def test_a_submission_that_moves_to_another_site_uploads_again(atoll, canned, founded, job, monkeypatch):
+    def move(_, work):
+        work()
+        canned.blob = b""
+        canned.bodies.clear()
+        return work()
+
+    monkeypatch.setattr("agent.cli.shared.client.AdminClient.at_one_site", move)
+    found = atoll("job", "submit", job, "--config", founded)
+    assert (found.code, found.out.count("submitted")) == (0, 1)
+    (body,) = canned.bodies
+    assert body.code == digest_of(encode(build([canned.blob])))

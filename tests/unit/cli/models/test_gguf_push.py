@@ -7,6 +7,7 @@ import pytest
 
 from agent.cli.models import gguf_push
 from agent.cli.models.gguf_push import Sites, check_no_gguf_options, gguf_model
+from agent.cli.models.push_options import read_push_options
 from agent.cli.parser import parse
 from agent.foundation.errors import UsageError
 from agent.wire.model_kinds import GGUF, LANGUAGE
@@ -17,7 +18,7 @@ NONE, NOBODY = Sites((), ("a", "b"), False, None), Sites((), (), False, None)
 
 
 def arguments(line: str):
-    return parse(["model", "push", *line.split(), "--name", "m"])
+    return read_push_options(parse(["model", "push", *line.split(), "--name", "m"]))
 
 
 def convert(path: Path):
@@ -53,17 +54,16 @@ def test_the_kind_follows_from_the_options_the_sites_and_the_version_before(
     line: str, sites: Sites, outcome: object, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.chdir(tmp_path)
-    monkeypatch.setattr(gguf_push, "admin_client", lambda _: None)
     monkeypatch.setattr(gguf_push, "_sites", lambda *_: sites)
     args = arguments(line)
     generator(args.file, args.file.stem)
     projector(Path("p.gguf"))
     if isinstance(outcome, str):
-        with pytest.raises(UsageError, match=outcome), gguf_model(args, convert):
+        with pytest.raises(UsageError, match=outcome), gguf_model(None, args, convert):
             pass
         return
-    with gguf_model(args, convert) as (kind, _):
-        assert (kind, args.no_check) == (outcome, outcome is GGUF and not sites.can_try)
+    with gguf_model(None, args, convert) as (kind, _, can_try):
+        assert (kind, not can_try) == (outcome, outcome is GGUF and not sites.can_try)
 
 
 @pytest.mark.parametrize("option", ["--as-is", "--convert", "--projector p.gguf"])

@@ -17,9 +17,9 @@ from skops.io import dumps, get_untrusted_types
 from threadpoolctl import threadpool_limits
 from xgboost import XGBRegressor
 
-from agent.cli.command_for_client import parsed
 from agent.cli.models.hugging_face.pipeline_conversion import fitting_tasks
 from agent.cli.models.mlflow_folder import is_mlflow_folder, unwrap_mlflow
+from agent.cli.models.push_options import PushOptions
 from agent.cli.models.table_files import table_library
 from agent.foundation.errors import UsageError
 from agent.workers.tables.decision import decide
@@ -56,16 +56,18 @@ def save(tmp_path):
             options["skops_trusted_types"] = get_untrusted_types(data=dumps(model))
         getattr(mlflow, flavor).save_model(model, str(tmp_path / "model"), **{"pip_requirements": [], **options})
         assert is_mlflow_folder(tmp_path / "model")
-        return parsed(["model", "push", str(tmp_path / "model")], {"name": "m"})
+        return PushOptions(file=tmp_path / "model", name="m")
 
     return save_folder
 
 
 def serve(args):
-    with unwrap_mlflow(args):
-        model = load(table_library(args.file), args.file.read_bytes())
-        sample = read_sample(args.rows, None) if args.rows else None
-        return Served(model, decide(model, sample, TableOptions(columns=args.columns or (), types=args.types or ())))
+    with unwrap_mlflow(args) as unwrapped:
+        model = load(table_library(unwrapped.file), unwrapped.file.read_bytes())
+        sample = read_sample(unwrapped.rows, None) if unwrapped.rows else None
+        return Served(
+            model, decide(model, sample, TableOptions(columns=unwrapped.columns or (), types=unwrapped.types or ()))
+        )
 
 
 CASES = {
@@ -91,7 +93,8 @@ def test_a_folder_answers_as_its_model(case, has_example, save):
     args = save(flavor, model.fit(rows, TARGET), signature=infer_signature(rows), input_example=example)
     asked = pd.DataFrame(rows).rename(columns={0: "text" if case == "texts" else "x0", 1: "x1"})
     check_answers(args, asked, model.predict(rows))
-    assert bool(args.rows) == has_example
+    with unwrap_mlflow(args) as unwrapped:
+        assert bool(unwrapped.rows) == has_example
 
 
 @pytest.mark.parametrize("form", [sparse.csr_matrix, sparse.csc_matrix])
@@ -106,8 +109,8 @@ def test_a_sparse_example_makes_zeros_missing(form, save):
 def test_the_folder_gives_the_versions_that_the_file_lacks(save):
     model = make_pipeline(LGBMRegressor(**LGB)).fit(NUMBERS, TARGET)
     args = save("sklearn", model, pip_requirements=["lightgbm==4.1.0", "scikit-learn==1.0", "psutil==5.9"])
-    with unwrap_mlflow(args):
-        assert args.saved_with == ("lightgbm==4.1.0",)
+    with unwrap_mlflow(args) as unwrapped:
+        assert unwrapped.saved_with == ("lightgbm==4.1.0",)
 
 
 @pytest.mark.parametrize(
@@ -149,6 +152,6 @@ def test_a_pipeline_of_transformers_becomes_one_folder(save, tmp_path, monkeypat
     monkeypatch.setattr(mlflow.transformers, "_write_license_information", lambda *_: None)
     original = pipeline("text-classification", str(text_folder(tmp_path / "original", "BertForSequenceClassification")))
     args = save("transformers", original, signature=infer_signature("text"))
-    with unwrap_mlflow(args):
-        assert args.task in fitting_tasks(args.file)
-        assert pipeline(args.task, str(args.file))(TEXT) == original(TEXT)
+    with unwrap_mlflow(args) as unwrapped:
+        assert unwrapped.task in fitting_tasks(unwrapped.file)
+        assert pipeline(unwrapped.task, str(unwrapped.file))(TEXT) == original(TEXT)

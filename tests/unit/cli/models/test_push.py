@@ -7,10 +7,13 @@ from collections.abc import Callable
 from dataclasses import replace
 from pathlib import Path
 from typing import TYPE_CHECKING
+from unittest.mock import Mock
 
 import pytest
 
 from agent.cli.models import push as model_push
+from agent.cli.models import push_preparation, push_waiting
+from agent.cli.shared.client import AdminClient
 from agent.distribution.manifest import build, digest_of, encode
 from agent.foundation.errors import UsageError
 from agent.wire.catalog_documents import Deployment, ModelVersion, Stamp
@@ -38,7 +41,7 @@ def push(atoll: "Atoll", founded: Path, admin_of: Callable[[Path], None], tmp_pa
 
 @pytest.fixture(autouse=True)
 def impatient(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(model_push, "POLL_S", 0.0)
+    monkeypatch.setattr(push_waiting, "POLL_S", 0.0)
 
 
 @pytest.mark.usefixtures("canned")
@@ -75,7 +78,7 @@ def test_a_new_kind_is_published_with_its_mark(
 ) -> None:
     kind = ModelKind(name="llama", mark="@llama", worker="a.module", settings="language")
     monkeypatch.setitem(KINDS, kind.name, kind)
-    monkeypatch.setattr(model_push, "ONNX", kind)
+    monkeypatch.setattr(push_preparation, "ONNX", kind)
     found = push()
     version, deployment = canned.bodies
     assert (found.code, version.kind, deployment.sites) == (0, kind, ("berlin",))
@@ -169,7 +172,7 @@ def test_nothing_is_downloaded_or_converted_for_a_push_that_must_fail(
     canned, bare, socket_path, founded, tmp_path, monkeypatch, model
 ):
     for work in ("downloaded", "gguf_model", "converted", "locked_wheels"):
-        monkeypatch.setattr(model_push, work, lambda *_, **__: pytest.fail("the long work has begun"))
+        monkeypatch.setattr(push_preparation, work, lambda *_, **__: pytest.fail("the long work has begun"))
     monkeypatch.chdir(tmp_path)
     Path("model.gguf").write_bytes(b"GGUF")
     Path("serve.py").write_text("def answer(text: str) -> str:\n    return text\n")
@@ -255,17 +258,17 @@ def test_a_golden_question_of_the_version_before_is_dropped_where_it_is_answered
 def test_a_language_model_keeps_the_golden_question_that_older_sites_cannot_answer(
     canned: "CannedSite", push: Push, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(model_push, "is_language_model", lambda _: True)
-    monkeypatch.setattr(model_push, "converted", lambda path, *_: model_push.opened(path))
+    monkeypatch.setattr(push_preparation, "is_language_model", lambda _: True)
+    monkeypatch.setattr(push_preparation, "converted", lambda path, *_: push_preparation.opened(path))
     known(canned, golden='{"inputs": [], "outputs": []}')
     canned.trial_error = UsageError("no", why="it answers its golden question wrongly")
     canned.refused_golden = '{"inputs": [], "outputs": []}'
     assert push("--version", "2", "--no-wait").code == 0
     version = canned.bodies[0]
     assert isinstance(version, ModelVersion)
-    assert version.golden == model_push.GENERATES
+    assert version.golden == push_preparation.GENERATES
 
-    canned.refused_golden = model_push.GENERATES
+    canned.refused_golden = push_preparation.GENERATES
     assert push("--version", "3", "--no-wait").code == 1
 
 
@@ -414,11 +417,11 @@ def test_settled_means_ready_everywhere_asked_for_or_refused_somewhere() -> None
     ready = {"name": "a", "state": "ready", "reason": ""}
     loading = {"name": "b", "state": "loading", "reason": ""}
     refused = {"name": "b", "state": "refused", "reason": "x"}
-    assert not model_push.Readiness((), ()).is_settled
-    assert model_push.Readiness((ready,), ()).is_settled
-    assert not model_push.Readiness((ready,), ("b",)).is_settled
-    assert not model_push.Readiness((ready, loading), ()).is_settled
-    assert model_push.Readiness((ready, refused), ("c",)).is_settled
+    assert not push_waiting.Readiness((), ()).is_settled
+    assert push_waiting.Readiness((ready,), ()).is_settled
+    assert not push_waiting.Readiness((ready,), ("b",)).is_settled
+    assert not push_waiting.Readiness((ready, loading), ()).is_settled
+    assert push_waiting.Readiness((ready, refused), ("c",)).is_settled
 
 
 @pytest.mark.usefixtures("push")
@@ -454,7 +457,7 @@ def test_a_task_that_does_not_fit_is_refused(
     atoll: "Atoll", founded: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, file: str, options: list, told: str
 ) -> None:
     monkeypatch.chdir(tmp_path)
-    monkeypatch.setattr(model_push, "downloaded", None)
+    monkeypatch.setattr(push_preparation, "downloaded", None)
     Path("config.json").write_text(json.dumps({"architectures": ["BertForTokenClassification"]}))
     found = atoll("model", "push", file, "--name", "m", "--config", founded, *options)
     assert found.code != 0
@@ -468,10 +471,25 @@ def test_a_named_task_is_taken_instead_of_the_usual_one(
     (folder := tmp_path / "reranker").mkdir()
     (folder / "config.json").write_text('{"architectures": ["BertForSequenceClassification"], "num_labels": 1}')
     tasks = []
-    converted = lambda _, task, *__: tasks.append(task) or model_push.opened(tmp_path / "m.onnx")  # noqa: E731
-    monkeypatch.setattr(model_push, "converted_pipeline", converted)
+    converted = lambda _, task, *__: tasks.append(task) or push_preparation.opened(tmp_path / "m.onnx")  # noqa: E731
+    monkeypatch.setattr(push_preparation, "converted_pipeline", converted)
     found = atoll(
         "model", "push", folder, "--name", "m", "--config", founded, "--no-wait", "--task", "text-classification"
     )
     assert found.code == 0, found.err
     assert (tasks, canned.bodies[0].kind.name) == (["text-classification"], "pipeline")
+
+
+def test_a_push_that_moves_to_another_site_uploads_again_but_does_not_convert_again(canned, push, monkeypatch):
+    def move(_, work):
+        work()
+        canned.blob = b""
+        canned.bodies.clear()
+        return work()
+
+    opened = Mock(wraps=push_preparation.opened)
+    monkeypatch.setattr(push_preparation, "opened", opened)
+    monkeypatch.setattr(AdminClient, "at_one_site", move)
+    found = push("--no-wait")
+    assert (found.code, found.out.count("published"), opened.call_count) == (0, 1, 1)
+    assert (canned.blob, len(canned.bodies)) == (b"\x08\x09model", 2)

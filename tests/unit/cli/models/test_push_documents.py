@@ -6,6 +6,7 @@ from dataclasses import replace
 import pytest
 
 from agent.cli.models.push_documents import wanted_deployment
+from agent.cli.models.push_options import read_push_options
 from agent.cli.parser import parse
 from agent.foundation.errors import UsageError
 from agent.wire.catalog_documents import Deployment
@@ -20,7 +21,7 @@ IN_GERMANY = replace(BY_DEMAND, jurisdictions=("DE",), replicas_min=0, idle_s=60
 def pushed(former, options):
     args = parse(["model", "push", "m.onnx", "--name", "m", *options.split()])
     placed = {"deployment": former and base64.b64encode(BODIES.pack(former)).decode()}
-    return wanted_deployment(args, placed, "here", ONNX, "1")
+    return wanted_deployment(read_push_options(args), placed, "here", ONNX, "1")
 
 
 @pytest.mark.parametrize(

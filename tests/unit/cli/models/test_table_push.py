@@ -8,13 +8,14 @@ import xgboost
 
 from agent.cli import parser
 from agent.cli.models.model_files import opened
+from agent.cli.models.push_options import read_push_options
 from agent.cli.models.table_files import read_provenance, table_library
 from agent.cli.models.table_push import check_no_table_options, prepare_table
 from agent.foundation.errors import UsageError
 
 
 def parse(path, *options):
-    return parser.parse(["model", "push", str(path), "--name", "risk", *map(str, options)])
+    return read_push_options(parser.parse(["model", "push", str(path), "--name", "risk", *map(str, options)]))
 
 
 def fit_booster():
@@ -64,10 +65,9 @@ def test_the_web_ui_runs_no_package_that_the_site_lacks(tmp_path, monkeypatch):
     monkeypatch.setattr("agent.cli.models.table_packages.version_of", lambda _: None)
     fit_booster().save_model(path := tmp_path / "model.json")
     args = parse(path, "--wheels", tmp_path)
-    args.publish = None
     with (
         pytest.raises(UsageError, match=r"only the packages.*xgboost.*atoll model push"),
-        prepare_table(args, "xgboost"),
+        prepare_table(args, "xgboost", may_run_code=False),
     ):
         pass
 

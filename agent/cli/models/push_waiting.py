@@ -1,0 +1,255 @@
+"""Waits until a pushed model is ready where it is wanted, and explains why it is not."""
+
+import contextlib
+import time
+from collections.abc import Iterable, Sequence
+from dataclasses import dataclass, replace
+from typing import Any
+
+from agent.catalog.deployment_site_matching import LACKS_PACKAGES
+from agent.catalog.immutable_versions import content_differs
+from agent.cli.models.placement import why_unplaced
+from agent.cli.models.push_documents import blobs_in
+from agent.cli.models.push_options import PushOptions
+from agent.cli.models.removal_confirmation import NAMES_SHOWN_MAX
+from agent.cli.shared.caller import Caller
+from agent.cli.shared.client import AdminClient, Json
+from agent.cli.shared.download_progress import PushProgress
+from agent.cli.shared.output import ROWS_MAX, abridged, clean, span
+from agent.cli.shared.reporting import note
+from agent.foundation.errors import AtollError, NotFound
+from agent.wire.catalog_documents import Deployment, ModelVersion
+
+POLL_S = 0.2
+"""Loading takes seconds; a person waits."""
+POLL_RATIO = 10
+"""Pause for each second that an answer took, so that a list of thousands of sites does not keep the agent busy."""
+APPROVES = "atoll code approve"
+"""In the reason of a site whose operator has not approved a model's code (``site/code_permission.py``)."""
+REMOVES = "; atoll model remove"
+"""Begins what the agent adds to such a reason."""
+
+
+@dataclass(frozen=True, slots=True)
+class Readiness:
+    """Where a pushed model is ready, and where it is not."""
+
+    places: tuple[dict[str, Any], ...]
+    """``sites`` of ``/1/models``, as far as the push is for them."""
+    missing: tuple[str, ...]
+    """Names asked for at which the cluster does not (yet) expect it."""
+    replicas: int = 0
+    """Number of sites that must be ready, whichever they are; one that refuses is replaced by another."""
+    is_up_to_sites: bool = False
+    """A refusal says nothing about other sites: each operator approves code and installs packages for herself."""
+
+    @property
+    def is_settled(self) -> bool:
+        """Whether waiting longer is of no use: ready everywhere, or refused somewhere."""
+        if self.replicas:
+            ready = [place for place in self.places if place["state"] in ("ready", "failing")]
+            return len(ready) >= self.replicas
+        if self.refused and not self.is_up_to_sites:
+            return True
+        is_ready = all(place["state"] in ("ready", "failing", "refused", "unloaded") for place in self.places)
+        return bool(self.places) and not self.missing and is_ready
+
+    @property
+    def refused(self) -> tuple[dict[str, Any], ...]:
+        """Sites that will not serve it as it is."""
+        if self.replicas:
+            return ()
+        return tuple(place for place in self.places if place["state"] in ("refused", "unloaded"))
+
+    def lacks_only(self, sites: set[str]) -> bool:
+        """Whether it would be settled if these sites were ready."""
+        others = [place for place in self.places if place["name"] not in sites]
+        places = (*others, *({"name": name, "state": "ready"} for name in sites))
+        return replace(self, places=places, missing=tuple({*self.missing} - sites)).is_settled
+
+    def __str__(self) -> str:
+        """One line for a person."""
+        parts = [f"{place['name']} {place['state']}" for place in self.places]
+        parts += [f"{name} not yet" for name in self.missing]
+        if len(parts) > ROWS_MAX:
+            parts.sort(key=lambda one: one.endswith(" ready"))
+        return abridged(parts, ROWS_MAX) or "nowhere yet"
+
+
+@dataclass(frozen=True, slots=True)
+class Served:
+    """How the wait has ended."""
+
+    is_ready: bool
+    """Whether the sites that the push is for serve the version, and none fails."""
+    sites: tuple[Json, ...]
+    """The version's ``sites`` in ``/1/models``."""
+    ready: tuple[str, ...]
+    """The sites that the push is for, and that serve it."""
+    paused: tuple[str, ...]
+    """The sites that wait for their hours for transfers."""
+    took_s: float
+    failure: AtollError | None = None
+    """Why the push has failed, although the version is published."""
+
+
+def read_site_ids(client: AdminClient) -> dict[str, str]:
+    """Return the id of each site, by its name."""
+    return {row["name"]: row["site"] for row in client.get("/1/members")["members"]}
+
+
+def _present_names(client: AdminClient, site_ids: dict[str, str]) -> tuple[str, ...]:
+    """Return the names of these sites, which may have been renamed during the push."""
+    present = read_site_ids(client)
+    names = {site: name for name, site in present.items()}
+    return tuple(name if name in present else names.get(site, name) for name, site in site_ids.items())
+
+
+def wait_until_served(
+    caller: Caller, options: PushOptions, site_ids: dict[str, str], deployment: Deployment, version: ModelVersion
+) -> Served:
+    """Wait until the version is ready at these sites, or waiting longer is of no use."""
+    client = caller.client
+    expected, seen = tuple(site_ids), set(site_ids)
+    before, progress = time.monotonic(), PushProgress(client, version, caller.reporter)
+    paused: list[str] = []
+    while True:
+        asked_at = time.monotonic()
+        answer = client.get("/1/models", model=options.name)
+        pause_s = max(POLL_S, POLL_RATIO * (time.monotonic() - asked_at))
+        _require_ours(answer, version)
+        places = _places(answer, version.name, version.version)
+        if new_names := {place["name"] for place in places} - seen:
+            expected, seen = _present_names(client, site_ids), seen | new_names
+        state = _readiness(places, expected, deployment, version)
+        took_s = time.monotonic() - before
+        if state.is_settled:
+            break
+        progress.update(is_last=took_s > options.timeout)
+        late = progress.paused_beyond(0 if options.allow_paused else options.timeout - took_s) & {*expected}
+        paused = sorted(late) if state.lacks_only(late) else []
+        if paused or took_s > options.timeout:
+            break
+        time.sleep(pause_s)
+    is_ready = state.is_settled and not state.refused and all(place["state"] != "failing" for place in places)
+    ready = tuple(place["name"] for place in state.places if place["state"] == "ready")
+    served = Served(is_ready, places, ready, tuple(paused), took_s)
+    _note_not_serving(place for place in places if place["name"] in expected and place not in state.refused)
+    named = f"{version.name}:{version.version}"
+    try:
+        _report_refusals(client, state, deployment)
+        if paused:
+            _report_paused(options, named, paused, progress)
+        elif not state.is_settled:
+            details = str(state), progress.line(), why_unplaced(client, deployment)
+            return replace(served, failure=_timed_out(named, options.timeout, details))
+    except AtollError as error:
+        return replace(served, failure=error)
+    return served
+
+
+def _timed_out(named: str, timeout_s: float, details: Iterable[str]) -> AtollError:
+    return AtollError(
+        f"{named} is not ready everywhere after {span(timeout_s)}",
+        why="; ".join(filter(None, details)),
+        mend="downloads go on, and --no-wait skips this wait; check later with `atoll model status`;"
+        " `atoll members` shows which sites are alive",
+    )
+
+
+def _report_refusals(client: AdminClient, state: Readiness, deployment: Deployment) -> None:
+    """Raise a site's refusal, or only note it if the site just waits for its operator."""
+    for place in state.refused:
+        refusal = _refusal(client, place, f"{deployment.model}:{deployment.version}")
+        is_passed_over = LACKS_PACKAGES in refusal.why and not deployment.sites and state.refused != state.places
+        if APPROVES not in refusal.why and not is_passed_over:
+            raise refusal
+        note(f"atoll: {clean(place['name'])} does not serve it yet: {refusal.why}")
+
+
+def _note_not_serving(places: Iterable[dict[str, Any]]) -> None:
+    for place in places:
+        if place["state"] == "unloaded":
+            note(f"atoll: {clean(place['name'])} does not serve it: {clean(place['reason'])}")
+        elif place["state"] == "failing":
+            note(f"atoll: it is failing at {clean(place['name'])}: {clean(place['reason'])}")
+
+
+def _report_paused(options: PushOptions, named: str, paused: Sequence[str], progress: PushProgress) -> None:
+    """Name the sites that wait for their hours. That fails by default: scripts take exit code 0 for "ready"."""
+    names = abridged([*map(clean, paused)], NAMES_SHOWN_MAX)
+    if not options.allow_paused:
+        raise AtollError(
+            f"{named} is not ready everywhere: the hours for transfers at {names} begin only after"
+            f" the timeout of {span(options.timeout)}",
+            why=progress.line(),
+            mend="--allow-paused counts this as success; check later with `atoll model status`",
+        )
+    note(f"atoll: {names} will fetch it in the hours for transfers; see atoll model status")
+
+
+def _refusal(client: AdminClient, place: dict[str, Any], model: str) -> AtollError:
+    """Why a site does not serve the model; the site is asked for the full reason."""
+    reason = place["reason"]
+    if place["state"] == "refused":
+        with contextlib.suppress(AtollError):
+            found = client.get("/1/publishing/reason", site=place["name"], model=model)
+            reason = found["reason"] or reason
+    reason = reason.partition(REMOVES)[0]
+    mend = (
+        f"correct the model and push it as the next version; atoll model remove {model} takes this one out of service"
+    )
+    if place["state"] == "unloaded":
+        mend = f"run at that site: atoll model load {model.partition(':')[0]}"
+    elif LACKS_PACKAGES in reason:
+        mend = "until then, that site forwards requests to the sites that serve the model"
+    elif any(words in reason for words in ("lacks the package", "is not installed here", "needs PyTorch")):
+        mend = "install it there, into the agent's environment, and restart the agent"
+    elif "does not have the task" in reason:
+        mend = "until that site is upgraded, it forwards requests to the sites that serve the model"
+    elif "serving.model_gpus" in reason:
+        reason, _, mend = clean(reason).rpartition("; ")
+    elif "cannot be fetched" in reason:
+        mend = "once that is fixed, the site continues by itself"
+    return AtollError(f"{clean(place['name'])} refuses {model}", why=clean(reason), mend=mend)
+
+
+def _require_ours(answer: dict[str, Any], version: ModelVersion) -> None:
+    """Check that nobody has published other bytes under this version at the same time.
+
+    Raises:
+        Refused: somebody has; the bytes that were published first count.
+    """
+    rows = [row for row in answer["models"] if row["name"] == version.name]
+    for row in rows:
+        if row["version"] == version.version and blobs_in(row) != version.blobs:
+            taken = [row["version"] for row in rows]
+            raise content_differs(version.name, version.version, taken)
+
+
+def _readiness(
+    places: Sequence[dict[str, Any]], expected: Sequence[str], deployment: Deployment, version: ModelVersion
+) -> Readiness:
+    """Return how far the sites are that the push is for; what others have done with the model does not count."""
+    wanted = {*expected}
+    # A push for all sites is not for one whose operator has unloaded the model, unless there is no other.
+    unloaded = {one["name"] for one in places if one["state"] == "unloaded"} - {*deployment.sites}
+    wanted = wanted - unloaded or wanted
+    needs = deployment.accelerator, deployment.memory_bytes_min, deployment.power_free_w_min
+    # Only the sites know which of them meet these needs.
+    is_open = deployment.replicas or version.kind.needs_upstream or any(needs)
+    missing = () if is_open else tuple(sorted(wanted - {one["name"] for one in places}))
+    own = tuple(one for one in places if one["name"] in wanted)
+    return Readiness(own, missing, deployment.replicas, version.kind.needs_sandbox)
+
+
+def _places(answer: dict[str, Any], name: str, version: str) -> tuple[dict[str, Any], ...]:
+    """Where ``name:version`` stands, in an answer of ``/1/models``.
+
+    Raises:
+        NotFound: the answer lacks it, though it was just published.
+    """
+    for row in answer["models"]:
+        if (row["name"], row["version"]) == (name, version):
+            return tuple(row["sites"])
+    raise NotFound(f"{name}:{version} is not in the catalog", why="it was published a moment ago")
