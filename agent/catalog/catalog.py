@@ -24,6 +24,7 @@ from agent.wire.capability_levels import Capability
 from agent.wire.catalog_documents import Body, Document, Key, ModelVersion, Scope, Stamp, is_long
 from agent.wire.documents.application import EntryToken
 from agent.wire.documents.kinds import key_of, kind_of
+from agent.wire.documents.publisher import KeyClaim
 from agent.wire.limits import DOCUMENTS_IN_USE_MAX, DOCUMENTS_MAX, FLEET_TOKENS_MAX, MESH_BODY_BYTES_MAX
 from agent.wire.mesh_calls import PARTS, PRINT_BYTES, DocumentHead
 from agent.wire.messagepack_codec import pack
@@ -53,6 +54,8 @@ class CatalogEntry:
     order: Order
     print8: bytes
     """The first 8 bytes of the hash of its head, which identify the document in a sync."""
+    needs: Capability
+    """What a site needs to be sent the document."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -102,12 +105,13 @@ class Catalog:
         known = self._entries.get(_pair(key_of(body)))
         return known is None or _precedence(_head(document, body), body) > _precedence(known.head, known.body)
 
-    def merge(self, document: Document, body: Body) -> bool:
+    def merge(self, document: Document, body: Body, signer_needs: Capability = Capability.BASE) -> bool:
         """Add the document if it is newer than the known one; return whether it was.
 
         Args:
             document: verified by the caller.
             body: ``BODIES.unpack(document.body)``.
+            signer_needs: what a site needs to know that the author may sign it.
 
         Raises:
             Malformed: invalid name (see ``_NAME``).
@@ -128,7 +132,8 @@ class Catalog:
         self._changes.append((self.digest8, pair))
         head = _head(document, body)
         hashed = hashlib.sha256(pack(head)).digest()
-        entry = CatalogEntry(document, body, head, _order(head), hashed[:PRINT_BYTES])
+        needs = max(signer_needs, _needs(document, body))
+        entry = CatalogEntry(document, body, head, _order(head), hashed[:PRINT_BYTES], needs)
         if former is None:
             self._is_sorted = not self._sorted or (self._is_sorted and self._sorted[-1] < pair)
             self._sorted.append(pair)
@@ -141,7 +146,7 @@ class Catalog:
         self._signatures.add(document.signature)
         if is_long(document, body):
             self.long[document.signature] = head.key
-        if needs := _needs(entry):
+        if needs:
             self.needs[document.signature] = needs
         self._sum = (self._sum + int.from_bytes(hashed, "big")) % _SUM_LIMIT
         return True
@@ -218,6 +223,11 @@ class Catalog:
     def get(self, key: Key) -> CatalogEntry | None:
         """Return the newest document of ``key``."""
         return self._entries.get(_pair(key))
+
+    def needs_of(self, key: Key) -> Capability:
+        """Return what a site needs to be sent the document of ``key``."""
+        entry = self.get(key)
+        return Capability.BASE if entry is None else entry.needs
 
     def model(self, name: str, version: str) -> ModelVersion | None:
         """Return the model version, if its document is known."""
@@ -381,27 +391,30 @@ def _order(head: DocumentHead) -> Order:
 
 def _precedence(head: DocumentHead, body: Body) -> tuple[tuple[int, int, bytes], Order]:
     """Return the order that decides between documents with the same key."""
+    if isinstance(body, KeyClaim):  # of two who accept one invitation at disconnected sites, the first keeps it
+        return (1, -head.stamp.wall_ms, body.key), _order(head)
     return rank(body), _order(head)
 
 
 def _may_win(mine: CatalogEntry, theirs: Order) -> bool:
     """Whether an older document may still win: heads do not contain a model's content."""
-    return mine.order < theirs and rank(mine.body) > rank(None)
+    return mine.order < theirs and _precedence(mine.head, mine.body)[0] > rank(None)
 
 
-def _needs(entry: CatalogEntry) -> Capability:
-    needs = kind_of(entry.body).needs(entry.body)
-    return max(needs, Capability.LONG_LISTS) if is_long(entry.document, entry.body) else needs
+def _needs(document: Document, body: Body) -> Capability:
+    needs = kind_of(body).needs(body)
+    return max(needs, Capability.LONG_LISTS) if is_long(document, body) else needs
 
 
 def _oldest_that_fit(entries: list[CatalogEntry]) -> tuple[Document, ...]:
     """Return the oldest documents that fit into one reply, since newer ones may build on them.
 
-    Documents that are withheld from older sites come last, so that they do not take the room of the others.
+    Documents that are withheld from older sites come last, so that they do not take the room of the others. This
+    also puts a publisher's documents after the one that allows them, even if that was signed again later.
     """
     chosen: list[Document] = []
     room = SYNC_BYTES_MAX
-    for entry in sorted(entries, key=lambda one: (bool(_needs(one)), one.order)):
+    for entry in sorted(entries, key=lambda one: (one.needs, one.order)):
         room -= len(entry.document.body) + 256  # stamp, author, signature and framing
         if room < 0:
             break

@@ -43,7 +43,7 @@ def plan(record: AppliedFile, wanted: Entries, present: Entries, needed: Mapping
     others = (other for other in _records(present) if other.name != record.name)
     listed_by = {entry.key: other.name for other in others for entry in other.entries if entry.is_listed}
     for key, body in present.items():
-        if key in wanted or (entry := former.get(_key_hash(key))) is None or is_withdrawn(body):
+        if key in wanted or (entry := former.get(key_hash(key))) is None or is_withdrawn(body):
             continue
         if not prune:
             entries[key] = replace(entry, is_listed=False)
@@ -56,7 +56,7 @@ def plan(record: AppliedFile, wanted: Entries, present: Entries, needed: Mapping
     for key, why in {**needed, **_versions_in_use({**present, **wanted, **found.pruned})}.items():
         if found.pruned.pop(key, None):
             found.kept[key] = why
-            entries[key] = replace(former[_key_hash(key)], is_listed=False)
+            entries[key] = replace(former[key_hash(key)], is_listed=False)
     record = replace(record, entries=tuple(sorted(entries.values(), key=lambda entry: entry.key)))
     found.records = [record] if record != present.get(key_of(record)) else []
     return found
@@ -64,7 +64,7 @@ def plan(record: AppliedFile, wanted: Entries, present: Entries, needed: Mapping
 
 def plan_without_name(wanted: Entries, present: Entries) -> Pruning:
     """Take the entries of a file without a name out of all records, because they may have moved to it."""
-    moved = {*map(_key_hash, wanted)}
+    moved = {*map(key_hash, wanted)}
     found = Pruning()
     for record in _records(present):
         if (entries := tuple(entry for entry in record.entries if entry.key not in moved)) != record.entries:
@@ -86,7 +86,7 @@ def is_same_file(record: AppliedFile, path: str, wanted: Entries) -> bool:
     new = PurePosixPath(path)
     # Without Git, only the entries tell another checkout from another file.
     may_be_same = "-" in (path, record.path) or (old.name == new.name and (old.is_absolute() or new.is_absolute()))
-    return may_be_same and not {*map(_key_hash, wanted)}.isdisjoint(entry.key for entry in record.entries)
+    return may_be_same and not {*map(key_hash, wanted)}.isdisjoint(entry.key for entry in record.entries)
 
 
 def _versions_in_use(catalog: Entries) -> dict[Key, str]:
@@ -107,10 +107,11 @@ def _records(present: Entries) -> list[AppliedFile]:
 
 def _entry(body: Body) -> AppliedEntry:
     # The file's form lacks what commands add without changing the entry, such as the number of an attempt.
-    return AppliedEntry(_key_hash(key_of(body)), _hash(write(body)))
+    return AppliedEntry(key_hash(key_of(body)), _hash(write(body)))
 
 
-def _key_hash(key: Key) -> bytes:
+def key_hash(key: Key) -> bytes:
+    """Return how a record names an entry."""
     return _hash(f"{key.kind} {key.name}")
 
 

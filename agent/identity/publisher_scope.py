@@ -5,12 +5,10 @@ So all sites decide alike, in whatever order documents arrive, and a site that j
 what it has signed before. ``site/publisher_submissions.py`` has the rules that need the catalog or the time.
 """
 
-from dataclasses import replace
-from fnmatch import fnmatchcase
 from typing import Final
 
 from agent.foundation.errors import Refused
-from agent.identity.publishers import KeyHolder, may_use_model, refusal_at
+from agent.identity.publishers import KeyHolder, invitation_expired, matches, may_use_model, refusal_at
 from agent.identity.submitters import is_own
 from agent.wire.catalog_documents import Body, Deployment, Job, ModelVersion, Stamp
 from agent.wire.documents.applied_file import FILE, AppliedFile
@@ -38,13 +36,22 @@ def check_signed(holder: KeyHolder, stamp: Stamp, body: Body) -> None:
         raise Refused(f"{body.name}:{body.version} is dated later than its signature")
 
 
+def why_not_signed(holder: KeyHolder, stamp: Stamp, body: Body) -> Refused | None:
+    """Return what ``check_signed`` raises."""
+    try:
+        check_signed(holder, stamp, body)
+    except Refused as refusal:
+        return refusal
+    return None
+
+
 def _check_claim(holder: KeyHolder, stamp: Stamp, body: Body) -> None:
     """A claim stays valid after its publisher's removal, so that sites still know whose key the removed one was."""
     publisher = holder.publisher
     if not isinstance(body, KeyClaim) or body.name != publisher.name or body.key == publisher.key:
         raise Refused(f"the invitation of {holder.name} may only name a new key for itself")
     if stamp.wall_ms >= 1000 * publisher.claim_by_s:
-        raise refusal_at(replace(holder, is_claimed=False), stamp.wall_ms) or AssertionError("it is too late")
+        raise invitation_expired(publisher)
 
 
 def check_kind(holder: KeyHolder, kind: str) -> None:
@@ -66,7 +73,7 @@ def check_scope(holder: KeyHolder, body: Body) -> None:
     if model := model_of(body):
         check_model(publisher, model)
     match body:
-        case ModelVersion() if body.kind.needs_upstream and body.upstream_name not in publisher.upstreams:
+        case ModelVersion() if body.kind.needs_upstream and not matches(body.upstream_name, publisher.upstreams):
             raise out_of_scope(publisher, f"publish models of the upstream {body.upstream_name}", "--upstreams")
         case Deployment() if place := place_beyond(publisher, body):
             raise out_of_scope(publisher, f"deploy {model} {place}", "--sites")
@@ -125,7 +132,7 @@ def deployment_of(job: Job) -> Deployment:
 
 def may_build_on(publisher: Publisher, name: str) -> bool:
     """Whether the publisher's models may call this model, fall back to it, or share its files."""
-    return any(fnmatchcase(name, pattern) for pattern in (*publisher.models, *publisher.uses))
+    return matches(name, (*publisher.models, *publisher.uses))
 
 
 def place_beyond(publisher: Publisher, deployment: Deployment) -> str:

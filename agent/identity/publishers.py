@@ -18,6 +18,7 @@ from agent.wire.catalog_documents import Body
 from agent.wire.documents.publisher import KEY_CLAIM, PUBLISHER, KeyClaim, Publisher
 
 B = TypeVar("B", bound=Body)
+_INVITE = "an admin can make a new invitation: atoll publisher add {}"
 
 
 class Bodies(Protocol):
@@ -102,7 +103,7 @@ def holder_of(author: bytes, catalog: Bodies, now_ms: int) -> KeyHolder | None:
 def refusal_at(holder: KeyHolder, now_ms: int) -> Refused | None:
     """Return why the key may not be used at this time; None if it may."""
     publisher, name = holder.publisher, holder.name
-    invite = f"an admin can make a new invitation: atoll publisher add {name}"
+    invite = _INVITE.format(name)
     if not publisher.is_active:
         return Refused(f"this key of {name} was removed", mend=invite)
     if has_expired(publisher, now_ms):
@@ -113,8 +114,25 @@ def refusal_at(holder: KeyHolder, now_ms: int) -> Refused | None:
     if holder.is_invitation and holder.is_claimed:
         return Refused(f"the invitation of {name} was used already", why="it works once", mend=invite)
     if holder.is_invitation and now_ms >= 1000 * publisher.claim_by_s:
-        return Refused(f"the invitation of {name} expired on {format_time(publisher.claim_by_s)}", mend=invite)
+        return invitation_expired(publisher)
     return None
+
+
+def invitation_expired(publisher: Publisher) -> Refused:
+    """Return the error for an invitation that is used too late."""
+    what = f"the invitation of {publisher.owner} expired on {format_time(publisher.claim_by_s)}"
+    return Refused(what, mend=_INVITE.format(publisher.owner))
+
+
+def as_unlimited(holder: KeyHolder) -> KeyHolder:
+    """Return the key with the widest scope, to recognise documents that it has signed under terms that are gone."""
+    widest = Publisher(PUBLISHER, holder.publisher.name, holder.publisher.key, holder.name, ("*",), upstreams=("*",))
+    return replace(holder, publisher=replace(widest, may_submit_jobs=True, claim_by_s=holder.publisher.claim_by_s))
+
+
+def names_by_key(catalog: Bodies) -> dict[bytes, str]:
+    """Return the name of each publisher's key by its id."""
+    return {holder.author: holder.name for holder in holders_in(catalog)}
 
 
 def has_expired(publisher: Publisher, now_ms: int) -> bool:
@@ -124,7 +142,12 @@ def has_expired(publisher: Publisher, now_ms: int) -> bool:
 
 def may_use_model(publisher: KeyHolder | Publisher, name: str) -> bool:
     """Whether a model is among the publisher's own."""
-    return any(fnmatchcase(name, pattern) for pattern in publisher.models)
+    return matches(name, publisher.models)
+
+
+def matches(name: str, patterns: Iterable[str]) -> bool:
+    """Whether a name fits one of the patterns."""
+    return any(fnmatchcase(name, pattern) for pattern in patterns)
 
 
 def format_time(at_s: int) -> str:

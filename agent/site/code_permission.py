@@ -144,8 +144,8 @@ class CodePermission:
     def model_lacks_approval(self, version: ModelVersion) -> bool:
         """As ``lacks_approval``; False for a model that is no code."""
         allowed = self.of_models
-        # Only admins sign models, but a job's code may be a submitter's.
-        if allowed == "signers" and version.kind.is_attached:
+        # The setting trusts the code of admins. A job's code may be a submitter's.
+        if allowed == "signers" and (version.kind.is_attached or version.is_publishers_code):
             allowed = "approved"
         if self._runs_only_installed(version):
             allowed = "signers"

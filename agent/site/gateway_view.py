@@ -5,13 +5,16 @@ from dataclasses import replace
 
 from agent.foundation.ids import SiteId
 from agent.hardware.load_shedding import ALL
+from agent.identity.publishers import find_holder, holders_in, may_use_model
 from agent.membership.member_addresses import has_one_port, is_hidden
 from agent.serving.fallback_fit import identify_weights
 from agent.site.mesh.inbound_reachability import closed_reason, unreachable_reason
 from agent.site.models.demand_placement import Loadable
 from agent.site.site import Site
-from agent.wire.catalog_documents import Policy
+from agent.wire.catalog_documents import ModelVersion, Policy
 from agent.wire.documents.fallback import Fallback
+from agent.wire.documents.kinds import key_of
+from agent.wire.documents.publisher import Publisher
 from agent.wire.gateway_control_messages import (
     GOSSIPED_LOAD_SITES_MAX,
     KnownModel,
@@ -149,9 +152,21 @@ def known_models(site: Site) -> tuple[KnownModel, ...]:
                 # While a site tries a new version, the former one is the default.
                 loads_in=loadable.jurisdictions if is_default or number == loadable.version else (),
                 is_unplaced=loadable.is_unplaced,
+                may_call=_callable_models(site, version) if version.is_publishers_code else (),
             )
         )
     return tuple(found)
+
+
+def _callable_models(site: Site, version: ModelVersion) -> tuple[str, ...]:
+    """Return the patterns of the version's signer; after a takeover, those of whoever has the model's name now."""
+    entry = site.catalog.get(key_of(version))
+    signer = None if entry is None else find_holder(entry.document.author, holders_in(site.catalog))
+    owners = (
+        grant for grant in site.catalog.of_kind(Publisher) if grant.is_active and may_use_model(grant, version.name)
+    )
+    grants = owners if signer is None else [signer.publisher]
+    return tuple(pattern for grant in grants for pattern in (*grant.models, *grant.uses))
 
 
 def _closed(record: SiteRecord) -> str:

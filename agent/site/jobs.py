@@ -315,10 +315,16 @@ class SiteJobContext:
         member = self._swim.members().get(site)
         if (job.repeat or job.privacy.group_column) and member and not supports(member.record, capability_for_job(job)):
             return False
+        if member and not self._can_check_signature(member.record, job):
+            return False
         if job.trees and job.trees.has_fine_bins and member and not supports(member.record, Capability.FINE_TREES):
             return False
         identity = self._identity_of(site)
         return identity is not None and is_within(identity.claims.jurisdiction, job.residency, self._identities.groups)
+
+    def _can_check_signature(self, record: SiteRecord, job: Job) -> bool:
+        is_publishers = self._catalog.needs_of(Key("job", job.id)) >= Capability.PUBLISHERS
+        return not is_publishers or supports(record, Capability.PUBLISHERS)
 
     def is_older(self, site: SiteId) -> bool:
         """See ``JobContext``."""

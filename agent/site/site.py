@@ -6,7 +6,7 @@ takes the next.
 """
 
 from collections import deque
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from dataclasses import replace
 from random import Random
 from typing import assert_never, cast
@@ -29,6 +29,7 @@ from agent.foundation.state_machine_interface import Woke
 from agent.hardware.load_shedding import TRAINING
 from agent.identity.certificates import BACKDATE, Identity
 from agent.identity.known_identities import KnownIdentities
+from agent.identity.publishers import holder_of
 from agent.identity.trust_log import TrustLog
 from agent.membership import events as swim_events
 from agent.membership.records_and_accusations import Read, read_statement
@@ -43,6 +44,7 @@ from agent.site.mesh.state_sync import digest8
 from agent.site.model_load_overrides import ModelOverrides
 from agent.site.models.blob_garbage_collection import BlobRetention
 from agent.site.models.model_and_blob_reconciliation import SiteBlobs
+from agent.site.publisher_submissions import PublisherRules
 from agent.site.restored_state import SiteCapabilities, StoredState
 from agent.site.site_events_and_effects import (
     AccuracyChecked,
@@ -103,6 +105,7 @@ from agent.training.job_terms import require_same_terms
 from agent.wire.capability_levels import BITS_FOR_OLDER_SITES, OWN_LEVEL
 from agent.wire.catalog_documents import Body, Document, FleetSettings, Job, Release, Review, Reviewer, Stamp, Submitter
 from agent.wire.documents.kinds import BODIES, key_of
+from agent.wire.documents.publisher import KeyClaim, Publisher
 from agent.wire.limit_messages import BalancesWanted, LimitReports, ReportsWanted
 from agent.wire.membership_records import Address, Endpoint, Feature, Passport, SiteRecord
 from agent.wire.mesh_calls import (
@@ -688,9 +691,35 @@ class Site:
                 known = self.catalog.get(key_of(body))
                 if isinstance(body, Job) and known is not None and isinstance(known.body, Job):
                     require_same_terms(body, known.body)
+            self._check_publishers(list(zip(documents, bodies, strict=True)), now)
         except AtollError as error:
             return [str(error)] * len(documents)
         return self.take_documents(documents, now, is_submitted=True)
+
+    def _check_publishers(self, documents: list[tuple[Document, Body]], now: float) -> None:
+        """Check the new documents of publishers. One that this site has had before may be sent again at any time."""
+        known = {document.signature for document, body in self.removed_keys.orphans if isinstance(body, KeyClaim)}
+        by_author: dict[bytes, list[tuple[Document, Body]]] = {}
+        for document, body in documents:
+            is_known = self.catalog.may_hold(document) or document.signature in known
+            if not is_known and self.state_sync.is_publishers(document, body):
+                by_author.setdefault(document.author, []).append((document, body))
+        now_ms = int(self.wall_s(now) * 1000)
+        for author, signed in by_author.items():
+            if (holder := holder_of(author, self.catalog, now_ms)) is not None:
+                self.publisher_rules(now_ms).check(holder, signed)
+
+    def publisher_rules(self, now_ms: int) -> PublisherRules:
+        """Return the rules for what publishers submit at this Unix time."""
+        results: dict[str, Iterable[bytes]] = {}
+        for body in self.catalog.of_kind(Job):
+            machine, stone = self.site_jobs.machines.get(body.id), self.site_jobs.tombstone(body.id)
+            if machine is not None and machine.value is not None:
+                results[body.id] = machine.value.named
+            elif stone is not None and stone.result is not None:
+                results[body.id] = (stone.result,)
+        versions = self.versions.all_versions()
+        return PublisherRules(self.catalog, versions, results, self.identities.groups, self.trust.signers(), now_ms)
 
     def take_documents(
         self, documents: tuple[Document, ...], now: float, *, has_more: bool = False, is_submitted: bool = False
@@ -707,8 +736,7 @@ class Site:
             self._outbox.append(DocumentsChanged(kinds))
         if Release in kinds:
             self.upgrade.schedule_check(now)
-        if Submitter in kinds:
-            self.removed_keys.keys_changed(now)
+        self._signers_changed(kinds, now)
         for document, body in changed:
             if isinstance(body, Job):
                 age_s = self.wall_s(now) - document.stamp.wall_ms / 1000
@@ -722,6 +750,13 @@ class Site:
                 self._members.step(swim_events.CatalogGrew(tuple(one for one, _ in changed)), now)
                 self.site_blobs.update_models(now)
         return errors
+
+    def _signers_changed(self, kinds: frozenset[type[Body]], now: float) -> None:
+        if Submitter in kinds:
+            self.removed_keys.keys_changed(now)
+        if kinds & {Publisher, KeyClaim}:
+            self.removed_keys.publishers_changed(now)
+            self._outbox.append(GatewayChanged())  # which models a publisher's code may call
 
     def _job_changed(self, body: Job, now: float, *, is_new: bool) -> None:
         self.site_jobs.open(body, now, is_new=is_new)

@@ -117,6 +117,8 @@ class KnownModel:
     """The jurisdictions of the running sites that may load this version for a request."""
     is_unplaced: bool = False
     """All of them have lately refused to."""
+    may_call: tuple[Text, ...] = ()
+    """For a publisher's code: patterns of the models that it may call. Empty: any."""
 
     @property
     def kind(self) -> ModelKind:

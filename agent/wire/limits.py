@@ -76,6 +76,9 @@ REVIEWS_MAX = 5000
 Reviews stay in the catalog, which one key must not be able to fill.
 """
 
+PATTERNS_MAX = 64
+"""Entries in each list of a publisher but its sites; as many as a policy has patterns."""
+
 DOCUMENTS_PER_REQUEST_MAX = 64
 """Documents that an admin can submit together; checking them takes 10 ms."""
 

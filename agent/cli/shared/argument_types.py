@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING
 from agent.cli.shared.text_files import read_text
 from agent.foundation.errors import AtollError
 from agent.foundation.valid_name_patterns import JOB_ID, JURISDICTION, MODEL, NAME, SCOPE
-from agent.wire.limits import DOCUMENT_BYTES_MAX, MEMBERS_MAX
+from agent.wire.limits import DOCUMENT_BYTES_MAX, MEMBERS_MAX, PATTERNS_MAX
 
 if TYPE_CHECKING:
     from agent.wire.catalog_documents import Stamp
@@ -192,6 +192,27 @@ def seconds(text: str) -> float:
     if match is None:
         raise argparse.ArgumentTypeError(f"{text!r} is not a duration such as 90s, 30m, 1h or 7d")
     return float(int(match[1]) * _UNIT_S[match[2]])
+
+
+def seconds_or_never(text: str) -> float:
+    """A duration; infinite for the word ``never``."""
+    return float("inf") if text == "never" else seconds(text)
+
+
+def patterns(text: str) -> tuple[str, ...]:
+    """Names of models separated by commas, in which ``*`` stands for any letters."""
+    found = tuple(dict.fromkeys(part.strip() for part in text.split(",")))
+    for pattern in found:
+        if not MODEL.fullmatch(pattern.replace("*", "x")):
+            raise argparse.ArgumentTypeError(f"{pattern!r} is not a pattern: letters, digits and . _ - * (at most 64)")
+    if len(found) > PATTERNS_MAX:
+        raise argparse.ArgumentTypeError(f"{len(found)} patterns are given; the limit is {PATTERNS_MAX}")
+    return found
+
+
+def patterns_or_none(text: str) -> tuple[str, ...]:
+    """Patterns; none of them for the word ``none``."""
+    return () if text == "none" else patterns(text)
 
 
 def absolute(text: str) -> Path:

@@ -1,4 +1,4 @@
-"""Commands that decide who may do what: admins, issuers, submitters and tokens.
+"""Commands that decide who may do what: admins, issuers, publishers, submitters and tokens.
 
 Entries of the trust log are signed here, with the operator's keys.
 """

@@ -10,6 +10,7 @@ from agent.cli.shared.catalog_document_submission import admin_key_path, load_si
 from agent.cli.shared.client import AdminClient
 from agent.cli.shared.config_lookup import admin_client
 from agent.cli.shared.output import abridged, print_json
+from agent.cli.shared.publisher_keys import PublisherDocuments
 from agent.cli.shared.removal_warnings import NAMES_SHOWN_MAX, warn_first
 from agent.cli.trust.admins_and_jurisdictions import find_admin
 from agent.cli.trust.log_changes import append_entry, print_result, write_entry
@@ -20,10 +21,12 @@ from agent.foundation.errors import ConfigError, Refused, UsageError
 from agent.foundation.ids import short
 from agent.identity.admin_names import admin_title
 from agent.identity.certificates import key_id
+from agent.identity.publishers import as_unlimited, list_holders
 from agent.identity.trust_log import TrustLog
 from agent.identity.trust_log_entries import RemoveAdmin, read_entry
 from agent.identity.trust_log_signing import sign_entry
 from agent.wire.catalog_documents import Submitter
+from agent.wire.documents.publisher import KeyClaim, Publisher
 
 _BY_THE_ROOT = (
     "no other admin's key is at hand, so the root key signs the documents. Sites of earlier releases do not accept"
@@ -112,8 +115,13 @@ def adopt(args: argparse.Namespace) -> int:
         catalog = client.get("/1/documents")["documents"]
         rows += [row for row in catalog if row["author"] == log.cluster.hex()]
     takeover = _takeover(client, log, {bytes.fromhex(row["author"]) for row in rows})
-    bodies = (unpack_body(row["body"]) for row in rows)
+    bodies = [unpack_body(row["body"]) for row in rows]
     takeover.submitters += [one for one in bodies if isinstance(one, Submitter)]
+    publishers = [holder.publisher for holder in takeover.holders]
+    publishers += [body for body in bodies if isinstance(body, Publisher)]
+    claims = [*PublisherDocuments(client).of_kind(KeyClaim), *(body for body in bodies if isinstance(body, KeyClaim))]
+    # An orphan may be from before a publisher's scope was narrowed.
+    takeover.holders = [as_unlimited(holder) for holder in list_holders(publishers, claims)]
     versions = takeover.checked(rows)
     takeover.review(args, versions)
     steps = takeover.plan(versions)

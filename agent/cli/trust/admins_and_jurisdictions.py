@@ -75,6 +75,7 @@ def make_key(args: argparse.Namespace) -> int:
     print(f"admin      {who[:16]}")
     print(f"next       where the root key is: atoll admin add {text}")
     print(f"           or, for training jobs only, have an admin run: atoll submitter add NAME {text}")
+    print(f"           or, for some models only: atoll publisher add NAME {text} --models PATTERNS")
     print(f"           or, for reviews of code only: atoll reviewer add NAME {text}")
     return 0
 

@@ -2,16 +2,19 @@
 
 import argparse
 from dataclasses import replace
+from functools import partial
 
 from agent.cli.shared.catalog_document_submission import find_bodies, load_signer, submit_bodies
 from agent.cli.shared.client import AdminClient
 from agent.cli.shared.config_lookup import admin_client
 from agent.cli.shared.output import print_json, print_table
+from agent.cli.shared.publisher_keys import PublisherDocuments
 from agent.cli.trust.admins_and_jurisdictions import public_key
 from agent.cli.trust.log_files import from_agent
-from agent.cli.trust.takeover import Takeover, print_steps, rows_of
+from agent.cli.trust.takeover import Takeover, rows_of
 from agent.foundation.errors import NotFound, RemoteFault, UsageError
 from agent.identity.certificates import key_id
+from agent.identity.publishers import find_holder, holders_in
 from agent.identity.submitters import author_of
 from agent.wire.catalog_documents import Submitter
 
@@ -25,6 +28,12 @@ def add(args: argparse.Namespace) -> int:
         raise UsageError(
             f"{args.name} submits jobs with another key already",
             mend=f"remove that key first: atoll submitter remove {args.name}; or choose another name",
+        )
+    if holder := find_holder(key_id(public), holders_in(PublisherDocuments(client))):
+        raise UsageError(
+            f"this is a key of the publisher {holder.name}",
+            why="as a submitter's, its jobs could publish any model",
+            mend=f"atoll publisher change {holder.name} --jobs lets it submit jobs within its limits",
         )
     if known is None or not known.is_active:
         submit_bodies(client, signer, [Submitter("submitter", args.name, public.public_bytes_raw())])
@@ -43,14 +52,8 @@ def remove(args: argparse.Namespace) -> int:
     if known is None:
         raise NotFound(f"nobody called {args.name} submits jobs", mend="see atoll submitter list")
     takeover = Takeover(client, from_agent(client).log.signers() if args.review else {}, [author_of(known)])
-    versions = takeover.signed("job") if known.is_active else []
-    takeover.review(args, versions)
-    steps = takeover.plan(versions)
-    print_steps(args, steps)
-    takeover.carry_out(signer, steps)
-    if known.is_active:
-        submit_bodies(client, signer, [replace(known, is_active=False)])
-        steps += takeover.finish(args, signer, steps)
+    removal = partial(submit_bodies, client, signer, [replace(known, is_active=False)])
+    steps = takeover.around(args, signer, removal) if known.is_active else []
     kept = sum(step.kept is not None for step in steps)
     if args.json:
         print_json({"name": args.name, "jobs": kept, "documents": rows_of(steps)})

@@ -7,7 +7,7 @@ document is stamped just after the one that it replaces. So it loses to any real
 import argparse
 import base64
 import sys
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, replace
 from itertools import groupby
 
@@ -18,10 +18,12 @@ from agent.catalog.hybrid_clock import HybridClock
 from agent.cli.shared.catalog_document_submission import find_bodies, requests_of, submit_signed
 from agent.cli.shared.client import AdminClient, Json
 from agent.cli.shared.output import abridged
+from agent.cli.shared.publisher_keys import PublisherDocuments
 from agent.cli.trust.takeover_review import Version, read_review, write_review
 from agent.drivers.system.clock import wall_s
 from agent.foundation.errors import AtollError, UsageError
 from agent.identity.document_signing import check_document, sign_packed
+from agent.identity.publishers import holders_in
 from agent.identity.reviews import id_of
 from agent.wire.catalog_documents import (
     Deployment,
@@ -36,6 +38,7 @@ from agent.wire.catalog_documents import (
 )
 from agent.wire.documents.application import EntryToken
 from agent.wire.documents.kinds import BODIES, key_of
+from agent.wire.documents.publisher import KeyClaim
 
 NAMES_SHOWN_MAX = 20
 
@@ -63,18 +66,23 @@ class Takeover:
         """``admins``: all whose documents can be checked. ``authors``: the ids of the keys that go."""
         self._client, self._admins, self._authors = client, admins, set(authors)
         self.submitters = find_bodies(client, Submitter, "submitter")
+        self.holders = list(holders_in(PublisherDocuments(client)))
+        self.is_affected: Callable[[Version], bool] = lambda _: True
+        """Which documents of the keys would lose their signer."""
         self._kept: set[str] | None = None
         """Ids of the versions that a review has kept; None: there was no review."""
 
-    def signed(self, kind: str = "") -> list[Version]:
+    def signed(self) -> list[Version]:
         """The documents of these keys in the catalog."""
-        rows = self._client.get("/1/documents", kind=kind)["documents"]
-        return self.checked(row for row in rows if bytes.fromhex(row["author"]) in self._authors)
+        rows = self._client.get("/1/documents")["documents"]
+        versions = self.checked(row for row in rows if bytes.fromhex(row["author"]) in self._authors)
+        return list(filter(self.is_affected, versions))
 
     def checked(self, rows: Iterable[Json]) -> list[Version]:
         """Return the documents with valid signatures, so that a compromised site cannot get forged documents signed."""
         found, now_ms = [], int(wall_s() * 1000)
         submitters = [replace(one, is_active=True) for one in self.submitters]
+        holders = [replace(holder, publisher=replace(holder.publisher, is_active=True)) for holder in self.holders]
         for row in rows:
             document = Document(
                 Stamp(row["wall_ms"], row["count"]),
@@ -83,7 +91,7 @@ class Takeover:
                 bytes.fromhex(row["signature"]),
             )
             try:
-                body = check_document(document, self._admins, submitters)
+                body = check_document(document, self._admins, submitters, holders)
             except AtollError as error:
                 name = abridged([f"{row['kind']} {row['name']}"], 1)
                 print(f"atoll: WARNING: {name} is left out: {error.what}", file=sys.stderr)
@@ -92,13 +100,23 @@ class Takeover:
                 found.append(Version(document, body))
         return found
 
+    def around(self, args: argparse.Namespace, signer: Ed25519PrivateKey, remove: Callable[[], object]) -> list[Step]:
+        """Take over the documents, call ``remove``, and take over those that were signed meanwhile."""
+        versions = self.signed()
+        self.review(args, versions)
+        steps = self.plan(versions)
+        print_steps(args, steps)
+        self.carry_out(signer, steps)
+        remove()
+        return steps + self.finish(args, signer, steps)
+
     def review(self, args: argparse.Namespace, versions: Sequence[Version]) -> None:
         """Read the file of ``--review``, if that is given.
 
         Raises:
             UsageError: it did not exist, and has been written now.
         """
-        if args.review is None:
+        if getattr(args, "review", None) is None:
             return
         if args.review.exists():
             self._kept = read_review(args.review, self._authors)
@@ -147,13 +165,16 @@ class Takeover:
             Refused: the site did not take one. The command can be repeated.
         """
         documents = []
-        for step in steps:
+        # A claim needs its publisher, and only the invitation's key can sign it.
+        for step in sorted(steps, key=lambda step: isinstance(step.present.body, KeyClaim)):
             present, now_ms = step.present, int(wall_s() * 1000)
             if isinstance(present.body, Review):
                 continue  # only its own key can sign it; see ``with_kept_reviews``
             stamp = HybridClock(present.document.stamp).tick(0 if step.kept == present else now_ms)
-            if step.kept is not None:
-                documents.append(sign_packed(signer, stamp, step.kept.document.body))
+            if isinstance(present.body, KeyClaim):
+                documents += [present.document] if step.kept else []
+            elif step.kept is not None:
+                documents.append(sign_packed(signer, stamp, _packed_body(step.kept)))
             elif is_withdrawn(ended := withdrawn(present.body)):
                 documents.append(sign_packed(signer, stamp, BODIES.pack(ended)))
         first = 0
@@ -191,6 +212,12 @@ class Takeover:
             (deployed, "a deployment still names {}; remove it: atoll model remove"),
         )
         return [text.format(abridged(names, NAMES_SHOWN_MAX)) for names, text in texts if names]
+
+
+def _packed_body(version: Version) -> bytes:
+    """The signed bytes. A publisher's code gets its mark, or the admin's signature would approve it at some sites."""
+    needs_mark = isinstance(version.body, ModelVersion) and version.body.is_publishers_code
+    return BODIES.pack(version.body) if needs_mark else version.document.body
 
 
 def with_kept_reviews(client: AdminClient, steps: Iterable[Step], owner: str) -> list[Reviewer]:

@@ -11,10 +11,12 @@ from agent.config.layers import problems_of_document
 from agent.daemon.api.http_server import read_base64_list
 from agent.daemon.api.json_bodies import Json, answer, read_object
 from agent.daemon.core.feature_interface import Core
+from agent.daemon.health.publisher_preflight import describe_signer, require_placeable, sites_missing
 from agent.drivers.system.clock import wall_s
 from agent.foundation.errors import UsageError
 from agent.identity.document_signing import check_author, labels_of
 from agent.identity.jurisdiction_parsing import check_labels, zones_of
+from agent.identity.publishers import holder_of
 from agent.site.long_site_lists import require_readable
 from agent.site.site_events_and_effects import DrainRequested, LeaveRequested, Submitted
 from agent.wire.catalog_documents import Document, FleetSettings, Scope, Stamp, Submitter
@@ -56,7 +58,8 @@ class AdminCommands:
         Returns:
             One for each, in order. Keys: kind, name, accepted (bool: False if what is here is
             newer or equal), reason; for an application's entry or token also is_in_force (this site's
-            gateway has confirmed it). Stored durably and announced when this returns.
+            gateway has confirmed it), and for a publisher's document too_old (the sites that it concerns and that
+            cannot check it). Stored durably and announced when this returns.
 
         Raises:
             Malformed: a document does not decode. None is taken.
@@ -75,7 +78,9 @@ class AdminCommands:
             if document.body not in orphans
             and not ((known := site.catalog.get(key_of(body))) and known.document.body == document.body)
         ]
-        for _, body in new:
+        for document, body in new:
+            if site.state_sync.is_publishers(document, body):
+                require_placeable(site, body)
             check_labels(() if is_withdrawn(body) else labels_of(body), zones)
             if isinstance(body, FleetSettings):  # a secret could never be removed from the catalog
                 for problem in problems_of_document(values_of(body)):
@@ -88,6 +93,9 @@ class AdminCommands:
             {"kind": key_of(body).kind, "name": key_of(body).name, "accepted": not error, "reason": error}
             for body, error in zip(bodies, errors, strict=True)
         ]
+        for row, document, body in zip(rows, decoded, bodies, strict=True):
+            if site.state_sync.is_publishers(document, body) and (older := sites_missing(site, body)):
+                row["too_old"] = older
         # A script's next request may rely on a new token, a revocation or a limit.
         for_gateway = [row for row, body in zip(rows, bodies, strict=True) if isinstance(body, APPLICATION_BODIES)]
         if for_gateway and (inference := self._core.effect_runner.inference) is not None:
@@ -100,7 +108,8 @@ class AdminCommands:
         """Raise now what ``submit`` would raise for a document's author (empty: not known yet) and labels."""
         site = self._core.site
         if author:
-            check_author(author, kind, site.trust.signers(), site.catalog.of_kind(Submitter))
+            holder = holder_of(author, site.catalog, int(wall_s() * 1000))
+            check_author(author, kind, site.trust.signers(), site.catalog.of_kind(Submitter), holder)
         check_labels(labels, self._zones())
 
     def _zones(self) -> set[str]:
@@ -128,14 +137,16 @@ class AdminCommands:
         """Routes of the admin API, for ``AdminServer.start``."""
 
         async def stamp(request: web.Request) -> web.Response:
+            scope: Json = {}
             if kind := request.query.get("kind"):
                 try:
                     author = bytes.fromhex(request.query.get("author", ""))
                 except ValueError:
                     raise UsageError("author: expected the id of a key in hex") from None
                 self.check_intent(author, kind, request.query.get("labels", "").split())
+                scope = describe_signer(self._core.site, author, request.query, int(wall_s() * 1000))
             found = self.stamp()
-            return answer({"wall_ms": found.wall_ms, "count": found.count, **self.clock()})
+            return answer({"wall_ms": found.wall_ms, "count": found.count, **self.clock(), **scope})
 
         async def submit(request: web.Request) -> web.Response:
             body = await read_object(request)

@@ -23,6 +23,7 @@ from agent.federation.job_state_machine import JobMachine
 from agent.foundation.errors import Busy, NotFound, Refused, Unreachable, UsageError
 from agent.foundation.ids import ID_BYTES, Digest
 from agent.identity.admin_names import admin_title
+from agent.identity.publishers import names_by_key
 from agent.identity.reviews import id_of
 from agent.identity.submitters import author_of
 from agent.site.code_permission import SHOWN_CHARS
@@ -141,7 +142,7 @@ class AdminCode:
         if author in (admins := self.driver.site.trust.admin_names()):
             return admin_title(author, admins)
         names = (one.name for one in catalog.of_kind(Submitter) if author_of(one) == author)
-        return next(names, f"admin {author.hex()[:SHOWN_CHARS]}")
+        return next(names, names_by_key(catalog).get(author, f"admin {author.hex()[:SHOWN_CHARS]}"))
 
     async def bundle(self, digest: str) -> Json:
         """One bundle.

@@ -377,10 +377,10 @@ class AdminJobs:
             brief["reason"] = f"no aggregator: {told}"
         return {**brief, **newest(machine), **outcome(machine), "sites": by_site(machine, self._name)}
 
-    async def draft_job(self, spec: "JobSpec", start_job: str = "") -> Job:
+    async def draft_job(self, spec: "JobSpec", start_job: str = "", needs: Capability = Capability.BASE) -> Job:
         """The job for an admin to sign: a fresh id, and a committee chosen and pinned.
 
-        ``start_job``: the job whose result ``spec.start`` is.
+        ``start_job``: the job whose result ``spec.start`` is. ``needs``: what a site needs to check the signature.
 
         Raises:
             Busy: no committee can be formed now.
@@ -393,7 +393,7 @@ class AdminJobs:
         nonce = os.urandom(8)
         mark = hashlib.sha256(nonce + repr(spec).encode()).hexdigest()[:8]
         identifier = JobId(f"{spec.name}-{mark}")
-        allowed = self._seats(spec)
+        allowed = self._seats(spec, needs)
         if not allowed:
             raise Busy(
                 "no site may be in this job's committee",
@@ -469,7 +469,7 @@ class AdminJobs:
             )
         return "; ".join(filter(None, found))
 
-    def _seats(self, spec: "JobSpec") -> list[Seat]:
+    def _seats(self, spec: "JobSpec", needs: Capability) -> list[Seat]:
         """Living sites that may hold the register; unreachable ones only if there are no others."""
         site, is_protected = self._site, spec.is_protected
         candidates = [
@@ -477,6 +477,7 @@ class AdminJobs:
             for member in site.swim.members().values()
             if member.state == "alive"
             and member.record.status == "alive"
+            and supports(member.record, needs)
             and (supports(member.record, Capability.PRIVACY) or not is_protected)
             and (supports(member.record, Capability.STANDING_JOBS) or not spec.repeat)
             and (supports(member.record, Capability.STANDING_TREES) or not (spec.repeat and spec.trees))
@@ -521,12 +522,13 @@ class AdminJobs:
             raw = dict(await read_object(request))
             start_job = str(raw.pop("start_job", ""))
             spec = parse_job_spec(raw)
-            job = await self.draft_job(spec, start_job if JOB_ID.fullmatch(start_job) else "")
+            needs = Capability.PUBLISHERS if request.query.get("by_publisher") else Capability.BASE
+            job = await self.draft_job(spec, start_job if JOB_ID.fullmatch(start_job) else "", needs)
             moved: Json = {}
             if request.query.get("moves_classes"):
                 from agent.daemon.jobs.moved_classes import plan_move  # noqa: PLC0415 - few jobs need it
 
-                plan = await plan_move(self._site, self._questions, job, self._seats(spec))
+                plan = await plan_move(self._site, self._questions, job, self._seats(spec, needs))
                 job = plan.job
                 moved = {"keeps_guard": plan.keeps_guard, "start_warning": plan.warning}
             return answer(

@@ -5,6 +5,8 @@ import logging
 import os
 from dataclasses import dataclass, replace
 
+from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PublicKey
+
 from agent.audit.egress_report import STATISTICS_OF
 from agent.audit.hash_chain import Decision
 from agent.audit.refusals import TEXT_CHARS_MAX, RefusedRequests, decision_about
@@ -23,6 +25,8 @@ from agent.foundation.errors import AtollError, Busy, Refused
 from agent.foundation.ids import SiteId
 from agent.identity.admin_names import admin_title
 from agent.identity.certificates import is_signed_with
+from agent.identity.publisher_scope import check_kind
+from agent.identity.publishers import holder_of
 from agent.identity.submitters import author_of, key_of_submitter
 from agent.training.data_statistics.masked_sums import SECURE_SITES_MIN, SPANS, OwnSums, request_digest
 from agent.training.data_statistics.request import ALL, StatisticsRequest, parse_request, signed_text
@@ -109,6 +113,11 @@ class StatisticsContribution:
         key, who = trust.admins().get(wanted.author), admin_title(wanted.author, trust.admin_names())
         if key is None and (key := key_of_submitter(wanted.author, submitters)) is not None:
             who = submitters[0].name
+        if key is None and (holder := holder_of(wanted.author, self._site.catalog, int(wall_s() * 1000))):
+            if holder.refusal is not None:
+                raise holder.refusal
+            check_kind(holder, "job")
+            key, who = Ed25519PublicKey.from_public_bytes(holder.key), holder.name
         if key is None or not is_signed_with(key, wanted.signature, signed_text(wanted.request)):
             raise Refused(
                 "the request for statistics is not signed by an admin or a submitter",

@@ -3,15 +3,10 @@
 import math
 from collections.abc import Container, Iterable, Iterator
 from datetime import UTC, datetime
-from typing import Final
 
 from agent.daemon.api.json_bodies import Json
+from agent.daemon.core.expiry_notice import is_notice_due
 from agent.daemon.core.findings import Finding, Reader
-
-NOTICE_S: Final = 7 * 86_400.0
-"""Time for a customer to take the next token. The warning also stays this long after the end."""
-NOTICE_PART: Final = 0.25
-"""Of a token's life, at most: a script may replace short-lived ones."""
 
 
 def check_expiry(tokens: Iterable[Json], applications: Container[str], now: float) -> Iterator[Finding]:
@@ -21,8 +16,7 @@ def check_expiry(tokens: Iterable[Json], applications: Container[str], now: floa
     for name, last in {row["name"]: row for row in usable}.items():
         if not (ends_at := last["expires_at"]):
             continue
-        notice_s = min(NOTICE_S, NOTICE_PART * (ends_at - last["created_at"]))
-        if ends_at - notice_s <= now < ends_at + NOTICE_S:
+        if is_notice_due(last["created_at"], ends_at, now):
             end = datetime.fromtimestamp(ends_at, UTC)
             yield Finding(
                 "token-expiry",

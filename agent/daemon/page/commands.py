@@ -35,6 +35,8 @@ COMMANDS = {
     "enrol key create": "names region tier jurisdiction limit ttl",
     "enrol key revoke": "",
     "issuer retire": "undo",
+    "publisher change": "expires",
+    "publisher remove": "",
     "reviewer add": "",
     "reviewer remove": "keep-signatures",
     "rollback settings": "",

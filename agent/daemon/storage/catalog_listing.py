@@ -1,7 +1,7 @@
 """Shows the catalog's documents, current and former."""
 
 import base64
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 
 from aiohttp import web
 
@@ -11,6 +11,7 @@ from agent.daemon.api.json_bodies import Json, answer
 from agent.daemon.core.store_queries import read_rows
 from agent.drivers.database.store import Store
 from agent.foundation.errors import NotFound, UsageError
+from agent.identity.publishers import names_by_key
 from agent.site.mesh.removed_keys import RemovedKeys
 from agent.wire.catalog_documents import Document, Key
 from agent.wire.documents.kinds import FILE_KINDS, KINDS, key_of
@@ -23,18 +24,19 @@ class AdminCatalog:
     def __init__(self, catalog: Catalog, store: Store, admin_names: Callable[[], Mapping[bytes, str]] = dict) -> None:
         self._catalog, self._store, self._admin_names = catalog, store, admin_names
 
-    def _named_row(self, key: Key, document: Document) -> Json:
-        name = self._admin_names().get(document.author)
-        return _row(key, document) | ({"author_name": name} if name else {})
+    def _named_rows(self, documents: Iterable[tuple[Key, Document]]) -> list[Json]:
+        names = {**names_by_key(self._catalog), **self._admin_names()}
+        return [
+            _row(key, document) | ({"author_name": name} if (name := names.get(document.author)) else {})
+            for key, document in documents
+        ]
 
     def documents(self, kind: str, name: str) -> list[Json]:
         """The newest document of each key; empty texts match all."""
         keyed = ((key_of(entry.body), entry.document) for entry in self._catalog)
-        return [
-            self._named_row(key, document)
-            for key, document in keyed
-            if kind in ("", key.kind) and name in ("", key.name)
-        ]
+        return self._named_rows(
+            (key, document) for key, document in keyed if kind in ("", key.kind) and name in ("", key.name)
+        )
 
     async def history(self, key: Key) -> list[Json]:
         """Former versions of the document that this site knows, newest first.
@@ -49,7 +51,7 @@ class AdminCatalog:
         rows = await read_rows(self._store, query, key.kind, key.name)
         documents = [unpack(Document, row["document"]) for row in rows]
         documents.sort(key=lambda one: one.stamp, reverse=True)
-        return [self._named_row(key, one) for one in (present.document, *documents)]
+        return self._named_rows((key, document) for document in (present.document, *documents))
 
     def routes(self) -> list[web.RouteDef]:
         """Routes of the admin API, for ``AdminServer.start``."""

@@ -17,8 +17,10 @@ from agent.daemon.trust.holdings import dependent_sites
 from agent.daemon.trust.issuer_promotion import IssuerSetup
 from agent.daemon.trust.join_server import JoinServer, living_records
 from agent.daemon.trust.log_commands import AdminTrust
+from agent.daemon.trust.publisher_expiry import check_expiry
 from agent.daemon.trust.retired_issuers import retired_issuers, sync_certificates
 from agent.drivers.mesh.server import MeshServer
+from agent.drivers.system.clock import wall_s
 from agent.identity.certificates import key_id
 from agent.identity.expired_certificate_instructions import join_commands
 from agent.wire.documents.site_move import SiteMove
@@ -96,7 +98,11 @@ def wire_trust(core: Core, book: Sequence[Introduction]) -> TrustFeature:
             answer_with(SYNC_CERTIFICATES, partial(sync_certificates, driver)),
         ],
         calls=[issuing.wrap],
-        checks=[no_data(certificate_checks), no_data(admin.checks)],
+        checks=[
+            no_data(certificate_checks),
+            no_data(admin.checks),
+            no_data(lambda: check_expiry(site.catalog, wall_s())),
+        ],
         slow_checks=[
             no_data(renewing.issuer_checks),
             no_data(lambda: removed_key_checks.checks(site) + removed_key_checks.advice(site)),

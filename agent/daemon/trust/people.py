@@ -1,10 +1,12 @@
-"""``GET /1/people``: the submitters and reviewers in the catalog, and the viewers and groups of this site's page."""
+"""``GET /1/people``: the catalog's publishers, submitters and reviewers, and the viewers and groups of the page."""
 
 from aiohttp import web
 
 from agent.daemon.api.json_bodies import Json, answer
 from agent.daemon.api.roles import PageRoute
 from agent.daemon.core.feature_interface import Core
+from agent.drivers.system.clock import wall_s
+from agent.identity.publisher_listing import publisher_rows
 from agent.identity.reviews import id_of
 from agent.wire.catalog_documents import Reviewer, Submitter
 
@@ -16,6 +18,7 @@ def routes(core: Core) -> list[web.RouteDef]:
         catalog, page = core.site.catalog, core.settings.page
         return answer(
             {
+                "publishers": [row for row in publisher_rows(catalog, int(wall_s() * 1000)) if row["is_active"]],
                 "submitters": [_row(one.name, one.key) for one in catalog.of_kind(Submitter) if one.is_active],
                 "reviewers": [_row(one.owner, one.key) for one in catalog.of_kind(Reviewer) if one.is_active],
                 "viewers": [_row(name, key) for key, name in page.viewers_by_key.items()],

@@ -29,6 +29,7 @@ from agent.gateway.requests.headers import REQUEST_ID_CHARS_MAX
 from agent.gateway.requests.inference import InferenceHandler
 from agent.gateway.requests.metadata import ServerMetadata
 from agent.gateway.requests.model_fallback import ModelFallback
+from agent.identity.publishers import matches
 from agent.routing.policy_residency_labels import PolicyLabel, RequestOrigin, forwarded_label
 from agent.routing.site_eligibility import RoutingRequest
 from agent.serving.error_responses import OK
@@ -111,6 +112,7 @@ class ModelCallServer:
                 why="each call would take one more of its processes",
                 mend="call the function itself",
             )
+        _check_may_call(call, routing.model.name)
         if call.stays_here:
             self._check_here(routing)
         request = InferenceRequest(
@@ -230,6 +232,16 @@ class ModelCallServer:
     def _operator(self, call: Call, deadline: float) -> _Caller:
         origin = RequestOrigin(self._state.view.jurisdiction, LOCAL, is_call=True)
         return _Caller(os.urandom(8).hex(), call.residency, origin, deadline, depth=1)
+
+
+def _check_may_call(call: Call, name: str) -> None:
+    caller = None if call.request is None else call.request.model
+    if caller is not None and caller.may_call and not matches(name, caller.may_call):
+        raise Refused(
+            f"the code of model {caller.name!r} may not call {name!r}",
+            why=f"its publisher may only use {', '.join(caller.may_call)}",
+            mend="an admin can allow more: atoll publisher change NAME --uses PATTERNS",
+        )
 
 
 def _settle(limits: CallLimits, permit: Permit, outcome: RequestOutcome) -> None:

@@ -25,15 +25,17 @@ from agent.identity.document_signing import check_document
 from agent.identity.known_identities import KnownIdentities
 from agent.identity.publishers import holders_in
 from agent.identity.reviews import ReviewKeys, check_review
+from agent.identity.submitters import key_of_submitter
 from agent.identity.trust_log import TrustLog
 from agent.membership.events import CATALOG_DIFFERS, PERIODIC, VIEWS_DIFFER
 from agent.membership.swim import Swim
 from agent.site.mesh.member_sync import MemberSync
 from agent.site.mesh.removed_keys import RemovedKeys
 from agent.site.site_events_and_effects import Noted, Persist, SiteEffect
-from agent.wire.capability_levels import supports
-from agent.wire.catalog_documents import Body, Document, Key, ModelVersion, Review, Reviewer, Submitter
+from agent.wire.capability_levels import Capability, supports
+from agent.wire.catalog_documents import Body, Document, Job, Key, ModelVersion, Review, Reviewer, Submitter
 from agent.wire.documents.kinds import BODIES, key_of
+from agent.wire.documents.publisher import KeyClaim
 from agent.wire.limits import HEADS_MAX
 from agent.wire.membership_records import Passport
 from agent.wire.mesh_calls import PRINT_BYTES, Introduction, Push, SyncReply, SyncRequest, TrustHeads
@@ -203,10 +205,12 @@ class StateSync:
         else:
             count = len(reply.wanted_documents)
             documents = self._catalog.of_keys(reply.wanted_documents)
-        documents = documents[:DOCUMENTS_PER_MESSAGE_MAX]
+        readable = self._readable(documents, to)
+        # What did not fit comes after the last one, so if that is withheld, another page would bring nothing.
+        has_found_all = len(documents) == count or documents[-1:] != readable[-1:]
+        documents = readable[:DOCUMENTS_PER_MESSAGE_MAX]
         entries, is_all_trust = self._trust_lacking(reply.trust)
-        is_all = is_all and len(documents) == count and is_all_trust
-        documents = self._readable(documents, to)
+        is_all = is_all and has_found_all and len(documents) == len(readable) and is_all_trust
         something = members or documents or entries
         return (Push(members, documents, entries) if something else None), is_all
 
@@ -309,7 +313,7 @@ class StateSync:
             try:
                 # A withdrawal must outlive its key's place in the catalog, which may come back.
                 body = _review_in(document) or self.check(document)
-                if self._catalog.merge(document, orphans.limited(document, body)):
+                if self._take(document, orphans.limited(document, body)):
                     orphans.valid_arrived(document, body)
             except AtollError:
                 with suppress(AtollError):
@@ -327,15 +331,31 @@ class StateSync:
             document, self._trust.signers(), self._catalog.of_kind(Submitter), holders_in(self._catalog)
         )
 
+    def _take(self, document: Document, body: Body) -> bool:
+        """Merge a checked document; returns whether it is new."""
+        is_publishers = self.is_publishers(document, body)
+        return self._catalog.merge(document, body, Capability.PUBLISHERS if is_publishers else Capability.BASE)
+
+    def is_publishers(self, document: Document, body: Body) -> bool:
+        """Whether a checked document is valid only because a publisher's key, or its invitation's, has signed it."""
+        if document.author in self._trust.signers() or isinstance(body, Review):
+            return False
+        return not (isinstance(body, Job) and key_of_submitter(document.author, self._catalog.of_kind(Submitter)))
+
     def review_keys(self) -> ReviewKeys:
         """Who may review code."""
         trust = self._trust
         return ReviewKeys(trust.admins(), trust.removed_admins(), self._catalog.of_kind(Reviewer))
 
     def _admins_first(self, documents: Sequence[Document]) -> list[tuple[int, Document]]:
-        """Documents with their indices; admins' first, because they say who else may sign."""
+        """Documents with their indices; admins' and then claims first, because they say who else may sign."""
         signers, former = self._trust.signers(), self._trust.every_admin()
-        return sorted(enumerate(documents), key=lambda one: (one[1].author not in signers, one[1].author not in former))
+
+        def rank(document: Document) -> tuple[bool, bool, bool]:
+            is_claim = BODIES.has_tag(document.body, KeyClaim)
+            return document.author not in signers, document.author not in former, not is_claim
+
+        return sorted(enumerate(documents), key=lambda numbered: rank(numbered[1]))
 
     def come_back(self) -> list[Key]:
         """Return documents that were replaced here, and came back when an earlier release dropped their successor."""
@@ -344,7 +364,7 @@ class StateSync:
             for one in (self._catalog if self._trust.removed_admins() else ())
             if (replaced := self._history.newest(one.head.key)) is not None
             and replaced >= one.document.stamp
-            and not isinstance(one.body, ModelVersion)  # the one that was published first wins
+            and not isinstance(one.body, ModelVersion | KeyClaim)  # of these, the first wins
         ]
 
     def forget(self, wall_s: float) -> list[Write]:
@@ -386,7 +406,7 @@ class StateSync:
                         self.review_keys().require_allowed(body, self._catalog.of_kind(Review))
                 former = self._catalog.get(key_of(body))
                 body = self.removed_keys.orphans.limited(document, body)
-                is_new = self._catalog.merge(document, body)
+                is_new = self._take(document, body)
             except AtollError as error:
                 errors[index] = str(error)
                 continue

@@ -267,7 +267,7 @@ _ROWS: Final[tuple[DocumentKind[Any], ...]] = (
         23,
         PUBLISHER,
         Publisher,
-        names=lambda grant: (grant.owner, *grant.sites, *grant.regions, *grant.upstreams),
+        names=lambda grant: (grant.owner, *grant.sites, *grant.regions, *_examples(*grant.upstreams)),
         models=lambda grant: _examples(*grant.models, *grant.uses),
         effect="grants",
         summary=lambda grant: f"publisher {grant.owner}: atoll publisher list",

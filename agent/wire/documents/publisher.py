@@ -4,13 +4,12 @@ from dataclasses import dataclass
 from typing import Annotated, Final, Literal
 
 from agent.wire.catalog_documents import Body, Pattern, SiteNames
+from agent.wire.limits import PATTERNS_MAX
 from agent.wire.membership_records import Name
 from agent.wire.messagepack_codec import AtMost, Length, Range
 
 PUBLISHER: Final = "publisher"
 KEY_CLAIM: Final = "claim"
-NAMES_MAX: Final = 64
-"""Entries of each list but the sites; as many as a policy has patterns."""
 PublicKey = Annotated[bytes, Length(32)]
 """Raw Ed25519."""
 UnixTime = Annotated[int, Range(0, 2**37)]
@@ -27,15 +26,15 @@ class Publisher(Body):
     key: PublicKey
     owner: Name
     """The name of the team, person or pipeline."""
-    models: Annotated[tuple[Pattern, ...], AtMost(NAMES_MAX)]
+    models: Annotated[tuple[Pattern, ...], AtMost(PATTERNS_MAX)]
     """The names of its models."""
     sites: SiteNames = ()
     """As in a deployment, a site must match each of these three lists that is not empty."""
-    regions: Annotated[tuple[Name, ...], AtMost(NAMES_MAX)] = ()
+    regions: Annotated[tuple[Name, ...], AtMost(PATTERNS_MAX)] = ()
     tiers: Annotated[tuple[Literal["edge", "regional", "core"], ...], AtMost(3)] = ()
-    uses: Annotated[tuple[Pattern, ...], AtMost(NAMES_MAX)] = ()
+    uses: Annotated[tuple[Pattern, ...], AtMost(PATTERNS_MAX)] = ()
     """Models of others that its own may call, fall back to, or share files with."""
-    upstreams: Annotated[tuple[Name, ...], AtMost(NAMES_MAX)] = ()
+    upstreams: Annotated[tuple[Pattern, ...], AtMost(PATTERNS_MAX)] = ()
     """The sites' model servers whose models it may publish."""
     may_submit_jobs: bool = False
     expires_at_s: UnixTime = 0

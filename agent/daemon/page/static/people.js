@@ -21,7 +21,7 @@ const expiryColumn = { title: "Expires", value: (row) => row.expires_at, show: (
 
 export function mount(root, site) {
   root.classList.add("stack");
-  const parts = [admins, submitters, reviewers, viewers, issuers, enrolmentKeys, applicationKeys, changes];
+  const parts = [admins, publishers, submitters, reviewers, viewers, issuers, enrolmentKeys, applicationKeys, changes];
   root.append(...parts.map((describe) => section(site, describe(site))));
 }
 
@@ -62,6 +62,41 @@ function admins(site) {
     rows: (trust) => trust.admins.map((id) => ({ id, name: trust.admin_names?.[id] ?? "" })),
     columns: [{ title: "Name", value: (row) => (row.name || "no name") + (row.id === keyId() ? " (you)" : "") }, keyColumn],
     actions: (row) => [actionButton("Rename", () => rename(row), `Rename admin ${nameOf(row)}`), actionButton("Remove", () => remove(row), `Remove admin ${nameOf(row)}`, "danger")],
+  };
+}
+
+function publishers(site) {
+  const about = "A publisher's key belongs to a team or a pipeline. It publishes and deploys only its own models, at its own sites.";
+  const extend = ({ name }) => ({
+    title: `Change when the key of ${name} expires`,
+    consequence: "Its models are served also after that.",
+    answer: "Change",
+    fields: [{ name: "expires", title: "Valid from now for", value: "90d", hint: `${TIME} Or never.` }],
+    run: (options, progress) => site.run("publisher change", [name], options, progress),
+  });
+  const remove = ({ name }) => ({
+    title: `Remove the publisher ${name}?`,
+    consequence: "The key can sign nothing more. Its models and jobs keep running in your name.",
+    answer: "Remove",
+    isDangerous: true,
+    run: (_, progress) => site.run("publisher remove", [name], {}, progress),
+  });
+  return {
+    title: "Publishers",
+    about,
+    add: { title: "Add a publisher", consequence: about, more: [element("p", {}, "This command prints an invitation for atoll login:"), copyable("atoll publisher add NAME --models 'NAME-*' --sites SITE,SITE")] },
+    path: "/1/people",
+    rows: (people) => people.publishers,
+    columns: [
+      { title: "Name", value: (row) => row.name },
+      stateColumn,
+      { title: "Models", value: (row) => row.models.join(", ") },
+      { title: "Sites", value: (row) => row.place },
+      { title: "Jobs", value: (row) => (row.may_submit_jobs ? "yes" : "no") },
+      expiryColumn,
+      keyColumn,
+    ],
+    actions: (row) => [actionButton("Extend", () => extend(row), `Extend publisher ${row.name}`), actionButton("Remove", () => remove(row), `Remove publisher ${row.name}`, "danger")],
   };
 }
 
