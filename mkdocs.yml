@@ -49,6 +49,7 @@ nav:
       - operate/fleet-life.md
       - operate/join.md
       - operate/enrol.md
+      - operate/publishers.md
       - operate/removing-keys.md
       - operate/networks.md
       - operate/scaling.md

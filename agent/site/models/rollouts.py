@@ -611,14 +611,14 @@ class Rollouts:
         chosen, members, groups = set(holders), self._swim.members(), self._identities.groups
         trials = self._index.trials(rollout_id(deployment))
         found: _Peers = {}
-        is_from_job = self.deployed.is_from_job(deployment)
+        needs = self.deployed.needs_of(deployment)
         is_over = self._admits_no_copies(deployment)
         for site in among:
             member, identity, trial = (members.get(site), self._identities.get(site), trials.get(site))
             if member is None or identity is None or member.state == "left" or version is None:
                 continue
-            if is_from_job and not supports(member.record, Capability.STANDING_JOBS):
-                continue  # it keeps the written version
+            if not supports(member.record, needs):
+                continue  # it keeps the version that it knows
             is_included = selects(deployment, version.residency, place_of(identity.claims), groups)
             if deployment.replicas_max:
                 is_included = trial is not None or (site in chosen and not is_over)

@@ -15,6 +15,7 @@ from agent.foundation.ids import Digest, JobId
 from agent.identity.site_moves import common_sites
 from agent.serving.named.model_names import load_version
 from agent.site.jobs import SiteJobs
+from agent.wire.capability_levels import Capability
 from agent.wire.catalog_documents import Deployment, Job, Key, ModelVersion, Stamp
 from agent.wire.documents.site_move import SiteMove
 from agent.wire.gateway_control_messages import model_key
@@ -139,6 +140,11 @@ class DeployedCatalog:
         """Whether a job, and no admin, has chosen the version of this deployment."""
         written = self._read_deployment(deployment.model)
         return written is not None and written.version != deployment.version
+
+    def needs_of(self, deployment: Deployment) -> Capability:
+        """What a site needs to hear of this deployment's version."""
+        needs = self._catalog.needs_of(Key("deployment", deployment.model))
+        return max(needs, Capability.STANDING_JOBS) if self.is_from_job(deployment) else needs
 
     def start_of(self, deployment: Deployment, ready: Container[bytes]) -> str:
         """The version with which a site enters a rollout; ``ready`` has the keys of those that other sites serve.
