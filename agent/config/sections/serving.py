@@ -43,7 +43,7 @@ class ModelCodePart:
         "approved", DELEGATED, is_live=True, stricter=allows_less_code, harmless=("none",)
     )
     """Which code may run as a model at this site. `none`: no code. `approved`: code that the operator has approved
-    (`atoll code approve`). `signers`: the code of every model in the catalog."""
+    (`atoll code approve`). `signers`: the code of every model that an admin has published, but not a publisher's."""
 
     processes: Annotated[int, Between(0, 64)] = setting(0, ANY_ADMIN)
     """Processes of each such model; each handles one request at a time. One in eight of them is kept free for other

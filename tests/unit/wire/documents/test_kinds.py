@@ -16,7 +16,16 @@ from agent.catalog.toml_format import read, table_of
 from agent.cli.models import catalog_file_commands
 from agent.identity.document_signing import check_names, labels_of
 from agent.wire.catalog_documents import KIND_CHARS_MAX, Document, Key, Stamp, UnknownDocument
-from agent.wire.documents.kinds import BODIES, KINDS, PROTECTED_JOB_TAG, DocumentKind, key_of
+from agent.wire.documents.kinds import (
+    BODIES,
+    KINDS,
+    PERSON_JOB_TAG,
+    PROTECTED_JOB_TAG,
+    STANDING_JOB_TAG,
+    STANDING_TREES_TAG,
+    DocumentKind,
+    key_of,
+)
 
 LINES = (Path(__file__).parents[3] / "recorded/documents.jsonl").read_text().splitlines()
 each_recorded = pytest.mark.parametrize("recorded", [*map(json.loads, LINES)], ids=lambda one: one["kind"])
@@ -58,7 +67,8 @@ def test_a_document_ends_as_before(recorded: dict[str, Any]) -> None:
 
 
 def test_no_tag_is_used_twice() -> None:
-    tags = [PROTECTED_JOB_TAG, *(kind.tag for kind in KINDS.values())]
+    forms_of_jobs = PROTECTED_JOB_TAG, STANDING_JOB_TAG, STANDING_TREES_TAG, PERSON_JOB_TAG
+    tags = [*forms_of_jobs, *(kind.tag for kind in KINDS.values())]
     assert sorted(tags) == list(range(1, len(tags) + 1))
 
 
