@@ -5,6 +5,7 @@ So all sites decide alike, in whatever order documents arrive, and a site that j
 what it has signed before. ``site/publisher_submissions.py`` has the rules that need the catalog or the time.
 """
 
+from dataclasses import replace
 from typing import Final
 
 from agent.foundation.errors import Refused
@@ -73,10 +74,10 @@ def check_scope(holder: KeyHolder, body: Body) -> None:
     if model := model_of(body):
         check_model(publisher, model)
     match body:
-        case ModelVersion() if body.kind.needs_upstream and not matches(body.upstream_name, publisher.upstreams):
-            raise out_of_scope(publisher, f"publish models of the upstream {body.upstream_name}", "--upstreams")
-        case Deployment() if place := place_beyond(publisher, body):
-            raise out_of_scope(publisher, f"deploy {model} {place}", "--sites")
+        case ModelVersion() if body.kind.needs_upstream:
+            check_upstream(publisher, body.upstream_name)
+        case Deployment():
+            check_place(publisher, body)
         case Job():
             _check_job(holder, body)
         case Fallback() if body.name != name_fallback(body.requested):
@@ -95,14 +96,31 @@ def _check_job(holder: KeyHolder, job: Job) -> None:
     publisher = holder.publisher
     if not is_own(job.id, holder.author):
         raise out_of_scope(publisher, f"change the job {job.id}, which another key has submitted")
-    if job.publish and (publisher.regions or publisher.tiers):
+    if job.publish:
+        check_result_place(publisher, deployment_of(job))
+
+
+def check_result_place(publisher: Publisher, deployment: Deployment) -> None:
+    """As ``check_place``, for the ``deployment_of`` a job."""
+    if publisher.regions or publisher.tiers:
         raise Refused(
             f"{publisher.owner} may not submit a job that publishes a model",
             why="its sites are given by region or tier, and a job selects sites only by name",
             mend="leave out `publish`, and push the result; or have an admin give this key its sites by name",
         )
-    if job.publish and (place := place_beyond(publisher, deployment_of(job))):
-        raise out_of_scope(publisher, f"deploy {job.publish} {place} (the job's deploy_sites)", "--sites")
+    check_place(publisher, deployment)
+
+
+def check_place(publisher: Publisher, deployment: Deployment) -> None:
+    """Raise ``Refused`` unless the deployment selects only sites of the publisher."""
+    if place := place_beyond(publisher, deployment):
+        raise out_of_scope(publisher, f"deploy {deployment.model} {place}", "--sites")
+
+
+def check_upstream(publisher: Publisher, upstream: str) -> None:
+    """Raise ``Refused`` unless the publisher may use this server, for which the site's operator may have to pay."""
+    if not matches(upstream, publisher.upstreams):
+        raise out_of_scope(publisher, f"publish models of the upstream {upstream}", "--upstreams")
 
 
 def check_model(publisher: Publisher, name: str) -> None:
@@ -148,6 +166,16 @@ def place_beyond(publisher: Publisher, deployment: Deployment) -> str:
         if given and (others := set(selected).difference(given)):
             return f"{preposition} {min(others)}"
     return ""
+
+
+def within_place(publisher: Publisher, deployment: Deployment) -> Deployment:
+    """Return the deployment with the publisher's list in the place of each that is empty."""
+    return replace(
+        deployment,
+        sites=deployment.sites or publisher.sites,
+        regions=deployment.regions or publisher.regions,
+        tiers=deployment.tiers or publisher.tiers,
+    )
 
 
 def describe_place(publisher: Publisher) -> str:

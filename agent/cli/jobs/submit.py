@@ -34,8 +34,9 @@ from agent.federation.job_spec_detector_keys import with_detector_code
 from agent.foundation.errors import UsageError
 from agent.foundation.toml_reading import parse_toml
 from agent.identity.certificates import key_id
+from agent.identity.publisher_scope import check_result_place
 from agent.identity.submitters import own_job_id
-from agent.wire.catalog_documents import Job
+from agent.wire.catalog_documents import Deployment, Job
 
 FILE_BYTES_MAX = 1 << 20
 OLDER_AGENT = "this site still runs an older Atoll, so the classes may not get their weights; restart it first"
@@ -78,6 +79,8 @@ class _PreparedJob:
     start: Start | None
     is_start_altered: bool
     replaced: ReplacedVersion
+    is_publishers: bool
+    """Whether a publisher's key signs it."""
 
 
 def submit(args: argparse.Namespace) -> int:
@@ -141,10 +144,12 @@ def _settle_older(caller: Caller, older: list[Job], *, replaces: bool) -> None:
             )
 
 
-def _draft_job(client: AdminClient, raw: dict[str, Any], start: Start | None) -> tuple[dict[str, Any], Job]:
+def _draft_job(client: AdminClient, raw: dict[str, Any], prepared: _PreparedJob) -> tuple[dict[str, Any], Job]:
     """Return the site's answer, and the job to sign."""
-    query = "?moves_classes=1" if start and start.moves_classes else ""
-    draft = client.post(f"/1/jobs/draft{query}", raw)
+    start = prepared.start
+    flags = {"moves_classes": start and start.moves_classes, "by_publisher": prepared.is_publishers}
+    query = "&".join(f"{name}=1" for name, is_set in flags.items() if is_set)
+    draft = client.post(f"/1/jobs/draft?{query}" if query else "/1/jobs/draft", raw)
     job = unpack_body(draft["body"])
     if not isinstance(job, Job):
         raise UsageError("the agent's draft is not a job")
@@ -161,7 +166,11 @@ def _prepare(file: Path, caller: Caller, temporary: ExitStack) -> _PreparedJob:
     raw = with_detector_code(raw)
     code = make_bundle(spec, file) if spec.code else None
     signer, client = caller.signer, caller.client
-    check_can_publish(client, signer, "job", spec.residency)
+    publisher = check_can_publish(client, signer, "job", spec.residency, model=spec.publish).publisher
+    if publisher is not None and spec.publish:
+        sites = spec.deploy_sites or publisher.sites
+        check_result_place(publisher, Deployment(spec.publish, "", sites))
+        raw = {**raw, "deploy_sites": list(sites)}
     code = with_statistics_of_sites(code, spec, file, caller)
     code, base = temporary.enter_context(prepared_base(spec, file, code))
     has_kind = "publish_as" in raw
@@ -182,7 +191,7 @@ def _prepare(file: Path, caller: Caller, temporary: ExitStack) -> _PreparedJob:
             raw["group_column"] = spec.protected_column
         wheels = temporary.enter_context(locked_wheels(spec.needs, wheels_folder(spec, file)))
         code = replace(code, wheels=wheels.lock)
-    return _PreparedJob(spec, raw, code, wheels, base, start, is_start_altered, replaced)
+    return _PreparedJob(spec, raw, code, wheels, base, start, is_start_altered, replaced, publisher is not None)
 
 
 def _upload(client: AdminClient, prepared: _PreparedJob) -> Json:
@@ -205,10 +214,10 @@ def _upload(client: AdminClient, prepared: _PreparedJob) -> Json:
 def _upload_and_submit(prepared: _PreparedJob, caller: Caller) -> tuple[Json, Job, list[Job]]:
     """Return the site's draft, the job, and older standing jobs of its name. This can be repeated at another site."""
     client = caller.client
-    draft, job = _draft_job(client, prepared.keys | _upload(client, prepared), prepared.start)
+    draft, job = _draft_job(client, prepared.keys | _upload(client, prepared), prepared)
     job = replace(job, contract=prepared.replaced.contract, is_start_altered=prepared.is_start_altered)
     author = key_id(caller.signer.public_key())
-    if is_submitter(client, author):
+    if prepared.is_publishers or is_submitter(client, author):
         job = replace(job, id=own_job_id(job.id, author))
     older = _standing_jobs(client, prepared.spec.name, job.id.removeprefix(draft["id"]))
     submit_bodies(client, caller.signer, [job])

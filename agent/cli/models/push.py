@@ -30,6 +30,7 @@ from agent.cli.shared.client import AdminClient, Json
 from agent.cli.shared.output import ROWS_MAX, abridged, clean, print_json, size
 from agent.cli.shared.reporting import Reporter, note, reporting_to
 from agent.foundation.errors import AtollError, UsageError
+from agent.identity.publisher_scope import check_place, check_upstream
 from agent.wire.catalog_documents import Body, Deployment, ModelVersion
 from agent.wire.model_kinds import ONNX, UPSTREAM
 
@@ -151,7 +152,7 @@ def push_model(options: PushOptions, caller: Caller, publisher: Publisher | None
         read_defaults(options.defaults)
         photos = trial_photos(options.reduced_decoding) if options.reduced_decoding else []
         golden = None if options.golden is None else read_golden(options.golden)
-        _check_allowed(options, caller, publisher)
+        options = _check_allowed(options, caller, publisher)
 
         client = caller.client
         options = fetch_model(client, options, stack)
@@ -160,13 +161,24 @@ def push_model(options: PushOptions, caller: Caller, publisher: Publisher | None
         return _follow(options, caller, model, published)
 
 
-def _check_allowed(options: PushOptions, caller: Caller, publisher: Publisher) -> None:
-    """Check that the site would take the documents, and that the caller accepts what they remove."""
+def _check_allowed(options: PushOptions, caller: Caller, publisher: Publisher) -> PushOptions:
+    """Check that the site would take the documents, and that the caller accepts what they remove.
+
+    Returns the options with the ``scope`` of the key.
+    """
     signer, client = publisher.find_signer(), caller.client
-    check_can_publish(client, signer, "model", (*(options.residency or ()), *options.jurisdictions))
+    residency = options.residency or ()
+    labels = (*residency, *options.jurisdictions)
+    scope = check_can_publish(client, signer, "model", labels, model=options.name, residency=" ".join(residency))
+    options = replace(options, scope=scope)
     drafts = draft_documents(client, options, ONNX if options.upstream is None else UPSTREAM)
+    if scope.publisher is not None:
+        check_place(scope.publisher, drafts[1])
+        if options.upstream is not None:
+            check_upstream(scope.publisher, options.upstream)
     if confirm_losses(client, caller.confirmation, drafts)[options.name]["is_confirmed"]:
         caller.confirmation.is_given = True  # not asked again for the real documents
+    return options
 
 
 def _publish(
@@ -199,7 +211,7 @@ def _publish(
         client.post("/1/code/approve", {"digest": plan.version.manifest.hex()})
     changed = plan.changed()
     documents = publisher.publish(changed) if changed else []
-    expected = {name: site_ids.get(name, "") for name in selected["expected"]}
+    expected = {name: site_ids.get(name, "") for name in selected["expected"] if name not in options.scope.too_old}
     return _Published(plan, changed, documents, expected, selected.get("lacking", ()))
 
 
@@ -208,7 +220,7 @@ def _follow(options: PushOptions, caller: Caller, model: PreparedModel, publishe
     client, plan = caller.client, published.plan
     version, deployment = plan.version, plan.deployment
     _report_published(caller.reporter, plan, sum(file.bytes for file in model.files))
-    _warn_of_absent_sites(client, plan, [*published.expected, *published.lacking])
+    _warn_of_absent_sites(client, plan, [*published.expected, *published.lacking, *options.scope.too_old])
     if (model.kind.packages or model.kind.runs_library) and published.lacking:
         names = abridged([*map(clean, published.lacking)], NAMES_SHOWN_MAX)
         note(f"atoll: sites of earlier releases only forward its requests: {names}")

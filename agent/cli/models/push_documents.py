@@ -18,6 +18,7 @@ from agent.cli.shared.client import AdminClient
 from agent.cli.shared.text_files import read_text
 from agent.foundation.errors import UsageError
 from agent.foundation.ids import ID_BYTES, Digest
+from agent.identity.publisher_scope import place_beyond, within_place
 from agent.wire.catalog_documents import IDLE_S_MIN, WAIT_S_MAX, Body, Deployment, ModelVersion
 from agent.wire.documents.file_tables import golden_question
 from agent.wire.documents.kinds import key_of
@@ -167,7 +168,15 @@ def wanted_deployment(
 ) -> Deployment:
     """Where the version is to be served; ``placed``: the answer of ``/1/publishing``, ``here``: this site's name."""
     former = present_deployment(placed)
-    return _with_demand(options, _select_sites(options, former, here, kind, version), former)
+    publisher = options.scope.publisher
+    if publisher is None or not (publisher.sites or publisher.regions or publisher.tiers):
+        first_sites = () if kind.needs_upstream or options.replicas_max else (here,)
+        return _with_demand(options, _select_sites(options, former, first_sites, version), former)
+
+    if former is not None and place_beyond(publisher, former):
+        former = None  # it is withdrawn, or the site would have refused the push
+    wanted = _with_demand(options, _select_sites(options, former, (), version), former)
+    return wanted if options.everywhere else within_place(publisher, wanted)
 
 
 def _with_demand(options: PushOptions, wanted: Deployment, former: Deployment | None) -> Deployment:
@@ -199,11 +208,12 @@ def _with_demand(options: PushOptions, wanted: Deployment, former: Deployment | 
 
 
 def _select_sites(
-    options: PushOptions, former: Deployment | None, here: str, kind: ModelKind, version: str
+    options: PushOptions, former: Deployment | None, first_sites: tuple[str, ...], version: str
 ) -> Deployment:
+    """``first_sites``: those of a new model, if no option names a place."""
     if not (options.sites or _is_selective(options)):
         if former is None:
-            return Deployment(options.name, version, () if kind.needs_upstream or options.replicas_max else (here,))
+            return Deployment(options.name, version, first_sites)
         if options.replicas_max and not former.replicas_max and len(former.sites) == 1:
             former = replace(former, sites=())  # the default of its first push, which would leave demand no choice
         return replace(former, version=version, is_active=True)

@@ -2,8 +2,10 @@
 
 import argparse
 from collections.abc import Sequence
-from dataclasses import dataclass, fields
+from dataclasses import dataclass, field, fields
 from pathlib import Path
+
+from agent.cli.shared.catalog_document_submission import SignerScope
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -76,9 +78,11 @@ class PushOptions:
     """Options that the signature in a folder of MLflow makes unnecessary."""
     client_options: Sequence[str] | None = None
     """The options with which ``agent.client`` has checked a fitted model, and made ``file`` of it."""
+    scope: SignerScope = field(default_factory=SignerScope)
+    """What the signer may do; the push finds that out."""
 
 
 def read_push_options(args: argparse.Namespace) -> PushOptions:
     """Return the options of a parsed ``atoll model push``."""
-    names = {field.name for field in fields(PushOptions)}
+    names = {option.name for option in fields(PushOptions)}
     return PushOptions(**{name: value for name, value in vars(args).items() if name in names})

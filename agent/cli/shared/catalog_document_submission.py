@@ -6,6 +6,7 @@ The admin key never leaves this process: the agent sees signed documents only.
 import argparse
 import base64
 from collections.abc import Iterable, Iterator, Sequence
+from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, TypeVar, cast
 
@@ -14,6 +15,7 @@ from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 from agent.catalog.hybrid_clock import DIFFERS_MS
 from agent.cli.shared.client import AdminClient
 from agent.cli.shared.config_lookup import site_folders
+from agent.cli.shared.output import abridged, clean
 from agent.cli.shared.reporting import note
 from agent.drivers.system import keystore
 from agent.foundation.errors import AtollError, ConfigError, Malformed, Refused
@@ -21,10 +23,21 @@ from agent.identity.certificates import key_id
 from agent.identity.document_signing import check_names, sign_packed
 from agent.wire.catalog_documents import Body, Document, Stamp
 from agent.wire.documents.kinds import BODIES
+from agent.wire.documents.publisher import Publisher
 from agent.wire.limits import DOCUMENTS_PER_REQUEST_MAX, REQUEST_DOCUMENTS_BYTES_MAX
 from agent.wire.messagepack_codec import pack
 
 B = TypeVar("B", bound=Body)
+SITES_SHOWN_MAX = 20
+
+
+@dataclass(frozen=True, slots=True)
+class SignerScope:
+    """The limits of a command's key; an admin's has none."""
+
+    publisher: Publisher | None = None
+    too_old: tuple[str, ...] = ()
+    """Names of the sites that cannot check its signature."""
 
 
 def admin_key_path(args: argparse.Namespace) -> Path:
@@ -52,17 +65,20 @@ def load_signer(args: argparse.Namespace) -> Ed25519PrivateKey:
 
 
 def check_can_publish(
-    client: AdminClient, signer: Ed25519PrivateKey | None, kind: str, labels: Iterable[str] = ()
-) -> None:
+    client: AdminClient, signer: Ed25519PrivateKey | None, kind: str, labels: Iterable[str] = (), **more: str
+) -> SignerScope:
     """Ask the site, before any long work, whether it would take a document of this signer with these jurisdictions.
 
-    ``signer`` is None if a browser signs later. An older agent checks only its clock.
+    ``signer`` is None if a browser signs later. An older agent checks only its clock. ``more``: the ``model`` and
+    its ``residency``, which the site checks for a publisher's key.
 
     Raises:
         AtollError: it does not answer, or would refuse.
     """
     author = "" if signer is None else key_id(signer.public_key()).hex()
-    client.get("/1/stamp", author=author, kind=kind, labels=" ".join(labels))
+    answer = client.get("/1/stamp", author=author, kind=kind, labels=" ".join(labels), **more)
+    body = unpack_body(answer["publisher"]) if "publisher" in answer else None
+    return SignerScope(body, tuple(answer["too_old"])) if isinstance(body, Publisher) else SignerScope()
 
 
 def unpack_body(text: str) -> Body:
@@ -168,6 +184,11 @@ def submit_signed(client: AdminClient, documents: Sequence[Document]) -> list[di
                 why=row["reason"],
                 mend="somebody may have changed it at the same time: check, then try again",
             )
+    if too_old := sorted({clean(site) for row in results for site in row.get("too_old", ())}):
+        note(
+            f"atoll: WARNING: {abridged(too_old, SITES_SHOWN_MAX)} cannot check a publisher's signature, and will not"
+            " get this before an upgrade"
+        )
     return results
 
 

@@ -129,7 +129,7 @@ def test_its_code_needs_approval_and_calls_only_its_own_models(sites, team):
     wait_for(lambda: "not approved" in json.dumps(paris.get("/1/models", model="fraud-code")), 30, "paris", sites)
 
     def call(name):
-        done = berlin.cli("infer", "fraud-code", f"name={name}", ok=False)
+        done = berlin.cli("infer", "fraud-code", f'name=["{name}"]', ok=False)
         return done.stdout + done.stderr
 
     assert "1.0" in call("fraud-card")
