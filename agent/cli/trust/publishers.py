@@ -8,7 +8,6 @@ from dataclasses import replace
 
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 
-from agent.cli.login.invite import invitation_text
 from agent.cli.shared.catalog_document_submission import load_signer, submit_bodies
 from agent.cli.shared.client import AdminClient
 from agent.cli.shared.config_lookup import admin_client
@@ -49,6 +48,8 @@ def add(args: argparse.Namespace) -> int:
         raise UsageError(f"the time of {args.name} is over", mend="add --expires 90d, or --expires never")
     invitation = ""
     if secret:
+        from agent.cli.login.invite import invitation_text  # noqa: PLC0415 - only invitations need it
+
         publisher = replace(publisher, claim_by_s=_from_now(args.ttl, "--ttl"))
         invitation = invitation_text(client, secret)
     _warn_of_places(client, publisher)

@@ -116,7 +116,7 @@ def test_files_rollbacks_and_removals_work_for_its_own_models(sites, team):
     assert "fallback fraud-card is pruned" in apply(berlin, FILE, "--prune", *team).stdout
     refused = apply(berlin, FILE + '[policy.fraud-eu]\nanswer_in = ["DE"]\n', *team, ok=False)
     assert "may not sign a document of the kind policy" in refused.stderr
-    berlin.cli("model", "remove", "fraud-loan", "--yes", *team)
+    berlin.cli("model", "remove", "fraud-loan:1", "--yes", *team)
     wait_for(lambda: not serves(paris, "fraud-loan"), 30, "the removal", sites)
 
 
@@ -129,7 +129,7 @@ def test_its_code_needs_approval_and_calls_only_its_own_models(sites, team):
     wait_for(lambda: "not approved" in json.dumps(paris.get("/1/models", model="fraud-code")), 30, "paris", sites)
 
     def call(name):
-        done = berlin.cli("infer", "fraud-code", f'name=["{name}"]', ok=False)
+        done = berlin.cli("infer", "fraud-code", f"name={name}", ok=False)
         return done.stdout + done.stderr
 
     assert "1.0" in call("fraud-card")
