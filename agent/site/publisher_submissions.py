@@ -73,11 +73,11 @@ class PublisherRules:
         match body:
             case ModelVersion():
                 self.check_residency(holder, body.name, body.residency, body.version)
-                self._check_files(holder, _files_of(body), body.residency)
+                self._check_files(holder, {*body.blobs}, body.residency)
             case Job():
                 if body.publish:
                     self.check_residency(holder, body.publish, body.residency)
-                self._check_files(holder, _files_of(body), body.residency)
+                self._check_files(holder, {body.start, body.base, body.code, body.wheels} - {b""}, body.residency)
             case AppliedFile():
                 self._check_record(holder, body)
             case KeyClaim():
@@ -132,12 +132,12 @@ class PublisherRules:
         publisher = holder.publisher
         for version in self.versions.values():
             is_allowed = may_build_on(publisher, version.name)
-            yield _User(f"{version.name}:{version.version}", _files_of(version), version.residency, is_allowed)
+            yield _User(f"{version.name}:{version.version}", _own_files(version), version.residency, is_allowed)
         keys = [other.author for other in holders_in(self.catalog) if other.name == holder.name]
         for job in self.catalog.of_kind(Job):
             is_submitter = any(is_own(job.id, author) for author in keys)
             is_allowed = is_submitter or bool(job.publish and may_build_on(publisher, job.publish))
-            files = {*self.results.get(job.id, ()), *_files_of(job)}
+            files = {*self.results.get(job.id, ()), job.start, job.base}
             if not job.residency:
                 files.discard(job.base)  # teams often tune the same public model
             yield _User(f"job {job.id}", files, job.residency, is_allowed)
@@ -193,10 +193,14 @@ class _User:
     """Whether the publisher may use these files too."""
 
 
-def _files_of(body: ModelVersion | Job) -> set[bytes]:
-    """Return the digests of the files that are somebody's own work, which packages and an upstream's name are not."""
-    if isinstance(body, Job):
-        return {digest for digest in (body.start, body.base) if digest}
-    if body.kind.needs_upstream:
-        return set()
-    return {*body.blobs} - ({body.weights} if body.kind.needs_approval else set())
+def _own_files(version: ModelVersion) -> set[bytes]:
+    """Return the files that are somebody's own work, and not those that unrelated models may have in common."""
+    kind, files = version.kind, set[bytes](version.blobs)
+    if kind.needs_upstream or kind.is_attached:
+        return set()  # the name of a server's model, or a job's code, which may be that of a recipe
+    if kind.needs_approval:
+        files.discard(version.weights)  # packages
+    is_only_graph = version.weights and not (kind.needs_approval or kind.needs_llama_server)
+    if is_only_graph or kind.runs_library:
+        files.discard(version.manifest)  # a common architecture, or a list of packages
+    return files

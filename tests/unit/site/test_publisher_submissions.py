@@ -94,12 +94,28 @@ def test_the_files_of_others_need_a_permission_and_keep_their_residency(cluster)
     ads = model(name="ads", residency=("DE",))
     cluster.as_admin(ads, replace(a_job("ads-00000001"), start=bytes(32)))
     copy = replace(ads, name="fraud-a")
-    for body in (copy, replace(VERSION, weights=ads.manifest), replace(JOB, base=ads.manifest)):
+    for body in (
+        copy,
+        replace(VERSION, weights=ads.manifest),
+        replace(JOB, base=ads.manifest),
+        replace(JOB, wheels=ads.manifest),
+        replace(VERSION, is_code=True, weights=ads.manifest),
+    ):
         assert "use a file of ads:1" in cluster.sign(body)
     assert "use a file of job ads-00000001" in cluster.sign(replace(VERSION, manifest=bytes(32)))
     cluster.as_admin(replace(PUBLISHER, uses=("ads",)))
     assert "lift a residency" in cluster.sign(replace(copy, residency=()))
     assert cluster.sign(copy) == ""
+
+
+def test_models_of_two_teams_may_have_a_graph_or_packages_in_common(cluster):
+    tuned, code = (
+        replace(model(name="ads"), weights=b"a" * 32),
+        replace(model("2", "ads"), is_code=True, weights=b"p" * 32),
+    )
+    cluster.as_admin(tuned, code)
+    assert cluster.sign(replace(tuned, name="fraud-a", weights=b"f" * 32)) == ""
+    assert cluster.sign(replace(model("2", "fraud-a"), is_code=True, weights=code.weights)) == ""
 
 
 def test_a_files_record_holds_only_the_publishers_entries(cluster):
