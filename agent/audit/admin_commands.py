@@ -1,4 +1,4 @@
-"""Audit entries that name the admin who has changed this site from another one, or in its web UI."""
+"""Audit entries that name who has changed this site from another one, in its web UI, or over a login."""
 
 from typing import Any, Final
 
@@ -7,11 +7,18 @@ from agent.foundation.ids import SiteId
 
 _ORDERED_BY: Final = "ordered by "
 _MOVE: Final = "move: "
+_LOGIN: Final = "login: "
+_TEXT_CHARS_MAX: Final = 200
 
 
 def command_decision(command: str, admin: str, sender: SiteId) -> Decision:
     """Return the entry for a command that came from the site ``sender``; ``admin``: as ``admin_title`` gives it."""
     return Decision("other", command, sender, (), 0, _ORDERED_BY + admin)
+
+
+def login_decision(action: str, person: str, site: SiteId) -> Decision:
+    """Return the entry for what somebody has done at ``site`` from a machine that is no site."""
+    return command_decision((_LOGIN + action)[:_TEXT_CHARS_MAX], person, site)
 
 
 def move_decision(change: str, by: str, site: SiteId) -> Decision:
@@ -30,5 +37,5 @@ def command_in(entry: AuditEntry) -> dict[str, Any] | None:
     if one.kind != "other" or not one.detail.startswith(_ORDERED_BY):
         return None
     by = one.detail.removeprefix(_ORDERED_BY)
-    sender = "" if one.subject.startswith(_MOVE) else one.name
+    sender = "" if one.subject.startswith((_MOVE, _LOGIN)) else one.name
     return {"at": entry.at_ms / 1000, "command": one.subject, "by": by, "site": sender}

@@ -58,6 +58,9 @@ def common() -> "Parser":
     common.add_argument("--config", type=Path, metavar="FILE", help=config)
     where = "the agent's admin socket (default: as configured)"
     common.add_argument("--socket", type=Path, metavar="PATH", help=where)
+    common.add_argument(
+        "--context", metavar="NAME", help="the login to use (default: ATOLL_CONTEXT, or the current one)"
+    )
     common.add_argument("--json", action="store_true", help="print JSON, for scripts")
     return common
 
@@ -250,7 +253,7 @@ def parse(arguments: Sequence[str]) -> argparse.Namespace:
 
 
 def _parse(top: argparse.ArgumentParser, arguments: Sequence[str]) -> argparse.Namespace:
-    common = argparse.Namespace(config=None, socket=None, json=False, arguments=())
+    common = argparse.Namespace(config=None, socket=None, context=None, json=False, arguments=())
     if arguments and arguments[0] == DEMO:
         common.run, common.arguments = "site.lifecycle:demo", tuple(arguments[1:])
         return common
@@ -286,8 +289,8 @@ def _named_command(top: argparse.ArgumentParser, words: Sequence[str]) -> tuple[
     for word in rest:
         if word in _verbs(command):
             command = _verbs(command)[word]
-        elif word in ("--config", "--socket") and next(rest, None) is not None:
+        elif word in ("--config", "--socket", "--context") and next(rest, None) is not None:
             continue
-        elif word != "--json" and not word.startswith(("--config=", "--socket=")):
+        elif word != "--json" and not word.startswith(("--config=", "--socket=", "--context=")):
             return command, [word, *rest]
     return command, []

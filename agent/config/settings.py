@@ -14,7 +14,14 @@ from agent.config.sections.datasets import DATASETS_MAX, NO_PATH, DatasetPart
 from agent.config.sections.maintenance import MaintenancePart
 from agent.config.sections.monitoring import AlertsPart, LogPart, TracingPart
 from agent.config.sections.network import DiscoveryPart, ListenPart, MembershipPart, NetworkPart, RelayPart
-from agent.config.sections.people import PagePart, RemoteAccessPart, ReviewPart, SnapshotsPart, stricter_review
+from agent.config.sections.people import (
+    LoginPart,
+    PagePart,
+    RemoteAccessPart,
+    ReviewPart,
+    SnapshotsPart,
+    stricter_review,
+)
 from agent.config.sections.serving import UPSTREAMS_MAX, ServingPart, UpstreamPart, no_longer_public
 from agent.config.sections.site import (
     RUNTIME_DIR,
@@ -67,6 +74,7 @@ class SiteSettings:
     remote_access: RemoteAccessPart = section(RemoteAccessPart)
     hardware: HardwarePart = section(HardwarePart)
     page: PagePart = section(PagePart)
+    login: LoginPart = section(LoginPart)
     tracing: TracingPart = section(TracingPart)
     alerts: AlertsPart = section(AlertsPart)
     log: LogPart = section(LogPart)

@@ -24,6 +24,7 @@ from agent.daemon.history.feature import wire_history
 from agent.daemon.jobs.feature import wire_jobs
 from agent.daemon.learning.feature import wire_learning
 from agent.daemon.limits.feature import wire_limits
+from agent.daemon.logins.feature import wire_logins
 from agent.daemon.mesh.feature import wire_mesh
 from agent.daemon.models.feature import wait_for_gateway, wire_models
 from agent.daemon.models.serving_supervisor import GatewayProcess
@@ -136,6 +137,7 @@ async def _start(
     core.add(await wire_alerts(core, hardware.sensors))
     core.add(wire_history(core, models.inference, mesh.traffic, hardware.sensors))
     page = core.add(wire_page(core, audit, mesh, jobs, models, health.commands))
+    core.add(await wire_logins(core, trust, audit.log, models, page))
 
     admin_api = await AdminServer.start(settings.admin_socket, core.routes())
     lifecycle.close_later(admin_api.close)

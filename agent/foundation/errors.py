@@ -62,6 +62,12 @@ class Withheld(Refused):
     code = "withheld"
 
 
+class OutsideResidency(Refused):
+    """The site may not have what a login wants to upload; another one may."""
+
+    code = "outside_residency"
+
+
 class Busy(UsageError):
     """The request may succeed later."""
 

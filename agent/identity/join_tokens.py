@@ -346,7 +346,9 @@ def encode_checked(prefix: str, value: object) -> str:
     return prefix + urlsafe_b64encode(_checksum(prefix, body) + body).decode().rstrip("=")
 
 
-def decode_checked(prefix: str, kind: type[T], compact: str, what: str, command: str) -> T:
+def decode_checked(
+    prefix: str, kind: type[T], compact: str, what: str, command: str, bytes_max: int = TOKEN_CHARS_MAX
+) -> T:
     """The inverse of ``encode_checked``; ``what`` it is, and the ``command`` that prints it, are for the error.
 
     Raises:
@@ -368,7 +370,7 @@ def decode_checked(prefix: str, kind: type[T], compact: str, what: str, command:
     if not hmac.compare_digest(_checksum(prefix, body), data[:_CHECKSUM_BYTES]):
         raise mistyped("its checksum differs")
     try:
-        return unpack(kind, body, TOKEN_CHARS_MAX)
+        return unpack(kind, body, bytes_max)
     except Malformed as error:
         raise mistyped(str(error)) from None
 

@@ -361,7 +361,7 @@ class Site:
             case TrustFetched(entries):
                 self._members.learn_trust(entries, None, now)
             case BlobStored(digest):
-                self.blob_retention.stored(digest)
+                self.blob_retention.stored(digest, now)
                 self.site_blobs.stored(digest, now)
                 self._job_effects(self.site_jobs.blob(event, now), now)
             case BlobFailed(digest) if self.site_blobs.search.goes_on(digest, now):

@@ -74,6 +74,8 @@ class Capability(IntEnum):
     """It takes models by demand, and reads ``handover_key`` among the refusals of others."""
     PUBLISHERS = 25
     """It takes documents that a publisher's key has signed."""
+    LOGINS = 26
+    """It answers ``login-address``."""
 
 
 OWN_LEVEL: Final = int(max(Capability))

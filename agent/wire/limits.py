@@ -99,6 +99,8 @@ ONCE_KEYS_MAX = 10_000
 """Idempotency keys that a site remembers, in memory of two processes and on disk: about 2 MB.
 Beyond that the oldest is forgotten."""
 
+UPLOAD_PIECE_BYTES_MAX = 8 << 20
+"""One request of an upload from another machine. It is held in memory, and takes a round trip."""
 CHUNK_BYTES = 256 << 10
 """Small, so that a corrupt chunk costs little; large enough for a manifest of 128 KiB per GiB."""
 

@@ -25,6 +25,14 @@ class Challenge(TypedDict):
     challenge: str
 
 
+class LoginAddress(TypedDict):
+    """Where a site takes logins; ``host`` is empty if it takes none."""
+
+    site: str
+    host: str
+    port: int
+
+
 class Checks(TypedDict):
     """The findings of ``atoll doctor``."""
 

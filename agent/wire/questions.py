@@ -71,6 +71,7 @@ ACCEPT_AUDIT_LOG = Question(
 TOKEN = Question("token", types.TokenWanted, types.Json, "admins", "no data", _SINCE_0_2, is_audited=True)
 RENEW = Question("renew", types.Nothing, types.Json, "admins", "no data", _SINCE_0_3, is_audited=True)
 SYNC_CERTIFICATES = Question("sync-certificates", types.Nothing, types.KnownIssuers, "admins", "no data", _SINCE_0_3)
+LOGIN_ADDRESS = Question("login-address", types.Nothing, types.LoginAddress, "members", "no data", Capability.LOGINS)
 
 # Enrolment. Only admins see waiting machines, because with a serial number a thief of the key could pose as one.
 ADMISSIONS = Question("admissions", types.AdmissionsWanted, types.AdmissionsPage, "members", "no data", _SINCE_0_2)
@@ -136,3 +137,6 @@ QUESTIONS: Final[Mapping[str, Question[Any, Any]]] = {
     value.name: value for value in list(globals().values()) if isinstance(value, Question)
 }
 """All of the above by name."""
+
+FOR_VIEWERS: Final = frozenset(question.name for question in (CHALLENGE, REPORT, LEARNING, STREAMS, COUNTS))
+"""What a login that is no admin may ask: the web UI shows viewers the same."""

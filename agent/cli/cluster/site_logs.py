@@ -8,6 +8,7 @@ from datetime import UTC, datetime
 from typing import Any
 
 from agent.cli.shared.config_lookup import settings
+from agent.cli.shared.context_choice import chosen_context
 from agent.cli.shared.output import clean_lines, print_json
 from agent.cli.shared.site_questions import SiteAsker
 from agent.drivers.system.clock import wall_s
@@ -30,7 +31,7 @@ def logs(args: argparse.Namespace) -> int:
     try:
         answer = asker.ask(LOG, LOG.arguments(lines=args.lines, since=since))
     except Unreachable as error:
-        if args.site is not None or args.follow:
+        if args.site is not None or args.follow or chosen_context(args):
             raise
         answer = _read_here(args, since, error)
     if args.json and not args.follow:

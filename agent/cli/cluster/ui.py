@@ -3,9 +3,11 @@
 import argparse
 import html
 import os
+import sys
 from contextlib import suppress
 from pathlib import Path
 
+from agent.cli.shared.client import AdminClient
 from agent.cli.shared.config_lookup import admin_client
 from agent.cli.shared.output import print_json
 from agent.cli.shared.text_files import create_private
@@ -17,7 +19,26 @@ FILE = "atoll-page.html"
 
 def ui(args: argparse.Namespace) -> int:
     """Open the web UI at its first view."""
-    return open_page(args, admin_client(args).post("/1/page/read-only" if args.read_only else "/1/page")["url"])
+    client = admin_client(args)
+    link = client.post("/1/page/read-only" if args.read_only else "/1/page")
+    return _serve_over_login(args, client, link["path"]) if client.is_login else open_page(args, link["url"])
+
+
+def _serve_over_login(args: argparse.Namespace, client: AdminClient, path: str) -> int:
+    """Carry the browser's connections to the site that has made the link, until Ctrl-C."""
+    from agent.cli.cluster.page_tunnel import PageTunnel  # noqa: PLC0415 - cryptography, for logins
+    from agent.cli.shared.login_client import LoginClient  # noqa: PLC0415
+
+    assert isinstance(client, LoginClient)
+    with PageTunnel(client.open_page) as tunnel:
+        open_page(args, f"http://127.0.0.1:{tunnel.server_address[1]}{path}")
+        print(f"This is the web UI of {client.site.name}. It works until you press Ctrl-C here.", file=sys.stderr)
+        sys.stdout.flush()
+        with suppress(KeyboardInterrupt):
+            tunnel.serve_forever()
+    if tunnel.refusal is not None:
+        raise tunnel.refusal
+    return 0
 
 
 def open_page(args: argparse.Namespace, url: str) -> int:

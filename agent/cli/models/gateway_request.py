@@ -7,18 +7,19 @@ import re
 import ssl
 import time
 from collections.abc import Iterator, Mapping
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from pathlib import Path
 from urllib.parse import quote
 
-from agent.cli.shared.client import read_body
+from agent.cli.shared.client import AdminClient, error_from, read_body
 from agent.cli.shared.config_lookup import admin_client
 from agent.cli.shared.text_files import read_line, unreadable
 from agent.foundation.errors import AtollError, Busy, NotFound, Refused, Unreachable, UsageError
 from agent.foundation.text_file_encoding import plain_pem
 from agent.serving.error_responses import TooLarge
 
-Endpoint = tuple[str, ssl.SSLContext | None]
+Endpoint = tuple[str, ssl.SSLContext | None] | AdminClient
+"""The address of a gateway with its TLS context, or a login whose site passes requests on to its gateway."""
 
 ANSWER_BYTES_MAX = 256 << 20
 """Far above what a site sends by default."""
@@ -57,19 +58,21 @@ def gateway_response(
         headers["Authorization"] = f"Bearer {_token(args.token_file)}"
     elif token := getattr(args, "token", None):  # of ``agent.client``
         headers["Authorization"] = f"Bearer {quote(token.strip())}"
-    address, context = endpoint or endpoint_of(args)
-    host, _, port = address.rpartition(":")
-    host = _WILDCARDS.get(host, host).strip("[]")
-    if not port.isdecimal():
-        raise UsageError(f"{address!r} is not HOST:PORT")
-    if context is None:
-        connection = http.client.HTTPConnection(host, int(port), timeout=args.timeout)
-    else:
-        connection = http.client.HTTPSConnection(host, int(port), timeout=args.timeout, context=context)
+    endpoint = endpoint or endpoint_of(args)
+    method = "GET" if body is None else "POST"
+    if isinstance(endpoint, AdminClient):
+        sent_at = time.perf_counter()
+        with endpoint.exchange(method, f"/1/gateway{path}", body, headers, args.timeout) as response:
+            if response.status != http.client.OK:
+                raise _error_over_login(response, read_body(response, ANSWER_BYTES_MAX))
+            yield response, sent_at
+        return
+    address, context = endpoint
+    connection = _connection_to(address, context, args.timeout)
     is_answered = False
     try:
         sent_at = time.perf_counter()
-        connection.request("GET" if body is None else "POST", path, body, headers)
+        connection.request(method, path, body, headers)
         response = connection.getresponse()
         if response.status != http.client.OK:
             raise error_of(response, read_body(response, ANSWER_BYTES_MAX))
@@ -85,6 +88,25 @@ def gateway_response(
         ) from error
     finally:
         connection.close()
+
+
+def _connection_to(address: str, context: ssl.SSLContext | None, timeout_s: float) -> http.client.HTTPConnection:
+    host, _, port = address.rpartition(":")
+    host = _WILDCARDS.get(host, host).strip("[]")
+    if not port.isdecimal():
+        raise UsageError(f"{address!r} is not HOST:PORT")
+    if context is None:
+        return http.client.HTTPConnection(host, int(port), timeout=timeout_s)
+    return http.client.HTTPSConnection(host, int(port), timeout=timeout_s, context=context)
+
+
+def _error_over_login(response: http.client.HTTPResponse, body: bytes) -> AtollError:
+    """The error may be the site's own, which has not passed the request on."""
+    with suppress(KeyError, TypeError, ValueError):
+        answer = json.loads(body)
+        if isinstance(answer["error"], dict) and "what" in answer["error"]:
+            return error_from(response.status, answer)
+    return error_of(response, body)
 
 
 def error_of(response: http.client.HTTPResponse, body: bytes) -> AtollError:  # noqa: PLR0911 - one for each status
@@ -132,7 +154,9 @@ def endpoint_of(args: argparse.Namespace) -> Endpoint:
         if is_url and not re.search(r"/|:[^]]*$", address):  # a URL may leave out its usual port
             address += ":443" if context else ":80"
         return address, context
-    status = admin_client(args).get("/1/status")
+    if (client := admin_client(args)).is_login:
+        return client
+    status = client.get("/1/status")
     if not (shown := status.get("http_certificate")):
         return status["http"], None
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)

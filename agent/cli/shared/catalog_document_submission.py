@@ -17,6 +17,8 @@ from agent.cli.shared.client import AdminClient
 from agent.cli.shared.config_lookup import site_folders
 from agent.cli.shared.output import abridged, clean
 from agent.cli.shared.reporting import note
+from agent.cli.shared.config_lookup import login_context, site_folders
+from agent.cli.shared.context_choice import chosen_context
 from agent.drivers.system import keystore
 from agent.foundation.errors import AtollError, ConfigError, Malformed, Refused
 from agent.identity.certificates import key_id
@@ -47,13 +49,15 @@ def admin_key_path(args: argparse.Namespace) -> Path:
 
 
 def load_signer(args: argparse.Namespace) -> Ed25519PrivateKey:
-    """The admin key: of ``--admin-key``, else this site's own.
+    """The admin key: of ``--admin-key``, else the login's or this site's own.
 
     Raises:
         ConfigError: there is none, or it cannot be used.
     """
     if hasattr(args, "load_signer"):  # the web UI runs the command, and the key is in a browser
         return cast("Ed25519PrivateKey", args.load_signer())
+    if args.admin_key is None and (context := chosen_context(args)):
+        return login_context(context).key
     path = admin_key_path(args)
     if not path.exists():
         raise ConfigError(

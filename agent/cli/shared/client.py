@@ -8,7 +8,8 @@ import http.client
 import json
 import os
 import socket
-from collections.abc import Callable, Iterator
+import sys
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, BinaryIO, TypeVar
@@ -20,6 +21,7 @@ from agent.foundation.errors import (
     Malformed,
     NotFound,
     OutcomeUnknown,
+    OutsideResidency,
     Refused,
     TooOld,
     Unreachable,
@@ -67,6 +69,9 @@ class AdminClient:
     Every method raises Unreachable if no agent answers, and otherwise the error the agent gave.
     """
 
+    is_login = False
+    """Whether the agent is on another machine (``agent.cli.shared.login_client``), where nobody is its operator."""
+
     def __init__(self, path: Path) -> None:
         """``path``: the agent's Unix socket."""
         self._path = path
@@ -81,12 +86,19 @@ class AdminClient:
         """Send a change, and return the answer."""
         return self._request("POST", path, timeout_s, json.dumps(body or {}).encode())
 
-    def upload(self, path: str, file: BinaryIO, size: int) -> Json:
-        """Stream ``size`` bytes of ``file``, and return the answer."""
+    def post_bytes(self, path: str, body: bytes, timeout_s: float) -> Json:
+        """As ``post``, for a body that is no JSON."""
+        return self._request("POST", path, timeout_s, body, len(body))
+
+    def upload(self, path: str, file: BinaryIO, size: int, residency: Sequence[str] = ()) -> Json:  # noqa: ARG002
+        """Stream ``size`` bytes of ``file``, and return the answer. Only a login has a choice of sites to restrict."""
         return self._request("POST", path, UPLOAD_TIMEOUT_S, file, size)
 
     def at_one_site(self, work: Callable[[], T]) -> T:
-        """Call ``work``, whose requests must all reach the same site, such as uploads and their documents."""
+        """Do work whose requests belong together, such as an upload and its document.
+
+        A login that has to go on at another site begins it again.
+        """
         return work()
 
     def download(self, path: str) -> Iterator[bytes]:
@@ -115,7 +127,7 @@ class AdminClient:
         with self._response("POST", f"/1/questions/{question.name}", STREAM_TIMEOUT_S, body, is_read=True) as response:
             while line := response.readline(LINE_BYTES_MAX):
                 row = _decoded(line)
-                found.add(row["site"], _error(row["status"], row) if "error" in row else row["answer"])
+                found.add(row["site"], error_from(row["status"], row) if "error" in row else row["answer"])
             found = found.select(names)
             if found.not_asked:
                 raise http.client.HTTPException("it went away before all sites had answered")
@@ -138,48 +150,82 @@ class AdminClient:
         *,
         is_read: bool = False,
     ) -> Iterator[http.client.HTTPResponse]:
-        """Send one request on a new connection; the block reads the body of a successful response.
+        """As ``exchange``, but the block only gets a successful response."""
+        headers = {} if size is None else {"Content-Length": str(size)}
+        with self.exchange(method, quote(path, safe="/?&=%+:,"), body, headers, timeout_s, is_read=is_read) as response:
+            if response.status != http.client.OK:
+                _checked(response.status, read_body(response, ANSWER_BYTES_MAX))
+            yield response
+
+    @contextmanager
+    def exchange(
+        self,
+        method: str,
+        path: str,
+        body: bytes | BinaryIO | None,
+        headers: Mapping[str, str],
+        timeout_s: float,
+        *,
+        is_read: bool = False,
+    ) -> Iterator[http.client.HTTPResponse]:
+        """Send one request; the block reads the response, whatever its status.
 
         Failures of the transport, also in the block, become errors that say whether the agent may have acted.
         ``is_read``: the request changes nothing, although it is no GET.
         """
+        is_read = is_read or self._may_repeat(method, path)
+        for attempts_left in reversed(range(self._attempts() if is_read else 1)):
+            connection = self._connect(timeout_s, is_change=not is_read)
+            response = None
+            try:
+                response = _send(connection, method, path, body, {**headers, **self._own_headers()})
+                yield response
+            except (OSError, http.client.HTTPException) as error:
+                if response is not None and isinstance(error, BrokenPipeError):
+                    raise  # the reader of standard output has closed it
+                self._failed()
+                if response is None and attempts_left:
+                    continue
+                raise (self._unreachable(error, timeout_s) if is_read else _outcome_unknown()) from error
+            finally:
+                is_read_whole = response is not None and response.isclosed() and not response.length
+                self._release(connection, is_reusable=is_read_whole and sys.exception() is None)
+            return
+
+    # --- what a login does otherwise -------------------------------------------------------------
+    def _may_repeat(self, method: str, _path: str) -> bool:
+        return method == "GET"
+
+    def _attempts(self) -> int:
+        return 1
+
+    def _own_headers(self) -> dict[str, str]:
+        sudo_user = os.environ.get("SUDO_USER")  # for the audit log
+        return {"Atoll-Sudo-User": quote(os.fsencode(sudo_user))} if sudo_user and not self.is_login else {}
+
+    def _connect(self, timeout_s: float, *, is_change: bool) -> http.client.HTTPConnection:  # noqa: ARG002
         connection = http.client.HTTPConnection("localhost")
         connection.auto_open = 0  # it gets the Unix socket below, and must never open one by TCP
-        headers = {} if size is None else {"Content-Length": str(size)}
-        if sudo_user := os.environb.get(b"SUDO_USER"):  # for the audit log
-            headers["Atoll-Sudo-User"] = quote(sudo_user)
-        is_connected = False
         try:
             connection.sock = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)
             connection.sock.settimeout(timeout_s)
             connection.sock.connect(str(self._path))
-            is_connected = True
-            try:
-                connection.request(method, quote(path, safe="/?&=%+:,"), body, headers)
-            except BrokenPipeError:
-                # The agent refused a large upload early and said why: read that.
-                if size is None:
-                    raise
-            response = connection.getresponse()
-            if response.status != http.client.OK:
-                _checked(response.status, read_body(response, ANSWER_BYTES_MAX))
-            yield response
-        except PermissionError as error:
-            raise Refused(
-                f"no permission for {self._path}",
-                why="only root and the user that runs the agent may administer this site",
-                mend="run the command as root (sudo)",
-            ) from error
-        except (OSError, http.client.HTTPException) as error:
-            if method == "GET" or is_read or not is_connected:
-                raise self._unreachable(error, timeout_s) from error
-            raise OutcomeUnknown(
-                "the agent went away before it answered",
-                why="the change may or may not have been made",
-                mend="check with `atoll status`, then try again",
-            ) from error
-        finally:
+        except OSError as error:
             connection.close()
+            if isinstance(error, PermissionError):
+                raise Refused(
+                    f"no permission for {self._path}",
+                    why="only root and the user that runs the agent may administer this site",
+                    mend="run the command as root (sudo)",
+                ) from error
+            raise self._unreachable(error, timeout_s) from error
+        return connection
+
+    def _release(self, connection: http.client.HTTPConnection, *, is_reusable: bool) -> None:  # noqa: ARG002
+        connection.close()
+
+    def _failed(self) -> None:
+        """A connection has broken."""
 
     def _unreachable(self, error: BaseException, timeout_s: float) -> Unreachable:
         match error:
@@ -199,6 +245,30 @@ class AdminClient:
         )
 
 
+def _send(
+    connection: http.client.HTTPConnection,
+    method: str,
+    path: str,
+    body: bytes | BinaryIO | None,
+    headers: dict[str, str],
+) -> http.client.HTTPResponse:
+    try:
+        connection.request(method, path, body, headers)
+    except BrokenPipeError:
+        # The agent may have refused a large upload early and said why: read that.
+        if "Content-Length" not in headers:
+            raise
+    return connection.getresponse()
+
+
+def _outcome_unknown() -> OutcomeUnknown:
+    return OutcomeUnknown(
+        "the agent went away before it answered",
+        why="the change may or may not have been made",
+        mend="check with `atoll status`, then try again",
+    )
+
+
 def _decoded(data: bytes) -> Json:
     try:
         value = json.loads(data)
@@ -215,14 +285,15 @@ def _checked(status: int, data: bytes) -> Json:
         status = value["status"]  # what failed after the answer had begun
     if status == http.client.OK:
         return value
-    raise _error(status, value)
+    raise error_from(status, value)
 
 
-def _error(status: int, value: Json) -> AtollError:
+def error_from(status: int, value: Json) -> AtollError:
+    """Return the error that an answer of the admin API means."""
     error = value.get("error")
     fields = error if isinstance(error, dict) else {"what": str(error)}
     what, why, mend = (str(fields.get(key, "")) for key in ("what", "why", "mend"))
-    for kind in (TooOld, Withheld):
+    for kind in (OutsideResidency, TooOld, Withheld):
         if fields.get("code") == kind.code:
             return kind(what, why=why, mend=mend)
     return _KINDS.get(status, AtollError)(what, why=why, mend=mend)

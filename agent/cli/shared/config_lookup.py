@@ -1,4 +1,4 @@
-"""Where this site's settings, socket and keys are."""
+"""Where this site's settings, socket and keys are, or which login stands in for them."""
 
 import argparse
 import os
@@ -7,17 +7,18 @@ from typing import TYPE_CHECKING
 
 from agent.cli.shared.argument_types import DEFAULT_CONFIG
 from agent.cli.shared.client import AdminClient
-from agent.foundation.errors import ConfigError, Unreachable
+from agent.cli.shared.context_choice import DEFAULT_SOCKET, chosen_context, named_context
+from agent.foundation.errors import ConfigError, Unreachable, UsageError
 
 if TYPE_CHECKING:
+    from agent.cli.shared.contexts import Context
     from agent.config.settings import SiteSettings
-
-DEFAULT_SOCKET = Path("/run/atoll/agent.sock")
-"""Where the packaged unit puts it; a test compares it with the settings' own default."""
 
 
 def config_path(args: argparse.Namespace) -> Path:
     """The settings file: as given, else the packaged one."""
+    if context := named_context(args):
+        raise _needs_site(context)
     given: Path | None = args.config
     return DEFAULT_CONFIG if given is None else given
 
@@ -41,6 +42,8 @@ def settings(args: argparse.Namespace) -> "SiteSettings":
     """
     from agent.config.read import load  # noqa: PLC0415 - verbs with --socket do not need it
 
+    if context := chosen_context(args):
+        raise _needs_site(context)
     return load(config_path(args))
 
 
@@ -64,17 +67,24 @@ def effective_settings(args: argparse.Namespace) -> "SiteSettings":
     """As ``settings``, plus the settings that the site has taken from the catalog."""
     from agent.config.stored_documents import read_layers  # noqa: PLC0415 - cryptography, for few verbs
 
+    if context := chosen_context(args):
+        raise _needs_site(context)
     return read_layers(config_path(args)).settings
 
 
 def admin_client(args: argparse.Namespace) -> AdminClient:
-    """A client of this site's agent: at ``--socket``, else where its settings say.
+    """A client of the chosen login, or of this site's agent: at ``--socket``, else where its settings say.
 
     Without ``--config`` a missing file is no error: an unpackaged agent may run with defaults.
 
     Raises:
         Unreachable: this machine has neither settings nor an agent.
     """
+    if context := chosen_context(args):
+        from agent.cli.shared.login_client import LoginClient  # noqa: PLC0415 - cryptography, for logins
+
+        stored = login_context(context)
+        return LoginClient(stored.invitation, stored.key)
     given: Path | None = args.socket
     if given is not None:
         return AdminClient(given)
@@ -83,10 +93,25 @@ def admin_client(args: argparse.Namespace) -> AdminClient:
             raise Unreachable(
                 "this machine is not a site yet",
                 why=f"there is no {DEFAULT_CONFIG}, and no agent answers on {DEFAULT_SOCKET}",
-                mend="`atoll init` creates a cluster, `atoll join TOKEN` joins one; "
+                mend="`atoll init` creates a cluster, `atoll join TOKEN` joins one, `atoll login` uses one from here; "
                 "if it should have joined automatically,"
                 " `journalctl -u atoll-join` says why it did not; if an agent runs with other settings, "
                 "name its --config",
             )
         return AdminClient(DEFAULT_SOCKET)
     return AdminClient(site_folders(args).admin_socket)
+
+
+def login_context(name: str) -> "Context":
+    """Read the login that ``chosen_context`` has named."""
+    from agent.cli.shared.contexts import load_context  # noqa: PLC0415 - cryptography, for logins
+
+    return load_context(name)
+
+
+def _needs_site(context: str) -> UsageError:
+    return UsageError(
+        "this works only at a site",
+        why=f"it needs the site's own files, and the command uses the login {context}",
+        mend="run it there; for a site on this machine, give its --config",
+    )

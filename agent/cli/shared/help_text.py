@@ -7,6 +7,7 @@ from os.path import commonprefix
 
 GROUPS = {
     "Get started": "demo init run token join ui",
+    "Work from a laptop or a pipeline": "invite login logout context",
     "Serve models": "model infer chat rollout route app usage limits",
     "Train models": "job dataset label learning",
     "Watch cameras and sensors": "stream source",

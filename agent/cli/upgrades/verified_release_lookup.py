@@ -12,7 +12,8 @@ from pathlib import Path
 from typing import Any
 
 from agent.cli.shared.catalog_document_submission import admin_key_path
-from agent.cli.shared.config_lookup import admin_client, config_path
+from agent.cli.shared.config_lookup import admin_client, config_path, login_context
+from agent.cli.shared.context_choice import chosen_context
 from agent.cli.trust.log_files import entries_of
 from agent.drivers.system import keystore
 from agent.drivers.system.installer_files import ROOT_CERTIFICATE, read_journal
@@ -54,6 +55,8 @@ def newest_release(args: argparse.Namespace) -> Release:
 
 def _root_certificate(args: argparse.Namespace) -> bytes:
     """Root's copy beside the settings, else the one beside the admin key: who can replace that has the key too."""
+    if context := chosen_context(args):
+        return login_context(context).invitation.root
     places = [config_path(args).with_name(ROOT_CERTIFICATE), admin_key_path(args).with_name(ROOT_CERTIFICATE)]
     for path in places:
         if path.exists():

@@ -1,4 +1,4 @@
-"""The web UI and who signs in to it, who sees pictures, and who reviews code."""
+"""The web UI and who signs in to it, logins from other machines, who sees pictures, and who reviews code."""
 
 from dataclasses import dataclass
 from typing import Annotated, Literal
@@ -9,6 +9,7 @@ from agent.config.field_validators import (
     IS_NAME,
     IS_NAME_OR_STAR,
     host_name,
+    host_with_any_port,
     is_loopback,
     map_place,
     named_keys,
@@ -96,6 +97,21 @@ class PagePart:
     def places_by_name(self) -> dict[str, tuple[float, float]]:
         """``places``: latitude and longitude by name."""
         return dict(filter(None, map(read_place, self.places)))
+
+
+@dataclass(frozen=True, slots=True)
+class LoginPart:
+    """Commands from machines that are no sites, such as laptops and pipelines; see docs/operate/login.md."""
+
+    host: Annotated[str | None, host_name] = setting(None, DELEGATED, example="0.0.0.0")  # noqa: S104 - an example
+    """Address at which this site takes them, over TLS with its own certificate. Without it, the site takes none."""
+
+    port: Annotated[int, Between(1, 65_535)] = setting(8004, DELEGATED)
+    """TCP port for them."""
+
+    announce: Annotated[str | None, host_with_any_port] = setting(None, DELEGATED, example="hub.example.org")
+    """The name or address that invitations give, with a port if that differs. By default `host`, or the address that
+    other sites use if `host` stands for every address."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -1,5 +1,7 @@
 """The admin API: JSON over HTTP on a Unix socket, for this site's user and root only.
 
+``agent.daemon.logins`` serves some of the same routes to other machines.
+
 Each part of the agent brings its own ``routes``; the ``feature.py`` of its folder lists them. They all follow these
 rules:
 
@@ -23,7 +25,7 @@ from typing import Any, Self
 
 import orjson
 from aiohttp import web
-from aiohttp.typedefs import Handler
+from aiohttp.typedefs import Handler, Middleware
 
 from agent.daemon.api import unix_socket
 from agent.daemon.api.derived import answering
@@ -88,24 +90,42 @@ class AdminServer:
     async def close(self) -> None:
         """Stop listening, end open streams, remove the socket's file."""
         unix_socket.remove(self._path, self._inode)
-        for task in self._runner.app[_STREAMS]:
-            task.cancel()
+        cancel_streams(self._runner.app)
         await self._runner.cleanup()
 
 
 def _application(routes: Sequence[web.RouteDef], allowed_uids: frozenset[int]) -> web.Application:
-    application = web.Application(middlewares=[_guard], client_max_size=BODY_BYTES_MAX)
-    application[_ALLOWED_UIDS], application[_STREAMS] = allowed_uids, set()
+    application = make_application(routes, [answer_errors, _guard])
+    application[_ALLOWED_UIDS] = allowed_uids
+    return application
+
+
+def make_application(routes: Sequence[web.RouteDef], middlewares: Sequence[Middleware]) -> web.Application:
+    """Return the admin API behind these middlewares, which decide who may call it."""
+    application = web.Application(middlewares=middlewares, client_max_size=BODY_BYTES_MAX)
+    application[_STREAMS] = set()
     application.router.add_routes(routes)
     return application
 
 
+def cancel_streams(application: web.Application) -> None:
+    """End the requests that would otherwise delay a stop."""
+    for task in application[_STREAMS]:
+        task.cancel()
+
+
 @web.middleware
 async def _guard(request: web.Request, handler: Handler) -> web.StreamResponse:
+    _check_peer(request)
+    with answering(ANYONE if request.query.get("for") == "anyone" else OPERATOR):
+        return await handler(request)
+
+
+@web.middleware
+async def answer_errors(request: web.Request, handler: Handler) -> web.StreamResponse:
+    """Turn every failure into the API's JSON."""
     try:
-        _check_peer(request)
-        with answering(ANYONE if request.query.get("for") == "anyone" else OPERATOR):
-            return await handler(request)
+        return await handler(request)
     except AtollError as error:
         return failure(error)
     except web.HTTPRequestEntityTooLarge:

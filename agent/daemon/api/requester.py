@@ -27,7 +27,7 @@ class Requester:
 
 
 REQUESTER: web.RequestKey[Requester] = web.RequestKey("requester", Requester)
-"""Set by the web UI."""
+"""Set by the web UI, and for logins."""
 REMOTE_REQUESTER: ContextVar[Requester | None] = ContextVar("remote_requester", default=None)
 """The person for whom another site asks the present question."""
 

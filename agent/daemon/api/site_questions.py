@@ -21,12 +21,14 @@ from aiohttp import web
 from agent.daemon.api.error_responses import late_failure
 from agent.daemon.api.http_server import ended_at_stop
 from agent.daemon.api.json_bodies import Json, answer, read_object
+from agent.daemon.api.logins import LOGIN
 from agent.daemon.api.many_sites import ask_each
 from agent.daemon.api.roles import PageRoute
-from agent.foundation.errors import AtollError, UsageError
+from agent.foundation.errors import AtollError, Refused, UsageError
 from agent.foundation.valid_name_patterns import NAME
 from agent.wire.limits import MEMBERS_MAX, QUESTION_BYTES_MAX
 from agent.wire.mesh_calls import AdminProof
+from agent.wire.questions import FOR_VIEWERS, QUESTIONS
 
 ASKED_AT_ONCE_MAX = 8
 """Sites that one request asks at the same time. A site that does not answer takes 15 s."""
@@ -51,6 +53,7 @@ def routes(operations: SiteQuestionOperations) -> list[web.RouteDef]:
         name, question = request.match_info["name"], request.match_info["question"]
         if not (name == "-" or NAME.fullmatch(name)) or not NAME.fullmatch(question):
             raise UsageError(f"{name!r:.80} or {question!r:.80} is not a name")
+        _check_login(question, [name])
         body = await read_object(request, ("arguments", "proof"))
         arguments = _arguments(body.get("arguments", {}))
         given = body.get("proof")
@@ -61,6 +64,7 @@ def routes(operations: SiteQuestionOperations) -> list[web.RouteDef]:
         if not NAME.fullmatch(question := request.match_info["question"]):
             raise UsageError(f"{question!r:.80} is not a name")
         body = await read_object(request, ("sites", "arguments", "proofs"))
+        _check_login(question, body.get("sites"))
         arguments = _arguments(body.get("arguments", {}))
         if not isinstance(given := body.get("proofs", {}), dict):
             raise UsageError("proofs: expected an object with a proof for each name")
@@ -69,10 +73,24 @@ def routes(operations: SiteQuestionOperations) -> list[web.RouteDef]:
             request, body.get("sites"), lambda name: operations.relay(name, question, arguments, proofs.get(name))
         )
 
+    # The site that answers records the questions that change something.
     return [
-        PageRoute("admin", web.post("/1/sites/{name}/{question}", ask)),
-        PageRoute("admin", web.post("/1/questions/{question}", ask_many)),
+        PageRoute("admin", web.post("/1/sites/{name}/{question}", ask), logins="viewer", is_change=False),
+        PageRoute("admin", web.post("/1/questions/{question}", ask_many), logins="viewer", is_change=False),
     ]
+
+
+def _check_login(question: str, sites: object) -> None:
+    if (login := LOGIN.get()) is None:
+        return
+    if not login.is_admin and question not in FOR_VIEWERS:
+        raise Refused(f"only admins may ask a site for {question}", why=f"you are {login.title}", mend="ask an admin")
+    if question in QUESTIONS and QUESTIONS[question].is_audited and isinstance(sites, list) and "-" in sites:
+        raise UsageError(
+            "this machine is no site, so the command needs the name of one",
+            why="a login uses whichever of its sites answers",
+            mend="give the name; `atoll members` lists them",
+        )
 
 
 async def stream_answers(

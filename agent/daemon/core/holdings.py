@@ -10,7 +10,7 @@ from aiohttp import web
 from agent.config.holding_kinds import KINDS, HoldingKind, Operation, unknown_row
 from agent.daemon.api.derived import NO_DATA, RECIPIENT, Origins, declared
 from agent.daemon.api.json_bodies import Json, answer
-from agent.daemon.api.roles import PageRoute
+from agent.daemon.api.roles import LoginRoute, PageRoute
 from agent.daemon.core.site_names import name_of
 from agent.daemon.core.site_questions import HERE, SiteQuestions
 from agent.foundation.errors import AtollError, Refused, TooOld, UsageError
@@ -152,7 +152,10 @@ class Holdings:
             site = self._target(request)
             return answer({kind.name: sorted(await self.find(kind, site, Change("retire"))) for kind in kinds})
 
-        return [PageRoute("admin", web.get("/1/holdings", show)), web.get("/1/dependents", dependents)]
+        return [
+            PageRoute("admin", web.get("/1/holdings", show)),
+            LoginRoute("admin", web.get("/1/dependents", dependents)),
+        ]
 
     def _target(self, request: web.Request) -> SiteId:
         if name := request.query.get("name"):

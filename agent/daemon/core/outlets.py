@@ -7,7 +7,7 @@ from typing import Any, TypeVar
 from aiohttp import web
 
 from agent.daemon.api.derived import Outlet, answering, itemized
-from agent.daemon.api.roles import PageRoute
+from agent.daemon.api.roles import PageRoute, with_handler
 from agent.daemon.core.findings import Finding
 from agent.daemon.core.site_questions import recipient_at
 from agent.drivers.mesh.server import Handle
@@ -71,8 +71,7 @@ def for_its_role(route: web.RouteDef) -> web.RouteDef:
 
 def _with_handler(route: web.RouteDef, handler: Callable[..., Any]) -> web.RouteDef:
     """``handler`` applies the policy itself."""
-    changed = web.RouteDef(route.method, route.path, itemized(handler), route.kwargs)
-    return PageRoute(route.role, changed) if isinstance(route, PageRoute) else changed
+    return with_handler(route, itemized(handler))
 
 
 def told_findings(check: Outlet[Iterable[Finding]], recipient: Recipient) -> Iterable[Finding]:

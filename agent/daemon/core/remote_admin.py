@@ -1,6 +1,6 @@
-"""The admin who makes the current request in the web UI, unless they have run ``atoll ui`` at this machine.
+"""The admin who makes the current request after ``atoll login``, or in a web UI not opened by ``atoll ui`` here.
 
-Questions to the page's own site carry no signature, so only the session says who asks.
+Questions to the same site carry no signature, so only the session says who asks.
 """
 
 from contextvars import ContextVar
@@ -16,6 +16,7 @@ class RemoteAdmin:
     key_id: bytes
     """Empty without a key."""
     account: str
+    where: str = "in the web UI"
 
 
 REMOTE_ADMIN: ContextVar[RemoteAdmin | None] = ContextVar("remote_admin", default=None)

@@ -196,7 +196,7 @@ class SiteQuestions:
             return await known.answer(arguments, "the operator")
         names = self._site.trust.admin_names()
         by = admin_title(admin.key_id, names) if admin.key_id else f"the account {admin.account!a:.80}"
-        answer = await known.answer(arguments, f"{by} in the web UI")
+        answer = await known.answer(arguments, f"{by} {admin.where}")
         if known.question.is_audited:
             self.on_audited(question, by, self._site.me)
         return answer

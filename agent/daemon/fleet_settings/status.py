@@ -19,7 +19,7 @@ from agent.catalog.settings_documents import (
 from agent.config.layers import overridden
 from agent.daemon.api.json_bodies import Json, answer
 from agent.daemon.api.many_sites import ask_fleet
-from agent.daemon.api.roles import PageRoute
+from agent.daemon.api.roles import LoginRoute, PageRoute
 from agent.daemon.api.site_listing import LISTED_MAX, by_attention, shortened
 from agent.daemon.core.feature_interface import Core
 from agent.daemon.core.findings import Finding
@@ -249,7 +249,7 @@ class AdminSettings:
 
         return [
             web.get("/1/settings", show),
-            web.get("/1/settings/rollouts", rollouts),
+            LoginRoute("admin", web.get("/1/settings/rollouts", rollouts)),
             PageRoute("admin", web.get("/1/settings/overview", overview)),
         ]
 

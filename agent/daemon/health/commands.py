@@ -10,6 +10,8 @@ from agent.catalog.settings_documents import values_of
 from agent.config.layers import problems_of_document
 from agent.daemon.api.http_server import read_base64_list
 from agent.daemon.api.json_bodies import Json, answer, read_object
+from agent.daemon.api.logins import record_for_login
+from agent.daemon.api.roles import LoginRoute, Logins
 from agent.daemon.core.feature_interface import Core
 from agent.daemon.health.publisher_preflight import describe_signer, require_placeable, sites_missing
 from agent.drivers.system.clock import wall_s
@@ -26,6 +28,8 @@ from agent.wire.limits import DOCUMENT_BYTES_MAX, DOCUMENTS_PER_REQUEST_MAX
 from agent.wire.messagepack_codec import unpack
 
 STOP_GRACE_S = 0.2
+SIGNERS: Logins = ("invited", "reviewer", "submitter", "publisher")
+"""What each may change follows from the signature of the document, as at the admin socket."""
 APPLICATION_BODIES = (ApplicationEntry, EntryToken, Scope)
 
 
@@ -151,7 +155,9 @@ class AdminCommands:
         async def submit(request: web.Request) -> web.Response:
             body = await read_object(request)
             documents = read_base64_list(body, "documents", DOCUMENTS_PER_REQUEST_MAX)
-            return answer({"results": await self.submit(documents)})
+            results = await self.submit(documents)
+            record_for_login(request, *(f"change {row['kind']} {row['name']}" for row in results if row["accepted"]))
+            return answer({"results": results})
 
         async def drain(request: web.Request) -> web.Response:
             draining = (await read_object(request)).get("draining")
@@ -169,8 +175,8 @@ class AdminCommands:
             return answer({})
 
         return [
-            web.get("/1/stamp", stamp),
-            web.post("/1/documents", submit),
+            LoginRoute(SIGNERS, web.get("/1/stamp", stamp)),
+            LoginRoute(SIGNERS, web.post("/1/documents", submit)),
             web.post("/1/draining", drain),
             web.post("/1/leave", leave),
             web.post("/1/stop", stop),

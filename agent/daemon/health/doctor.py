@@ -5,6 +5,7 @@ from collections.abc import Callable, Iterable
 from aiohttp import web
 
 from agent.daemon.api.json_bodies import Json, answer
+from agent.daemon.api.roles import LoginRoute
 from agent.daemon.core.findings import Finding, Reader, in_order
 
 RELEASED_ORDER = """
@@ -42,4 +43,4 @@ class AdminDoctor:
         async def show(_: web.Request) -> web.Response:
             return answer({"checks": await self.doctor()})
 
-        return [web.get("/1/doctor", show)]
+        return [LoginRoute("admin", web.get("/1/doctor", show))]

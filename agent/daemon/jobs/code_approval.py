@@ -12,7 +12,8 @@ from aiohttp import web
 
 from agent.bundles.code_bundle import BUNDLE_BYTES_MAX, parse_bundle
 from agent.daemon.api.json_bodies import Json, answer, read_object
-from agent.daemon.api.roles import PageRoute
+from agent.daemon.api.logins import LOGIN, Login
+from agent.daemon.api.roles import LoginRoute, PageRoute
 from agent.daemon.core.effect_runner import EffectRunner
 from agent.daemon.core.revoked_code import copy_revocations
 from agent.daemon.core.state_machine_driver import Driver
@@ -254,6 +255,11 @@ class AdminCode:
             raise UsageError(f"{len(found)} digests of code begin with {digest}", mend="give more digits")
         return found[0]
 
+    def _require_own(self, login: Login, digest: str) -> None:
+        jobs = self.driver.site.catalog.of_kind(Job)
+        if not any(job.code.hex() == digest and login.has_job(job.id) for job in jobs):
+            raise Refused("this is not the code of one of your jobs", mend="ask an admin or a reviewer")
+
     def routes(self) -> list[web.RouteDef]:
         """Routes of the admin API, for ``AdminServer.start``."""
 
@@ -261,7 +267,10 @@ class AdminCode:
             return answer({"code": self.code()})
 
         async def bundle(request: web.Request) -> web.Response:
-            return answer(await self.bundle(checked_digest(request.match_info["digest"])))
+            digest = checked_digest(request.match_info["digest"])
+            if (login := LOGIN.get()) and "reviewer" not in login.roles:
+                self._require_own(login, digest)
+            return answer(await self.bundle(digest))
 
         async def decide(request: web.Request, *, is_approved: bool) -> web.Response:
             body = await read_object(request, {"digest"})
@@ -269,8 +278,8 @@ class AdminCode:
             return answer(await self.decide(digest, is_approved=is_approved))
 
         return [
-            web.get("/1/code", listed),
-            PageRoute("reviewer", web.get("/1/code/{digest}", bundle)),
+            LoginRoute(("reviewer", "submitter"), web.get("/1/code", listed)),
+            PageRoute("reviewer", web.get("/1/code/{digest}", bundle), logins=("reviewer", "submitter")),
             web.post("/1/code/approve", partial(decide, is_approved=True)),
             web.post("/1/code/revoke", partial(decide, is_approved=False)),
         ]

@@ -260,7 +260,7 @@ class AdminReviews:
         return [
             PageRoute("viewer", web.get("/1/reviews", no_data(overview))),
             PageRoute("viewer", web.get("/1/reviews/{digest}", no_data(show))),
-            PageRoute("reviewer", web.post("/1/reviews", draft)),
+            PageRoute("reviewer", web.post("/1/reviews", draft), is_change=False),
         ]
 
 

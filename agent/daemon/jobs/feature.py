@@ -12,7 +12,7 @@ from agent.config.holding_kinds import BUDGETS, TRAINING, VOTES, HoldingKind
 from agent.config.settings import SiteSettings
 from agent.daemon.api.derived import answer_with, itemized, open_to_members
 from agent.daemon.api.json_bodies import Json
-from agent.daemon.api.roles import View
+from agent.daemon.api.roles import LoginRoute, View
 from agent.daemon.core.feature_interface import Core, Feature
 from agent.daemon.core.findings import Finding, Reader, for_each, problem_if
 from agent.daemon.core.holdings import Finder
@@ -195,4 +195,4 @@ def _contract_route(core: Core) -> web.RouteDef:
 
         return await answer_contract(core, request)
 
-    return web.post("/1/contracts", find)
+    return LoginRoute("submitter", web.post("/1/contracts", find), is_change=False)

@@ -5,6 +5,7 @@ import asyncio
 from aiohttp import web
 
 from agent.daemon.api.json_bodies import Json, answer
+from agent.daemon.api.roles import LoginRoute
 from agent.daemon.core.effect_runner import SMALL_BLOB_BYTES_MAX
 from agent.daemon.core.site_names import name_of
 from agent.daemon.core.startup_state_loading import read_small_blob
@@ -88,4 +89,4 @@ class AdminInclusionAudit:
         async def audit(request: web.Request) -> web.Response:
             return answer(await self.audit(request.match_info["job"]))
 
-        return [web.get("/1/jobs/{job}/audit", audit)]
+        return [LoginRoute("admin", web.get("/1/jobs/{job}/audit", audit))]

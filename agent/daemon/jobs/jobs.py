@@ -16,13 +16,15 @@ from aiohttp import web
 from agent.daemon.api.derived import RECIPIENT, itemized
 from agent.daemon.api.http_server import stream_json
 from agent.daemon.api.json_bodies import Json, answer, read_object
-from agent.daemon.api.roles import PageRoute
+from agent.daemon.api.logins import LOGIN, require_own_job
+from agent.daemon.api.roles import LoginRoute, PageRoute
 from agent.daemon.core.outlets import is_outside
 from agent.daemon.core.site_names import name_of, name_some
 from agent.daemon.core.site_questions import SiteQuestions
 from agent.daemon.core.state_machine_driver import Driver
 from agent.daemon.core.store_queries import read_rows
 from agent.daemon.jobs.election import election
+from agent.daemon.jobs.error_texts import without_error_texts
 from agent.daemon.jobs.metrics import (
     by_site,
     final_sites,
@@ -503,11 +505,16 @@ class AdminJobs:
             return answer({"jobs": rows})
 
         async def show(request: web.Request) -> web.Response:
-            return answer(await self.job(request.match_info["job"]))
+            job = await self.job(request.match_info["job"])
+            if login := LOGIN.get():
+                # Warnings name columns.
+                job = without_error_texts(job) | ({} if login.has_job(job["id"]) else {"warnings": []})
+            return answer(job)
 
         async def columns(request: web.Request) -> web.Response:
             from agent.daemon.jobs.job_warnings import read_last_check  # noqa: PLC0415 - loaded on first use
 
+            require_own_job(request.match_info["job"])
             check = await read_last_check(self._site.site_jobs.find(request.match_info["job"]), self._blobs)
             if check is None or not check.columns:
                 raise NotFound("this site does not know which columns the job has read")
@@ -543,10 +550,10 @@ class AdminJobs:
 
         return [
             PageRoute("viewer", web.get("/1/jobs", itemized(jobs))),
-            web.post("/1/jobs/draft", draft),
-            web.get("/1/jobs/{job}", show),
-            web.get("/1/jobs/{job}/columns", columns),
-            web.get("/1/jobs/{job}/watch", watch),
+            LoginRoute("submitter", web.post("/1/jobs/draft", draft), is_change=False),
+            LoginRoute("viewer", web.get("/1/jobs/{job}", show)),
+            LoginRoute("submitter", web.get("/1/jobs/{job}/columns", columns)),
+            LoginRoute("viewer", web.get("/1/jobs/{job}/watch", watch)),
         ]
 
 

@@ -10,6 +10,8 @@ from typing import Literal, Protocol, TypeAlias, cast, get_args
 
 from aiohttp import web
 
+from agent.daemon.api.logins import record_for_login, require_own_job
+from agent.daemon.api.roles import LoginRoute
 from agent.foundation.errors import NotFound
 
 Part: TypeAlias = Literal["final", "best", "model", "folder"]
@@ -39,7 +41,9 @@ def routes(operations: ResultOperations) -> list[web.RouteDef]:
         part = request.match_info["part"]
         if part not in get_args(Part):
             raise NotFound(f"a job's result has no part {part[:80]!r}")
-        path = await operations.result(request.match_info["job"], cast("Part", part))
+        require_own_job(job := request.match_info["job"])
+        path = await operations.result(job, cast("Part", part))
+        record_for_login(request, f"download {part} of job {job}")
         return web.FileResponse(path, headers={"Content-Type": "application/octet-stream"})
 
-    return [web.get("/1/jobs/{job}/result/{part}", result)]
+    return [LoginRoute("submitter", web.get("/1/jobs/{job}/result/{part}", result))]

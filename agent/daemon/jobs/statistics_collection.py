@@ -71,7 +71,7 @@ class AdminStatistics:
             wanted = StatisticsWanted(text, author, signature)
             return await answer_slowly(request, self.statistics(wanted))
 
-        return [PageRoute("admin", web.post("/1/statistics", statistics))]
+        return [PageRoute("admin", web.post("/1/statistics", statistics), logins="submitter")]
 
     async def statistics(self, wanted: StatisticsWanted) -> Json:
         """Return what may be shown of the total, and which sites are in it.

@@ -61,7 +61,7 @@ class AdminSamples:
         ]
         for declared in SampleRoute:
             route = web.route(declared.method, declared.path, handlers[declared])
-            routes.append(PageRoute(declared.role, route) if declared.role else route)
+            routes.append(PageRoute(declared.role, route, logins=()) if declared.role else route)
         return routes
 
     async def answer_site(self, arguments: Mapping[str, Any], _: str) -> Json:

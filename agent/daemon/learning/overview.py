@@ -13,7 +13,7 @@ from aiohttp import web
 from agent.daemon.api.derived import Derived, itemized
 from agent.daemon.api.json_bodies import Json, answer
 from agent.daemon.api.many_sites import ask_fleet
-from agent.daemon.api.roles import PageRoute, View
+from agent.daemon.api.roles import LoginRoute, PageRoute, View
 from agent.daemon.api.site_listing import LISTED_MAX
 from agent.daemon.core.feature_interface import Core
 from agent.daemon.core.findings import Finding, for_each
@@ -55,7 +55,7 @@ class LearningOverview:
             return answer({"site": self._core.site.identity.claims.name, **report})
 
         return [
-            web.get("/1/own-learning", own),
+            LoginRoute("viewer", web.get("/1/own-learning", own)),
             PageRoute("viewer", web.get("/1/learning", itemized(self._of_sites))),
             PageRoute("admin", web.get("/1/admin-learning", self._of_sites)),
         ]

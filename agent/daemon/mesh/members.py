@@ -8,7 +8,7 @@ from aiohttp import web
 
 from agent.daemon.api.derived import open_to_members
 from agent.daemon.api.json_bodies import Json, answer
-from agent.daemon.api.roles import PageRoute
+from agent.daemon.api.roles import LoginRoute, PageRoute
 from agent.daemon.api.site_listing import SiteFilter, by_region
 from agent.daemon.core.listen_checks import host_port
 from agent.daemon.mesh.network_status import NO_CONNECTION, AdminNetwork
@@ -209,7 +209,10 @@ class AdminMembers:
         async def peers(_: web.Request) -> web.Response:
             return answer({"peers": self.peers()})
 
-        return [PageRoute("viewer", web.get("/1/members", open_to_members(members))), web.get("/1/peers", peers)]
+        return [
+            PageRoute("viewer", web.get("/1/members", open_to_members(members))),
+            LoginRoute("admin", web.get("/1/peers", peers)),
+        ]
 
 
 def _state(brief: Json) -> str:

@@ -11,6 +11,7 @@ from agent.catalog.deployment_site_matching import place_of, selects
 from agent.catalog.rollout import is_rollout
 from agent.daemon.api.json_bodies import Json, answer
 from agent.daemon.api.many_sites import ask_fleet, sort_for_sample
+from agent.daemon.api.roles import LoginRoute
 from agent.daemon.core.findings import Finding, Reader
 from agent.daemon.core.site_questions import SiteQuestions
 from agent.daemon.models.accuracy_gate import find_obstacle, probe_obstacle
@@ -136,4 +137,7 @@ class AccuracySurvey:
         async def show_baseline(request: web.Request) -> web.Response:
             return answer(await self.count_baseline(request.query.get("model", ""), request.query.get("version", "")))
 
-        return [web.get("/1/rollouts/accuracy", show), web.get("/1/rollouts/baseline", show_baseline)]
+        return [
+            LoginRoute("publisher", web.get("/1/rollouts/accuracy", show)),
+            LoginRoute("publisher", web.get("/1/rollouts/baseline", show_baseline)),
+        ]

@@ -5,6 +5,7 @@ from collections.abc import Callable
 from aiohttp import web
 
 from agent.daemon.api.json_bodies import answer
+from agent.daemon.api.roles import LoginRoute
 from agent.daemon.core.findings import Finding, Reader
 from agent.drivers.system.clock import wall_s
 from agent.serving.cluster_wide_application_tokens import list_unenforced
@@ -52,7 +53,7 @@ def sites_route(site: Site, list_absent: Callable[[], list[str]]) -> web.RouteDe
         within = _count_sites_within(site, residency)
         return answer({"older": list_older_sites(site), "absent": list_absent(), "within": within})
 
-    return web.get("/1/applications/sites", show)
+    return LoginRoute("admin", web.get("/1/applications/sites", show))
 
 
 def _count_sites_within(site: Site, residency: list[str]) -> int:

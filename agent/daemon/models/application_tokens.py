@@ -13,7 +13,7 @@ from aiohttp import web
 
 from agent.config.sections.network import ListenPart
 from agent.daemon.api.json_bodies import Json, answer, read_object
-from agent.daemon.api.roles import PageRoute
+from agent.daemon.api.roles import LoginRoute, PageRoute
 from agent.daemon.core.findings import Finding, problem_if
 from agent.daemon.core.listen_checks import host_port
 from agent.drivers.database.sqlite_utils_light_import import Database
@@ -32,6 +32,8 @@ from agent.wire.gateway_control_messages import ApplicationToken
 
 LIFE_S = (60.0, 10 * 365 * 86_400.0)
 """Bounds of a token's life. More than ten years is a mistyped unit; ``life_s`` 0 means no limit."""
+PAGE_TOKENS_MAX = 256
+"""One for each publisher that asks models here; the oldest is made anew when it is needed again."""
 
 Admitted = tuple[tuple[ApplicationToken, ...], tuple[ApplicationEntry, ...]]
 """The valid tokens, and the active entries."""
@@ -51,8 +53,8 @@ class AdminApplications:
         """Not for callers: use ``open``."""
         self._store, self._book, self.listen, self._site = store, book, listen, site
         self._changing = asyncio.Lock()
-        self._page_token = ""
-        self._of_page: tuple[ApplicationToken, ...] = ()
+        self._page_tokens: dict[tuple[str, ...], tuple[str, ApplicationToken]] = {}
+        """Each secret with its token, by the patterns of its models."""
         self._fleet_tokens: tuple[ApplicationToken, ...] = ()
         self._fleet_sources: object = None
         """What those were derived from; the gateway's tokens are compared every second."""
@@ -97,7 +99,7 @@ class AdminApplications:
     def valid(self) -> tuple[ApplicationToken, ...]:
         """All valid tokens, for the gateway; this site's own take precedence over the fleet's."""
         own = apply_entries(self._book.valid(wall_s()), self._list_entries())
-        return (*own, *self._of_fleet(), *self._of_page)
+        return (*own, *self._of_fleet(), *(token for _, token in self._page_tokens.values()))
 
     def list_admitted(self) -> Admitted:
         """Return all that the gateway knows of applications."""
@@ -123,14 +125,18 @@ class AdminApplications:
             self._fleet_sources = sources
         return self._fleet_tokens
 
-    async def for_page(self) -> str:
-        """The token with which the page tries models. Only this process knows it, so it ends at exit."""
-        if not self._page_token:
-            self._page_token, digest = mint(os.urandom(SECRET_BYTES))
-            self._of_page = (ApplicationToken(PAGE, digest, (EVERY_MODEL,), 0.0),)
-            assert self.tell is not None, "set before the admin socket opens"
-            await self.tell()
-        return self._page_token
+    async def for_page(self, models: tuple[str, ...] = ("*",)) -> str:
+        """The token with which the web UI and logins ask these models. Only this process knows it."""
+        async with self._changing:  # a second request must not use it before the gateway has it
+            if models not in self._page_tokens:
+                if len(self._page_tokens) >= PAGE_TOKENS_MAX:
+                    del self._page_tokens[next(iter(self._page_tokens))]
+                secret, digest = mint(os.urandom(SECRET_BYTES))
+                token = ApplicationToken(PAGE, digest, (EVERY_MODEL,), 0.0, models=() if "*" in models else models)
+                self._page_tokens[models] = secret, token
+                assert self.tell is not None, "set before the admin socket opens"
+                await self.tell()
+            return self._page_tokens[models][0]
 
     # --- the operator ------------------------------------------------------------------------------
     def tokens(self) -> list[Json]:
@@ -189,7 +195,7 @@ class AdminApplications:
     # --- for status and doctor ---------------------------------------------------------------------
     def check(self) -> Finding:
         """Who may use this site."""
-        listen, valid = self.listen, len(self.valid()) - len(self._of_page)
+        listen, valid = self.listen, len(self.valid()) - len(self._page_tokens)
         where = host_port(listen.http_host, listen.http_port)
         count = f"{valid} valid {'token' if valid == 1 else 'tokens'}"
         if listen.is_token_required:
@@ -222,7 +228,7 @@ class AdminApplications:
         return [
             PageRoute("admin", web.get("/1/applications/tokens", show)),
             web.post("/1/applications/tokens", create),
-            web.post("/1/applications/revoke", revoke),
+            LoginRoute("admin", web.post("/1/applications/revoke", revoke)),
         ]
 
 

@@ -10,7 +10,7 @@ from aiohttp import web
 from agent.config.settings import SiteSettings
 from agent.daemon.api.derived import answer_with, no_data, open_to_members
 from agent.daemon.api.json_bodies import Json, answer
-from agent.daemon.api.roles import View
+from agent.daemon.api.roles import LoginRoute, View
 from agent.daemon.core.feature_interface import Core, Feature
 from agent.daemon.core.gateway_connections import GatewayConnections
 from agent.daemon.core.lifecycle import Lifecycle
@@ -121,7 +121,7 @@ async def wire_models(core: Core, audit: AuditLog, connections: GatewayConnectio
         holdings=ModelHoldings(site, core.mesh).finders(),
         views=VIEWS,
         routes=[
-            web.get("/1/publishing/served", served),
+            LoginRoute("publisher", web.get("/1/publishing/served", served)),
             sites_route(site, core.questions.list_offline),
             *rollouts.routes(core.questions),
             *(route for part in with_routes for route in part.routes()),

@@ -8,16 +8,19 @@ from typing import cast
 
 from aiohttp import web
 
+from agent.bundles.code_bundle import BUNDLE_BYTES_MAX
 from agent.catalog.deployment_impact import Holder, lose
 from agent.catalog.deployment_site_matching import lacking_packages, place_of, selects
 from agent.daemon.api.json_bodies import Json, answer, read_digest, read_object
+from agent.daemon.api.logins import LOGIN, Login
+from agent.daemon.api.roles import LoginRoute
 from agent.daemon.core.holdings import Holdings
 from agent.daemon.models.trial import UNCHECKED
 from agent.daemon.models.unfit_sites import unfit_sites, why_unfit
 from agent.daemon.models.workers import Workers
 from agent.drivers.blobs.blob_store import BlobStore
 from agent.drivers.mesh.client import MeshClient
-from agent.foundation.errors import Busy, NotFound, Unreachable, UsageError
+from agent.foundation.errors import Busy, NotFound, Refused, Unreachable, UsageError
 from agent.foundation.valid_name_patterns import MODEL
 from agent.site.models.trained_versions import newest
 from agent.site.site import Site
@@ -220,6 +223,24 @@ class AdminPublishing:
             mend = f"install what is missing into the agent's environment and restart the agent; {UNCHECKED}"
             raise Busy(what, why=fault, mend=mend)
 
+    async def _why_not_tried_for(self, login: Login, version: ModelVersion) -> str:
+        """A trial runs the model's code. The operator consents to that by pushing, but a login cannot."""
+        if not login.has_model(version.name):
+            raise Refused(
+                f"{login.title} may not publish {version.name}", why=f"its models are {', '.join(login.models)}"
+            )
+        if not version.kind.needs_approval:
+            return ""
+        permission = self._site.code_permission
+        path = await self._blobs.verified_path(version.manifest)
+        if self._blobs.size(version.manifest) > BUNDLE_BYTES_MAX:
+            raise UsageError("the model's code is too large", why=f"the limit is {BUNDLE_BYTES_MAX:,} bytes")
+        permission.read(version.manifest, await asyncio.to_thread(path.read_bytes))
+        is_allowed = permission.is_approved(version) or (
+            login.is_admin and not permission.model_lacks_approval(version)
+        )
+        return "" if is_allowed else f"its code is not approved at {self._site.identity.claims.name}"
+
     def routes(self) -> list[web.RouteDef]:
         """Routes of the admin API, for ``AdminServer.start``."""
 
@@ -243,13 +264,16 @@ class AdminPublishing:
             return answer({"reason": await self.reason(site, model)})
 
         async def check(request: web.Request) -> web.Response:
-            return answer(await self.check(_read_version(await read_object(request))))
+            version = _read_version(await read_object(request))
+            if (login := LOGIN.get()) and (reason := await self._why_not_tried_for(login, version)):
+                return answer({"not_tried": reason})
+            return answer(await self.check(version))
 
         return [
-            web.get("/1/publishing", placed),
-            web.post("/1/publishing/plan", plan),
-            web.get("/1/publishing/reason", reason),
-            web.post("/1/publishing/check", check),
+            LoginRoute("publisher", web.get("/1/publishing", placed)),
+            LoginRoute("publisher", web.post("/1/publishing/plan", plan), is_change=False),
+            LoginRoute("publisher", web.get("/1/publishing/reason", reason)),
+            LoginRoute("publisher", web.post("/1/publishing/check", check), is_change=False),
         ]
 
 

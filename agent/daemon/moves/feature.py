@@ -35,7 +35,7 @@ def wire_moves(core: Core, trust: TrustFeature, audit: AuditLog) -> Feature:
 
     return Feature(
         routes=[
-            PageRoute("admin", web.post("/1/moves/plan", plan)),
+            PageRoute("admin", web.post("/1/moves/plan", plan), is_change=False),
             PageRoute("admin", web.get("/1/moves", pending)),
             web.post("/1/moves/consent", consent),  # not in the web UI, where admins of other sites sign in
         ],

@@ -35,6 +35,7 @@ No admin has this id, so an older release ends the session after a downgrade.
 """
 LABELLER = b"labeller"
 """The same for a labeller's link."""
+_LOGIN = "login "
 
 K = TypeVar("K")
 V = TypeVar("V")
@@ -115,13 +116,22 @@ class PageAuthentication:
         _add(self._links, secret, Session("", now + LINK_S, kind, None, link_of, dataset))
         return secret
 
+    def make_login_link(self, now: float, key_id: bytes, title: str, *, has_role: bool) -> str:
+        """As ``make_link``, for the connections of one login. ``has_role``: the session is that of the key."""
+        secret = self._entropy(SECRET_BYTES).hex()
+        link = Session(login_address(key_id), now + LINK_S, key_id if has_role else READ_ONLY)
+        _add(self._links, secret, link if has_role else replace(link, link_of=title))
+        return secret
+
     def open_link(self, secret: str, address: str, now: float) -> str:
         """Begin a session with a link; returns the session's secret.
 
         Raises:
             Refused: the link is unknown, used or too old.
         """
-        if (link := self._links.pop(secret, None)) is None or link.until <= now:
+        link = self._links.pop(secret, None)
+        is_over_login = address.startswith(_LOGIN)
+        if link is None or link.until <= now or link.address != (address if is_over_login else ""):
             raise Refused(
                 "this link is not valid any more",
                 why="each link works once, for ten minutes, until the agent restarts",
@@ -223,6 +233,11 @@ class PageAuthentication:
         secret = self._entropy(SECRET_BYTES).hex()
         _add(self._sessions, _digest(secret), session)
         return secret
+
+
+def login_address(key_id: bytes) -> str:
+    """Return what stands for the browser's address if it comes over the login of this key."""
+    return _LOGIN + key_id.hex()
 
 
 def _add(group: OrderedDict[K, V], key: K, value: V) -> None:

@@ -27,6 +27,11 @@ def browser_address(transport: asyncio.BaseTransport, tables: Path = TABLES) -> 
     browser, here = transport.get_extra_info("peername"), transport.get_extra_info("sockname")
     if not browser or not here:
         return ""  # it is gone already
+    return owner_address(browser, here, tables)
+
+
+def owner_address(browser: tuple[str, int], here: tuple[str, int], tables: Path = TABLES) -> str:
+    """As ``browser_address``, for the two ends of a connection."""
     ends = [(_packed(host), port) for host, port, *_ in (browser, here)]
     for _ in range(READS_MAX if ip_address(browser[0]).is_loopback else 1):
         user = ""

@@ -1,10 +1,12 @@
 """Wires the web UI."""
 
+from asyncio import Protocol
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
 
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PublicKey
 
+from agent.daemon.api.logins import Login
 from agent.daemon.api.roles import Role
 from agent.daemon.audit.feature import AuditFeature
 from agent.daemon.core.feature_interface import Core, Feature
@@ -25,6 +27,8 @@ class PageFeature(Feature):
 
     start: Callable[[], Awaitable[None]]
     """See ``AdminPage.start``."""
+    serve_login: Callable[[Login], Awaitable[Protocol]]
+    """See ``AdminPage.serve_login``."""
 
 
 def wire_page(
@@ -56,6 +60,7 @@ def wire_page(
         reconfigure=[page.reconfigure],
         tasks=[deployments.remove_files],
         start=lambda: page.start(core.driver.spawn),
+        serve_login=page.serve_login,
     )
 
 

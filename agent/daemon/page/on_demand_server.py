@@ -14,8 +14,9 @@ from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PublicKey
 
 from agent.config.settings import SiteSettings
 from agent.daemon.api.json_bodies import Json, answer, read_object
+from agent.daemon.api.logins import LOGIN, Login
 from agent.daemon.api.requester import requester_of
-from agent.daemon.api.roles import PageRoute, Role, View
+from agent.daemon.api.roles import LoginRoute, PageRoute, Role, View
 from agent.daemon.core.site_questions import SiteQuestions
 from agent.daemon.core.store_queries import read_meta
 from agent.daemon.health.commands import AdminCommands
@@ -24,7 +25,7 @@ from agent.drivers.database.store import Store
 from agent.drivers.network.gateway_certificate import ServedCertificate
 from agent.drivers.system.clock import wall_s
 from agent.foundation.database_write_requests import Delete, Put
-from agent.foundation.errors import ConfigError, Malformed, UsageError
+from agent.foundation.errors import ConfigError, Malformed, Refused, UsageError
 from agent.foundation.ids import SiteId
 from agent.membership.coordinates import Coordinate
 from agent.site.site import Site
@@ -91,6 +92,21 @@ class AdminPage:
         if dataset and (url := self._settings.page.url):  # a labeller rarely has an account on this machine
             return f"{url.rstrip('/')}/#link={secret}"
         return f"http://{shown}:{local.port}/#link={secret}"
+
+    async def serve_login(self, login: Login) -> asyncio.Protocol:
+        """Return the reader of a connection on which a login's browser asks for the web UI."""
+        if "viewer" not in login.roles:
+            raise Refused(f"{login.title} may not open the web UI")
+        async with self._opening:
+            local = await self._serve_here(await self._loaded())
+        return local.accept_login(login.key_id)
+
+    async def _link_for_login(self, login: Login, *, is_read_only: bool) -> str:
+        """The part of a link after the address. The web UI knows admins and reviewers; any other key only looks."""
+        async with self._opening:
+            access = await self._loaded()
+        has_role = not is_read_only and "reviewer" in login.roles
+        return f"/#link={access.make_login_link(_now(), login.key_id, login.title, has_role=has_role)}"
 
     async def start(self, spawn: Callable[..., object]) -> None:
         """Open the web UI to admins elsewhere, and to people who were signed in when the agent stopped."""
@@ -254,6 +270,8 @@ class AdminPage:
         """Routes of the admin API, for ``AdminServer.start``."""
 
         async def link(request: web.Request, *, is_read_only: bool) -> web.Response:
+            if login := LOGIN.get():
+                return answer({"path": await self._link_for_login(login, is_read_only=is_read_only)})
             link_of = f"the link of {(await requester_of(request)).name}"
             return answer({"url": await self.link(is_read_only=is_read_only, link_of=link_of)})
 
@@ -266,8 +284,8 @@ class AdminPage:
 
         # Separate routes, because an older agent would ignore an argument and give a link for admins.
         return [
-            web.post("/1/page", partial(link, is_read_only=False)),
-            web.post("/1/page/read-only", partial(link, is_read_only=True)),
+            LoginRoute("viewer", web.post("/1/page", partial(link, is_read_only=False))),
+            LoginRoute("viewer", web.post("/1/page/read-only", partial(link, is_read_only=True))),
             web.post("/1/page/labeller/{dataset}", labeller_link),
         ]
 

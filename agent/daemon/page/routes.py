@@ -1,7 +1,5 @@
 """The routes of the web UI's commands and of its single views, for ``AdminPage``."""
 
-from pathlib import Path
-
 from aiohttp import web
 
 from agent.daemon.audit.feature import AuditFeature
@@ -12,24 +10,16 @@ from agent.daemon.models.feature import ModelsFeature
 from agent.daemon.models.rollout_status import AdminRollouts
 from agent.daemon.storage.catalog_listing import AdminCatalog
 
-_LOCAL = {"0.0.0.0": "127.0.0.1", "[::]": "[::1]"}  # noqa: S104 - compared, not bound
-"""How this machine reaches a port that listens at every address."""
-
 
 def view_routes(core: Core, audit: AuditFeature, jobs: JobsFeature, serving: ModelsFeature) -> list[web.RouteDef]:
     """Return them. Called in a thread, as loading the modules takes a moment."""
+    from agent.daemon.models.gateway_proxy import Gateway  # noqa: PLC0415
     from agent.daemon.page import commands, flows, history, model_trials, models, training  # noqa: PLC0415
     from agent.daemon.page.model_views import PageModels  # noqa: PLC0415
 
     site, applications = core.site, serving.applications
     catalog = AdminCatalog(site.catalog, core.store, site.trust.admin_names)
-    host, _, port = serving.http.rpartition(":")
-    certificate = applications.certificate
-    gateway = model_trials.Gateway(
-        f"{'https' if certificate else 'http'}://{_LOCAL.get(host, host)}:{port}",
-        Path(certificate) if certificate else None,
-        applications.for_page,
-    )
+    gateway = Gateway.listening_at(serving.http, applications.certificate)
     curves = history.PageHistory(
         core.questions.ask,
         lambda: (
@@ -42,7 +32,7 @@ def view_routes(core: Core, audit: AuditFeature, jobs: JobsFeature, serving: Mod
         *commands.PageCommands(core.settings.admin_socket, core.settings.identity_dir / "admin.key").routes(),
         *curves.routes(),
         *models.routes(PageModels(site, serving.admin, AdminRollouts(site), catalog, serving.requests)),
-        *model_trials.routes(gateway),
+        *model_trials.routes(gateway, applications.for_page),
         *training.routes(jobs.jobs.job, site.catalog, jobs.results),
         *flows.routes(audit.egress, site.identity.claims.cluster, site.identity.claims.name),
     ]

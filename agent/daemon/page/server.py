@@ -45,7 +45,7 @@ from agent.daemon.api.requester import REQUESTER, Requester
 from agent.daemon.api.roles import PageRoute, Role, View, may_use
 from agent.daemon.core.outlets import for_its_role
 from agent.daemon.core.remote_admin import REMOTE_ADMIN, RemoteAdmin
-from agent.daemon.page.access import SESSION_S, PageAuthentication, Session
+from agent.daemon.page.access import SESSION_S, PageAuthentication, Session, login_address
 from agent.daemon.page.compression import packed
 from agent.daemon.page.compression import response as compressed_response
 from agent.daemon.page.connection_owner import browser_address
@@ -124,11 +124,13 @@ def _read_files() -> dict[str, _File]:
 class BrowserConnection(Connection):
     """A connection that knows whose browser it comes from."""
 
-    __slots__ = ("address",)
+    __slots__ = ("address", "login")
+    login: bytes
+    """Id of the key over whose login it comes; empty if it comes to the web UI's own port."""
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         """See ``asyncio.Protocol``."""
-        self.address = browser_address(transport)
+        self.address = "" if self.login else browser_address(transport)  # no proxy vouches for a login
         super().connection_made(transport)
 
 
@@ -153,10 +155,11 @@ class PageServer:
         self._views = sorted(views, key=lambda view: view.position)
         self._roles: dict[str, Role] = {}
         """The lowest role that may use a route, by its method and its path as it was registered."""
+        self._closed_to_logins: set[str] = set()
         self._share = LoopShare()
         self._answers = SharedAnswers(self._share)
         self._connections = ConnectionLimits(CONNECTIONS_MAX)
-        self._scheme, self._cookie = "http", ""
+        self._scheme = "http"
         self._runner: web.AppRunner
         self._listening: asyncio.Server | HandshakeGate
 
@@ -208,8 +211,6 @@ class PageServer:
         except BaseException:
             await self._runner.cleanup()
             raise
-        # Cookies do not tell ports apart, and several sites may run on one machine.
-        self._cookie = f"atoll-{self.port}"
         return self
 
     @property
@@ -232,10 +233,14 @@ class PageServer:
         await self._answers.close()
         await self._runner.cleanup()
 
-    def _accept(self) -> asyncio.Protocol:
+    def accept_login(self, key_id: bytes) -> asyncio.Protocol:
+        """Return the reader of a connection that has proved this key (``agent.daemon.logins``)."""
+        return self._accept(key_id)
+
+    def _accept(self, login: bytes = b"") -> asyncio.Protocol:
         handlers = self._runner.server
         assert handlers is not None, "set up before the port was opened"
-        return BrowserConnection(
+        connection = BrowserConnection(
             self._connections,
             handlers,
             keepalive_timeout=IDLE_TIMEOUT_S,
@@ -243,6 +248,8 @@ class PageServer:
             max_headers=64,
             max_field_size=PROXIED_HEADER_BYTES_MAX if self._proxy.origin else HEADER_BYTES_MAX,
         )
+        connection.login = login
+        return connection
 
     def _application(self, routes: Sequence[web.RouteDef]) -> web.Application:
         application = web.Application(
@@ -261,6 +268,9 @@ class PageServer:
             *routes,
         ]
         self._roles = {f"{one.method} {one.path}": one.role for one in routes if isinstance(one, PageRoute)}
+        self._closed_to_logins = {
+            f"{route.method} {route.path}" for route in routes if isinstance(route, PageRoute) and not route.logins
+        }
         application.add_routes(map(for_its_role, routes))
         return application
 
@@ -320,6 +330,12 @@ class PageServer:
         role, resource = self._access.role(session), request.match_info.route.resource
         route = f"{request.method} {resource.canonical if resource else ''}"
         needed = self._roles.get(route, "admin")
+        if _login(request) and route.replace("HEAD ", "GET ") in self._closed_to_logins:
+            raise Refused(
+                "samples and pictures are not shown over a login",
+                why="the site's operator decides who sees them",
+                mend="run `atoll ui` at the site, or open its web UI at [page] host",
+            )
         if role is None or not self._may_use(request, session, role, needed):
             raise Refused(
                 "only admins may do this",
@@ -358,15 +374,23 @@ class PageServer:
 
     def _authenticate(self, request: web.Request) -> Session | None:
         address = _address(request)
-        if session := self._access.find(request.cookies.get(self._cookie, ""), self._holder(request), _now()):
+        if session := self._access.find(
+            request.cookies.get(self._cookie_name(request), ""), self._holder(request), _now()
+        ):
             return session
         person = self._proxy.person(request, address)
         return Session(address, _now(), person=person) if person else None
 
     def _holder(self, request: web.Request) -> str:
         """To whom a cookie is bound. Everybody behind a proxy has its address, so there the account counts too."""
+        if login := _login(request):
+            return login_address(login)
         account = self._proxy.account(request, address := _address(request))
         return f"{address} account {account!r}" if account else address
+
+    def _cookie_name(self, request: web.Request) -> str:
+        """Cookies do not tell ports apart, and a browser may reach several sites at one machine."""
+        return f"atoll-{request.url.port if _login(request) else self.port}"
 
     def _cookie_path(self, request: web.Request) -> str:
         """Keeps the cookie from the other applications behind a proxy."""
@@ -394,6 +418,8 @@ class PageServer:
         if session is None or (role := self._access.role(session)) is None:
             return answer({"signed_in": False})
         views = [view for view in self._views if self._may_use(request, session, role, view.role)]
+        if _login(request):
+            views = [view for view in views if view.role != "labeller"]
         about = {**self._about, "person": session.person[0]} if session.person else self._about
         if "key" in request.query:
             about = {**about, "is_admin_key": self._access.is_admin(_bytes(request.query, "key"))}
@@ -417,7 +443,7 @@ class PageServer:
             )
         response = answer({})
         response.set_cookie(
-            self._cookie,
+            self._cookie_name(request),
             secret,
             max_age=int(SESSION_S),
             httponly=True,
@@ -428,9 +454,9 @@ class PageServer:
         return response
 
     async def _sign_out(self, request: web.Request) -> web.Response:
-        self._access.end(request.cookies.get(self._cookie, ""))
+        self._access.end(request.cookies.get(self._cookie_name(request), ""))
         response = answer({})
-        response.del_cookie(self._cookie, path=self._cookie_path(request))
+        response.del_cookie(self._cookie_name(request), path=self._cookie_path(request))
         return response
 
 
@@ -454,6 +480,10 @@ def _error(status: int, what: str, why: str = "", mend: str = "") -> web.Respons
 
 def _address(request: web.Request) -> str:
     return cast("BrowserConnection", request.protocol).address
+
+
+def _login(request: web.Request) -> bytes:
+    return cast("BrowserConnection", request.protocol).login
 
 
 async def _add_headers(_: web.Request, response: web.StreamResponse) -> None:

@@ -20,6 +20,7 @@ from agent.catalog.catalog import Catalog
 from agent.daemon.api.derived import itemized
 from agent.daemon.api.json_bodies import Json, answer, read_object
 from agent.daemon.api.roles import PageRoute
+from agent.daemon.jobs.error_texts import without_error_texts
 from agent.daemon.jobs.result_routes import Part, ResultOperations
 from agent.foundation.errors import NotFound
 from agent.wire.catalog_documents import Job, Key
@@ -28,16 +29,6 @@ from agent.wire.documents.kinds import BODIES
 ROUNDS_MAX = 100
 """More would not fit a screen, and a round may have hundreds of updates."""
 ENDINGS = {"model": "onnx", "final": "safetensors", "best": "safetensors"}
-
-
-def without_error_texts(job: Json) -> Json:
-    """A job with only the summary of this site's error: a browser may be anywhere."""
-
-    def told(part: Json) -> Json:
-        rows = [one | {"reason": one.get("summary", one["reason"])} for one in part["participants"]]
-        return part | {"participants": rows}
-
-    return told(job) | {"region": job["region"] and told(job["region"])}
 
 
 def routes(

@@ -5,7 +5,7 @@ from functools import partial
 from aiohttp import web
 
 from agent.daemon.api.derived import answer_with, itemized, open_to_members
-from agent.daemon.api.roles import PageRoute
+from agent.daemon.api.roles import LoginRoute, PageRoute
 from agent.daemon.core.feature_interface import Core, Feature
 from agent.daemon.models.serving_supervisor import GatewayProcess
 from agent.daemon.placement.fleet_report import FleetPlacement
@@ -21,8 +21,8 @@ def wire_placement(core: Core, inference: GatewayProcess) -> Feature:
     return Feature(
         routes=[
             PageRoute("viewer", web.get("/1/placement", itemized(fleet.show))),
-            web.get("/1/placement/copies", fleet.show_copies),
-            web.get("/1/placement/hosts", partial(check_hosts, core.driver)),
+            LoginRoute("viewer", web.get("/1/placement/copies", fleet.show_copies)),
+            LoginRoute("publisher", web.get("/1/placement/hosts", partial(check_hosts, core.driver))),
         ],
         questions=[answer_with(PLACEMENT, partial(answer_placement, core.site), core.input_origins)],
         slow_checks=[open_to_members(partial(check_placement, core.site))],

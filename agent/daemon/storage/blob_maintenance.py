@@ -14,6 +14,7 @@ from agent.daemon.api.json_bodies import Json, answer, read_digest, read_object
 from agent.daemon.api.unix_socket import peer_pid
 from agent.daemon.core.effect_runner import EffectRunner
 from agent.daemon.core.state_machine_driver import Driver
+from agent.daemon.storage.resumable_uploads import ResumableUploads
 from agent.distribution.retention import BlobUse
 from agent.drivers.blobs.blob_store import BlobStore
 from agent.drivers.system.clock import monotonic_s
@@ -22,6 +23,7 @@ from agent.foundation.ids import Digest
 from agent.foundation.state_machine_interface import NEVER
 from agent.site.site_events_and_effects import BlobDamaged, BlobsFull, BlobStored, CollectRequested
 from agent.wire.limits import BLOB_BYTES_MAX
+from agent.wire.residency_matching import is_within
 
 UPLOADS_MAX = 4
 """More at once would only share one disk."""
@@ -35,6 +37,8 @@ class AdminBlobs:
 
     def __init__(self, driver: Driver, effect_runner: EffectRunner, blobs: BlobStore) -> None:
         self._driver, self._effect_runner, self._blobs = driver, effect_runner, blobs
+        self._uploaders: deque[tuple[Digest, int]] = deque(maxlen=UPLOADERS_MAX)
+        self.uploads = ResumableUploads(blobs, self._uploaded_from_outside, self._is_within)
         loop = asyncio.get_running_loop()
         blobs.room.on_full = lambda: loop.call_soon_threadsafe(driver.feed, BlobsFull())
 
@@ -107,6 +111,14 @@ class AdminBlobs:
             return False
         return True
 
+    def _uploaded_from_outside(self, digest: Digest) -> None:
+        self._uploaders.append((digest, 0))  # as for another PID namespace: nobody knows whether the command runs
+        self._driver.feed(BlobStored(digest))
+
+    def _is_within(self, residency: tuple[str, ...]) -> bool:
+        site = self._driver.site
+        return is_within(site.identity.claims.jurisdiction, residency, site.identities.groups)
+
     def _on_disk(self) -> tuple[dict[Digest, int], dict[Digest, int], int]:
         sizes: dict[Digest, int] = {}
         for digest in self._blobs.list():
@@ -117,7 +129,6 @@ class AdminBlobs:
     def routes(self) -> list[web.RouteDef]:
         """Routes of the admin API, for ``AdminServer.start``."""
         uploads = asyncio.Semaphore(UPLOADS_MAX)
-        uploaders: deque[tuple[Digest, int]] = deque(maxlen=UPLOADERS_MAX)
 
         async def show(_: web.Request) -> web.Response:
             return answer(await self.blobs())
@@ -133,12 +144,12 @@ class AdminBlobs:
             pid = peer_pid(connection) if (connection := request.get_extra_info("socket")) else 0
             async with uploads:
                 stored = await self.store_blob(_body(request, size))
-            uploaders.append((read_digest(stored["digest"]), pid))
+            self._uploaders.append((read_digest(stored["digest"]), pid))
             return answer(stored)
 
         async def collect(_: web.Request) -> web.Response:
             # A command that still runs may be about to sign the document that names its uploads.
-            spared = frozenset(digest for digest, pid in uploaders if _is_running(pid))
+            spared = frozenset(digest for digest, pid in self._uploaders if _is_running(pid))
             return answer({"removed": await self.collect(spared)})
 
         async def verify(request: web.Request) -> web.Response:
@@ -148,6 +159,7 @@ class AdminBlobs:
         return [
             web.get("/1/blobs", show),
             web.post("/1/blobs", upload),
+            self.uploads.route(),
             web.post("/1/blobs/collect", collect),
             web.post("/1/blobs/verify", verify),
         ]

@@ -8,14 +8,38 @@ from aiohttp import web
 from agent.catalog.catalog import Catalog
 from agent.catalog.history import TABLE
 from agent.daemon.api.json_bodies import Json, answer
+from agent.daemon.api.logins import LOGIN
+from agent.daemon.api.roles import LoginRoute
 from agent.daemon.core.store_queries import read_rows
 from agent.drivers.database.store import Store
 from agent.foundation.errors import NotFound, UsageError
 from agent.identity.publishers import names_by_key
+from agent.foundation.errors import NotFound, Refused, UsageError
 from agent.site.mesh.removed_keys import RemovedKeys
 from agent.wire.catalog_documents import Document, Key
+from agent.wire.documents.applied_file import FILE
 from agent.wire.documents.kinds import FILE_KINDS, KINDS, key_of
+from agent.wire.documents.publisher import KEY_CLAIM, PUBLISHER
 from agent.wire.messagepack_codec import unpack
+
+KINDS_FOR_EVERY_LOGIN = frozenset(
+    (
+        "model",
+        "deployment",
+        "fallback",
+        "stream",
+        "policy",
+        "application",
+        "job",
+        "submitter",
+        "reviewer",
+        "review",
+        FILE,
+        PUBLISHER,
+        KEY_CLAIM,
+    )
+)
+"""Publishing and training need these. The others have settings, or the hashes of tokens."""
 
 
 class AdminCatalog:
@@ -59,14 +83,18 @@ class AdminCatalog:
         async def show(request: web.Request) -> web.Response:
             kind = request.query.get("kind", "")
             _check_kind(kind, "", *KINDS)
-            return answer({"documents": self.documents(kind, request.query.get("name", ""))})
+            rows = self.documents(kind, request.query.get("name", ""))
+            return answer({"documents": [row for row in rows if _may_read(row["kind"])]})
 
         async def history(request: web.Request) -> web.Response:
             kind, name = request.query.get("kind", ""), request.query.get("name", "")
             _check_kind(kind, *KINDS)
             return answer({"history": await self.history(Key(kind, name))})
 
-        return [web.get("/1/documents", show), web.get("/1/documents/history", history)]
+        return [
+            LoginRoute("viewer", web.get("/1/documents", show)),
+            LoginRoute("viewer", web.get("/1/documents/history", history)),
+        ]
 
 
 def orphan_routes(removed: RemovedKeys) -> list[web.RouteDef]:
@@ -76,7 +104,7 @@ def orphan_routes(removed: RemovedKeys) -> list[web.RouteDef]:
         found = (*removed.orphans, *((one.document, one.body) for one in removed.without_signer()))
         return answer({"documents": [_row(key_of(body), document) for document, body in found]})
 
-    return [web.get("/1/documents/orphans", show)]
+    return [LoginRoute("admin", web.get("/1/documents/orphans", show))]
 
 
 def _row(key: Key, document: Document) -> Json:
@@ -91,6 +119,13 @@ def _row(key: Key, document: Document) -> Json:
     }
 
 
+def _may_read(kind: str) -> bool:
+    login = LOGIN.get()
+    return login is None or login.is_admin or kind in KINDS_FOR_EVERY_LOGIN
+
+
 def _check_kind(kind: str, *known: str) -> None:
+    if kind in KINDS and not _may_read(kind):
+        raise Refused(f"from another machine, only admins may read documents of the kind {kind}", mend="ask an admin")
     if kind not in known:
         raise UsageError(f"kind: {kind!r:.80} is unknown", why=f"known: {', '.join(FILE_KINDS)}")

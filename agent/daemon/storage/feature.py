@@ -20,6 +20,7 @@ def wire_storage(core: Core, audit: AuditLog) -> Feature:
     """``audit`` is part of a copy of the database."""
     site, blobs = core.site, core.blobs
     scrubbing = BlobScrubbing(blobs, lambda: site.site_blobs.damaged_here, core.driver.feed, SystemRandom())
+    admin_blobs = AdminBlobs(core.driver, core.effect_runner, blobs)
 
     def reconfigure(settings: SiteSettings) -> None:
         blobs.room.bytes_max = settings.storage.blob_bytes_max
@@ -32,12 +33,12 @@ def wire_storage(core: Core, audit: AuditLog) -> Feature:
         routes=[
             *AdminCatalog(site.catalog, core.store, site.trust.admin_names).routes(),
             *orphan_routes(site.removed_keys),
-            *AdminBlobs(core.driver, core.effect_runner, blobs).routes(),
+            *admin_blobs.routes(),
             *AdminDatabase(core.store, audit, core.settings.store_path).routes(),
         ],
         checks=[no_data(lambda: _checks(core))],
         status=no_data(status),
-        tasks=[scrubbing.run],
+        tasks=[scrubbing.run, admin_blobs.uploads.discard_abandoned],
         metrics=[no_data(blobs.room.render)],
         reconfigure=[reconfigure],
     )

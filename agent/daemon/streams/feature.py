@@ -8,7 +8,7 @@ from aiohttp import web
 from agent.config.drawn_shapes import DrawnShapes
 from agent.daemon.api.derived import answer_with, figures_of, itemized, no_data
 from agent.daemon.api.json_bodies import answer
-from agent.daemon.api.roles import PageRoute
+from agent.daemon.api.roles import LoginRoute, PageRoute
 from agent.daemon.audit.access_log import AccessLog
 from agent.daemon.core.feature_interface import Core, Feature
 from agent.daemon.streams.holdings import SnapshotExpiry, stream_holdings
@@ -61,9 +61,9 @@ def wire_streams(core: Core, audit: AuditLog) -> Feature:
         routes=[
             *page.routes(),
             PageRoute("viewer", web.get("/1/streams", itemized(show))),
-            web.get("/1/own-streams", show),
-            web.get("/1/stream-model", describe_model),
-            web.get("/1/counting-sites", counts.sites),
+            LoginRoute("viewer", web.get("/1/own-streams", show)),
+            LoginRoute("publisher", web.get("/1/stream-model", describe_model)),
+            LoginRoute("viewer", web.get("/1/counting-sites", counts.sites)),
         ],
         questions=[*page.questions(), answer_with(STREAMS, listing), answer_with(COUNTS, counts.question)],
         checks=[

@@ -94,11 +94,11 @@ class PageStreams:
             PageRoute("viewer", web.get("/1/streams/fleet", itemized(partial(self._list, "streams", self._streams)))),
             PageRoute("viewer", web.get("/1/streams/totals", itemized(partial(self._list, "totals", self._totals)))),
             PageRoute("viewer", web.get("/1/streams/latest", itemized(partial(self._list, "latest", self._latest)))),
-            PageRoute("admin", web.get("/1/sources/{name}/shapes", self._show_shapes)),
-            PageRoute("admin", web.post("/1/sources/{name}/shapes", partial(self._act, "shapes"))),
-            PageRoute("admin", web.post("/1/sources/{name}/frame", partial(self._act, "frame"))),
-            PageRoute("admin", web.post("/1/sources/{name}/events", partial(self._act, "events"))),
-            PageRoute("admin", web.post("/1/sources/{name}/snapshot", partial(self._act, "snapshot"))),
+            PageRoute("admin", web.get("/1/sources/{name}/shapes", self._show_shapes), logins=()),
+            PageRoute("admin", web.post("/1/sources/{name}/shapes", partial(self._act, "shapes")), logins=()),
+            PageRoute("admin", web.post("/1/sources/{name}/frame", partial(self._act, "frame")), logins=()),
+            PageRoute("admin", web.post("/1/sources/{name}/events", partial(self._act, "events")), logins=()),
+            PageRoute("admin", web.post("/1/sources/{name}/snapshot", partial(self._act, "snapshot")), logins=()),
         ]
 
     def questions(self) -> list[Answerer]:

@@ -18,6 +18,7 @@ from typing import Any
 from aiohttp import web
 
 from agent.daemon.api.json_bodies import Json, answer, read_object
+from agent.daemon.api.roles import LoginRoute
 from agent.daemon.core.remote_admin import require_key_to_replace
 from agent.daemon.core.store_queries import read_rows
 from agent.drivers.database.store import Store
@@ -358,7 +359,10 @@ class JoinServer:
             tokens = await self.create_tokens([_token_request(one) for one in sites])
             return answer(_with_warning({"tokens": tokens}, self.warning()))
 
-        return [web.post("/1/tokens", create), web.post("/1/tokens/many", create_many)]
+        return [
+            LoginRoute("admin", web.post("/1/tokens", create)),
+            LoginRoute("admin", web.post("/1/tokens/many", create_many)),
+        ]
 
 
 def _with_warning(found: Json, warning: str) -> Json:

@@ -8,7 +8,7 @@ from aiohttp import web
 
 from agent.daemon.api.http_server import read_base64_list
 from agent.daemon.api.json_bodies import Json, answer, read_object
-from agent.daemon.api.roles import PageRoute
+from agent.daemon.api.roles import LoginRoute, PageRoute
 from agent.daemon.core.effect_runner import EffectRunner
 from agent.daemon.core.findings import Finding, Reader, problem_if
 from agent.daemon.core.state_machine_driver import Driver
@@ -164,6 +164,9 @@ class AdminTrust:
         async def show(_: web.Request) -> web.Response:
             return answer(self.trust())
 
+        async def root_certificate(_: web.Request) -> web.Response:
+            return answer({"certificate": self._log.root.hex()})
+
         async def entries(_: web.Request) -> web.Response:
             found = self.trust_entries()
             return answer({"entries": [base64.b64encode(entry).decode() for entry in found]})
@@ -188,7 +191,8 @@ class AdminTrust:
 
         return [
             PageRoute("admin", web.get("/1/trust", show)),
-            web.get("/1/trust/entries", entries),
-            web.post("/1/trust/entries", submit),
+            LoginRoute("viewer", web.get("/1/root-certificate", root_certificate)),
+            LoginRoute("admin", web.get("/1/trust/entries", entries)),
+            LoginRoute("admin", web.post("/1/trust/entries", submit)),
             web.post("/1/trust/issuer-request", issuer_request),
         ]

@@ -270,7 +270,7 @@ class BlobStore:
 
         Holds at most one chunk and one piece in memory.
         """
-        writer = await asyncio.to_thread(Incoming, self._files, bytes_max)
+        writer = await self.begin_incoming(bytes_max)
         try:
             held = bytearray()
             async for piece in stream:
@@ -280,9 +280,17 @@ class BlobStore:
                     del held[:CHUNK_BYTES]
             if held:
                 await asyncio.to_thread(writer.add, bytes(held))
-            return self._stored(await asyncio.to_thread(writer.publish))
+            return await self.publish(writer)
         finally:
             await asyncio.to_thread(writer.close)
+
+    async def begin_incoming(self, bytes_max: int = BLOB_BYTES_MAX) -> Incoming:
+        """Begin a blob to which the caller adds chunks. The caller closes it, also after ``publish``."""
+        return await asyncio.to_thread(Incoming, self._files, bytes_max)
+
+    async def publish(self, writer: Incoming) -> Digest:
+        """Store a blob that has all of its chunks; errors as ``put_file``."""
+        return self._stored(await asyncio.to_thread(writer.publish))
 
     def _stored(self, digest: Digest) -> Digest:
         """Update the state for a stored blob. It may have existed before, marked for removal."""

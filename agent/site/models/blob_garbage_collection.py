@@ -71,9 +71,10 @@ class BlobRetention:
             if digest in self._site_blobs.held:
                 self._step(BlobRequested(digest), now)
 
-    def stored(self, digest: Digest) -> None:
-        """The blob is complete."""
+    def stored(self, digest: Digest, now: float) -> None:
+        """The blob is complete. One that is stored again stays as long as a new one, for its document may follow."""
         self._parts.discard(digest)
+        self._step(BlobRequested(digest), now)
 
     def fetch_failed(self, digest: Digest) -> None:
         """A fetch failed and may have left a partial blob."""

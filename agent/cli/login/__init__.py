@@ -1,0 +1,1 @@
+"""Commands that connect a machine that is no site to a cluster."""

@@ -1,0 +1,213 @@
+"""The admin API of a cluster from a machine that is no site: stays with one site, and takes the next if that fails."""
+
+import http.client
+import select
+import ssl
+import sys
+import threading
+import time
+import weakref
+from collections.abc import Callable, Sequence
+from typing import BinaryIO, TypeVar
+
+from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
+
+from agent.cli.shared.client import AdminClient, Json
+from agent.cli.shared.login_connection import Welcome, connect, describe, explain_failure
+from agent.cli.shared.output import clean
+from agent.cli.shared.resumable_upload import ShowProgress, UploadProgress, refresh_upload, upload_in_pieces
+from agent.foundation.errors import AtollError, OutsideResidency, Unreachable
+from agent.identity.invitations import Invitation, LoginSite
+
+T = TypeVar("T")
+
+IDLE_MAX = 4
+"""Connections that are kept for the next request."""
+IDLE_S = 20.0
+"""Less than the site keeps one."""
+CHECKED_AFTER_S = 1.0
+"""A change is not repeated, so it gets a new connection if the kept one has been idle for longer."""
+REFRESH_S = 600.0
+"""A site deletes a file after an hour unless a document names it, so earlier files are renewed during a long upload."""
+_ONLY_READ = ("/1/publishing/", "/1/jobs/draft", "/1/contracts", "/1/uploads/", "/1/moves/plan", "/1/reviews")
+"""POST requests that may be sent twice."""
+
+
+class _SiteChanged(BaseException):
+    """Ends the work of ``at_one_site``. It is no ``Exception``, so that nothing on the way takes it for a failure."""
+
+
+class LoginClient(AdminClient):
+    """Safe to use from several threads."""
+
+    is_login = True
+
+    def __init__(self, invitation: Invitation, key: Ed25519PrivateKey) -> None:
+        self._invitation, self._key = invitation, key
+        self.site = invitation.sites[0]
+        """The site that has answered last."""
+        self.show_progress: Callable[[], ShowProgress] = UploadProgress
+        """Makes what shows one upload."""
+        self._idle: list[tuple[http.client.HTTPConnection, LoginSite, float]] = []
+        self._sites_of: weakref.WeakKeyDictionary[http.client.HTTPConnection, LoginSite] = weakref.WeakKeyDictionary()
+        self._lock = threading.Lock()
+        self._work = _Work()
+        self._welcome: Welcome | None = None
+        weakref.finalize(self, _close_all, self._idle)
+
+    def open_page(self) -> ssl.SSLSocket:
+        """Return a connection to the web UI of the site that has answered last."""
+        return connect(self.site, self._invitation.root, self._key, "page")[0]
+
+    def welcome(self) -> Welcome:
+        """Return what the site says of the key."""
+        self._release(self._open_anywhere(), is_reusable=True)
+        assert self._welcome is not None, "set by each new connection"
+        return self._welcome
+
+    def at_one_site(self, work: Callable[[], T]) -> T:
+        """See ``AdminClient``. Each site of the invitation gets one attempt."""
+        if self._work.is_active:
+            return work()
+        try:
+            self._work.is_active = True
+            while True:
+                self._work.site, self._work.uploaded = None, []
+                try:
+                    return work()
+                except _SiteChanged:
+                    continue  # ``given_up`` has grown, and ``_open_anywhere`` raises when no site is left
+        finally:
+            self._work.reset()
+
+    def upload(self, path: str, file: BinaryIO, size: int, residency: Sequence[str] = ()) -> Json:  # noqa: ARG002
+        """Send the file in pieces, from where an earlier attempt has ended, to a site within ``residency``."""
+        work = self._work
+        refreshed_at = time.monotonic()
+        show = self.show_progress()
+
+        def on_piece(sent: int, total: int) -> None:
+            nonlocal refreshed_at
+            show(sent, total)
+            if time.monotonic() > refreshed_at + REFRESH_S:
+                refreshed_at = time.monotonic()
+                for earlier in work.uploaded:
+                    refresh_upload(self, earlier)
+
+        def send() -> Json:
+            try:
+                stored = upload_in_pieces(self, file, size, residency, on_piece)
+            except OutsideResidency as error:
+                assert work.site is not None, "it has answered"
+                work.given_up[work.site] = OutsideResidency(describe(work.site), why=error.what)
+                raise _SiteChanged from None
+            work.uploaded.append(stored)
+            return stored
+
+        return self.at_one_site(send)
+
+    # --- connections -----------------------------------------------------------------------------
+    def _may_repeat(self, method: str, path: str) -> bool:
+        return method == "GET" or path.startswith(_ONLY_READ) or path.endswith(("/challenge", "/report"))
+
+    def _attempts(self) -> int:
+        """One for a kept connection that has died, and one for each site."""
+        return 1 + len(self._invitation.sites)
+
+    def _connect(self, timeout_s: float, *, is_change: bool) -> http.client.HTTPConnection:
+        connection = self._take_idle(CHECKED_AFTER_S if is_change else IDLE_S) or self._open_anywhere()
+        if self._work.is_active:
+            self._work.site = self._sites_of[connection]
+        connection.sock.settimeout(timeout_s)
+        return connection
+
+    def _release(self, connection: http.client.HTTPConnection, *, is_reusable: bool) -> None:
+        with self._lock:
+            if is_reusable and connection.sock is not None and len(self._idle) < IDLE_MAX:
+                self._idle.append((connection, self._sites_of[connection], time.monotonic()))
+                return
+        connection.close()
+
+    def _failed(self) -> None:
+        """The other kept connections have probably died too."""
+        with self._lock:
+            _close_all(self._idle)
+
+    def _take_idle(self, idle_s_max: float) -> http.client.HTTPConnection | None:
+        wanted = self._work.site or self.site
+        with self._lock:
+            while self._idle:
+                connection, site, since = self._idle.pop()
+                is_fit = site == wanted and site not in self._work.given_up and time.monotonic() - since < idle_s_max
+                # One with something to read was closed by the site.
+                if is_fit and not select.select([connection.sock], [], [], 0)[0]:
+                    return connection
+                connection.close()
+        return None
+
+    def _open_anywhere(self) -> http.client.HTTPConnection:
+        """Raise a site's refusal of the key only if no site takes it: a new key may not have reached all of them."""
+        work = self._work
+        first = work.site or self.site
+        failures = dict(work.given_up)
+        for site in sorted(self._invitation.sites, key=lambda site: site != first):
+            if site in failures:
+                continue
+            try:
+                connection = self._open_at(site)
+            except AtollError as error:
+                failures[site] = error
+                continue
+            if site != first and isinstance(failure := failures.get(first), Unreachable):
+                print(f"atoll: {clean(failure.what)}: {clean(failure.why)}; using {site.name}", file=sys.stderr)
+            if not any(isinstance(error, OutsideResidency) for error in failures.values()):
+                self.site = site
+            if work.site not in (None, site):
+                work.given_up |= failures
+                self._release(connection, is_reusable=True)
+                raise _SiteChanged
+            return connection
+        raise _combine(failures)
+
+    def _open_at(self, site: LoginSite) -> http.client.HTTPConnection:
+        connection = http.client.HTTPConnection("localhost")
+        connection.auto_open = 0  # it must never open a connection without TLS
+        connection.sock, self._welcome = connect(site, self._invitation.root, self._key, "api")
+        with self._lock:
+            self._sites_of[connection] = site
+        return connection
+
+    def _unreachable(self, error: BaseException, _timeout_s: float) -> Unreachable:
+        return Unreachable(
+            f"the connection to {describe(self.site)} broke", why=explain_failure(error), mend="try again"
+        )
+
+
+class _Work(threading.local):
+    """What one thread does within ``at_one_site``."""
+
+    def __init__(self) -> None:
+        self.reset()
+
+    def reset(self) -> None:
+        self.is_active = False
+        self.site: LoginSite | None = None
+        self.uploaded: list[Json] = []
+        self.given_up: dict[LoginSite, AtollError] = {}
+
+
+def _combine(failures: dict[LoginSite, AtollError]) -> AtollError:
+    for error in failures.values():
+        if not isinstance(error, Unreachable | OutsideResidency):
+            return error
+    why = "; ".join(f"{error.what}: {error.why}" for error in failures.values())
+    if all(isinstance(error, OutsideResidency) for error in failures.values()):
+        mend = "ask for an invitation with a site within the residency: atoll invite --sites NAME"
+        return OutsideResidency("no site of this login may have the files", why=why, mend=mend)
+    mend = "check the network; if the sites have other addresses now, log in with a new `atoll invite`"
+    return Unreachable("no site of this login answers", why=why, mend=mend)
+
+
+def _close_all(idle: list[tuple[http.client.HTTPConnection, LoginSite, float]]) -> None:
+    while idle:
+        idle.pop()[0].close()

@@ -1,0 +1,110 @@
+"""Sends a file to a site in pieces (``agent.daemon.storage.resumable_uploads``), and shows how far it is."""
+
+import sys
+import time
+from collections.abc import Callable, Sequence
+from functools import partial
+from typing import BinaryIO, TypeAlias
+from urllib.parse import urlencode
+
+from agent.cli.shared.client import UPLOAD_TIMEOUT_S, AdminClient, Json
+from agent.cli.shared.output import size as format_size
+from agent.distribution.manifest import build, digest_of, encode
+from agent.foundation.errors import Busy, Unreachable, UsageError
+from agent.wire.limits import CHUNK_BYTES, UPLOAD_PIECE_BYTES_MAX
+
+ShowProgress: TypeAlias = Callable[[int, int], None]
+"""Gets the bytes that the site has, and all bytes."""
+
+PIECE_S = 2.0
+"""Pieces grow while they take less, and shrink if they take far more. A broken link loses one piece."""
+PATIENCE_S = 120.0
+"""How long an upload that has begun waits for the link to come back; then the next command continues it."""
+RETRY_S = 2.0
+LINE_EVERY_S = 10.0
+"""Progress in a log, which cannot overwrite a line."""
+SHOWN_FROM_BYTES = 1 << 20
+
+
+def upload_in_pieces(
+    client: AdminClient, file: BinaryIO, size: int, residency: Sequence[str], show: ShowProgress
+) -> Json:
+    """Return ``digest`` and ``bytes``, as ``POST /1/blobs`` does.
+
+    Raises:
+        OutsideResidency: the site may not have the file; nothing of it was sent.
+        AtollError: the site refuses it, or has been away for too long.
+    """
+    file.seek(0)
+    manifest = build(iter(partial(file.read, CHUNK_BYTES), b""))
+    if manifest.bytes != size:
+        raise UsageError("the file has changed while it was read", mend="run the command again")
+    stored = {"digest": digest_of(encode(manifest)).hex(), "bytes": size}
+    piece_bytes, piece = CHUNK_BYTES, b""
+    at, most, progressed_at = 0, -1, time.monotonic()
+    while True:
+        sent_at = time.monotonic()
+        try:
+            answer = _send(client, stored, at, piece, residency)
+        except (Busy, Unreachable) as error:
+            if most < 0 or time.monotonic() > progressed_at + PATIENCE_S:
+                raise _interrupted(error, at) from error
+            time.sleep(RETRY_S)
+            piece_bytes, piece = CHUNK_BYTES, b""  # asks where to go on
+            continue
+        at = answer["at"]
+        if piece or at:
+            show(at, size)
+        if answer["is_stored"]:
+            return stored
+        if at > most or not piece:
+            most, progressed_at = at, time.monotonic()
+        elif time.monotonic() > progressed_at + PATIENCE_S:
+            raise Busy("the site keeps discarding the upload", why="it has too many unfinished ones", mend="try again")
+        piece_bytes = _next_size(piece_bytes, time.monotonic() - sent_at)
+        file.seek(at)
+        piece = file.read(piece_bytes)
+
+
+def refresh_upload(client: AdminClient, stored: Json) -> None:
+    """Have the site keep a finished upload for another hour."""
+    _send(client, stored, 0, b"", ())
+
+
+def _send(client: AdminClient, stored: Json, at: int, piece: bytes, residency: Sequence[str]) -> Json:
+    query = urlencode({"bytes": stored["bytes"], "at": at, "residency": " ".join(residency)})
+    return client.post_bytes(f"/1/uploads/{stored['digest']}?{query}", piece, UPLOAD_TIMEOUT_S)
+
+
+def _next_size(piece_bytes: int, took_s: float) -> int:
+    if took_s < PIECE_S:
+        return min(2 * piece_bytes, UPLOAD_PIECE_BYTES_MAX)
+    return max(piece_bytes // 2, CHUNK_BYTES) if took_s > 4 * PIECE_S else piece_bytes
+
+
+def _interrupted(error: Busy | Unreachable, at: int) -> Busy | Unreachable:
+    if not at:
+        return error
+    return type(error)(error.what, why=error.why, mend=f"run the command again: it continues after {format_size(at)}")
+
+
+class UploadProgress:
+    """Shows one upload on standard error."""
+
+    def __init__(self) -> None:
+        self._shown_at: float | None = None
+
+    def __call__(self, sent: int, total: int) -> None:
+        """A file that is small, or that the site has already, shows nothing."""
+        is_done, is_terminal = sent == total, sys.stderr.isatty()
+        if self._shown_at is None:
+            if is_done or total < SHOWN_FROM_BYTES:
+                return
+        elif not (is_done or is_terminal or time.monotonic() > self._shown_at + LINE_EVERY_S):
+            return
+        self._shown_at = time.monotonic()
+        text = f"uploaded {format_size(sent)} of {format_size(total)} ({100 * sent // total} %)"
+        if is_terminal:
+            print(f"\r{text:<50}", end="\n" if is_done else "", file=sys.stderr, flush=True)
+        else:
+            print(text, file=sys.stderr, flush=True)

@@ -1,0 +1,60 @@
+"""The person who makes the present request from a machine that is no site (``agent.daemon.logins``)."""
+
+from contextvars import ContextVar
+from dataclasses import dataclass
+from fnmatch import fnmatchcase
+from typing import Literal, TypeAlias
+
+from aiohttp import web
+
+from agent.foundation.errors import Refused
+from agent.foundation.ids import JobId
+from agent.identity.submitters import is_own
+
+LoginRole: TypeAlias = Literal["invited", "viewer", "reviewer", "submitter", "publisher", "admin"]
+"""A key can have several. An admin has all, and every key is a viewer's, except the one in an unused invitation."""
+
+
+@dataclass(frozen=True, slots=True)
+class Login:
+    """A key that may use this site now."""
+
+    key_id: bytes
+    title: str
+    """For the audit log, such as ``publisher dana (05b9cb31)``."""
+    roles: frozenset[LoginRole]
+    models: tuple[str, ...] = ()
+    """Patterns of the models that it may publish and ask."""
+
+    @property
+    def is_admin(self) -> bool:
+        """Whether it is an admin's key."""
+        return "admin" in self.roles
+
+    def has_model(self, name: str) -> bool:
+        """Whether it may publish and ask this model."""
+        return any(fnmatchcase(name, pattern) for pattern in self.models)
+
+    def has_job(self, job: str) -> bool:
+        """Whether it may have what this job has made."""
+        return self.is_admin or is_own(JobId(job), self.key_id)
+
+
+LOGIN: ContextVar[Login | None] = ContextVar("login", default=None)
+"""None at the admin socket and in the web UI."""
+RECORDED: web.RequestKey[list[str]] = web.RequestKey("recorded", list)
+
+
+def record_for_login(request: web.Request, *actions: str) -> None:
+    """Have the audit log say that the person has done this, instead of only naming the route."""
+    request.setdefault(RECORDED, []).extend(actions)
+
+
+def require_own_job(job: str) -> None:
+    """Raise ``Refused`` if the request is of a login that is neither an admin nor the job's author."""
+    if (login := LOGIN.get()) and not login.has_job(job):
+        raise Refused(
+            f"{job!r:.90} is somebody else's job",
+            why="from another machine, only its author and admins get its details and results",
+            mend="ask one of them",
+        )
