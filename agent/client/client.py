@@ -12,6 +12,7 @@ from urllib.parse import quote
 
 from agent.cli.models.catalog_changes import ApplyOptions, CatalogChanges
 from agent.cli.models.table_push import describe_library, describe_unchecked
+from agent.cli.shared.context_choice import chosen_context
 from agent.cli.streams.counts import count_rows
 from agent.cli.streams.watch import newest_id, read_events
 from agent.client import frames
@@ -83,7 +84,10 @@ class Client:
             timeout=timeout_s,
             tolerates_settings_errors=True,
         )
+        if not self._has_only_url():  # a later `atoll context use` must not move it to another cluster
+            self._site.context = chosen_context(self._site) or None
         self._commands = Commands(self._site, _absolute(key), is_quiet=quiet)
+        self._site.find_admin = self._commands.admin
 
     def __repr__(self) -> str:
         """Name the site, but not the token."""

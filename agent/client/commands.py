@@ -44,8 +44,9 @@ class CommandFailed(errors.AtollError):
 class _Notes:
     """The ``Reporter`` of a program: it shows what a command prints to standard error beside its JSON."""
 
-    def __init__(self) -> None:
+    def __init__(self, *, is_quiet: bool) -> None:
         self.shown = ""
+        self._upload = Progress(is_quiet=is_quiet)
 
     def note(self, text: str) -> None:
         self.shown = f"{self.shown}{text}\n"[-ERRORS_BYTES_MAX:]
@@ -62,6 +63,11 @@ class _Notes:
 
     def activity(self, text: str, *, is_transient: bool = False) -> None:
         pass
+
+    def uploaded(self, sent: int, total: int) -> None:
+        self._upload.show(sent >> 20, total >> 20, "", "uploaded MiB")
+        if sent == total:
+            self._upload.close()
 
 
 class Commands:
@@ -83,7 +89,12 @@ class Commands:
 
     def caller(self, *, is_confirmed: bool = False) -> Caller:
         """Return the caller for a typed function."""
-        return Caller(self.admin, partial(load_signer, self._site), _Notes(), Confirmation(is_given=is_confirmed))
+        return Caller(
+            self.admin,
+            partial(load_signer, self._site),
+            _Notes(is_quiet=self.is_quiet),
+            Confirmation(is_given=is_confirmed),
+        )
 
     def run(
         self,
@@ -96,9 +107,13 @@ class Commands:
         client_options: Sequence[str] | None = None,
     ) -> Any:
         """Do what ``Client.run`` says. A process gets ``scratch`` for its files, as it cannot remove them if killed."""
+        is_elsewhere = any(options.get(name) for name in SITE_OPTIONS)
+        own = {name: getattr(self._site, name) for name in SITE_OPTIONS}
+        if is_elsewhere and (own["context"] or options.get("context")):  # a login goes with no other option
+            own = {}
         order = {
             "words": [*command.split(), *map(str, arguments)],
-            "options": {name: getattr(self._site, name) for name in SITE_OPTIONS} | dict(options),
+            "options": own | dict(options),
             "key": self._site.admin_key,
             "client_options": client_options,
         }
@@ -121,7 +136,7 @@ class Commands:
         if STANDARD_INPUT in vars(args).values() or (operation := find_operation(args)) is None:
             return None
         is_own_site = all(getattr(args, name, own) == own for name, own in vars(self._site).items() if name in IDENTITY)
-        notes = _Notes()
+        notes = _Notes(is_quiet=self.is_quiet)
         find_client = self.admin if is_own_site else partial(admin_client, args)
         confirmation = Confirmation(is_given=getattr(args, "yes", False))
         result, code = operation(args, Caller(find_client, partial(load_signer, args), notes, confirmation))

@@ -10,7 +10,7 @@ LEFT_OUT = {"simulation", "demo"}
 """Packages that read no files of users."""
 
 READERS = {
-    "daemon/page/model_trials.py": {"_context"},
+    "daemon/models/gateway_proxy.py": {"_context"},
     "daemon/alerts/causes.py": {"Causes._of_machine"},
     "workers/alert_delivery.py": {"_secret"},
     "workers/streams/sinks/connections.py": {"_secret"},

@@ -83,10 +83,10 @@ class Start:
         """Write the file again, so that an older site can begin the job too."""
         _copy_with_label(self.source, self.path, self.metadata, has_guard=False)
 
-    def upload(self, client: AdminClient) -> str:
+    def upload(self, client: AdminClient, residency: tuple[str, ...]) -> str:
         """Store the file at the site, and return its digest."""
         with self.path.open("rb") as file:
-            return str(client.upload("/1/blobs", file, self.path.stat().st_size)["digest"])
+            return str(client.upload("/1/blobs", file, self.path.stat().st_size, residency)["digest"])
 
 
 @contextmanager

@@ -157,7 +157,7 @@ def _draft_job(client: AdminClient, raw: dict[str, Any], prepared: _PreparedJob)
         _warn(draft.get("start_warning", OLDER_AGENT))
         if not draft.get("keeps_guard", job.evaluate_only):
             start.remove_guard()
-            job = replace(job, start=bytes.fromhex(start.upload(client)))
+            job = replace(job, start=bytes.fromhex(start.upload(client, job.residency)))
     return draft, job
 
 
@@ -196,18 +196,19 @@ def _prepare(file: Path, caller: Caller, temporary: ExitStack) -> _PreparedJob:
 
 def _upload(client: AdminClient, prepared: _PreparedJob) -> Json:
     """Store the job's files at the site, and return the keys that name them."""
-    keys = {}
+    keys: Json = {}
+    residency = prepared.spec.residency
     if (start := prepared.start) is not None:
-        keys |= {"start": start.upload(client), "start_job": start.job}
+        keys |= {"start": start.upload(client, residency), "start_job": start.job}
     if prepared.code is not None:
         bundle = prepared.code.packed()
-        keys["code"] = client.upload("/1/blobs", BytesIO(bundle), len(bundle))["digest"]
+        keys["code"] = client.upload("/1/blobs", BytesIO(bundle), len(bundle), residency)["digest"]
     if (wheels := prepared.wheels) is not None and wheels.lock:
         with wheels.path.open("rb") as file:
-            keys["wheels"] = client.upload("/1/blobs", file, wheels.size)["digest"]
+            keys["wheels"] = client.upload("/1/blobs", file, wheels.size, residency)["digest"]
     if (base := prepared.base) is not None:
         with base.open("rb") as file:
-            keys["base"] = client.upload("/1/blobs", file, base.stat().st_size)["digest"]
+            keys["base"] = client.upload("/1/blobs", file, base.stat().st_size, residency)["digest"]
     return keys
 
 

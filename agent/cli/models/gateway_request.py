@@ -154,7 +154,8 @@ def endpoint_of(args: argparse.Namespace) -> Endpoint:
         if is_url and not re.search(r"/|:[^]]*$", address):  # a URL may leave out its usual port
             address += ":443" if context else ":80"
         return address, context
-    if (client := admin_client(args)).is_login:
+    client: AdminClient = args.find_admin() if "find_admin" in args else admin_client(args)  # of ``agent.client``
+    if client.is_login:
         return client
     status = client.get("/1/status")
     if not (shown := status.get("http_certificate")):

@@ -200,14 +200,14 @@ def _publish(
     site_ids = read_site_ids(client)
     for file in model.files:
         file.content.seek(0)
-        client.upload("/1/blobs", file.content, file.bytes)
+        client.upload("/1/blobs", file.content, file.bytes, plan.version.residency)
     if model.can_be_tried and not options.no_check:
         plan.version = _checked(client, plan)
     plan.version = mark_changed_tensors(
         client, plan.version, plan.metadata, plan.former_version, is_confirmed=options.confirm_tensors
     )
-    # An operator who publishes it here wants it to run here. An admin in the web UI does not decide that.
-    if model.kind.needs_approval and publisher.may_run_code:
+    # An operator who publishes it here wants it to run here. Nobody decides that from another machine.
+    if model.kind.needs_approval and publisher.may_run_code and not client.is_login:
         client.post("/1/code/approve", {"digest": plan.version.manifest.hex()})
     changed = plan.changed()
     documents = publisher.publish(changed) if changed else []
@@ -277,6 +277,8 @@ def _checked(client: AdminClient, plan: PushPlan) -> ModelVersion:
             "more_files": [one.hex() for one in version.more_files],
         }
         found = client.post("/1/publishing/check", given, timeout_s=CHECK_TIMEOUT_S)
+        if reason := found.get("not_tried"):
+            note(f"atoll: the model is published without a trial: {clean(reason)}")
         if metadata := found.get("metadata"):
             plan.metadata = metadata
             warn_of_unfit_streams(client, version.name, metadata)

@@ -19,6 +19,7 @@ from agent.cli.shared.output import abridged, clean
 from agent.cli.shared.reporting import note
 from agent.cli.shared.config_lookup import login_context, site_folders
 from agent.cli.shared.context_choice import chosen_context
+from agent.cli.shared.reporting import note
 from agent.drivers.system import keystore
 from agent.foundation.errors import AtollError, ConfigError, Malformed, Refused
 from agent.identity.certificates import key_id

@@ -3,7 +3,6 @@
 import http.client
 import select
 import ssl
-import sys
 import threading
 import time
 import weakref
@@ -15,7 +14,8 @@ from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 from agent.cli.shared.client import AdminClient, Json
 from agent.cli.shared.login_connection import Welcome, connect, describe, explain_failure
 from agent.cli.shared.output import clean
-from agent.cli.shared.resumable_upload import ShowProgress, UploadProgress, refresh_upload, upload_in_pieces
+from agent.cli.shared.reporting import current_reporter, note
+from agent.cli.shared.resumable_upload import refresh_upload, upload_in_pieces
 from agent.foundation.errors import AtollError, OutsideResidency, Unreachable
 from agent.identity.invitations import Invitation, LoginSite
 
@@ -29,6 +29,8 @@ CHECKED_AFTER_S = 1.0
 """A change is not repeated, so it gets a new connection if the kept one has been idle for longer."""
 REFRESH_S = 600.0
 """A site deletes a file after an hour unless a document names it, so earlier files are renewed during a long upload."""
+SHOWN_FROM_BYTES = 1 << 20
+"""A smaller upload is over before anybody wonders."""
 _ONLY_READ = ("/1/publishing/", "/1/jobs/draft", "/1/contracts", "/1/uploads/", "/1/moves/plan", "/1/reviews")
 """POST requests that may be sent twice."""
 
@@ -46,8 +48,6 @@ class LoginClient(AdminClient):
         self._invitation, self._key = invitation, key
         self.site = invitation.sites[0]
         """The site that has answered last."""
-        self.show_progress: Callable[[], ShowProgress] = UploadProgress
-        """Makes what shows one upload."""
         self._idle: list[tuple[http.client.HTTPConnection, LoginSite, float]] = []
         self._sites_of: weakref.WeakKeyDictionary[http.client.HTTPConnection, LoginSite] = weakref.WeakKeyDictionary()
         self._lock = threading.Lock()
@@ -84,11 +84,11 @@ class LoginClient(AdminClient):
         """Send the file in pieces, from where an earlier attempt has ended, to a site within ``residency``."""
         work = self._work
         refreshed_at = time.monotonic()
-        show = self.show_progress()
 
         def on_piece(sent: int, total: int) -> None:
             nonlocal refreshed_at
-            show(sent, total)
+            if total >= SHOWN_FROM_BYTES:
+                current_reporter().uploaded(sent, total)
             if time.monotonic() > refreshed_at + REFRESH_S:
                 refreshed_at = time.monotonic()
                 for earlier in work.uploaded:
@@ -159,7 +159,7 @@ class LoginClient(AdminClient):
                 failures[site] = error
                 continue
             if site != first and isinstance(failure := failures.get(first), Unreachable):
-                print(f"atoll: {clean(failure.what)}: {clean(failure.why)}; using {site.name}", file=sys.stderr)
+                note(f"atoll: {clean(failure.what)}: {clean(failure.why)}; using {site.name}")
             if not any(isinstance(error, OutsideResidency) for error in failures.values()):
                 self.site = site
             if work.site not in (None, site):

@@ -4,12 +4,17 @@ An operation takes its reporter as an argument, and makes it the current one of 
 that it calls then use ``note`` and ``show_activity`` as they would use a log. Outside of an operation, these print.
 """
 
+import math
 import sys
+import time
 from collections.abc import Iterator
 from contextlib import contextmanager
 from contextvars import ContextVar
 from typing import Protocol
 
+from agent.cli.shared.output import size
+
+UPLOAD_LINE_S = 10.0
 _ERASE_LINE = "\r\033[K"
 
 
@@ -31,12 +36,16 @@ class Reporter(Protocol):
     def activity(self, text: str, *, is_transient: bool = False) -> None:
         """Tell a person who watches why nothing seems to happen. A transient text replaces the one before it."""
 
+    def uploaded(self, sent: int, total: int) -> None:
+        """Tell a person how many bytes of a file a site on another machine has. The last call has all of them."""
+
 
 class CommandReporter:
     """Prints for a command. With ``--json``, standard output is kept free for the result."""
 
     def __init__(self, *, is_json: bool = False) -> None:
         self._is_json = is_json
+        self._upload_shown_at = -math.inf
 
     def note(self, text: str) -> None:
         """Print to standard error."""
@@ -60,6 +69,15 @@ class CommandReporter:
         """Print to standard error if that is a terminal."""
         if sys.stderr.isatty():
             print(_ERASE_LINE + text if is_transient else f"{text}\n", end="", file=sys.stderr, flush=True)
+
+    def uploaded(self, sent: int, total: int) -> None:
+        """Print to standard error: one line in a terminal, and now and then a line in a log."""
+        text = f"uploaded {size(sent)} of {size(total)} ({100 * sent // total} %)"
+        if sys.stderr.isatty():
+            print(_ERASE_LINE + text, end="\n" if sent == total else "", file=sys.stderr, flush=True)
+        elif sent == total or time.monotonic() > self._upload_shown_at + UPLOAD_LINE_S:
+            self._upload_shown_at = time.monotonic()
+            print(text, file=sys.stderr, flush=True)
 
 
 _current: ContextVar[Reporter | None] = ContextVar("reporter", default=None)

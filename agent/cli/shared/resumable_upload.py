@@ -1,6 +1,5 @@
-"""Sends a file to a site in pieces (``agent.daemon.storage.resumable_uploads``), and shows how far it is."""
+"""Sends a file to a site in pieces (``agent.daemon.storage.resumable_uploads``)."""
 
-import sys
 import time
 from collections.abc import Callable, Sequence
 from functools import partial
@@ -21,9 +20,6 @@ PIECE_S = 2.0
 PATIENCE_S = 120.0
 """How long an upload that has begun waits for the link to come back; then the next command continues it."""
 RETRY_S = 2.0
-LINE_EVERY_S = 10.0
-"""Progress in a log, which cannot overwrite a line."""
-SHOWN_FROM_BYTES = 1 << 20
 
 
 def upload_in_pieces(
@@ -53,7 +49,7 @@ def upload_in_pieces(
             piece_bytes, piece = CHUNK_BYTES, b""  # asks where to go on
             continue
         at = answer["at"]
-        if piece or at:
+        if piece or not answer["is_stored"]:
             show(at, size)
         if answer["is_stored"]:
             return stored
@@ -86,25 +82,3 @@ def _interrupted(error: Busy | Unreachable, at: int) -> Busy | Unreachable:
     if not at:
         return error
     return type(error)(error.what, why=error.why, mend=f"run the command again: it continues after {format_size(at)}")
-
-
-class UploadProgress:
-    """Shows one upload on standard error."""
-
-    def __init__(self) -> None:
-        self._shown_at: float | None = None
-
-    def __call__(self, sent: int, total: int) -> None:
-        """A file that is small, or that the site has already, shows nothing."""
-        is_done, is_terminal = sent == total, sys.stderr.isatty()
-        if self._shown_at is None:
-            if is_done or total < SHOWN_FROM_BYTES:
-                return
-        elif not (is_done or is_terminal or time.monotonic() > self._shown_at + LINE_EVERY_S):
-            return
-        self._shown_at = time.monotonic()
-        text = f"uploaded {format_size(sent)} of {format_size(total)} ({100 * sent // total} %)"
-        if is_terminal:
-            print(f"\r{text:<50}", end="\n" if is_done else "", file=sys.stderr, flush=True)
-        else:
-            print(text, file=sys.stderr, flush=True)

@@ -76,8 +76,9 @@ async def _make_listener(
     routes = [*core.routes(), *model_requests.routes(gateway, models.applications.for_page)]
     api = await LoginApi.start(routes, identify, record)
     core.lifecycle.close_later(api.close)
-    servers = {"api": api.serve, "page": lambda _, login: page.serve_login(login)}
-    listener = LoginListener(lambda: trust.renewing.keys, identify, servers)
+    listener = LoginListener(
+        lambda: trust.renewing.keys, identify, {"api": api.serve, "page": lambda _, login: page.serve_login(login)}
+    )
     core.lifecycle.close_later(listener.close)
     return listener
 

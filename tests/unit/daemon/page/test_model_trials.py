@@ -10,7 +10,7 @@ from aiohttp import web
 
 from agent.daemon.api.error_responses import failure
 from agent.daemon.page import model_trials
-from agent.daemon.page.model_trials import Gateway
+from agent.daemon.models.gateway_proxy import Gateway
 from agent.foundation.errors import AtollError
 from tests.process.certificates import certificate
 
@@ -66,7 +66,7 @@ async def page() -> AsyncIterator[tuple[aiohttp.ClientSession, list[Any]]]:
             web.post("/v2/models/m/infer", answer),
         ]
     )
-    runner, address = await opened(model_trials.routes(Gateway(url, None, token)), errors)
+    runner, address = await opened(model_trials.routes(Gateway(url, None), token), errors)
     async with aiohttp.ClientSession(address) as browser:
         yield browser, asked
     await runner.cleanup()
@@ -113,8 +113,8 @@ async def test_a_gateway_that_is_gone_is_named(unused_tcp_port: int, tmp_path: P
     async def token() -> str:
         return ""
 
-    gateway = Gateway(f"http://{HOST}:{unused_tcp_port}", chain, token)
-    runner, address = await opened(model_trials.routes(gateway), errors)
+    gateway = Gateway(f"http://{HOST}:{unused_tcp_port}", chain)
+    runner, address = await opened(model_trials.routes(gateway, token), errors)
     async with (
         aiohttp.ClientSession(address) as browser,
         browser.post("/data/model/ask?name=m", data=b"{}") as response,
