@@ -14,11 +14,9 @@ from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 
 from agent.catalog.hybrid_clock import DIFFERS_MS
 from agent.cli.shared.client import AdminClient
-from agent.cli.shared.config_lookup import site_folders
-from agent.cli.shared.output import abridged, clean
-from agent.cli.shared.reporting import note
 from agent.cli.shared.config_lookup import login_context, site_folders
 from agent.cli.shared.context_choice import chosen_context
+from agent.cli.shared.output import abridged, clean
 from agent.cli.shared.reporting import note
 from agent.drivers.system import keystore
 from agent.foundation.errors import AtollError, ConfigError, Malformed, Refused

@@ -8,6 +8,7 @@ from dataclasses import replace
 
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 
+from agent.cli.login.invite import make_invitation
 from agent.cli.shared.catalog_document_submission import load_signer, submit_bodies
 from agent.cli.shared.client import AdminClient
 from agent.cli.shared.config_lookup import admin_client
@@ -20,6 +21,7 @@ from agent.cli.trust.submitters import is_submitter
 from agent.cli.trust.takeover import NAMES_SHOWN_MAX, Step, Takeover, rows_of
 from agent.drivers.system.clock import wall_s
 from agent.foundation.errors import NotFound, TooOld, UsageError
+from agent.identity.invitations import encode_invitation
 from agent.identity.publisher_listing import present_holders, publisher_row, publisher_rows
 from agent.identity.publisher_scope import describe_scope, why_not_signed
 from agent.identity.publishers import KeyHolder, find_holder, format_time, has_expired, holders_in, new_publisher
@@ -48,10 +50,8 @@ def add(args: argparse.Namespace) -> int:
         raise UsageError(f"the time of {args.name} is over", mend="add --expires 90d, or --expires never")
     invitation = ""
     if secret:
-        from agent.cli.login.invite import invitation_text  # noqa: PLC0415 - only invitations need it
-
         publisher = replace(publisher, claim_by_s=_from_now(args.ttl, "--ttl"))
-        invitation = invitation_text(client, secret)
+        invitation = encode_invitation(replace(make_invitation(client, args.login_at), name=args.name, secret=secret))
     _warn_of_places(client, publisher)
 
     replaced = [holder for holder in former if holder.publisher.is_active]
@@ -62,8 +62,11 @@ def add(args: argparse.Namespace) -> int:
     if replaced:
         print("its former key can sign nothing more")
     if invitation:
-        print(f"next       before {format_time(publisher.claim_by_s)}, once, on its machine (keep this secret):")
-        print(f"atoll login {invitation}")
+        print(
+            f"next       before {format_time(publisher.claim_by_s)}, run `atoll login` on its machine, and paste this"
+        )
+        print("           invitation, which works once; send it as you would a password")
+        print(invitation)
     else:
         print("next       where the key is: atoll model push FILE --name NAME --admin-key KEY")
     return 0

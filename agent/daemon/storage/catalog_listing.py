@@ -12,9 +12,8 @@ from agent.daemon.api.logins import LOGIN
 from agent.daemon.api.roles import LoginRoute
 from agent.daemon.core.store_queries import read_rows
 from agent.drivers.database.store import Store
-from agent.foundation.errors import NotFound, UsageError
-from agent.identity.publishers import names_by_key
 from agent.foundation.errors import NotFound, Refused, UsageError
+from agent.identity.publishers import names_by_key
 from agent.site.mesh.removed_keys import RemovedKeys
 from agent.wire.catalog_documents import Document, Key
 from agent.wire.documents.applied_file import FILE
@@ -23,21 +22,8 @@ from agent.wire.documents.publisher import KEY_CLAIM, PUBLISHER
 from agent.wire.messagepack_codec import unpack
 
 KINDS_FOR_EVERY_LOGIN = frozenset(
-    (
-        "model",
-        "deployment",
-        "fallback",
-        "stream",
-        "policy",
-        "application",
-        "job",
-        "submitter",
-        "reviewer",
-        "review",
-        FILE,
-        PUBLISHER,
-        KEY_CLAIM,
-    )
+    {"model", "deployment", "fallback", "stream", "policy", "application", "job", FILE}
+    | {"submitter", "reviewer", "review", PUBLISHER, KEY_CLAIM}
 )
 """Publishing and training need these. The others have settings, or the hashes of tokens."""
 

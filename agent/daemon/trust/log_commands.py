@@ -165,7 +165,7 @@ class AdminTrust:
             return answer(self.trust())
 
         async def root_certificate(_: web.Request) -> web.Response:
-            return answer({"certificate": self._log.root.hex()})
+            return answer({"certificate": self.trust_log.root.hex()})
 
         async def entries(_: web.Request) -> web.Response:
             found = self.trust_entries()

@@ -9,8 +9,8 @@ import pytest
 from aiohttp import web
 
 from agent.daemon.api.error_responses import failure
-from agent.daemon.page import model_trials
 from agent.daemon.models.gateway_proxy import Gateway
+from agent.daemon.page import model_trials
 from agent.foundation.errors import AtollError
 from tests.process.certificates import certificate
 

@@ -1,0 +1,255 @@
+"""Commands and the client from a machine that is no site, against real sites."""
+
+import json
+import signal
+import urllib.error
+import urllib.request
+from contextlib import closing
+
+import numpy as np
+import onnx
+import pytest
+from daemon_cluster import found, running, scratch, that_met, wait_for
+from laptop import DOUBLE, Laptop, Link, invited, takes_logins
+
+from agent.client import Client, Refused
+
+pytestmark = pytest.mark.process
+MIB = 1 << 20
+
+
+@pytest.fixture(scope="module")
+def fleet():
+    """``hub`` and ``spare`` take logins; the first is reached over a link that tests can break."""
+    links = []
+
+    def settings(site):
+        if site.name == "hub":
+            links.append(Link(site.host))
+            takes_logins(site, f'announce = "{site.host}:{links[0].port}"')
+        elif site.name == "spare":
+            takes_logins(site)
+
+    try:
+        with that_met({"hub": "DE", "spare": "FR", "shop": "DE"}, settings) as sites:
+            yield *sites, links[0]
+    finally:
+        links[0].close()
+
+
+@pytest.fixture(scope="module")
+def dana(fleet):
+    return invited(fleet[0], "dana", "--models", "dana-*")
+
+
+@pytest.fixture(scope="module")
+def admin(fleet):
+    hub = fleet[0]
+    laptop = Laptop(hub.folder.parent / "laptop-admin")
+    laptop.cli("login", hub.json("invite")["invitation"], "--admin-key", hub.identity_dir / "admin.key")
+    return laptop
+
+
+def large_model(path, seed, mebibytes=24):
+    """Returns the sum of its weights plus the input."""
+    weights = np.random.default_rng(seed).random(mebibytes * MIB // 4, dtype=np.float32)
+    vector = [onnx.helper.make_tensor_value_info(name, onnx.TensorProto.FLOAT, [1]) for name in "xy"]
+    nodes = [onnx.helper.make_node("Add", ["x", "w"], ["all"]), onnx.helper.make_node("ReduceMax", ["all"], ["y"])]
+    graph = onnx.helper.make_graph(nodes, "large", vector[:1], vector[1:], [onnx.numpy_helper.from_array(weights, "w")])
+    onnx.save(onnx.helper.make_model(graph, opset_imports=[onnx.helper.make_opsetid("", 17)], ir_version=9), path)
+    return path
+
+
+def blobs_at(site):
+    return {row["digest"] for row in site.get("/1/blobs")["blobs"]}
+
+
+def test_a_publisher_pushes_and_asks_with_only_an_invitation_and_is_named_in_the_log(fleet, dana):
+    hub, _, shop, _ = fleet
+    assert dana.json("model", "push", DOUBLE, "--name", "dana-double", "--sites", "shop")["ready"]
+    assert shop.model("dana-double", "1")["state"] == "ready"
+    assert "[[2.0,6.0]]" in dana.cli("infer", "dana-double", "x=[[1,3]]", "--json").stdout.replace(" ", "").replace(
+        "\n", ""
+    )
+    assert dana.json("usage")["rows"] is not None
+    assert dana.json("stream", "counts", "--fleet")["silent"] == {}
+    assert dana.json("rollout", "status", "dana-double") is not None
+    assert "dana-double" in dana.cli("model", "status").stdout
+    commands = hub.json("audit", "report")["commands"]
+    assert [row["by"].split(" (")[0] for row in commands if "deployment dana-double" in row["command"]] == [
+        "publisher dana"
+    ]
+
+
+def test_a_publisher_neither_changes_nor_asks_the_models_of_others(fleet, dana):
+    fleet[0].cli("model", "push", str(DOUBLE), "--name", "payroll")
+    assert "may not change the model payroll" in dana.refusal("model", "push", DOUBLE, "--name", "payroll")
+    assert "may not use the model 'payroll'" in dana.refusal("infer", "payroll", "x=[[1,3]]")
+    assert "only admins" in dana.refusal("logs", "hub")
+
+
+def test_an_invitation_works_once_and_a_repeated_login_keeps_the_key(fleet, tmp_path):
+    invitation = fleet[0].json("publisher", "add", "once", "--models", "once")["invitation"]
+    first, second = Laptop(tmp_path / "first"), Laptop(tmp_path / "second")
+    key = first.json("login", invitation)["public"]
+    assert "was used already" in second.refusal("login", invitation)
+    assert second.json("context", "list")["contexts"] == []
+    assert first.json("login", invitation)["public"] == key
+
+
+def test_a_pipeline_applies_a_file_with_one_variable(fleet, dana, tmp_path):
+    dana.cli("model", "push", DOUBLE, "--name", "dana-git", "--sites", "shop")
+    (file := tmp_path / "dana.toml").write_text(
+        'name = "dana"\n[deployment.dana-git]\nversion = "1"\nsites = ["shop", "hub"]\n'
+    )
+    pipeline = Laptop(tmp_path / "ci", ATOLL_LOGIN=dana.json("context", "export")["login"])
+    assert "hub" in pipeline.cli("diff", file, ok=False).stdout
+    pipeline.cli("apply", file)
+    pipeline.cli("diff", file)
+    wait_for(lambda: fleet[0].model("dana-git", "1")["state"] == "ready")
+    assert not (tmp_path / "ci/logins").exists()
+    assert "ATOLL_LOGIN is empty" in Laptop(dana.folder, ATOLL_LOGIN="").refusal("status")
+
+
+def test_an_admin_acts_on_named_sites_but_is_not_their_operator(fleet, admin):
+    hub, _, shop, _ = fleet
+    admin.cli("drain", "shop")
+    assert shop.get("/1/status")["state"] == "draining"
+    admin.cli("undrain", "shop")
+    for command in (["stop"], ["drain"], ["code", "approve", "ab" * 32], ["dataset", "forget", "x", "--person", "y"]):
+        assert "only the site's own operator" in admin.refusal(*command)
+    assert "needs the name of one" in admin.refusal("restart")
+    assert "only at a site" in admin.refusal("backup", "--context", "hub", admin.folder / "backup")
+    assert hub.get("/1/status")["state"] != "draining"
+
+
+def test_pushed_code_does_not_run_before_the_operator_approves_it(fleet, dana, tmp_path):
+    hub = fleet[0]
+    (code := tmp_path / "model.py").write_text("def predict(text: str) -> str:\n    return text.upper()\n")
+    pushed = dana.cli("model", "push", code, "--name", "dana-code", "--sites", "hub", "--json")
+    assert "published without a trial: its code is not approved at hub" in pushed.stderr
+    assert hub.model("dana-code", "1")["state"] == "refused"
+    hub.cli("code", "approve", json.loads(pushed.stdout)["digest"])
+    wait_for(lambda: hub.model("dana-code", "1")["state"] == "ready")
+    assert "QUIET" in dana.cli("infer", "dana-code", "text=quiet").stdout
+
+
+def test_the_client_uses_the_current_login_and_keeps_its_connection(fleet, dana, monkeypatch):
+    link = fleet[3]
+    monkeypatch.setenv("ATOLL_CONTEXTS", dana.variables["ATOLL_CONTEXTS"])
+    client = Client()
+    assert client.push(DOUBLE, "dana-client", sites=["shop"]) == "dana-client:1"
+    assert client.ask("dana-client", {"x": [[2, 5]]}) == {"y": [[4.0, 10.0]]}
+    assert client.run("publisher list")["publishers"]
+    client.status()
+    before = link.sent
+    assert client.status()["name"] == "hub"
+    assert link.sent - before < 200, "a handshake alone takes more"
+    with pytest.raises(Refused):
+        client.push(DOUBLE, "other")
+
+
+def test_an_upload_goes_on_where_its_link_broke(fleet, dana, tmp_path):
+    link, model = fleet[3], large_model(tmp_path / "large.onnx", 1)
+    before = link.sent
+    link.breaks_after = before + 20 * MIB
+    pushed = dana.cli("model", "push", model, "--name", "dana-large", "--sites", "hub")
+    assert link.breaks_after is None
+    assert "(100 %)" in pushed.stderr
+    assert link.sent - before < (24 + 8 + 1) * MIB, "at most one piece is sent twice"
+
+
+def test_an_upload_goes_on_after_its_command_was_killed(fleet, dana, tmp_path):
+    link, model = fleet[3], large_model(tmp_path / "large.onnx", 2)
+    command = ("model", "push", model, "--name", "dana-killed", "--sites", "hub")
+    link.breaks_after = link.sent + 20 * MIB
+    with dana.start(*command) as process:
+        link.on_break = process.kill
+        process.communicate()
+    link.on_break, before = lambda: None, link.sent
+    assert process.returncode == -signal.SIGKILL
+    dana.cli(*command)
+    assert link.sent - before < 13 * MIB
+
+
+def test_files_go_only_to_a_site_within_their_residency(fleet, dana, tmp_path):
+    hub, spare, *_ = fleet
+    model = large_model(tmp_path / "french.onnx", 3, mebibytes=1)
+    digest = dana.json("model", "push", model, "--name", "dana-french", "--residency", "FR", "--sites", "spare")[
+        "digest"
+    ]
+    assert digest in blobs_at(spare) - blobs_at(hub)
+
+
+def test_the_web_ui_opens_over_a_login_and_ends_with_its_key(fleet, tmp_path):
+    laptop = invited(fleet[0], "leaver", "--models", "leaver")
+    with laptop.start("ui") as ui:
+        try:
+            page, link = ui.stdout.readline().strip().split("/#link=")
+            browser = urllib.request.build_opener(urllib.request.HTTPCookieProcessor())
+            browser.addheaders = [("Origin", page)]
+            browser.open(f"{page}/session", json.dumps({"link": link}).encode(), timeout=60).close()
+            with browser.open(f"{page}/session", timeout=60) as response:
+                session = json.load(response)
+            assert (session["name"], session["role"], session["is_local"]) == ("hub", "viewer", False)
+            with browser.open(f"{page}/events?path=/1/status", timeout=60) as events:
+                fleet[0].cli("publisher", "remove", "leaver")
+                with pytest.raises(Exception, match="IncompleteRead|reset"):
+                    events.read()
+            with pytest.raises((urllib.error.URLError, ConnectionError)):
+                browser.open(f"{page}/session", timeout=60)
+            assert "this key of leaver was removed" in ui.communicate(timeout=60)[1]
+        finally:
+            ui.kill()
+
+
+def test_an_admins_web_ui_over_a_login_shows_no_samples_and_has_no_key_of_the_site(admin):
+    with admin.start("ui") as ui:
+        try:
+            page, link = ui.stdout.readline().strip().split("/#link=")
+            browser = urllib.request.build_opener(urllib.request.HTTPCookieProcessor())
+            browser.addheaders = [("Origin", page)]
+            browser.open(f"{page}/session", json.dumps({"link": link}).encode(), timeout=60).close()
+            browser.open(f"{page}/1/people", timeout=60).close()
+            for path, body, reason in (
+                ("/1/samples", None, "not shown over a login"),
+                ("/1/sources/door/frame", b"{}", "not shown over a login"),
+                ("/sign", b"{}", "signs only for people who ran"),
+            ):
+                with pytest.raises(urllib.error.HTTPError) as refusal, closing(browser.open(page + path, body, 60)):
+                    pass
+                with refusal.value as response:
+                    assert reason in response.read().decode()
+        finally:
+            ui.kill()
+
+
+def test_contexts_choose_between_clusters_and_each_trusts_only_its_own(fleet, admin):
+    with scratch() as folder, running(other := found(folder, "other")):
+        assert "takes logins" in other.start().wait_ready().cli("invite", ok=False).stderr
+        other.stop()
+        takes_logins(other)
+        other.start().wait_ready()
+        key = other.identity_dir / "admin.key"
+        admin.cli("login", other.json("invite")["invitation"], "--admin-key", key)
+        assert admin.json("status")["name"] == "other"
+        assert admin.json("status", "--context", "hub")["name"] == "hub"
+        admin.cli("context", "use", "hub")
+        assert Laptop(admin.folder, ATOLL_CONTEXT="other").json("status")["name"] == "other"
+        other.stop()
+        takes_logins(other, f'announce = "{fleet[1].host}"')
+        wrong = other.start().wait_ready().json("invite")["invitation"]
+        assert "is not of this cluster" in admin.refusal("login", wrong, "--name", "other")
+        admin.cli("logout", "other")
+        assert key.exists()
+        assert admin.json("status")["name"] == "hub"
+
+
+def test_a_push_moves_to_the_next_site_when_its_own_dies_during_the_upload(fleet, dana, tmp_path):
+    hub, _, shop, link = fleet
+    model = large_model(tmp_path / "large.onnx", 4)
+    link.breaks_after, link.on_break = link.sent + 10 * MIB, hub.crash
+    pushed = dana.cli("model", "push", model, "--name", "dana-moved", "--sites", "shop")
+    assert "using spare" in pushed.stderr
+    assert shop.model("dana-moved", "1")["state"] == "ready"
+    assert dana.json("status")["name"] == "spare"
