@@ -5,6 +5,7 @@ quote data (``agent.training.origin_policy``).
 """
 
 import asyncio
+import re
 from collections.abc import Callable, Sequence
 from typing import Self, cast
 
@@ -42,7 +43,9 @@ class LoginApi:
     ) -> None:
         """Use ``start``."""
         self._identify, self._record = identify, record
-        self._open = {(route.method, route.path): route for route in routes if isinstance(route, LoginRoute)}
+        self._open = {
+            (route.method, _canonical(route.path)): route for route in routes if isinstance(route, LoginRoute)
+        }
         self._connections = ConnectionLimits(CONNECTIONS_MAX)
         application = make_application(routes, [self._connections.middleware(), answer_errors, self._guard])
         self._runner = web.AppRunner(application, access_log=None, shutdown_timeout=SHUTDOWN_S, handle_signals=False)
@@ -111,3 +114,8 @@ class LoginApi:
                 mend="ask an admin; `atoll context show` says what your key may do",
             )
         return route
+
+
+def _canonical(path: str) -> str:
+    """Return the path as aiohttp names its resource: ``{rest:.+}`` becomes ``{rest}``."""
+    return re.sub(r":[^}]*}", "}", path)

@@ -1,5 +1,6 @@
 """Commands and the client from a machine that is no site, against real sites."""
 
+import http.client
 import json
 import signal
 import urllib.error
@@ -181,7 +182,7 @@ def test_files_go_only_to_a_site_within_their_residency(fleet, dana, tmp_path):
     assert digest in blobs_at(spare) - blobs_at(hub)
 
 
-def test_the_web_ui_opens_over_a_login_and_ends_with_its_key(fleet, tmp_path):
+def test_the_web_ui_opens_over_a_login_and_ends_with_its_key(fleet):
     laptop = invited(fleet[0], "leaver", "--models", "leaver")
     with laptop.start("ui") as ui:
         try:
@@ -194,7 +195,7 @@ def test_the_web_ui_opens_over_a_login_and_ends_with_its_key(fleet, tmp_path):
             assert (session["name"], session["role"], session["is_local"]) == ("hub", "viewer", False)
             with browser.open(f"{page}/events?path=/1/status", timeout=60) as events:
                 fleet[0].cli("publisher", "remove", "leaver")
-                with pytest.raises(Exception, match="IncompleteRead|reset"):
+                with pytest.raises((http.client.IncompleteRead, ConnectionError)):
                     events.read()
             with pytest.raises((urllib.error.URLError, ConnectionError)):
                 browser.open(f"{page}/session", timeout=60)

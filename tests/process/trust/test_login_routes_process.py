@@ -177,8 +177,7 @@ def test_a_proof_holds_only_for_its_connection_and_site(cluster):
 def test_a_stranger_cannot_send_a_body(cluster):
     connection, _ = bare_tls(*cluster[:2])
     with connection, pytest.raises((ConnectionError, ssl.SSLError)):
-        for _ in range(64):
-            connection.sendall(bytes(1 << 20))
+        connection.sendall(bytes(64 << 20))
 
 
 def test_silent_strangers_are_limited_and_keep_nobody_out(cluster):
