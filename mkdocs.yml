@@ -49,6 +49,7 @@ nav:
       - operate/fleet-life.md
       - operate/join.md
       - operate/enrol.md
+      - operate/login.md
       - operate/publishers.md
       - operate/removing-keys.md
       - operate/networks.md
