@@ -190,7 +190,7 @@ class _Preparation:
         if IS_LINUX:
             return unpack_others(self._bundle.needs, of_sites)
         needs = needs_of_this_machine(self._bundle.needs)
-        with locked_wheels(needs, self._args.wheels, is_library=True, target=this_machine()) as wheels:
+        with locked_wheels(needs, self._options.wheels, is_library=True, target=this_machine()) as wheels:
             return unpack_others(needs, wheels)
 
     def _check_with_installed(self, obstacle: str) -> dict[str, Any]:
