@@ -6,6 +6,7 @@ from dataclasses import dataclass, field, fields
 from pathlib import Path
 
 from agent.cli.shared.catalog_document_submission import SignerScope
+from agent.identity.claims import Tier
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -52,7 +53,7 @@ class PushOptions:
     replicas_min: int | None = None
     idle: float | None = None
     """Seconds."""
-    tiers: tuple[str, ...] = ()
+    tiers: tuple[Tier, ...] = ()
     regions: tuple[str, ...] = ()
     jurisdictions: tuple[str, ...] = ()
     gpu: bool = False
