@@ -25,13 +25,14 @@ def program(name: str = "llama-server", *, for_cuda: bool = False) -> Path:
     return prefix / "bin" / name
 
 
-def install(prefix: Path, *packages: str) -> None:
+def install(prefix: Path, *packages: str, platform: str = "") -> None:
     """Use micromamba, which knows the machine's mirrors.
 
-    Debian 12 has no client for conda-forge, but pip has a library.
+    Debian 12 has no client for conda-forge, but pip has a library. ``platform``: another one than this machine's.
     """
     if shutil.which("micromamba"):
         options = "--yes", "--quiet", "--override-channels", "--channel", "conda-forge"
+        options += ("--platform", platform) if platform else ()
         subprocess.run(
             ["micromamba", "create", *options, "--prefix", prefix, *packages],
             check=True,
@@ -42,8 +43,11 @@ def install(prefix: Path, *packages: str) -> None:
 
     async def solve_and_install() -> None:
         machine = rattler.VirtualPackage.detect(rattler.VirtualPackageOverrides(cuda=rattler.Override.string("13.0")))
-        records = await rattler.solve(["conda-forge"], packages, virtual_packages=machine)
-        await rattler.install(records, prefix, show_progress=False)
+        platforms = [platform, "noarch"] if platform else None
+        records = await rattler.solve(["conda-forge"], packages, platforms=platforms, virtual_packages=machine)
+        await rattler.install(
+            records, prefix, platform=rattler.Platform(platform) if platform else None, show_progress=False
+        )
 
     asyncio.run(solve_and_install())
 
