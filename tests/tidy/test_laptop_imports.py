@@ -59,4 +59,4 @@ def test_the_converters_import(tmp_path):
 @pytest.mark.parametrize("module", ["agent.drivers.system.open_files", "agent.workers.sandbox.user_namespace"])
 def test_a_module_that_needs_linux_is_noticed(module, tmp_path):
     done = run_without_linux(f"import {module}", tmp_path)
-    assert re.search("No module named 'resource'|has no attribute 'CDLL'", done.stderr)
+    assert re.search("No module named 'resource'|there is no library", done.stderr)

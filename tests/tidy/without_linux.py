@@ -27,9 +27,9 @@ PREFIXES = {
     select: ("EPOLL", "POLL", "epoll", "poll"),
     signal: ("SIGALRM", "SIGCHLD", "SIGCONT", "SIGHUP", "SIGKILL", "SIGPIPE", "SIGSTOP", "SIGUSR", "pthread_"),
     socket: ("AF_UNIX", "CMSG_", "MSG_CMSG", "MSG_DONTWAIT", "SCM_", "SO_PEERCRED", "TCP_USER_TIMEOUT"),
-    ctypes: ("CDLL",),
+    ctypes: (),
 }
-"""The beginnings of the missing names. Windows has ``CDLL``, but not the C library for which Atoll uses it."""
+"""The beginnings of the missing names."""
 
 
 class Reduced(ModuleType):
@@ -42,7 +42,13 @@ class Reduced(ModuleType):
         )
 
 
+class MissingLibrary:
+    def __init__(self, name, **_) -> None:
+        raise OSError(f"there is no library {name}")
+
+
 REDUCED = {module: Reduced(module) for module in PREFIXES}
+REDUCED[ctypes].CDLL = MissingLibrary
 real_import = builtins.__import__
 
 
