@@ -151,7 +151,7 @@ class Commands:
         def show(piece: bytes) -> None:
             nonlocal unfinished
             *lines, unfinished = (unfinished + piece).split(b"\n")
-            for line in (raw.decode(errors="replace") for raw in lines):
+            for line in (raw.decode(errors="replace").removesuffix("\r") for raw in lines):
                 if line.startswith(ROUND):
                     progress.show(*json.loads(line.removeprefix(ROUND)))
                 else:

@@ -8,9 +8,8 @@ from agent.drivers.system.short_process import Outcome, run_process
 
 CONVERSION_S_MAX: Final = 4 * 3600.0
 """Most models take a minute. The model builder rounds billions of weights for an hour on a small machine."""
-_ENVIRONMENT: Final = {"HF_HUB_OFFLINE": "1", "USE_HUB_KERNELS": "NO", "PYTHONUNBUFFERED": "1", "PYTHONUTF8": "1"}
-"""Everything is in the model's folder, so nothing is downloaded. Progress is printed at once. Text is UTF-8 also on
-Windows."""
+_ENVIRONMENT: Final = {"HF_HUB_OFFLINE": "1", "USE_HUB_KERNELS": "NO", "PYTHONUNBUFFERED": "1"}
+"""Everything is in the model's folder, so nothing is downloaded; and progress is printed at once."""
 
 
 def run_converter(

@@ -93,8 +93,9 @@ async def run_process_async(command: Sequence[str], limit_s: float, **options: A
 
 def _start(command: Sequence[str], options: dict[str, Any]) -> Popen[bytes] | Outcome:
     options = {"stdin": DEVNULL, "stdout": PIPE, "stderr": PIPE, "env": without_python_settings(), **options}
-    if IS_WINDOWS and options["env"] is not None:  # without this, a program gets neither sockets nor random numbers
-        options["env"] = {"SYSTEMROOT": os.environ.get("SYSTEMROOT", ""), **options["env"]}
+    if IS_WINDOWS and options["env"] is not None:
+        # Without the first, a program gets neither sockets nor random numbers. Its output is read as UTF-8.
+        options["env"] = {"SYSTEMROOT": os.environ.get("SYSTEMROOT", ""), "PYTHONUTF8": "1", **options["env"]}
     try:
         with ExitStack() as stack:
             if isinstance(given := options["stdin"], bytes):  # unlike a pipe, a file takes all at once
