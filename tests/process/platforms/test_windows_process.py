@@ -19,7 +19,7 @@ host = "{host}"
 path = "{digits}"
 [datasets.points]
 path = "{points}"
-code = "admins"
+code = "approved"
 """
 ESTIMATORS = """
 import pandas, skops.io
@@ -98,7 +98,7 @@ def laptop(site, tmp_path_factory):
 
 def wait_until_served(site, model):
     def is_ready():
-        return any(row["name"] == model and row["state"] == "ready" for row in site.get("/1/models")["models"])
+        return any(row["name"] == model and row["state"] == "ready" for row in site.get("/1/status")["models"])
 
     wait_for(is_ready, 120, f"{model} is served", [site])
 
