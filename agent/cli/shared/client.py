@@ -15,6 +15,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, BinaryIO, TypeVar
 from urllib.parse import quote, urlencode
 
+from agent.drivers.system.platforms import require_linux
 from agent.foundation.errors import (
     AtollError,
     Busy,
@@ -204,6 +205,7 @@ class AdminClient:
         return {"Atoll-Sudo-User": quote(os.fsencode(sudo_user))} if sudo_user and not self.is_login else {}
 
     def _connect(self, timeout_s: float, *, is_change: bool) -> http.client.HTTPConnection:  # noqa: ARG002
+        require_linux("a site on this machine", "--config and --socket name one", "use a cluster with `atoll login`")
         connection = http.client.HTTPConnection("localhost")
         connection.auto_open = 0  # it gets the Unix socket below, and must never open one by TCP
         try:
