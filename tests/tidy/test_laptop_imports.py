@@ -25,7 +25,7 @@ for head, _ in parser._commands():
         print(words)
 """
 NEED_LINUX = {
-    *("init", "join", "serve", "run", "demo", "reload", "restart", "renew", "drain", "undrain", "leave", "stop"),
+    *("init", "join", "run", "demo", "reload", "restart", "renew", "drain", "undrain", "leave", "stop"),
     *("backup", "restore", "doctor", "support-bundle", "job try", "source try", "stream try"),
 }
 STARTERS = ("cli/models", "cli/jobs/detector_recipe.py", "drivers/processes/converter_process.py")

@@ -15,7 +15,6 @@ _TRIAL: Final = (
 _REASONS: Final = {
     "site.": _SITE,
     "doctor.": _SITE,
-    "serve.": _SITE,
     "jobs.trial:": _TRIAL,
     "streams.source_try:": _TRIAL,
     "streams.stream_try:": _TRIAL,
