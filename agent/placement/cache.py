@@ -124,7 +124,7 @@ class Cache:
             if model in surroundings.terms and model not in self.copies and not surroundings.why_excluded(model):
                 self.take(model, reason, self.find_room(model, now, is_urgent=True) or Eviction(), now)
         for model in list(self.copies):
-            if (reason := self._why_useless(model, now)) and not self.why_kept(model):
+            if (reason := self.why_useless(model, now)) and not self.why_kept(model):
                 self.give_up(model, reason)
         if self.free_bytes < 0:
             self._shrink(now)
@@ -136,7 +136,8 @@ class Cache:
             if self._may_evict(model, worth, now, is_urgent=True):
                 self.give_up(model, "this site has too little memory for it")
 
-    def _why_useless(self, model: str, now: float) -> str:
+    def why_useless(self, model: str, now: float) -> str:
+        """Why a copy does nothing for any request; empty if it does."""
         copy = self.copies[model]
         idle_s = self._surroundings.terms[model].idle_s
         demand = self._demand.of(model)
@@ -161,6 +162,13 @@ class Cache:
             self._used_bytes = self._sum_bytes(self._list_deployed())
         return self._surroundings.room_bytes - self._used_bytes
 
+    @property
+    def unkept_bytes(self) -> int:
+        """Memory that is free, or whose copies may go."""
+        if self._kept_bytes is None:
+            self._kept_bytes = self._sum_bytes(filter(self.why_kept, self._list_deployed()))
+        return self._surroundings.room_bytes - self._kept_bytes
+
     def _list_deployed(self) -> list[str]:
         """Between two steps, a copy may outlast its deployment."""
         terms = self._surroundings.terms
@@ -182,9 +190,7 @@ class Cache:
         needed_bytes = terms[model].memory_bytes
         if needed_bytes <= self.free_bytes:
             return ""
-        if self._kept_bytes is None:
-            self._kept_bytes = self._sum_bytes(filter(self.why_kept, self._list_deployed()))
-        room_bytes = max(self._surroundings.room_bytes - self._kept_bytes, 0)
+        room_bytes = max(self.unkept_bytes, 0)
         if needed_bytes <= room_bytes:
             return ""
         room_mib = room_bytes / 2**20

@@ -47,6 +47,7 @@ class Claims:
         self._cache = cache
         self._emit = emit
         self._sent: dict[str, _Sent] = {}
+        self._checks: dict[str, tuple[Verdict | None, float]] = {}
         self._outbox: defaultdict[SiteId, list[Claim]] = defaultdict(list)
 
     def claim_earned(self, model: str, now: float) -> None:
@@ -57,7 +58,7 @@ class Claims:
                 return
         self._send(self._describe(model, now), None, now)
 
-    def claim_wanted(self, wanted: CopyWanted, now: float) -> None:
+    def claim_wanted(self, sender: SiteId, wanted: CopyWanted, now: float) -> None:
         """Claim a copy that a site has asked for."""
         sent = self._sent.get(wanted.model)
         if sent is not None and sent.verdict is None:
@@ -65,7 +66,18 @@ class Claims:
         claim = self._describe(wanted.model, now)
         if wanted.is_awaited:  # which is worth more than any copy that is idle
             claim = replace(claim, stage="awaited", requests_per_s=1.0, saving_s=START_S, nearest=None)
-        self._send(claim, wanted, now)
+        self._send(replace(claim, replaces=sender) if wanted.is_returned else claim, wanted, now)
+
+    def check(self, model: str, now: float) -> Verdict | None:
+        """Whether a request that waits would get a copy here; None while the coordinator is being asked."""
+        surroundings = self._surroundings
+        if len(surroundings.holders(model)) < surroundings.terms[model].replicas_max:
+            return "yes"
+        self._checks = {other: check for other, check in self._checks.items() if now < check[1] + AGAIN_S}
+        if model not in self._checks:
+            self._checks[model] = None, now
+            self._outbox[surroundings.coordinator(model)].append(Claim(model, "checked", 1.0, START_S))
+        return self._checks[model][0]
 
     def renew(self, now: float) -> None:
         """Repeat the claims that a coordinator needs: for copies on their way, and if the model may have no more."""
@@ -108,6 +120,9 @@ class Claims:
         verdicts = reply.verdicts if isinstance(reply, ClaimVerdicts) else ()
         for index, claim in enumerate(call.claims):
             model = claim.model
+            if claim.stage == "checked":  # a silent coordinator stops no request
+                self._checks[model] = verdicts[index] if index < len(verdicts) else "yes", now
+                continue
             if model not in self._surroundings.terms:
                 del self._sent[model]
                 continue
@@ -149,7 +164,7 @@ class Claims:
             cache.take(model, "it answers requests sooner", eviction, now)
         elif wanted.may_evict or not eviction.models:
             reason = "a request has waited for it" if wanted.is_awaited else "replicas_min has asked for it"
-            cache.take(model, reason, eviction, now)
+            cache.take(model, "another site has handed it back" if wanted.is_returned else reason, eviction, now)
 
     def _describe(self, model: str, now: float) -> Claim:
         surroundings = self._surroundings

@@ -6,6 +6,7 @@ first. The count is not stored: the next coordinator learns it from gossip and f
 
 import math
 from collections.abc import Callable, Collection
+from dataclasses import replace
 from typing import Final
 
 from agent.foundation.ids import SiteId
@@ -78,6 +79,10 @@ class CopyCount:
             if self.has(site):
                 self._claims[site] = claim
             return self._judge_holder(site, now)
+        if claim.stage == "checked":
+            is_settled = not self._promised_until and now - self._changed_at >= NEWS_S
+            is_full = is_settled and not self.has(site) and self.copies == self._replicas_max
+            return "no" if is_full and self._find_replaced(site, replace(claim, stage="awaited")) is None else "yes"
         if claim.stage != "arriving" and not self.has(site) and self.copies >= self._replicas_max:
             is_unsettled = claim.stage == "awaited" and now - self._changed_at < NEWS_S
             if self._promised_until or self.copies > self._replicas_max or is_unsettled:
@@ -122,6 +127,8 @@ class CopyCount:
         """Return the holder that is clearly less useful than the claimed copy would be."""
         movable = self._list_movable()
         harmless = [site for site in movable if self._may_answer_for(claimant, self._claims[site])]
+        if wanted.replaces is not None:
+            return wanted.replaces if wanted.replaces in harmless else None
         if wanted.stage == "awaited" and harmless:  # a later answer for some is better than none for others
             return min(harmless, key=self._usefulness)
 

@@ -5,7 +5,7 @@ from dataclasses import dataclass
 
 from agent.foundation.ids import SiteId
 from agent.foundation.state_machine_interface import Woke
-from agent.wire.placement_messages import DemandCounted, NoHostFound, PlacementCall, PlacementReply
+from agent.wire.placement_messages import DemandCounted, HostFound, NoHostFound, PlacementCall, PlacementReply
 
 
 @dataclass(frozen=True, slots=True)
@@ -58,5 +58,5 @@ class GiveUp:
 
 
 Event = DemandCounted | Called | Answered | Woke
-Effect = Send | Respond | Take | GiveUp | NoHostFound
+Effect = Send | Respond | Take | GiveUp | HostFound | NoHostFound
 Emit = Callable[[Effect], None]

@@ -1,11 +1,12 @@
 """One site's decisions on the models that follow demand, as one pure machine.
 
 The site is a cache. It counts its ``demand``, and its ``cache`` says which model has earned a copy and which must go.
-Three conversations connect the sites:
+Four conversations connect the sites:
 
 - ``referrals``: demand that a site does not meet itself adds up at a nearby site, usually its hub.
 - ``claims``: a model's coordinator counts its copies (``copy_count``), so that they stay within ``replicas_max``.
 - ``searches``: a copy that is needed at once is offered to one site after the other.
+- ``returns``: a small site hands a copy that must exist somewhere back to a larger one.
 
 No site can be told to take a model. Each applies its own rules, which ``surroundings`` brings in.
 """
@@ -22,6 +23,7 @@ from agent.placement.copy_count import CopyCount
 from agent.placement.demand import Demand
 from agent.placement.events import Answered, Called, Effect, Event, Respond, Send
 from agent.placement.referrals import Referrals
+from agent.placement.returns import Returns
 from agent.placement.searches import Searches
 from agent.placement.surroundings import Surroundings
 from agent.wire.placement_messages import (
@@ -43,6 +45,13 @@ DECIDE_EVERY_S: Final = 2.0
 REJOIN_S: Final = 5.0
 """After its start, a site needs this time to hear which copies exist."""
 MEMORY_IN_USE: Final = "models that are in use fill its memory"
+_FULL: Final = CopyAnswer("full", "replicas_max is reached by copies that cannot get this request")
+_CHECK_ANSWERS: Final[dict[Verdict | None, CopyAnswer]] = {
+    "yes": CopyAnswer("accepted"),
+    "wait": CopyAnswer("accepted"),
+    "no": _FULL,
+    None: CopyAnswer("later", "it is asking the model's coordinator"),
+}
 
 
 class DemandPlacement:
@@ -57,6 +66,7 @@ class DemandPlacement:
         self.claims = Claims(surroundings, self.demand, self.cache, emit)
         self.searches = Searches(surroundings, self._count_of, emit)
         self._referrals = Referrals(surroundings, self.demand, self.cache, emit)
+        self._returns = Returns(surroundings, self.cache, emit)
         self._counts: defaultdict[str, CopyCount] = defaultdict(lambda: CopyCount(surroundings.allows))
         self._earnings: dict[str, tuple[int, float]] = {}
         """Since the last decision, by model: the requests that a copy would have answered, and the seconds saved."""
@@ -147,6 +157,7 @@ class DemandPlacement:
         self._referrals.send_due(now)
         if now >= self._rejoined_at:
             self.searches.check_coordinated(now)
+            self._returns.offer_due(now)
 
     def _claim_best(self, earned: list[str], now: float) -> None:
         """Claim all that fit into free memory, and one more: each has been compared with the same victims."""
@@ -170,7 +181,7 @@ class DemandPlacement:
             case DemandReferred():
                 return self._take_referrals(sender, message, now)
             case CopyWanted():
-                return self._consider(message, now)
+                return self._consider(sender, message, now)
             case CopyClaims(claims):
                 return ClaimVerdicts(tuple(self._judge(sender, claim, now) for claim in claims))
             case _:
@@ -180,6 +191,8 @@ class DemandPlacement:
         match sent.message:
             case DemandReferred():
                 self._referrals.answered(sent.site, sent.message, reply, now)
+            case CopyWanted() if sent.message.is_returned:
+                self._returns.answered(sent.message, reply)
             case CopyWanted():
                 self.searches.answered(sent, reply, now)
             case CopyClaims():
@@ -204,30 +217,37 @@ class DemandPlacement:
                     self._referrals.pass_on(referral, now)
         return ModelsDeclined(tuple(declined))
 
-    def _consider(self, wanted: CopyWanted, now: float) -> CopyAnswer:
+    def _consider(self, sender: SiteId, wanted: CopyWanted, now: float) -> CopyAnswer:
         surroundings = self._surroundings
         model = wanted.model
         if model not in surroundings.terms:
             return CopyAnswer("later", "the deployment has not arrived")
-        is_taken = model in self.cache.copies
-        if reason := surroundings.why_unable(model) or ("" if is_taken else self.cache.why_too_large(model)):
+        if reason := surroundings.why_unable(model) or (surroundings.why_doubtful(model) if wanted.is_check else ""):
             return CopyAnswer("never", reason[:REASON_CHARS_MAX])
-        if wanted.is_check and (reason := surroundings.why_doubtful(model)):
-            return CopyAnswer("never", reason)
-        if is_taken or wanted.is_check:
-            return CopyAnswer("accepted")
-        return self._claim_wanted(wanted, now)
+        return CopyAnswer("accepted") if model in self.cache.copies else self._consider_new(sender, wanted, now)
 
-    def _claim_wanted(self, wanted: CopyWanted, now: float) -> CopyAnswer:
+    def _consider_new(self, sender: SiteId, wanted: CopyWanted, now: float) -> CopyAnswer:
         model = wanted.model
-        if self.claims.is_refused(model, now, is_awaited=True):
-            return CopyAnswer("full", "replicas_max is reached by copies that cannot get this request")
+        too_large = self.cache.why_too_large(model)
+        if too_large and (wanted.is_returned or not self._returns.can_make_room(model, now)):
+            return CopyAnswer("never", too_large)
+        if wanted.is_check:
+            return _CHECK_ANSWERS[self.claims.check(model, now)]
+        if too_large:
+            self._returns.note_crowded(now)
+            return CopyAnswer("later", "another site is taking over the copies that fill its memory")
+        return self._claim_wanted(sender, wanted, now)
+
+    def _claim_wanted(self, sender: SiteId, wanted: CopyWanted, now: float) -> CopyAnswer:
+        model = wanted.model
+        if self.claims.is_refused(model, now, is_awaited=not wanted.is_returned):
+            return _FULL
         eviction = self.cache.find_room(model, now, is_urgent=True)
         if eviction is None and wanted.is_overdue:
             eviction = self.cache.find_turn(model, now)
         if eviction is None or (eviction.models and not wanted.may_evict):
             return CopyAnswer("later", MEMORY_IN_USE)
-        self.claims.claim_wanted(wanted, now)
+        self.claims.claim_wanted(sender, wanted, now)
         return CopyAnswer("accepted")
 
     def _judge(self, sender: SiteId, claim: Claim, now: float) -> Verdict:

@@ -10,7 +10,7 @@ from agent.placement.copy_count import CopyCount
 from agent.placement.events import Emit, Send
 from agent.placement.host_search import ASK_AGAIN_S, HostSearch
 from agent.placement.surroundings import Label, Surroundings
-from agent.wire.placement_messages import REASON_CHARS_MAX, NoHostFound
+from agent.wire.placement_messages import REASON_CHARS_MAX, HostFound, NoHostFound
 
 SEARCHES_MAX: Final = 1024
 """More than the requests that a gateway lets wait."""
@@ -42,6 +42,7 @@ class Searches:
         self._awaited_at: dict[_Key, float] = {}
         self.failures: dict[str, tuple[str, float]] = {}
         """By model: why the last round found no site, and when."""
+        self._failed_labels: dict[str, Label | None] = {}
         self.unplaced: set[str] = set()
         """The coordinated models that all sites have refused."""
         self._checked_at: dict[str, float] = {}
@@ -76,6 +77,13 @@ class Searches:
                     self._checked_at[model] = now
                     self.note_awaited(model, (), now, is_check=True)
         self.unplaced &= lacking
+        self.failures = {model: failure for model, failure in self.failures.items() if self._still_fails(model, now)}
+        self._failed_labels = {model: self._failed_labels[model] for model in self.failures}
+
+    def _still_fails(self, model: str, now: float) -> bool:
+        """A copy may have recovered, or come without a search."""
+        label = self._failed_labels[model]
+        return self._lacks_copies(model, now) if label is None else not self._is_served(model, label)
 
     def is_searching(self, model: str) -> bool:
         """Whether the sites are being asked on behalf of requests without a label."""
@@ -110,6 +118,7 @@ class Searches:
             self.failures.pop(model, None)
             self.unplaced.discard(model)
             if search.is_check:
+                self._emit(HostFound(model, label or ()))
                 self._end(key)
             elif label is None:  # from now on, the site's claims show whether its copy arrives
                 self._count_of(model, now).promise(sent.site, now)
@@ -160,6 +169,7 @@ class Searches:
         reason = "; ".join(reasons)[:REASON_CHARS_MAX] or NO_HOST
         if search.is_hopeless or not search.is_check:
             self.failures[model] = reason, now
+            self._failed_labels[model] = label
         if search.is_hopeless and not label and self._surroundings.coordinator(model) == self._surroundings.me:
             self.unplaced.add(model)
         search.due_at = now + (RETRY_S if label is None else ASK_AGAIN_S)

@@ -84,6 +84,9 @@ class Surroundings(Protocol):
     def hosts(self, model: str, label: Label) -> Iterable[SiteId]:
         """All sites that may take the model, this one included: the largest first, metered ones last."""
 
+    def is_higher_tier(self, site: SiteId) -> bool:
+        """Whether one of the ``hosts`` is of a higher tier than this site."""
+
     def allows(self, label: Label, site: SiteId) -> bool:
         """Whether a site may answer such requests, and hear figures of them."""
 

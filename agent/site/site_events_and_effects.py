@@ -21,7 +21,7 @@ from agent.wire.installer_messages import Journal
 from agent.wire.limits import BLOB_BYTES_MAX
 from agent.wire.membership_records import Address, Comparison, Device, Endpoint, Passport
 from agent.wire.mesh_calls import Call, Reply
-from agent.wire.placement_messages import DemandCounted, NoHostFound
+from agent.wire.placement_messages import DemandCounted, HostFound, NoHostFound
 
 # These mean the same to a job and to every other part of a site.
 BlobStored = job.BlobStored
@@ -571,6 +571,7 @@ SiteEffect = (
     | PauseFetch
     | LoadModel
     | UnloadModel
+    | HostFound
     | NoHostFound
     | GatewayChanged
     | MemberMoved

@@ -28,7 +28,7 @@ from agent.wire.messagepack_codec import AtMost, Length, Range, Tagged
 from agent.wire.model_inventory import find_model
 from agent.wire.model_kinds import KINDS, ONNX, ModelKind
 from agent.wire.origin import ORIGINS_MAX, Origin
-from agent.wire.placement_messages import DemandCounted, NoHostFound
+from agent.wire.placement_messages import DemandCounted, HostFound, NoHostFound
 from agent.wire.residency_matching import GROUPS_MAX, Group, RulesDigest
 from agent.wire.usage_records import UsageCounted, UsageReportAsked, UsageReportMade, UsageShutOut, UsageWanted
 from agent.wire.worker_messages import LivenessCheck, ModelKey, Pong, Text
@@ -738,6 +738,7 @@ TO_GATEWAY = Tagged(
         52: LimitsResumed,
         53: CoordinatorUnheard,
         60: NoHostFound,
+        61: HostFound,
     }
 )
 FROM_GATEWAY = Tagged(

@@ -75,6 +75,14 @@ class NoHostFound:
     """False if waiting may still help."""
 
 
+@dataclass(frozen=True, slots=True)
+class HostFound:
+    """A site would take a model whose availability is checked."""
+
+    model: Name
+    label: Jurisdictions
+
+
 # --- between sites -------------------------------------------------------------------------------
 @dataclass(frozen=True, slots=True)
 class Referral:
@@ -116,6 +124,8 @@ class CopyWanted:
     """The site only says whether it could take the model."""
     is_overdue: bool = False
     """No site has had an unused copy either, so models take turns."""
+    is_returned: bool = False
+    """It is to replace the sender's own copy (``agent.placement.returns``)."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -131,9 +141,9 @@ class Claim:
     """A site's claim to one of a model's ``replicas_max`` copies."""
 
     model: Name
-    stage: Literal["wanted", "awaited", "arriving", "ready", "dropped"]
+    stage: Literal["wanted", "awaited", "arriving", "ready", "dropped", "checked"]
     """With the first two, the site has no copy yet; ``awaited``: a request waits for it. ``dropped``: the copy that was
-    promised will not come."""
+    promised will not come. ``checked``: the site only asks whether it could have one for a request."""
     requests_per_s: Amount = 0.0
     saving_s: Amount = 0.0
     """What the copy saves each of these requests."""
@@ -144,6 +154,8 @@ class Claim:
     """The site that would otherwise answer them."""
     sole_for: Annotated[tuple[Jurisdictions, ...], AtMost(LABELS_MAX)] = ()
     """The labels of recent requests that no other copy may answer."""
+    replaces: Site | None = None
+    """The site that has asked to be relieved of its copy."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -1,9 +1,11 @@
 """Which copies the sites take and keep. ``Fleet`` checks memory, pins and wire limits throughout."""
 
+from dataclasses import replace
+
 import pytest
 
 from agent.placement.demand import IN_USE_PER_S
-from agent.wire.placement_messages import CopyClaims
+from agent.wire.placement_messages import CopyClaims, HostFound, ModelCounts, NoHostFound
 from tests.simulation.placement_fleet import MB, Fleet, core, hub, model, tower
 
 
@@ -143,3 +145,57 @@ def test_a_site_that_has_claimed_more_models_than_fit_leaves_the_rest_to_others_
         fleet.ask("tower", name, 10)
     fleet.run(6)
     assert all(len(fleet.copies(name)) == 1 for name in names)
+
+
+def test_the_only_copy_goes_back_to_the_core_when_its_demand_has_ended():
+    fleet = Fleet([core(), tower()], swell=model(replicas_max=1, idle_s=30))
+    fleet.ask("tower", "swell", 10)
+    fleet.run(60)
+    assert fleet.copies("swell") == {"tower"}
+    fleet.ask("tower", "swell", 0)
+    for _ in range(90):
+        fleet.run(1)
+        assert any("swell" in site.ready for site in fleet.named.values())
+    assert fleet.copies("swell") == {"core"}
+    moves = len(fleet.moves)
+    fleet.run(600)
+    assert len(fleet.moves) == moves
+
+
+@pytest.mark.parametrize(("core_has_room", "tier"), [(True, "edge"), (True, "core"), (False, "edge")])
+def test_the_only_copy_makes_room_for_a_model_that_no_other_site_may_have(core_has_room, tier):
+    terms = {"swell": model(replicas_max=1), "pump": model(replicas_min=0, replicas_max=1)}
+    fleet = Fleet([core(), replace(tower(room_bytes=100 * MB), tier=tier)], **terms)
+    fleet.named["core"].excluded.add("pump")
+    fleet.ask("tower", "swell", 10)
+    fleet.run(60)
+    assert fleet.copies("swell") == {"tower"}
+    if not core_has_room:
+        fleet.named["core"].room_bytes = 0
+    fleet.ask("tower", "pump", 2)
+    fleet.run(40)
+    assert fleet.named["tower"].ready == {"pump" if core_has_room else "swell"}
+    assert ("leaves 0.0 MiB" in fleet.explain("tower", "pump").unplaced) != core_has_room
+
+
+@pytest.mark.parametrize(("label_in_use", "verdict"), [(("EU",), NoHostFound), ((), HostFound)])
+def test_a_check_knows_whether_the_only_copy_could_move_into_its_residency(label_in_use, verdict):
+    fleet = Fleet([core(), tower(jurisdiction="US", room_bytes=0), hub(jurisdiction="US")], only=model(replicas_max=1))
+    fleet.ask("core", "only", 5, label=label_in_use)
+    fleet.run(30)
+    told = []
+    fleet.observers.append(lambda _, effect: told.append(effect))
+    fleet.named["tower"].machine.searches.note_awaited("only", ("US",), fleet.now, is_check=True)
+    fleet.run(4)
+    final = [effect for effect in told if isinstance(effect, HostFound) or getattr(effect, "is_final", False)]
+    assert [type(effect) for effect in final] == [verdict]
+    assert fleet.copies("only") == {"core"}
+
+
+def test_requests_that_have_waited_together_do_not_look_like_a_crowd():
+    fleet = Fleet([core()], slow=model(replicas_min=0))
+    demand = fleet.named["core"].machine.demand
+    for second in range(1, 21):
+        demand.count(ModelCounts("slow", own=40 * (second == 20), is_awaited=second < 20), 1.0, second)
+    fleet.now = 20
+    assert 2 <= fleet.explain("core", "slow").own_per_s < 3

@@ -31,6 +31,7 @@ from agent.cli.models.removal_confirmation import confirm_losses
 from agent.cli.models.retire import find_version
 from agent.cli.models.rollout import continue_rollouts, note_outcome
 from agent.cli.models.stream_checks import check_streams
+from agent.cli.models.unknown_places import warn_of_unknown_places
 from agent.cli.models.unmeasured_conditions import warn_of_unmeasured
 from agent.cli.shared.caller import Caller, command_caller
 from agent.cli.shared.catalog_document_submission import load_signer, submit_bodies, submit_packed, unpack_body
@@ -115,6 +116,7 @@ def apply_file(options: ApplyOptions, caller: Caller) -> CatalogChanges:
             # The records come last, so that a command that was interrupted prunes the rest when it is repeated.
             submit_bodies(client, signer, [*bodies, *pruning.records])
         _warn_of_unmatched_sites(client, wanted.values())
+        warn_of_unknown_places(client, bodies)
         warn_of_unmeasured(client, bodies)
     return CatalogChanges(name, tuple(list_entries(wanted, present, pruning)))
 

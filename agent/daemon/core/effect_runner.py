@@ -64,7 +64,7 @@ from agent.wire.gateway_control_messages import Traffic
 from agent.wire.internal.learning_messages import LABELLED
 from agent.wire.mesh_calls import Call, Declined, Reply, Summand, UpdateParts
 from agent.wire.messagepack_codec import pack
-from agent.wire.placement_messages import NoHostFound
+from agent.wire.placement_messages import HostFound, NoHostFound
 
 SMALL_BLOB_BYTES_MAX = 4 << 20
 """Enough for the contributions of 10,000 sites; larger blobs are never read into this process."""
@@ -237,7 +237,7 @@ class EffectRunner:
             case LoadModel() | UnloadModel():
                 if self.inference is not None:
                     self.inference.model(effect)
-            case NoHostFound():
+            case HostFound() | NoHostFound():
                 if self.inference is not None:
                     self.inference.post(effect)
             case job.Label():  # the gateway may then serve the blob to other sites

@@ -11,7 +11,7 @@ from agent.daemon.models.serving_supervisor import GatewayProcess
 from agent.daemon.placement.fleet_report import FleetPlacement
 from agent.daemon.placement.host_check import check_hosts
 from agent.daemon.placement.model_memory import keep_measuring
-from agent.daemon.placement.site_report import answer_placement, check_placement
+from agent.daemon.placement.site_report import answer_placement, check_placement, list_demand_origins
 from agent.wire.questions import PLACEMENT
 
 
@@ -24,7 +24,13 @@ def wire_placement(core: Core, inference: GatewayProcess) -> Feature:
             LoginRoute("viewer", web.get("/1/placement/copies", fleet.show_copies)),
             LoginRoute("publisher", web.get("/1/placement/hosts", partial(check_hosts, core.driver))),
         ],
-        questions=[answer_with(PLACEMENT, partial(answer_placement, core.site), core.input_origins)],
+        questions=[
+            answer_with(
+                PLACEMENT,
+                partial(answer_placement, core.site),
+                lambda: core.input_origins(list_demand_origins(core.site)),
+            )
+        ],
         slow_checks=[open_to_members(partial(check_placement, core.site))],
         tasks=[partial(keep_measuring, core.driver, inference.workers)],
     )

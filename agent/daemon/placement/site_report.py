@@ -6,9 +6,11 @@ from typing import Any, Final
 
 from agent.daemon.core.findings import Finding, Reader
 from agent.drivers.system.clock import monotonic_s
-from agent.placement.explanation import FAILURE_SHOWN_S, Explanation, explain
+from agent.placement.explanation import FAILURE_SHOWN_S, RECENT_S, Explanation, explain
 from agent.site.models.handovers import HANDED_OVER
 from agent.site.site import Site
+from agent.wire.origin import Origin
+from agent.wire.placement_messages import ONLY_HERE
 from agent.wire.question_types import Placements, SiteDemand
 
 MODELS_TOLD_MAX: Final = 200
@@ -28,6 +30,14 @@ async def answer_placement(site: Site, arguments: Mapping[str, Any], _by: str) -
             rows.append(_describe(site, model, found))
     rows.sort(key=lambda row: (bool(row["unplaced"]), row["requests_per_s"] + row["received_per_s"]), reverse=True)
     return {"models": rows[:MODELS_TOLD_MAX]}
+
+
+def list_demand_origins(site: Site) -> set[Origin]:
+    """Return the labels of the requests in the answer. Those that were refused have passed no other count."""
+    now = monotonic_s()
+    flows = (pair for demand in site.placement.machine.demand.models.values() for pair in demand.flows.items())
+    labels = {label for label, flow in flows if label != ONLY_HERE and now - flow.seen_at < RECENT_S}
+    return {Origin("request", residency=label) for label in labels}
 
 
 def _describe(site: Site, model: str, found: Explanation) -> SiteDemand:
@@ -64,3 +74,12 @@ def check_placement(site: Site) -> Iterator[Finding]:
                 readers=Reader.ALL if has_searched else Reader.DOCTOR,
                 alert_key=f"placement {model}",
             )
+    for model in site.versions.handovers.list_stranded(now):
+        yield Finding(
+            "placement",
+            "advice",
+            f"model {model} has moved away from this site, but its deployment selects no site that can take it",
+            f"this site goes on serving it; check the names in atoll get deployment {model}, or start those sites",
+            scope="models",
+            alert_key=f"handover {model}",
+        )

@@ -78,7 +78,7 @@ from agent.wire.gateway_control_messages import (
 from agent.wire.gateway_settings import GatewaySettings
 from agent.wire.limit_messages import CoordinatorUnheard, Grants, LimitsResumed, ReportsWanted
 from agent.wire.membership_records import Address
-from agent.wire.placement_messages import DemandCounted, NoHostFound
+from agent.wire.placement_messages import DemandCounted, HostFound, NoHostFound
 from agent.wire.usage_records import (
     REPORT_S_MAX,
     UsageCounted,
@@ -257,8 +257,8 @@ class ControlChannel:
                     await self._take_tokens(message)
                 case Grants() | ReportsWanted() | LimitsResumed() | CoordinatorUnheard():
                     state.application_limits.receive(message)
-                case NoHostFound():
-                    state.demand.note_refusal(message, monotonic_s())
+                case HostFound() | NoHostFound():
+                    state.demand.note_verdict(message, monotonic_s())
                 case LivenessCheck():
                     with contextlib.suppress(Busy):  # a control process that is behind pings again
                         await self._channel.send(FROM_GATEWAY.pack(Pong()))

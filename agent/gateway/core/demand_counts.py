@@ -14,7 +14,7 @@ from agent.routing.view import View
 from agent.serving.request_endings import Ending
 from agent.serving.usage.latency_targets import meets_target
 from agent.wire.documents.application import ApplicationEntry
-from agent.wire.placement_messages import ONLY_HERE, ROWS_MAX, DemandCounted, ModelCounts, NoHostFound
+from agent.wire.placement_messages import ONLY_HERE, ROWS_MAX, DemandCounted, HostFound, ModelCounts, NoHostFound
 
 FLOWS_MAX: Final = 4096
 """Pairs of model and label that are counted in one second, or whose refusal is kept; callers may invent labels."""
@@ -40,6 +40,8 @@ class DemandCounts:
         self.release = ReleasePace()
         self.refusals: dict[Flow, tuple[NoHostFound, float]] = {}
         """The control process's last word that no site takes a model, and when it came."""
+        self.decided_at: dict[Flow, float] = {}
+        """When it has last said for certain whether a request would get a copy."""
         self.changed = asyncio.Event()
         """Set, and then replaced, when a waiting request should look again."""
         self.post: Callable[[DemandCounted], None] = lambda _: None
@@ -132,11 +134,18 @@ class DemandCounts:
         if not self.waiting[flow]:
             del self.waiting[flow]
 
-    def note_refusal(self, refusal: NoHostFound, now: float) -> None:
+    def note_verdict(self, verdict: HostFound | NoHostFound, now: float) -> None:
         """Take the control process's word."""
-        if len(self.refusals) >= FLOWS_MAX:
-            self.refusals.clear()
-        self.refusals[refusal.model, refusal.label] = refusal, now
+        flow = verdict.model, verdict.label
+        for known in (self.refusals, self.decided_at):
+            if len(known) >= FLOWS_MAX:
+                known.clear()
+        if isinstance(verdict, HostFound):
+            self.refusals.pop(flow, None)
+        else:
+            self.refusals[flow] = verdict, now
+        if isinstance(verdict, HostFound) or verdict.is_final:
+            self.decided_at[flow] = now
         self.wake_waiting()
 
     def wake_waiting(self) -> None:

@@ -1,19 +1,25 @@
 """Whether this site can get a model answered now, for balancers and clients that choose among sites.
 
-It reads only what the router knows already, so no model runs or loads, and nothing is counted. A full queue does not
-make a site unavailable: its requests would fill the next site, until none is left.
+It reads what the router knows, and asks the sites about a model without a copy. No model runs or loads, and nothing is
+counted. A full queue does not make a site unavailable: its requests would fill the next site, until none is left.
 """
 
+import asyncio
+import math
 from collections.abc import Sequence
 from typing import Final
 
+from agent.drivers.system.clock import monotonic_s
 from agent.foundation.errors import Busy
 from agent.gateway.core.shared_state import SiteState
-from agent.gateway.requests.cold_start import find_refusal, has_copy, is_loaded_on_request, may_be_loaded
+from agent.gateway.requests.cold_start import UNREADY_S, find_refusal, has_copy, is_loaded_on_request, may_be_loaded
 from agent.routing.site_eligibility import RoutingRequest
 from agent.routing.site_selection import WHOLE_SITE
 
 WATCHED_SITES: Final = 3
+VERDICT_S: Final = 2.0
+"""Less than balancers wait for a check."""
+LOOK_S: Final = 0.01
 
 
 def why_out_of_service(state: SiteState) -> str:
@@ -49,6 +55,24 @@ def can_get_answer(state: SiteState, routing: RoutingRequest, application: str, 
     for remote in usable[:WATCHED_SITES]:  # or a site without requests would not notice that it is cut off
         state.checks.rely_on(remote, now_s)
     return bool(usable)
+
+
+async def wait_for_verdicts(state: SiteState, routings: Sequence[RoutingRequest]) -> None:
+    """Have the sites asked about models without a copy, unless that was done lately. Their verdict comes in moments."""
+    give_up_at = monotonic_s() + VERDICT_S
+    for routing in routings:
+        if not routing.model.follows_demand or has_copy(state, routing):
+            return
+        if not may_be_loaded(state, routing):
+            continue
+        flow = state.demand.flow_of(routing)
+        state.demand.note_check(flow, monotonic_s())
+        while state.demand.decided_at.get(flow, -math.inf) < monotonic_s() - UNREADY_S:
+            if monotonic_s() > give_up_at or has_copy(state, routing):
+                return
+            await asyncio.sleep(LOOK_S)
+        if is_loaded_on_request(state, routing):
+            return
 
 
 def first_available(

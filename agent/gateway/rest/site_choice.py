@@ -13,7 +13,7 @@ from agent.gateway.core.inference_dataclasses import InferenceRequest
 from agent.gateway.core.peer_calls import RESIDENCY_HEADER
 from agent.gateway.core.shared_state import SiteState
 from agent.gateway.requests.authorization import READ_MODEL, Scope
-from agent.gateway.requests.availability import first_available, why_out_of_service
+from agent.gateway.requests.availability import first_available, wait_for_verdicts, why_out_of_service
 from agent.gateway.requests.headers import read_requester, read_routing
 from agent.gateway.rest.gateway_parts import Gateway
 from agent.gateway.rest.open_inference_http import json_response
@@ -62,6 +62,7 @@ async def _check_model(gateway: Gateway, request: web.Request) -> web.Response:
     if _may_run(application, name):  # a balancer's token may run no model, and asks for those who may run all
         asked.account = requester.account
     routings = [routing, *gateway.endpoints.fallback.list_known_fallbacks(asked)]
+    await wait_for_verdicts(state, routings)
     model = first_available(state, routings, requester.application, monotonic_s()).model
     return _uncached({"name": name, "answered_by": f"{model.name}:{model.version}"})
 

@@ -2,6 +2,7 @@
 
 from collections.abc import Collection, Iterable, Mapping
 
+from agent.catalog.replica_placement import TIERS
 from agent.foundation.ids import SiteId
 from agent.foundation.state_machine_interface import NEVER
 from agent.placement.machine import DemandPlacement
@@ -85,6 +86,10 @@ class SimulatedSite:
     def hosts(self, model: str, label: Label) -> Iterable[SiteId]:
         """All living sites within the label."""
         return [site for site in self._gossip.ranks(model) if self.allows(label, site)]
+
+    def is_higher_tier(self, site: SiteId) -> bool:
+        """Whether a site is of a higher tier than this one."""
+        return TIERS.index(self._gossip.topology.specs[site].tier) > TIERS.index(self.spec.tier)
 
     def allows(self, label: Label, site: SiteId) -> bool:
         """Whether a site may answer such requests."""

@@ -22,7 +22,7 @@ from agent.simulation.placement.gateways import Batch, Gateways
 from agent.simulation.placement.gossip import Gossip
 from agent.simulation.placement.site import SimulatedSite
 from agent.simulation.placement.topology import SiteSpec, Topology
-from agent.wire.placement_messages import NoHostFound
+from agent.wire.placement_messages import HostFound, NoHostFound
 
 GOSSIP_S: Final = 2.0
 DEATH_NOTICED_S: Final = 8.0
@@ -143,7 +143,7 @@ class PlacementWorld:
             case GiveUp():
                 self.moves.append(Move(self.now, site.spec.name, effect))
                 self._unload(site, effect.model)
-            case NoHostFound():
+            case HostFound() | NoHostFound():
                 pass  # the requests wait for their deadline, so that failing never lowers the latency
             case _:
                 assert_never(effect)

@@ -172,6 +172,10 @@ class DemandFleet:
         """Sort sites for a copy that serves the whole fleet: cores first, and then by a hash that favors capacity."""
         return sorted(sites, key=partial(self._rank, model))
 
+    def is_higher_tier(self, site: SiteId) -> bool:
+        """By its certificate."""
+        return TIERS.index(self._sites[site].place.tier) > TIERS.index(self._place.tier)
+
     def allows(self, label: Label, site: SiteId) -> bool:
         """A site that is not known is outside of every label."""
         if not label:

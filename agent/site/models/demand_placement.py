@@ -14,7 +14,7 @@ from agent.site.models.stand_ins import StandIns
 from agent.site.site_events_and_effects import AskSite, CallEnded, GatewayChanged, Noted, SendReply, SiteEffect
 from agent.site.transfer_hours import TransferHours
 from agent.wire.gateway_control_messages import model_key
-from agent.wire.placement_messages import NoHostFound
+from agent.wire.placement_messages import HostFound, NoHostFound
 
 CALL_TIMEOUT_S: Final = 5.0
 
@@ -124,7 +124,7 @@ class SitePlacement:
                     self._emit(Noted(f"this site takes model {model}: {reason}"))
                 case GiveUp():
                     self._give_up(effect)
-                case NoHostFound():
+                case HostFound() | NoHostFound():
                     self._emit(effect)
                 case _:
                     assert_never(effect)

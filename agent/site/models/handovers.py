@@ -26,6 +26,8 @@ NEWS_SITES_PER_S: Final = 50
 PATIENCE_S: Final = 600.0
 """Once a new copy answers, further ones are awaited for so long. A site does not say that its operator has unloaded a
 model."""
+STRANDED_S: Final = 30.0
+"""Time for a site that has started to hear of the others."""
 LOOK_S: Final = 1.0
 LOOK_S_MAX: Final = 10.0
 """A handover that takes long is looked at more rarely."""
@@ -46,6 +48,8 @@ class _Handover:
     began_at: float
     first_ready_at: float = NEVER
     all_ready_at: float = NEVER
+    stranded_at: float = NEVER
+    """Since when no site could take the model."""
 
 
 class Handovers:
@@ -86,6 +90,10 @@ class Handovers:
             if move.placement.unable or move.placement.deployment.replicas_max
         ]
 
+    def list_stranded(self, now: float) -> list[str]:
+        """Return the models whose handover cannot end, as after a misspelt name."""
+        return sorted(model for model, handover in self._running.items() if now > handover.stranded_at + STRANDED_S)
+
     def wake_at(self) -> float:
         """When ``update`` is due."""
         return self._wake_at
@@ -99,6 +107,7 @@ class Handovers:
         if placement.lacks_hardware and not successors:
             return now  # the operator's limit, as on power, must not wait for a site that does not exist
 
+        handover.stranded_at = NEVER if successors else min(handover.stranded_at, now)
         ready = sum(members[site].state == "alive" and key in members[site].ready for site in successors)
         handover.first_ready_at = min(handover.first_ready_at, now) if ready else NEVER
         is_complete = ready >= max(self._count_awaited(move, len(successors)), 1)

@@ -51,12 +51,18 @@ def test_a_model_that_fits_nowhere_is_refused_with_the_reason(sites, tmp_path):
     assert "at bonn, it needs" in pushed.stderr
     wait_for(lambda: "a copy of model huge" in paris.cli("doctor", ok=False).stdout, 20, "paris hears of it")
     assert call(paris, "/v2/models/huge/ready").status != 200
-    wait_for(lambda: "at bonn, it needs" in call(berlin, "/v2/models/huge/available").text, 10, "the check fails")
+    assert "at bonn, it needs" in call(paris, "/v2/models/huge/available").text, "even the first check asks the sites"
     answer = ask(berlin, "huge")
     assert answer.status == 503
     assert "at bonn, it needs 9.6 MiB" in answer.text
     assert call(berlin, "/v2/models/huge/available").status == 503
     assert "no site takes a copy of model huge" in berlin.cli("doctor", ok=False).stdout
+
+
+def test_apply_names_a_site_that_the_cluster_lacks(sites, tmp_path):
+    push(sites, write_model(tmp_path / "m.onnx", 7, 1), "deck", "--sites", "berlin")
+    (file := tmp_path / "deck.toml").write_text('[deployment.deck]\nversion = "1"\nsites = ["brelin"]\n')
+    assert "no site brelin is known" in sites[0].cli("apply", str(file), "--yes").stderr
 
 
 async def test_the_web_ui_shows_demand_copies_and_what_the_sites_lack(sites, tmp_path):

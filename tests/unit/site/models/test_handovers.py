@@ -5,7 +5,7 @@ from dataclasses import replace
 import pytest
 
 from agent.catalog.deployment_site_matching import Abilities
-from agent.site.models.handovers import PATIENCE_S
+from agent.site.models.handovers import PATIENCE_S, STRANDED_S
 from agent.site.site_events_and_effects import BlobStored, FetchBlob, UnloadModel
 from agent.wire.gateway_control_messages import model_key
 from tests.unit.site.sites_of_one_cluster import World, deployment, model, remembered
@@ -104,3 +104,12 @@ def test_a_site_that_never_gets_ready_is_awaited_only_for_a_while(world, monkeyp
     assert is_announced(old)
     world.run(6)
     assert not is_announced(old)
+
+
+@pytest.mark.parametrize(("target", "stranded"), [("misspelt", ["m"]), ("site-2", [])])
+def test_a_handover_that_no_site_can_end_is_reported(world, target, stranded):
+    old = world.nodes[0]
+    world.submit(old, deployment(sites=(target,)))
+    world.run(STRANDED_S + 5)
+    assert is_announced(old)
+    assert old.site.versions.handovers.list_stranded(world.now) == stranded
