@@ -72,9 +72,9 @@ def test_a_publisher_pushes_and_asks_with_only_an_invitation_and_is_named_in_the
     assert "[[2.0,6.0]]" in dana.cli("infer", "dana-double", "x=[[1,3]]", "--json").stdout.replace(" ", "").replace(
         "\n", ""
     )
-    assert dana.json("usage")["rows"] is not None
+    assert dana.json("usage").keys() == hub.json("usage").keys()
     assert dana.json("stream", "counts", "--fleet")["silent"] == {}
-    assert dana.json("rollout", "status", "dana-double") is not None
+    assert dana.json("rollout", "status")["rollouts"] == []
     assert "dana-double" in dana.cli("model", "status").stdout
     commands = hub.json("audit", "report")["commands"]
     assert [row["by"].split(" (")[0] for row in commands if "deployment dana-double" in row["command"]] == [
@@ -126,7 +126,7 @@ def test_an_admin_acts_on_named_sites_but_is_not_their_operator(fleet, admin):
 
 def test_pushed_code_does_not_run_before_the_operator_approves_it(fleet, dana, tmp_path):
     hub = fleet[0]
-    (code := tmp_path / "model.py").write_text("def predict(text: str) -> str:\n    return text.upper()\n")
+    (code := tmp_path / "model.py").write_text("def answer(text: str) -> str:\n    return text.upper()\n")
     pushed = dana.cli("model", "push", code, "--name", "dana-code", "--sites", "hub", "--json")
     assert "published without a trial: its code is not approved at hub" in pushed.stderr
     assert hub.model("dana-code", "1")["state"] == "refused"
@@ -140,7 +140,7 @@ def test_the_client_uses_the_current_login_and_keeps_its_connection(fleet, dana,
     monkeypatch.setenv("ATOLL_CONTEXTS", dana.variables["ATOLL_CONTEXTS"])
     client = Client()
     assert client.push(DOUBLE, "dana-client", sites=["shop"]) == "dana-client:1"
-    assert client.ask("dana-client", {"x": [[2, 5]]}) == {"y": [[4.0, 10.0]]}
+    assert client.ask("dana-client", {"x": [[2, 5]]}) == [[4.0, 10.0]]
     assert client.run("publisher list")["publishers"]
     client.status()
     before = link.sent
