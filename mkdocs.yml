@@ -31,6 +31,7 @@ nav:
 
   - Start:
       - start/index.md
+      - start/serve.md
       - examples/metro/README.md
       - examples/shops/README.md
       - examples/factory/README.md

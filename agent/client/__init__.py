@@ -7,6 +7,7 @@ from agent.cli.models.catalog_changes import CatalogChanges, CatalogEntry
 from agent.client.client import Client
 from agent.client.commands import CommandFailed
 from agent.client.job import Job, JobFailed
+from agent.client.serving import LocalClient, serve
 from agent.foundation.errors import AtollError, Busy, NotFound, OutcomeUnknown, Refused, Unreachable, UsageError
 
 __all__ = [
@@ -18,9 +19,11 @@ __all__ = [
     "CommandFailed",
     "Job",
     "JobFailed",
+    "LocalClient",
     "NotFound",
     "OutcomeUnknown",
     "Refused",
     "Unreachable",
     "UsageError",
+    "serve",
 ]

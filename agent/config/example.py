@@ -15,11 +15,11 @@ from pathlib import Path
 from typing import Any, NamedTuple
 
 from agent.config.declarations import ANY, entries
-from agent.config.initial_config_file import toml_value
 from agent.config.sections.datasets import NO_PATH
 from agent.config.settings import SiteSettings
 from agent.foundation.setting_declaration import REQUIRED, declaration_of
 from agent.foundation.toml_reading import keys_of
+from agent.foundation.toml_writing import toml_value
 
 _HEAD = """\
 # Configuration of one Atoll site. Every key is here; a commented line shows the default.

@@ -4,7 +4,6 @@
 ``agent.config.example`` generates it.
 """
 
-import json
 import re
 import tomllib
 from collections.abc import Mapping
@@ -12,6 +11,7 @@ from pathlib import Path
 
 from agent.config.read import parse
 from agent.foundation.errors import UsageError
+from agent.foundation.toml_writing import toml_value
 
 _EXAMPLE = Path(__file__).with_name("example.toml")
 _SECTION = re.compile(r"#?\[(.+)\]")
@@ -77,21 +77,3 @@ def with_values(text: str, values: Mapping[str, object]) -> str | None:
 def as_lines(values: Mapping[str, object]) -> list[str]:
     """``values`` for a person to add: ``[listen] http_port = 8100``."""
     return [f"[{key.replace('.', '] ')} = {toml_value(value)}" for key, value in values.items()]
-
-
-def toml_value(value: object) -> str:
-    """``value`` as TOML writes it."""
-    match value:
-        case bool():
-            return "true" if value else "false"
-        case int() | float():
-            return repr(value)
-        case str() | Path():
-            # A JSON string is a TOML basic string, but for DEL (TOML 1.0, section String).
-            return json.dumps(str(value), ensure_ascii=False).replace("\x7f", "\\u007f")
-        case list() | tuple():
-            return "[" + ", ".join(toml_value(one) for one in value) + "]"
-        case dict():
-            return "{" + ", ".join(f"{toml_value(key)} = {toml_value(inner)}" for key, inner in value.items()) + "}"
-        case _:
-            raise UsageError(f"a setting cannot be {type(value).__name__}")

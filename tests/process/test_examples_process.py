@@ -43,10 +43,14 @@ COMMANDS_PAGE = "docs/commands.md"
 BLOCKS = [
     one
     for one in EXAMPLES
-    if one.language == "sh" and one.is_whole and one.page not in (FOR_CONTRIBUTORS, COMMANDS_PAGE)
+    if one.language == "sh"
+    and one.is_whole
+    and one.page not in (FOR_CONTRIBUTORS, COMMANDS_PAGE)
+    and "atoll serve " not in one.text
 ]
-WITH_OWN_TESTS = ("docs/call/python.md", "docs/train/frameworks.md")
-"""Their blocks build on each other; see ``framework_examples.py``."""
+"""``atoll serve`` does not return: ``models/test_serve_process.py`` types it."""
+WITH_OWN_TESTS = ("docs/call/python.md", "docs/train/frameworks.md", "docs/start/serve.md")
+"""Their blocks build on each other; see ``framework_examples.py`` and ``models/test_serve_kinds_process.py``."""
 PROGRAMS = [
     one
     for one in EXAMPLES
@@ -105,7 +109,7 @@ MAY_REFUSE = {
 """Commands of blocks that are right to end with 1 at a healthy cluster."""
 OF_PACKAGES = re.compile(r"\.deb\b|/opt/atoll/bin/pip")
 """Blocks with these are typed at booted systems, by ``test_package_process``."""
-NOT_IN_SENTENCES = {"demo", "init", "join", "leave", "run", "stop", "--follow", "--watch"}
+NOT_IN_SENTENCES = {"demo", "init", "join", "leave", "run", "serve", "stop", "--follow", "--watch"}
 """The blocks type these; the demo has a test of its own."""
 FILES = {"apply": "catalog.toml", "diff": "catalog.toml", "model": "m.onnx"}
 """The file for FILE by verb; any other verb gets a new one."""

@@ -10,6 +10,8 @@ STARTS = re.compile(
 )
 SUPERVISED = {
     "cli/demo/cluster.py": 1,  # the demo's sites
+    "cli/serve/keeper.py": 1,  # the local site's agent
+    "cli/serve/local_site.py": 1,  # its keeper
     "daemon/page/commands.py": 1,  # a command, which converses with the web UI
     "daemon/page/deployment.py": 1,  # a push, which converses with the web UI
     "drivers/hardware/gpu_sensors.py": 1,

@@ -54,6 +54,9 @@ MACHINES = {
     "hardware/sysfs_facts.py": {"text_of"},
     "daemon/page/connection_owner.py": {"_user"},
     "cli/doctor/site_offline.py": {"_database"},  # the agent's own files
+    "cli/serve/fingerprint.py": {"_describe_file", "_with_companions"},
+    "cli/serve/local_site.py": {"LocalSite._failure"},
+    "cli/serve/site_settings.py": {"read_config"},
     "cli/doctor/state_files.py": {"_check_header"},
     "drivers/system/state_files.py": {"read_state_file"},
     "cli/doctor/gpu/check.py": {"_report"},

@@ -162,9 +162,13 @@ def _certificate(settings: SiteSettings, config: Path | None) -> Finding:
 
 
 def _root_key(settings: SiteSettings) -> Finding:
+    from agent.drivers.system import keystore  # noqa: PLC0415 - cryptography, if it is installed
+
     path = settings.identity_dir / "operator" / "root.key"
     if not path.exists():
         return fine("not on this machine")
+    if keystore.has_stored_passphrase(settings.identity_dir):
+        return fine(f"{path} has its passphrase beside it, so this site admits no others until `atoll init --from`")
     return fine(
         f"{path} is on this machine (encrypted)",
         "move it to offline media: whoever has it and its passphrase owns the cluster",

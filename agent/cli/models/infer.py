@@ -95,7 +95,7 @@ def _send_form(args: argparse.Namespace) -> int:
     headers = {"Content-Type": f"multipart/form-data; boundary={boundary}"}
     if args.json:
         headers["Accept"] = "application/json, text/event-stream"
-    path, body = model_path(args.model, "ask"), _form(args.values, boundary)
+    path, body = model_path(args.model, "ask"), encode_form(args.values, boundary)
     with gateway_response(args, path, body, headers) as (response, _):
         kind = response.headers.get_content_type()
         if kind == "text/event-stream":
@@ -137,7 +137,8 @@ def _read_lines(response: HTTPResponse) -> Iterator[bytes]:
     yield bytes(begun)
 
 
-def _form(values: list[str], boundary: str) -> bytes:
+def encode_form(values: list[str], boundary: str) -> bytes:
+    """Return the body of a form with the fields ``NAME=VALUE`` and ``NAME=@FILE``."""
     parts = []
     for given in values:
         name, is_named, value = given.partition("=")

@@ -7,20 +7,43 @@ from typing import TYPE_CHECKING
 
 from agent.cli.shared.argument_types import DEFAULT_CONFIG
 from agent.cli.shared.client import AdminClient
-from agent.cli.shared.context_choice import DEFAULT_SOCKET, chosen_context, named_context
+from agent.cli.shared.context_choice import (
+    DEFAULT_SOCKET,
+    chosen_context,
+    current_context,
+    has_packaged_site,
+    named_context,
+)
+from agent.cli.shared.local_site_folder import own_local_site
 from agent.foundation.errors import ConfigError, Unreachable, UsageError
 
 if TYPE_CHECKING:
     from agent.cli.shared.contexts import Context
     from agent.config.settings import SiteSettings
 
+CREATE_OR_RUN_A_SITE = ("init", "join", "restore", "run")
+"""These verbs never mean the site of ``atoll serve``."""
+
 
 def config_path(args: argparse.Namespace) -> Path:
-    """The settings file: as given, else the packaged one."""
+    """The settings file: as given, else the packaged one, else that of a running ``atoll serve``."""
     if context := named_context(args):
         raise _needs_site(context)
     given: Path | None = args.config
-    return DEFAULT_CONFIG if given is None else given
+    if given is not None:
+        return given
+    if getattr(args, "verb", "") in CREATE_OR_RUN_A_SITE or has_packaged_site() or current_context():
+        return DEFAULT_CONFIG
+    local = own_local_site().config
+    return local if os.path.exists(local) else DEFAULT_CONFIG  # noqa: PTH110 - Path.exists may raise
+
+
+def is_default_site(config: Path) -> bool:
+    """Whether commands without options use the site with these settings."""
+    try:
+        return config_path(argparse.Namespace(config=None)) == config
+    except UsageError:  # the environment names a login
+        return False
 
 
 def config_option(args: argparse.Namespace) -> str:
@@ -88,7 +111,7 @@ def admin_client(args: argparse.Namespace) -> AdminClient:
     given: Path | None = args.socket
     if given is not None:
         return AdminClient(given)
-    if args.config is None and not DEFAULT_CONFIG.exists():
+    if args.config is None and not config_path(args).exists():
         if not DEFAULT_SOCKET.exists():
             raise Unreachable(
                 "this machine is not a site yet",

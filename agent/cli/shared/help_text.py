@@ -6,7 +6,7 @@ from itertools import takewhile
 from os.path import commonprefix
 
 GROUPS = {
-    "Get started": "demo init run token join ui",
+    "Get started": "serve demo init run token join ui",
     "Work from a laptop or a pipeline": "invite login logout context",
     "Serve models": "model infer chat rollout route app usage limits",
     "Train models": "job dataset label learning",
@@ -19,9 +19,9 @@ GROUPS = {
 """The verbs by task, in the order of the help. Every verb must be here."""
 MEANINGS = {
     "init": "setup bootstrap",
-    "run": "start up serve server daemon launch",
+    "run": "start up server daemon launch",
     "ui": "dashboard web gui",
-    "model push": "serve deploy publish upload",
+    "model push": "deploy publish upload",
     "infer": "predict inference invoke query",
     "job submit": "train training fit finetune fine-tune",
     "apply": "deploy",

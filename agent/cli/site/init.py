@@ -2,11 +2,14 @@
 
 import argparse
 import sys
+from functools import partial
 
 from agent.cli.shared.config_lookup import config_option, config_path
+from agent.cli.shared.local_site_folder import LocalSiteFolder
 from agent.cli.shared.output import print_json
 from agent.cli.shared.passphrase import new_passphrase
 from agent.cli.shared.service_user import adopt
+from agent.cli.site.local_site_takeover import finish_takeover, stopped_local_site, take_over
 from agent.cli.site.new_site_files import (
     add_settings,
     all_or_nothing,
@@ -35,6 +38,15 @@ def init(args: argparse.Namespace) -> int:
         UsageError: its jurisdiction is not in the cluster's vocabulary.
         ConfigError: this machine is a site already, or the settings are wrong.
     """
+    if (source := vars(args)["from"]) is None:
+        return _found(args, None)
+    if args.jurisdictions:
+        raise UsageError("--from takes no --jurisdictions", mend="set them afterwards with `atoll trust jurisdictions`")
+    with stopped_local_site(source) as local_site:
+        return _found(args, local_site)
+
+
+def _found(args: argparse.Namespace, local_site: LocalSiteFolder | None) -> int:
     # A script that gives every option may run at a terminal too, and must not wait for an answer.
     is_asking = None in (args.name, args.region, args.tier, args.jurisdiction, args.passphrase_file)
     is_asking = is_asking and sys.stdin is not None and sys.stdin.isatty()
@@ -48,7 +60,7 @@ def init(args: argparse.Namespace) -> int:
             why="every site of the cluster, including this one, must be in one of them",
             mend="add it to --jurisdictions",
         )
-    check_place(args.name, args.region, args.tier, jurisdiction, tuple(args.roles))
+    tier = check_place(args.name, args.region, args.tier, jurisdiction, tuple(args.roles))
     settings = planned_settings(args)
     config = config_path(args)
     notes = check_machine(args, settings)
@@ -59,20 +71,24 @@ def init(args: argparse.Namespace) -> int:
     with all_or_nothing(settings.identity_dir, config):
         make_state_dir(settings)
         is_written = write_settings(args, {"site.name": args.name, "site.state_dir": settings.state_dir})
-        result = found_cluster(
-            settings.identity_dir,
+        found = (
+            partial(found_cluster, settings.identity_dir, now=wall(), jurisdictions=vocabulary)
+            if local_site is None
+            else partial(take_over, local_site, settings)
+        )
+        result = found(
             name=args.name,
             region=args.region,
-            tier=args.tier,
+            tier=tier,
             jurisdiction=jurisdiction,
             roles=tuple(dict.fromkeys(args.roles)),
             passphrase=secret,
-            now=wall(),
-            jurisdictions=vocabulary,
         )
         keep_root_certificate(result.keys.root, config)
         adopt(settings, config)
     notes += add_settings(config, announce_setting(args))
+    if local_site is not None:
+        notes += finish_takeover(local_site, config)
     keys = result.keys
     if args.json:
         print_json(

@@ -23,7 +23,7 @@ from agent.daemon.core.remote_admin import require_key_to_replace
 from agent.daemon.core.store_queries import read_rows
 from agent.drivers.database.store import Store
 from agent.drivers.system.clock import wall
-from agent.drivers.system.keystore import SiteKeys
+from agent.drivers.system.keystore import SiteKeys, has_stored_passphrase
 from agent.foundation.database_write_requests import Delete, Put
 from agent.foundation.errors import AtollError, Refused, UsageError
 from agent.foundation.ids import SiteId, short
@@ -296,6 +296,12 @@ class JoinServer:
                 "this site does not admit others",
                 why="it holds no issuer key",
                 mend="run the command on an issuer: the site where atoll init was run",
+            )
+        if has_stored_passphrase(self._keys.directory):
+            raise Refused(
+                "the local site of `atoll serve` admits no others",
+                why="its root key has no passphrase of yours yet",
+                mend="stop it, and make it a cluster's first site: atoll init --from ~/.local/state/atoll/local",
             )
         if key_id(self._keys.issuer.private_key.public_key()) in self._retired():
             raise Refused(

@@ -16,6 +16,7 @@ file                       holds
 ``issuer.new.key``         made here, and not certified by the root yet
 ``admin.key``              where an operator works: signs documents and revocations
 ``operator/root.key``      encrypted; move it (with ``operator/root.pem``) off the site
+``operator/passphrase``    of the root key, only at the local site of ``atoll serve``, which admits nobody
 =========================  =========================================================================
 """
 
@@ -46,7 +47,7 @@ from cryptography.hazmat.primitives.serialization import (
 from agent.drivers.system.directory_fsync_and_listing import synced
 from agent.drivers.system.file_descriptors import open_without_link
 from agent.drivers.system.platforms import IS_WINDOWS, is_root
-from agent.drivers.system.state_files import read_owner, replace_file
+from agent.drivers.system.state_files import read_owner, remove_file, replace_file
 from agent.foundation.errors import AtollError, ConfigError
 from agent.foundation.ids import SiteId
 from agent.foundation.randomness import Entropy
@@ -76,6 +77,7 @@ FILE_BYTES_MAX = 16 << 20
 """The largest file here is the trust log."""
 
 _PENDING_ISSUER = "issuer.new.key"
+_STORED_PASSPHRASE = "operator/passphrase"  # noqa: S105 - the file's name
 _FOLDER = 0o700
 _SCRYPT_N, _SCRYPT_R, _SCRYPT_P = 2**15, 8, 1
 
@@ -150,7 +152,7 @@ def found_cluster(
     tier: str,
     jurisdiction: str,
     roles: tuple[str, ...],
-    passphrase: str,
+    passphrase: str | None,
     now: datetime,
     jurisdictions: tuple[str, ...] = (),
     entropy: Entropy = os.urandom,
@@ -164,7 +166,8 @@ def found_cluster(
         tier: edge, regional or core.
         jurisdiction: see ``name``.
         roles: see ``name``.
-        passphrase: encrypts the root key; at least ``PASSPHRASE_CHARS_MIN`` characters.
+        passphrase: encrypts the root key; at least ``PASSPHRASE_CHARS_MIN`` characters. With None, a random one is
+            stored beside the key until ``replace_stored_passphrase``.
         now: wall-clock time, with time zone.
         jurisdictions: the only ones that issuers may certify; empty = any.
         entropy: the system's source of random bytes.
@@ -176,6 +179,9 @@ def found_cluster(
     known_tier = check_place(name, region, tier, jurisdiction, roles)
     if directory.exists() and (not directory.is_dir() or any(directory.iterdir())):
         raise _in_use(directory)
+    is_stored = passphrase is None
+    if passphrase is None:
+        passphrase = entropy(32).hex()
     if len(passphrase) < PASSPHRASE_CHARS_MIN:
         raise ConfigError(
             "the passphrase of the root key is too short",
@@ -213,12 +219,44 @@ def found_cluster(
         _write(staged / "admin.key", _private_pem(admin))
         _write(staged / "operator" / "root.key", _encrypted_pem(root.private_key, passphrase))
         _write(staged / "operator" / "root.pem", root_pem)
+        if is_stored:
+            _write(staged / _STORED_PASSPHRASE, passphrase.encode())
         _write(staged / "root.pem", root_pem)
         _write(staged / "trust.log", pack(_StoredTrust((genesis,))))
         _write(staged / "chain.pem", _pem(leaf, issuer.certificate))
         staged.rename(directory)
         synced(directory.parent)
     return FoundingResult(load(directory), directory / "operator" / "root.key", directory / "admin.key")
+
+
+def has_stored_passphrase(directory: Path) -> bool:
+    """Whether the root key's passphrase lies beside it, so that nothing but the folder's mode protects the key."""
+    return (directory / _STORED_PASSPHRASE).exists()
+
+
+def replace_stored_passphrase(directory: Path, passphrase: str) -> None:
+    """Encrypt the root key with a person's passphrase, and delete the stored one.
+
+    Raises:
+        ConfigError: the key does not open, or the folder cannot be written.
+    """
+    path, stored = directory / "operator" / "root.key", directory / _STORED_PASSPHRASE
+    root = load_root(path, _read(stored, is_private=True).decode(errors="replace"))
+    with _as_config_error(directory):
+        _write(path, _encrypted_pem(root.private_key, passphrase))
+        remove_file(stored)
+
+
+def certify_own(keys: SiteKeys, claims: Claims, now: datetime) -> SiteKeys:
+    """Give an issuer that does not run a new certificate with these claims.
+
+    Raises:
+        ConfigError: the site is no issuer, or the folder cannot be written.
+    """
+    if keys.issuer is None:
+        raise _damaged(keys.directory / "issuer.key", "it or its certificate is missing")
+    leaf = issue_site(keys.issuer, keys.site_private.public_key(), claims, now)
+    return store_chain(keys, (leaf, keys.issuer.certificate))
 
 
 def prepare_join(directory: Path) -> JoinKeys:

@@ -1,0 +1,103 @@
+"""Deploys what an earlier start has pushed, and withdraws the models that nobody serves any more."""
+
+import json
+import time
+from contextlib import suppress
+from dataclasses import replace
+from pathlib import Path
+
+from agent.cli.serve.local_site import POLL_S, LocalSite
+from agent.cli.shared.catalog_document_submission import find_body, submit_bodies
+from agent.drivers.system import keystore
+from agent.drivers.system.clock import monotonic_s
+from agent.drivers.system.state_files import read_state_file, replace_file, require_type
+from agent.foundation.errors import AtollError, Corruption
+from agent.wire.catalog_documents import Body, Deployment, ModelVersion
+
+PUSHES_KEPT = 4
+"""For each name: enough to compare a few precisions. Older versions are retired, so that the site frees their disk."""
+FILES_WAIT_S = 10.0
+"""A version that has not begun to load by then lacks its files or its program, and no other site can help."""
+
+Pushes = dict[str, list[str]]
+"""The version and its digest for each fingerprint, the latest last."""
+
+
+def was_pushed(site: LocalSite, name: str, fingerprint: str) -> bool:
+    """Whether an earlier start has pushed the model with this fingerprint."""
+    return fingerprint in _read_pushes(site, name)
+
+
+def withdraw_unused(site: LocalSite, *others: str) -> None:
+    """Free the memory of the models of earlier users, and of ``others``. Hold the change lock meanwhile."""
+    found = (find_body(site.admin, Deployment, "deployment", name) for name in (*site.unused_models(), *others))
+    _submit(site, [replace(deployment, is_active=False) for deployment in found if deployment and deployment.is_active])
+
+
+def deploy_again(site: LocalSite, name: str, fingerprint: str, timeout_s: float) -> bool:
+    """Serve the version that was pushed with this fingerprint; False if a push is needed after all.
+
+    Raises:
+        AtollError: it is still loading after ``timeout_s``.
+    """
+    number, digest = _read_pushes(site, name).get(fingerprint, ("", ""))
+    version = find_body(site.admin, ModelVersion, "model", f"{name}:{number}") if number else None
+    if version is None or version.is_retired or version.manifest.hex() != digest:
+        return False
+    wanted = Deployment(name, number, ())
+    if find_body(site.admin, Deployment, "deployment", name) != wanted:
+        now_ms = int(site.admin.get("/1/stamp")["wall_ms"])
+        _submit(site, [replace(version, expected_tensors=b"", tensors_confirmed_ms=now_ms), wanted])
+    return _becomes_ready(site, name, number, timeout_s)
+
+
+def remember_deployed(site: LocalSite, name: str, fingerprint: str) -> str:
+    """Note that the deployed version comes from this fingerprint, and return that version."""
+    deployment = find_body(site.admin, Deployment, "deployment", name)
+    version = deployment and find_body(site.admin, ModelVersion, "model", f"{name}:{deployment.version}")
+    if not version:
+        raise AtollError(f"{name} is not deployed", why="another command has changed it meanwhile", mend="try again")
+    pushes = _read_pushes(site, name)
+    key = fingerprint or f"version {version.version}"
+    pushes.pop(key, None)
+    pushes[key] = [version.version, version.manifest.hex()]
+    kept = dict([*pushes.items()][-PUSHES_KEPT:])
+    dropped = {number for number, _ in pushes.values()} - {number for number, _ in kept.values()}
+    found = (find_body(site.admin, ModelVersion, "model", f"{name}:{number}") for number in sorted(dropped))
+    _submit(site, [replace(old, is_retired=True) for old in found if old])
+    replace_file(_pushes_file(site, name), json.dumps(kept).encode())
+    return version.version
+
+
+def _becomes_ready(site: LocalSite, name: str, number: str, timeout_s: float) -> bool:
+    site.wait_until_ready()
+    began_at = monotonic_s()
+    while (waited_s := monotonic_s() - began_at) < timeout_s:
+        rows = site.admin.get("/1/models", model=name)["models"]
+        states = [place["state"] for row in rows if row["version"] == number for place in row["sites"]]
+        if "ready" in states:
+            return True
+        if "loading" not in states and ("refused" in states or waited_s > FILES_WAIT_S):
+            return False
+        time.sleep(POLL_S + waited_s / 50)  # a long load needs the processor more than the questions do
+    raise AtollError(f"{name}:{number} is not ready after {timeout_s:g} s", mend="give a longer --timeout")
+
+
+def _submit(site: LocalSite, bodies: list[Body]) -> None:
+    if bodies:
+        submit_bodies(site.admin, keystore.load_admin(site.admin_key), bodies)
+
+
+def _pushes_file(site: LocalSite, name: str) -> Path:
+    return site.folder.models / f"{name}.json"
+
+
+def _read_pushes(site: LocalSite, name: str) -> Pushes:
+    with suppress(Corruption):  # it only saves time, and the next push writes it again
+        return read_state_file(_pushes_file(site, name), _decode_pushes, "delete it") or {}
+    return {}
+
+
+def _decode_pushes(content: bytes) -> Pushes:
+    pushes = json.loads(content).items()
+    return {key: [require_type(number, str), require_type(digest, str)] for key, (number, digest) in pushes}

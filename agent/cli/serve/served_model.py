@@ -1,0 +1,83 @@
+"""Serves one model at the local site; the command and the client differ only in how they push."""
+
+import argparse
+from collections.abc import Callable, Mapping
+from functools import partial
+from pathlib import Path
+from typing import Any
+
+from agent.cli.models.gateway_request import endpoint_of
+from agent.cli.serve import deployments
+from agent.cli.serve.example_trial import find_example
+from agent.cli.serve.fingerprint import fingerprint
+from agent.cli.serve.local_site import LocalSite
+from agent.cli.serve.site_settings import add_upstream
+from agent.cli.shared.site_questions import SiteAsker
+from agent.drivers.system.file_locks import FileLock
+from agent.wire.questions import NOTHING, RELOAD
+
+Push = Callable[[Path, dict[str, Any]], object]
+"""Pushes the model with these options of ``atoll model push`` to the site with these settings, and waits for it."""
+
+PUSH_OPTIONS = {"everywhere": True, "reset_options": True, "confirm_tensors": True}
+"""Sites that join later get the model too. The guards for running applications are off: each start stands alone."""
+
+
+class ServedModel:
+    """A model that the local site answers until ``stop`` or the end of this process."""
+
+    def __init__(
+        self,
+        site: LocalSite,
+        file: Path | None,
+        options: Mapping[str, Any],
+        push: Push,
+        *,
+        refresh: bool,
+        timeout_s: float,
+    ) -> None:
+        """Return when the model answers; ``start_serving`` explains the arguments."""
+        self._site = site
+        self._site_arguments = argparse.Namespace(config=site.folder.config, socket=None, url=None, admin_key=None)
+        self.name = site.model
+        self.config = site.folder.config
+        site.tidy_up = partial(deployments.withdraw_unused, site)
+        source = fingerprint(file, options) if file else ""
+        is_known = not refresh and deployments.was_pushed(site, self.name, source)
+        site.wait_for_status()
+        with FileLock(site.folder.change_lock):
+            # The site is still starting, so neither these nor this name's former content get to answer.
+            outdated = [] if is_known or site.is_model_in_use else [self.name]
+            deployments.withdraw_unused(site, *outdated)
+            push_options = {**self._name_upstream(options), **PUSH_OPTIONS, "timeout": timeout_s}
+        self.is_reused = is_known and deployments.deploy_again(site, self.name, source, timeout_s)
+        status = site.wait_until_ready()
+        if not self.is_reused:
+            push(self.config, push_options)
+            if file and fingerprint(file, options) != source:  # nobody knows which content the push has read
+                source = ""
+        with FileLock(site.folder.change_lock):
+            self.version = deployments.remember_deployed(site, self.name, source)
+        endpoint = endpoint_of(self._site_arguments)
+        self.url = f"{'https' if status['http_certificate'] else 'http'}://{status['http']}"
+        self.example = find_example(endpoint, self.url, self.name, self.version, site.folder.examples)
+
+    def page_link(self) -> str:
+        """Return a new link to the web UI, which works once."""
+        return str(self._site.admin.post("/1/page")["url"])
+
+    def wait(self) -> None:
+        """Block while the site runs; raises ``AtollError`` if it fails."""
+        self._site.wait_for_end()
+
+    def stop(self) -> None:
+        """Stop serving the model, and the site too unless somebody else uses it. It may be called again."""
+        self._site.leave()
+
+    def _name_upstream(self, options: Mapping[str, Any]) -> Mapping[str, Any]:
+        """Replace a server's URL by its name in the settings."""
+        if "://" not in (url := options.get("upstream") or ""):
+            return options
+        name = add_upstream(self._site.folder, url)
+        SiteAsker(self._site_arguments, None).ask(RELOAD, NOTHING)
+        return {**options, "upstream": name}

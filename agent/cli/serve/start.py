@@ -1,0 +1,71 @@
+"""Where the command and the client begin.
+
+It imports little, so that it loads on any system, and so that the agent starts while this process loads the rest.
+"""
+
+import re
+from collections.abc import Mapping
+from pathlib import Path
+from typing import TYPE_CHECKING, Any
+
+from agent.cli.shared.local_site_folder import own_local_site
+from agent.drivers.system.platforms import require_linux
+from agent.foundation.errors import UsageError
+from agent.foundation.valid_name_patterns import MODEL
+
+if TYPE_CHECKING:
+    from agent.cli.serve.served_model import Push, ServedModel
+
+NAME_CHARS_MAX = 64
+
+
+def default_name(model: Path, *, is_upstream: bool = False) -> str:
+    """Return a model's name after its file, its folder, its repository at Hugging Face, or its name at a server."""
+    text = str(model)
+    if is_upstream:
+        name = model.name
+    elif text.startswith("hf:") and not model.exists():
+        name = text.removeprefix("hf:").strip("/").partition("/")[2].partition("/")[0].partition("@")[0]
+    else:
+        name = model.resolve().name if model.is_dir() else model.stem
+    return re.sub(r"[^A-Za-z0-9._-]+", "-", name).strip("._-")[:NAME_CHARS_MAX] or "model"
+
+
+def start_serving(
+    file: Path | None,
+    name: str,
+    options: Mapping[str, Any],
+    push: "Push",
+    *,
+    port: int | None,
+    refresh: bool,
+    timeout_s: float,
+) -> "ServedModel":
+    """Start the local site if need be, and return when the model answers. A failure leaves no process behind.
+
+    Args:
+        file: what is pushed; None if the model is in memory.
+        name: under which it is served.
+        options: of the push.
+        push: called unless an earlier start has pushed the same.
+        port: for HTTP; None takes a free one.
+        refresh: push in any case.
+        timeout_s: for loading the model.
+    """
+    require_linux(
+        "serving a model",
+        why="it starts a site, whose sandbox only Linux has",
+        mend="use a Linux machine, WSL 2 or a container; or `atoll login` to a cluster, and push the model there",
+    )
+    if not MODEL.fullmatch(name):
+        raise UsageError(f"{name!r:.80} is not a model's name", mend="use up to 64 letters, digits and . _ -")
+    from agent.cli.serve.local_site import LocalSite  # noqa: PLC0415 - it imports only on Linux
+
+    site = LocalSite(own_local_site(), name, port)
+    try:
+        from agent.cli.serve.served_model import ServedModel  # noqa: PLC0415 - it takes half a second
+
+        return ServedModel(site, file, options, push, refresh=refresh, timeout_s=timeout_s)
+    except BaseException:
+        site.leave()
+        raise

@@ -1,0 +1,123 @@
+"""``atoll init --from``: the local site of ``atoll serve`` becomes the first site of a cluster.
+
+Its state is copied, the copy gets its certificate and its passphrase, and only then is the original deleted. The
+identity arrives last, so a failure leaves the local site as it was.
+"""
+
+import shutil
+import tomllib
+from collections.abc import Iterator
+from contextlib import contextmanager
+from dataclasses import replace
+from pathlib import Path
+
+from agent.cli.shared.local_site_folder import LOCAL, LocalSiteFolder
+from agent.cli.shared.text_files import read_text
+from agent.cli.site.new_site_files import add_settings, all_or_nothing
+from agent.config.read import FILE_BYTES_MAX, load
+from agent.config.settings import SiteSettings
+from agent.drivers.system import keystore
+from agent.drivers.system.clock import wall
+from agent.drivers.system.file_locks import FileLock, is_locked
+from agent.drivers.system.keystore import FoundingResult
+from agent.drivers.system.state_files import move_into_place, sync_path
+from agent.foundation.errors import ConfigError, Refused, UsageError
+from agent.foundation.state_entries import StateFile, StateFolder, is_state_entry
+from agent.identity.claims import Tier
+
+LEFT_BEHIND = (StateFolder.IDENTITY, StateFolder.RUNTIME, StateFolder.PACKAGES, StateFile.MACHINE)
+"""Not copied with the rest: the keys come last, and the agent makes the others again."""
+
+
+@contextmanager
+def stopped_local_site(path: Path) -> Iterator[LocalSiteFolder]:
+    """Yield the folder of a local site, which cannot start meanwhile.
+
+    Raises:
+        UsageError: it is no such folder.
+        Refused: the site runs.
+    """
+    folder = LocalSiteFolder(path)
+    if not keystore.has_stored_passphrase(folder.state / StateFolder.IDENTITY):
+        raise UsageError(
+            f"there is no local site in {path}", mend="name the folder of `atoll serve`: ~/.local/state/atoll/local"
+        )
+    if folder.own_settings.exists():
+        load(folder.own_settings)
+    with FileLock(folder.change_lock):
+        if is_locked(folder.running_lock):
+            raise Refused("the local site runs", mend="stop `atoll serve` first")
+        yield folder
+
+
+def take_over(
+    folder: LocalSiteFolder,
+    settings: SiteSettings,
+    *,
+    name: str,
+    region: str,
+    tier: Tier,
+    jurisdiction: str,
+    roles: tuple[str, ...],
+    passphrase: str,
+) -> FoundingResult:
+    """Copy the local site into the state folder of ``settings``, with its new place and passphrase.
+
+    Raises:
+        ConfigError: the state folder is in use, or the files cannot be copied.
+    """
+    if settings.state_dir.resolve().is_relative_to(folder.path.resolve()):
+        raise ConfigError(f"the state folder cannot be in {folder.path}", mend="name another with --state-dir")
+    sources = [path for path in folder.state.iterdir() if is_state_entry(path.name) and path.name not in LEFT_BEHIND]
+    targets = [settings.state_dir / path.name for path in sources]
+    if used := [path for path in targets if path.is_file() or (path.is_dir() and any(path.iterdir()))]:
+        raise ConfigError(f"{used[0]} exists already", mend="move it away, or choose another state folder")
+    staged = settings.state_dir / StateFolder.FOUNDING
+    shutil.rmtree(staged, ignore_errors=True)  # left by an interrupted founding
+    try:
+        with all_or_nothing(staged, *targets):
+            for source, target in zip(sources, targets, strict=True):
+                _copy(source, target)
+            _copy(folder.state / StateFolder.IDENTITY, staged)
+            keys = keystore.load(staged)
+            claims = replace(keys.identity.claims, name=name, region=region, tier=tier, jurisdiction=jurisdiction)
+            # As after a rename, the deployments that name the local site go on selecting it.
+            aliases = () if name == LOCAL else (LOCAL,)
+            keystore.certify_own(keys, replace(claims, roles=roles, moves=claims.moves + 1, aliases=aliases), wall())
+            keystore.replace_stored_passphrase(staged, passphrase)
+            move_into_place(staged, settings.identity_dir)
+    except OSError as error:
+        raise ConfigError(
+            f"the local site cannot be copied to {settings.state_dir}",
+            why=str(error),
+            mend="check owner, permissions and free space there",
+        ) from error
+    directory = settings.identity_dir
+    return FoundingResult(keystore.load(directory), directory / "operator" / "root.key", directory / "admin.key")
+
+
+def finish_takeover(folder: LocalSiteFolder, config: Path) -> list[str]:
+    """Delete the original, and add the user's own settings to ``config``; return those that must be added by hand."""
+    # The keys go first: they are those of a real cluster now, with the root key's former passphrase beside them.
+    for path in (folder.state / StateFolder.IDENTITY, folder.state, folder.models):
+        shutil.rmtree(path)
+    if not folder.own_settings.exists():
+        return []
+    sections = tomllib.loads(read_text(folder.own_settings, FILE_BYTES_MAX))
+    sections.pop("site", None)
+    values = ({f"{name}.{key}": value} for name, section in sections.items() for key, value in section.items())
+    return [note for value in values for note in add_settings(config, value)]
+
+
+def _copy(source: Path, target: Path) -> None:
+    """Copy durably. Links are left out, since root may be copying what another user has written."""
+    if source.is_symlink():
+        return
+    if source.is_dir():
+        target.mkdir(mode=0o700, exist_ok=True)
+        for entry in source.iterdir():
+            _copy(entry, target / entry.name)
+    else:
+        target.touch(mode=0o600)
+        shutil.copyfile(source, target)
+    sync_path(target)
