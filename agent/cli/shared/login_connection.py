@@ -6,6 +6,7 @@ import json
 import socket
 import ssl
 from base64 import b64encode
+from contextlib import suppress
 from dataclasses import dataclass
 from functools import cache
 from urllib.parse import unquote, urlsplit
@@ -132,7 +133,8 @@ def _open_tcp(site: LoginSite) -> socket.socket:
     idle = getattr(socket, "TCP_KEEPIDLE", None) or getattr(socket, "TCP_KEEPALIVE", None)
     for option, value in ((idle, KEEPALIVE_IDLE_S), (getattr(socket, "TCP_KEEPINTVL", None), KEEPALIVE_INTERVAL_S)):
         if option is not None:
-            connection.setsockopt(socket.IPPROTO_TCP, option, value)
+            with suppress(OSError):  # older systems keep their own times
+                connection.setsockopt(socket.IPPROTO_TCP, option, value)
     return connection
 
 

@@ -88,6 +88,7 @@ def laptop(site, tmp_path_factory):
     laptop = WineLaptop(tmp_path_factory.mktemp("wine"))
     try:
         laptop.install("tables,language,train")
+        laptop.boot()
         public = laptop.json("admin", "key", "--out", "admin.key")["public"]
         site.cli("admin", "add", public, "--name", "ana", "--passphrase-file", str(site.folder / "passphrase"))
         laptop.cli("login", site.json("invite")["invitation"], "--admin-key", "admin.key")

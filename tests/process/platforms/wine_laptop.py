@@ -51,6 +51,13 @@ class WineLaptop:
         subprocess.run(["wine", "winecfg", "-v", "win10"], env=self._environment, check=True)
         self._add_random_library()
 
+    def boot(self) -> None:
+        """Start Wine's services once. Otherwise each command would, and they would hold its pipes open."""
+        quiet = {"stdin": subprocess.DEVNULL, "stdout": subprocess.DEVNULL, "stderr": subprocess.DEVNULL}
+        subprocess.run(["wineserver", "--wait"], env=self._environment, check=True)
+        for command in (["wineserver", "--persistent"], ["wine", "wineboot"]):
+            subprocess.run(command, env=self._environment, check=True, **quiet)
+
     def _add_random_library(self) -> None:
         definition, empty = self._folder / "random.def", self._folder / "empty.o"
         definition.write_text(RANDOM_LIBRARY)
