@@ -1,7 +1,7 @@
 """Commands that change a site: take signed catalog documents, drain, leave and stop."""
 
 import asyncio
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 
 from aiohttp import web
 
@@ -116,6 +116,10 @@ class AdminCommands:
             check_author(author, kind, site.trust.signers(), site.catalog.of_kind(Submitter), holder)
         check_labels(labels, self._zones())
 
+    def signer_scope(self, author: bytes, query: Mapping[str, str]) -> Json:
+        """See ``describe_signer``."""
+        return describe_signer(self._core.site, author, query, int(wall_s() * 1000))
+
     def _zones(self) -> set[str]:
         """Those of the trust log and of the members, because sites admitted by earlier versions may have any."""
         site = self._core.site
@@ -148,7 +152,7 @@ class AdminCommands:
                 except ValueError:
                     raise UsageError("author: expected the id of a key in hex") from None
                 self.check_intent(author, kind, request.query.get("labels", "").split())
-                scope = describe_signer(self._core.site, author, request.query, int(wall_s() * 1000))
+                scope = self.signer_scope(author, request.query)
             found = self.stamp()
             return answer({"wall_ms": found.wall_ms, "count": found.count, **self.clock(), **scope})
 

@@ -357,7 +357,7 @@ class CannedSite:
     async def job_warning(self, job: Job) -> str:
         return "this site has no 'wein', but 'weine'" if job.dataset == "wein" else ""
 
-    async def draft_job(self, spec: JobSpec, _start_job: str = "") -> Job:
+    async def draft_job(self, spec: JobSpec, _start_job: str = "", _needs: int = 0) -> Job:
         return spec.job(identifier=JobId(f"{spec.name}-00000001"), committee=(SiteId(b"\1" * 32),))
 
     async def test(self) -> list[Json]:
@@ -396,6 +396,9 @@ class CannedSite:
 
     def check_intent(self, author: bytes, kind: str, _labels: Sequence[str]) -> None:
         check_author(author, kind, self.admin_keys, self._submitters())
+
+    def signer_scope(self, _author, _query):
+        return {}
 
     async def affected_holdings(self, _bodies, _plans):
         return []

@@ -7,6 +7,7 @@ from agent.daemon.jobs.jobs import AdminJobs
 from agent.daemon.mesh.members import AdminMembers
 from agent.daemon.models.loading import AdminModels
 from agent.daemon.storage.blob_maintenance import AdminBlobs
+from agent.daemon.storage.resumable_uploads import ResumableUploads
 from agent.daemon.trust.certificate_renewal import CertificateRenewal
 from agent.daemon.trust.join_server import JoinServer
 
@@ -25,4 +26,5 @@ PARTS = (
 
 def basic_routes(site):
     """``site`` has the methods of ``PARTS`` that the test needs."""
+    site.uploads = ResumableUploads(None, None, None)  # only logins use its route
     return [route for part in PARTS for route in part.routes(site)]

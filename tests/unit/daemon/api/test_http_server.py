@@ -103,7 +103,7 @@ class Site:
     async def job_warning(self, job: Job) -> str:
         return f"no {job.dataset} here"
 
-    async def draft_job(self, spec: JobSpec, _start_job: str = "") -> Job:
+    async def draft_job(self, spec: JobSpec, _start_job: str = "", _needs: int = 0) -> Job:
         self._note("draft", spec.name)
         return spec.job(identifier=JobId("digits-00000001"), committee=(SiteId(b"\1" * 32),))
 

@@ -18,6 +18,7 @@ from agent.drivers.system.clock import wall_s
 from agent.drivers.training.labelled_residency import OUTDATED, write_marks
 from agent.foundation.errors import StoreFault
 from agent.identity.certificates import key_id
+from agent.identity.publishers import new_publisher
 from agent.training.data_statistics.masked_sums import CohortTotal
 from agent.training.data_statistics.request import signed_text
 from agent.training.data_statistics.worker_messages import SumsFailed
@@ -48,7 +49,7 @@ class PlayedSite:
             identity=SimpleNamespace(claims=SimpleNamespace(name="a", jurisdiction="DE")),
             identities=SimpleNamespace(groups=(Group("EU", ("DE", "FR")),)),
             trust=SimpleNamespace(admins=dict, admin_names=dict),
-            catalog=SimpleNamespace(of_kind=lambda _: self.submitters),
+            catalog=SimpleNamespace(of_kind=lambda kind: [body for body in self.submitters if isinstance(body, kind)]),
             settings=SimpleNamespace(can_train=True),
             signer=PlayedSigner(ME),
             is_behind=False,
@@ -133,6 +134,16 @@ async def test_a_changed_request_and_a_removed_submitter_are_refused(site: Playe
     site.submitters = [replace(site.submitters[0], is_active=False)]
     assert "not signed" in (await site.answer(ME, signed)).reason
     assert site.reads == 0
+
+
+async def test_a_publisher_may_ask_only_while_it_may_submit_jobs(site: PlayedSite) -> None:
+    publisher = new_publisher("fraud", KEY.public_key().public_bytes_raw(), ("fraud-*",))
+    site.submitters = [publisher]
+    assert "may not submit" in (await site.answer(ME, wanted())).reason
+    site.submitters = [replace(publisher, may_submit_jobs=True, expires_at_s=1)]
+    assert "expired" in (await site.answer(ME, wanted())).reason
+    site.submitters = [replace(publisher, may_submit_jobs=True)]
+    assert isinstance(await site.answer(ME, wanted()), StatisticsOffer)
 
 
 async def test_a_budget_allows_only_statistics_with_noise_and_only_until_it_is_spent(site: PlayedSite) -> None:
