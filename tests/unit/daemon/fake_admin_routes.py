@@ -27,4 +27,5 @@ PARTS = (
 def basic_routes(site):
     """``site`` has the methods of ``PARTS`` that the test needs."""
     site.uploads = ResumableUploads(None, None, None)  # only logins use its route
+    site._uploaders = []
     return [route for part in PARTS for route in part.routes(site)]

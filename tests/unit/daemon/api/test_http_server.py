@@ -98,7 +98,7 @@ class Site:
 
     async def submit(self, documents: Sequence[bytes]) -> list[Json]:
         self._note("submit", list(documents))
-        return [{"accepted": True} for _ in documents]
+        return [{"kind": "model", "name": "m:1", "accepted": True} for _ in documents]
 
     async def job_warning(self, job: Job) -> str:
         return f"no {job.dataset} here"
