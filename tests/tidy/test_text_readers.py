@@ -153,7 +153,7 @@ MACHINES = {
     "workers/training/hugging_face/publishing.py": {"_generator", "_json", "_pipeline"},
     "workers/training/recipes/detector.py": {"Frames.__init__"},
     "cli/jobs/detector_recipe.py": {"detector_bundle"},
-    "cli/jobs/submit.py": {"_submit"},
+    "cli/jobs/submit.py": {"_upload"},
     # wheels, and what pip writes
     "cli/bundles/wheel_locking.py": {"_append", "_installed", "_pip", "_resolved"},
     "daemon/core/effect_runner.py": {"_start_of"},  # a blob
