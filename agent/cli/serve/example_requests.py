@@ -37,7 +37,7 @@ _FIELDS: Mapping[str, Any] = {
 }
 """Values for the fields of Hugging Face's tasks."""
 _PLAIN_VALUES: Mapping[str, Any] = {"int": 1, "float": 1.5, "bool": True, "str": SENTENCE}
-_UNTYPED_VALUES = ([1, 2], SENTENCE, 1, {})
+_UNTYPED_VALUES: tuple[Any, ...] = ([1, 2], SENTENCE, 1, {})
 """For parameters of code without a telling annotation."""
 
 
