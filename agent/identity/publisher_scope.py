@@ -90,6 +90,8 @@ def check_scope(holder: KeyHolder, body: Body) -> None:
                 why="a file's name decides what --prune withdraws",
                 mend=f'write name = "{publisher.owner}", or a name that matches {", ".join(publisher.models)}',
             )
+        case _:
+            pass
 
 
 def _check_job(holder: KeyHolder, job: Job) -> None:
@@ -140,7 +142,8 @@ def model_of(body: Body) -> str:
             return body.requested
         case Job():
             return body.publish
-    return ""
+        case _:
+            return ""
 
 
 def deployment_of(job: Job) -> Deployment:

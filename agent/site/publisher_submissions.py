@@ -82,6 +82,8 @@ class PublisherRules:
                 self._check_record(holder, body)
             case KeyClaim():
                 self._check_new_key(body)
+            case _:
+                pass
 
     def check_model(self, holder: KeyHolder, model: str) -> None:
         """Raise ``Refused`` unless the model is the publisher's, and is served at none but its sites."""
