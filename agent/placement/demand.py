@@ -145,7 +145,7 @@ class Demand:
         if counts.own or counts.received:
             self.span_s = span_s
         flow = demand.flow(counts.label)
-        if counts.own or (counts.is_awaited and span_s):  # those that wait end together, but have come over this time
+        if counts.own:
             flow.own.add(counts.own, span_s, now)
         if counts.received:
             flow.received.add(counts.received, span_s, now)

@@ -224,7 +224,9 @@ class DemandPlacement:
             return CopyAnswer("later", "the deployment has not arrived")
         if reason := surroundings.why_unable(model) or (surroundings.why_doubtful(model) if wanted.is_check else ""):
             return CopyAnswer("never", reason[:REASON_CHARS_MAX])
-        return CopyAnswer("accepted") if model in self.cache.copies else self._consider_new(sender, wanted, now)
+        if (copy := self.cache.copies.get(model)) is not None:
+            return CopyAnswer("accepted", is_ready=copy.stage == "ready")
+        return self._consider_new(sender, wanted, now)
 
     def _consider_new(self, sender: SiteId, wanted: CopyWanted, now: float) -> CopyAnswer:
         model = wanted.model

@@ -125,7 +125,14 @@ from agent.wire.mesh_calls import (
     SyncRequest,
     Testify,
 )
-from agent.wire.placement_messages import CopyClaims, CopyWanted, DemandCounted, DemandReferred
+from agent.wire.placement_messages import (
+    CopyClaims,
+    CopyWanted,
+    DemandCounted,
+    DemandReferred,
+    RecordTold,
+    RecordWanted,
+)
 from agent.wire.secure_sum_messages import MaskWanted
 from agent.wire.statistics_messages import MaskedSumsWanted, StatisticsWanted
 from agent.wire.usage_records import KeepUsage
@@ -286,6 +293,7 @@ class Site:
             now=now,
         )
         self.placement = site_blobs.placement
+        self.placement.news.take_record = members.take_record
         self.blob_retention = BlobRetention(
             site_blobs=site_blobs,
             catalog=self.catalog,
@@ -623,7 +631,7 @@ class Site:
         self._outbox = [e for e in self._outbox if not isinstance(e, Persist) or _is_unsaved(e)]
 
     # --- calls from members ----------------------------------------------------------------------
-    def _call_received(self, event: CallReceived, now: float) -> None:  # noqa: C901 - one case a call
+    def _call_received(self, event: CallReceived, now: float) -> None:  # noqa: C901, PLR0912 - one case a call
         message = event.message
         match message:
             case SyncRequest():
@@ -645,6 +653,8 @@ class Site:
                 self._outbox.append(SendReply(event.call, Declined(reason)))
             case DemandReferred() | CopyWanted() | CopyClaims():
                 self.placement.step(Called(event.call, event.sender, message), now)
+            case RecordWanted():
+                self._outbox.append(SendReply(event.call, RecordTold(self.swim.signed)))
             case InventoriesWanted():
                 reply = self._members.inventories.answer(message)
                 self._outbox.append(SendReply(event.call, reply))

@@ -45,6 +45,8 @@ from agent.wire.placement_messages import (
     ModelsDeclined,
     PlacementCall,
     PlacementReply,
+    RecordTold,
+    RecordWanted,
 )
 from agent.wire.secure_sum_messages import (
     MaskedVector,
@@ -809,6 +811,7 @@ Call = (
     | ReportsWanted
     | BalancesWanted
     | PlacementCall
+    | RecordWanted
 )
 Reply = (
     SyncReply
@@ -840,6 +843,7 @@ Reply = (
     | Grants
     | Statements
     | PlacementReply
+    | RecordTold
 )
 DerivesFrom = Literal["job", "itemized", "open to members", "no data"]
 """What the reply to a call derives from. ``job``: the rows of the named job, whose residency then applies.
@@ -882,6 +886,7 @@ _CALLS: dict[int, tuple[type, DerivesFrom]] = {
     90: (DemandReferred, "open to members"),
     91: (CopyWanted, "open to members"),
     92: (CopyClaims, "open to members"),
+    93: (RecordWanted, "open to members"),
 }
 CALLS = Tagged({tag: call for tag, (call, _) in _CALLS.items()})
 CALL_DERIVES_FROM = dict(_CALLS.values())
@@ -921,5 +926,6 @@ REPLIES = Tagged(
         90: ModelsDeclined,
         91: CopyAnswer,
         92: ClaimVerdicts,
+        93: RecordTold,
     }
 )

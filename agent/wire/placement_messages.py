@@ -3,7 +3,7 @@
 from dataclasses import dataclass
 from typing import Annotated, Final, Literal
 
-from agent.wire.membership_records import Counter, Jurisdictions, Name, Site
+from agent.wire.membership_records import Counter, Jurisdictions, Name, Signed, Site
 from agent.wire.messagepack_codec import AtMost, Range
 
 ROWS_MAX: Final = 256
@@ -54,6 +54,8 @@ class ModelCounts:
     """Whether a worker of this site has had a request, finished or not."""
     is_checked: bool = False
     """Whether a balancer or a client has asked if a request would get a copy."""
+    is_missed: bool = False
+    """Whether a site that should have a copy has said that it has none."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -134,6 +136,20 @@ class CopyAnswer:
 
     verdict: Literal["accepted", "later", "never", "full"]
     reason: Reason = ""
+    is_ready: bool = False
+    """The site has the copy, and it answers."""
+
+
+@dataclass(frozen=True, slots=True)
+class RecordWanted:
+    """Asks a site for its record, sooner than gossip would bring it. The reply is ``RecordTold``."""
+
+
+@dataclass(frozen=True, slots=True)
+class RecordTold:
+    """The site's own record."""
+
+    record: Signed
 
 
 @dataclass(frozen=True, slots=True)

@@ -5,7 +5,7 @@ from dataclasses import replace
 import pytest
 
 from agent.placement.demand import IN_USE_PER_S
-from agent.wire.placement_messages import CopyClaims, HostFound, ModelCounts, NoHostFound
+from agent.wire.placement_messages import CopyClaims, HostFound, NoHostFound
 from tests.simulation.placement_fleet import MB, Fleet, core, hub, model, tower
 
 
@@ -190,12 +190,3 @@ def test_a_check_knows_whether_the_only_copy_could_move_into_its_residency(label
     final = [effect for effect in told if isinstance(effect, HostFound) or getattr(effect, "is_final", False)]
     assert [type(effect) for effect in final] == [verdict]
     assert fleet.copies("only") == {"core"}
-
-
-def test_requests_that_have_waited_together_do_not_look_like_a_crowd():
-    fleet = Fleet([core()], slow=model(replicas_min=0))
-    demand = fleet.named["core"].machine.demand
-    for second in range(1, 21):
-        demand.count(ModelCounts("slow", own=40 * (second == 20), is_awaited=second < 20), 1.0, second)
-    fleet.now = 20
-    assert 2 <= fleet.explain("core", "slow").own_per_s < 3

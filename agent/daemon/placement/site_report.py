@@ -15,6 +15,7 @@ from agent.wire.question_types import Placements, SiteDemand
 
 MODELS_TOLD_MAX: Final = 200
 """Rows in an answer about all models, those in trouble and the busiest first: about 60 KB."""
+_NO_DEMAND: Final = Explanation("", 0.0, 0.0, "", is_late=False, lacks_memory=False, is_overloaded=False, unplaced="")
 
 
 async def answer_placement(site: Site, arguments: Mapping[str, Any], _by: str) -> Placements:
@@ -26,7 +27,12 @@ async def answer_placement(site: Site, arguments: Mapping[str, Any], _by: str) -
     rows = []
     for model in placement.surroundings.terms:
         is_wanted = arguments.get("model") in (None, model)
-        if is_wanted and (found := explain(placement.machine, placement.surroundings, model, now)) is not None:
+        if not is_wanted:
+            continue
+        found = explain(placement.machine, placement.surroundings, model, now)
+        if placement.surroundings.has_failed_to_load(model) and not (found and found.stage):
+            found = (found or _NO_DEMAND)._replace(reason=_describe_failed_load(site, model))
+        if found is not None:
             rows.append(_describe(site, model, found))
     rows.sort(key=lambda row: (bool(row["unplaced"]), row["requests_per_s"] + row["received_per_s"]), reverse=True)
     return {"models": rows[:MODELS_TOLD_MAX]}
@@ -38,6 +44,11 @@ def list_demand_origins(site: Site) -> set[Origin]:
     flows = (pair for demand in site.placement.machine.demand.models.values() for pair in demand.flows.items())
     labels = {label for label, flow in flows if label != ONLY_HERE and now - flow.seen_at < RECENT_S}
     return {Origin("request", residency=label) for label in labels}
+
+
+def _describe_failed_load(site: Site, model: str) -> str:
+    version = site.placement.surroundings.offered[model].version.version
+    return f"version {version} could not be loaded here; requests get an earlier version, if there is one"
 
 
 def _describe(site: Site, model: str, found: Explanation) -> SiteDemand:
@@ -74,6 +85,12 @@ def check_placement(site: Site) -> Iterator[Finding]:
                 readers=Reader.ALL if has_searched else Reader.DOCTOR,
                 alert_key=f"placement {model}",
             )
+    surroundings = site.placement.surroundings
+    for model in sorted(surroundings.offered):
+        if model not in surroundings.taken and surroundings.has_failed_to_load(model):
+            evidence = f"model {model}: {_describe_failed_load(site, model)}"
+            remedy = "atoll logs shows why; push a corrected version, or remove this one"
+            yield Finding("placement", "advice", evidence, remedy, scope="models", alert_key=f"failed load {model}")
     for model in site.versions.handovers.list_stranded(now):
         yield Finding(
             "placement",

@@ -56,16 +56,22 @@ class DemandCounts:
             label = ONLY_HERE
         return routing.model.name, tuple(sorted(label))[:RESIDENCY_MAX]
 
-    def note_request(self, outcome: RequestOutcome, entry: ApplicationEntry | None) -> None:
-        """Count a request that has ended; ``entry``: that of its application."""
-        routing = outcome.routing
-        if routing is None or outcome.ending is Ending.INVALID:
-            return
+    def note_arrival(self, routing: RoutingRequest) -> None:
+        """Count a request when it comes. At an overloaded copy, requests end far more slowly."""
         row = self._row(self.flow_of(routing))
         if routing.hops:
             row.received += 1
         else:
             row.own += 1
+
+    def note_request(self, outcome: RequestOutcome, entry: ApplicationEntry | None) -> None:
+        """Count a request that has ended; ``entry``: that of its application."""
+        routing = outcome.routing
+        if routing is None or outcome.ending is Ending.INVALID:
+            return
+        if outcome.requested != routing.model.name:  # a fallback, or a model's call
+            self.note_arrival(routing)
+        row = self._row(self.flow_of(routing))
         if entry is None or (has_met := meets_target(entry, outcome.ending, outcome.first_s, outcome.took_s)) is None:
             return
         row.has_target = True
@@ -127,6 +133,10 @@ class DemandCounts:
         if flow not in self._checked and len(self._checked) < ROWS_MAX:
             self._checked.add(flow)
             self.post(DemandCounted(0.0, (ModelCounts(*flow, is_checked=True),)))
+
+    def note_miss(self, flow: Flow) -> None:
+        """A site that should have a copy has none, so the view is out of date."""
+        self.post(DemandCounted(0.0, (ModelCounts(*flow, is_missed=True),)))
 
     def end_waiting(self, flow: Flow) -> None:
         """The request waits no longer."""

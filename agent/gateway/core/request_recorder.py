@@ -166,6 +166,8 @@ class RequestRecorder:
                 outcome.is_cut_off = isinstance(error, ShareUsedUp)
                 raise
             request.permit = outcome.permit
+        if request.routing.model.follows_demand:
+            self._state.demand.note_arrival(request.routing)
 
     def _check_retired(self, outcome: RequestOutcome) -> None:
         """No report will have the request. In 0.4, a retired site has still run its own models, so that stays."""

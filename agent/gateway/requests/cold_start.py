@@ -15,6 +15,7 @@ from agent.foundation.errors import AtollError, Busy, Unreachable
 from agent.gateway.core.inference_dataclasses import InferenceRequest
 from agent.gateway.core.request_outcomes import Declined
 from agent.gateway.core.shared_state import SiteState
+from agent.gateway.requests.replaced_version import GoneThere, is_gone_there
 from agent.routing.site_eligibility import HOPS_MAX, RoutingRequest, is_allowed_in, resolve
 from agent.serving.error_responses import DeadlineExceeded
 from agent.wire.placement_messages import NoHostFound
@@ -72,7 +73,7 @@ async def with_copy(
     """Call ``attempt`` once the model has a copy, and again if the site with the last one has died."""
     try:
         return await _attempt_with_copy(state, request, attempt)
-    except Unreachable as error:  # not raised for a request that must not run twice, and may have run
+    except (GoneThere, Unreachable) as error:  # not raised for a request that must not run twice, and may have run
         if not await _has_lost_last_copy(state, request, error):
             raise
     return await _attempt_with_copy(state, request, attempt)
@@ -117,14 +118,22 @@ async def _wait_for_copy(state: SiteState, request: InferenceRequest) -> None:
         demand.end_waiting(flow)
 
 
-async def _has_lost_last_copy(state: SiteState, request: InferenceRequest, error: Unreachable) -> bool:
-    """Whether the site that could not be reached had the only copy; its health check shows that in a moment."""
-    if isinstance(error, Declined) or request.routing.hops or not may_be_loaded(state, request.routing):
+async def _has_lost_last_copy(state: SiteState, request: InferenceRequest, error: AtollError) -> bool:
+    """Whether the asked site had the only copy, and has died or given it up; the view shows that in a moment."""
+    is_gone = is_gone_there(error)
+    if (
+        (isinstance(error, Declined) and not is_gone)
+        or request.routing.hops
+        or not may_be_loaded(state, request.routing)
+    ):
         return False
     until = min(monotonic_s() + CHECK_S, request.deadline - LOOK_S)
     while has_copy(state, request.routing):
-        if monotonic_s() >= until:
+        is_replaced = request.is_default and resolve(state.view, request.model.name, None).key != request.model.key
+        if monotonic_s() >= until or is_replaced:
             return False
+        if is_gone:
+            state.demand.note_miss(state.demand.flow_of(request.routing))
         await asyncio.sleep(LOOK_S)
     return True
 

@@ -23,14 +23,18 @@ class GoneThere(NotFound):
     """The site that was asked for a version's metadata does not have it any more."""
 
 
+def is_gone_there(error: AtollError) -> bool:
+    """Whether another site has said that it does not have the version."""
+    return isinstance(error, GoneThere) or (isinstance(error, ForwardDeclined) and error.status == HTTPStatus.NOT_FOUND)
+
+
 async def find_successor(state: SiteState, request: InferenceRequest, error: AtollError) -> RoutingRequest | None:
     """Return the routing to the version that has replaced the request's; None if the error has another cause."""
-    is_declined = isinstance(error, ForwardDeclined) and error.status == HTTPStatus.NOT_FOUND
-    is_gone_there = is_declined or isinstance(error, GoneThere)
-    if not (is_gone_there or isinstance(error, NotFound)):
+    is_gone = is_gone_there(error)
+    if not (is_gone or isinstance(error, NotFound)):
         return None
     name = request.model.name
-    is_expected = is_gone_there and any(known.key != request.model.key for known in state.view.versions(name))
+    is_expected = is_gone and any(known.key != request.model.key for known in state.view.versions(name))
     until = min(monotonic_s() + NEWS_S, request.deadline - LOOK_S)
     while (default := resolve(state.view, name, None)).key == request.model.key:
         if not is_expected or monotonic_s() >= until:

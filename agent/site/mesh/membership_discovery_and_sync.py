@@ -53,7 +53,7 @@ from agent.site.unreachable_reason_codes import UnreachableReason
 from agent.wire.catalog_documents import Document
 from agent.wire.gossip import CatalogChange
 from agent.wire.limits import RUMOR_BYTES_MAX
-from agent.wire.membership_records import STATEMENTS, Closed, Endpoint, Passport, SiteRecord
+from agent.wire.membership_records import STATEMENTS, Closed, Endpoint, Passport, Signed, SiteRecord
 from agent.wire.mesh_calls import Call, Declined, Done, Introduction, Push, SyncReply, SyncRequest, TrustHeads
 from agent.wire.messagepack_codec import pack
 
@@ -399,6 +399,10 @@ class SiteMembership:
             records = tuple(one.record for one in admitted)
             self.step(swim_events.Introduced(records, is_from_book, not is_from_book, is_caller), now)
         self._passports_changed(now)
+
+    def take_record(self, record: Signed, now: float) -> None:
+        """Take a member's record that has come with a call."""
+        self.introduce((Introduction(Passport(()), record),), now)
 
     def _passports_changed(self, now: float) -> None:
         """Store renewed passports, and remove sites that were replaced by a new one of the same name."""

@@ -10,11 +10,12 @@ from agent.membership.swim import Swim
 from agent.placement.events import Answered, Event, GiveUp, Respond, Send, Take
 from agent.placement.machine import DemandPlacement
 from agent.site.models.demand_surroundings import SiteSurroundings
+from agent.site.models.holder_news import HolderNews
 from agent.site.models.stand_ins import StandIns
 from agent.site.site_events_and_effects import AskSite, CallEnded, GatewayChanged, Noted, SendReply, SiteEffect
 from agent.site.transfer_hours import TransferHours
 from agent.wire.gateway_control_messages import model_key
-from agent.wire.placement_messages import HostFound, NoHostFound
+from agent.wire.placement_messages import CopyAnswer, CopyWanted, DemandCounted, HostFound, NoHostFound
 
 CALL_TIMEOUT_S: Final = 5.0
 
@@ -56,6 +57,7 @@ class SitePlacement:
         self.loadable: Mapping[str, Loadable] = {}
         """For the gateway, by model."""
         self._unplaced = frozenset[str]()
+        self.news = HolderNews(swim, ask)
 
     def read_catalog(self, now: float) -> None:
         """Follow the deployments."""
@@ -107,6 +109,7 @@ class SitePlacement:
         surroundings = self.surroundings
         surroundings.why_no_transfers = self._transfers.why_waiting() if self._transfers.closed_for_s(now) else ""
         is_news = surroundings.follow_failures()
+        self._fetch_news(event)
         members = self._swim.members()
         unsent = []
         effects = self.machine.step(event, now)
@@ -133,6 +136,21 @@ class SitePlacement:
             self._update_models(now)
         for sent in unsent:
             self.step(Answered(sent, None), now)
+
+    def _fetch_news(self, event: Event) -> None:
+        """Ask the sites whose copies are not as gossip has told."""
+        surroundings = self.surroundings
+        match event:
+            case Answered(Send(site, CopyWanted(model)), CopyAnswer(is_ready=True)) if model in surroundings.offered:
+                if site not in surroundings.other_holders(model):
+                    self.news.fetch(site)
+            case DemandCounted(_, rows):
+                for row in rows:
+                    is_missed = row.is_missed and row.model in surroundings.offered
+                    if is_missed and (nearest := surroundings.nearest_copy(row.model, row.label)) is not None:
+                        self.news.fetch(nearest.site)
+            case _:
+                pass
 
     def _give_up(self, effect: GiveUp) -> None:
         self._emit(Noted(f"this site gives up model {effect.model}: {effect.reason}"))

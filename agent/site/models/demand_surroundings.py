@@ -102,13 +102,14 @@ class SiteSurroundings(DemandFleet):
             if model not in self.offered or (item := self._item(model)) is None:
                 continue
             key = model_key(model, item.version.version)
-            if self.stage(model) == "ready":
+            if item.stage == "ready":
                 self._failed_loads.discard(key)
+            elif item.stage == "refused" and not (item.is_forbidden or item.unable):
+                self._failed_loads.add(key)  # also while the former version answers in its place
+            if self.stage(model) == "ready":
                 is_failing = item.is_failing and not self._is_in_rollout(model)  # which has its own way back
                 if is_failing and (model in before or len(self.leaving(model)) < REPLACED_MAX):
                     self._failing.add(model)
-            elif item.stage == "refused" and not (item.is_forbidden or item.unable):
-                self._failed_loads.add(key)
         return self._failing != before
 
     def count_memory(self) -> None:
@@ -174,6 +175,10 @@ class SiteSurroundings(DemandFleet):
         models = (model for model in self.taken if model in self.offered and self._needs_successor(model))
         return [handover_key(model_key(model, self.offered[model].version.version)) for model in models]
 
+    def has_failed_to_load(self, model: str) -> bool:
+        """Whether the last load of its present version has failed here, also if the copy was given up since."""
+        return model_key(model, self.offered[model].version.version) in self._failed_loads
+
     def _item(self, model: str) -> ModelState | None:
         return self._site_models.items.get(model_key(model, self.offered[model].version.version))
 
@@ -220,7 +225,7 @@ class SiteSurroundings(DemandFleet):
         """A request has the site try all the same."""
         if model in self.taken:
             return ""
-        if model_key(model, self.offered[model].version.version) in self._failed_loads:
+        if self.has_failed_to_load(model):
             return "its last load has failed"
         return "" if self.has_files(model) else self.why_no_transfers
 

@@ -1,16 +1,19 @@
 """Three real sites offer more models than fit their memory, and hand a model over without losing a request."""
 
 import json
+import time
 from concurrent.futures import ThreadPoolExecutor
 
 import aiohttp
 import numpy as np
+import onnx
 import pytest
 import tritonclient.grpc
 from chromium import Chromium
 from daemon_cluster import that_met, wait_for
 from demand_cluster import ask, busy, call, holders, push, write_model
 
+from agent.membership.swim import NEWS_S
 from tests.unit.workers.small_decoder import language_folder
 
 pytestmark = [pytest.mark.process, pytest.mark.timeout(400)]
@@ -57,6 +60,32 @@ def test_a_model_that_fits_nowhere_is_refused_with_the_reason(sites, tmp_path):
     assert "at bonn, it needs 9.6 MiB" in answer.text
     assert call(berlin, "/v2/models/huge/available").status == 503
     assert "no site takes a copy of model huge" in berlin.cli("doctor", ok=False).stdout
+
+
+def test_requests_count_as_demand_while_they_wait(sites, tmp_path):
+    berlin = sites[0]
+    (code := tmp_path / "slow.py").write_text(
+        "import time\ndef answer(x: list) -> str:\n    time.sleep(12)\n    return ''\n"
+    )
+    push(sites, str(code), "slow", "--replicas-max", "1", "--sites", "berlin", "--no-check")
+    with ThreadPoolExecutor(1) as thread:
+        asking = thread.submit(ask, berlin, "slow")
+        wait_for(lambda: asking.done() or berlin.get("/1/placement", model="slow")["models"][0]["requests_per_s"])
+        assert not asking.done()
+
+
+def test_a_version_that_could_not_be_loaded_is_reported_after_its_copy_has_gone(sites, tmp_path):
+    paris = sites[2]
+    options = (*ON_REQUEST, "--sites", "paris", "--idle", "10s")
+    push(sites, write_model(tmp_path / "m.onnx", 8), "stale", *options)
+    broken = onnx.load(tmp_path / "m.onnx")
+    broken.graph.node[0].op_type = "Unknown"
+    onnx.save(broken, tmp_path / "m.onnx")
+    push(sites, str(tmp_path / "m.onnx"), "stale", "--no-check", "--no-wait")
+    assert ask(paris, "stale").text == "[8.0]"
+    wait_for(lambda: not holders([paris], "stale"), 60, "the idle copy goes")
+    assert "version 2 could not be loaded" in sites[0].cli("model", "status", "stale").stdout
+    assert "version 2 could not be loaded" in paris.cli("doctor", ok=False).stdout
 
 
 def test_apply_names_a_site_that_the_cluster_lacks(sites, tmp_path):
@@ -164,3 +193,16 @@ def test_a_request_gets_a_new_copy_if_the_site_with_the_only_one_has_died(sites,
     wait_for(lambda: berlin.json("route", "explain", "orphan")["chosen"] == "paris")
     paris.crash()
     assert ask(berlin, "orphan")[:3] == (200, "berlin", "[9.0]")
+
+
+def test_a_metered_site_finds_the_copy_that_its_request_has_caused_and_notices_its_end(tmp_path):
+    def settings(site):
+        site.configure('[membership]\nlink = "metered"' if site.name == "ship" else "")
+
+    with that_met({"port": "DE", "ship": "DE"}, settings) as (port, ship):
+        options = (*ON_REQUEST, "--sites", "port", "--idle", "10s")
+        push([port, ship], write_model(tmp_path / "m.onnx", 4), "deck", *options)
+        time.sleep(NEWS_S + 2)  # only after a change of the catalog does gossip reach the ship at once
+        for _ in range(2):
+            assert ask(ship, "deck")[:3] == (200, "port", "[4.0]")
+            wait_for(lambda: not holders([port], "deck"), 40, "the idle copy goes")
