@@ -25,7 +25,7 @@ from agent.wire.catalog_documents import Body
 from agent.wire.documents.kinds import BODIES
 
 
-class PagePublisher:
+class PageSigner:
     """Has the browser sign and submit the documents."""
 
     may_run_code = False
@@ -52,7 +52,7 @@ class PagePublisher:
 
 def main(arguments: Sequence[str]) -> int:
     """Push with the command's own options, and return its exit code."""
-    page = PagePublisher(os.fdopen(os.dup(sys.stdout.fileno()), "w", encoding="ascii"))
+    page = PageSigner(os.fdopen(os.dup(sys.stdout.fileno()), "w", encoding="ascii"))
     os.dup2(sys.stderr.fileno(), sys.stdout.fileno())
     args = parser.parse(["model", "push", *arguments])
     try:

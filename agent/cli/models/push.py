@@ -40,7 +40,7 @@ GOLDEN = "golden question"
 """In the reason of a model that fails on its own (``workers/runtime/golden.py``)."""
 
 
-class Publisher(Protocol):
+class PushSigner(Protocol):
     """Whoever signs the documents of a push."""
 
     @property
@@ -54,7 +54,7 @@ class Publisher(Protocol):
         """Sign the documents and submit them, and return what the site says of each."""
 
 
-class KeyPublisher:
+class KeySigner:
     """Signs with the caller's key."""
 
     may_run_code = True
@@ -136,14 +136,14 @@ def push_for_client(args: argparse.Namespace, caller: Caller) -> Json:
     return {**result.as_json(), "model": result.model}
 
 
-def push_model(options: PushOptions, caller: Caller, publisher: Publisher | None = None) -> PushResult:
-    """Publish a model and have it served. Without a ``publisher``, the caller's key signs.
+def push_model(options: PushOptions, caller: Caller, signing: PushSigner | None = None) -> PushResult:
+    """Publish a model and have it served. Without ``signing``, the caller's key signs.
 
     Raises:
         NotServed: it is published, but not ready where it is wanted.
         AtollError: it cannot be published.
     """
-    publisher = publisher or KeyPublisher(caller)
+    signing = signing or KeySigner(caller)
     with reporting_to(caller.reporter), ExitStack() as stack:
         if options.upstream is None and is_mlflow_folder(options.file):
             options = stack.enter_context(unwrap_mlflow(options))
@@ -152,21 +152,21 @@ def push_model(options: PushOptions, caller: Caller, publisher: Publisher | None
         read_defaults(options.defaults)
         photos = trial_photos(options.reduced_decoding) if options.reduced_decoding else []
         golden = None if options.golden is None else read_golden(options.golden)
-        options = _check_allowed(options, caller, publisher)
+        options = _check_allowed(options, caller, signing)
 
         client = caller.client
         options = fetch_model(client, options, stack)
         model = prepare_model(client, options, photos, stack, may_run_code=publisher.may_run_code)
-        published = client.at_one_site(lambda: _publish(options, caller, publisher, model, golden))
+        published = client.at_one_site(lambda: _publish(options, caller, signing, model, golden))
         return _follow(options, caller, model, published)
 
 
-def _check_allowed(options: PushOptions, caller: Caller, publisher: Publisher) -> PushOptions:
+def _check_allowed(options: PushOptions, caller: Caller, signing: PushSigner) -> PushOptions:
     """Check that the site would take the documents, and that the caller accepts what they remove.
 
     Returns the options with the ``scope`` of the key.
     """
-    signer, client = publisher.find_signer(), caller.client
+    signer, client = signing.find_signer(), caller.client
     residency = options.residency or ()
     labels = (*residency, *options.jurisdictions)
     scope = check_can_publish(client, signer, "model", labels, model=options.name, residency=" ".join(residency))
@@ -182,7 +182,7 @@ def _check_allowed(options: PushOptions, caller: Caller, publisher: Publisher) -
 
 
 def _publish(
-    options: PushOptions, caller: Caller, publisher: Publisher, model: PreparedModel, golden: str | None
+    options: PushOptions, caller: Caller, signing: PushSigner, model: PreparedModel, golden: str | None
 ) -> _Published:
     """Upload, try and publish the model. This can be repeated at another site, as it keeps nothing of the first."""
     client = caller.client
@@ -207,10 +207,10 @@ def _publish(
         client, plan.version, plan.metadata, plan.former_version, is_confirmed=options.confirm_tensors
     )
     # An operator who publishes it here wants it to run here. Nobody decides that from another machine.
-    if model.kind.needs_approval and publisher.may_run_code and not client.is_login:
+    if model.kind.needs_approval and signing.may_run_code and not client.is_login:
         client.post("/1/code/approve", {"digest": plan.version.manifest.hex()})
     changed = plan.changed()
-    documents = publisher.publish(changed) if changed else []
+    documents = signing.publish(changed) if changed else []
     expected = {name: site_ids.get(name, "") for name in selected["expected"] if name not in options.scope.too_old}
     return _Published(plan, changed, documents, expected, selected.get("lacking", ()))
 
