@@ -156,7 +156,7 @@ def push_model(options: PushOptions, caller: Caller, signing: PushSigner | None 
 
         client = caller.client
         options = fetch_model(client, options, stack)
-        model = prepare_model(client, options, photos, stack, may_run_code=publisher.may_run_code)
+        model = prepare_model(client, options, photos, stack, may_run_code=signing.may_run_code)
         published = client.at_one_site(lambda: _publish(options, caller, signing, model, golden))
         return _follow(options, caller, model, published)
 
