@@ -1,7 +1,7 @@
 """The kind of machine for which wheels are fetched.
 
-On Linux, sites are taken to be like this machine. A Mac or Windows cannot be like any site, so there the wheels are
-those for the most common one: x86-64, with the Python of the Debian package and the container images.
+At a site, the others are taken to be like it. A laptop says nothing about them, so there the wheels are those for the
+most common one: x86-64, with the Python of the Debian package and the container images.
 """
 
 from collections.abc import Mapping
@@ -35,9 +35,9 @@ def this_machine() -> WheelTarget:
     return WheelTarget(frozenset(wheel_tags()), {}, ())
 
 
-def sites() -> WheelTarget:
+def sites(*, is_login: bool = False) -> WheelTarget:
     """Return what sites are taken to be."""
-    return this_machine() if IS_LINUX else packaged_site()
+    return this_machine() if IS_LINUX and not is_login else packaged_site()
 
 
 def packaged_site() -> WheelTarget:

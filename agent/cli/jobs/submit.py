@@ -189,7 +189,8 @@ def _prepare(file: Path, caller: Caller, temporary: ExitStack) -> _PreparedJob:
         raw = {key: value for key, value in raw.items() if key not in (*BUNDLED, "wheels")}
         if spec.protected_column:  # floors and ledgers read it from the job's document
             raw["group_column"] = spec.protected_column
-        wheels = temporary.enter_context(locked_wheels(spec.needs, wheels_folder(spec, file)))
+        target = sites(is_login=client.is_login)
+        wheels = temporary.enter_context(locked_wheels(spec.needs, wheels_folder(spec, file), target=target))
         code = replace(code, wheels=wheels.lock)
     return _PreparedJob(spec, raw, code, wheels, base, start, is_start_altered, replaced, publisher is not None)
 

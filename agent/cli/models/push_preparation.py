@@ -9,6 +9,7 @@ from pathlib import Path
 from typing import Any
 
 from agent.cli.bundles.wheel_locking import locked_wheels
+from agent.cli.bundles.wheel_targets import WheelTarget, sites
 from agent.cli.models.code_bundling import bundled, is_code, open_blobs, read_fitted
 from agent.cli.models.encoder_conversion import converted_encoder, encoder_task, golden_of
 from agent.cli.models.folder_files import config_if_any
@@ -103,8 +104,9 @@ def prepare_model(
         return _prepare_gguf(client, options, stack)
     check_no_gguf_options(options)
     _check_precision(options)
+    target = sites(is_login=client.is_login)
     if library:
-        table = stack.enter_context(prepare_table(options, library, may_run_code=may_run_code))
+        table = stack.enter_context(prepare_table(options, library, may_run_code=may_run_code, target=target))
         return PreparedModel(table.kind, table.files, facts=table.facts)
     if options.upstream is not None:
         upstream = f"{options.upstream}/{options.file}"
@@ -112,7 +114,7 @@ def prepare_model(
         prepared = PreparedModel(UPSTREAM, (ModelFile(upstream, BytesIO(content), len(content)),), upstream=upstream)
     else:
         prepared = _prepare_converted(client, options, photos, stack) or _prepare_as_it_is(
-            options, stack, may_run_code=may_run_code
+            options, target, stack, may_run_code=may_run_code
         )
     if not prepared.kind.needs_approval:
         _check_no_wheels(options)
@@ -200,7 +202,9 @@ def _prepare_gguf(client: AdminClient, options: PushOptions, stack: ExitStack) -
     return PreparedModel(kind, files, GENERATES, can_be_tried=can_be_tried)
 
 
-def _prepare_as_it_is(options: PushOptions, stack: ExitStack, *, may_run_code: bool) -> PreparedModel:
+def _prepare_as_it_is(
+    options: PushOptions, target: WheelTarget, stack: ExitStack, *, may_run_code: bool
+) -> PreparedModel:
     """Prepare Python code, or an ONNX model."""
     if not is_code(options.file):
         return PreparedModel(ONNX, stack.enter_context(opened(options.file)))
@@ -211,7 +215,7 @@ def _prepare_as_it_is(options: PushOptions, stack: ExitStack, *, may_run_code: b
         )
     fitted = read_fitted(options.file)
     bundle = bundled(options.file, fitted)
-    wheels = stack.enter_context(locked_wheels(bundle.needs, options.wheels))
+    wheels = stack.enter_context(locked_wheels(bundle.needs, options.wheels, target=target))
     return PreparedModel(CODE, stack.enter_context(open_blobs(bundle, wheels, fitted)))
 
 

@@ -14,7 +14,7 @@ from agent.bundles.code_bundle import CodeBundle
 from agent.bundles.fitted_files import ANSWERS_UNCHECKED, LAYOUT, SAVED_MODEL
 from agent.bundles.missing_packages import lacking
 from agent.cli.bundles.wheel_locking import LockedWheels, locked_wheels
-from agent.cli.bundles.wheel_targets import this_machine
+from agent.cli.bundles.wheel_targets import WheelTarget, this_machine
 from agent.cli.models.code_bundling import open_blobs
 from agent.cli.models.model_files import ModelFile, opened
 from agent.cli.models.push_options import PushOptions
@@ -98,7 +98,9 @@ def describe_unchecked(unchecked: Sequence[str]) -> str:
 
 
 @contextmanager
-def prepare_table(options: PushOptions, library: str, *, may_run_code: bool = True) -> Iterator[PreparedTable]:
+def prepare_table(
+    options: PushOptions, library: str, *, may_run_code: bool = True, target: WheelTarget | None = None
+) -> Iterator[PreparedTable]:
     """Check the file, say how it is served, and open what is to be published.
 
     Without ``may_run_code``, it runs only the packages that are installed here.
@@ -109,15 +111,18 @@ def prepare_table(options: PushOptions, library: str, *, may_run_code: bool = Tr
     if options.answers and not options.rows:
         raise UsageError("--answers needs --rows", mend="give the rows that these are the answers for")
     with ExitStack() as stack:
-        yield _Preparation(options, library, stack, may_run_code=may_run_code).prepare()
+        yield _Preparation(options, library, target, stack, may_run_code=may_run_code).prepare()
 
 
 class _Preparation:
     """The steps of ``prepare_table``."""
 
-    def __init__(self, options: PushOptions, library: str, stack: ExitStack, *, may_run_code: bool) -> None:
+    def __init__(
+        self, options: PushOptions, library: str, target: WheelTarget | None, stack: ExitStack, *, may_run_code: bool
+    ) -> None:
         self._options = options
         self._library = library
+        self._target = target
         self._stack = stack
         self._what = f"{options.file} cannot be served"
         self._may_run_code = may_run_code
@@ -159,7 +164,9 @@ class _Preparation:
             raise UsageError(ONLY_INSTALLED, why=f"it lacks {clean(lacked)}", mend=USE_COMMAND)
 
     def _lock_wheels(self) -> LockedWheels:
-        return self._stack.enter_context(locked_wheels(self._bundle.needs, self._options.wheels, is_library=True))
+        return self._stack.enter_context(
+            locked_wheels(self._bundle.needs, self._options.wheels, is_library=True, target=self._target)
+        )
 
     def _find_lacking(self) -> str:
         return lacking(self._bundle.needs, lambda name: find_installed(name.removesuffix("-cpu")) or None)
