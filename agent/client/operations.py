@@ -12,6 +12,7 @@ from agent.cli.command_for_client import PUSH
 from agent.cli.jobs.control import cancel_job, pause_job, resume_job
 from agent.cli.jobs.result import read_result_options, write_result
 from agent.cli.jobs.submit import SubmitOptions, read_job_file, submit_job
+from agent.cli.models.apply_waiting import read_patience, wait_for_deployments
 from agent.cli.models.catalog_changes import DIFFERS, read_apply_options
 from agent.cli.models.catalog_file_commands import apply_file, diff_file
 from agent.cli.models.hugging_face.download import is_on_hub
@@ -25,6 +26,14 @@ Operation: TypeAlias = Callable[[argparse.Namespace, Caller], tuple[Json, int]]
 STATUS = "cluster.status:status"
 SUBMIT = "jobs.submit:submit"
 RESULT = "jobs.result:result"
+
+
+def _apply(args: argparse.Namespace, caller: Caller) -> Json:
+    patience = read_patience(args)
+    changes = apply_file(read_apply_options(args), caller)
+    if patience is not None:
+        wait_for_deployments(caller, changes.deployments, patience)
+    return changes.as_apply_json()
 
 
 def _diff(args: argparse.Namespace, caller: Caller) -> tuple[Json, int]:
@@ -48,9 +57,7 @@ OPERATIONS: Mapping[str, Operation] = {
     "jobs.status:list_jobs": _succeeding(lambda _, caller: caller.client.get("/1/jobs", reasons="1")),
     "jobs.status:show": _succeeding(lambda args, caller: caller.client.get(f"/1/jobs/{args.job}")),
     PUSH: _succeeding(push_for_client),
-    "models.catalog_file_commands:apply": _succeeding(
-        lambda args, caller: apply_file(read_apply_options(args), caller).as_apply_json()
-    ),
+    "models.catalog_file_commands:apply": _succeeding(_apply),
     "models.catalog_file_commands:diff": _diff,
     SUBMIT: _succeeding(lambda args, caller: submit_job(SubmitOptions(args.file, args.replace), caller).as_json()),
     "jobs.control:cancel": _succeeding(lambda args, caller: cancel_job(args.job, caller).as_json()),

@@ -54,6 +54,12 @@ class CatalogChanges:
         return self._select("new", "changed", "pruned")
 
     @property
+    def deployments(self) -> tuple[str, ...]:
+        """The models whose deployments the file lists."""
+        listed = self._select("new", "changed", "unchanged", "adopted")
+        return tuple(entry.name for entry in listed if entry.kind == "deployment")
+
+    @property
     def differs(self) -> bool:
         """Whether the catalog was not yet as the file says."""
         return bool(self.changed or self._select("adopted"))

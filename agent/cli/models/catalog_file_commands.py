@@ -3,6 +3,7 @@
 import argparse
 import base64
 import secrets
+import sys
 from collections.abc import Iterable
 from contextlib import suppress
 from dataclasses import asdict, replace
@@ -16,6 +17,7 @@ from agent.catalog.rollout_history import find_unproven, is_same_change
 from agent.catalog.settings_documents import continued, with_attempt, with_waiver
 from agent.catalog.toml_format import DOCUMENTS_PER_FILE_MAX, changes, read_named, table_of, write
 from agent.cli.models.application_checks import check_applications
+from agent.cli.models.apply_waiting import read_patience, wait_for_deployments
 from agent.cli.models.catalog_changes import (
     DIFFERS,
     ApplyOptions,
@@ -68,14 +70,18 @@ FILE_BYTES_MAX = 64 << 20
 
 def apply(args: argparse.Namespace) -> int:
     """Sign and submit the documents of the file that differ from the catalog."""
-    result = apply_file(read_apply_options(args), command_caller(args))
+    caller, patience = command_caller(args), read_patience(args)
+    result = apply_file(read_apply_options(args), caller)
     if args.json:
         print_json(result.as_apply_json())
-        return 0
-    for entry in result.entries:
-        _print_entry(entry)
-    if any(entry.kind == "settings" for entry in result.changed):
-        print("`atoll settings status` shows which sites take the settings, and which refuse them")
+    else:
+        for entry in result.entries:
+            _print_entry(entry)
+        if any(entry.kind == "settings" for entry in result.changed):
+            print("`atoll settings status` shows which sites take the settings, and which refuse them")
+    if patience is not None:
+        sys.stdout.flush()  # a pipeline's log shows the changes while it waits
+        wait_for_deployments(caller, result.deployments, patience)
     return 0
 
 

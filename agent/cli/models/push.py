@@ -16,10 +16,10 @@ from agent.cli.models.changed_names import warn_of_changed_names
 from agent.cli.models.hugging_face.torch_files import read_defaults
 from agent.cli.models.hugging_face.trial_photos import trial_photos
 from agent.cli.models.mlflow_folder import is_mlflow_folder, unwrap_mlflow
-from agent.cli.models.push_documents import PushPlan, draft_documents, read_golden
+from agent.cli.models.push_documents import PushPlan, check_no_place, draft_documents, read_golden
 from agent.cli.models.push_options import PushOptions, read_push_options
 from agent.cli.models.push_preparation import PreparedModel, check_task_option, fetch_model, prepare_model
-from agent.cli.models.push_waiting import Served, read_site_ids, wait_until_served
+from agent.cli.models.push_waiting import Patience, Served, read_site_ids, wait_until_served, waits_for_request
 from agent.cli.models.removal_confirmation import NAMES_SHOWN_MAX, confirm_losses
 from agent.cli.models.stream_checks import warn_of_unfit_streams
 from agent.cli.models.tensor_confirmation import mark_changed_tensors
@@ -171,11 +171,14 @@ def _check_allowed(options: PushOptions, caller: Caller, signing: PushSigner) ->
     labels = (*residency, *options.jurisdictions)
     scope = check_can_publish(client, signer, "model", labels, model=options.name, residency=" ".join(residency))
     options = replace(options, scope=scope)
+    if scope.publisher is not None and options.upstream is not None:
+        check_upstream(scope.publisher, options.upstream)
+    if options.no_deploy:
+        check_no_place(options)
+        return options
     drafts = draft_documents(client, options, ONNX if options.upstream is None else UPSTREAM)
     if scope.publisher is not None:
         check_place(scope.publisher, drafts[1])
-        if options.upstream is not None:
-            check_upstream(scope.publisher, options.upstream)
     if confirm_losses(client, caller.confirmation, drafts)[options.name]["is_confirmed"]:
         caller.confirmation.is_given = True  # not asked again for the real documents
     return options
@@ -196,16 +199,19 @@ def _publish(
         default_golden=model.default_golden,
         upstream=model.upstream,
     )
-    selected = confirm_losses(client, caller.confirmation, (plan.version, plan.deployment))[options.name]
+    if plan.version.is_retired:
+        return _Published(plan, [], [], {}, ())
+    selected = confirm_losses(client, caller.confirmation, plan.documents()).get(options.name, {"expected": ()})
     site_ids = read_site_ids(client)
     for file in model.files:
         file.content.seek(0)
         client.upload("/1/blobs", file.content, file.bytes, plan.version.residency)
-    if model.can_be_tried and not options.no_check:
-        plan.version = _checked(client, plan)
-    plan.version = mark_changed_tensors(
-        client, plan.version, plan.metadata, plan.former_version, is_confirmed=options.confirm_tensors
-    )
+    if options.confirm_tensors or not plan.keeps_version:
+        if model.can_be_tried and not options.no_check:
+            plan.version = _checked(client, plan)
+        plan.version = mark_changed_tensors(
+            client, plan.version, plan.metadata, plan.former_version, is_confirmed=options.confirm_tensors
+        )
     # An operator who publishes it here wants it to run here. Nobody decides that from another machine.
     if model.kind.needs_approval and signing.may_run_code and not client.is_login:
         client.post("/1/code/approve", {"digest": plan.version.manifest.hex()})
@@ -219,24 +225,31 @@ def _follow(options: PushOptions, caller: Caller, model: PreparedModel, publishe
     """Report what is published, and wait for the sites if that is of any use."""
     client, plan = caller.client, published.plan
     version, deployment = plan.version, plan.deployment
-    _report_published(caller.reporter, plan, sum(file.bytes for file in model.files))
-    _warn_of_absent_sites(client, plan, [*published.expected, *published.lacking, *options.scope.too_old])
+    facts = {**model.facts, "needs_confirmation": True} if version.expected_tensors else model.facts
+    result = PushResult(version.name, version.version, version.manifest.hex(), published.documents, facts)
+    length = sum(file.bytes for file in model.files)
+    if deployment is None:
+        caller.reporter.step(_describe_undeployed(plan, length))
+        return result
+
+    _report_published(caller.reporter, plan, deployment, length)
+    expected = [*published.expected, *published.lacking, *options.scope.too_old]
+    _warn_of_absent_sites(client, version, deployment, expected)
     if (model.kind.packages or model.kind.runs_library) and published.lacking:
         names = abridged([*map(clean, published.lacking)], NAMES_SHOWN_MAX)
         note(f"atoll: sites of earlier releases only forward its requests: {names}")
     warn_of_unmeasured(client, published.changed)
-    facts = {**model.facts, "needs_confirmation": True} if version.expected_tensors else model.facts
-    result = PushResult(version.name, version.version, version.manifest.hex(), published.documents, facts)
     if options.no_wait or not published.expected or is_rollout(deployment):
         return result
-    if _waits_for_request(client, deployment):
+    if waits_for_request(client, deployment):
         if reason := client.get("/1/placement/hosts", model=deployment.model)["unplaced"]:
             note(f"atoll: no site can load {deployment.model} now, so its requests fail: {clean(reason)}")
             return replace(result, facts={**facts, "unplaced": reason})
         caller.reporter.step("the first request loads it")
         return result
 
-    served = wait_until_served(caller, options, published.expected, deployment, version)
+    patience = Patience(options.timeout, options.allow_paused, "--no-wait skips this wait")
+    served = wait_until_served(caller, patience, published.expected, deployment, version)
     result = replace(result, served=served)
     if failure := served.failure:
         error = NotServed(failure.what, why=failure.why, mend=failure.mend)
@@ -245,13 +258,6 @@ def _follow(options: PushOptions, caller: Caller, model: PreparedModel, publishe
     if served.ready:
         caller.reporter.step(f"ready after {served.took_s:.1f} s: {abridged(served.ready, ROWS_MAX)}")
     return result
-
-
-def _waits_for_request(client: AdminClient, deployment: Deployment) -> bool:
-    """Whether no site loads the version before its first request."""
-    if not deployment.replicas_max or deployment.replicas_min:
-        return False
-    return not any(model["holders"] for model in client.get("/1/placement/copies", model=deployment.model)["models"])
 
 
 def _checked(client: AdminClient, plan: PushPlan) -> ModelVersion:
@@ -314,8 +320,17 @@ def _describe_sites(deployment: Deployment) -> str:
     return where
 
 
-def _report_published(reporter: Reporter, plan: PushPlan, length: int) -> None:
-    version, deployment = plan.version, plan.deployment
+def _describe_undeployed(plan: PushPlan, length: int) -> str:
+    named = f"{plan.version.name}:{plan.version.version}"
+    if plan.version.is_retired:
+        return f"{named} stays retired; a push without --no-deploy brings it back"
+    if plan.is_repeated:
+        return f"{named} is published already, with the same bytes"
+    return f"published {named} ({size(length)}) without deploying it"
+
+
+def _report_published(reporter: Reporter, plan: PushPlan, deployment: Deployment, length: int) -> None:
+    version = plan.version
     where = _describe_sites(deployment)
     if version.kind.needs_upstream:
         where += f" with [upstreams.{version.upstream_name}]"
@@ -337,8 +352,10 @@ def _report_published(reporter: Reporter, plan: PushPlan, length: int) -> None:
         reporter.step(f"it is rolled out in waves: atoll rollout status {version.name} shows the progress")
 
 
-def _warn_of_absent_sites(client: AdminClient, plan: PushPlan, expected: Sequence[str]) -> None:
-    deployment, residency = plan.deployment, ", ".join(plan.version.residency)
+def _warn_of_absent_sites(
+    client: AdminClient, version: ModelVersion, deployment: Deployment, expected: Sequence[str]
+) -> None:
+    residency = ", ".join(version.residency)
     present = set(expected)
     absent = [name for name in deployment.sites if name not in present]
     rows = client.get("/1/members")["members"] if absent else []

@@ -69,8 +69,22 @@ class PushPlan:
         self._placed = client.get("/1/publishing", model=options.name)
         self._old_version = find_body(client, ModelVersion, "model", f"{options.name}:{number}")
         self._old_deployment = find_body(client, Deployment, "deployment", options.name)
+        if rows and not (self._placed["deployment"] or self._old_deployment):
+            # A version that was never deployed passes its label on, too.
+            self._placed["residency"] = max(rows, key=lambda row: row.get("published_ms", 0))["residency"]
         self.version = self._version(options, number, blobs, length, known)
-        self.deployment = self._in_waves(wanted_deployment(options, self._placed, self._here["name"], kind, number))
+        self.deployment: Deployment | None = None
+        """None with ``--no-deploy``."""
+        if not options.no_deploy:
+            self.deployment = self._in_waves(wanted_deployment(options, self._placed, self._here["name"], kind, number))
+
+    @property
+    def keeps_version(self) -> bool:
+        """Whether a push without a deployment is repeated, as a pipeline does with all of its files.
+
+        A new trial would compare an old version with its successor.
+        """
+        return self.deployment is None and self.version == self._old_version
 
     @property
     def is_golden_inherited(self) -> bool:
@@ -88,12 +102,16 @@ class PushPlan:
         """Whether the catalog has this push already, so that the only news is that this site has the files too."""
         old = self._old_version
         is_same = old is not None and replace(old, origin=self.version.origin) == self.version
-        return is_same and self.deployment == self._old_deployment
+        return is_same and self.deployment in (None, self._old_deployment)
 
     def changed(self) -> list[Body]:
         """Documents that differ from the catalog."""
         present = self._old_version, self._old_deployment
-        return [body for body in (self.version, self.deployment) if body not in present]
+        return [body for body in self.documents() if body not in present]
+
+    def documents(self) -> list[Body]:
+        """All documents of the push."""
+        return [self.version] if self.deployment is None else [self.version, self.deployment]
 
     def _version(
         self, options: PushOptions, number: str, blobs: Sequence[Digest], length: int, known: Mapping[str, Any] | None
@@ -128,6 +146,8 @@ class PushPlan:
             if not former.kind.takes_golden:
                 raise UsageError("a model of another server takes no golden question")
             former = replace(former, golden=self._golden)
+        if options.no_deploy and self._old_version is not None:
+            return former
         return replace(former, is_retired=False, origin=bytes.fromhex(self._here["site"]))
 
     def _in_waves(self, wanted: Deployment) -> Deployment:
@@ -155,6 +175,17 @@ def draft_documents(client: AdminClient, options: PushOptions, kind: ModelKind) 
     deployment = wanted_deployment(options, placed, client.get("/1/status")["name"], kind, "0")
     residency = tuple(placed["residency"]) if options.residency is None else options.residency
     return ModelVersion(options.name, "0", Digest(bytes(ID_BYTES)), 0, "onnx", residency), deployment
+
+
+def check_no_place(options: PushOptions) -> None:
+    """Raise ``UsageError`` if a push without a deployment has options for one."""
+    has_demand = options.replicas_max or options.replicas_min is not None or options.idle is not None
+    if options.sites or has_demand or _is_selective(options):
+        raise UsageError(
+            "--no-deploy takes no options that choose sites",
+            why="it publishes only the version",
+            mend="write them into the catalog file's deployment",
+        )
 
 
 def present_deployment(placed: Mapping[str, Any]) -> Deployment | None:

@@ -46,6 +46,7 @@ class PushOptions:
 
     # Where it is served
     residency: tuple[str, ...] | None = None
+    no_deploy: bool = False
     sites: tuple[str, ...] = ()
     everywhere: bool = False
     replicas: int = 0

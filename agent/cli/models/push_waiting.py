@@ -10,7 +10,6 @@ from agent.catalog.deployment_site_matching import LACKS_PACKAGES
 from agent.catalog.immutable_versions import content_differs
 from agent.cli.models.placement import why_unplaced
 from agent.cli.models.push_documents import blobs_in
-from agent.cli.models.push_options import PushOptions
 from agent.cli.models.removal_confirmation import NAMES_SHOWN_MAX
 from agent.cli.shared.caller import Caller
 from agent.cli.shared.client import AdminClient, Json
@@ -28,6 +27,17 @@ APPROVES = "atoll code approve"
 """In the reason of a site whose operator has not approved a model's code (``site/code_permission.py``)."""
 REMOVES = "; atoll model remove"
 """Begins what the agent adds to such a reason."""
+
+
+@dataclass(frozen=True, slots=True)
+class Patience:
+    """How long a command waits for the sites."""
+
+    timeout_s: float
+    allows_paused: bool
+    """Sites that wait for their hours for transfers are no failure."""
+    advice: str
+    """What the user can do about a timeout."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -105,8 +115,15 @@ def _present_names(client: AdminClient, site_ids: dict[str, str]) -> tuple[str, 
     return tuple(name if name in present else names.get(site, name) for name, site in site_ids.items())
 
 
+def waits_for_request(client: AdminClient, deployment: Deployment) -> bool:
+    """Whether no site loads the version before its first request."""
+    if not deployment.replicas_max or deployment.replicas_min:
+        return False
+    return not any(model["holders"] for model in client.get("/1/placement/copies", model=deployment.model)["models"])
+
+
 def wait_until_served(
-    caller: Caller, options: PushOptions, site_ids: dict[str, str], deployment: Deployment, version: ModelVersion
+    caller: Caller, patience: Patience, site_ids: dict[str, str], deployment: Deployment, version: ModelVersion
 ) -> Served:
     """Wait until the version is ready at these sites, or waiting longer is of no use."""
     client = caller.client
@@ -115,7 +132,7 @@ def wait_until_served(
     paused: list[str] = []
     while True:
         asked_at = time.monotonic()
-        answer = client.get("/1/models", model=options.name)
+        answer = client.get("/1/models", model=version.name)
         pause_s = max(POLL_S, POLL_RATIO * (time.monotonic() - asked_at))
         _require_ours(answer, version)
         places = _places(answer, version.name, version.version)
@@ -125,10 +142,10 @@ def wait_until_served(
         took_s = time.monotonic() - before
         if state.is_settled:
             break
-        progress.update(is_last=took_s > options.timeout)
-        late = progress.paused_beyond(0 if options.allow_paused else options.timeout - took_s) & {*expected}
+        progress.update(is_last=took_s > patience.timeout_s)
+        late = progress.paused_beyond(0 if patience.allows_paused else patience.timeout_s - took_s) & {*expected}
         paused = sorted(late) if state.lacks_only(late) else []
-        if paused or took_s > options.timeout:
+        if paused or took_s > patience.timeout_s:
             break
         time.sleep(pause_s)
     is_ready = state.is_settled and not state.refused and all(place["state"] != "failing" for place in places)
@@ -139,20 +156,20 @@ def wait_until_served(
     try:
         _report_refusals(client, state, deployment)
         if paused:
-            _report_paused(options, named, paused, progress)
+            _report_paused(patience, named, paused, progress)
         elif not state.is_settled:
             details = str(state), progress.line(), why_unplaced(client, deployment)
-            return replace(served, failure=_timed_out(named, options.timeout, details))
+            return replace(served, failure=_timed_out(named, patience, details))
     except AtollError as error:
         return replace(served, failure=error)
     return served
 
 
-def _timed_out(named: str, timeout_s: float, details: Iterable[str]) -> AtollError:
+def _timed_out(named: str, patience: Patience, details: Iterable[str]) -> AtollError:
     return AtollError(
-        f"{named} is not ready everywhere after {span(timeout_s)}",
+        f"{named} is not ready everywhere after {span(patience.timeout_s)}",
         why="; ".join(filter(None, details)),
-        mend="downloads go on, and --no-wait skips this wait; check later with `atoll model status`;"
+        mend=f"downloads go on, and {patience.advice}; check later with `atoll model status`;"
         " `atoll members` shows which sites are alive",
     )
 
@@ -175,13 +192,13 @@ def _note_not_serving(places: Iterable[dict[str, Any]]) -> None:
             note(f"atoll: it is failing at {clean(place['name'])}: {clean(place['reason'])}")
 
 
-def _report_paused(options: PushOptions, named: str, paused: Sequence[str], progress: PushProgress) -> None:
+def _report_paused(patience: Patience, named: str, paused: Sequence[str], progress: PushProgress) -> None:
     """Name the sites that wait for their hours. That fails by default: scripts take exit code 0 for "ready"."""
     names = abridged([*map(clean, paused)], NAMES_SHOWN_MAX)
-    if not options.allow_paused:
+    if not patience.allows_paused:
         raise AtollError(
             f"{named} is not ready everywhere: the hours for transfers at {names} begin only after"
-            f" the timeout of {span(options.timeout)}",
+            f" the timeout of {span(patience.timeout_s)}",
             why=progress.line(),
             mend="--allow-paused counts this as success; check later with `atoll model status`",
         )

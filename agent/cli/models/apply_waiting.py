@@ -1,0 +1,142 @@
+"""``atoll apply --wait``: waits until deployments are served, and their rollouts have ended.
+
+It also waits for deployments that the file has not changed, so that a pipeline fails again when it is repeated.
+"""
+
+import argparse
+import time
+from collections.abc import Iterable
+from dataclasses import replace
+
+from agent.catalog.rollout import is_rollout
+from agent.cli.models.push_waiting import POLL_RATIO, Patience, read_site_ids, wait_until_served, waits_for_request
+from agent.cli.models.removal_confirmation import NAMES_SHOWN_MAX, plan_changes
+from agent.cli.shared.caller import Caller
+from agent.cli.shared.catalog_document_submission import find_body
+from agent.cli.shared.client import AdminClient, Json
+from agent.cli.shared.output import ROWS_MAX, abridged, clean
+from agent.cli.shared.reporting import note, reporting_to
+from agent.cli.shared.wave_tables import describe_check
+from agent.foundation.check_result import CheckResult
+from agent.foundation.errors import AtollError, UsageError
+from agent.wire.catalog_documents import Deployment, ModelVersion
+
+TIMEOUT_S = 1800.0
+"""Enough for three waves that are each observed for five minutes."""
+POLL_S = 1.0
+"""No wave is observed for less."""
+
+
+def read_patience(args: argparse.Namespace) -> Patience | None:
+    """Return how long a parsed ``atoll apply`` waits; None if it does not."""
+    if args.wait:
+        timeout_s = TIMEOUT_S if args.timeout is None else args.timeout
+        return Patience(timeout_s, args.allow_paused, "--timeout waits longer")
+    if args.timeout is not None or args.allow_paused:
+        raise UsageError("--timeout and --allow-paused do nothing without --wait", mend="add --wait")
+    return None
+
+
+def wait_for_deployments(caller: Caller, models: Iterable[str], patience: Patience) -> None:
+    """Return once the sites serve these models as the catalog says.
+
+    Raises:
+        AtollError: a site refuses a version, a rollout has failed, or the time is over.
+    """
+    give_up_at = time.monotonic() + patience.timeout_s
+    with reporting_to(caller.reporter):
+        for model in models:
+            deployment = find_body(caller.client, Deployment, "deployment", model)
+            if deployment is None or not deployment.is_active:
+                continue
+            if reason := _why_not_awaited(caller.client, deployment):
+                note(f"atoll: not waiting for {_named(deployment)}: {reason}")
+            elif is_rollout(deployment):
+                _wait_for_rollout(caller, deployment, give_up_at)
+            else:
+                _wait_for_sites(caller, deployment, replace(patience, timeout_s=max(0, give_up_at - time.monotonic())))
+
+
+def _named(deployment: Deployment) -> str:
+    return f"{deployment.model}:{deployment.version}"
+
+
+def _why_not_awaited(client: AdminClient, deployment: Deployment) -> str:
+    """Name what the version waits for, if that is up to people or applications."""
+    if waits_for_request(client, deployment):
+        return "the first request loads it"
+    terms = deployment.rollout
+    if terms is None:
+        return ""
+    rows = client.get("/1/rollouts", model=deployment.model)["rollouts"]
+    if rows and rows[0]["version"] != deployment.version:
+        return f"a job's version {clean(rows[0]['version'])} replaces it"
+    if not rows or rows[0]["is_stopped"]:
+        return ""
+    if terms.is_paused:
+        return "its rollout is paused"
+    return "each site compares it on its own labels" if terms.better_on else ""
+
+
+def _wait_for_sites(caller: Caller, deployment: Deployment, patience: Patience) -> None:
+    client, named = caller.client, _named(deployment)
+    version = find_body(client, ModelVersion, "model", named)
+    (plan,), _ = plan_changes(client, [(deployment,)])
+    if version is None or not plan["expected"]:
+        raise AtollError(f"no living site may serve {named}", mend="`atoll members` shows the sites and their places")
+    site_ids = read_site_ids(client)
+    expected = {name: site_ids.get(name, "") for name in plan["expected"]}
+    served = wait_until_served(caller, patience, expected, deployment, version)
+    if served.failure:
+        raise served.failure
+    if served.ready:
+        caller.reporter.step(f"{named} is ready: {abridged(served.ready, ROWS_MAX)}")
+
+
+def _wait_for_rollout(caller: Caller, deployment: Deployment, give_up_at: float) -> None:
+    named, status = _named(deployment), f"`atoll rollout status {deployment.model}`"
+    shown = ""
+    while True:
+        asked_at = time.monotonic()
+        rows = caller.client.get("/1/rollouts", model=deployment.model)["rollouts"]
+        if not rows or rows[0]["version"] != deployment.version:
+            raise AtollError(
+                f"{named} was replaced during its rollout",
+                mend=f"`atoll history deployment {deployment.model}` shows by whom",
+            )
+        rollout = rows[0]
+        if rollout["is_stopped"]:
+            raise AtollError(
+                f"the rollout of {named} has failed, and the sites return to version {clean(rollout['previous'])}",
+                why=_explain(rollout),
+                mend=f"{status} has the details; deploy a corrected version, or the previous one",
+            )
+        if rollout["established"] == deployment.version:
+            caller.reporter.step(f"{named} is rolled out")
+            return
+        if time.monotonic() >= give_up_at:
+            raise AtollError(
+                f"the rollout of {named} has not ended in time",
+                why=_explain(rollout),
+                mend=f"it goes on, and {status} shows what it waits for; --timeout waits longer",
+            )
+        if (stages := _describe_stages(rollout)) != shown:
+            caller.reporter.step(f"{named}: {stages}")
+            shown = stages
+        time.sleep(max(POLL_S, POLL_RATIO * (time.monotonic() - asked_at)))
+
+
+def _describe_stages(rollout: Json) -> str:
+    sites = [f"{clean(site['name'])} {site['stage']}" for wave in rollout["waves"] for site in wave]
+    return abridged(sites, NAMES_SHOWN_MAX) or "no site takes part"
+
+
+def _explain(rollout: Json) -> str:
+    """Name the sites at which the version has failed, or else the conditions that it has not passed."""
+    failures = [
+        f"{clean(site['name'])}: {clean(site['gate'])}" for wave in rollout["waves"] for site in wave if site["gate"]
+    ]
+    if failures:
+        return f"failed conditions at {abridged(failures, NAMES_SHOWN_MAX)}"
+    checks = [check for check in rollout["checks"] if check["is_required"] and check["result"] != CheckResult.PASSED]
+    return "; ".join(map(describe_check, checks)) or _describe_stages(rollout)

@@ -1,0 +1,60 @@
+"""What ``atoll apply --wait`` does with rollouts that do not end by themselves."""
+
+from unittest.mock import Mock
+
+import pytest
+
+from agent.cli.models import apply_waiting
+from agent.cli.models.push_waiting import Patience
+from agent.cli.parser import parse
+from agent.cli.shared.caller import Caller
+from agent.cli.shared.reporting import CommandReporter
+from agent.foundation.errors import AtollError, UsageError
+from agent.wire.catalog_documents import Deployment, Rollout
+
+UNMEASURED = {"condition": "error_rate_max", "result": "not_measured", "sites": 0, "is_required": True, "why": ""}
+RUNNING = {
+    "version": "2",
+    "previous": "1",
+    "established": "1",
+    "is_stopped": False,
+    "waves": [[{"name": "shop", "stage": "trying", "gate": ""}]],
+    "checks": [UNMEASURED],
+}
+
+
+def wait(monkeypatch, row, **terms):
+    deployment = Deployment("m", "2", (), rollout=Rollout("1", **terms))
+    monkeypatch.setattr(apply_waiting, "find_body", lambda *_: deployment)
+    client = Mock(get=Mock(return_value={"rollouts": [RUNNING | row]}))
+    caller = Caller(lambda: client, Mock(), CommandReporter(is_json=False))
+    apply_waiting.wait_for_deployments(caller, ["m"], Patience(0, allows_paused=False, advice=""))
+
+
+def test_a_timeout_names_the_condition_that_the_rollout_waits_for(monkeypatch):
+    with pytest.raises(AtollError, match="has not ended in time") as raised:
+        wait(monkeypatch, {})
+    assert raised.value.why == "error_rate_max: not measured"
+
+
+@pytest.mark.parametrize(
+    ("row", "terms", "reason"),
+    [
+        ({}, {"is_paused": True}, "its rollout is paused"),
+        ({}, {"better_on": "patients"}, "each site compares it"),
+        ({"version": "job-7"}, {}, "a job's version job-7"),
+    ],
+)
+def test_a_rollout_that_is_up_to_others_is_named_and_not_awaited(monkeypatch, capsys, row, terms, reason):
+    wait(monkeypatch, row, **terms)
+    assert f"not waiting for m:2: {reason}" in capsys.readouterr().err
+
+
+def test_a_failed_rollout_fails_even_if_it_is_paused(monkeypatch):
+    with pytest.raises(AtollError, match="has failed"):
+        wait(monkeypatch, {"is_stopped": True}, is_paused=True)
+
+
+def test_a_timeout_without_wait_is_refused():
+    with pytest.raises(UsageError, match="without --wait"):
+        apply_waiting.read_patience(parse(["apply", "fleet.toml", "--timeout", "1m"]))
