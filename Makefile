@@ -49,7 +49,7 @@ docs: ## the manual as a site, which the web UI then serves, too
 system-packages:
 	@packaging/setup.sh --system
 
-package: system-packages $(READY) ## the Debian packages and the container images, into dist
+package: system-packages $(READY) ## the Debian packages, the wheel and the container images, into dist
 	$(BIN)/python packaging/debian_package.py
 	$(BIN)/python packaging/container_image.py
 	$(BIN)/python packaging/container_image.py train

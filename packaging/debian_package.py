@@ -1,4 +1,4 @@
-"""Writes Debian packages into ``dist``: ``python packaging/debian_package.py`` (``make package``).
+"""Writes Debian packages and the wheel into ``dist``: ``python packaging/debian_package.py`` (``make package``).
 
 ``atoll`` has the agent. The others add libraries for all versions of it, as those are large and rarely change:
 ``atoll-audio`` FFmpeg, ``atoll-train`` PyTorch, ``atoll-gpu`` ONNX Runtime for NVIDIA's graphics cards,
@@ -29,6 +29,7 @@ from python_environment import (
     TRAINING,
     VERSIONS,
     build,
+    build_wheel,
     compile_modules,
     install,
     version,
@@ -265,6 +266,7 @@ if __name__ == "__main__":
     parser.add_argument("--no-gpu", action="store_true", help="only what sites without NVIDIA graphics cards need")
     parser.add_argument("--architecture", choices=ARCHITECTURES, help="only the packages for this one")
     args = parser.parse_args()
+    print(build_wheel(DIST))
     for name in [args.architecture] if args.architecture else ARCHITECTURES:
         print(site_package(DIST, ARCHITECTURES[name], is_quick=args.quick))
         for package in library_packages(DIST, ARCHITECTURES[name], is_quick=args.quick, is_for_gpu=not args.no_gpu):

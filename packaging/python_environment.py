@@ -121,6 +121,14 @@ def build(architecture: Architecture = AMD64) -> Path:
     return folder
 
 
+def build_wheel(folder: Path) -> Path:
+    """Write the agent's wheel into ``folder``, for machines that are no sites."""
+    constraints = f"--build-constraint={ROOT}/constraints.txt"
+    options = ("--quiet", "--wheel", "--no-create-gitignore", f"--python={sys.executable}", f"--out-dir={folder}")
+    _run(sys.executable, "-m", "uv", "build", *options, constraints, ROOT)
+    return folder / f"atoll_agent-{version()}-py3-none-any.whl"
+
+
 def build_manual(folder: Path) -> None:
     """Write the manual into ``folder``; a broken link, or a page that the navigation lacks, is an error."""
     shutil.rmtree(folder, ignore_errors=True)
