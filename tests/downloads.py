@@ -14,7 +14,7 @@ from pathlib import Path
 
 from tests import cameras, llama_cpp_programs, mosquitto, npm_packages
 from tests.debian_programs import CACHE, ROOT, provide, provide_compiler, unpack
-from tests.process.smollm import smollm
+from tests.process.smollm import MINILM, download, smollm
 
 SLURM = "slurmctld slurmd slurm-client slurm-wlm-basic-plugins munge libmunge2 libhwloc15 libnuma1"
 
@@ -53,6 +53,7 @@ def fetch_for_system_tier() -> None:
         unpack(CACHE / server, server, with_dependencies=True)
     cameras.mediamtx()
     smollm()
+    download(MINILM)
     runpy.run_path(str(ROOT / "examples/factory/machines.py"))["benchmark"](CACHE / "factory")
     npm_packages.installed()
     subprocess.run([sys.executable, ROOT / "packaging/fetch_axe.py"], check=True)

@@ -2,6 +2,7 @@
 
 import argparse
 import json
+import os
 import signal
 import sys
 import time
@@ -49,26 +50,30 @@ def main():
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--exit", action="store_true", help="stop the hospitals at the end of the notebook")
     parser.add_argument("--short", action="store_true", help="skip the trial on made-up rows")
+    parser.add_argument(
+        "--context", metavar="NAME", help="work at real hospitals over this login, and skip their operators' part"
+    )
     args = parser.parse_args()
+    skipped = {tag for tag, is_skipped in (("trial", args.short), ("operator", args.context)) if is_skipped}
     signal.signal(signal.SIGTERM, signal.default_int_handler)
     # Without folders to search, the kernel is this Python, whichever others are installed.
     specs, sockets = KernelSpecManager(kernel_dirs=[]), TemporaryDirectory()
     manager = KernelManager(
         kernel_spec_manager=specs, transport="ipc", ip=f"{sockets.name}/kernel", shutdown_wait_time=STOP_S
     )
-    manager.start_kernel(cwd=HERE)
+    manager.start_kernel(cwd=HERE, env=os.environ | {"HOSPITALS_LOGIN": args.context or ""})
     kernel = manager.client()
     try:
         kernel.start_channels()
         kernel.wait_for_ready()
         for cell in json.loads((HERE / "hospitals.ipynb").read_bytes())["cells"]:
-            if args.short and "trial" in cell["metadata"].get("tags", ()):
+            if skipped.intersection(cell["metadata"].get("tags", ())):
                 continue
             if cell["cell_type"] == "code":
                 execute(kernel, "".join(cell["source"]))
             else:
                 print("", "".join(cell["source"]), "", sep="\n", flush=True)
-        if not args.exit:
+        if not (args.exit or args.context):
             execute(kernel, 'fleet.issuer.atoll("ui");')
             wait_for_ctrl_c(manager)
     except KeyboardInterrupt:

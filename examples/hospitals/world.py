@@ -31,11 +31,16 @@ def made_up_rows(count=300):
     return pd.DataFrame({name: rows[name].sample(count, random_state=seed).array for seed, name in enumerate(rows)})
 
 
+def write_records(file, hospital):
+    rows, _ = records()
+    with closing(sqlite3.connect(file)) as database:
+        rows.loc[hospital].to_sql("patient_years", database, index=False)
+
+
 def start_hospitals():
-    fleet, (rows, _) = Fleet(), records()
+    fleet = Fleet()
     for name, country in COUNTRIES.items():
-        with closing(sqlite3.connect(fleet.site(name).path(DATABASE))) as database:
-            rows.loc[name].to_sql("patient_years", database, index=False)
+        write_records(fleet.site(name).path(DATABASE), name)
         fleet.add(name, (HERE / "hospital.toml").read_text(), jurisdiction=country)
     return fleet
 

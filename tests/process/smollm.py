@@ -12,6 +12,8 @@ from huggingface_hub import snapshot_download
 from agent.workers.convert import decoder_export
 
 MODEL = "HuggingFaceTB/SmolLM2-135M-Instruct"
+MINILM = "sentence-transformers/all-MiniLM-L6-v2"
+"""A small model for embeddings."""
 CACHE = Path(__file__).parents[2] / ".cache"
 TRIES = 4
 """Of the download."""
@@ -36,9 +38,9 @@ def smollm() -> Path:
     return folder
 
 
-def download() -> Path:
+def download(model: str = MODEL) -> Path:
     """Return the folder with the original files, which are downloaded only if the client's cache lacks them."""
-    fetch = partial(snapshot_download, MODEL, allow_patterns=["*.json", "*.safetensors"])
+    fetch = partial(snapshot_download, model, allow_patterns=["*.json", "*.safetensors"])
     for _ in range(TRIES - 1):
         with contextlib.suppress(Exception):  # which ones depends on the client's HTTP library
             return Path(fetch())
