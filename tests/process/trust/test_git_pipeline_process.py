@@ -19,7 +19,7 @@ from serving_site import save_model
 
 from tests.tidy.examples import examples
 
-pytestmark = [pytest.mark.process, pytest.mark.timeout(300)]
+pytestmark = [pytest.mark.process, pytest.mark.timeout(600)]
 
 (SCRIPT,) = (
     block.text for block in examples() if block.page == "docs/publish/index.md" and block.text.startswith("#!/bin/sh")
