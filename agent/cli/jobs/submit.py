@@ -168,9 +168,9 @@ def _prepare(file: Path, caller: Caller, temporary: ExitStack) -> _PreparedJob:
     signer, client = caller.signer, caller.client
     publisher = check_can_publish(client, signer, "job", spec.residency, model=spec.publish).publisher
     if publisher is not None and spec.publish:
-        sites = spec.deploy_sites or publisher.sites
-        check_result_place(publisher, Deployment(spec.publish, "", sites))
-        raw = {**raw, "deploy_sites": list(sites)}
+        deploy_sites = spec.deploy_sites or publisher.sites
+        check_result_place(publisher, Deployment(spec.publish, "", deploy_sites))
+        raw = {**raw, "deploy_sites": list(deploy_sites)}
     code = with_statistics_of_sites(code, spec, file, caller)
     code, base = temporary.enter_context(prepared_base(spec, file, code))
     has_kind = "publish_as" in raw
