@@ -11,6 +11,7 @@ from typing import Any
 
 from agent.bundles.code_bundle import CodeBundle
 from agent.cli.bundles.wheel_locking import LockedWheels, locked_wheels, wheels_folder
+from agent.cli.bundles.wheel_targets import sites
 from agent.cli.jobs.base_model_checks import prepared_base
 from agent.cli.jobs.checks_without_data import check_without_data, foreseen_differences
 from agent.cli.jobs.code_bundling import make_bundle
