@@ -79,8 +79,12 @@ def serve(
     def push(config: Path, all_options: dict[str, Any]) -> None:
         Client(config, quiet=quiet).push(model, name, **all_options)
 
-    served = start_serving(file, name, options, push, port=port, refresh=refresh, timeout_s=timeout_s)
-    if (former := _served.get(name)) is not None:
+    former = _served.get(name)
+    is_own = former is not None and not former.is_stopped
+    served = start_serving(
+        file, name, options, push, port=port, refresh=refresh, timeout_s=timeout_s, replaces_own=is_own
+    )
+    if former is not None:
         former.stop()
     _served[name] = served
     return LocalClient(served, quiet=quiet)

@@ -28,6 +28,13 @@ def was_pushed(site: LocalSite, name: str, fingerprint: str) -> bool:
     return fingerprint in _read_pushes(site, name)
 
 
+def is_deployed(site: LocalSite, name: str, fingerprint: str) -> bool:
+    """Whether the site serves what was pushed with this fingerprint."""
+    deployment = find_body(site.admin, Deployment, "deployment", name)
+    number, _ = _read_pushes(site, name).get(fingerprint, ("", ""))
+    return deployment is not None and deployment.is_active and deployment.version == number
+
+
 def withdraw_unused(site: LocalSite, *others: str) -> None:
     """Free the memory of the models of earlier users, and of ``others``. Hold the change lock meanwhile."""
     found = (find_body(site.admin, Deployment, "deployment", name) for name in (*site.unused_models(), *others))

@@ -34,11 +34,13 @@ class ServedModel:
         push: Push,
         *,
         refresh: bool,
+        replaces_own: bool,
         timeout_s: float,
     ) -> None:
         """Return when the model answers; ``start_serving`` explains the arguments."""
         self._site = site
         self._site_arguments = argparse.Namespace(config=site.folder.config, socket=None, url=None, admin_key=None)
+        self.is_stopped = False
         self.name = site.model
         self.config = site.folder.config
         site.tidy_up = partial(deployments.withdraw_unused, site)
@@ -46,6 +48,13 @@ class ServedModel:
         is_known = not refresh and deployments.was_pushed(site, self.name, source)
         site.wait_for_status()
         with FileLock(site.folder.change_lock):
+            is_same = is_known and deployments.is_deployed(site, self.name, source)
+            if site.is_model_in_use and not (is_same or replaces_own):
+                raise UsageError(
+                    f"another command or notebook serves a model called {self.name}",
+                    why="this one would replace it, and its callers would not notice",
+                    mend="stop that one, or give this one another name with --name, or name= in Python",
+                )
             # The site is still starting, so neither these nor this name's former content get to answer.
             outdated = [] if is_known or site.is_model_in_use else [self.name]
             deployments.withdraw_unused(site, *outdated)
@@ -72,6 +81,7 @@ class ServedModel:
 
     def stop(self) -> None:
         """Stop serving the model, and the site too unless somebody else uses it. It may be called again."""
+        self.is_stopped = True
         self._site.leave()
 
     def _name_upstream(self, options: Mapping[str, Any]) -> Mapping[str, Any]:

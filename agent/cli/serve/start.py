@@ -40,6 +40,7 @@ def start_serving(
     port: int | None,
     refresh: bool,
     timeout_s: float,
+    replaces_own: bool = False,
 ) -> "ServedModel":
     """Start the local site if need be, and return when the model answers. A failure leaves no process behind.
 
@@ -51,6 +52,7 @@ def start_serving(
         port: for HTTP; None takes a free one.
         refresh: push in any case.
         timeout_s: for loading the model.
+        replaces_own: the caller itself serves a model of this name. Anybody else's is never replaced.
     """
     require_linux(
         "serving a model",
@@ -65,7 +67,7 @@ def start_serving(
     try:
         from agent.cli.serve.served_model import ServedModel  # noqa: PLC0415 - it takes half a second
 
-        return ServedModel(site, file, options, push, refresh=refresh, timeout_s=timeout_s)
+        return ServedModel(site, file, options, push, refresh=refresh, replaces_own=replaces_own, timeout_s=timeout_s)
     except BaseException:
         site.leave()
         raise

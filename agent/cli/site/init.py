@@ -9,7 +9,7 @@ from agent.cli.shared.local_site_folder import LocalSiteFolder
 from agent.cli.shared.output import print_json
 from agent.cli.shared.passphrase import new_passphrase
 from agent.cli.shared.service_user import adopt
-from agent.cli.site.local_site_takeover import finish_takeover, stopped_local_site, take_over
+from agent.cli.site.local_site_takeover import describe_models, finish_takeover, stopped_local_site, take_over
 from agent.cli.site.new_site_files import (
     add_settings,
     all_or_nothing,
@@ -88,6 +88,7 @@ def _found(args: argparse.Namespace, local_site: LocalSiteFolder | None) -> int:
         adopt(settings, config)
     notes += add_settings(config, announce_setting(args))
     if local_site is not None:
+        notes += describe_models(local_site)
         notes += finish_takeover(local_site, config)
     keys = result.keys
     if args.json:

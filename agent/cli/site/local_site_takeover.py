@@ -12,6 +12,7 @@ from dataclasses import replace
 from pathlib import Path
 
 from agent.cli.shared.local_site_folder import LOCAL, LocalSiteFolder
+from agent.cli.shared.output import ROWS_MAX, abridged
 from agent.cli.shared.text_files import read_text
 from agent.cli.site.new_site_files import add_settings, all_or_nothing
 from agent.config.read import FILE_BYTES_MAX, load
@@ -94,6 +95,17 @@ def take_over(
         ) from error
     directory = settings.identity_dir
     return FoundingResult(keystore.load(directory), directory / "operator" / "root.key", directory / "admin.key")
+
+
+def describe_models(folder: LocalSiteFolder) -> list[str]:
+    """Return a note on the models of ``atoll serve``, if there are several: most of them are withdrawn by now."""
+    names = sorted(path.stem for path in folder.models.glob("*.json"))
+    if len(names) < 2:  # noqa: PLR2004 - several
+        return []
+    return [
+        f"the site has the models {abridged(names, ROWS_MAX)}, and serves those whose `atoll serve` has ended last;"
+        " `atoll model list` shows which, and `atoll rollback deployment NAME` serves another again"
+    ]
 
 
 def finish_takeover(folder: LocalSiteFolder, config: Path) -> list[str]:

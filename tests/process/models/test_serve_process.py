@@ -95,6 +95,8 @@ def test_two_commands_share_the_site_and_earlier_models_are_not_loaded(user):
     second = user.serve(times_model(user.home, 3))
     assert first.told["url"] == second.told["url"]
     assert user.served_models() == {"double:1", "times3:1"}
+    assert "another command or notebook" in user.atoll("serve", times_model(user.home, 3), "--name", "double").stderr
+    assert first.ask() == "[[2.0,4.0]]"
     assert "runs already" in user.atoll("serve", DOUBLE, "--port", "9").stderr
 
     assert first.stop() == 0
@@ -149,6 +151,7 @@ def test_a_notebook_serves_files_and_estimators_until_its_kernel_ends(user):
 
 def test_the_local_site_becomes_the_first_of_a_cluster(user):
     user.add_settings("[serving.code]\nprocesses = 1")
+    user.serve(DOUBLE, "--name", "earlier").stop()
     serving = user.serve(DOUBLE)
     config = ("--config", serving.told["config"])
     assert user.atoll("model", "push", times_model(user.home, 3), "--name", "pushed", *config).returncode == 0
@@ -164,6 +167,7 @@ def test_the_local_site_becomes_the_first_of_a_cluster(user):
     assert "needs a passphrase" in user.atoll(*init).stderr
     done = user.atoll(*init, "--passphrase-file", "passphrase")
     assert done.returncode == 0, done
+    assert "the models double, earlier" in done.stdout + done.stderr
     assert "processes" in berlin.config.read_text()
     assert not (user.folder / "state").exists()
     assert not [path for path in berlin.state_dir.rglob("*") if path.is_file() and stored.encode() in path.read_bytes()]
@@ -172,6 +176,8 @@ def test_the_local_site_becomes_the_first_of_a_cluster(user):
     with running(berlin, paris):
         berlin.start().wait_ready()
         assert [berlin.get("/1/status")[key] for key in ("name", "region", "jurisdiction")] == ["berlin", "north", "DE"]
+        berlin.cli("rollback", "deployment", "earlier")
+        wait_for(lambda: berlin.model("earlier", "1")["state"] == "ready", 60, "it is served again", [berlin])
         join(berlin, paris, "FR")
         paris.start().wait_ready()
         wait_for(lambda: paris.model("double", "1").get("state") == "ready", 60, "paris serves it", [berlin, paris])

@@ -131,7 +131,7 @@ def test_an_invited_team_gets_a_key_of_its_own(laptop):
 def test_an_onnx_model_is_pushed_asked_and_changed_with_apply(laptop, site):
     echo_model(laptop.home / "echo.onnx", ["FP32"])
     laptop.cli("model", "push", "echo.onnx", "--name", "echo")
-    laptop.cli("model", "push", "echo.onnx", "--name", "echo")
+    laptop.cli("model", "push", "echo.onnx", "--name", "echo", "--version", "2")
     wait_until_served(site, "echo")
     assert "1.5" in laptop.cli("infer", "echo", "x_FP32=[1.5]").stdout
     catalog = laptop.cli("get").stdout
