@@ -99,6 +99,8 @@ ONCE_KEYS_MAX = 10_000
 """Idempotency keys that a site remembers, in memory of two processes and on disk: about 2 MB.
 Beyond that the oldest is forgotten."""
 
+LOGIN_REQUESTS_MAX = 16
+"""Requests to models that one client has under way over a login. They pass through the control process."""
 UPLOAD_PIECE_BYTES_MAX = 8 << 20
 """One request of an upload from another machine. It is held in memory, and takes a round trip."""
 CHUNK_BYTES = 256 << 10

@@ -72,9 +72,9 @@ def show(args: argparse.Namespace) -> int:
     if welcome is not None:
         print(f"you are  {clean(welcome.name)}")
         print(f"roles    {clean(', '.join(welcome.roles))}")
-        print(f"models   {clean(', '.join(welcome.models)) or 'none'}")
+        print(f"models   {clean(welcome.models or 'none')}")
     for site, problem in problems.items():
-        print(f"site     {describe(site)}: {clean(problem) or 'takes your key'}")
+        print(f"site     {describe(site)}: {clean(problem or 'takes your key')}")
     return int(welcome is None)
 
 

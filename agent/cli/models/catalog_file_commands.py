@@ -254,9 +254,9 @@ def _previous(documents: list[tuple[dict[str, Any], Body]]) -> tuple[dict[str, A
     for former_row, body in former:
         has_skipped |= body in unproven
         is_restored = has_skipped and _is_restored(body, present)
-        if not (
-            _are_same_settings(body, present) or _is_same_rollout(body, present) or body in unproven or is_restored
-        ):
+        # A pause with its resume leaves the same content behind, and so does the takeover of a removed key.
+        is_same = (body == present and not has_skipped) or _are_same_settings(body, present)
+        if not (is_same or _is_same_rollout(body, present) or body in unproven or is_restored):
             return former_row, body
     if isinstance(present, FleetSettings):
         _warn_of_settings(

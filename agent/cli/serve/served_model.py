@@ -14,6 +14,7 @@ from agent.cli.serve.local_site import LocalSite
 from agent.cli.serve.site_settings import add_upstream
 from agent.cli.shared.site_questions import SiteAsker
 from agent.drivers.system.file_locks import FileLock
+from agent.foundation.errors import UsageError
 from agent.wire.questions import NOTHING, RELOAD
 
 Push = Callable[[Path, dict[str, Any]], object]

@@ -185,7 +185,7 @@ def submit_signed(client: AdminClient, documents: Sequence[Document]) -> list[di
             raise Refused(
                 f"the site did not accept {row['kind']} {row['name']}",
                 why=row["reason"],
-                mend="somebody may have changed it at the same time: check, then try again",
+                mend="if somebody has changed it at the same time, check it and try again",
             )
     if too_old := sorted({clean(site) for row in results for site in row.get("too_old", ())}):
         note(

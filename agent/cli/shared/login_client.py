@@ -6,7 +6,8 @@ import ssl
 import threading
 import time
 import weakref
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import contextmanager
 from typing import BinaryIO, TypeVar
 
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
@@ -16,13 +17,14 @@ from agent.cli.shared.login_connection import Welcome, connect, describe, explai
 from agent.cli.shared.output import clean
 from agent.cli.shared.reporting import current_reporter, note
 from agent.cli.shared.resumable_upload import refresh_upload, upload_in_pieces
-from agent.foundation.errors import AtollError, OutsideResidency, Unreachable
+from agent.foundation.errors import AtollError, Busy, OutsideResidency, Unreachable
 from agent.identity.invitations import Invitation, LoginSite
+from agent.wire.limits import LOGIN_REQUESTS_MAX
 
 T = TypeVar("T")
 
-IDLE_MAX = 4
-"""Connections that are kept for the next request."""
+AT_ONCE_MAX = LOGIN_REQUESTS_MAX
+"""Connections that are in use, or kept for the next request. Further threads wait for their turn."""
 IDLE_S = 20.0
 """Less than the site keeps one."""
 CHECKED_AFTER_S = 1.0
@@ -51,6 +53,7 @@ class LoginClient(AdminClient):
         self._idle: list[tuple[http.client.HTTPConnection, LoginSite, float]] = []
         self._sites_of: weakref.WeakKeyDictionary[http.client.HTTPConnection, LoginSite] = weakref.WeakKeyDictionary()
         self._lock = threading.Lock()
+        self._turns = threading.BoundedSemaphore(AT_ONCE_MAX)
         self._work = _Work()
         self._welcome: Welcome | None = None
         weakref.finalize(self, _close_all, self._idle)
@@ -106,6 +109,34 @@ class LoginClient(AdminClient):
 
         return self.at_one_site(send)
 
+    @contextmanager
+    def exchange(
+        self,
+        method: str,
+        path: str,
+        body: bytes | BinaryIO | None,
+        headers: Mapping[str, str],
+        timeout_s: float,
+        *,
+        is_read: bool = False,
+    ) -> Iterator[http.client.HTTPResponse]:
+        """See ``AdminClient``. Hundreds of threads would otherwise each begin a handshake, which the site limits."""
+        with (
+            self._turn(timeout_s),
+            super().exchange(method, path, body, headers, timeout_s, is_read=is_read) as response,
+        ):
+            yield response
+
+    @contextmanager
+    def _turn(self, timeout_s: float) -> Iterator[None]:
+        if not self._turns.acquire(timeout=timeout_s):
+            mend = "use fewer threads and open streams, or a further Client"
+            raise Busy("this login has too many requests under way", why=f"the limit is {AT_ONCE_MAX}", mend=mend)
+        try:
+            yield
+        finally:
+            self._turns.release()
+
     # --- connections -----------------------------------------------------------------------------
     def _may_repeat(self, method: str, path: str) -> bool:
         return method == "GET" or path.startswith(_ONLY_READ) or path.endswith(("/challenge", "/report"))
@@ -123,7 +154,7 @@ class LoginClient(AdminClient):
 
     def _release(self, connection: http.client.HTTPConnection, *, is_reusable: bool) -> None:
         with self._lock:
-            if is_reusable and connection.sock is not None and len(self._idle) < IDLE_MAX:
+            if is_reusable and connection.sock is not None and len(self._idle) < AT_ONCE_MAX:
                 self._idle.append((connection, self._sites_of[connection], time.monotonic()))
                 return
         connection.close()

@@ -102,10 +102,11 @@ def describe_models(folder: LocalSiteFolder) -> list[str]:
     names = sorted(path.stem for path in folder.models.glob("*.json"))
     if len(names) < 2:  # noqa: PLR2004 - several
         return []
-    return [
+    note = (
         f"the site has the models {abridged(names, ROWS_MAX)}, and serves those whose `atoll serve` has ended last;"
         " `atoll model list` shows which, and `atoll rollback deployment NAME` serves another again"
-    ]
+    )
+    return [note]
 
 
 def finish_takeover(folder: LocalSiteFolder, config: Path) -> list[str]:

@@ -256,8 +256,8 @@ class AdminCode:
         return found[0]
 
     def _require_own(self, login: Login, digest: str) -> None:
-        jobs = self.driver.site.catalog.of_kind(Job)
-        if not any(job.code.hex() == digest and login.has_job(job.id) for job in jobs):
+        code, jobs = self.find(digest), self.driver.site.catalog.of_kind(Job)
+        if not any(job.code == code and login.has_job(job.id) for job in jobs):
             raise Refused("this is not the code of one of your jobs", mend="ask an admin or a reviewer")
 
     def routes(self) -> list[web.RouteDef]:

@@ -18,10 +18,11 @@ from agent.daemon.api.logins import LOGIN, Login
 from agent.daemon.api.roles import LoginRoute
 from agent.daemon.models.gateway_proxy import Gateway, pass_on
 from agent.foundation.errors import Busy, Refused
+from agent.wire.limits import LOGIN_REQUESTS_MAX
 
 PREFIX = "/1/gateway"
-AT_ONCE_MAX = 16
-"""Requests of one key. They pass through the control process, so applications use the gateway's own port."""
+AT_ONCE_MAX = 2 * LOGIN_REQUESTS_MAX
+"""More than a client sends, whose next request may come before the site has finished the last."""
 _PASSED = ("accept", "content-", "atoll-", "idempotency-key", "inference-header-", "last-event-id", "retry-after")
 """Beginnings of the headers that are passed on, in both directions."""
 
@@ -37,6 +38,16 @@ def routes(gateway: Gateway, token_for: Callable[[tuple[str, ...]], Awaitable[st
             why = "that is no token of Atoll" if given else "only admins and publishers may without a token"
             mend = "give an application's token with --token-file FILE, or token= in Python"
             raise Refused(f"{login.title} may not ask models", why=why, mend=mend)
+        # The gateway would refuse these too, but in terms of a token that the user has never seen.
+        _, area, name, *_ = [*request.match_info["path"].split("/"), "", ""]
+        if area == "streams":
+            raise Refused(
+                "events need an application's token", mend="give one with --token-file FILE, or token= in Python"
+            )
+        if area == "models" and name and not login.has_model(model := name.partition(":")[0]):
+            why = f"its models are {', '.join(login.models)}"
+            mend = "give an application's token with --token-file FILE, or token= in Python"
+            raise Refused(f"{login.title} may not ask the model {model!r:.80}", why=why, mend=mend)
         return f"Bearer {await token_for(login.models)}"
 
     async def ask(request: web.Request) -> web.StreamResponse:

@@ -5,6 +5,7 @@ import json
 import signal
 import urllib.error
 import urllib.request
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
 
 import numpy as np
@@ -85,7 +86,9 @@ def test_a_publisher_pushes_and_asks_with_only_an_invitation_and_is_named_in_the
 def test_a_publisher_neither_changes_nor_asks_the_models_of_others(fleet, dana):
     fleet[0].cli("model", "push", str(DOUBLE), "--name", "payroll")
     assert "may not change the model payroll" in dana.refusal("model", "push", DOUBLE, "--name", "payroll")
-    assert "may not use the model 'payroll'" in dana.refusal("infer", "payroll", "x=[[1,3]]")
+    assert "its models are dana-*" in dana.refusal("infer", "payroll", "x=[[1,3]]")
+    assert "may not use the model 'payroll'" in dana.refusal("chat", "payroll", "hello")
+    assert "takes your key" in dana.cli("context", "show").stdout
     assert "only admins" in dana.refusal("logs", "hub")
 
 
@@ -146,6 +149,9 @@ def test_the_client_uses_the_current_login_and_keeps_its_connection(fleet, dana,
     before = link.sent
     assert client.status()["name"] == "hub"
     assert link.sent - before < 200, "a handshake alone takes more"
+    with ThreadPoolExecutor(120) as threads:
+        answers = [*threads.map(lambda number: client.ask("dana-client", {"x": [[number, 0]]}), range(120))]
+    assert answers == [[[2.0 * number, 0.0]] for number in range(120)]
     with pytest.raises(Refused):
         client.push(DOUBLE, "other")
 

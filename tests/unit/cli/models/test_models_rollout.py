@@ -178,6 +178,14 @@ def test_a_rollback_skips_a_pause_and_versions_that_never_passed(run, canned):
     assert submitted(canned) == served
 
 
+@pytest.mark.parametrize("between", [[], [replace(TRIED, rollout=replace(TERMS, is_paused=True))]])
+def test_a_rollback_skips_the_same_content_from_before_a_pause_or_a_takeover(run, canned, between):
+    canned.known = [TRIED, *between, TRIED, OLD]
+    canned.rollout_rows = [row(established="2")]
+    assert run("rollback", "deployment", "m").code == 0
+    assert submitted(canned) == OLD
+
+
 def test_undoing_a_change_of_sites_keeps_the_waves_of_the_version(run, canned):
     held = Deployment("m", "8", ("berlin",), rollout=TERMS)
     canned.known = [replace(held, sites=("berlin", "paris")), held]
