@@ -7,6 +7,7 @@ from pathlib import Path
 
 from agent.bundles.code_bundle import parse_bundle
 from agent.config.sections.datasets import DatasetPart
+from agent.daemon.api.logins import LOGIN
 from agent.daemon.core.state_machine_driver import Driver
 from agent.daemon.jobs.job_warnings import read_last_check
 from agent.daemon.jobs.observation import observe
@@ -204,11 +205,10 @@ class AdminJobResults:
             # Other files than the code are fetched below.
             why = site_jobs.refusal(replace(whole, base=b"", wheels=b""))
             if why not in ("", FORGOTTEN_SUMS):  # an export is in no sum
-                raise Refused(
-                    f"the model of {machine.job.id} cannot be exported here",
-                    why=why,
-                    mend="run the command at a site that takes part in the job",
-                )
+                mend = "run the command at a site that takes part in the job"
+                if LOGIN.get():
+                    mend = "give the job `publish`, so that its sites export the model, or load final.safetensors"
+                raise Refused(f"the model of {machine.job.id} cannot be exported here", why=why, mend=mend)
             files = {
                 bytes(one): await self._here(machine, one) for one in (Digest(whole.code), *site_jobs.needed(whole))
             }

@@ -189,7 +189,7 @@ def test_a_job_trains_at_two_sites_behind_nat_and_its_result_is_fetched(dana, hu
     shutil.copy(EXAMPLES / "breast_cancer/cancer.py", dana.home)
     (dana.home / "job.toml").write_text(
         'name = "tumours"\ncode = "cancer.py"\ndataset = "tumours"\nrounds = 2\nsites_min = 2\n'
-        'classes = { diagnosis = ["benign", "malignant"] }\n'
+        'classes = { diagnosis = ["benign", "malignant"] }\npublish = "dana-tumours"\n'
     )
     job = dana.json("job", "submit", "job.toml")
     assert "only the site's own operator" in dana.run("atoll", "code", "approve", job["code"], ok=False)
@@ -201,6 +201,7 @@ def test_a_job_trains_at_two_sites_behind_nat_and_its_result_is_fetched(dana, hu
     assert connections["kiel"] == connections["ulm"] == "reversed"
 
     dana.run("atoll", "job", "result", job["id"], "--out", "result")
+    assert (dana.home / "result/model.onnx").exists(), "the hub has no PyTorch, so this is a hospital's export"
     model = runpy.run_path(dana.home / "cancer.py")["model"]()
     model.load_state_dict(load_file(dana.home / "result/final.safetensors"))
     rows, is_benign = load_breast_cancer(return_X_y=True)
