@@ -96,7 +96,11 @@ class Claims:
                 self._send(replace(self._describe(model, now), stage="arriving"), None, now)
             elif copy.stage == "ready" and surplus >= 0:
                 claim = replace(self._describe(model, now), stage="ready")
-                if sent is None or (surplus and not claim.is_pinned) or self._is_news(claim, sent, now):
+                if (
+                    sent is None
+                    or (surplus and not (claim.is_pinned or claim.is_new))
+                    or self._is_news(claim, sent, now)
+                ):
                     self._send(claim, None, now)
 
     def flush(self) -> None:
@@ -176,9 +180,10 @@ class Claims:
             min(worth.requests_per_s, AMOUNT_MAX),
             min(max(worth.saving_s, 0.0), AMOUNT_MAX),
             worth.is_late,
-            self._is_unmeasured(model, now) or bool(surroundings.why_pinned(model)),
+            bool(surroundings.why_pinned(model)),
             None if nearest is None else nearest.site,
             self._demand.list_sole_labels(model, now),
+            is_new=self._is_unmeasured(model, now),
         )
 
     def _is_unmeasured(self, model: str, now: float) -> bool:
@@ -192,7 +197,7 @@ class Claims:
             return True
         if (claim.stage, claim.is_late, claim.is_pinned) != (before.stage, before.is_late, before.is_pinned):
             return True
-        if claim.sole_for != before.sole_for:
+        if (claim.sole_for, claim.is_new) != (before.sole_for, before.is_new):
             return True
         lower, higher = sorted(told.requests_per_s * told.saving_s for told in (before, claim))
         return higher > CHANGE_FACTOR * lower + self._cache.rent_s_per_s(claim.model)

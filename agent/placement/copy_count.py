@@ -80,7 +80,7 @@ class CopyCount:
                 self._claims[site] = claim
             return self._judge_holder(site, now)
         if claim.stage == "checked":
-            is_settled = not self._promised_until and now - self._changed_at >= NEWS_S
+            is_settled = self._are_all_heard() and not self._promised_until and now - self._changed_at >= NEWS_S
             is_full = is_settled and not self.has(site) and self.copies == self._replicas_max
             return "no" if is_full and self._find_replaced(site, replace(claim, stage="awaited")) is None else "yes"
         if claim.stage != "arriving" and not self.has(site) and self.copies >= self._replicas_max:
@@ -89,7 +89,7 @@ class CopyCount:
                 return "wait"
             self._replaced = self._find_replaced(site, claim)
             if self._replaced is None:
-                return "no"
+                return "wait" if claim.stage == "awaited" and not self._are_all_heard() else "no"
         self._claims[site] = claim
         self.promise(site, now)
         return "yes"
@@ -100,13 +100,17 @@ class CopyCount:
         surplus = len(self._holders) - len(self._leaving_until) - self._replicas_max
         if surplus <= 0:
             return "yes"
-        are_all_heard = all(holder in self._claims for holder in self._holders)
-        if not are_all_heard and now - self._changed_at < NEWS_S:
+        # Otherwise the copy that is measured first would go, although it may be the only one in use.
+        are_comparable = self._replaced is not None or not any(claim.is_new for claim in self._claims.values())
+        if not (self._are_all_heard() and are_comparable) and now - self._changed_at < NEWS_S:
             return "wait"
         if site not in sorted(self._list_movable(), key=self._usefulness)[:surplus]:
             return "yes"
         self._leaving_until[site] = now + PROMISE_S
         return "no"
+
+    def _are_all_heard(self) -> bool:
+        return all(holder in self._claims for holder in self._holders)
 
     def _usefulness(self, holder: SiteId) -> tuple[bool, bool, bool, float]:
         claim = self._claims[holder]
@@ -116,16 +120,18 @@ class CopyCount:
         """Whether all requests of a copy would still have a site if it moved to this one."""
         return all(label != ONLY_HERE and self._allows(label, site) for label in held.sole_for)
 
-    def _list_movable(self) -> list[SiteId]:
+    def _list_movable(self, *, with_new: bool = False) -> list[SiteId]:
         return [
             site
             for site, claim in self._claims.items()
             if site in self._holders and site not in self._leaving_until and not claim.is_pinned
+            if with_new or not claim.is_new
         ]
 
     def _find_replaced(self, claimant: SiteId, wanted: Claim) -> SiteId | None:
         """Return the holder that is clearly less useful than the claimed copy would be."""
-        movable = self._list_movable()
+        # A site that hangs never says that its copy is no longer new.
+        movable = self._list_movable(with_new=wanted.stage == "awaited")
         harmless = [site for site in movable if self._may_answer_for(claimant, self._claims[site])]
         if wanted.replaces is not None:
             return wanted.replaces if wanted.replaces in harmless else None

@@ -165,13 +165,15 @@ class Claim:
     """What the copy saves each of these requests."""
     is_late: bool = False
     is_pinned: bool = False
-    """The copy must stay, or is too new to know its worth."""
+    """The copy must stay."""
     nearest: Site | None = None
     """The site that would otherwise answer them."""
     sole_for: Annotated[tuple[Jurisdictions, ...], AtMost(LABELS_MAX)] = ()
     """The labels of recent requests that no other copy may answer."""
     replaces: Site | None = None
     """The site that has asked to be relieved of its copy."""
+    is_new: bool = False
+    """The copy is too new to know its worth."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -47,3 +47,23 @@ def test_a_replaced_copy_stays_until_the_new_one_is_ready():
     count.follow({b"old", b"new"}, 1, 62.0)
     assert count.judge(b"new", claim("ready", 0), 62.0) == "yes"
     assert count.judge(b"old", claim("ready", 10), 62.0) == "no"
+
+
+def test_of_too_many_copies_none_goes_before_the_others_are_measured():
+    count = CopyCount(lambda _label, _site: True)
+    count.follow({b"busy", b"idle"}, 1, 0.0)
+    count.judge(b"idle", claim("ready", 0, is_new=True), 6.0)
+    assert count.judge(b"busy", claim("ready", 5), 7.0) == "wait"
+    assert count.judge(b"idle", claim("ready", 0), 8.0) == "no"
+    assert count.judge(b"busy", claim("ready", 5), 9.0) == "yes"
+
+
+def test_a_request_gets_a_successor_for_a_new_copy_whose_site_has_fallen_silent():
+    assert count_with_one_copy(is_new=True).judge(b"new", claim("wanted", 100), 60.0) == "no"
+    assert count_with_one_copy(is_new=True).judge(b"new", claim("awaited", 1), 60.0) == "yes"
+
+
+def test_a_request_waits_while_the_coordinator_has_not_heard_from_the_only_copy():
+    count = CopyCount(lambda _label, _site: True)
+    count.follow({b"silent"}, 1, 0.0)
+    assert count.judge(b"new", claim("awaited", 1), 60.0) == "wait"
