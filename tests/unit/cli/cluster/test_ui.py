@@ -16,7 +16,7 @@ def test_the_link_is_not_among_the_arguments_of_the_browser(
     monkeypatch: pytest.MonkeyPatch, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     opened: list[str] = []
-    client: Any = SimpleNamespace(post=lambda _: {"url": URL})
+    client: Any = SimpleNamespace(post=lambda _: {"url": URL}, is_login=False)
     monkeypatch.setattr(module, "admin_client", lambda _: client)
     monkeypatch.setattr(webbrowser, "open", opened.append)
     monkeypatch.setattr("os.geteuid", lambda: 1000)

@@ -18,12 +18,12 @@ def commands(parent):
                 yield from commands(command)
 
 
-def test_the_help_lists_every_verb_once_by_task_and_begins_with_the_demo(bare):
+def test_the_help_lists_every_verb_once_by_task_and_begins_with_serve(bare):
     found = bare("--help")
     assert found.code == 0
     listed = re.findall(r"(?m)^  ([a-z][a-z-]*) ", found.out)
     assert sorted(listed) == sorted({command.prog.split()[1] for command in commands(parser.build())})
-    assert listed[0] == "demo"
+    assert listed[:2] == ["serve", "demo"]
     assert "\nTrain models:\n  job " in found.out
     assert "--version" in found.out
 
@@ -55,8 +55,7 @@ def test_every_example_can_be_copied_from_a_narrow_terminal(monkeypatch):
         ("app token craete", ["app token create"]),
         ("xyzzy", []),
         ("job push", ["job submit"]),
-        ("serve", ["run", "model push"]),
-        ("model serve", ["model push"]),
+        ("model deploy", ["model push"]),
         ("train", ["job submit"]),
         ("model train", ["job submit"]),
         ("start", ["run"]),
