@@ -110,14 +110,19 @@ class Claims:
                 self._emit(Send(coordinator, CopyClaims(tuple(claims[first : first + ROWS_MAX]))))
         self._outbox.clear()
 
-    def is_refused(self, model: str, now: float, *, is_awaited: bool = False) -> bool:
+    def is_refused(self, model: str, now: float) -> bool:
         """Whether the coordinator has lately said that the model's copies are of more use elsewhere."""
         sent = self._sent.get(model)
-        if sent is None or sent.verdict != "no":
+        return sent is not None and sent.verdict == "no" and now < sent.at + 2 * AGAIN_S_MAX
+
+    def is_wish_refused(self, wanted: CopyWanted, now: float) -> bool:
+        """Whether it has lately refused a copy that was wanted for the same reason."""
+        if not self.is_refused(wanted.model, now):
             return False
-        if is_awaited:
-            return sent.claim.stage == "awaited" and now < sent.at + REFUSAL_S
-        return now < sent.at + 2 * AGAIN_S_MAX
+        sent = self._sent[wanted.model]
+        if wanted.is_returned:
+            return sent.claim.replaces is not None
+        return sent.claim.stage == "awaited" and now < sent.at + REFUSAL_S
 
     def answered(self, call: CopyClaims, reply: object, now: float) -> None:
         """Act on the verdicts."""

@@ -130,8 +130,8 @@ class CopyCount:
 
     def _find_replaced(self, claimant: SiteId, wanted: Claim) -> SiteId | None:
         """Return the holder that is clearly less useful than the claimed copy would be."""
-        # A site that hangs never says that its copy is no longer new.
-        movable = self._list_movable(with_new=wanted.stage == "awaited")
+        # A site that hangs never says that its copy is no longer new, and one that hands it back wants it gone.
+        movable = self._list_movable(with_new=wanted.stage == "awaited" or wanted.replaces is not None)
         harmless = [site for site in movable if self._may_answer_for(claimant, self._claims[site])]
         if wanted.replaces is not None:
             return wanted.replaces if wanted.replaces in harmless else None

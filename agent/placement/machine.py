@@ -192,7 +192,7 @@ class DemandPlacement:
             case DemandReferred():
                 self._referrals.answered(sent.site, sent.message, reply, now)
             case CopyWanted() if sent.message.is_returned:
-                self._returns.answered(sent.message, reply)
+                self._returns.answered(sent.site, sent.message, reply)
             case CopyWanted():
                 self.searches.answered(sent, reply, now)
             case CopyClaims():
@@ -242,7 +242,7 @@ class DemandPlacement:
 
     def _claim_wanted(self, sender: SiteId, wanted: CopyWanted, now: float) -> CopyAnswer:
         model = wanted.model
-        if self.claims.is_refused(model, now, is_awaited=not wanted.is_returned):
+        if self.claims.is_wish_refused(wanted, now):
             return _FULL
         eviction = self.cache.find_room(model, now, is_urgent=True)
         if eviction is None and wanted.is_overdue:

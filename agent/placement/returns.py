@@ -5,8 +5,8 @@ memory of other models for ever.
 """
 
 import math
-from dataclasses import dataclass
-from itertools import islice, takewhile
+from dataclasses import dataclass, field
+from itertools import takewhile
 from typing import Final
 
 from agent.foundation.ids import SiteId
@@ -25,7 +25,8 @@ PAUSE_S: Final = 60.0
 
 @dataclass(slots=True)
 class _Offer:
-    declined: int = 0
+    declined: set[SiteId] = field(default_factory=set)
+    accepted_by: SiteId | None = None
     is_asked: bool = False
     failed_at: float = -math.inf
     was_crowded: bool = False
@@ -74,11 +75,14 @@ class Returns:
                 offer.is_asked = True
                 self._emit(Send(host, CopyWanted(model, is_awaited=False, may_evict=True, is_returned=True)))
 
-    def answered(self, wanted: CopyWanted, reply: object) -> None:
+    def answered(self, site: SiteId, wanted: CopyWanted, reply: object) -> None:
         """Take a site's answer."""
         offer = self._offers[wanted.model]
         offer.is_asked = False
-        offer.declined += not (isinstance(reply, CopyAnswer) and reply.verdict == "accepted")
+        if isinstance(reply, CopyAnswer) and reply.verdict == "accepted":
+            offer.accepted_by = site
+        else:
+            offer.declined.add(site)
 
     def _list_minimum_copies(self) -> list[str]:
         surroundings = self._surroundings
@@ -89,7 +93,7 @@ class Returns:
         """An idle copy moves only to a higher tier. One that is in the way goes to any site that would relieve it."""
         surroundings = self._surroundings
         offer = self._offers.get(model, _Offer())
-        if offer.has_failed(now, is_crowded=is_crowded):
+        if offer.has_failed(now, is_crowded=is_crowded) or len(offer.declined) >= HOSTS_ASKED:
             return None
         holders = surroundings.holders(model)
         hosts = surroundings.hosts(model, ())
@@ -97,5 +101,6 @@ class Returns:
             hosts = filter(surroundings.is_higher_tier, hosts)
         elif len(holders) < surroundings.terms[model].replicas_max:  # the best holder has to keep its copy
             hosts = takewhile(lambda site: site != surroundings.me, hosts)
-        vacant = (site for site in hosts if site not in holders and site != surroundings.me)
-        return next(islice(vacant, offer.declined, HOSTS_ASKED), None)
+        # The successor's copy is ready a moment before this one goes.
+        passed_over = {*holders, surroundings.me} - {offer.accepted_by} | offer.declined
+        return next((site for site in hosts if site not in passed_over), None)

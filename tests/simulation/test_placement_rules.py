@@ -178,6 +178,32 @@ def test_the_only_copy_makes_room_for_a_model_that_no_other_site_may_have(core_h
     assert ("leaves 0.0 MiB" in fleet.explain("tower", "pump").unplaced) != core_has_room
 
 
+@pytest.mark.parametrize("seed", range(4))
+@pytest.mark.parametrize("core_has_room", [True, False])
+def test_a_request_waits_while_a_copy_that_has_just_come_is_handed_back(core_has_room, seed):
+    terms = {"swell": model(replicas_max=1), "pump": model(replicas_min=0, replicas_max=1)}
+    others = [core(), hub(room_bytes=0), tower("barn", rtt_s=0.2)]
+    fleet = Fleet([*others, tower(room_bytes=100 * MB)], seed, **terms)
+    for spec in others:
+        fleet.named[spec.name].excluded.add("pump")
+    fleet.ask("tower", "swell", 10)
+    while fleet.copies("swell") != {"tower"} and fleet.now < 60:
+        fleet.run(1)
+    fleet.run(5)  # all sites hear of the move
+    if not core_has_room:
+        fleet.named["core"].room_bytes = 0
+    told = []
+    fleet.observers.append(lambda _, effect: told.append(effect))
+    fleet.ask("tower", "pump", 2)
+    fleet.run(30)
+    assert fleet.named["tower"].ready == {"pump"}
+    assert [move.site_name for move in fleet.moves[2:] if move.effect.model == "swell"] == [
+        "core" if core_has_room else "barn",
+        "tower",
+    ]
+    assert not [effect for effect in told if isinstance(effect, NoHostFound) and effect.is_final]
+
+
 @pytest.mark.parametrize(("label_in_use", "verdict"), [(("EU",), NoHostFound), ((), HostFound)])
 def test_a_check_knows_whether_the_only_copy_could_move_into_its_residency(label_in_use, verdict):
     fleet = Fleet([core(), tower(jurisdiction="US", room_bytes=0), hub(jurisdiction="US")], only=model(replicas_max=1))

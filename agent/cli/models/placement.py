@@ -35,16 +35,22 @@ def print_placement(report: Json, *, is_detailed: bool) -> None:
     if is_detailed:
         _print_model(models[0])
     else:
-        _print_overview(models)
+        _print_overview(models, is_complete=not report["unanswered"])
     print_unanswered(report, "no demand is known of")
 
 
-def _print_overview(models: list[Json]) -> None:
+def _describe_rate(requests_per_s: float, *, is_complete: bool) -> str:
+    if is_complete:
+        return f"{requests_per_s:g}"
+    return f"{requests_per_s:g} or more" if requests_per_s else "unknown"
+
+
+def _print_overview(models: list[Json], *, is_complete: bool) -> None:
     models = sorted(models, key=lambda model: (not _name_shortages(model), -model["requests_per_s"]))
     rows = [
         (
             model["model"],
-            f"{model['requests_per_s']:g}",
+            _describe_rate(model["requests_per_s"], is_complete=is_complete),
             f"{len(model['holders'])} ({model['replicas_min']} to {model['replicas_max']})",
             abridged(model["holders"], NAMES_SHOWN_MAX),
             _name_shortages(model),
@@ -72,7 +78,12 @@ def _print_model(model: Json) -> None:
     print_table(
         ("region", "requests/s", "copies", "lacks capacity"),
         [
-            (region["region"], f"{region['requests_per_s']:g}", str(region["copies"]), region["shortage"])
+            (
+                region["region"],
+                _describe_rate(region["requests_per_s"], is_complete=region["is_complete"]),
+                str(region["copies"]),
+                region["shortage"],
+            )
             for region in regions[:ROWS_MAX]
         ],
         nothing="It has had no requests lately.",

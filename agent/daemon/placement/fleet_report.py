@@ -62,15 +62,19 @@ class FleetPlacement:
             for row in rows:
                 by_model[row["model"]].append({"site": other, "region": regions.get(other, ""), **row})
 
+        unanswered = found.list_unanswered()
+        partly_known = {regions.get(other, "") for group in unanswered for other in group["sites"]}
         models = self._list_models(name)
         for model in models:
             told = sorted(by_model[model["model"]], key=lambda row: (not row["copy"], -row["requests_per_s"]))
             model["requests_per_s"] = round(sum(row["requests_per_s"] for row in told), 2)
             model["unplaced"] = next((row["unplaced"] for row in told if row["unplaced"]), "")
             model["regions"] = sum_regions(told, [regions.get(holder, "") for holder in model["holders"]])
+            for region in model["regions"]:
+                region["is_complete"] = region["region"] not in partly_known
             if name:
                 model["sites"] = told
-        return answer({"models": models, "unanswered": found.list_unanswered()})
+        return answer({"models": models, "unanswered": unanswered})
 
     def _list_models(self, name: str) -> list[Json]:
         self._site.placement.catch_up(monotonic_s())

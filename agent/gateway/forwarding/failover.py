@@ -38,11 +38,17 @@ class Hedge:
     """Lets ``second`` answer a request if the first attempt is late."""
 
     def __init__(
-        self, state: SiteState, request: InferenceRequest, second: Callable[[], Awaitable[InferenceResponse]]
+        self,
+        state: SiteState,
+        request: InferenceRequest,
+        second: Callable[[], Awaitable[InferenceResponse]],
+        has_second: Callable[[], bool] = lambda: True,
     ) -> None:
+        """``has_second``: whether ``second`` can answer by now."""
         self._state = state
         self._request = request
         self._second = second
+        self._has_second = has_second
         self._task: asyncio.Task[InferenceResponse | None] | None = None
         self._limit = asyncio.timeout(None)
         self._is_first_running = True
@@ -81,7 +87,7 @@ class Hedge:
         return response
 
     def _look(self) -> None:
-        if take_hedge(self._state, self._request):
+        if self._has_second() and take_hedge(self._state, self._request):
             self._state.metrics.routing["left silent"] += 1
             self._task = asyncio.create_task(self._ask_second())
         else:

@@ -163,8 +163,7 @@ class InferenceHandler:
     ) -> tuple[InferenceResponse, _Answers]:
         """Return the first answer, and the further ones, which the caller must close; ``pool``: None if not here."""
         if pool is None:
-            answers = self.forwarding.stream(request)
-            return await anext(answers), answers
+            return await self._begin_away(request)
         failure: tuple[InferenceResponse, _Answers] | AtollError | None = None
         here = partial(self._stream_here, request, pool, is_patient=True)
         away = partial(self.forwarding.stream, request)
@@ -193,6 +192,24 @@ class InferenceHandler:
         if isinstance(failure, AtollError):
             raise failure
         return failure
+
+    async def _begin_away(self, request: InferenceRequest) -> tuple[InferenceResponse, _Answers]:
+        """As ``_begin_stream`` without a copy here; one that arrives meanwhile answers if the other site is late."""
+        answers = self.forwarding.stream(request)
+        if not _may_move_here(request):
+            return await anext(answers), answers
+        has_copy = partial(self.is_here, request.routing)
+        return await self._race(request, answers, self._stream_any_kind_here(request), has_copy)
+
+    async def _stream_any_kind_here(self, request: InferenceRequest) -> _Answers:
+        """Yield the answers of this site's copy, one or several."""
+        pool = self._state.code.pools.get(request.model.key)
+        if pool is None or not (request.is_stream or request.wants_last_only):
+            yield await self._run_here(request, is_patient=True)
+            return
+        async with aclosing(self._stream_here(request, pool, is_patient=True)) as answers:
+            async for answer in answers:
+                yield answer
 
     def _ways(
         self, request: InferenceRequest, pool: CodeWorkerPool, local: Eligibility
@@ -229,8 +246,12 @@ class InferenceHandler:
         answers = way()
         if not self._may_fail_over(request):
             return await anext(answers), answers
-        others = other_way()
-        hedge = Hedge(self._state, request, partial(anext, others))
+        return await self._race(request, answers, other_way(), lambda: True)
+
+    async def _race(
+        self, request: InferenceRequest, answers: _Answers, others: _Answers, has_others: Callable[[], bool]
+    ) -> tuple[InferenceResponse, _Answers]:
+        hedge = Hedge(self._state, request, partial(anext, others), has_others)
         kept = None
         try:
             answer = await hedge.race(anext(answers))
@@ -251,11 +272,7 @@ class InferenceHandler:
     async def _run_copy(self, request: InferenceRequest) -> None:
         """Run a request at this site, and drop its answers."""
         request.is_own = False  # the original is the sample
-        pool = self._state.code.pools.get(request.model.key)
-        if pool is None or not (request.is_stream or request.wants_last_only):
-            await self._run_here(request, is_patient=True)
-            return
-        async with aclosing(self._stream_here(request, pool, is_patient=True)) as answers:
+        async with aclosing(self._stream_any_kind_here(request)) as answers:
             async for _ in answers:
                 pass
 
@@ -318,7 +335,7 @@ class InferenceHandler:
     async def _route(self, request: InferenceRequest, local: Eligibility) -> InferenceResponse:
         if local.removed:
             try:
-                return await self.forwarding.run(request)
+                return await self._run_away(request)
             except (Unreachable, Busy):
                 # This site may have taken the model over while the request waited for a restarting one.
                 if (local := self._state.eligibility(request.routing)).removed:
@@ -329,6 +346,14 @@ class InferenceHandler:
         if request.routing.hops or not self._state.router.is_served_elsewhere(request.routing.model.key):
             return await self._prefer_here(request)
         return await self._choose_site(request, local)
+
+    async def _run_away(self, request: InferenceRequest) -> InferenceResponse:
+        """Have another site answer; a copy that arrives here meanwhile does so if that site is late."""
+        if not _may_move_here(request):
+            return await self.forwarding.run(request)
+        here = partial(self._run_here, request, is_patient=True)
+        hedge = Hedge(self._state, request, here, partial(self.is_here, request.routing))
+        return await hedge.race(self.forwarding.run(request))
 
     async def _choose_site(self, request: InferenceRequest, local: Eligibility) -> InferenceResponse:
         """Answer a request that both this site and others could answer."""
@@ -534,6 +559,10 @@ def _blame_limit(response: InferenceResponse, refusal: CallRefusal) -> Inference
         retry_after=refusal.retry_after,
         ran=replace(response.ran, error_status=CALL_LIMITED),
     )
+
+
+def _may_move_here(request: InferenceRequest) -> bool:
+    return request.model.follows_demand and may_repeat(request)
 
 
 def _impatient(request: InferenceRequest) -> InferenceRequest:

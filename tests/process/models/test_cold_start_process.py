@@ -74,6 +74,25 @@ def test_requests_count_as_demand_while_they_wait(sites, tmp_path):
         assert not asking.done()
 
 
+def test_requests_that_queue_at_a_blocked_copy_are_answered_by_a_new_copy_at_their_own_site(sites, tmp_path):
+    berlin, _, paris = sites
+    (code := tmp_path / "blocked.py").write_text(
+        "import time\ndef answer(x: list) -> str:\n    time.sleep(45 * (x == ['long']))\n    return ''\n"
+    )
+    push(sites, str(code), "blocked", "--replicas-max", "2", "--sites", "berlin,paris", "--no-check")
+    (catalog := tmp_path / "two.toml").write_text(
+        '[deployment.blocked]\nversion = "1"\nsites = ["berlin", "paris"]\nreplicas_min = 2\nreplicas_max = 2\n'
+    )
+    with ThreadPoolExecutor(6) as threads:
+        threads.submit(call, berlin, "/v2/models/blocked/ask", ["long"])
+        wait_for(lambda: berlin.get("/1/placement", model="blocked")["models"][0]["requests_per_s"])
+        queued = [threads.submit(ask, paris, "blocked") for _ in range(5)]
+        (row,) = (row for row in berlin.json("code", "list")["code"] if "blocked" in str(row["models"]))
+        paris.cli("code", "approve", row["digest"])
+        berlin.cli("apply", "--yes", str(catalog))
+        assert {request.result()[:2] for request in queued} == {(200, "paris")}
+
+
 def test_a_version_that_could_not_be_loaded_is_reported_after_its_copy_has_gone(sites, tmp_path):
     paris = sites[2]
     options = (*ON_REQUEST, "--sites", "paris", "--idle", "10s")
@@ -127,6 +146,13 @@ def test_a_crowd_waits_for_one_load_and_a_label_gets_a_copy_where_it_may_be_answ
         answers = list(crowd.map(lambda _: ask(berlin, "crowd"), range(20)))
     assert {answer[:3] for answer in answers} == {(200, "berlin", "[6.0]")}
     assert ask(berlin, "crowd", {"Atoll-Residency": "FR"})[:2] == (200, "paris")
+
+
+def test_demand_that_a_residency_hides_is_not_shown_as_none(sites, tmp_path):
+    berlin, _, paris = sites
+    push(sites, write_model(tmp_path / "m.onnx", 3), "hidden", "--replicas-max", "1", "--sites", "paris")
+    assert ask(paris, "hidden", {"Atoll-Residency": "FR"}).status == 200
+    wait_for(lambda: "unknown" in berlin.cli("model", "status", "hidden").stdout, 20, "paris withholds its demand")
 
 
 def test_tritons_client_reads_the_metadata_of_a_model_without_a_copy_and_asks_it(sites, tmp_path):
