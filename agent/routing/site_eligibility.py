@@ -176,12 +176,16 @@ def resolve(view: View, name: str, version: str | None) -> KnownModel:
     raise NotFound(f"model {name!r} has no deployed version", mend="name a version")
 
 
+class TakesNoForwards(Busy):
+    """This site is too hot or draws too much power to answer other sites."""
+
+
 def check_received(view: View, request: RoutingRequest, caller: SiteId) -> None:
     """Check a request that another site has forwarded.
 
     Raises:
         Refused: the caller is revoked, the hop limit is exceeded, or this site must not answer.
-        Busy: this site is too hot or draws too much power.
+        TakesNoForwards: this site is too hot or draws too much power.
     """
     if caller in view.revoked:
         raise Refused("the calling site is revoked")
@@ -190,7 +194,7 @@ def check_received(view: View, request: RoutingRequest, caller: SiteId) -> None:
     if removed := _check_residency(view, view.jurisdiction, request):
         raise Refused(f"site {view.name} must not answer this request", why=removed.reason)
     if view.throttled_because:
-        raise Busy(
+        raise TakesNoForwards(
             f"site {view.name} takes no requests from other sites now",
             why=view.throttled_because,
             mend="ask another site, or try again later",

@@ -6,10 +6,11 @@ from collections.abc import Callable, Iterable
 from typing import Final
 
 from agent.foundation.errors import Refused
+from agent.foundation.ids import SiteId
 from agent.gateway.core.release_pace import ReleasePace
 from agent.gateway.core.request_outcomes import RequestOutcome
 from agent.routing.policy_residency_labels import forwarded_label
-from agent.routing.site_eligibility import RESIDENCY_MAX, RoutingRequest
+from agent.routing.site_eligibility import RESIDENCY_MAX, THROTTLED_S, RoutingRequest
 from agent.routing.view import View
 from agent.serving.request_endings import Ending
 from agent.serving.usage.latency_targets import meets_target
@@ -36,6 +37,7 @@ class DemandCounts:
         self._since = now
         self._checked: set[Flow] = set()
         self._checks_end_at = now
+        self._throttled_until: dict[SiteId, float] = {}
         self.waiting = Counter[Flow]()
         self.release = ReleasePace()
         self.refusals: dict[Flow, tuple[NoHostFound, float]] = {}
@@ -137,6 +139,16 @@ class DemandCounts:
     def note_miss(self, flow: Flow) -> None:
         """A site that should have a copy has none, so the view is out of date."""
         self.post(DemandCounted(0.0, (ModelCounts(*flow, is_missed=True),)))
+
+    def note_throttled(self, site: SiteId, now: float) -> None:
+        """A site has said that it answers no others for now."""
+        self._throttled_until[site] = now + THROTTLED_S
+
+    def list_throttled(self, now: float) -> frozenset[SiteId]:
+        """Return the sites that have lately said so."""
+        if self._throttled_until:
+            self._throttled_until = {site: until for site, until in self._throttled_until.items() if now < until}
+        return frozenset(self._throttled_until)
 
     def end_waiting(self, flow: Flow) -> None:
         """The request waits no longer."""

@@ -43,6 +43,7 @@ from agent.gateway.core.peer_calls import (
     RESIDENCY_HEADER,
     SERVED_BY_HEADER,
     TENANT_HEADER,
+    THROTTLED_HEADER,
     CertificateExpired,
     NoFreeConnection,
     PeerClient,
@@ -717,7 +718,9 @@ class Forwarding:
         self._state.checks.reached(remote, now_s)
         self._site_latency.reached(site)
         note_load(self._state, site, answer, self._peers.under_way.get(site, 0), key)
-        if MODEL_BUSY_HEADER in answer.headers:
+        if THROTTLED_HEADER in answer.headers:
+            self._state.demand.note_throttled(site, now_s)
+        elif MODEL_BUSY_HEADER in answer.headers:
             return
         after = answer.headers.get(RETRY_AFTER, "")
         is_busy = answer.status in BUSY and not response_of(remote, answer).is_call_limited

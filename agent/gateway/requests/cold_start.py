@@ -39,9 +39,10 @@ _Response = TypeVar("_Response")
 
 def has_copy(state: SiteState, routing: RoutingRequest) -> bool:
     """Whether a site can answer now; the one that has forwarded the request counts."""
-    if routing.excluded:
-        routing = replace(routing, excluded=frozenset())
-    return not state.eligibility(routing).removed or state.router.can_answer(routing, monotonic_s())
+    now_s = monotonic_s()
+    if routing.excluded != (throttled := state.demand.list_throttled(now_s)):
+        routing = replace(routing, excluded=throttled)
+    return not state.eligibility(routing).removed or state.router.can_answer(routing, now_s)
 
 
 def may_be_loaded(state: SiteState, routing: RoutingRequest) -> bool:
@@ -70,23 +71,36 @@ def find_refusal(state: SiteState, routing: RoutingRequest) -> str:
 async def with_copy(
     state: SiteState, request: InferenceRequest, attempt: Callable[[InferenceRequest], Awaitable[_Response]]
 ) -> _Response:
-    """Call ``attempt`` once the model has a copy, and again if the site with the last one has died."""
-    try:
-        return await _attempt_with_copy(state, request, attempt)
-    except (GoneThere, Unreachable) as error:  # not raised for a request that must not run twice, and may have run
-        if not await _has_lost_last_copy(state, request, error):
-            raise
-    return await _attempt_with_copy(state, request, attempt)
+    """Call ``attempt`` once the model has a copy, and again if the site with the last one has died or is hot."""
+    header, body = request.header, request.body
+    may_lose_copy = True
+    while True:  # each further turn waits for a copy, which ends at the deadline
+        request.header, request.body = header, body  # an attempt may convert them
+        has_waited = not has_copy(state, request.routing) and may_be_loaded(state, request.routing)
+        if has_waited:
+            await _wait_for_copy(state, request)
+        try:
+            return await _attempt_in_turn(state, request, attempt) if has_waited else await attempt(request)
+        except (GoneThere, Unreachable, Busy) as error:  # not raised for one that must not run twice, and may have run
+            if _are_copies_throttled(state, request.routing):
+                continue
+            if isinstance(error, Busy) or not (may_lose_copy and await _has_lost_last_copy(state, request, error)):
+                raise
+            may_lose_copy = False
 
 
-async def _attempt_with_copy(
+async def _attempt_in_turn(
     state: SiteState, request: InferenceRequest, attempt: Callable[[InferenceRequest], Awaitable[_Response]]
 ) -> _Response:
-    if has_copy(state, request.routing) or not may_be_loaded(state, request.routing):
-        return await attempt(request)
-    await _wait_for_copy(state, request)
     async with state.demand.release.turn(request.model.name, LINE_SHARE * (request.deadline - monotonic_s())):
         return await attempt(request)
+
+
+def _are_copies_throttled(state: SiteState, routing: RoutingRequest) -> bool:
+    """Whether only sites that take no requests of others have a copy, and another site may load one."""
+    if routing.hops or has_copy(state, routing) or not may_be_loaded(state, routing):
+        return False
+    return state.router.can_answer(routing, monotonic_s())
 
 
 async def _wait_for_copy(state: SiteState, request: InferenceRequest) -> None:

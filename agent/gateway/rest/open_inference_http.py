@@ -37,6 +37,7 @@ from agent.gateway.core.peer_calls import (
     LOST_HEADER,
     MODEL_BUSY_HEADER,
     SERVED_BY_HEADER,
+    THROTTLED_HEADER,
 )
 from agent.gateway.core.request_outcomes import RequestOutcome
 from agent.gateway.core.request_spans import trace_of
@@ -65,7 +66,7 @@ from agent.gateway.requests.named_questions import NamedQuestions
 from agent.gateway.requests.stand_in_fallback import try_versions
 from agent.gateway.rest.answer_streams import EVENTS, FRAMES, REPORTING_FRAMES, Encoding, events, send_answers
 from agent.gateway.rest.model_openapi import model_document
-from agent.routing.site_eligibility import RoutingRequest
+from agent.routing.site_eligibility import RoutingRequest, TakesNoForwards
 from agent.serving.error_responses import (
     CLIENT_ERROR,
     INTERNAL_ERROR,
@@ -144,6 +145,8 @@ def _error(status: int, text: str, error: AtollError | None = None) -> web.Respo
         response.headers[RETRY_AFTER] = "1"
     if isinstance(error, RequestLost | CodeEnded):
         response.headers[LOST_HEADER] = "true"
+    elif isinstance(error, TakesNoForwards):
+        response.headers[THROTTLED_HEADER] = "true"
     return response
 
 

@@ -12,6 +12,7 @@ import tritonclient.grpc
 from chromium import Chromium
 from daemon_cluster import that_met, wait_for
 from demand_cluster import ask, busy, call, holders, push, write_model
+from thermometer import attach_thermometer
 
 from agent.membership.swim import NEWS_S
 from tests.unit.workers.small_decoder import language_folder
@@ -232,3 +233,27 @@ def test_a_metered_site_finds_the_copy_that_its_request_has_caused_and_notices_i
         for _ in range(2):
             assert ask(ship, "deck")[:3] == (200, "port", "[4.0]")
             wait_for(lambda: not holders([port], "deck"), 40, "the idle copy goes")
+
+
+def test_requests_wait_for_the_successor_of_the_only_copy_if_its_site_gets_hot(tmp_path):
+    def configure(site):
+        if site.name == "berlin":
+            site.configure(attach_thermometer(site, tmp_path))
+
+    with that_met({"berlin": "DE", "bonn": "DE"}, configure) as (berlin, bonn):
+        push([berlin, bonn], write_model(tmp_path / "m.onnx", 4), "only", "--replicas-max", "1", "--sites", "berlin")
+        assert ask(bonn, "only").site == "berlin"
+        (tmp_path / "celsius").write_text("75")
+        wait_for(lambda: ask(bonn, "only").status == 503, 30, "no other site may take it")
+        assert call(bonn, "/v2/models/only/available").status == 503
+        (tmp_path / "celsius").write_text("40")
+        wait_for(lambda: ask(bonn, "only").status == 200, 90, "berlin has cooled")
+
+        (code := tmp_path / "slow.py").write_text("import time\ntime.sleep(12)\ndef answer(x: list) -> int: return 1\n")
+        push([berlin, bonn], str(code), "slow", "--replicas-max", "1", "--no-check")
+        bonn.cli("code", "approve", berlin.json("code", "list")["code"][0]["digest"])
+        with busy(bonn, "slow") as answers:
+            wait_for(lambda: answers)
+            (tmp_path / "celsius").write_text("75")
+            wait_for(lambda: answers[-1].site == "bonn", 90, "bonn has a copy")
+        assert {answer.status for answer in answers} == {200}

@@ -25,6 +25,7 @@ from stream_sites import (
     wait_for_reason,
     wait_for_row,
 )
+from thermometer import attach_thermometer
 
 from tests.cameras import MediaMtx, clip
 from tests.effort import only_first
@@ -33,25 +34,6 @@ from tests.mosquitto import Mosquitto
 pytestmark = [pytest.mark.process, pytest.mark.timeout(400)]
 
 TOKENS = ("k7Qz9w", "Zx81pq")
-WITH_THERMOMETER = """
-import sys
-from pathlib import Path
-from agent.cli.main import main
-from agent.daemon.hardware.machine_sensors import MachineSensors
-
-def read(self):
-    self.limited_c = float(Path({file!r}).read_text() or 0)
-
-MachineSensors._read = read
-sys.exit(main(sys.argv[1:]))
-"""
-PROFILE = """
-schema = 1
-name = "box"
-title = "Box"
-match.is_manual = true
-thermal = { zones = ["box"], warn_c = 70, throttle_c = 80, stop_c = 90, hysteresis_c = 5 }
-"""
 WIDTH = """
 from PIL.Image import Image
 
@@ -113,12 +95,7 @@ def alerts():
 @pytest.fixture(scope="module")
 def site(folder, cameras, broker, alerts):
     site = found(folder, "shop")
-    (folder / "profiles").mkdir()
-    (folder / "profiles/box.toml").write_text(PROFILE)
-    (folder / "celsius").write_text("40")
-    (folder / "run.py").write_text(WITH_THERMOMETER.format(file=str(folder / "celsius")))
     (folder / "locked.password").write_text(f"{cameras.PASSWORD}-old")
-    site.script = (str(folder / "run.py"),)
     login = {"user": cameras.USER, "password_file": cameras.password_file}
     wrong = login | {"password_file": folder / "locked.password"}
     tables = [
@@ -129,7 +106,7 @@ def site(folder, cameras, broker, alerts):
         table("sources.uploads", url=folder / "uploads"),
         table("sinks.shop", url=broker.url("atoll/{site}/{stream}")),
         table("alerts", webhook=f"http://127.0.0.1:{alerts.server_port}/", after_s=0),
-        table("hardware", profile="box", profiles_dir=folder / "profiles"),
+        attach_thermometer(site, folder),
     ]
     chain, key = certificate(folder)
     site.configure("".join(tables), f'http_tokens = "always"\nhttp_certificate = "{chain}"\nhttp_key = "{key}"')
