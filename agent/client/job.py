@@ -37,7 +37,7 @@ class Job:
 
     def __init__(self, job_id: str, admin: AdminClient, commands: Commands) -> None:
         self.id = job_id
-        self._admin = admin
+        self._admin = admin.for_job(job_id)
         self._commands = commands
 
     def __repr__(self) -> str:
@@ -101,7 +101,8 @@ class Job:
         """Otherwise the next request could find no model, or get the previous version's answer."""
         name, _, version = status["published"].partition(":")
         trainers = (site["name"] for row in status["rounds_done"][-1:] for site in row["counted"])
-        expected = dict.fromkeys(status.get("deploy_sites") or trainers, "waiting")
+        barred = status.get("barred_deploy_sites", ())
+        expected = {site: "waiting" for site in status.get("deploy_sites") or trainers if site not in barred}
         while True:
             rows = self._admin.get("/1/models", model=name)["models"]
             ours = next((row for row in rows if row["version"] == version), None)

@@ -55,7 +55,7 @@ OPERATIONS: Mapping[str, Operation] = {
     "cluster.tables:members": _succeeding(lambda args, caller: read_members(caller.client, args)),
     "cluster.tables:models": _succeeding(lambda _, caller: caller.client.get("/1/models")),
     "jobs.status:list_jobs": _succeeding(lambda _, caller: caller.client.get("/1/jobs", reasons="1")),
-    "jobs.status:show": _succeeding(lambda args, caller: caller.client.get(f"/1/jobs/{args.job}")),
+    "jobs.status:show": _succeeding(lambda args, caller: caller.client.for_job(args.job).get(f"/1/jobs/{args.job}")),
     PUSH: _succeeding(push_for_client),
     "models.catalog_file_commands:apply": _succeeding(_apply),
     "models.catalog_file_commands:diff": _diff,

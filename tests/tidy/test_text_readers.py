@@ -54,6 +54,9 @@ MACHINES = {
     "hardware/sysfs_facts.py": {"text_of"},
     "daemon/page/connection_owner.py": {"_user"},
     "cli/doctor/site_offline.py": {"_database"},  # the agent's own files
+    "cli/shared/context_choice.py": {"current_context"},
+    "cli/shared/contexts.py": {"load_context"},
+    "cli/shared/login_connection.py": {"_tls_context"},
     "cli/serve/fingerprint.py": {"_describe_file", "_with_companions"},
     "cli/serve/local_site.py": {"LocalSite._failure"},
     "cli/serve/site_settings.py": {"read_config"},

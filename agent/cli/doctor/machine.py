@@ -48,6 +48,7 @@ PACKAGES = (
     "tokenizers",
     "tzdata",
     "uvloop",
+    "yarl",
     "zeroconf",
 )
 """What the package itself needs; a test compares them with pyproject.toml."""

@@ -108,7 +108,7 @@ def read_result_options(args: argparse.Namespace) -> ResultOptions:
 def write_result(options: ResultOptions, caller: Caller) -> JobResult:
     """Write a job's result into a folder. A part that cannot be had is no error, but is listed as missing."""
     with reporting_to(caller.reporter):
-        return _write_result(caller.client, options)
+        return _write_result(caller.client.for_job(options.job), options)
 
 
 def _write_result(client: AdminClient, options: ResultOptions) -> JobResult:

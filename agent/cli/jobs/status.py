@@ -71,7 +71,7 @@ def list_jobs(args: argparse.Namespace) -> int:
 
 def show(args: argparse.Namespace) -> int:
     """Print one job's rounds, and who was counted in each."""
-    answer = admin_client(args).get(f"/1/jobs/{args.job}")
+    answer = admin_client(args).for_job(args.job).get(f"/1/jobs/{args.job}")
     if args.json:
         print_json(answer)
         return 0
@@ -360,6 +360,7 @@ def follow(client: AdminClient, job: str, *, as_json: bool) -> int:
     state, last = "waiting", ""
     evaluated: object = None
     """The metrics that were printed last, and the round that has made them."""
+    client = client.for_job(job)
     for change in _changes(client, job):
         state = change["state"]
         if as_json:

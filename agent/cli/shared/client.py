@@ -102,6 +102,10 @@ class AdminClient:
         """
         return work()
 
+    def for_job(self, job: str) -> "AdminClient":  # noqa: ARG002
+        """Return the client for a job's metrics and results. A login prefers a site within the job's residency."""
+        return self
+
     def download(self, path: str) -> Iterator[bytes]:
         """Yield the bytes of an answer; the agent may have to fetch or make them first."""
         with self._response("GET", path, DOWNLOAD_TIMEOUT_S) as response:

@@ -8,6 +8,7 @@ import time
 import weakref
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
+from dataclasses import replace
 from typing import BinaryIO, TypeVar
 
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
@@ -82,6 +83,18 @@ class LoginClient(AdminClient):
                     continue  # ``given_up`` has grown, and ``_open_anywhere`` raises when no site is left
         finally:
             self._work.reset()
+
+    def for_job(self, job: str) -> AdminClient:
+        """See ``AdminClient``. If no site is within, this one says what it withholds."""
+        sites = self._invitation.sites
+        if len(sites) == 1 or _shows_job(self, job):
+            return self
+        for site in sites:
+            if site != self.site and _shows_job(LoginClient(replace(self._invitation, sites=(site,)), self._key), job):
+                client = LoginClient(self._invitation, self._key)
+                client.site = site
+                return client
+        return self
 
     def upload(self, path: str, file: BinaryIO, size: int, residency: Sequence[str] = ()) -> Json:  # noqa: ARG002
         """Send the file in pieces, from where an earlier attempt has ended, to a site within ``residency``."""
@@ -225,6 +238,13 @@ class _Work(threading.local):
         self.site: LoginSite | None = None
         self.uploaded: list[Json] = []
         self.given_up: dict[LoginSite, AtollError] = {}
+
+
+def _shows_job(client: LoginClient, job: str) -> bool:
+    try:
+        return any(row["id"] == job and not row["withheld"] for row in client.get("/1/jobs")["jobs"])
+    except AtollError:
+        return False
 
 
 def _combine(failures: dict[LoginSite, AtollError]) -> AtollError:

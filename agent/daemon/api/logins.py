@@ -25,6 +25,8 @@ class Login:
     roles: frozenset[LoginRole]
     models: tuple[str, ...] = ()
     """Patterns of the models that it may publish and ask."""
+    former_key_ids: tuple[bytes, ...] = ()
+    """A publisher keeps her jobs when her key is replaced."""
 
     @property
     def is_admin(self) -> bool:
@@ -37,7 +39,7 @@ class Login:
 
     def has_job(self, job: str) -> bool:
         """Whether it may have what this job has made."""
-        return self.is_admin or is_own(JobId(job), self.key_id)
+        return self.is_admin or any(is_own(JobId(job), key) for key in (self.key_id, *self.former_key_ids))
 
 
 LOGIN: ContextVar[Login | None] = ContextVar("login", default=None)

@@ -229,6 +229,7 @@ class AdminJobs:
             "region": region,
             "privacy": privacy,
             "rows_here": self._describe_rows(machine.job),
+            "barred_deploy_sites": self._list_barred_deploy_sites(machine.job),
             "changes_took_s": list(machine.register.took_s),
             "recoveries": 0 if value is None else value.recoveries,
             "sites_per_round": machine.job.sites_per_round or None,
@@ -246,6 +247,17 @@ class AdminJobs:
             **underway(machine, self._site.site_jobs, monotonic_s()),
             "final_sites": final_sites(machine.job, await results.by_site(machine), self._name),
         }
+
+    def _list_barred_deploy_sites(self, job: Job) -> list[str]:
+        """Name those of its ``deploy_sites`` that are outside its residency, and so never get its model."""
+        site = self._site
+        identities = filter(None, (site.identity, *map(site.identities.get, site.swim.members())))
+        return [
+            identity.claims.name
+            for identity in identities
+            if identity.claims.name in job.deploy_sites
+            and not is_within(identity.claims.jurisdiction, job.residency, site.identities.groups)
+        ]
 
     async def _election(self, machine: JobMachine) -> Json | None:
         return await election(self._site, self._mesh, machine)

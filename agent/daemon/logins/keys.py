@@ -9,7 +9,7 @@ from agent.foundation.errors import Refused
 from agent.foundation.ids import short
 from agent.identity.admin_names import admin_title
 from agent.identity.certificates import key_id
-from agent.identity.publishers import holder_of
+from agent.identity.publishers import holder_of, holders_in
 from agent.wire.catalog_documents import Reviewer, Submitter
 
 ADMIN_ROLES = frozenset[LoginRole](("viewer", "reviewer", "submitter", "publisher", "admin"))
@@ -27,18 +27,21 @@ def identify(core: Core, key: Ed25519PublicKey) -> Login:
     names: dict[LoginRole, str] = {}
     """What each role calls the key; the first is used."""
     models: tuple[str, ...] = ()
+    former_keys: tuple[bytes, ...] = ()
     holder = holder_of(author, site.catalog, int(wall_s() * 1000))
     if holder is not None and holder.refusal is None:
         if holder.is_invitation:
             return Login(author, f"the invitation of {holder.name}", frozenset(["invited"]))
         names["publisher"], models = holder.name, holder.models
+        namesakes = (other for other in holders_in(site.catalog) if other.name == holder.name)
+        former_keys = tuple(other.author for other in namesakes if other.author != author)
         if holder.may_submit_jobs:
             names["submitter"] = holder.name
     names |= _other_names(core, key)
     if not names:
         raise holder.refusal if holder is not None and holder.refusal else _unknown(key)
     role, name = next(iter(names.items()))
-    return Login(author, f"{role} {name} ({short(author)})", frozenset([*names, "viewer"]), models)
+    return Login(author, f"{role} {name} ({short(author)})", frozenset([*names, "viewer"]), models, former_keys)
 
 
 def _other_names(core: Core, key: Ed25519PublicKey) -> dict[LoginRole, str]:

@@ -65,6 +65,8 @@ class SiteSurroundings(DemandFleet):
         """The copies that fail their requests, and do not count."""
         self._failed_loads: set[bytes] = set()
         """The versions whose last load here has failed."""
+        self._covered_loads: set[bytes] = set()
+        """Those of them in whose place a former version has answered."""
         self.why_no_transfers = ""
 
     def read_catalog(self) -> None:
@@ -105,7 +107,11 @@ class SiteSurroundings(DemandFleet):
             if item.stage == "ready":
                 self._failed_loads.discard(key)
             elif item.stage == "refused" and not (item.is_forbidden or item.unable):
-                self._failed_loads.add(key)  # also while the former version answers in its place
+                self._failed_loads.add(key)
+                if self.stage(model) == "ready":
+                    self._covered_loads.add(key)
+                elif self.stage(model) == "blocked":
+                    self._covered_loads.discard(key)
             if self.stage(model) == "ready":
                 is_failing = item.is_failing and not self._is_in_rollout(model)  # which has its own way back
                 if is_failing and (model in before or len(self.leaving(model)) < REPLACED_MAX):
@@ -121,6 +127,7 @@ class SiteSurroundings(DemandFleet):
         known = {key for offered in self.offered.values() for key in offered.keys} | items.keys()
         self._measured_bytes = {key: size for key, size in self._measured_bytes.items() if key in known}
         self._failed_loads &= known
+        self._covered_loads &= self._failed_loads
         # The second version of a copy counts too: it may stay for a whole rollout.
         copies = {model_key(model, self.offered[model].version.version) for model in self.taken if model in self.terms}
         others = (item.version for key, item in items.items() if key not in copies and item.stage != "refused")
@@ -225,7 +232,7 @@ class SiteSurroundings(DemandFleet):
         """A request has the site try all the same."""
         if model in self.taken:
             return ""
-        if self.has_failed_to_load(model):
+        if model_key(model, self.offered[model].version.version) in self._failed_loads - self._covered_loads:
             return "its last load has failed"
         return "" if self.has_files(model) else self.why_no_transfers
 

@@ -188,6 +188,28 @@ def test_files_go_only_to_a_site_within_their_residency(fleet, dana, tmp_path):
     assert digest in blobs_at(spare) - blobs_at(hub)
 
 
+def test_a_job_with_a_residency_is_read_at_a_site_within_it_also_with_a_new_key(fleet, tmp_path):
+    hub, *_ = fleet
+    terms = ("--models", "erin-*", "--jobs", "--sites", "hub,spare")
+    erin = invited(hub, "erin", *terms)
+    (job := tmp_path / "job.toml").write_text(
+        'name = "digits"\nrecipe = "mnist-2nn"\ndataset = "digits"\nrounds = 1\nresidency = ["FR"]\n'
+        'publish = "erin-digits"\n'
+    )
+    wait_for(lambda: "erin" in fleet[1].cli("publisher", "list").stdout)
+    submitted = erin.json("job", "submit", job)
+    wait_for(lambda: all(site.listed_job(submitted["id"]) for site in fleet[:2]))
+    shown = erin.json("job", "show", submitted["id"])
+    assert (shown["withheld"], shown["barred_deploy_sites"]) == ("", ["hub"])
+
+    (tmp_path / "train.py").write_text("def model():\n    return 'of erin'\n")
+    job.write_text('name = "own"\ncode = "train.py"\ndataset = "digits"\nrounds = 1\n')
+    code = erin.json("job", "submit", job)["code"]
+    with_new_key = Laptop(tmp_path / "new-laptop")
+    with_new_key.cli("login", text=hub.json("publisher", "add", "erin")["invitation"])
+    assert "of erin" in with_new_key.cli("code", "show", code).stdout
+
+
 def test_the_web_ui_opens_over_a_login_and_ends_with_its_key(fleet):
     laptop = invited(fleet[0], "leaver", "--models", "leaver")
     with laptop.start("ui") as ui:

@@ -29,7 +29,8 @@ def test_this_machine_is_good_enough() -> None:
 
 def test_every_package_that_the_agent_needs_is_looked_for() -> None:
     project = tomllib.loads((Path(__file__).parents[4] / "pyproject.toml").read_text())["project"]
-    needed = {re.match(r"[\w-]+", text)[0] for text in project["dependencies"]}
+    on_linux = [text for text in project["dependencies"] if not text.endswith("sys_platform != 'linux'")]
+    needed = {re.match(r"[\w-]+", text)[0] for text in on_linux}
     assert needed - set(machine.ONNXRUNTIME_PACKAGES) == set(machine.PACKAGES)
 
 
