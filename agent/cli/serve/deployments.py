@@ -38,7 +38,18 @@ def is_deployed(site: LocalSite, name: str, fingerprint: str) -> bool:
 def withdraw_unused(site: LocalSite, *others: str) -> None:
     """Free the memory of the models of earlier users, and of ``others``. Hold the change lock meanwhile."""
     found = (find_body(site.admin, Deployment, "deployment", name) for name in (*site.unused_models(), *others))
-    _submit(site, [replace(deployment, is_active=False) for deployment in found if deployment and deployment.is_active])
+    own = (deployment for deployment in found if deployment and deployment.is_active and _is_own(site, deployment))
+    _submit(site, [replace(deployment, is_active=False) for deployment in own])
+
+
+def is_pushed_by_hand(site: LocalSite, name: str) -> bool:
+    """Whether the site serves a model of this name that does not come from a user of ``serve``."""
+    deployment = find_body(site.admin, Deployment, "deployment", name)
+    return deployment is not None and deployment.is_active and not _is_own(site, deployment)
+
+
+def _is_own(site: LocalSite, deployment: Deployment) -> bool:
+    return any(number == deployment.version for number, _ in _read_pushes(site, deployment.model).values())
 
 
 def deploy_again(site: LocalSite, name: str, fingerprint: str, timeout_s: float) -> bool:

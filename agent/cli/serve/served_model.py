@@ -2,6 +2,7 @@
 
 import argparse
 from collections.abc import Callable, Mapping
+from contextlib import suppress
 from functools import partial
 from pathlib import Path
 from typing import Any
@@ -14,7 +15,7 @@ from agent.cli.serve.local_site import LocalSite
 from agent.cli.serve.site_settings import add_upstream
 from agent.cli.shared.site_questions import SiteAsker
 from agent.drivers.system.file_locks import FileLock
-from agent.foundation.errors import UsageError
+from agent.foundation.errors import AtollError, UsageError
 from agent.wire.questions import NOTHING, RELOAD
 
 Push = Callable[[Path, dict[str, Any]], object]
@@ -56,6 +57,12 @@ class ServedModel:
                     why="this one would replace it, and its callers would not notice",
                     mend="stop that one, or give this one another name with --name, or name= in Python",
                 )
+            if not site.is_model_in_use and deployments.is_pushed_by_hand(site, self.name):
+                raise UsageError(
+                    f"the local site has a pushed model called {self.name}",
+                    why="this one would replace it, and take it away at its end",
+                    mend="give this one another name with --name, or name= in Python, or `atoll model remove` that one",
+                )
             # The site is still starting, so neither these nor this name's former content get to answer.
             outdated = [] if is_known or site.is_model_in_use else [self.name]
             deployments.withdraw_unused(site, *outdated)
@@ -63,7 +70,7 @@ class ServedModel:
         self.is_reused = is_known and deployments.deploy_again(site, self.name, source, timeout_s)
         status = site.wait_until_ready()
         if not self.is_reused:
-            push(self.config, push_options)
+            self._push(push, push_options)
             if file and fingerprint(file, options) != source:  # nobody knows which content the push has read
                 source = ""
         with FileLock(site.folder.change_lock):
@@ -84,6 +91,16 @@ class ServedModel:
         """Stop serving the model, and the site too unless somebody else uses it. It may be called again."""
         self.is_stopped = True
         self._site.leave()
+
+    def _push(self, push: Push, options: dict[str, Any]) -> None:
+        try:
+            push(self.config, options)
+        except BaseException:
+            # What it has deployed all the same would otherwise pass for a model that was pushed by hand.
+            with suppress(AtollError), FileLock(self._site.folder.change_lock):
+                if deployments.is_pushed_by_hand(self._site, self.name):
+                    deployments.remember_deployed(self._site, self.name, "")
+            raise
 
     def _name_upstream(self, options: Mapping[str, Any]) -> Mapping[str, Any]:
         """Replace a server's URL by its name in the settings."""

@@ -8,6 +8,7 @@
 """
 
 import json
+import os
 from dataclasses import dataclass
 from functools import cached_property
 from pathlib import Path
@@ -100,7 +101,8 @@ def write_private(path: Path, content: bytes) -> None:
     try:
         logins_folder().mkdir(mode=0o700, parents=True, exist_ok=True)
         path.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
-        replace_file(path, content)
+        # The steps of a pipeline may run side by side in one home.
+        replace_file(path, content, draft=path.with_name(f".{path.name}.{os.getpid()}.new"))
     except OSError as error:
         raise unwritable(path, error, "set ATOLL_CONTEXTS to a folder that you may write") from None
 

@@ -49,7 +49,16 @@ class ModelHoldings:
         offered = _named(model.version for model in self._site.placement.surroundings.offered.values())
         if change.operation == "retire" and offered:  # a drained site still hands out its files
             lost += sorted({*await self._only_copies(target, change)}.intersection(offered).difference(lost))
+        if change.operation in ("drain", "retire"):
+            lost += sorted({*self._with_only_host(target)}.difference(lost))
         return lost
+
+    def _with_only_host(self, target: SiteId) -> list[str]:
+        """Name the models that follow demand and select no other site, whether or not they have a copy now."""
+        self._site.placement.catch_up(monotonic_s())
+        surroundings = self._site.placement.surroundings
+        offered = surroundings.offered.items()
+        return _named(model.version for name, model in offered if [*surroundings.hosts(name, ())] == [target])
 
     def _would_load_elsewhere(self, version: ModelVersion, target: SiteId) -> bool:
         """Whether the version follows demand, and another site can be expected to take it at once."""

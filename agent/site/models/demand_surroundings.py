@@ -63,6 +63,8 @@ class SiteSurroundings(DemandFleet):
         self._required: dict[str, str] = {}
         self._failing: set[str] = set()
         """The copies that fail their requests, and do not count."""
+        self._outdated: set[str] = set()
+        """The copies of a former version at a site that may not or cannot have the present one. They do not count."""
         self._failed_loads: set[bytes] = set()
         """The versions whose last load here has failed."""
         self._covered_loads: set[bytes] = set()
@@ -98,8 +100,8 @@ class SiteSurroundings(DemandFleet):
 
     def follow_failures(self) -> bool:
         """Note which loads and copies fail; returns whether ``list_announced`` has changed."""
-        before = self._failing
-        self._failing = set()
+        before, outdated_before = self._failing, self._outdated
+        self._failing, self._outdated = set(), set()
         for model in self.taken:
             if model not in self.offered or (item := self._item(model)) is None:
                 continue
@@ -116,7 +118,9 @@ class SiteSurroundings(DemandFleet):
                 is_failing = item.is_failing and not self._is_in_rollout(model)  # which has its own way back
                 if is_failing and (model in before or len(self.leaving(model)) < REPLACED_MAX):
                     self._failing.add(model)
-        return self._failing != before
+                if item.stage == "refused" and (item.is_forbidden or item.unable) and not self._is_in_rollout(model):
+                    self._outdated.add(model)
+        return (self._failing, self._outdated) != (before, outdated_before)
 
     def count_memory(self) -> None:
         """Work out ``terms`` and ``room_bytes``, after the loaded models or their measurements have changed."""
@@ -171,7 +175,8 @@ class SiteSurroundings(DemandFleet):
         return version.bytes + PROCESS_BYTES * (1 if kind.is_concurrent else self._settings().model_processes)
 
     def _needs_successor(self, model: str) -> bool:
-        return model in self.taken and (bool(self.throttled_because) or model in self._failing)
+        is_unfit = bool(self.throttled_because) or model in self._failing or model in self._outdated
+        return is_unfit and model in self.taken
 
     def _is_in_rollout(self, model: str) -> bool:
         part = self._rollouts.parts.get(model)
@@ -212,7 +217,8 @@ class SiteSurroundings(DemandFleet):
         ):
             return "its files are not here, and no other site is in reach"
         if (item := self._item(model)) is not None:
-            return self._describe_obstacle(item) if self.stage(model) in ("paused", "blocked") else ""
+            has_obstacle = model in self._outdated or self.stage(model) in ("paused", "blocked")
+            return self._describe_obstacle(item) if has_obstacle else ""
         return self._why_forbidden(self.offered[model].version)
 
     def _why_forbidden(self, version: ModelVersion) -> str:

@@ -108,6 +108,11 @@ def test_a_version_that_could_not_be_loaded_is_reported_after_its_copy_has_gone(
     assert "version 2 could not be loaded" in paris.cli("doctor", ok=False).stdout
 
 
+def test_a_retirement_names_a_model_without_a_copy_that_only_this_site_may_take(sites, tmp_path):
+    push(sites, write_model(tmp_path / "m.onnx", 2), "a-lone", *ON_REQUEST, "--sites", "paris")
+    assert "a-lone:1" in sites[0].cli("site", "retire", "paris", ok=False).stderr
+
+
 def test_apply_names_a_site_that_the_cluster_lacks(sites, tmp_path):
     push(sites, write_model(tmp_path / "m.onnx", 7, 1), "deck", "--sites", "berlin")
     (file := tmp_path / "deck.toml").write_text('[deployment.deck]\nversion = "1"\nsites = ["brelin"]\n')

@@ -108,6 +108,19 @@ def test_two_commands_share_the_site_and_earlier_models_are_not_loaded(user):
     wait_for(lambda: not living(site), 30, "the site ends without its last user")
 
 
+def test_a_pushed_model_outlasts_commands_that_want_its_name(user):
+    serving = user.serve(DOUBLE)
+    pushed = user.atoll(
+        "model", "push", times_model(user.home, 3), "--name", "kept", "--config", serving.told["config"]
+    )
+    assert pushed.returncode == 0
+    assert "has a pushed model" in user.atoll("serve", DOUBLE, "--name", "kept").stderr
+    assert "runs already" in user.atoll("serve", DOUBLE, "--name", "kept", "--port", "9").stderr
+    serving.stop()
+    user.serve(DOUBLE)
+    wait_for(lambda: user.served_models() == {"double:1", "kept:1"})
+
+
 def test_it_copes_with_taken_ports_a_long_home_and_an_expired_certificate():
     with new_user("long " * 30 + "home") as user, socket.create_server((user.host, 8000)):
         place = {"name": "local", "region": "local", "tier": "edge", "jurisdiction": "local", "roles": ()}

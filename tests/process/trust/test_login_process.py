@@ -274,6 +274,12 @@ def test_contexts_choose_between_clusters_and_each_trusts_only_its_own(fleet, ad
         assert admin.json("status")["name"] == "hub"
 
 
+def test_commands_choose_a_context_side_by_side(dana):
+    name = dana.json("context", "show")["name"]
+    with ThreadPoolExecutor(16) as threads:
+        list(threads.map(lambda _: dana.cli("context", "use", name), range(16)))
+
+
 def test_a_push_moves_to_the_next_site_when_its_own_dies_during_the_upload(fleet, dana, tmp_path):
     hub, _, shop, link = fleet
     model = large_model(tmp_path / "large.onnx", 4)

@@ -256,6 +256,27 @@ def test_a_failing_copy_gets_a_successor(world, index):
     assert len(serving(world) - {node.number}) == 1
 
 
+@pytest.mark.parametrize("replicas_min", [0, 1])
+def test_a_copy_at_a_site_that_forbids_the_next_version_gets_a_successor(world, monkeypatch, replicas_min):
+    only_one = replace(ON_REQUEST, replicas_min=replicas_min, replicas_max=1, idle_s=3600.0)
+    world.submit(world.nodes[1], only_one)
+    wait_at(world, world.nodes[1])
+    world.run(10)
+    (holder,) = (node for node in world.nodes if node.number in serving(world))
+    for node in world.nodes:
+        refusal = "its code is not approved here" if node is holder else ""
+        monkeypatch.setattr(
+            node.site.site_models.permission,
+            "refusal_of_model",
+            lambda version, refusal=refusal: refusal if version.kind.needs_approval else "",
+        )
+    code = replace(model("3"), is_code=True)
+    world.feed(holder, BlobStored(code.manifest))
+    world.submit(holder, code, replace(only_one, version="3"))
+    world.run(25)
+    assert sum(node.stage("3") in ("held", "ready") for node in world.nodes if node is not holder) == 1
+
+
 def test_a_model_that_fails_everywhere_does_not_spread_to_all_sites():
     world = World()
     first, *_ = world.fleet(*["DE"] * 5)
