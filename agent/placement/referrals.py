@@ -20,6 +20,8 @@ NEARER_SHARE: Final = 0.2
 """A site must be nearer by this share of the round trip; estimates are not more exact."""
 OVERLOAD_S: Final = 0.05
 """A copy is overloaded if its requests wait so long on average. One more copy is assumed to halve that."""
+WAITED_S: Final = 2.0
+"""Fewer requests than ``SAMPLES_MIN`` prove it if they have waited so long together: a slow model answers few."""
 DECLINED_S: Final = 20.0
 """How long a site gets no referrals for a model that it has declined."""
 
@@ -33,7 +35,9 @@ class _Unsent:
 def is_overloaded(flow: Flow, now: float) -> bool:
     """Whether requests wait too long for this site's copy."""
     is_recent = now - flow.ran_at < METERED_EVERY_S
-    return is_recent and flow.queue_s.samples >= SAMPLES_MIN and flow.queue_s.value > OVERLOAD_S
+    waits = flow.queue_s
+    is_proven = waits.samples >= SAMPLES_MIN or (waits.samples > 1 and waits.samples * waits.value >= WAITED_S)
+    return is_recent and is_proven and waits.value > OVERLOAD_S
 
 
 class Referrals:

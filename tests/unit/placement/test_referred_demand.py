@@ -2,6 +2,8 @@
 
 import pytest
 
+from agent.placement.demand import Flow
+from agent.placement.referrals import is_overloaded
 from agent.placement.referred_demand import SENDERS_MAX, ReferredDemand
 from agent.wire.placement_messages import Referral
 
@@ -20,3 +22,12 @@ def test_the_number_of_senders_is_limited():
     for number in range(2 * SENDERS_MAX):
         demand.add(number.to_bytes(32), Referral("model", (), 4, 4.0, 0.01, is_late=False), 0.0)
     assert demand.total(1.0)[0] == SENDERS_MAX
+
+
+@pytest.mark.parametrize(
+    ("waits_s", "expected"), [([0, 0.5, 1, 1.5], True), ([0, 0.2, 0.2], False), ([5], False), ([0.06] * 10, True)]
+)
+def test_a_few_long_waits_prove_an_overload_that_is_worth_a_referral(waits_s, expected):
+    flow = Flow(ran_at=0.0)
+    flow.queue_s.add(sum(waits_s), len(waits_s))
+    assert is_overloaded(flow, 1.0) == expected
