@@ -27,6 +27,7 @@ def wait(monkeypatch):
 
     def run(*answers):
         admin = Mock(get=Mock(side_effect=answers))
+        admin.for_job.return_value = admin
         job.Job("risk-1", admin, Mock(is_quiet=False)).wait()
         assert admin.get.call_count == len(answers)
 
@@ -36,6 +37,7 @@ def wait(monkeypatch):
 def test_waiting_ends_when_the_sites_serve_or_refuse_the_model(wait):
     wait(FINISHED, {"models": []}, served(kiel="loading"), served(kiel="ready"), served(kiel="ready", lyon="refused"))
     wait(FINISHED | {"deploy_sites": ["ulm"]}, served(), served(ulm="ready"))
+    wait(FINISHED | {"deploy_sites": ["ulm", "rome"], "barred_deploy_sites": ["rome"]}, served(ulm="ready"))
 
 
 def test_the_bar_never_shrinks(wait, capsys):

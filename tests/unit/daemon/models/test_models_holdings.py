@@ -1,6 +1,7 @@
 """Which models an operation on their only server is warned of."""
 
 from dataclasses import replace
+from unittest.mock import AsyncMock, Mock
 
 import pytest
 
@@ -33,9 +34,10 @@ async def test_a_drain_warns_of_a_model_that_follows_demand_only_if_no_other_sit
 
 async def test_a_site_is_not_retired_with_the_only_files_of_a_model_that_has_no_copy():
     world = World()
-    node = world.add()
+    node, _ = world.fleet("DE", "DE")
     world.feed(node, BlobStored(model().manifest))
     world.submit(node, model(), replace(deployment(), replicas=1, replicas_min=0, replicas_max=2))
-    find = holdings.ModelHoldings(node.site, None).finders()[ONLY_SERVED]
+    silent_mesh = Mock(call=AsyncMock(side_effect=TimeoutError))
+    find = holdings.ModelHoldings(node.site, silent_mesh).finders()[ONLY_SERVED]
     assert await find(node.site.me, Change("retire")) == ["m:1"]
     assert await find(node.site.me, Change("drain")) == []
