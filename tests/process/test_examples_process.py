@@ -83,6 +83,7 @@ atoll() {{
 }}
 run() {{
     grep -q datasets "$1" || cat {folder}/settings.toml >> "$1"
+    if [ "$1" = {folder}/site1.toml ]; then printf '\\n[login]\\nhost = "{host}"\\n' >> "$1"; fi
     {atoll} run --config "$1" >> "$1.log" 2>&1 &
     echo $! | tee "$1.pid" >> {folder}/pids
     until atoll status --config "$1" 2> /dev/null | grep -q ' is ready'; do sleep 0.3; done
@@ -174,7 +175,7 @@ class Session:
 
     def type(self, text: str) -> str:
         """Run it as a script; what it printed."""
-        prologue = PROLOGUE.format(folder=self.folder, atoll=ATOLL, token=PLACEHOLDERS["TOKEN"])
+        prologue = PROLOGUE.format(folder=self.folder, atoll=ATOLL, token=PLACEHOLDERS["TOKEN"], host=f"{self.host}1")
         path = self.folder / "printed"
         with path.open("wb") as printed:
             done = subprocess.run(
