@@ -275,7 +275,7 @@ def test_contexts_choose_between_clusters_and_each_trusts_only_its_own(fleet, ad
 
 
 def test_commands_choose_a_context_side_by_side(dana):
-    name = dana.json("context", "show")["name"]
+    name = dana.json("context", "show")["context"]
     with ThreadPoolExecutor(16) as threads:
         list(threads.map(lambda _: dana.cli("context", "use", name), range(16)))
 
