@@ -141,7 +141,7 @@ class DemandCounts:
         self.post(DemandCounted(0.0, (ModelCounts(*flow, is_missed=True),)))
 
     def note_throttled(self, site: SiteId, now: float) -> None:
-        """A site has said that it answers no others for now."""
+        """A site has said that it is too hot, or draws too much power, to answer others."""
         self._throttled_until[site] = now + THROTTLED_S
 
     def list_throttled(self, now: float) -> frozenset[SiteId]:

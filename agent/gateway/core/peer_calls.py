@@ -92,7 +92,7 @@ FAILED_HEADER = "Atoll-Failed-Before"
 MODEL_BUSY_HEADER = "Atoll-Model-Busy"
 """On a 503: only the processes of this model are busy, so the site may get requests for others."""
 THROTTLED_HEADER = "Atoll-Throttled"
-"""On a 503: the site answers no other site for now, so a model that follows demand needs a copy elsewhere."""
+"""On a 503: the site is too hot or draws too much power, so a model that follows demand needs a copy elsewhere."""
 LOST_HEADER = "Atoll-Request-Lost"
 """On a 503: a model worker ended while it ran the request (``RequestLost``), so no other site should try it."""
 
