@@ -23,7 +23,7 @@ class Manual:
         for line in self.text.splitlines():
             if line.startswith("```"):
                 language = "" if language else line[3:] or "text"
-            elif language == "sh" or line.startswith("    "):
+            elif language == "sh" or (not language and line.startswith("    ")):
                 self._add(line.strip())
             elif not language:
                 for command in INLINE.findall(line):

@@ -369,6 +369,23 @@ def test_others_are_let_in(systems):
     berlin.type(MANUAL.step("atoll app token create", NAME="camera", MODEL="at-berlin"))
 
 
+def test_teams_get_their_keys(systems):
+    berlin, shop = systems
+    config = berlin.root / "etc/atoll/atoll.toml"
+    before = config.read_text()
+    config.write_text(before.replace("[login]\n", '[login]\nhost = "0.0.0.0"\nannounce = "10.99.0.1"\n'))
+    berlin.run("systemctl", "restart", "atoll")
+    assert "atoll-invitation-1." in berlin.type(MANUAL.step("atoll publisher add fraud"))
+    config.write_text(before)
+    berlin.run("systemctl", "restart", "atoll")
+    wait_for(lambda: serves(shop, "at-berlin") and serves(berlin, "at-shop-7"), 60, "both answer")
+
+    told = shop.type(MANUAL.step("atoll admin key --out ads.key"))
+    public = re.findall(r"\b[0-9a-f]{64}\b", told)[0]
+    berlin.type(MANUAL.step("atoll publisher add ads", PUBLIC=public))
+    wait_for(lambda: "ads-*" in shop.run("atoll", "publisher", "list"), 20, "the other site knows the team")
+
+
 def test_a_site_is_looked_after_from_another_one(systems):
     berlin, _ = systems
     (link,) = re.findall(r"http://127\S+", berlin.type(MANUAL.step("atoll ui")))
