@@ -196,7 +196,7 @@ class InferenceHandler:
     async def _begin_away(self, request: InferenceRequest) -> tuple[InferenceResponse, _Answers]:
         """As ``_begin_stream`` without a copy here; one that arrives meanwhile answers if the other site is late."""
         answers = self.forwarding.stream(request)
-        if not _may_move_here(request):
+        if not (request.model.follows_demand and may_repeat(request)):
             return await anext(answers), answers
         has_copy = partial(self.is_here, request.routing)
         return await self._race(request, answers, self._stream_any_kind_here(request), has_copy)
@@ -335,7 +335,8 @@ class InferenceHandler:
     async def _route(self, request: InferenceRequest, local: Eligibility) -> InferenceResponse:
         if local.removed:
             try:
-                return await self._run_away(request)
+                away = self._run_away_until_copied if request.routing.model.follows_demand else self.forwarding.run
+                return await away(request)
             except (Unreachable, Busy):
                 # This site may have taken the model over while the request waited for a restarting one.
                 if (local := self._state.eligibility(request.routing)).removed:
@@ -347,9 +348,9 @@ class InferenceHandler:
             return await self._prefer_here(request)
         return await self._choose_site(request, local)
 
-    async def _run_away(self, request: InferenceRequest) -> InferenceResponse:
+    async def _run_away_until_copied(self, request: InferenceRequest) -> InferenceResponse:
         """Have another site answer; a copy that arrives here meanwhile does so if that site is late."""
-        if not _may_move_here(request):
+        if not may_repeat(request):
             return await self.forwarding.run(request)
         here = partial(self._run_here, request, is_patient=True)
         hedge = Hedge(self._state, request, here, partial(self.is_here, request.routing))
@@ -559,10 +560,6 @@ def _blame_limit(response: InferenceResponse, refusal: CallRefusal) -> Inference
         retry_after=refusal.retry_after,
         ran=replace(response.ran, error_status=CALL_LIMITED),
     )
-
-
-def _may_move_here(request: InferenceRequest) -> bool:
-    return request.model.follows_demand and may_repeat(request)
 
 
 def _impatient(request: InferenceRequest) -> InferenceRequest:
