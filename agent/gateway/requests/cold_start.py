@@ -79,6 +79,7 @@ async def with_copy(
         has_waited = not has_copy(state, request.routing) and may_be_loaded(state, request.routing)
         if has_waited:
             await _wait_for_copy(state, request)
+        attempts = len(request.attempts)
         try:
             return await _attempt_in_turn(state, request, attempt) if has_waited else await attempt(request)
         except (GoneThere, Unreachable, Busy) as error:  # not raised for one that must not run twice, and may have run
@@ -86,7 +87,7 @@ async def with_copy(
                 continue
             if isinstance(error, Busy) or not (may_lose_copy and await _has_lost_last_copy(state, request, error)):
                 raise
-            may_lose_copy = False
+            may_lose_copy = len(request.attempts) == attempts  # a request that a site has got may be what kills them
 
 
 async def _attempt_in_turn(

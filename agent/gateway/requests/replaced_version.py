@@ -1,6 +1,6 @@
 """Gives a forwarded request that names no version to the next one, if the other site has just replaced its version.
 
-This site hears of that by gossip, a moment after the refusal.
+This site hears of that by gossip, a moment after the refusal, or while the request is being prepared.
 """
 
 import asyncio
@@ -9,7 +9,7 @@ from http import HTTPStatus
 from typing import Final
 
 from agent.drivers.system.clock import monotonic_s
-from agent.foundation.errors import AtollError, NotFound
+from agent.foundation.errors import AtollError, NotFound, Unreachable
 from agent.gateway.core.inference_dataclasses import InferenceRequest
 from agent.gateway.core.shared_state import SiteState
 from agent.gateway.forwarding.forwarding import ForwardDeclined
@@ -31,7 +31,8 @@ def is_gone_there(error: AtollError) -> bool:
 async def find_successor(state: SiteState, request: InferenceRequest, error: AtollError) -> RoutingRequest | None:
     """Return the routing to the version that has replaced the request's; None if the error has another cause."""
     is_gone = is_gone_there(error)
-    if not (is_gone or isinstance(error, NotFound)):
+    has_no_copy = isinstance(error, Unreachable) and not state.router.can_answer(request.routing, monotonic_s())
+    if not (is_gone or has_no_copy or isinstance(error, NotFound)):
         return None
     name = request.model.name
     is_expected = is_gone and any(known.key != request.model.key for known in state.view.versions(name))

@@ -4,7 +4,7 @@ import asyncio
 from dataclasses import replace
 from math import inf
 
-from agent.foundation.errors import NotFound
+from agent.foundation.errors import NotFound, Unreachable
 from agent.gateway.core.inference_dataclasses import InferenceRequest
 from agent.gateway.core.shared_state import SiteState
 from agent.gateway.requests.replaced_version import GoneThere, find_successor
@@ -30,3 +30,13 @@ async def test_only_another_sites_404_makes_a_request_wait_for_the_next_version(
     assert await find_successor(state, request, NotFound("no such output")) is None
     assert (await find_successor(state, request, GoneThere("replaced"))).model.version == "2"
     assert status_of(GoneThere("replaced")) == 404
+
+
+async def test_a_request_whose_version_is_replaced_before_it_is_sent_goes_to_the_next_one():
+    state = SiteState(GatewayLimits())
+    state.apply(view_with_default("1"))
+    request = InferenceRequest("id", RoutingRequest(VERSIONS[0]), None, b"", inf, is_default=True)
+    assert await find_successor(state, request, Unreachable("no site can answer")) is None
+
+    state.apply(view_with_default("2"))
+    assert (await find_successor(state, request, Unreachable("no site can answer"))).model.version == "2"
