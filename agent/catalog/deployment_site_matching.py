@@ -13,6 +13,7 @@ from agent.foundation.ids import SiteId
 from agent.identity.claims import Claims
 from agent.wire.catalog_documents import Deployment, ModelVersion
 from agent.wire.gateway_control_messages import model_key
+from agent.wire.model_inventory import handover_key
 from agent.wire.residency_matching import Group, is_within
 
 NO_LLAMA_SERVER = "it has no llama-server, and forwards requests"
@@ -77,19 +78,6 @@ class PlacementCandidate:
     def declines(self, key: bytes) -> bool:
         """Whether another site has to serve a version in its place."""
         return bool(self.refuses) and (key in self.refuses or handover_key(key) in self.refuses)
-
-
-def handover_key(key: bytes) -> bytes:
-    """Return the key that a site announces as refused while it serves a version only until another site does.
-
-    A list of models cannot have the version's own key as both served and refused.
-    """
-    return bytes(byte ^ 0xFF for byte in key)
-
-
-def unplaced_key(key: bytes) -> bytes:
-    """Return the key that a model's coordinator announces as refused while no site takes a copy that is needed."""
-    return bytes(byte ^ 0x55 for byte in key)
 
 
 @dataclass(frozen=True, slots=True)

@@ -24,8 +24,10 @@ from agent.routing.site_eligibility import (
     HOPS_MAX,
     Eligibility,
     RoutingRequest,
+    as_last_holder,
     evaluate_local,
     evaluate_remote,
+    has_own_copy,
     is_allowed_in,
 )
 from agent.routing.site_index import SiteIndex
@@ -322,14 +324,23 @@ class Router:
         if (found := self._rankings.get(name)) is None:
             if len(self._rankings) >= CACHED_MAX:
                 del self._rankings[next(iter(self._rankings))]
-            among = self._allowed_sites(request) & ~self._index.draining
-            suspect, metered = self._index.suspect, self._index.metered
+            key, among = request.model.key, self._allowed_sites(request)
+            draining, suspect, metered = self._index.draining, self._index.suspect, self._index.metered
+            needs_drained = bool(draining) and self._has_only_drained_copies(request, among)
+            among &= draining if needs_drained else ~draining
             if request.spares_metered:
                 among &= ~metered
             groups = ~suspect & ~metered, suspect & ~metered, ~suspect & metered, suspect & metered
-            sites = chain(*(self._index.quickest(request.model.key, among & group) for group in groups))
+            sites: Iterator[RemoteSite] = chain(*(self._index.quickest(key, among & group) for group in groups))
+            if needs_drained:
+                sites = filter(None, (as_last_holder(remote, key) for remote in sites))
             found = self._rankings[name] = _Ranking(sites, request)
         return found
+
+    def _has_only_drained_copies(self, request: RoutingRequest, allowed: int) -> bool:
+        index = self._index
+        holders = index.serving(request.model.key) & allowed & ~index.draining & ~index.of(self.view.revoked)
+        return not holders and not has_own_copy(self.view, request)
 
     def _allowed_sites(self, request: RoutingRequest) -> int:
         labels, places = _labels(request), self._index.by_jurisdiction

@@ -6,7 +6,7 @@ says about itself.
 """
 
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from types import MappingProxyType
 from typing import Literal, Self
 
@@ -21,6 +21,7 @@ from agent.serving.admission import SERVICE_US_UNKNOWN
 from agent.serving.language.token_cost import TokenTimes, assumed_times
 from agent.wire.gateway_control_messages import KnownModel, LocalModel, RemoteSite
 from agent.wire.membership_records import Served
+from agent.wire.model_inventory import find_model, handover_key
 from agent.wire.residency_matching import is_within
 
 HOPS_MAX = 2
@@ -210,13 +211,32 @@ def evaluate_sites(
     ``obstacles``: what health checks have found (``HealthCheckSchedule.findings``). For sites that were not checked,
     their records are used.
     """
+    remotes = list(view.sites.values())
+    holders = (remote for remote in remotes if not remote.is_draining and remote.served(request.model.key))
+    if not has_own_copy(view, request) and not any(
+        is_allowed_in(view, remote.jurisdiction, request) and remote.site not in view.revoked for remote in holders
+    ):
+        remotes = [as_last_holder(remote, request.model.key) or remote for remote in remotes]
     return [
         evaluate_local(view, request, is_worker_up=is_worker_up),
-        *(
-            evaluate_remote(view, request, remote, obstacles.get(remote.site, remote.closed))
-            for remote in view.sites.values()
-        ),
+        *(evaluate_remote(view, request, remote, obstacles.get(remote.site, remote.closed)) for remote in remotes),
     ]
+
+
+def has_own_copy(view: View, request: RoutingRequest) -> bool:
+    """Whether this site has the model ready, and the labels let it answer."""
+    model = view.local.get(request.model.key)
+    return model is not None and model.is_ready and is_allowed_in(view, view.jurisdiction, request)
+
+
+def as_last_holder(remote: RemoteSite, key: bytes) -> RemoteSite | None:
+    """Return a drained site as if it were not drained, if it answers for a version until its successor does.
+
+    Only a request that no other copy may answer goes there.
+    """
+    if not remote.is_draining or remote.is_restarting or find_model(remote.inventory, handover_key(key)) is None:
+        return None
+    return replace(remote, is_draining=False)
 
 
 def evaluate_local(view: View, request: RoutingRequest, *, is_worker_up: bool) -> Eligibility:
@@ -230,7 +250,7 @@ def evaluate_local(view: View, request: RoutingRequest, *, is_worker_up: bool) -
             removed = Removal("unloaded", f"{request.model.unloaded}; atoll model load ends it")
         elif model is None or (model.is_candidate and not request.is_pinned):
             removed = Removal("absent", "does not serve the model")
-        elif view.is_draining and request.hops:
+        elif view.is_draining and request.hops and not model.outlasts_drain:
             removed = Removal("temporary", "is draining")
         elif view.refuses_all:
             removed = Removal("temporary", f"takes no requests: {view.throttled_because}")

@@ -86,6 +86,7 @@ def local_models(site: Site) -> tuple[LocalModel, ...]:
             and item.stage == "ready"
             and not site.site_models.can_answer(item.version.name, item.version.version),
             previous_key=previous_keys.get(key),
+            outlasts_drain=site.site_blobs.outlasts_drain(key),
         )
         for key, item in sorted(site.site_models.items.items())
     )
@@ -213,4 +214,5 @@ def remote_site(site: Site, other: SiteId) -> RemoteSite | None:
         may_be_relayed=is_hidden(record) or not is_unrelayed,
         pays_for_traffic=record.is_metered,
         public_url=record.public_url,
+        is_restarting=record.is_restarting,
     )

@@ -448,7 +448,7 @@ class Site:
                 is_back = self._is_gateway_draining and not (is_draining or self.is_draining)
                 self._is_gateway_draining = is_draining
                 if is_back:
-                    self._members.step(swim_events.LocalChanged(status="alive"), now)
+                    self.site_blobs.announce_drain(now, is_drained=False)
             case PowerMeasured(free_w):
                 self.site_blobs.power_measured(free_w, now)
             case Throttled():
@@ -470,8 +470,7 @@ class Site:
                 self._has_unread_settings = False
             case DrainRequested(is_draining):
                 self._job_context.is_draining = is_draining
-                says_draining = is_draining or self._is_gateway_draining
-                self._members.step(swim_events.LocalChanged(status="draining" if says_draining else "alive"), now)
+                self.site_blobs.announce_drain(now, is_drained=is_draining or self._is_gateway_draining)
                 self.members_changed(now)
                 self._outbox.append(GatewayChanged())
             case Recertified(identity, passport):

@@ -77,6 +77,8 @@ class LocalModel:
     """It is a stand-in that is ready, but the worker with its job's code is still starting."""
     previous_key: ModelKey | None = None
     """The version to which this site returns if this one fails its rollout."""
+    outlasts_drain: bool = False
+    """This site is drained, but answers other sites until the copy has a successor."""
 
     @property
     def is_about_to_be_ready(self) -> bool:
@@ -166,6 +168,8 @@ class RemoteSite:
     """Its own link is metered, so it gets only requests that no other site can answer."""
     public_url: Text = ""
     """As in its record, so it may be any text."""
+    is_restarting: bool = False
+    """It is draining only because it starts again."""
 
     def served(self, key: bytes) -> Served | None:
         """Its entry for a model; None if it does not serve it."""

@@ -31,6 +31,19 @@ _CACHED = 1 << 16
 """Decoded entries that are cached, because most sites serve the same models."""
 
 
+def handover_key(key: bytes) -> bytes:
+    """Return the key that a site announces as refused while it serves a version only until another site does.
+
+    A list of models cannot have the version's own key as both served and refused.
+    """
+    return bytes(byte ^ 0xFF for byte in key)
+
+
+def unplaced_key(key: bytes) -> bytes:
+    """Return the key that a model's coordinator announces as refused while no site takes a copy that is needed."""
+    return bytes(byte ^ 0x55 for byte in key)
+
+
 def pace_of(served: Served) -> int:
     """The pace byte of a model: its run time, or that it is refused."""
     if served.is_refused:

@@ -97,7 +97,10 @@ class AdminStatus:
         if self._core.site.is_isolated:
             return "isolated", ["no other site is heard; see atoll peers --why"]
         if self._core.site.is_draining:
-            return "draining", ["drained by the operator; atoll undrain ends it"]
+            reasons = ["drained by the operator; atoll undrain ends it"]
+            if models := self._core.site.site_blobs.list_awaiting_successor():
+                reasons.append(f"it answers for {', '.join(models)} until another site does")
+            return "draining", reasons
         return "ready", []
 
     def _processes(self) -> list[Json]:

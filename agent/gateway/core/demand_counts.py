@@ -15,6 +15,7 @@ from agent.routing.view import View
 from agent.serving.request_endings import Ending
 from agent.serving.usage.latency_targets import meets_target
 from agent.wire.documents.application import ApplicationEntry
+from agent.wire.gateway_control_messages import RemoteSite
 from agent.wire.placement_messages import ONLY_HERE, ROWS_MAX, DemandCounted, HostFound, ModelCounts, NoHostFound
 
 FLOWS_MAX: Final = 4096
@@ -89,12 +90,12 @@ class DemandCounts:
         row.run_s += (outcome.ran.compute_us or outcome.ran.run_us) / 1e6
         row.queue_s += outcome.ran.queue_us / 1e6
 
-    def note_forward(self, routing: RoutingRequest, outcome: RequestOutcome, rtt_s: float, body_bytes: int) -> None:
-        """Count a forward to another site."""
+    def note_forward(self, routing: RoutingRequest, outcome: RequestOutcome, remote: RemoteSite, size: int) -> None:
+        """Count a forward of ``size`` bytes to another site."""
         if outcome.ending is Ending.OVERLOADED:
             away_s = overhead_s = REFUSED_S
         elif outcome.ending is Ending.ANSWERED:
-            away_s = max(outcome.took_s - rtt_s, 0.0)
+            away_s = max(outcome.took_s - remote.rtt_ms / 1000, 0.0)
             # A text shares the model with others, and a stream lasts as long as its client takes to read it.
             is_comparable = outcome.compute_us and not (outcome.has_begun or routing.model.kind.takes_text)
             overhead_s = max(away_s - outcome.compute_us / 1e6, 0.0) if is_comparable else 0.0
@@ -104,7 +105,8 @@ class DemandCounts:
         row.forwards += 1
         row.away_s += away_s
         row.overhead_s += overhead_s
-        row.forwarded_bytes += body_bytes + outcome.answer_bytes
+        row.forwarded_bytes += size + outcome.answer_bytes
+        row.is_awaited |= remote.is_draining  # it only answers until another site does
 
     def report(self, running: Iterable[bytes], now: float) -> None:
         """Post the counts. ``running``: the keys of the versions that workers have had since the last report."""

@@ -366,7 +366,7 @@ class RequestRecorder:
         if (remote := self._state.remote(receiver)) is not None:
             self._span("client", "forward", request.id, request.model, outcome, {"atoll.receiver": remote.name})
             if outcome.model is not None and outcome.model.follows_demand:
-                self._state.demand.note_forward(request.routing, outcome, remote.rtt_ms / 1000, len(request.body))
+                self._state.demand.note_forward(request.routing, outcome, remote, len(request.body))
 
 
 def _excuse_limit(run: RequestOutcome) -> RequestOutcome:

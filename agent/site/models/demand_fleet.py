@@ -6,7 +6,7 @@ from functools import partial
 from itertools import islice
 from typing import Final
 
-from agent.catalog.deployment_site_matching import PlacementCandidate, handover_key, place_of, selects, unplaced_key
+from agent.catalog.deployment_site_matching import PlacementCandidate, place_of, selects
 from agent.catalog.replica_placement import TIERS, score
 from agent.foundation.ids import SiteId, short
 from agent.identity.claims import Claims
@@ -19,6 +19,7 @@ from agent.site.models.replica_shortlists import ReplicaShortlists
 from agent.wire.capability_levels import Capability, supports
 from agent.wire.catalog_documents import Deployment, ModelVersion
 from agent.wire.membership_records import SiteRecord
+from agent.wire.model_inventory import handover_key, unplaced_key
 from agent.wire.placement_messages import ONLY_HERE
 from agent.wire.residency_matching import is_within
 

@@ -4,7 +4,6 @@ from collections.abc import Callable, Mapping
 from functools import partial
 from typing import Final, NamedTuple, assert_never
 
-from agent.catalog.deployment_site_matching import unplaced_key
 from agent.foundation.ids import SiteId
 from agent.membership.swim import Swim
 from agent.placement.events import Answered, Event, GiveUp, Respond, Send, Take
@@ -15,6 +14,7 @@ from agent.site.models.stand_ins import StandIns
 from agent.site.site_events_and_effects import AskSite, CallEnded, GatewayChanged, Noted, SendReply, SiteEffect
 from agent.site.transfer_hours import TransferHours
 from agent.wire.gateway_control_messages import model_key
+from agent.wire.model_inventory import unplaced_key
 from agent.wire.placement_messages import CopyAnswer, CopyWanted, DemandCounted, HostFound, NoHostFound
 
 CALL_TIMEOUT_S: Final = 5.0

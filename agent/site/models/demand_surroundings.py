@@ -4,7 +4,7 @@ from collections import defaultdict
 from collections.abc import Callable, Collection, Mapping
 from typing import Final
 
-from agent.catalog.deployment_site_matching import handover_key, why_not_here
+from agent.catalog.deployment_site_matching import why_not_here
 from agent.catalog.rollout import UNASKED
 from agent.foundation.ids import SiteId
 from agent.identity.claims import Claims
@@ -21,6 +21,7 @@ from agent.site.restored_state import SiteCapabilities
 from agent.wire.catalog_documents import Deployment, ModelVersion
 from agent.wire.gateway_control_messages import model_key
 from agent.wire.membership_records import Comparison
+from agent.wire.model_inventory import handover_key
 
 SESSION_BYTES: Final = 1 << 20
 PROCESS_BYTES: Final = 80 << 20

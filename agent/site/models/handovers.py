@@ -3,18 +3,19 @@
 The site remembers what it has last served, so a handover also outlasts a restart.
 """
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
 from typing import Final
 
-from agent.catalog.deployment_site_matching import Placement, SiteProperties, handover_key, selects
+from agent.catalog.deployment_site_matching import Placement, SiteProperties, selects
 from agent.foundation.ids import SiteId
 from agent.foundation.state_machine_interface import NEVER
 from agent.identity.known_identities import KnownIdentities
 from agent.membership.swim import Swim
 from agent.site.models.replica_shortlists import ReplicaShortlists
-from agent.wire.catalog_documents import ModelVersion
+from agent.wire.catalog_documents import Deployment, ModelVersion
 from agent.wire.gateway_control_messages import model_key
+from agent.wire.model_inventory import handover_key
 
 HANDED_OVER: Final = "it has moved, and stays until its new sites answer"
 LINGER_S: Final = 60.0
@@ -90,6 +91,10 @@ class Handovers:
             if move.placement.unable or move.placement.deployment.replicas_max
         ]
 
+    def is_moved_by_drain(self, deployment: Deployment, version: ModelVersion) -> bool:
+        """Whether another site takes over this site's copy if this site is drained."""
+        return bool(deployment.replicas) and any(self._find_successors(deployment, version))
+
     def list_stranded(self, now: float) -> list[str]:
         """Return the models whose handover cannot end, as after a misspelt name."""
         return sorted(model for model, handover in self._running.items() if now > handover.stranded_at + STRANDED_S)
@@ -103,7 +108,7 @@ class Handovers:
         deployment = placement.deployment
         members = self._swim.members()
         key = model_key(deployment.model, move.successor.version)
-        successors = self._list_successors(move, key)
+        successors = list(self._find_successors(deployment, move.successor))
         if placement.lacks_hardware and not successors:
             return now  # the operator's limit, as on power, must not wait for a site that does not exist
 
@@ -122,20 +127,20 @@ class Handovers:
             handover.began_at = now
         return max(ends_at, handover.began_at + LINGER_S)
 
-    def _list_successors(self, move: Move, key: bytes) -> list[SiteId]:
-        deployment = move.placement.deployment
+    def _find_successors(self, deployment: Deployment, version: ModelVersion) -> Iterator[SiteId]:
         members = self._swim.members()
         if deployment.replicas and not deployment.replicas_max:
-            chosen = self._shortlists.of(deployment, move.successor)
-            return [candidate.site for candidate in chosen if candidate.site in members]
-        return [
+            chosen = self._shortlists.of(deployment, version)
+            return (candidate.site for candidate in chosen if candidate.site in members)
+        key = model_key(deployment.model, version.version)
+        return (
             site
             for site, candidate in self._shortlists.candidates().items()
             if site in members
             and candidate.is_taking
             and not candidate.declines(key)
-            and selects(deployment, move.successor.residency, candidate.place, self._identities.groups)
-        ]
+            and selects(deployment, version.residency, candidate.place, self._identities.groups)
+        )
 
     def _count_awaited(self, move: Move, successors: int) -> int:
         deployment = move.placement.deployment

@@ -64,6 +64,7 @@ from agent.wire.catalog_documents import Job, ModelVersion, Rollout
 from agent.wire.gateway_control_messages import model_key
 from agent.wire.limits import BLOB_BYTES_MAX
 from agent.wire.membership_records import Device, Served, Stage
+from agent.wire.model_inventory import handover_key
 from agent.wire.residency_matching import is_within
 
 LOOK_INTERVAL_S = 1.0
@@ -172,6 +173,8 @@ class SiteBlobs:
         self.answered: frozenset[bytes] = frozenset()
         """Keys of the models that the gateway has confirmed to answer for."""
         self._announced: dict[bytes, Served] = {}
+        self._is_drained = False
+        self._handover_keys: set[bytes] = set()
         self._update_at, self._updated_at = NEVER, -math.inf
         self._rollouts_at = NEVER
 
@@ -316,9 +319,37 @@ class SiteBlobs:
             for key, item in items
             if item.stage == "refused" or (item.is_stuck and item.stage != "ready")
         ]
-        leaving = {*self.versions.handovers.list_announced(), *self.placement.list_announced()}
-        serving += [Served(key, 0, True) for key in sorted(leaving)]
+        self._handover_keys = {*self.versions.handovers.list_announced(), *self.placement.list_announced()}
+        if self._is_drained:
+            moved = (key for key, item in items if key in self._announced and self._is_moved_by_drain(item.version))
+            self._handover_keys.update(map(handover_key, moved))
+        serving += [Served(key, 0, True) for key in sorted(self._handover_keys)]
         return tuple(serving)
+
+    def _is_moved_by_drain(self, version: ModelVersion) -> bool:
+        deployment = self.rollouts.deployed.deployment(version.name)
+        if deployment is None or not deployment.is_active:
+            return False
+        return self.versions.handovers.is_moved_by_drain(deployment, version)
+
+    def announce_drain(self, now: float, *, is_drained: bool) -> None:
+        """Tell of a drain or its end. The same record names the copies that answer until their successors do."""
+        self._is_drained = is_drained
+        self._update_record(LocalChanged(status="draining" if is_drained else "alive", serving=self._serving()), now)
+
+    def outlasts_drain(self, key: bytes) -> bool:
+        """Whether this site is drained, and has told the others that they may still ask it for a version."""
+        return self._is_drained and handover_key(key) in self._handover_keys
+
+    def list_awaiting_successor(self) -> list[str]:
+        """Return the models for which other sites still depend on this drained one."""
+        members = self._swim.members().values()
+        taking = [member for member in members if member.state == "alive" and member.record.status == "alive"]
+        return sorted(
+            item.version.name
+            for key, item in self.site_models.items.items()
+            if self.outlasts_drain(key) and not any(key in member.ready for member in taking)
+        )
 
     # --- loading and unloading by an operator ----------------------------------------------------
     def check_loadable(self, name: str, version: str) -> list[ModelVersion]:

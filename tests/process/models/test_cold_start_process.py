@@ -262,3 +262,26 @@ def test_requests_wait_for_the_successor_of_the_only_copy_if_its_site_gets_hot(t
             (tmp_path / "celsius").write_text("75")
             wait_for(lambda: answers[-1].site == "bonn", 90, "bonn has a copy")
         assert {answer.status for answer in answers} == {200}
+
+
+@pytest.mark.parametrize("copies", [("--replicas", "1"), ("--replicas-min", "0", "--replicas-max", "1")], ids=" ".join)
+def test_a_drained_site_answers_with_the_only_copy_until_its_successor_does(copies, tmp_path):
+    with that_met({"berlin": "DE", "bonn": "DE"}) as sites:
+        (code := tmp_path / "slow.py").write_text("import time\ntime.sleep(5)\ndef answer(x: list) -> int: return 1\n")
+        berlin, bonn = sites
+        berlin.cli("model", "push", str(code), "--name", "approved", *ON_REQUEST, "--no-check")
+        bonn.cli("code", "approve", berlin.json("code", "list")["code"][0]["digest"])
+        push(sites, str(code), "slow", *copies, "--no-check")
+        wait_for(lambda: ask(berlin, "slow").status == 200, 60, "a site has a copy", sites)
+        drained, other = sites if holders(sites, "slow") == {"berlin"} else (bonn, berlin)
+        wait_for(lambda: ask(other, "slow").site == drained.name, 30, "the other site hears of it", sites)
+
+        with busy(other, "slow") as answers:
+            drained.cli("drain")
+            wait_for(lambda: "draining" in other.cli("members").stdout, 20, "the other site hears of the drain", sites)
+            heard_at = time.monotonic()
+            assert "slow" in " ".join(drained.get("/1/status")["reasons"])
+            wait_for(lambda: answers and answers[-1].site == other.name, 90, "the successor answers", sites)
+        assert {answer.status for answer in answers} == {200}
+        assert [answer for answer in answers if answer.site == drained.name and answer.at > heard_at]
+        wait_for(lambda: "slow" not in " ".join(drained.get("/1/status")["reasons"]), 20, "it may be switched off")

@@ -19,7 +19,7 @@ from agent.routing.site_selection import FEW
 from agent.routing.text_length import TextLength
 from agent.wire.gateway_control_messages import KnownModel, RemoteSite, ViewChange, model_key
 from agent.wire.membership_records import Served
-from agent.wire.model_inventory import pace_of, pack_inventory
+from agent.wire.model_inventory import handover_key, pace_of, pack_inventory
 from agent.wire.residency_matching import Group
 
 KEY, OTHER = model_key("m", "1"), model_key("other", "1")
@@ -97,6 +97,20 @@ def test_the_state_of_hundreds_of_nearer_sites_leads_past_them(trouble: dict[str
     assert best(router) == FAR.name
 
 
+def test_a_drained_site_that_hands_a_model_over_gets_requests_only_until_another_copy_may_answer_them() -> None:
+    handed_over = pack_inventory({handover_key(KEY): pace_of(Served(KEY, 0, True))})
+    drained = remote(1, 1.0, is_draining=True, inventory=handed_over)
+    assert best(router_of(drained)) == explain(router_of(drained).view, "m").chosen == drained.name
+
+    router = router_of(drained, FAR)
+    assert [site.name for site, _ in router.candidates(ANYWHERE, {}, 0.0)] == [FAR.name]
+    assert explain(router.view, "m").chosen == FAR.name
+    assert best(router, RoutingRequest(MODEL, ("DE",))) == drained.name
+
+    assert not router_of(replace(drained, inventory=b"")).can_answer(ANYWHERE, 0.0)
+    assert not router_of(replace(drained, is_restarting=True)).can_answer(ANYWHERE, 0.0)
+
+
 @pytest.mark.parametrize("trouble", ["breaker", "busy", "load"])
 def test_what_hundreds_of_nearer_sites_have_answered_leads_past_them_for_a_while(trouble) -> None:
     router = router_of(*NEAR, FARTHER, FAR)
@@ -168,6 +182,8 @@ def _any_site(rng: Random) -> RemoteSite:
         if rng.random() < 0.5
     ]
     is_packed = rng.random() < 0.5
+    if is_packed and rng.random() < 0.5:
+        served.append(Served(handover_key(KEY), 0, True))
     return remote(
         rng.randrange(60),
         rng.choice((0.1, 3.0, 40.0, 1000.0)) * rng.uniform(1, 2),
