@@ -91,6 +91,7 @@ NOTHING_RAN = frozenset({403, 404})
 HELD_MAX = 256
 """Requests that wait for a restarting site; more would take the connections that other models need."""
 HELD_LOOK_S = 0.25
+METADATA_TIMEOUT_S = 5.0
 TRIALS_MAX = 4
 """Trial copies (``routing.remote_run_times``) that are under way at once; each keeps a body in memory."""
 
@@ -308,6 +309,8 @@ class Forwarding:
     async def fetch(self, routing: RoutingRequest, path: str, request_id: str, deadline: float) -> tuple[int, bytes]:
         """Get a model's metadata from the best site that serves it; status and body.
 
+        A site that is silent for ``METADATA_TIMEOUT_S`` is passed over, as one that cannot be reached.
+
         Raises:
             AtollError: as ``run``.
         """
@@ -315,10 +318,15 @@ class Forwarding:
         key = routing.model.key
         headers = {ID_HEADER: request_id, HOPS_HEADER: str(routing.hops + 1)}
         for candidate, _ in self.candidates(routing)[:ATTEMPTS_MAX]:
+            until = min(deadline, monotonic_s() + METADATA_TIMEOUT_S)
             try:
-                answer = await self.call(candidate, key, "GET", path, headers=headers, body=None, deadline=deadline)
+                answer = await self.call(candidate, key, "GET", path, headers=headers, body=None, deadline=until)
             except Unreachable as error:
                 failure = error
+            except DeadlineExceeded as error:
+                if until == deadline:
+                    raise
+                failure = Unreachable(error.what) if routing.model.follows_demand else error  # it may get a new copy
             else:
                 return answer.status, answer.body
         raise failure or self._no_site_error(routing)

@@ -13,7 +13,7 @@ from agent.foundation.state_machine_interface import NEVER
 from agent.gateway.core.inference_dataclasses import InferenceRequest
 from agent.gateway.core.long_responses import in_turns
 from agent.gateway.core.shared_state import SiteState
-from agent.gateway.forwarding.forwarding import Forwarding
+from agent.gateway.forwarding.forwarding import METADATA_TIMEOUT_S, Forwarding
 from agent.gateway.requests.cold_start import is_loaded_on_request
 from agent.gateway.requests.replaced_version import GoneThere
 from agent.gateway.requests.stand_in_fallback import try_versions
@@ -30,7 +30,6 @@ EXTENSIONS = (
     "model_configuration",
     "schedule_policy",
 )
-METADATA_TIMEOUT_S = 5.0
 NAMED_MAX = 5
 """Sites that the repository index names for a model."""
 KNOWN_MAX = 1024
@@ -151,7 +150,6 @@ class ServerMetadata:
         if local is not None and local.metadata:
             return signature_of_metadata(local.metadata)
         path = f"/v2/models/{routing.model.name}/versions/{routing.model.version}"
-        deadline = min(deadline, monotonic_s() + METADATA_TIMEOUT_S)
         status, body = await self._forwarding.fetch(routing, path, request_id, deadline)
         if status == HTTPStatus.NOT_FOUND:
             raise GoneThere(error_message(body))

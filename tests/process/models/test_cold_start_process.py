@@ -1,6 +1,8 @@
 """Three real sites offer more models than fit their memory, and hand a model over without losing a request."""
 
 import json
+import os
+import signal
 import time
 from concurrent.futures import ThreadPoolExecutor
 
@@ -285,3 +287,19 @@ def test_a_drained_site_answers_with_the_only_copy_until_its_successor_does(copi
         assert {answer.status for answer in answers} == {200}
         assert [answer for answer in answers if answer.site == drained.name and answer.at > heard_at]
         wait_for(lambda: "slow" not in " ".join(drained.get("/1/status")["reasons"]), 20, "it may be switched off")
+
+
+def test_a_first_request_gets_a_new_copy_if_the_site_with_the_only_one_is_silent(tmp_path):
+    with that_met({"berlin": "DE", "bonn": "DE"}, lambda site: site.configure('[membership]\nlink = "wan"')) as sites:
+        berlin, bonn = sites
+        push(sites, write_model(tmp_path / "m.onnx", 6), "silent", *ON_REQUEST)
+        assert ask(bonn, "silent").site == "bonn"
+        wait_for(lambda: berlin.json("route", "explain", "silent")["chosen"] == "bonn", 20, "berlin hears of the copy")
+        processes = bonn.process.pid, bonn.pid_of("gateway")
+        for pid in processes:
+            os.kill(pid, signal.SIGSTOP)
+        try:
+            assert ask(berlin, "silent")[:3] == (200, "berlin", "[6.0]")  # it first asks bonn for the model's inputs
+        finally:
+            for pid in processes:
+                os.kill(pid, signal.SIGCONT)
