@@ -5,6 +5,7 @@ import os
 import socket
 import subprocess
 import threading
+import time
 from contextlib import suppress
 from pathlib import Path
 
@@ -53,7 +54,7 @@ def invited(hub: Daemon, name: str, *terms: str) -> Laptop:
 
 
 class Link:
-    """Carries connections to a site's port for logins, counts what they send, and can break."""
+    """Carries connections to a site's port for logins, counts what they send, and can break or go silent."""
 
     def __init__(self, host: str):
         self._target = (host, LOGIN_PORT)
@@ -62,6 +63,10 @@ class Link:
         self.sent = 0
         self.breaks_after = None
         self.on_break = lambda: None
+        self.is_silent = False
+        """Whether it drops everything, but closes nothing."""
+        self.stalls_after = None
+        """Once so much is sent, it does not even read, so that the sender blocks."""
         self._threads = [threading.Thread(target=self._accept)]
         self._sockets = []
         self._threads[0].start()
@@ -97,7 +102,10 @@ class Link:
                     self.breaks_after = None
                     self.on_break()
                     break
-                target.sendall(piece)
+                while self.stalls_after is not None and self.sent > self.stalls_after:
+                    time.sleep(0.1)
+                if not self.is_silent:
+                    target.sendall(piece)
         for end in (source, target):
             with suppress(OSError):
                 end.shutdown(socket.SHUT_RDWR)

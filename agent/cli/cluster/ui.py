@@ -20,24 +20,29 @@ FILE = "atoll-page.html"
 def ui(args: argparse.Namespace) -> int:
     """Open the web UI at its first view."""
     client = admin_client(args)
-    link = client.post("/1/page/read-only" if args.read_only else "/1/page")
-    return _serve_over_login(args, client, link["path"]) if client.is_login else open_page(args, link["url"])
+    route = "/1/page/read-only" if args.read_only else "/1/page"
+    return _serve_over_login(args, client, route) if client.is_login else open_page(args, client.post(route)["url"])
 
 
-def _serve_over_login(args: argparse.Namespace, client: AdminClient, path: str) -> int:
-    """Carry the browser's connections to the site that has made the link, until Ctrl-C."""
+def _serve_over_login(args: argparse.Namespace, client: AdminClient, route: str) -> int:
+    """Carry the browser's connections to a site of the login, until Ctrl-C."""
     from agent.cli.cluster.page_tunnel import PageTunnel  # noqa: PLC0415 - cryptography, for logins
     from agent.cli.shared.login_client import LoginClient  # noqa: PLC0415
 
     assert isinstance(client, LoginClient)
-    with PageTunnel(client.open_page) as tunnel:
+
+    def make_link() -> str:
+        return str(client.post(route)["path"])
+
+    def show_link(path: str) -> None:
         open_page(args, f"http://127.0.0.1:{tunnel.server_address[1]}{path}")
         print(f"This is the web UI of {client.site.name}. It works until you press Ctrl-C here.", file=sys.stderr)
         sys.stdout.flush()
-        with suppress(KeyboardInterrupt):
-            tunnel.serve_forever()
-    if tunnel.refusal is not None:
-        raise tunnel.refusal
+
+    first = make_link()
+    with PageTunnel(client) as tunnel, suppress(KeyboardInterrupt):
+        show_link(first)
+        tunnel.carry(make_link, show_link)
     return 0
 
 

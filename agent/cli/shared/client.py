@@ -50,6 +50,7 @@ ANSWER_BYTES_MAX = 64 << 20
 """A table of 10,000 members is about 5 MB."""
 LINE_BYTES_MAX = 8 << 20
 """A line may hold the answer of another site, which has up to 1 MiB and can grow when it is encoded again."""
+IDEMPOTENCY_HEADER = "Idempotency-Key"
 
 
 def read_body(response: http.client.HTTPResponse, bytes_max: int) -> bytes:
@@ -178,9 +179,10 @@ class AdminClient:
         Failures of the transport, also in the block, become errors that say whether the agent may have acted.
         ``is_read``: the request changes nothing, although it is no GET.
         """
-        is_read = is_read or self._may_repeat(method, path)
+        key = headers.get(IDEMPOTENCY_HEADER, "")
+        is_read = is_read or (not key and self._may_repeat(method, path))
         for attempts_left in reversed(range(self._attempts() if is_read else 1)):
-            connection = self._connect(timeout_s, is_change=not is_read)
+            connection = self._connect(timeout_s, is_change=not is_read, idempotency_key=key)
             response = None
             try:
                 response = _send(connection, method, path, body, {**headers, **self._own_headers()})
@@ -189,7 +191,7 @@ class AdminClient:
                 if response is not None and isinstance(error, BrokenPipeError):
                     raise  # the reader of standard output has closed it
                 self._failed()
-                if response is None and attempts_left:
+                if response is None and attempts_left and self._repeats_after(error, connection, path):
                     continue
                 raise (self._unreachable(error, timeout_s) if is_read else _outcome_unknown()) from error
             finally:
@@ -204,11 +206,14 @@ class AdminClient:
     def _attempts(self) -> int:
         return 1
 
+    def _repeats_after(self, _error: Exception, _connection: http.client.HTTPConnection, _path: str) -> bool:
+        return True
+
     def _own_headers(self) -> dict[str, str]:
         sudo_user = os.environ.get("SUDO_USER")  # for the audit log
         return {"Atoll-Sudo-User": quote(os.fsencode(sudo_user))} if sudo_user and not self.is_login else {}
 
-    def _connect(self, timeout_s: float, *, is_change: bool) -> http.client.HTTPConnection:  # noqa: ARG002
+    def _connect(self, timeout_s: float, *, is_change: bool, idempotency_key: str) -> http.client.HTTPConnection:  # noqa: ARG002
         require_linux("a site on this machine", "--config and --socket name one", "use a cluster with `atoll login`")
         connection = http.client.HTTPConnection("localhost")
         connection.auto_open = 0  # it gets the Unix socket below, and must never open one by TCP

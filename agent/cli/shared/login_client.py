@@ -1,25 +1,28 @@
 """The admin API of a cluster from a machine that is no site: stays with one site, and takes the next if that fails."""
 
 import http.client
-import select
 import ssl
 import threading
 import time
 import weakref
+from collections import OrderedDict
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from dataclasses import replace
-from typing import BinaryIO, TypeVar
+from functools import partial
+from typing import BinaryIO, NamedTuple, TypeVar
 
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 
 from agent.cli.shared.client import AdminClient, Json
-from agent.cli.shared.login_connection import Welcome, connect, describe, explain_failure
+from agent.cli.shared.login_connection import STEP_S, Welcome, connect, describe, explain_failure
 from agent.cli.shared.output import clean
 from agent.cli.shared.reporting import current_reporter, note
 from agent.cli.shared.resumable_upload import refresh_upload, upload_in_pieces
-from agent.foundation.errors import AtollError, Busy, OutsideResidency, Unreachable
+from agent.cli.shared.watched_connection import WatchedConnection
+from agent.foundation.errors import AtollError, Busy, OutcomeUnknown, OutsideResidency, Unreachable
 from agent.identity.invitations import Invitation, LoginSite
+from agent.identity.login_handshake import Purpose
 from agent.wire.limits import LOGIN_REQUESTS_MAX
 
 T = TypeVar("T")
@@ -29,13 +32,26 @@ AT_ONCE_MAX = LOGIN_REQUESTS_MAX
 IDLE_S = 20.0
 """Less than the site keeps one."""
 CHECKED_AFTER_S = 1.0
-"""A change is not repeated, so it gets a new connection if the kept one has been idle for longer."""
+"""A connection that has been idle for longer is tested first: this machine may have changed its network meanwhile."""
+MISSED_S = 30.0
+"""For so long, a site that has not answered is tried last."""
+KEYS_MAX = 10_000
+"""Idempotency keys whose site is remembered; a site itself remembers as many."""
 REFRESH_S = 600.0
 """A site deletes a file after an hour unless a document names it, so earlier files are renewed during a long upload."""
 SHOWN_FROM_BYTES = 1 << 20
 """A smaller upload is over before anybody wonders."""
 _ONLY_READ = ("/1/publishing/", "/1/jobs/draft", "/1/contracts", "/1/uploads/", "/1/moves/plan", "/1/reviews")
 """POST requests that may be sent twice."""
+_RUN_MODEL = ("/ask", "/infer", "/v1/chat/completions", "/v1/embeddings", "/v1/rerank")
+"""Without an idempotency key, these may run at several sites, as they may behind any gateway."""
+
+
+class _Sign(NamedTuple):
+    """What was last seen of a site."""
+
+    at: float
+    miss: Unreachable | None = None
 
 
 class _SiteChanged(BaseException):
@@ -51,8 +67,10 @@ class LoginClient(AdminClient):
         self._invitation, self._key = invitation, key
         self.site = invitation.sites[0]
         """The site that has answered last."""
-        self._idle: list[tuple[http.client.HTTPConnection, LoginSite, float]] = []
-        self._sites_of: weakref.WeakKeyDictionary[http.client.HTTPConnection, LoginSite] = weakref.WeakKeyDictionary()
+        self._idle: list[tuple[WatchedConnection, float]] = []
+        self._sites_of_keys: OrderedDict[str, LoginSite] = OrderedDict()
+        self._signs: dict[LoginSite, _Sign] = {}
+        self._checking = threading.Lock()
         self._lock = threading.Lock()
         self._turns = threading.BoundedSemaphore(AT_ONCE_MAX)
         self._work = _Work()
@@ -61,7 +79,7 @@ class LoginClient(AdminClient):
 
     def open_page(self) -> ssl.SSLSocket:
         """Return a connection to the web UI of the site that has answered last."""
-        return connect(self.site, self._invitation.root, self._key, "page")[0]
+        return self._shake_hands(self.site, "page")[0]
 
     def welcome(self) -> Welcome:
         """Return what the site says of the key."""
@@ -152,23 +170,41 @@ class LoginClient(AdminClient):
 
     # --- connections -----------------------------------------------------------------------------
     def _may_repeat(self, method: str, path: str) -> bool:
-        return method == "GET" or path.startswith(_ONLY_READ) or path.endswith(("/challenge", "/report"))
+        is_read = method == "GET" or path.startswith(_ONLY_READ) or path.endswith(("/challenge", "/report"))
+        return is_read or _runs_model(path)
 
     def _attempts(self) -> int:
         """One for a kept connection that has died, and one for each site."""
         return 1 + len(self._invitation.sites)
 
-    def _connect(self, timeout_s: float, *, is_change: bool) -> http.client.HTTPConnection:
-        connection = self._take_idle(CHECKED_AFTER_S if is_change else IDLE_S) or self._open_anywhere()
+    def _repeats_after(self, error: Exception, connection: http.client.HTTPConnection, path: str) -> bool:
+        assert isinstance(connection, WatchedConnection), "made by _open_at"
+        if not _runs_model(path):
+            return True
+        if isinstance(error, TimeoutError) and error.errno is None:  # the caller's time is up, not that of TCP
+            return False
+        note(f"atoll: {describe(connection.site)} gave no answer, but may have run the request; it is sent again")
+        return True
+
+    def _connect(self, timeout_s: float, *, is_change: bool, idempotency_key: str) -> WatchedConnection:
+        if site := self._sites_of_keys.get(idempotency_key):
+            connection = self._open_for_same_key(site)
+        else:
+            connection = self._take_idle(is_change=is_change) or self._open_anywhere()
+        if idempotency_key:
+            self._remember_key(idempotency_key, connection.site)
         if self._work.is_active:
-            self._work.site = self._sites_of[connection]
-        connection.sock.settimeout(timeout_s)
+            self._work.site = connection.site
+        is_watched = not is_change and len(self._invitation.sites) > 1
+        connection.prepare(timeout_s, partial(self._is_lost, connection.site) if is_watched else None)
         return connection
 
     def _release(self, connection: http.client.HTTPConnection, *, is_reusable: bool) -> None:
+        assert isinstance(connection, WatchedConnection), "made by _open_at"
         with self._lock:
             if is_reusable and connection.sock is not None and len(self._idle) < AT_ONCE_MAX:
-                self._idle.append((connection, self._sites_of[connection], time.monotonic()))
+                connection.prepare(STEP_S)  # the watcher would keep this client from being collected
+                self._idle.append((connection, time.monotonic()))
                 return
         connection.close()
 
@@ -177,24 +213,41 @@ class LoginClient(AdminClient):
         with self._lock:
             _close_all(self._idle)
 
-    def _take_idle(self, idle_s_max: float) -> http.client.HTTPConnection | None:
+    def _take_idle(self, *, is_change: bool) -> WatchedConnection | None:
+        """A request on a dead connection looks as if it may have run. So a change always tests it first."""
+        connection, idle_s = self._pop_idle()
+        if connection is None or not (is_change or idle_s > CHECKED_AFTER_S):
+            return connection
+        try:
+            connection.ping()
+        except (OSError, http.client.HTTPException) as error:
+            connection.close()
+            self._failed()
+            if isinstance(error, TimeoutError):
+                self._missed(connection.site, Unreachable(describe(connection.site), why=explain_failure(error)))
+            return None
+        return connection
+
+    def _pop_idle(self) -> tuple[WatchedConnection | None, float]:
+        """Return a kept connection, and for how long it has been idle."""
         wanted = self._work.site or self.site
+        is_usable = wanted not in self._work.given_up and wanted not in self._recent_misses()
         with self._lock:
             while self._idle:
-                connection, site, since = self._idle.pop()
-                is_fit = site == wanted and site not in self._work.given_up and time.monotonic() - since < idle_s_max
+                connection, since = self._idle.pop()
+                idle_s = time.monotonic() - since
                 # One with something to read was closed by the site.
-                if is_fit and not select.select([connection.sock], [], [], 0)[0]:
-                    return connection
+                if is_usable and connection.site == wanted and idle_s < IDLE_S and not connection.is_readable():
+                    return connection, idle_s
                 connection.close()
-        return None
+        return None, 0.0
 
-    def _open_anywhere(self) -> http.client.HTTPConnection:
+    def _open_anywhere(self) -> WatchedConnection:
         """Raise a site's refusal of the key only if no site takes it: a new key may not have reached all of them."""
         work = self._work
         first = work.site or self.site
-        failures = dict(work.given_up)
-        for site in sorted(self._invitation.sites, key=lambda site: site != first):
+        failures, misses = dict(work.given_up), self._recent_misses()
+        for site in sorted(self._invitation.sites, key=lambda site: (site in misses, site != first)):
             if site in failures:
                 continue
             try:
@@ -202,6 +255,8 @@ class LoginClient(AdminClient):
             except AtollError as error:
                 failures[site] = error
                 continue
+            if site != first and first in misses:
+                failures.setdefault(first, misses[first])
             if site != first and isinstance(failure := failures.get(first), Unreachable):
                 note(f"atoll: {clean(failure.what)}: {clean(failure.why)}; using {site.name}")
             if not any(isinstance(error, OutsideResidency) for error in failures.values()):
@@ -213,13 +268,59 @@ class LoginClient(AdminClient):
             return connection
         raise _combine(failures)
 
-    def _open_at(self, site: LoginSite) -> http.client.HTTPConnection:
-        connection = http.client.HTTPConnection("localhost")
-        connection.auto_open = 0  # it must never open a connection without TLS
-        connection.sock, self._welcome = connect(site, self._invitation.root, self._key, "api")
+    def _open_at(self, site: LoginSite) -> WatchedConnection:
+        connected, self._welcome = self._shake_hands(site, "api")
+        return WatchedConnection(site, connected)
+
+    def _shake_hands(self, site: LoginSite, purpose: Purpose) -> tuple[ssl.SSLSocket, Welcome]:
+        try:
+            opened = connect(site, self._invitation.root, self._key, purpose)
+        except Unreachable as error:
+            self._missed(site, error)
+            raise
+        self._signs[site] = _Sign(time.monotonic())
+        return opened
+
+    # --- requests that must not run twice --------------------------------------------------------
+    def _remember_key(self, idempotency_key: str, site: LoginSite) -> None:
         with self._lock:
-            self._sites_of[connection] = site
-        return connection
+            self._sites_of_keys[idempotency_key] = site
+            if len(self._sites_of_keys) > KEYS_MAX:
+                self._sites_of_keys.popitem(last=False)
+
+    def _open_for_same_key(self, site: LoginSite) -> WatchedConnection:
+        try:
+            return self._open_at(site)
+        except Unreachable as error:
+            raise OutcomeUnknown(
+                f"{describe(site)} has got a request with this idempotency key, and does not answer",
+                why=f"{error.why}; another site would run it again",
+                mend="try again later, or with a new key if it may run twice",
+            ) from error
+
+    # --- silent sites ----------------------------------------------------------------------------
+    def _missed(self, site: LoginSite, error: Unreachable) -> None:
+        self._signs[site] = _Sign(time.monotonic(), Unreachable(error.what, why=error.why))  # without its traceback
+
+    def _recent_misses(self) -> dict[LoginSite, Unreachable]:
+        oldest = time.monotonic() - MISSED_S
+        return {site: sign.miss for site, sign in self._signs.copy().items() if sign.miss and sign.at > oldest}
+
+    def _is_lost(self, site: LoginSite, since: float) -> bool:
+        """Whether the site takes no new connection, but another does. If none does, this machine's link is at fault."""
+        with self._checking:  # all waiting threads share one check
+            others = (other for other in self._invitation.sites if other != site)
+            return not self._answers(site, since) and any(self._answers(other, since) for other in others)
+
+    def _answers(self, site: LoginSite, since: float) -> bool:
+        sign = self._signs.get(site)
+        if sign is not None and sign.at > max(since, time.monotonic() - STEP_S):
+            return sign.miss is None
+        try:
+            self._open_at(site).close()
+        except AtollError as error:
+            return not isinstance(error, Unreachable)
+        return True
 
     def _unreachable(self, error: BaseException, _timeout_s: float) -> Unreachable:
         return Unreachable(
@@ -238,6 +339,10 @@ class _Work(threading.local):
         self.site: LoginSite | None = None
         self.uploaded: list[Json] = []
         self.given_up: dict[LoginSite, AtollError] = {}
+
+
+def _runs_model(path: str) -> bool:
+    return path.startswith("/1/gateway/") and path.endswith(_RUN_MODEL)
 
 
 def _shows_job(client: LoginClient, job: str) -> bool:
@@ -259,6 +364,6 @@ def _combine(failures: dict[LoginSite, AtollError]) -> AtollError:
     return Unreachable("no site of this login answers", why=why, mend=mend)
 
 
-def _close_all(idle: list[tuple[http.client.HTTPConnection, LoginSite, float]]) -> None:
+def _close_all(idle: list[tuple[WatchedConnection, float]]) -> None:
     while idle:
         idle.pop()[0].close()

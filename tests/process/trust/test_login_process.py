@@ -3,6 +3,7 @@
 import http.client
 import json
 import signal
+import time
 import urllib.error
 import urllib.request
 from concurrent.futures import ThreadPoolExecutor
@@ -14,7 +15,7 @@ import pytest
 from daemon_cluster import found, running, scratch, that_met, wait_for
 from laptop import DOUBLE, Laptop, Link, invited, takes_logins
 
-from agent.client import Client, Refused
+from agent.client import Client, OutcomeUnknown, Refused
 
 pytestmark = pytest.mark.process
 MIB = 1 << 20
@@ -60,6 +61,31 @@ def large_model(path, seed, mebibytes=24):
     graph = onnx.helper.make_graph(nodes, "large", vector[:1], vector[1:], [onnx.numpy_helper.from_array(weights, "w")])
     onnx.save(onnx.helper.make_model(graph, opset_imports=[onnx.helper.make_opsetid("", 17)], ir_version=9), path)
     return path
+
+
+@pytest.fixture
+def link(fleet):
+    yield fleet[3]
+    fleet[3].is_silent = False
+
+
+@pytest.fixture
+def connected(fleet, dana, monkeypatch):
+    """A client with a kept connection to the hub, and a model that both sites of its login can reach."""
+    monkeypatch.setenv("ATOLL_CONTEXTS", dana.variables["ATOLL_CONTEXTS"])
+    client = Client()
+    client.push(DOUBLE, "dana-kept", sites=["hub", "spare"])
+    assert client.status()["name"] == "hub"
+    return client
+
+
+def signed_in(printed_link):
+    """Returns the page's address, and a browser that has opened the link."""
+    page, secret = printed_link.strip().split("/#link=")
+    browser = urllib.request.build_opener(urllib.request.HTTPCookieProcessor())
+    browser.addheaders = [("Origin", page)]
+    browser.open(f"{page}/session", json.dumps({"link": secret}).encode(), timeout=60).close()
+    return page, browser
 
 
 def blobs_at(site):
@@ -156,6 +182,54 @@ def test_the_client_uses_the_current_login_and_keeps_its_connection(fleet, dana,
         client.push(DOUBLE, "other")
 
 
+def test_a_read_leaves_a_silent_site_before_its_own_time_limit(connected, link, monkeypatch, capsys):
+    monkeypatch.setattr("agent.cli.shared.client.TIMEOUT_S", 120.0)
+    link.is_silent, began_at = True, time.monotonic()
+    assert connected.status()["name"] == "spare"
+    assert time.monotonic() - began_at < 120
+    assert "no answer in time; using spare" in capsys.readouterr().err
+
+
+def test_a_question_to_a_silent_site_is_sent_again_with_a_warning(connected, link, monkeypatch, capsys):
+    monkeypatch.setattr("agent.cli.shared.login_client.CHECKED_AFTER_S", 60.0)
+    link.is_silent = True
+    assert connected.ask("dana-kept", {"x": [[1, 2]]}) == [[2.0, 4.0]]
+    assert "may have run the request; it is sent again" in capsys.readouterr().err
+
+
+def test_a_request_with_a_key_is_not_sent_to_a_silent_site_and_never_to_a_second_one(connected, link, capsys):
+    assert connected.ask("dana-kept", {"x": [[1, 2]]}, idempotency_key="first") == [[2.0, 4.0]]
+    link.is_silent = True
+    assert connected.ask("dana-kept", {"x": [[1, 3]]}, idempotency_key="second") == [[2.0, 6.0]]
+    assert "sent again" not in capsys.readouterr().err
+    with pytest.raises(OutcomeUnknown, match="another site would run it again"):
+        connected.ask("dana-kept", {"x": [[1, 2]]}, idempotency_key="first")
+
+
+def test_an_upload_leaves_a_site_that_goes_silent(fleet, dana, link, tmp_path):
+    model, before = large_model(tmp_path / "large.onnx", 5), link.sent
+    link.stalls_after = before + 10 * MIB
+    try:
+        assert "using spare" in dana.cli("model", "push", model, "--name", "dana-stalled", "--sites", "shop").stderr
+    finally:
+        link.stalls_after = None
+
+
+def test_an_open_web_ui_moves_to_the_next_site(dana, link):
+    with dana.start("ui") as ui:
+        try:
+            page, browser = signed_in(ui.stdout.readline())
+            with browser.open(f"{page}/events?path=/1/status", timeout=60) as events:
+                link.is_silent = True
+                with pytest.raises((http.client.IncompleteRead, ConnectionError)):
+                    events.read()
+            same_page, browser = signed_in(next(line for line in ui.stdout if "#link=" in line))
+            with browser.open(f"{page}/session", timeout=60) as response:
+                assert (same_page, json.load(response)["name"]) == (page, "spare")
+        finally:
+            ui.kill()
+
+
 def test_an_upload_goes_on_where_its_link_broke(fleet, dana, tmp_path):
     link, model = fleet[3], large_model(tmp_path / "large.onnx", 1)
     before = link.sent
@@ -214,10 +288,7 @@ def test_the_web_ui_opens_over_a_login_and_ends_with_its_key(fleet):
     laptop = invited(fleet[0], "leaver", "--models", "leaver")
     with laptop.start("ui") as ui:
         try:
-            page, link = ui.stdout.readline().strip().split("/#link=")
-            browser = urllib.request.build_opener(urllib.request.HTTPCookieProcessor())
-            browser.addheaders = [("Origin", page)]
-            browser.open(f"{page}/session", json.dumps({"link": link}).encode(), timeout=60).close()
+            page, browser = signed_in(ui.stdout.readline())
             with browser.open(f"{page}/session", timeout=60) as response:
                 session = json.load(response)
             assert (session["name"], session["role"], session["is_local"]) == ("hub", "viewer", False)
@@ -225,8 +296,10 @@ def test_the_web_ui_opens_over_a_login_and_ends_with_its_key(fleet):
                 fleet[0].cli("publisher", "remove", "leaver")
                 with pytest.raises((http.client.IncompleteRead, ConnectionError)):
                     events.read()
-            with pytest.raises((urllib.error.URLError, ConnectionError)):
+            with pytest.raises(urllib.error.HTTPError) as refusal:
                 browser.open(f"{page}/session", timeout=60)
+            with refusal.value as response:
+                assert "this key of leaver was removed" in json.load(response)["error"]["what"]
             assert "this key of leaver was removed" in ui.communicate(timeout=60)[1]
         finally:
             ui.kill()
@@ -235,10 +308,7 @@ def test_the_web_ui_opens_over_a_login_and_ends_with_its_key(fleet):
 def test_an_admins_web_ui_over_a_login_shows_no_samples_and_has_no_key_of_the_site(admin):
     with admin.start("ui") as ui:
         try:
-            page, link = ui.stdout.readline().strip().split("/#link=")
-            browser = urllib.request.build_opener(urllib.request.HTTPCookieProcessor())
-            browser.addheaders = [("Origin", page)]
-            browser.open(f"{page}/session", json.dumps({"link": link}).encode(), timeout=60).close()
+            page, browser = signed_in(ui.stdout.readline())
             browser.open(f"{page}/1/people", timeout=60).close()
             for path, body, reason in (
                 ("/1/samples", None, "not shown over a login"),

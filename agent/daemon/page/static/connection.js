@@ -122,7 +122,7 @@ export function connect({ told, signedOut }) {
     told(false);
     if (source?.readyState === EventSource.CONNECTING) return; // the browser tries again
     pause();
-    const session = await request("GET", "/session").catch((error) => void (error.status === PROXY_REFUSES && told(false, error)));
+    const session = await request("GET", "/session").catch((error) => void ([403, PROXY_REFUSES].includes(error.status) && told(false, error)));
     if (session && !session.signed_in) signedOut();
     else retry = setTimeout(listen, RETRY_MS);
   }
