@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Any, Literal, TypeAlias
 from urllib.parse import quote
 
 from agent.cli.models.catalog_changes import ApplyOptions, CatalogChanges
+from agent.cli.models.encoder_requests import EMBEDDINGS_PATH, RERANK_PATH, vectors_in
 from agent.cli.models.table_push import describe_library, describe_unchecked
 from agent.cli.shared.context_choice import chosen_context
 from agent.cli.streams.counts import count_rows
@@ -133,6 +134,39 @@ class Client:
             batches = calls.ask_rows(rows, id, person, is_quiet=self._commands.is_quiet)
             return frames.answers(batches, rows.index, has_text_labels=calls.has_text_labels)
         return calls.ask(inputs, id, person, idempotency_key)
+
+    def embed(
+        self, model: str, texts: str | Iterable[str], *, residency: str | Iterable[str] = (), **parameters: object
+    ) -> list[float] | list[list[float]]:
+        """Return the vector of a text, or a list with that of each text.
+
+        ``parameters`` are those of ``/v1/embeddings``, such as ``input_type="query"`` or ``truncate=True``.
+        """
+        given = _list_texts(texts)
+        if not given:
+            return []
+        calls = ModelCalls(self._site, model, residency, self._failover)
+        vectors = vectors_in(calls.send_json(EMBEDDINGS_PATH, {**parameters, "input": given}))
+        return vectors[0] if isinstance(texts, str) else vectors
+
+    def rerank(
+        self,
+        model: str,
+        query: str,
+        documents: Iterable[str],
+        *,
+        residency: str | Iterable[str] = (),
+        **parameters: object,
+    ) -> list[dict[str, Any]]:
+        """Return the ``index`` and ``relevance_score`` of each document, the most relevant first.
+
+        ``parameters`` are those of ``/v1/rerank``, such as ``top_n=3``.
+        """
+        given = _list_texts(documents)
+        if not given:
+            return []
+        calls = ModelCalls(self._site, model, residency, self._failover)
+        return [*calls.send_json(RERANK_PATH, {**parameters, "query": query, "documents": given})["results"]]
 
     def nearest_sites(self, model: str, *, residency: str | Iterable[str] = ()) -> list[str]:
         """Return the URLs of the sites in the order in which ``ask`` would try them now. It needs ``nearest_of``."""
@@ -290,7 +324,7 @@ class Client:
         if self._has_only_url():  # the installed site or the current login may be another cluster
             raise UsageError(
                 "this needs a site on this machine",
-                why="a URL serves only ask, feedback, events, watch and usage",
+                why="a URL serves only ask, embed, rerank, feedback, events, watch and usage",
                 mend="give Client the site's settings file",
             )
         return self._commands
@@ -324,6 +358,15 @@ def _import_fitted_models() -> ModuleType:
     from agent.client import fitted_models  # noqa: PLC0415 - needs these packages
 
     return fitted_models
+
+
+def _list_texts(texts: str | Iterable[str]) -> list[str]:
+    """A DataFrame or a dict would yield its keys, and numbers would pass for the tokens of one text."""
+    is_sequence = isinstance(texts, Iterable) and not (isinstance(texts, Mapping) or is_a(texts, "pandas", "DataFrame"))
+    given = [*texts] if is_sequence and not isinstance(texts, str) else [texts]
+    if others := [type(text).__name__ for text in given if not isinstance(text, str)]:
+        raise UsageError(f"a {others[0]} is no text", mend="give a text, or a list or column of texts without gaps")
+    return [*map(str, given)]
 
 
 def _apply_options(file: File, *, prune: bool, same_file: bool) -> ApplyOptions:

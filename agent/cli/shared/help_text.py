@@ -8,7 +8,7 @@ from os.path import commonprefix
 GROUPS = {
     "Get started": "serve demo init run token join ui",
     "Work from a laptop or a pipeline": "invite login logout context",
-    "Serve models": "model infer chat rollout route app usage limits",
+    "Serve models": "model infer chat embed rerank rollout route app usage limits",
     "Train models": "job dataset label learning",
     "Watch cameras and sensors": "stream source",
     "Configure the cluster": "apply diff get history rollback settings",

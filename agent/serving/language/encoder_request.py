@@ -156,7 +156,8 @@ def _truncation(given: Mapping[str, Any]) -> Truncation | None:
 
 def _given(content: Any, known: Collection[str], *needed: str) -> dict[str, Any]:
     if not isinstance(content, dict):
-        raise UsageError("the request is not a JSON object")
+        mend = "use /v1/embeddings or /v1/rerank, or embed or rerank of `atoll` or the client"
+        raise UsageError("the request is not a JSON object", mend=mend)
     given = {name: value for name, value in content.items() if value is not None}
     for name in given:
         if name not in known and name not in _WITHOUT_EFFECT:

@@ -10,8 +10,11 @@ GENERATE, EMBED, RERANK = "generate", "embedding", "rerank"
 
 _DOES: Final[Mapping[Any, tuple[str, str]]] = {
     GENERATE: ("generates text", "/v1/chat/completions"),
-    EMBED: ("turns texts into vectors", "/v1/embeddings"),
-    RERANK: ("rates documents by their relevance to a query", "/v1/rerank"),
+    EMBED: ("turns texts into vectors", "/v1/embeddings, or use `atoll embed` or the client's embed"),
+    RERANK: (
+        "rates documents by their relevance to a query",
+        "/v1/rerank, or use `atoll rerank` or the client's rerank",
+    ),
 }
 
 

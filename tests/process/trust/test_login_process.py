@@ -15,7 +15,8 @@ import pytest
 from daemon_cluster import found, running, scratch, that_met, wait_for
 from laptop import DOUBLE, Laptop, Link, invited, takes_logins
 
-from agent.client import Client, OutcomeUnknown, Refused
+from agent.client import Client, OutcomeUnknown, Refused, UsageError
+from tests.unit.workers.small_encoder import encoder_folder
 
 pytestmark = pytest.mark.process
 MIB = 1 << 20
@@ -180,6 +181,35 @@ def test_the_client_uses_the_current_login_and_keeps_its_connection(fleet, dana,
     assert answers == [[[2.0 * number, 0.0]] for number in range(120)]
     with pytest.raises(Refused):
         client.push(DOUBLE, "other")
+
+
+def test_a_publisher_gets_the_vectors_and_scores_that_applications_get(fleet, dana, connected, tmp_path):
+    def at_gateway(path, **content):
+        with urllib.request.urlopen(f"http://{fleet[0].http}{path}", json.dumps(content).encode(), 60) as response:
+            return json.load(response)
+
+    connected.push(encoder_folder(tmp_path / "e"), "dana-embed")
+    connected.push(encoder_folder(tmp_path / "r", "rerank"), "dana-rate")
+    texts = ["the truck brings parcels", "invoice"]
+    vectors = [row["embedding"] for row in at_gateway("/v1/embeddings", model="dana-embed", input=texts)["data"]]
+    assert connected.embed("dana-embed", np.array(texts)) == vectors
+    assert connected.embed("dana-embed:1", texts[1]) == pytest.approx(vectors[1], abs=1e-5)
+    assert connected.embed("dana-embed", "a " * 99, truncate=True)
+    printed = dana.cli("embed", "dana-embed", "-", text="\n".join(texts) + "\n").stdout
+    assert [*map(json.loads, printed.splitlines())] == vectors
+
+    rated = at_gateway("/v1/rerank", model="dana-rate", query="invoice", documents=texts)["results"]
+    assert connected.rerank("dana-rate", "invoice", texts) == rated
+    (best,) = dana.cli("rerank", "dana-rate", "invoice", *texts, "--top", "1").stdout.splitlines()
+    assert best.endswith(texts[rated[0]["index"]])
+
+    for wrong in ("a text", {"input": "a text"}):
+        with pytest.raises(UsageError, match=r"`atoll.*client"):
+            connected.ask("dana-embed", wrong)
+    with pytest.raises(UsageError, match="is no text"):
+        connected.embed("dana-embed", [1, 2])
+    with pytest.raises(Refused):
+        connected.embed("payroll", texts)
 
 
 def test_a_read_leaves_a_silent_site_before_its_own_time_limit(connected, link, monkeypatch, capsys):
