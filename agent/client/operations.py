@@ -11,11 +11,10 @@ from agent.cli.cluster.tables import read_members
 from agent.cli.command_for_client import PUSH
 from agent.cli.jobs.control import cancel_job, pause_job, resume_job
 from agent.cli.jobs.result import read_result_options, write_result
-from agent.cli.jobs.submit import SubmitOptions, read_job_file, submit_job
+from agent.cli.jobs.submit import SubmitOptions, submit_job
 from agent.cli.models.apply_waiting import read_patience, wait_for_deployments
 from agent.cli.models.catalog_changes import DIFFERS, read_apply_options
 from agent.cli.models.catalog_file_commands import apply_file, diff_file
-from agent.cli.models.hugging_face.download import is_on_hub
 from agent.cli.models.push import push_for_client
 from agent.cli.shared.caller import Caller
 from agent.cli.shared.client import Json
@@ -76,16 +75,16 @@ def find_operation(args: argparse.Namespace) -> Operation | None:
 def _needs_process(args: argparse.Namespace) -> bool:
     """Whether these arguments ask for more than the operation does, or would change the user's process.
 
-    MLflow and Hugging Face's client read from the environment that they must send no telemetry.
+    MLflow reads from the environment that it must send no telemetry.
     """
     if args.run == STATUS:
         return args.site is not None
     if args.run == RESULT:
         return bool(args.mlflow)
     if args.run == PUSH:
-        return is_on_hub(args.file) or _has_private_packages()
+        return _has_private_packages()
     if args.run == SUBMIT:
-        return args.watch or is_on_hub(Path(read_job_file(args.file)[1].base)) or _has_private_packages()
+        return args.watch or _has_private_packages()
     return False
 
 

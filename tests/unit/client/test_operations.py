@@ -21,8 +21,6 @@ def job_files(tmp_path, monkeypatch):
     ("here", "apart"),
     [
         ("status", "status paris"),
-        ("model push m.onnx --name m", "model push hf:owner/name --name m"),
-        ("job submit own.toml", "job submit hub.toml"),
         ("job submit own.toml", "job submit own.toml --watch"),
         ("job result a-00000000", "job result a-00000000 --mlflow runs.db"),
     ],
@@ -30,6 +28,11 @@ def job_files(tmp_path, monkeypatch):
 def test_what_would_print_or_change_the_environment_gets_a_process(here, apart):
     assert find_operation(parsed(here.split(), {})) is not None
     assert find_operation(parsed(apart.split(), {})) is None
+
+
+@pytest.mark.parametrize("command", ["model push hf:owner/name --name m", "job submit hub.toml"])
+def test_a_model_of_hugging_face_needs_no_process(command):
+    assert find_operation(parsed(command.split(), {})) is not None
 
 
 def test_a_push_gets_a_process_if_converters_would_lack_packages_of_this_one(tmp_path, monkeypatch):

@@ -8,6 +8,7 @@ import os
 import re
 import shutil
 import tempfile
+import threading
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
 from importlib.util import find_spec
@@ -38,6 +39,34 @@ class Download:
     """Of a GGUF model that reads pictures."""
 
 
+class _Telemetry:
+    """That of Hugging Face's client. It reads the environment only at its import, which a notebook may have done."""
+
+    def __init__(self) -> None:
+        self._lock = threading.Lock()
+        self._downloads = 0
+        self._was_off = False
+
+    @contextlib.contextmanager
+    def switched_off(self, constants: Any) -> Iterator[None]:
+        """Keep it off until the last download of any thread has ended, unless the user has decided on it."""
+        with self._lock:
+            if not self._downloads:
+                self._was_off = constants.HF_HUB_DISABLE_TELEMETRY
+                constants.HF_HUB_DISABLE_TELEMETRY |= "HF_HUB_DISABLE_TELEMETRY" not in os.environ
+            self._downloads += 1
+        try:
+            yield
+        finally:
+            with self._lock:
+                self._downloads -= 1
+                if not self._downloads:
+                    constants.HF_HUB_DISABLE_TELEMETRY = self._was_off
+
+
+_TELEMETRY: Final = _Telemetry()
+
+
 def is_on_hub(path: Path) -> bool:
     """Whether an argument names a model at Hugging Face."""
     return str(path).startswith("hf:") and not os.path.lexists(path)
@@ -56,12 +85,12 @@ def downloaded(reference: str, use: SizeCheck = _PUSH, *, wants_projector: bool 
     if (parts := _REFERENCE.fullmatch(reference)) is None:
         raise UsageError(f"{clean(reference)} is not of the form {FORM}", mend="such as hf:google/vit-base-patch16-224")
     repository, revision, wanted = parts[1], parts[2], parts[3] or ""
-    os.environ.setdefault("HF_HUB_DISABLE_TELEMETRY", "1")
     if find_spec("huggingface_hub") is None:  # as in the demo's environment
         raise UsageError("hf: needs the package huggingface-hub", mend="run `make install` in the checkout")
     import huggingface_hub as hub  # noqa: PLC0415 - it takes half a second
 
     with contextlib.ExitStack() as stack:
+        stack.enter_context(_TELEMETRY.switched_off(hub.constants))
         with _explained(reference):
             client = hub.HfApi()
             about = client.model_info(repository, revision=revision, timeout=TIMEOUT_S, files_metadata=True)

@@ -1,6 +1,7 @@
 """Hugging Face's client fetches a model by its name, and its errors are explained."""
 
 import json
+import os
 import threading
 from http.server import BaseHTTPRequestHandler, HTTPServer
 from pathlib import Path
@@ -63,6 +64,29 @@ def test_a_refusal_of_the_hub_is_explained(
             pass
         hub.shutdown()
     assert "/api/models/a/b/revision/refs%2Fpr%2F3" in asked
+
+
+def test_a_download_sends_no_telemetry_and_leaves_the_process_as_it_was(monkeypatch, tmp_path) -> None:
+    agents = []
+
+    class Hub(BaseHTTPRequestHandler):
+        def do_GET(self) -> None:
+            agents.append(self.headers["User-Agent"])
+            self.send_error(404)
+
+    monkeypatch.delenv("HF_HUB_DISABLE_TELEMETRY", raising=False)
+    monkeypatch.setattr(constants, "HF_HUB_DISABLE_TELEMETRY", False)
+    with HTTPServer(("127.0.0.1", 0), Hub) as hub:
+        threading.Thread(target=hub.serve_forever, args=(0.01,), daemon=True).start()
+        monkeypatch.setattr(constants, "ENDPOINT", f"http://127.0.0.1:{hub.server_port}")
+        monkeypatch.setattr(constants, "HF_HUB_CACHE", str(tmp_path))
+        with pytest.raises(AtollError), downloaded("hf:a/b"):
+            pass
+        hub.shutdown()
+    assert agents
+    assert not any("torch/" in agent for agent in agents)
+    assert "HF_HUB_DISABLE_TELEMETRY" not in os.environ
+    assert not constants.HF_HUB_DISABLE_TELEMETRY
 
 
 def test_no_part_is_downloaded_if_one_is_too_large(monkeypatch, tmp_path) -> None:
