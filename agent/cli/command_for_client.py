@@ -1,7 +1,7 @@
 """Runs a command for ``agent.client`` in a process of its own.
 
 Standard input has JSON with the command's ``words``, its ``options`` as Python's keywords, and the ``key`` that signs.
-A push may have ``client_options``, as in ``PushOptions``.
+A push may have ``client_options``, and a ``receipt`` among its options, as in ``PushOptions``.
 The last line of standard output is JSON with ``code`` and ``result``, or with ``error``.
 """
 
@@ -54,7 +54,10 @@ def _push(args: argparse.Namespace) -> dict[str, Any]:
 
 def read_order(order: Mapping[str, Any]) -> argparse.Namespace:
     """Return the command line that the client's JSON stands for."""
-    args = parsed(order["words"], order["options"])
+    options = dict(order["options"])
+    receipt = options.pop("receipt", None)
+    args = parsed(order["words"], options)
+    args.receipt = receipt and Path(receipt)
     if order["key"] and getattr(args, "admin_key", "") is None:
         args.admin_key = Path(order["key"])
     args.client_options = order.get("client_options")

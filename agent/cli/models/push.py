@@ -4,6 +4,7 @@
 """
 
 import argparse
+import json
 from collections.abc import Mapping, Sequence
 from contextlib import ExitStack
 from dataclasses import dataclass, replace
@@ -29,6 +30,7 @@ from agent.cli.shared.catalog_document_submission import check_can_publish, subm
 from agent.cli.shared.client import AdminClient, Json
 from agent.cli.shared.output import ROWS_MAX, abridged, clean, print_json, size
 from agent.cli.shared.reporting import Reporter, note, reporting_to
+from agent.drivers.system.state_files import replace_file
 from agent.foundation.errors import AtollError, UsageError
 from agent.identity.publisher_scope import check_place, check_upstream
 from agent.wire.catalog_documents import Body, Deployment, ModelVersion
@@ -215,6 +217,8 @@ def _publish(
     # An operator who publishes it here wants it to run here. Nobody decides that from another machine.
     if model.kind.needs_approval and signing.may_run_code and not client.is_login:
         client.post("/1/code/approve", {"digest": plan.version.manifest.hex()})
+    if options.receipt is not None:
+        replace_file(options.receipt, json.dumps([plan.version.version, plan.version.manifest.hex()]).encode())
     changed = plan.changed()
     documents = signing.publish(changed) if changed else []
     expected = {name: site_ids.get(name, "") for name in selected["expected"] if name not in options.scope.too_old}

@@ -80,6 +80,8 @@ class PushOptions:
     """Options that the signature in a folder of MLflow makes unnecessary."""
     client_options: Sequence[str] | None = None
     """The options with which ``agent.client`` has checked a fitted model, and made ``file`` of it."""
+    receipt: Path | None = None
+    """A file that gets the version and its digest before they are published, in case the caller is killed."""
     scope: SignerScope = field(default_factory=SignerScope)
     """What the signer may do; the push finds that out."""
 

@@ -37,9 +37,28 @@ def is_deployed(site: LocalSite, name: str, fingerprint: str) -> bool:
 
 def withdraw_unused(site: LocalSite, *others: str) -> None:
     """Free the memory of the models of earlier users, and of ``others``. Hold the change lock meanwhile."""
-    found = (find_body(site.admin, Deployment, "deployment", name) for name in (*site.unused_models(), *others))
+    unused = site.unused_models()
+    for name in unused:
+        remember_interrupted(site, name)
+    found = (find_body(site.admin, Deployment, "deployment", name) for name in (*unused, *others))
     own = (deployment for deployment in found if deployment and deployment.is_active and _is_own(site, deployment))
     _submit(site, [replace(deployment, is_active=False) for deployment in own])
+
+
+def receipt_file(site: LocalSite, name: str) -> Path:
+    """Return where a push notes what it is about to publish."""
+    return site.folder.models / f"{name}.receipt"
+
+
+def remember_interrupted(site: LocalSite, name: str) -> None:
+    """Note what a failed or killed push has deployed, which would pass for a model that was pushed by hand."""
+    receipt = None
+    with suppress(Corruption):  # the model is then left alone
+        receipt = read_state_file(receipt_file(site, name), json.loads, "delete it")
+    version = _deployed_version(site, name) if receipt else None
+    if version and receipt == [version.version, version.manifest.hex()]:
+        remember_deployed(site, name, "")
+    receipt_file(site, name).unlink(missing_ok=True)
 
 
 def is_pushed_by_hand(site: LocalSite, name: str) -> bool:
@@ -71,8 +90,7 @@ def deploy_again(site: LocalSite, name: str, fingerprint: str, timeout_s: float)
 
 def remember_deployed(site: LocalSite, name: str, fingerprint: str) -> str:
     """Note that the deployed version comes from this fingerprint, and return that version."""
-    deployment = find_body(site.admin, Deployment, "deployment", name)
-    version = deployment and find_body(site.admin, ModelVersion, "model", f"{name}:{deployment.version}")
+    version = _deployed_version(site, name)
     if not version:
         raise AtollError(f"{name} is not deployed", why="another command has changed it meanwhile", mend="try again")
     pushes = _read_pushes(site, name)
@@ -84,7 +102,13 @@ def remember_deployed(site: LocalSite, name: str, fingerprint: str) -> str:
     found = (find_body(site.admin, ModelVersion, "model", f"{name}:{number}") for number in sorted(dropped))
     _submit(site, [replace(old, is_retired=True) for old in found if old])
     replace_file(_pushes_file(site, name), json.dumps(kept).encode())
+    receipt_file(site, name).unlink(missing_ok=True)
     return version.version
+
+
+def _deployed_version(site: LocalSite, name: str) -> ModelVersion | None:
+    deployment = find_body(site.admin, Deployment, "deployment", name)
+    return deployment and find_body(site.admin, ModelVersion, "model", f"{name}:{deployment.version}")
 
 
 def _becomes_ready(site: LocalSite, name: str, number: str, timeout_s: float) -> bool:

@@ -2,7 +2,6 @@
 
 import argparse
 from collections.abc import Callable, Mapping
-from contextlib import suppress
 from functools import partial
 from pathlib import Path
 from typing import Any
@@ -15,7 +14,7 @@ from agent.cli.serve.local_site import LocalSite
 from agent.cli.serve.site_settings import add_upstream
 from agent.cli.shared.site_questions import SiteAsker
 from agent.drivers.system.file_locks import FileLock
-from agent.foundation.errors import AtollError, UsageError
+from agent.foundation.errors import UsageError
 from agent.wire.questions import NOTHING, RELOAD
 
 Push = Callable[[Path, dict[str, Any]], object]
@@ -50,6 +49,8 @@ class ServedModel:
         is_known = not refresh and deployments.was_pushed(site, self.name, source)
         site.wait_for_status()
         with FileLock(site.folder.change_lock):
+            if replaces_own or not site.is_model_in_use:
+                deployments.remember_interrupted(site, self.name)
             is_same = is_known and deployments.is_deployed(site, self.name, source)
             if site.is_model_in_use and not (is_same or replaces_own):
                 raise UsageError(
@@ -70,7 +71,7 @@ class ServedModel:
         self.is_reused = is_known and deployments.deploy_again(site, self.name, source, timeout_s)
         status = site.wait_until_ready()
         if not self.is_reused:
-            self._push(push, push_options)
+            push(self.config, {**push_options, "receipt": deployments.receipt_file(site, self.name)})
             if file and fingerprint(file, options) != source:  # nobody knows which content the push has read
                 source = ""
         with FileLock(site.folder.change_lock):
@@ -91,16 +92,6 @@ class ServedModel:
         """Stop serving the model, and the site too unless somebody else uses it. It may be called again."""
         self.is_stopped = True
         self._site.leave()
-
-    def _push(self, push: Push, options: dict[str, Any]) -> None:
-        try:
-            push(self.config, options)
-        except BaseException:
-            # What it has deployed all the same would otherwise pass for a model that was pushed by hand.
-            with suppress(AtollError), FileLock(self._site.folder.change_lock):
-                if deployments.is_pushed_by_hand(self._site, self.name):
-                    deployments.remember_deployed(self._site, self.name, "")
-            raise
 
     def _name_upstream(self, options: Mapping[str, Any]) -> Mapping[str, Any]:
         """Replace a server's URL by its name in the settings."""

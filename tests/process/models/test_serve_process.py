@@ -16,6 +16,9 @@ from daemon_cluster import ROOT, Daemon, join, running, wait_for
 from local_sites import ATOLL, DOUBLE, living, new_user
 from serving_site import times_model
 
+from agent.cli.serve.site_settings import ADMIN_SOCKET, read_config
+from agent.cli.shared.client import AdminClient
+from agent.cli.shared.local_site_folder import LocalSiteFolder
 from agent.drivers.system import keystore
 from agent.drivers.system.clock import wall
 from tests.tidy.examples import examples
@@ -23,6 +26,7 @@ from tests.tidy.examples import examples
 pytestmark = [pytest.mark.process, pytest.mark.timeout(400)]
 
 PASSPHRASE = "correct horse battery staple"
+SERVES = "import sys; from agent.client import serve; serve(sys.argv[1])"
 NOTEBOOK = """
 import sys
 import pandas as pd
@@ -119,6 +123,25 @@ def test_a_pushed_model_outlasts_commands_that_want_its_name(user):
     serving.stop()
     user.serve(DOUBLE)
     wait_for(lambda: user.served_models() == {"double:1", "kept:1"})
+
+
+@pytest.mark.parametrize("command", [(*ATOLL, "serve"), (sys.executable, "-c", SERVES)], ids=["command", "notebook"])
+def test_a_start_works_after_one_that_was_killed_during_its_push(user, command):
+    other = user.serve(DOUBLE)
+    (file := user.home / "slow.py").write_text("import time\ntime.sleep(5)\ndef answer(text: str):\n    return 1\n")
+    killed = user.start(*command, file)
+    site = AdminClient(Path(read_config(LocalSiteFolder(user.folder))["site"]["runtime_dir"], ADMIN_SOCKET))
+    wait_for(lambda: site.get("/1/documents", kind="deployment", name="slow")["documents"], 120, "it is deployed")
+    killed.kill()
+    killed.wait()
+    assert not (user.folder / "models/slow.json").exists(), "it was killed too late"
+
+    file.write_text("def answer(text: str):\n    return 2\n")
+    again = user.serve(file)
+    assert again.ask() == "2"
+    again.stop()
+    wait_for(lambda: user.served_models() == {"double:1"})
+    other.stop()
 
 
 def test_it_copes_with_taken_ports_a_long_home_and_an_expired_certificate():
