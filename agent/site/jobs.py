@@ -73,16 +73,16 @@ def submitted_s(catalog: Catalog, job: JobId) -> float:
     return min(entry.body.submitted_ms or signed_ms, signed_ms) / 1000
 
 
-def without_data(dataset: str, known: Collection[str]) -> str:
+def without_data(dataset: str, known: Collection[str], site: str = "this site") -> str:
     """Say that this site has no such data set, with similar names that it has; empty if it has it.
 
-    For people at this site only: others do not learn the names.
+    For the author of a job only: other sites do not learn the names.
     """
     if dataset in known:
         return ""
     similar = [repr(name) for name in get_close_matches(dataset, known)]
     rather = f", but {' and '.join(similar)}" if similar else ""
-    return f"this site has no data set '{dataset}'{rather}; the job waits for sites that have bound it"
+    return f"{site} has no data set '{dataset}'{rather}; the job waits for sites that have bound it"
 
 
 HIDDEN_SHARE = 1e-9

@@ -48,7 +48,7 @@ def match_start(start: Start, bundle: CodeBundle | None, base: Path | None, conn
 def _find_difference(client: AdminClient, start: Start, bundle: CodeBundle, base: Path | None) -> str:
     earlier = find_body(client, Job, "job", start.job)
     if earlier is None or not earlier.code:
-        raise NotFound("this site knows no code of that job")
+        raise NotFound(f"{client.this_site} knows no code of that job")
     if bundle.is_detector and _read_code(client, earlier, bundle).classes != bundle.classes:
         return ""  # the recipe has rebuilt the base for the new classes
     if earlier.base != (_digest(base) if base else b""):
@@ -73,7 +73,7 @@ def _require_comparable(client: AdminClient, earlier: Job, start: Start, bundle:
     if why := why_no_trainer(("torch", *bundle.needs)):
         raise UsageError(why)
     if any(row["digest"] == earlier.code.hex() and row["refused"] for row in client.get("/1/code")["code"]):
-        raise UsageError("its code is revoked at this site")
+        raise UsageError(f"its code is revoked at {client.this_site}")
     rounds = client.get(f"/1/jobs/{earlier.id}")["rounds_done"]
     if _digest(start.source).hex() not in {row["parameters"] for row in rounds}:  # its author may have moved them
         raise UsageError("the file differs from the parameters of its rounds")

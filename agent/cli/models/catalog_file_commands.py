@@ -201,10 +201,10 @@ def rollback(args: argparse.Namespace) -> int:
     (_, present), *former = documents
     if not former:
         raise NotFound(
-            f"this site knows no earlier version of {args.kind} {args.name}",
+            f"{client.this_site} knows no earlier version of {args.kind} {args.name}",
             mend="try `atoll history` at another site, or change it with `atoll apply`",
         )
-    row, found = _previous(documents) if args.to is None else _of_stamp(former, args.to)
+    row, found = _previous(documents, client.this_site) if args.to is None else _of_stamp(former, args.to)
     key = Key(args.kind, args.name)
     # It is signed below as it is, and could be anything, such as a version of the agent.
     if key_of(found) != key:
@@ -246,7 +246,7 @@ def _check_restored_terms(client: AdminClient, body: Body) -> None:
         check_applications(client, [body], _present(client))
 
 
-def _previous(documents: list[tuple[dict[str, Any], Body]]) -> tuple[dict[str, Any], Body]:
+def _previous(documents: list[tuple[dict[str, Any], Body]], site: str) -> tuple[dict[str, Any], Body]:
     """The version that a rollback restores; the present one if no other has passed."""
     (row, present), *former = documents
     unproven = find_unproven([body for _, body in documents])
@@ -261,10 +261,10 @@ def _previous(documents: list[tuple[dict[str, Any], Body]]) -> tuple[dict[str, A
     if isinstance(present, FleetSettings):
         _warn_of_settings(
             row["name"],
-            "this site knows no earlier values that have passed; to withdraw it, apply it with is_active = false",
+            f"{site} knows no earlier values that have passed; to withdraw it, apply it with is_active = false",
         )
     elif has_skipped:
-        note("atoll: WARNING: this site knows no other version that has passed its rollout")
+        note(f"atoll: WARNING: {site} knows no other version that has passed its rollout")
     return row, present
 
 

@@ -72,7 +72,7 @@ def gguf_model(
             what = f"{options.file} needs llama-server, and none of its sites has it"
             raise UsageError(what, why=_NOT_ONE_FILE, mend=_INSTALL)
         check_sizes(files)
-        _note_gaps(options, sites)
+        _note_gaps(options, sites, client.this_site)
         yield GGUF, files, sites.can_try
 
 
@@ -116,11 +116,11 @@ def _why_converted(sites: Sites) -> str:
     return "" if sites.able else "none of its sites is known to have llama-server"
 
 
-def _note_gaps(options: PushOptions, sites: Sites) -> None:
+def _note_gaps(options: PushOptions, sites: Sites, this_site: str) -> None:
     if sites.lacking:
         _note(f"there is no llama-server at {_names(sites.lacking)}; requests are forwarded from there")
     if not (sites.can_try or options.no_check):
-        _note("it is not tried before it is published, because this site has no llama-server")
+        _note(f"it is not tried before it is published, because {this_site} has no llama-server")
 
 
 def _sites(client: AdminClient, options: PushOptions) -> Sites:

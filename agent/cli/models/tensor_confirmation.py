@@ -26,7 +26,9 @@ def confirm(args: argparse.Namespace) -> int:
     name, _, number = args.model.partition(":")
     version = find_version(client, name, number)
     if not version.bytes:
-        raise UsageError(f"this site no longer knows the file of {args.model}", mend="confirm it where it is served")
+        raise UsageError(
+            f"{client.this_site} no longer knows the file of {args.model}", mend="confirm it where it is served"
+        )
     submit_bodies(client, load_signer(args), [_mark_confirmed(client, version)])
     if args.json:
         print_json({"name": name, "version": number, "is_confirmed": True})

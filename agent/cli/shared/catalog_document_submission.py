@@ -162,7 +162,7 @@ def _submit_step(
 ) -> list[dict[str, Any]]:
     stamp = client.get("/1/stamp")
     if is_first:
-        _warn_of_clock(float(stamp.get("clock_ahead_s", 0.0)), int(stamp.get("clocks_heard", 0)))
+        _warn_of_clock(float(stamp.get("clock_ahead_s", 0.0)), int(stamp.get("clocks_heard", 0)), client)
     first = Stamp(int(stamp["wall_ms"]), int(stamp["count"]))
     documents = [
         sign_packed(signer, Stamp(first.wall_ms, first.count + index), body) for index, body in enumerate(bodies)
@@ -195,12 +195,12 @@ def submit_signed(client: AdminClient, documents: Sequence[Document]) -> list[di
     return results
 
 
-def _warn_of_clock(ahead_s: float, heard: int) -> None:
+def _warn_of_clock(ahead_s: float, heard: int, client: AdminClient) -> None:
     """Warn when this site's clock differs from the others', long before they refuse what is signed here."""
     if abs(ahead_s) * 1000 < DIFFERS_MS:
         return
     where = "ahead of" if ahead_s > 0 else "behind"
     note(
-        f"atoll: this site's clock is {abs(ahead_s):.0f} s {where} those of {heard} members; "
+        f"atoll: {client.this_site}'s clock is {abs(ahead_s):.0f} s {where} those of {heard} members; "
         "beyond 300 s nothing can be signed here"
     )

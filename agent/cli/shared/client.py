@@ -78,6 +78,11 @@ class AdminClient:
         """``path``: the agent's Unix socket."""
         self._path = path
 
+    @property
+    def this_site(self) -> str:
+        """What a message calls the site that has answered."""
+        return "this site"
+
     def get(self, path: str, **query: str) -> Json:
         """Send a read, and return the answer; empty values of ``query`` are left out."""
         if query := {key: value for key, value in query.items() if value}:

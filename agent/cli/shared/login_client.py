@@ -77,6 +77,11 @@ class LoginClient(AdminClient):
         self._welcome: Welcome | None = None
         weakref.finalize(self, _close_all, self._idle)
 
+    @property
+    def this_site(self) -> str:
+        """See ``AdminClient``."""
+        return f"site {(self._work.site or self.site).name}"
+
     def open_page(self) -> ssl.SSLSocket:
         """Return a connection to the web UI of the site that has answered last."""
         return self._shake_hands(self.site, "page")[0]

@@ -27,6 +27,8 @@ class Login:
     """Patterns of the models that it may publish and ask."""
     former_key_ids: tuple[bytes, ...] = ()
     """A publisher keeps her jobs when her key is replaced."""
+    site_name: str = ""
+    """Of the site that it has reached."""
 
     @property
     def is_admin(self) -> bool:
@@ -45,6 +47,12 @@ class Login:
 LOGIN: ContextVar[Login | None] = ContextVar("login", default=None)
 """None at the admin socket and in the web UI."""
 RECORDED: web.RequestKey[list[str]] = web.RequestKey("recorded", list)
+
+
+def this_site() -> str:
+    """Return what a message calls this site. Somebody with a login may not know which one has answered."""
+    login = LOGIN.get()
+    return f"site {login.site_name}" if login else "this site"
 
 
 def record_for_login(request: web.Request, *actions: str) -> None:

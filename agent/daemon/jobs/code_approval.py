@@ -12,7 +12,7 @@ from aiohttp import web
 
 from agent.bundles.code_bundle import BUNDLE_BYTES_MAX, parse_bundle
 from agent.daemon.api.json_bodies import Json, answer, read_object
-from agent.daemon.api.logins import LOGIN, Login
+from agent.daemon.api.logins import LOGIN, Login, this_site
 from agent.daemon.api.roles import LoginRoute, PageRoute
 from agent.daemon.core.effect_runner import EffectRunner
 from agent.daemon.core.revoked_code import copy_revocations
@@ -192,8 +192,8 @@ class AdminCode:
         user = next((one for one in users if is_within(here, one.residency, groups)), None)
         if user is None:
             raise Refused(
-                f"code {short} may not be at this site",
-                why=f"its residency is {', '.join(users[0].residency)}, this site is in {here}",
+                f"code {short} may not be at {this_site()}",
+                why=f"its residency is {', '.join(users[0].residency)}, {this_site()} is in {here}",
                 mend="read it at a site that is there",
             )
         leads, members = site.site_blobs.leads, site.swim.members()

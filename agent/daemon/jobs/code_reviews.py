@@ -17,6 +17,7 @@ from aiohttp import web
 
 from agent.daemon.api.derived import no_data
 from agent.daemon.api.json_bodies import Json, answer, read_digest, read_hex, read_object
+from agent.daemon.api.logins import this_site
 from agent.daemon.api.many_sites import ask_fleet, sort_for_sample
 from agent.daemon.api.roles import PageRoute
 from agent.daemon.api.site_listing import LISTED_MAX
@@ -231,7 +232,7 @@ class AdminReviews:
                 if one.code == digest and id_of(one.key) == author:
                     return _drafted(review(digest, one.key, is_approved=False))
             raise NotFound(
-                f"this site knows no signature of this key on code {digest.hex()[:SHOWN_CHARS]}",
+                f"{this_site()} knows no signature of this key on code {digest.hex()[:SHOWN_CHARS]}",
                 why="a signature is withdrawn with the key that made it",
                 mend="use that key; if it is lost: atoll reviewer remove NAME",
             )

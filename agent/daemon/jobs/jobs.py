@@ -16,7 +16,7 @@ from aiohttp import web
 from agent.daemon.api.derived import RECIPIENT, itemized
 from agent.daemon.api.http_server import stream_json
 from agent.daemon.api.json_bodies import Json, answer, read_object
-from agent.daemon.api.logins import LOGIN, require_own_job
+from agent.daemon.api.logins import LOGIN, require_own_job, this_site
 from agent.daemon.api.roles import LoginRoute, PageRoute
 from agent.daemon.core.outlets import is_outside
 from agent.daemon.core.site_names import name_of, name_some
@@ -168,7 +168,7 @@ class AdminJobs:
             reason = f"no aggregator is at work; atoll job show {job.id} says why"
         elif not reason and not machine.is_over:
             refusal = self._site.site_jobs.refusal(job)
-            reason = f"this site takes no part: {refusal}" if refusal else ""
+            reason = f"{this_site()} takes no part: {refusal}" if refusal else ""
         if reason and not RECIPIENT.get().may_get(job_origins(job)):  # it may count rows or name a metric
             reason = self._withheld(job)
         return {
@@ -454,14 +454,14 @@ class AdminJobs:
         """What the author of a new job should know; empty if nothing."""
         from agent.daemon.jobs.draft_checks import unserved_result  # noqa: PLC0415
 
-        found = [without_data(job.dataset, self._site.settings.datasets), unserved_result(self._site, job)]
+        found = [without_data(job.dataset, self._site.settings.datasets, this_site()), unserved_result(self._site, job)]
         if job.dataset in self._site.settings.datasets and not self._site.settings.can_train:
-            found.append(f"this site takes no part: {self._site.settings.why_not}")
+            found.append(f"{this_site()} takes no part: {self._site.settings.why_not}")
         found.append(await self._privacy.warning(job))
         bound = self._site.settings.dataset_floors.get(job.dataset)
         person = self._site.settings.dataset_persons.get(job.dataset, "")
         if bound is not None and (why := floor_refusal(job, bound, person)):
-            found.append(f"this site takes no part: {why}")
+            found.append(f"{this_site()} takes no part: {why}")
         if job.trees and (older := self._with_older_trees(job)):
             found.append(
                 f"an older Atoll runs at {name_some(self._site, older)}, so the bins tell apart only the first"
@@ -529,7 +529,7 @@ class AdminJobs:
             require_own_job(request.match_info["job"])
             check = await read_last_check(self._site.site_jobs.find(request.match_info["job"]), self._blobs)
             if check is None or not check.columns:
-                raise NotFound("this site does not know which columns the job has read")
+                raise NotFound(f"{this_site()} does not know which columns the job has read")
             return answer({"columns": [{"name": column.name, "kind": column.kind} for column in check.columns]})
 
         async def watch(request: web.Request) -> web.StreamResponse:

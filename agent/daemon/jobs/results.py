@@ -7,7 +7,7 @@ from pathlib import Path
 
 from agent.bundles.code_bundle import parse_bundle
 from agent.config.sections.datasets import DatasetPart
-from agent.daemon.api.logins import LOGIN
+from agent.daemon.api.logins import LOGIN, this_site
 from agent.daemon.core.state_machine_driver import Driver
 from agent.daemon.jobs.job_warnings import read_last_check
 from agent.daemon.jobs.observation import observe
@@ -165,8 +165,8 @@ class AdminJobResults:
         site = self._driver.site
         if not site.site_jobs.may_hold(job, site.me):
             raise Refused(
-                f"the result of {job.id} may not be at this site",
-                why=f"its residency is {', '.join(job.residency)}, this site is in {site.identity.claims.jurisdiction}",
+                f"the result of {job.id} may not be at {this_site()}",
+                why=f"its residency is {', '.join(job.residency)}, {this_site()} is in {site.identity.claims.jurisdiction}",
                 mend="run the command at a site that is there",
             )
         return value

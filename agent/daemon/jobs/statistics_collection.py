@@ -17,6 +17,7 @@ from aiohttp import web
 
 from agent.bundles.column_kinds import listed_columns
 from agent.daemon.api.json_bodies import Json, read_hex, read_object
+from agent.daemon.api.logins import this_site
 from agent.daemon.api.many_sites import ask_fleet
 from agent.daemon.api.response_keepalive import answer_slowly
 from agent.daemon.api.roles import PageRoute
@@ -81,7 +82,7 @@ class AdminStatistics:
         """
         request, _ = self._own.checked(self._site.me, wanted)
         if self._under_way >= COLLECTIONS_MAX:
-            raise Busy("this site is collecting other statistics", mend="ask again later")
+            raise Busy(f"{this_site()} is collecting other statistics", mend="ask again later")
         self._under_way += 1
         try:
             return await self._collect(request, wanted)

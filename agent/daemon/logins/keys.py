@@ -1,5 +1,7 @@
 """Finds out what the key of a login may do now."""
 
+from dataclasses import replace
+
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PublicKey
 
 from agent.daemon.api.logins import Login, LoginRole
@@ -21,6 +23,10 @@ def identify(core: Core, key: Ed25519PublicKey) -> Login:
     Raises:
         Refused: it has no role, or no longer has one.
     """
+    return replace(_find_login(core, key), site_name=core.site.identity.claims.name)
+
+
+def _find_login(core: Core, key: Ed25519PublicKey) -> Login:
     site, author = core.site, key_id(key)
     if author in site.trust.admins():
         return Login(author, admin_title(author, site.trust.admin_names()), ADMIN_ROLES, ("*",))

@@ -12,7 +12,7 @@ from agent.bundles.code_bundle import BUNDLE_BYTES_MAX
 from agent.catalog.deployment_impact import Holder, lose
 from agent.catalog.deployment_site_matching import lacking_packages, place_of, selects
 from agent.daemon.api.json_bodies import Json, answer, read_digest, read_object
-from agent.daemon.api.logins import LOGIN, Login
+from agent.daemon.api.logins import LOGIN, Login, this_site
 from agent.daemon.api.roles import LoginRoute
 from agent.daemon.core.holdings import Holdings
 from agent.daemon.models.trial import UNCHECKED
@@ -194,7 +194,7 @@ class AdminPublishing:
         """
         if missing := lacking_packages(version, self._site.versions.abilities):
             mend = f"or push it at a site that has them; {UNCHECKED}"
-            raise Busy("the model cannot be tried at this site", why=missing, mend=mend)
+            raise Busy(f"the model cannot be tried at {this_site()}", why=missing, mend=mend)
         if self._waiting >= TRIALS_WAITING_MAX:
             raise Busy("too many models wait to be tried", why=f"the limit is {TRIALS_WAITING_MAX}")
         self._waiting += 1
@@ -216,7 +216,7 @@ class AdminPublishing:
         """Raise ``Busy`` if this site runs no code, or lacks what this code needs."""
         path = await self._blobs.verified_path(version.manifest)
         permission = self._site.code_permission
-        what = "the model cannot be tried at this site"
+        what = f"the model cannot be tried at {this_site()}"
         if why := permission.why_no_models(version.kind):
             raise Busy(what, why=why, mend=UNCHECKED)
         if fault := permission.fault_of(await asyncio.to_thread(path.read_bytes)):

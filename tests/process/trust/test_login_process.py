@@ -308,7 +308,10 @@ def test_a_job_with_a_residency_is_read_at_a_site_within_it_also_with_a_new_key(
 
     (tmp_path / "train.py").write_text("def model():\n    return 'of erin'\n")
     job.write_text('name = "own"\ncode = "train.py"\ndataset = "digits"\nrounds = 1\n')
-    code = erin.json("job", "submit", job)["code"]
+    submitted = erin.cli("job", "submit", job, "--json")
+    assert "site hub has no data set 'digits'" in submitted.stderr
+    code = json.loads(submitted.stdout)["code"]
+    assert "this site" not in erin.cli("job", "list").stdout
     with_new_key = Laptop(tmp_path / "new-laptop")
     with_new_key.cli("login", text=hub.json("publisher", "add", "erin")["invitation"])
     assert "of erin" in with_new_key.cli("code", "show", code).stdout
