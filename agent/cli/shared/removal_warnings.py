@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING
 from agent.cli.shared.client import AdminClient, Json
 from agent.cli.shared.confirmation import confirmation_of
 from agent.cli.shared.output import clean
-from agent.foundation.errors import NotFound, RemoteFault, UsageError
+from agent.foundation.errors import NotFound, Refused, RemoteFault, UsageError
 
 if TYPE_CHECKING:
     from agent.config.holding_kinds import Operation
@@ -27,7 +27,7 @@ def holdings_of(client: AdminClient, operation: "Operation", **which: str) -> li
     try:
         return [*client.get("/1/holdings", operation=operation, **which)["holdings"]]
     except (NotFound, UsageError, RemoteFault) as error:
-        if error.what.startswith("no site is called"):
+        if error.what.startswith("no site is called") or (client.is_login and isinstance(error, Refused)):
             raise
         from agent.config.holding_kinds import KINDS, unknown_row  # noqa: PLC0415 - loads the settings and cryptography
 

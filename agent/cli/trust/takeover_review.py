@@ -17,6 +17,8 @@ FILE_BYTES_MAX = 256 << 20
 """Room for a line about each document of a full catalog."""
 VALUE_CHARS_MAX = 2000
 """Of one field in a line; a golden question or a list of sites can be far longer."""
+_PLACES = ("sites", "regions", "tiers", "jurisdictions")
+"""The lists with which a document selects sites."""
 _HEADING = """\
 # Each line is one version of a document, with what it has changed. Replace "keep" by "drop" where the key's owner did
 # not sign it, then run the same command again. A thief can choose the time, so judge by the content.
@@ -90,9 +92,15 @@ def _changes(version: Version, before: Version | None) -> str:
         value = getattr(version.body, column.name)
         former = column.default if before is None else getattr(before.body, column.name, None)
         if value != former and column.name not in ("kind", "name"):
-            was = "" if before is None else f"{_shown(former)} -> "
-            found.append(f"{column.name}: {was}{_shown(value)}")
+            show = _shown_places if column.name in _PLACES and hasattr(version.body, "sites") else _shown
+            was = "" if before is None else f"{show(former)} -> "
+            found.append(f"{column.name}: {was}{show(value)}")
     return clean("; ".join(found))
+
+
+def _shown_places(value: object) -> str:
+    """An empty list restricts nothing, but ``[]`` would read as nowhere."""
+    return "any" if value == () else _shown(value)
 
 
 def _shown(value: object) -> str:

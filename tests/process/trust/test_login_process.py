@@ -117,6 +117,9 @@ def test_a_publisher_neither_changes_nor_asks_the_models_of_others(fleet, dana):
     assert "may not use the model 'payroll'" in dana.refusal("chat", "payroll", "hello")
     assert "takes your key" in dana.cli("context", "show").stdout
     assert "only admins" in dana.refusal("logs", "hub")
+    drain = dana.refusal("drain", "shop")
+    assert "may not do this" in drain
+    assert "WARNING" not in drain
 
 
 def test_an_invitation_works_once_and_a_repeated_login_keeps_the_key(fleet, tmp_path):

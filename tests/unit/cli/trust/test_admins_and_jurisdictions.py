@@ -7,13 +7,25 @@ from typing import TYPE_CHECKING
 
 import pytest
 
+from agent.cli.trust.takeover_review import Version, write_review
 from agent.identity.certificates import key_id
+from agent.wire.catalog_documents import Deployment, Document, Stamp
 from tests.unit.cli.fake_trust import FakeTrust
 
 if TYPE_CHECKING:
     from conftest import Outcome
 
 Run = Callable[..., "Outcome"]
+
+
+def test_a_review_says_that_a_deployment_without_sites_goes_to_any(tmp_path: Path) -> None:
+    author = bytes(32)
+    document = Document(Stamp(0, 0), author, b"", bytes(64))
+    bodies = (Deployment("m", "1", ()), Deployment("m", "1", ("paris",), tiers=("edge",)), Deployment("m", "1", ()))
+    write_review(tmp_path / "review", [[Version(document, body) for body in bodies]], {author})
+    newest, _, first = (tmp_path / "review").read_text().splitlines()[-3:]
+    assert newest.endswith("sites: [paris] -> any; tiers: [edge] -> any")
+    assert first.endswith("sites: any")
 
 
 def test_a_second_admin_signs_with_a_key_that_never_left_its_place(
