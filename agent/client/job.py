@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Any, Self
 
 from agent.cli.jobs.metrics_formatting import listed, means_in, metrics_of, time_left
 from agent.cli.jobs.status import ENDED, RECONNECT_S, cautions, outcome
+from agent.cli.jobs.withheld_metrics import check_not_withheld
 from agent.cli.shared.client import AdminClient, Json
 from agent.cli.shared.output import clean
 from agent.client import frames
@@ -83,8 +84,16 @@ class Job:
         return self
 
     def metrics(self, *, by_site: bool = False) -> "DataFrame":
-        """Return the metrics on held-out rows so far, indexed by round, or by round and site."""
+        """Return the metrics on held-out rows so far, indexed by round, or by round and site.
+
+        Raises:
+            Refused: no site of the login that answers is within the job's residency.
+        """
         status = self.status()
+        if status.get("withheld"):
+            self._admin = self._admin.for_job(self.id)  # a site within it may be back
+            status = self.status()
+            check_not_withheld(self._admin, status)
         if by_site:
             return frames.site_rounds(status)
         return frames.rounds(status["rounds_done"], mean_over_sites=means_in(status))

@@ -63,7 +63,7 @@ class Withheld(Refused):
 
 
 class OutsideResidency(Refused):
-    """The site may not have what a login wants to upload; another one may."""
+    """The site may not have what a login wants to upload or read; another one may."""
 
     code = "outside_residency"
 

@@ -16,6 +16,7 @@ from agent.cli.jobs.experiment_tracking import log_to_mlflow, steps_of
 from agent.cli.jobs.fine_tuned_folder import FINE_TUNED, unpack_folder
 from agent.cli.jobs.metrics_formatting import MEAN, means_in, metrics_of, names_in, note_on, number
 from agent.cli.jobs.tensorboard_events import event_file
+from agent.cli.jobs.withheld_metrics import check_not_withheld
 from agent.cli.shared.caller import Caller, command_caller
 from agent.cli.shared.catalog_document_submission import find_body
 from agent.cli.shared.client import AdminClient, Json
@@ -130,6 +131,7 @@ def _write_result(client: AdminClient, options: ResultOptions) -> JobResult:
             f"{options.job} has no result: it has {clean(answer['state'])} before its first round",
             why=clean(answer["reason"]) if answer["reason"] else "",
         )
+    check_not_withheld(client, answer)
     done = WrittenFiles(options.out or Path(options.job))
     tables = dict(_tables(answer))
     _prepare_folder(done.folder, answer["id"], {*tables, *PARTS, FINE_TUNED})

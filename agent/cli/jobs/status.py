@@ -185,7 +185,7 @@ def _print_rounds(answer: dict[str, Any]) -> None:
             )
             for row in rounds
         ],
-        nothing="No round has been committed yet.",
+        nothing="Its rounds are withheld." if answer.get("withheld") else "No round has been committed yet.",
     )
     if note := note_on(means_in(answer)):
         print(note)
@@ -230,7 +230,11 @@ def outcome(answer: dict[str, Any]) -> list[str]:
 
 
 def _describe_publication(answer: dict[str, Any], final: dict[str, Any]) -> list[str]:
-    lines = [_describe_check(check) for check in answer.get("checks", ())]
+    checks = answer.get("checks", ())
+    # A check on withheld metrics may well have been measured.
+    lines = [
+        _describe_check(check) for check in checks if not answer.get("withheld") or check["result"] != "not_measured"
+    ]
     if answer.get("published") and answer.get("is_held_back"):
         lines.append(f"the last published version is still {clean(answer['published'])}")
     elif answer.get("published"):

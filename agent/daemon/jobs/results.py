@@ -166,7 +166,7 @@ class AdminJobResults:
         if not site.site_jobs.may_hold(job, site.me):
             raise Refused(
                 f"the result of {job.id} may not be at {this_site()}",
-                why=f"its residency is {', '.join(job.residency)}, {this_site()} is in {site.identity.claims.jurisdiction}",
+                why=f"its residency is {', '.join(job.residency)}, the site is in {site.identity.claims.jurisdiction}",
                 mend="run the command at a site that is there",
             )
         return value
