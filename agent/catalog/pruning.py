@@ -17,6 +17,8 @@ from agent.wire.documents.kinds import key_of
 from agent.wire.documents.stream import Stream
 
 Entries = Mapping[Key, Body]
+GIVEN_UP = bytes(HASH_BYTES)
+"""As the content of an entry that has gone to a file without a name. It stays recorded, so that a prune can say so."""
 
 
 @dataclass(slots=True)
@@ -49,6 +51,8 @@ def plan(record: AppliedFile, wanted: Entries, present: Entries, needed: Mapping
             entries[key] = replace(entry, is_listed=False)
         elif entry.key in listed_by:
             found.kept[key] = f"the file {listed_by[entry.key]!r} has it now"
+        elif entry.content == GIVEN_UP:
+            found.kept[key] = "it was applied from a file without a name since, and no longer belongs to this one"
         elif entry.content != _entry(body).content:
             found.kept[key] = "it was changed since this file was applied, and no longer belongs to it"
         else:
@@ -63,11 +67,15 @@ def plan(record: AppliedFile, wanted: Entries, present: Entries, needed: Mapping
 
 
 def plan_without_name(wanted: Entries, present: Entries) -> Pruning:
-    """Take the entries of a file without a name out of all records, because they may have moved to it."""
+    """Let no named file prune the entries of a file without a name, because they may have moved to it."""
     moved = {*map(key_hash, wanted)}
     found = Pruning()
     for record in _records(present):
-        if (entries := tuple(entry for entry in record.entries if entry.key not in moved)) != record.entries:
+        entries = tuple(
+            AppliedEntry(entry.key, GIVEN_UP, is_listed=False) if entry.key in moved else entry
+            for entry in record.entries
+        )
+        if entries != record.entries:
             found.records.append(replace(record, entries=entries))
     return found
 
@@ -78,14 +86,16 @@ def record_of(name: str, present: Entries) -> AppliedFile | None:
     return record if isinstance(record, AppliedFile) and record.entries else None
 
 
-def is_same_file(record: AppliedFile, path: str, wanted: Entries) -> bool:
+def is_same_file(record: AppliedFile, path: str, repository: bytes, wanted: Entries) -> bool:
     """Whether the file at ``path`` is the record's, and no other file with the same name."""
-    if path == record.path:
+    is_other_repository = bool(repository and record.repository) and repository != record.repository
+    if path == record.path and not is_other_repository:
         return True
     old = PurePosixPath(record.path)
     new = PurePosixPath(path)
-    # Without Git, only the entries tell another checkout from another file.
-    may_be_same = "-" in (path, record.path) or (old.name == new.name and (old.is_absolute() or new.is_absolute()))
+    # Only the entries tell a fork from another repository, and without Git another checkout from another file.
+    is_outside_git = old.name == new.name and (old.is_absolute() or new.is_absolute())
+    may_be_same = path == record.path or "-" in (path, record.path) or is_outside_git
     return may_be_same and not {*map(key_hash, wanted)}.isdisjoint(entry.key for entry in record.entries)
 
 

@@ -84,7 +84,7 @@ def check_scope(holder: KeyHolder, body: Body) -> None:
             raise out_of_scope(publisher, f"replace the fallback of {body.name}")
         case Fallback() if not may_build_on(publisher, body.model):
             raise out_of_scope(publisher, f"fall back to {body.model}", "--uses")
-        case AppliedFile() if body.name != publisher.owner and not may_use_model(publisher, body.name):
+        case AppliedFile() if not may_apply_file(publisher, body.name):
             raise Refused(
                 f"{publisher.owner} may not apply a file with the name {body.name!r}",
                 why="a file's name decides what --prune withdraws",
@@ -151,6 +151,11 @@ def deployment_of(job: Job) -> Deployment:
     return Deployment(job.publish, "", job.deploy_sites)
 
 
+def may_apply_file(publisher: Publisher, name: str) -> bool:
+    """Whether the publisher may change the record of the catalog file with this name."""
+    return name == publisher.owner or may_use_model(publisher, name)
+
+
 def may_build_on(publisher: Publisher, name: str) -> bool:
     """Whether the publisher's models may call this model, fall back to it, or share its files."""
     return matches(name, (*publisher.models, *publisher.uses))
@@ -200,6 +205,8 @@ def describe_scope(publisher: Publisher) -> str:
 def out_of_scope(publisher: Publisher, action: str, option: str = "") -> Refused:
     """Return the error for something that the key may not do; ``option`` is the one that would allow it."""
     allow = f"stay within that, or ask an admin for more: atoll publisher change {publisher.owner} {option}"
+    if option != "--jobs":
+        allow += " NAMES"
     return Refused(
         f"{publisher.owner} may not {action}",
         why=f"its key may only {describe_scope(publisher)}",

@@ -4,11 +4,13 @@ It also waits for deployments that the file has not changed, so that a pipeline 
 """
 
 import argparse
+import math
 import time
 from collections.abc import Iterable
 from dataclasses import replace
 
 from agent.catalog.rollout import is_rollout
+from agent.cli.models.absent_sites import list_absent_sites
 from agent.cli.models.push_waiting import POLL_RATIO, Patience, read_site_ids, wait_until_served, waits_for_request
 from agent.cli.models.removal_confirmation import NAMES_SHOWN_MAX, plan_changes
 from agent.cli.shared.caller import Caller
@@ -18,13 +20,14 @@ from agent.cli.shared.output import ROWS_MAX, abridged, clean
 from agent.cli.shared.reporting import note, reporting_to
 from agent.cli.shared.wave_tables import describe_check
 from agent.foundation.check_result import CheckResult
-from agent.foundation.errors import AtollError, UsageError
+from agent.foundation.errors import AtollError, Unreachable, UsageError
 from agent.wire.catalog_documents import Deployment, ModelVersion
 
 TIMEOUT_S = 1800.0
 """Enough for three waves that are each observed for five minutes."""
 POLL_S = 1.0
 """No wave is observed for less."""
+REJOIN_S = 30.0
 
 
 def read_patience(args: argparse.Namespace) -> Patience | None:
@@ -45,16 +48,59 @@ def wait_for_deployments(caller: Caller, models: Iterable[str], patience: Patien
     """
     give_up_at = time.monotonic() + patience.timeout_s
     with reporting_to(caller.reporter):
-        for model in models:
-            deployment = find_body(caller.client, Deployment, "deployment", model)
-            if deployment is None or not deployment.is_active:
-                continue
-            if reason := _why_not_awaited(caller.client, deployment):
-                note(f"atoll: not waiting for {_named(deployment)}: {reason}")
-            elif is_rollout(deployment):
-                _wait_for_rollout(caller, deployment, give_up_at)
-            else:
-                _wait_for_sites(caller, deployment, replace(patience, timeout_s=max(0, give_up_at - time.monotonic())))
+        unheard = [model for model in models if not _wait_through_restarts(caller, model, patience, give_up_at)]
+    if unheard:
+        raise AtollError(
+            f"no living site may serve {abridged(unheard, NAMES_SHOWN_MAX)}",
+            mend="`atoll members` shows the sites and their places",
+        )
+
+
+def _wait_through_restarts(caller: Caller, model: str, patience: Patience, give_up_at: float) -> bool:
+    """As ``_wait_for_model``. A site that has just restarted needs a moment to hear the others."""
+    lost_at = -math.inf
+    while True:
+        try:
+            is_heard = _wait_for_model(caller, model, patience, give_up_at)
+            if is_heard or time.monotonic() > min(lost_at + REJOIN_S, give_up_at):
+                return is_heard
+        except Unreachable as error:
+            if time.monotonic() >= give_up_at:
+                raise Unreachable(
+                    "the file was applied, but it is not known whether the sites serve it",
+                    why=f"{error.what}: {error.why}",
+                    mend="run the command again; it changes nothing twice",
+                ) from error
+            if time.monotonic() > lost_at + REJOIN_S:
+                note(f"atoll: {clean(error.what)}; waiting for it")
+            lost_at = time.monotonic()
+        time.sleep(POLL_S)
+
+
+def _wait_for_model(caller: Caller, model: str, patience: Patience, give_up_at: float) -> bool:
+    """Return False if no site that should serve the model is heard."""
+    deployment = find_body(caller.client, Deployment, "deployment", model)
+    if deployment is None or not deployment.is_active:
+        return True
+    if reason := _why_not_awaited(caller.client, deployment):
+        note(f"atoll: not waiting for {_named(deployment)}: {reason}")
+    elif not (expected := _list_expected(caller.client, deployment)):
+        return False
+    elif is_rollout(deployment):
+        _wait_for_rollout(caller, deployment, give_up_at)
+    else:
+        rest = replace(patience, timeout_s=max(0, give_up_at - time.monotonic()))
+        _wait_for_sites(caller, deployment, expected, rest)
+    return True
+
+
+def _list_expected(client: AdminClient, deployment: Deployment) -> list[str]:
+    """Return the living sites that are to serve a deployment, after naming the absent ones."""
+    if absent := list_absent_sites(client, deployment):
+        names = abridged(absent, NAMES_SHOWN_MAX)
+        note(f"atoll: not waiting for {_named(deployment)} at {names}, which {client.this_site} does not hear")
+    (plan,), _ = plan_changes(client, [(deployment,)])
+    return [*plan["expected"]]
 
 
 def _named(deployment: Deployment) -> str:
@@ -78,14 +124,13 @@ def _why_not_awaited(client: AdminClient, deployment: Deployment) -> str:
     return "each site compares it on its own labels" if terms.better_on else ""
 
 
-def _wait_for_sites(caller: Caller, deployment: Deployment, patience: Patience) -> None:
+def _wait_for_sites(caller: Caller, deployment: Deployment, sites: list[str], patience: Patience) -> None:
     client, named = caller.client, _named(deployment)
     version = find_body(client, ModelVersion, "model", named)
-    (plan,), _ = plan_changes(client, [(deployment,)])
-    if version is None or not plan["expected"]:
-        raise AtollError(f"no living site may serve {named}", mend="`atoll members` shows the sites and their places")
+    if version is None:
+        raise AtollError(f"{named} is not in the catalog", mend="`atoll model list` shows what there is")
     site_ids = read_site_ids(client)
-    expected = {name: site_ids.get(name, "") for name in plan["expected"]}
+    expected = {name: site_ids.get(name, "") for name in sites}
     served = wait_until_served(caller, patience, expected, deployment, version)
     if served.failure:
         raise served.failure

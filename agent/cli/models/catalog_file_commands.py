@@ -16,6 +16,7 @@ from agent.catalog.rollout import continued as continue_deployment
 from agent.catalog.rollout_history import find_unproven, is_same_change
 from agent.catalog.settings_documents import continued, with_attempt, with_waiver
 from agent.catalog.toml_format import DOCUMENTS_PER_FILE_MAX, changes, read_named, table_of, write
+from agent.cli.models.absent_sites import warn_of_unheard_login_sites
 from agent.cli.models.application_checks import check_applications
 from agent.cli.models.apply_waiting import read_patience, wait_for_deployments
 from agent.cli.models.catalog_changes import (
@@ -26,8 +27,9 @@ from agent.cli.models.catalog_changes import (
     list_entries,
     read_apply_options,
 )
+from agent.cli.models.diff_warnings import warn_of_refusals
 from agent.cli.models.fallback_checks import check_fallbacks
-from agent.cli.models.prune import confirm_pruning, plan_pruning
+from agent.cli.models.prune import confirm_pruning, list_records_of_others, plan_pruning
 from agent.cli.models.push_documents import blobs_in
 from agent.cli.models.removal_confirmation import confirm_losses
 from agent.cli.models.retire import find_version
@@ -103,11 +105,14 @@ def apply_file(options: ApplyOptions, caller: Caller) -> CatalogChanges:
         name, wanted = _read(options.file)
         client = caller.client
         present = _present(client)
+        warn_of_unheard_login_sites(client)
         trained = _trained_versions(client, wanted, present)
         _check_versions(wanted, present | trained)
         _check_contents(client, wanted)
         wanted = _completed(client, wanted, present)
         pruning = plan_pruning(client, options, name, wanted, present)
+        if not name:
+            pruning.records = list_records_of_others(caller, pruning)
         wanted = trained | wanted
         differing = {key: body for key, body in wanted.items() if present.get(key) != body}
         bodies = [note_outcome(client, body, present.get(key)) for key, body in (differing | pruning.pruned).items()]
@@ -133,9 +138,13 @@ def diff_file(options: ApplyOptions, caller: Caller) -> CatalogChanges:
         name, wanted = _read(options.file)
         client = caller.client
         present = _present(client)
+        warn_of_unheard_login_sites(client)
         wanted = _completed(client, wanted, present)
         pruning = plan_pruning(client, options, name, wanted, present)
         wanted = _trained_versions(client, wanted, present) | wanted
+        differing = [body for key, body in wanted.items() if present.get(key) != body]
+        warn_of_unknown_places(client, differing)
+        warn_of_refusals(caller, wanted, present)
     return CatalogChanges(name, tuple(list_entries(wanted, present, pruning)))
 
 
@@ -422,7 +431,7 @@ def _check_versions(wanted: dict[Key, Body], present: dict[Key, Body]) -> None:
                 raise UsageError(
                     f"deployment {body.model} names {key.name}, which is retired",
                     why="sites may have deleted its files",
-                    mend="atoll model push publishes it again; or apply it without is_retired, if "
+                    mend="atoll model push without --no-deploy publishes it again; or apply it without is_retired, if "
                     "atoll blobs list shows that somebody still has it",
                 )
 

@@ -2,16 +2,19 @@
 
 from collections.abc import Mapping
 from dataclasses import replace
-from pathlib import Path
 
 from agent.catalog.pruning import Entries, Pruning, is_same_file, plan, plan_without_name, record_of
 from agent.cli.models.catalog_changes import ApplyOptions
+from agent.cli.models.git_checkout import identify_repository, path_in_checkout
 from agent.cli.models.removal_confirmation import NAMES_SHOWN_MAX, confirm
+from agent.cli.shared.caller import Caller
+from agent.cli.shared.catalog_document_submission import check_can_publish
 from agent.cli.shared.client import AdminClient, Json
 from agent.cli.shared.confirmation import Confirmation
 from agent.cli.shared.output import abridged, clean
 from agent.cli.shared.reporting import note
 from agent.foundation.errors import UsageError
+from agent.identity.publisher_scope import may_apply_file
 from agent.identity.submitters import author_of
 from agent.wire.catalog_documents import Deployment, Key, Submitter
 from agent.wire.documents.applied_file import FILE, AppliedFile
@@ -31,20 +34,36 @@ def plan_pruning(client: AdminClient, options: ApplyOptions, name: str, wanted: 
                 mend='add a first line such as name = "shops", and apply the file once before you remove entries',
             )
         return plan_without_name(wanted, present)
-    path = _path_in_checkout(options.file)
+    path, repository = path_in_checkout(options.file), identify_repository(options.file)
     if (record := record_of(name, present)) is None:
         record = AppliedFile(FILE, name, path)
         if options.prune:
             note(f"note: nothing is pruned, as no entry has come from a file named {name!r}")
     elif options.same_file:
-        record = replace(record, path=path)
-    elif not is_same_file(record, path, wanted):
+        record = replace(record, path=path, repository=repository)
+    elif not is_same_file(record, path, repository, wanted):
+        owner = f"{clean(record.path)} of another repository" if path == record.path else clean(record.path)
         raise UsageError(
-            f"the name {name!r} belongs to {clean(record.path)}, and {path} may be another file",
+            f"the name {name!r} belongs to {owner}, and {path} may be another file",
             why="two files with one name would prune each other's entries",
             mend="give this file a name of its own; or add --same-file if it was moved or renamed",
         )
-    return plan(record, wanted, present, _needed(client, present) if options.prune else {}, prune=options.prune)
+    pruning = plan(record, wanted, present, _needed(client, present) if options.prune else {}, prune=options.prune)
+    # Only with another change: applying an unchanged file needs no key.
+    pruning.records = [replace(record, repository=record.repository or repository) for record in pruning.records]
+    return pruning
+
+
+def list_records_of_others(caller: Caller, pruning: Pruning) -> list[AppliedFile]:
+    """For a file without a name: return the records that the caller's key may change, and say what that means."""
+    records = pruning.records
+    if records and (publisher := check_can_publish(caller.client, caller.signer, FILE).publisher) is not None:
+        records = [record for record in records if may_apply_file(publisher, record.name)]
+    for record in records:
+        note(
+            f"note: --prune of the file {record.name!r} spares the entries of this one, until that is applied with them"
+        )
+    return records
 
 
 def confirm_pruning(confirmation: Confirmation, pruned: Entries, plans: Mapping[str, Json]) -> None:
@@ -71,12 +90,3 @@ def _needed(client: AdminClient, present: Entries) -> dict[Key, str]:
         for key, body in present.items()
         if isinstance(body, Submitter) and author_of(body).hex() in authors
     }
-
-
-def _path_in_checkout(file: Path) -> str:
-    """See ``AppliedFile.path``."""
-    if str(file) == "-" or not file.is_file():
-        return "-"
-    path = file.resolve()
-    checkout = next((folder for folder in path.parents if (folder / ".git").exists()), None)
-    return (path.relative_to(checkout) if checkout else path).as_posix().encode(errors="replace").decode()

@@ -55,7 +55,7 @@ def load_signer(args: argparse.Namespace) -> Ed25519PrivateKey:
     """
     if hasattr(args, "load_signer"):  # the web UI runs the command, and the key is in a browser
         return cast("Ed25519PrivateKey", args.load_signer())
-    if args.admin_key is None and (context := chosen_context(args)):
+    if getattr(args, "admin_key", None) is None and (context := chosen_context(args)):
         return login_context(context).key
     path = admin_key_path(args)
     if not path.exists():
@@ -185,7 +185,7 @@ def submit_signed(client: AdminClient, documents: Sequence[Document]) -> list[di
             raise Refused(
                 f"the site did not accept {row['kind']} {row['name']}",
                 why=row["reason"],
-                mend="if somebody has changed it at the same time, check it and try again",
+                mend="remove that cause; if somebody has changed it at the same time, check it and try again",
             )
     if too_old := sorted({clean(site) for row in results for site in row.get("too_old", ())}):
         note(

@@ -83,6 +83,10 @@ class AdminClient:
         """What a message calls the site that has answered."""
         return "this site"
 
+    def list_other_sites(self) -> list[bytes]:
+        """Return the ids of the further sites that commands may have used."""
+        return []
+
     def get(self, path: str, **query: str) -> Json:
         """Send a read, and return the answer; empty values of ``query`` are left out."""
         if query := {key: value for key, value in query.items() if value}:

@@ -4,6 +4,7 @@
 ``current``             the name of the context that commands use
 ``contexts/NAME.json``  ``invitation``, without its secret, and ``key``, the path of the key's file
 ``keys/CLUSTER/``       the keys that ``atoll login`` has made, and the cluster's ``root.pem``
+``last-sites/CLUSTER``  see ``last_login_site``
 ======================  ===========================================================================
 """
 

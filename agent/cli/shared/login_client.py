@@ -15,6 +15,7 @@ from typing import BinaryIO, NamedTuple, TypeVar
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 
 from agent.cli.shared.client import AdminClient, Json
+from agent.cli.shared.last_login_site import find_first_site, remember_site
 from agent.cli.shared.login_connection import STEP_S, Welcome, connect, describe, explain_failure
 from agent.cli.shared.output import clean
 from agent.cli.shared.reporting import current_reporter, note
@@ -65,8 +66,9 @@ class LoginClient(AdminClient):
 
     def __init__(self, invitation: Invitation, key: Ed25519PrivateKey) -> None:
         self._invitation, self._key = invitation, key
-        self.site = invitation.sites[0]
+        self.site = find_first_site(invitation)
         """The site that has answered last."""
+        self._unannounced = None if self.site == invitation.sites[0] else self.site
         self._idle: list[tuple[WatchedConnection, float]] = []
         self._sites_of_keys: OrderedDict[str, LoginSite] = OrderedDict()
         self._signs: dict[LoginSite, _Sign] = {}
@@ -81,6 +83,10 @@ class LoginClient(AdminClient):
     def this_site(self) -> str:
         """See ``AdminClient``."""
         return f"site {(self._work.site or self.site).name}"
+
+    def list_other_sites(self) -> list[bytes]:
+        """See ``AdminClient``."""
+        return [site.site for site in self._invitation.sites if site != self.site]
 
     def open_page(self) -> ssl.SSLSocket:
         """Return a connection to the web UI of the site that has answered last."""
@@ -264,6 +270,10 @@ class LoginClient(AdminClient):
                 failures.setdefault(first, misses[first])
             if site != first and isinstance(failure := failures.get(first), Unreachable):
                 note(f"atoll: {clean(failure.what)}: {clean(failure.why)}; using {site.name}")
+                remember_site(self._invitation, site)
+            elif site == self._unannounced:
+                note(f"atoll: using {site.name}, because {self._invitation.sites[0].name} has lately not answered")
+            self._unannounced = None
             if not any(isinstance(error, OutsideResidency) for error in failures.values()):
                 self.site = site
             if work.site not in (None, site):
@@ -365,6 +375,8 @@ def _combine(failures: dict[LoginSite, AtollError]) -> AtollError:
     if all(isinstance(error, OutsideResidency) for error in failures.values()):
         mend = "ask for an invitation with a site within the residency: atoll invite --sites NAME"
         return OutsideResidency("no site of this login may have the files", why=why, mend=mend)
+    if any(isinstance(error, OutsideResidency) for error in failures.values()):
+        return Unreachable("no site of this login that may have the files answers", why=why, mend="try again later")
     mend = "check the network; if the sites have other addresses now, log in with a new `atoll invite`"
     return Unreachable("no site of this login answers", why=why, mend=mend)
 

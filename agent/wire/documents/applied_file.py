@@ -5,7 +5,7 @@ from typing import Annotated, Final, Literal
 
 from agent.wire.catalog_documents import Body
 from agent.wire.membership_records import Name
-from agent.wire.messagepack_codec import AtMost, Length
+from agent.wire.messagepack_codec import AtMost, Length, omitted
 
 FILE: Final = "file"
 HASH_BYTES = 8
@@ -33,3 +33,5 @@ class AppliedFile(Body):
     path: str
     """Relative to its Git checkout, or else absolute; ``-`` for stdin. It reveals a copy that has kept the name."""
     entries: Annotated[tuple[AppliedEntry, ...], AtMost(FILE_ENTRIES_MAX)] = ()
+    repository: Annotated[bytes, AtMost(HASH_BYTES)] = omitted(b"")
+    """A hash of the last two parts of its checkout's remote, such as ``team/fleet``; empty if that is not known."""

@@ -119,6 +119,26 @@ def catalog(site):
     return site.get("/1/documents")["documents"]
 
 
+def check_mistakes_on_a_branch(repository):
+    git(repository.folder, "switch", "--create", "mistake")
+    repository.commit(PRICE.format(2).replace("sites", "sights"))
+    assert "sights" in repository.run("mistake", ok=False)
+    repository.commit(PRICE.format(2).replace("north", "nrth") + STOCK)
+    shown = repository.run("mistake")
+    assert "no site nrth is known" in shown
+    assert "may not deploy shop-price at nrth" in shown
+    assert "shop-stock:1, which is retired" in shown
+
+
+def check_absent_sites(repository, hub, shops):
+    shops[1].cli("leave")
+    wait_for(lambda: "left" in hub.cli("members").stdout, what="the hub hears that south has left")
+    assert "not waiting for shop-price:2 at south" in repository.run()
+    shops[0].cli("leave")
+    wait_for(lambda: hub.cli("members").stdout.count("left") >= 2, what="the hub hears that north has left")
+    assert "no living site may serve shop-price" in repository.run(ok=False)
+
+
 def test_the_pipeline_shows_applies_rolls_out_fails_and_prunes(tmp_path):
     viewer, key = Laptop(tmp_path / "viewer"), tmp_path / "viewer.key"
     public = viewer.json("admin", "key", "--out", key)["public"]
@@ -166,9 +186,8 @@ def test_the_pipeline_shows_applies_rolls_out_fails_and_prunes(tmp_path):
         assert "shop-stock:1 stays retired" in repository.run()
         assert answers(shops) == [[-1, -3], [-1, -3]]
 
-        git(repository.folder, "switch", "--create", "mistake")
-        repository.commit(PRICE.format(2).replace("sites", "sights"))
-        assert "sights" in repository.run("mistake", ok=False)
+        check_mistakes_on_a_branch(repository)
+        check_absent_sites(repository, hub, shops)
 
 
 def test_a_version_that_is_not_deployed_is_served_nowhere_and_passes_on_its_residency(tmp_path):

@@ -9,7 +9,7 @@ from agent.cli.models.push_waiting import Patience
 from agent.cli.parser import parse
 from agent.cli.shared.caller import Caller
 from agent.cli.shared.reporting import CommandReporter
-from agent.foundation.errors import AtollError, UsageError
+from agent.foundation.errors import AtollError, Unreachable, UsageError
 from agent.wire.catalog_documents import Deployment, Rollout
 
 UNMEASURED = {"condition": "error_rate_max", "result": "not_measured", "sites": 0, "is_required": True, "why": ""}
@@ -26,7 +26,8 @@ RUNNING = {
 def wait(monkeypatch, row, **terms):
     deployment = Deployment("m", "2", (), rollout=Rollout("1", **terms))
     monkeypatch.setattr(apply_waiting, "find_body", lambda *_: deployment)
-    client = Mock(get=Mock(return_value={"rollouts": [RUNNING | row]}))
+    client = Mock(get=Mock(return_value={"rollouts": [RUNNING | row], "members": []}))
+    client.post.return_value = {"plans": [{"expected": ["shop"]}]}
     caller = Caller(lambda: client, Mock(), CommandReporter(is_json=False))
     apply_waiting.wait_for_deployments(caller, ["m"], Patience(0, allows_paused=False, advice=""))
 
@@ -53,6 +54,16 @@ def test_a_rollout_that_is_up_to_others_is_named_and_not_awaited(monkeypatch, ca
 def test_a_failed_rollout_fails_even_if_it_is_paused(monkeypatch):
     with pytest.raises(AtollError, match="has failed"):
         wait(monkeypatch, {"is_stopped": True}, is_paused=True)
+
+
+def test_waiting_outlasts_a_restart_of_the_site_and_a_timeout_says_that_the_file_was_applied(monkeypatch):
+    down = Unreachable("no site of this login answers")
+    monkeypatch.setattr(apply_waiting, "POLL_S", 0.0)
+    monkeypatch.setattr(apply_waiting, "_wait_for_model", Mock(side_effect=[down, False, True, down]))
+    caller = Caller(Mock(), Mock(), CommandReporter(is_json=False))
+    apply_waiting.wait_for_deployments(caller, ["m"], Patience(60, allows_paused=False, advice=""))
+    with pytest.raises(Unreachable, match="the file was applied"):
+        apply_waiting.wait_for_deployments(caller, ["m"], Patience(0, allows_paused=False, advice=""))
 
 
 def test_a_timeout_without_wait_is_refused():

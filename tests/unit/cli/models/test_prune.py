@@ -63,6 +63,13 @@ def test_an_entry_stays_while_another_file_has_it(run, canned) -> None:
     assert ended(canned) == {"a", "d"}
 
 
+def test_an_entry_that_a_file_without_a_name_has_taken_stays_and_both_commands_say_so(run, canned) -> None:
+    run("apply", "shops", "a")
+    assert "--prune of the file 'shops' spares" in run("apply", "", "a").err
+    assert "policy a is not pruned: it was applied from a file without a name" in run("apply --prune", "shops", "").out
+    assert not ended(canned)
+
+
 def test_an_entry_that_a_command_has_changed_stays(run, canned) -> None:
     run("apply", "shops", "a")
     canned.known = [replace(body, needs_label=True) if isinstance(body, Policy) else body for body in canned.known]
@@ -78,6 +85,22 @@ def test_a_file_without_a_name_or_with_that_of_another_is_refused(run, canned, p
     assert not ended(canned)
     run("apply --prune --same-file", "shops", "b", path)
     assert ended(canned) == {"a"}
+
+
+def test_a_file_of_another_repository_with_the_same_name_and_path_is_refused(run, canned, tmp_path) -> None:
+    def clone(checkout, url):
+        (tmp_path / checkout / ".git/config").write_text(f'[core]\n\tbare = false\n[remote "origin"]\n\turl = {url}\n')
+
+    clone("alice", "git@example.org:Team/wind.git")
+    run("apply", "ci", "a", "alice/fleet.toml")
+    clone("bob", "https://example.org/team/solar")
+    assert "of another repository" in run("apply --prune", "ci", "b", "bob/fleet.toml").err
+    assert not ended(canned)
+    assert run("apply --prune", "ci", "ab", "bob/fleet.toml").code == 0, "a fork"
+
+    clone("bob", "https://ci:secret@example.org/team/wind/")
+    run("apply --prune", "ci", "c", "bob/fleet.toml")
+    assert ended(canned) == {"a", "b"}
 
 
 def test_a_served_model_is_pruned_only_after_confirmation_and_before_its_policy(run, canned) -> None:
