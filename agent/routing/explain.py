@@ -265,8 +265,8 @@ def no_site_error(
     if is_absent and not (model.is_default or down_in):
         return NotFound(
             what,
-            why="the version was replaced or removed, or is not rolled out yet",
-            mend="name no version, or one that POST /v2/repository/index lists as ready",
+            why="the version was replaced or removed, or is not rolled out yet, or the model is not deployed",
+            mend="name a version that POST /v2/repository/index lists as ready, or none if the model is deployed",
         )
     if is_absent and model.kind.needs_upstream and (down_in or not is_served):
         # A site withdraws the model while its upstream does not answer, and others do not hear why.

@@ -11,6 +11,7 @@ from typing import Any
 from agent.cli.shared.catalog_document_submission import find_bodies, find_body, load_signer, submit_bodies
 from agent.cli.shared.client import AdminClient
 from agent.cli.shared.config_lookup import admin_client
+from agent.cli.shared.context_choice import chosen_context
 from agent.cli.shared.output import abridged, print_json, print_table
 from agent.drivers.system.clock import wall_s
 from agent.foundation.errors import NotFound, UsageError
@@ -34,6 +35,8 @@ def create(args: argparse.Namespace) -> int:
             why="without --fleet, the token is valid at this site only",
             mend="add --fleet",
         )
+    if not args.fleet and chosen_context(args):
+        raise UsageError("only a site's operator can make a token for that one site", mend="add --fleet")
     if not args.scopes:
         # A site's own token would allow every model if the site went back to a release without entries.
         if not args.fleet or find_body(admin_client(args), ApplicationEntry, APPLICATION, args.name) is None:

@@ -84,7 +84,7 @@ def _check_login(question: str, sites: object) -> None:
     if (login := LOGIN.get()) is None:
         return
     if not login.is_admin and question not in FOR_VIEWERS:
-        raise Refused(f"only admins may ask a site for {question}", why=f"you are {login.title}", mend="ask an admin")
+        raise Refused(f"only admins may do this ({question})", why=f"you are {login.title}", mend="ask an admin")
     if question in QUESTIONS and QUESTIONS[question].is_audited and isinstance(sites, list) and "-" in sites:
         raise UsageError(
             "this machine is no site, so the command needs the name of one",

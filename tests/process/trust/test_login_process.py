@@ -2,12 +2,14 @@
 
 import http.client
 import json
+import shutil
 import signal
 import time
 import urllib.error
 import urllib.request
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
+from pathlib import Path
 
 import numpy as np
 import onnx
@@ -54,6 +56,11 @@ def admin(fleet):
     return laptop
 
 
+@pytest.fixture(autouse=True)
+def _begin_at_the_hub(dana):
+    shutil.rmtree(Path(dana.variables["ATOLL_CONTEXTS"], "last-sites"), ignore_errors=True)
+
+
 def large_model(path, seed, mebibytes=24):
     """Returns the sum of its weights plus the input."""
     weights = np.random.default_rng(seed).random(mebibytes * MIB // 4, dtype=np.float32)
@@ -71,7 +78,7 @@ def link(fleet):
 
 
 @pytest.fixture
-def connected(fleet, dana, monkeypatch):
+def connected(dana, monkeypatch):
     """A client with a kept connection to the hub, and a model that both sites of its login can reach."""
     monkeypatch.setenv("ATOLL_CONTEXTS", dana.variables["ATOLL_CONTEXTS"])
     client = Client()
@@ -142,10 +149,17 @@ def test_a_pipeline_applies_a_file_with_one_variable(fleet, dana, tmp_path):
     pipeline.cli("diff", file)
     wait_for(lambda: fleet[0].model("dana-git", "1")["state"] == "ready")
     assert not (tmp_path / "ci/logins").exists()
+    (admins := tmp_path / "ops.toml").write_text('name = "ops"\n[policy.ops]\nmodels = ["ops"]\nanswer_in = ["DE"]\n')
+    fleet[0].cli("apply", str(admins))
+    file.write_text(pipeline.cli("get", "policy").stdout)
+    assert "policy ops is unchanged" in pipeline.cli("apply", file).stdout
     assert "ATOLL_LOGIN is empty" in Laptop(dana.folder, ATOLL_LOGIN="").refusal("status")
 
 
 def test_an_admin_acts_on_named_sites_but_is_not_their_operator(fleet, admin):
+    create = ("app", "token", "create", "scada", "--scope", "infer:*")
+    assert "add --fleet" in admin.refusal(*create)
+    assert admin.json(*create, "--fleet")["token"]
     hub, _, shop, _ = fleet
     admin.cli("drain", "shop")
     assert shop.get("/1/status")["state"] == "draining"
@@ -239,7 +253,7 @@ def test_a_request_with_a_key_is_not_sent_to_a_silent_site_and_never_to_a_second
         connected.ask("dana-kept", {"x": [[1, 2]]}, idempotency_key="first")
 
 
-def test_an_upload_leaves_a_site_that_goes_silent(fleet, dana, link, tmp_path):
+def test_an_upload_leaves_a_site_that_goes_silent(dana, link, tmp_path):
     model, before = large_model(tmp_path / "large.onnx", 5), link.sent
     link.stalls_after = before + 10 * MIB
     try:
@@ -295,7 +309,7 @@ def test_files_go_only_to_a_site_within_their_residency(fleet, dana, tmp_path):
     assert digest in blobs_at(spare) - blobs_at(hub)
 
 
-def test_a_job_with_a_residency_is_read_at_a_site_within_it_also_with_a_new_key(fleet, tmp_path):
+def test_a_job_with_a_residency_is_read_at_a_site_within_it_also_with_a_new_key(fleet, tmp_path, monkeypatch):
     hub, *_ = fleet
     terms = ("--models", "erin-*", "--jobs", "--sites", "hub,spare")
     erin = invited(hub, "erin", *terms)
@@ -308,6 +322,12 @@ def test_a_job_with_a_residency_is_read_at_a_site_within_it_also_with_a_new_key(
     wait_for(lambda: all(site.listed_job(submitted["id"]) for site in fleet[:2]))
     shown = erin.json("job", "show", submitted["id"])
     assert (shown["withheld"], shown["barred_deploy_sites"]) == ("", ["hub"])
+    only_hub = Laptop(tmp_path / "only-hub")
+    invitation = hub.json("invite", "--sites", "hub")["invitation"]
+    only_hub.cli("login", invitation, "--admin-key", hub.identity_dir / "admin.key")
+    monkeypatch.setenv("ATOLL_CONTEXTS", only_hub.variables["ATOLL_CONTEXTS"])
+    with pytest.raises(Refused, match="site hub may not have the metrics"):
+        Client().job(submitted["id"]).metrics()
 
     (tmp_path / "train.py").write_text("def model():\n    return 'of erin'\n")
     job.write_text('name = "own"\ncode = "train.py"\ndataset = "digits"\nrounds = 1\n')
@@ -394,3 +414,6 @@ def test_a_push_moves_to_the_next_site_when_its_own_dies_during_the_upload(fleet
     assert "using spare" in pushed.stderr
     assert shop.model("dana-moved", "1")["state"] == "ready"
     assert dana.json("status")["name"] == "spare"
+    assert "using spare, because hub has lately not answered" in dana.cli("status").stderr
+    (file := tmp_path / "moved.toml").write_text('[deployment.dana-moved]\nversion = "1"\nsites = ["shop"]\n')
+    wait_for(lambda: "site spare does not hear hub" in dana.cli("apply", file).stderr, what="it misses the hub")
