@@ -116,7 +116,11 @@ def check_result_place(publisher: Publisher, deployment: Deployment) -> None:
 def check_place(publisher: Publisher, deployment: Deployment) -> None:
     """Raise ``Refused`` unless the deployment selects only sites of the publisher."""
     if place := place_beyond(publisher, deployment):
-        raise out_of_scope(publisher, f"deploy {deployment.model} {place}", "--sites")
+        raise out_of_scope(publisher, f"deploy {deployment.model} {place}", _place_option(publisher))
+
+
+def _place_option(publisher: Publisher) -> str:
+    return "--sites" if publisher.sites else "--regions" if publisher.regions else "--tiers"
 
 
 def check_upstream(publisher: Publisher, upstream: str) -> None:

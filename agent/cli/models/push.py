@@ -374,6 +374,10 @@ def _warn_of_absent_sites(
             text = f"no site {name!r} is known; it serves the model once it joins"
         elif member["status"] in ("dead", "left"):
             text = f"{name} is {member['status']}; it serves the model once it is back"
+        elif deployment.regions and member["region"] not in deployment.regions:
+            text = f"WARNING: {name} does not get it: it is not in the region {', '.join(deployment.regions)}"
+        elif deployment.tiers and member["tier"] not in deployment.tiers:
+            text = f"WARNING: {name} does not get it: it is not of the tier {', '.join(deployment.tiers)}"
         elif residency:
             text = (
                 f"{name} does not get it: the model may be in {residency} only, and {name} is in"

@@ -45,7 +45,10 @@ def add(args: argparse.Namespace) -> int:
         if any(holder.key == key and holder.publisher.is_active for holder in former):
             return change(args)
         _check_unused(client, documents, key, args.name)
-    publisher = _with_options(_first_terms(args, key, former), args)
+    terms = _first_terms(args, key, former)
+    publisher = _with_options(terms, args, client)
+    if former and former[0].publisher.is_active and not former[0].is_invitation:
+        _require_same_scope(terms, publisher)
     if has_expired(publisher, int(wall_s() * 1000)):
         raise UsageError(f"the time of {args.name} is over", mend="add --expires 90d, or --expires never")
     invitation = ""
@@ -84,7 +87,7 @@ def change(args: argparse.Namespace) -> int:
             why="admins have added it at the same time, or a command was interrupted",
             mend=f"atoll publisher add {args.name} replaces them with one",
         )
-    holder = replace(holders[0], publisher=_with_options(holders[0].publisher, args))
+    holder = replace(holders[0], publisher=_with_options(holders[0].publisher, args, client))
     steps: list[Step] = []
     if holder != holders[0]:
         _warn_of_places(client, holder.publisher)
@@ -175,13 +178,33 @@ def _first_terms(args: argparse.Namespace, key: bytes, former: Sequence[KeyHolde
     return fresh
 
 
-def _with_options(publisher: Publisher, args: argparse.Namespace) -> Publisher:
+def _require_same_scope(former: Publisher, publisher: Publisher) -> None:
+    """With other models or sites, the key is probably meant for another team, and must not end the former one."""
+    if any({*getattr(former, key)} != {*getattr(publisher, key)} for key in ("models", "sites", "regions", "tiers")):
+        raise UsageError(
+            f"{former.owner} has a key already, with other terms",
+            why=f"it may {describe_scope(former)}, and a new key would end it",
+            mend=f"choose another name; or run `atoll publisher change {former.owner}`, and add a key without options",
+        )
+
+
+def _with_all_names(sites: Sequence[str], client: AdminClient) -> tuple[str, ...]:
+    """Deployments may call a renamed site by any of its names, and sites compare them with the key's as text."""
+    members = client.get("/1/members")["members"] if sites else []
+    renamed = ((member["name"], *member["aliases"]) for member in members if member.get("aliases"))
+    further = [name for names in renamed if {*names}.intersection(sites) for name in names]
+    return tuple(dict.fromkeys((*sites, *further)))
+
+
+def _with_options(publisher: Publisher, args: argparse.Namespace, client: AdminClient) -> Publisher:
     """As in a push, options about the place replace the former place as a whole."""
     has_place = bool(args.sites or args.regions or args.tiers)
     if has_place and args.everywhere:
         raise UsageError("--everywhere does not go with --sites, --regions or --tiers")
     if has_place or args.everywhere:
-        publisher = replace(publisher, sites=args.sites, regions=args.regions, tiers=args.tiers)
+        publisher = replace(
+            publisher, sites=_with_all_names(args.sites, client), regions=args.regions, tiers=args.tiers
+        )
     if args.jobs or args.no_jobs:
         publisher = replace(publisher, may_submit_jobs=args.jobs)
     if args.expires is not None:

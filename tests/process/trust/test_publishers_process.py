@@ -208,3 +208,19 @@ def test_models_outlast_a_new_key_the_admin_who_added_it_and_the_removal(sites, 
     assert "not approved" in json.dumps(paris.get("/1/models", model="fraud-code"))
     for site in (berlin, paris):
         assert "removed key" not in site.cli("doctor", ok=False).stdout
+
+
+def test_a_key_has_all_names_of_a_renamed_site_and_is_not_replaced_by_mistake():
+    with that_met({"hub": "DE", "mill": "DE"}) as (hub, mill):
+        public, as_team = new_key(hub, "wind")
+        hub.cli("publisher", "add", "wind", public, "--models", "wind-*", "--sites", "mill")
+        push(hub, "wind-yaw", 1, *as_team)
+        hub.cli("site", "rename", "mill", "mill-north")
+        wait_for(lambda: "mill-north" in hub.cli("members").stdout, 30, "it has its new name", [hub, mill])
+        assert hub.json("publisher", "change", "wind", "--sites", "mill-north")["documents"] == []
+        push(hub, "wind-yaw", 2, "--sites", "mill-north", "--no-wait", *as_team)
+
+        other, _ = new_key(hub, "solar")
+        assert "has a key already" in hub.cli("publisher", "add", "wind", other, "--models", "sun-*", ok=False).stderr
+        pushed = push(hub, "wind-none", 3, "--sites", "mill", "--regions", "sea", *as_team)
+        assert "mill does not get it: it is not in the region sea" in pushed.stderr
