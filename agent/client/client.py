@@ -360,7 +360,7 @@ def _import_fitted_models() -> ModuleType:
     return fitted_models
 
 
-def _list_texts(texts: str | Iterable[str]) -> list[str]:
+def _list_texts(texts: Any) -> list[str]:
     """A DataFrame or a dict would yield its keys, and numbers would pass for the tokens of one text."""
     is_sequence = isinstance(texts, Iterable) and not (isinstance(texts, Mapping) or is_a(texts, "pandas", "DataFrame"))
     given = [*texts] if is_sequence and not isinstance(texts, str) else [texts]

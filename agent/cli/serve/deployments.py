@@ -108,7 +108,9 @@ def remember_deployed(site: LocalSite, name: str, fingerprint: str) -> str:
 
 def _deployed_version(site: LocalSite, name: str) -> ModelVersion | None:
     deployment = find_body(site.admin, Deployment, "deployment", name)
-    return deployment and find_body(site.admin, ModelVersion, "model", f"{name}:{deployment.version}")
+    if deployment is None:
+        return None
+    return find_body(site.admin, ModelVersion, "model", f"{name}:{deployment.version}")
 
 
 def _becomes_ready(site: LocalSite, name: str, number: str, timeout_s: float) -> bool:

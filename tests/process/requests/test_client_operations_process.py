@@ -57,6 +57,10 @@ def test_reads_give_what_the_commands_print(site, berlin, tmp_path):
         assert outline(site.run(command)) == outline(printed), command
 
 
+def test_a_model_of_hugging_face_is_pushed_without_a_command(site):
+    assert site.push("hf:Xenova/all-MiniLM-L6-v2/onnx/model_quantized.onnx", "fetched") == "fetched:1"
+
+
 def outline(answer):
     """Return the keys of an answer and of its first rows; their values change with time."""
     rows = {

@@ -1,5 +1,6 @@
 """Commands and the client from a machine that is no site, against real sites."""
 
+import asyncio
 import http.client
 import json
 import signal
@@ -9,9 +10,11 @@ import urllib.request
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
 
+import aiohttp
 import numpy as np
 import onnx
 import pytest
+from chromium import Chromium
 from daemon_cluster import found, running, scratch, that_met, wait_for
 from laptop import DOUBLE, Laptop, Link, invited, takes_logins
 
@@ -71,7 +74,7 @@ def link(fleet):
 
 
 @pytest.fixture
-def connected(fleet, dana, monkeypatch):
+def connected(dana, monkeypatch):
     """A client with a kept connection to the hub, and a model that both sites of its login can reach."""
     monkeypatch.setenv("ATOLL_CONTEXTS", dana.variables["ATOLL_CONTEXTS"])
     client = Client()
@@ -239,7 +242,7 @@ def test_a_request_with_a_key_is_not_sent_to_a_silent_site_and_never_to_a_second
         connected.ask("dana-kept", {"x": [[1, 2]]}, idempotency_key="first")
 
 
-def test_an_upload_leaves_a_site_that_goes_silent(fleet, dana, link, tmp_path):
+def test_an_upload_leaves_a_site_that_goes_silent(dana, link, tmp_path):
     model, before = large_model(tmp_path / "large.onnx", 5), link.sent
     link.stalls_after = before + 10 * MIB
     try:
@@ -248,19 +251,27 @@ def test_an_upload_leaves_a_site_that_goes_silent(fleet, dana, link, tmp_path):
         link.stalls_after = None
 
 
-def test_an_open_web_ui_moves_to_the_next_site(dana, link):
-    with dana.start("ui") as ui:
-        try:
-            page, browser = signed_in(ui.stdout.readline())
-            with browser.open(f"{page}/events?path=/1/status", timeout=60) as events:
+@pytest.mark.asyncio
+async def test_an_open_web_ui_moves_to_the_next_site_and_says_when_its_key_is_removed(fleet, link, tmp_path):
+    laptop = invited(fleet[0], "mover", "--models", "mover")
+    wait_for(lambda: "mover" in fleet[1].cli("publisher", "list").stdout)
+    async with aiohttp.ClientSession() as session:
+        browser = await Chromium.start(session, tmp_path)
+        with laptop.start("ui") as ui:
+            links = (line.strip() for line in ui.stdout if "#link=" in line)
+            try:
+                await browser.go(next(links))
+                await browser.until("document.getElementById('whereabouts')?.textContent.endsWith('at hub')")
                 link.is_silent = True
-                with pytest.raises((http.client.IncompleteRead, ConnectionError)):
-                    events.read()
-            same_page, browser = signed_in(next(line for line in ui.stdout if "#link=" in line))
-            with browser.open(f"{page}/session", timeout=60) as response:
-                assert (same_page, json.load(response)["name"]) == (page, "spare")
-        finally:
-            ui.kill()
+                new_tab = f"open({await asyncio.to_thread(next, links)!r}, '_blank', 'noopener')"
+                await browser.call("Runtime.evaluate", expression=new_tab, userGesture=True)
+                await browser.until("document.getElementById('whereabouts').textContent.endsWith('at spare')")
+                await browser.until("!document.querySelector('dialog, #connection p')")
+                fleet[0].cli("publisher", "remove", "mover")
+                await browser.until("document.getElementById('connection').textContent.includes('was removed')")
+            finally:
+                ui.kill()
+                await browser.close()
 
 
 def test_an_upload_goes_on_where_its_link_broke(fleet, dana, tmp_path):

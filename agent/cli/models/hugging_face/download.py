@@ -88,13 +88,14 @@ def downloaded(reference: str, use: SizeCheck = _PUSH, *, wants_projector: bool 
     if find_spec("huggingface_hub") is None:  # as in the demo's environment
         raise UsageError("hf: needs the package huggingface-hub", mend="run `make install` in the checkout")
     import huggingface_hub as hub  # noqa: PLC0415 - it takes half a second
+    from huggingface_hub import constants  # noqa: PLC0415
 
     with contextlib.ExitStack() as stack:
-        stack.enter_context(_TELEMETRY.switched_off(hub.constants))
+        stack.enter_context(_TELEMETRY.switched_off(constants))
         with _explained(reference):
             client = hub.HfApi()
             about = client.model_info(repository, revision=revision, timeout=TIMEOUT_S, files_metadata=True)
-            cache = Path(hub.constants.HF_HUB_CACHE)
+            cache = Path(constants.HF_HUB_CACHE)
             cache.mkdir(parents=True, exist_ok=True)
             # On the disk of the cache, so that hard links can replace copies.
             made = stack.enter_context(tempfile.TemporaryDirectory(prefix=".atoll-", dir=cache))

@@ -148,7 +148,7 @@ function signInAgain() {
       location.reload(); // the views were made for the other role
       return;
     }
-    session = now;
+    showSession((session = now)); // another site may have taken over
     clearInterval(looking);
     dialog.close("done");
     connection.resume();

@@ -9,6 +9,7 @@ from agent.cli.models import gguf_push
 from agent.cli.models.gguf_push import Sites, check_no_gguf_options, gguf_model
 from agent.cli.models.push_options import read_push_options
 from agent.cli.parser import parse
+from agent.cli.shared.client import AdminClient
 from agent.foundation.errors import UsageError
 from agent.wire.model_kinds import GGUF, LANGUAGE
 from tests.unit.workers.tiny_gguf_models import generator, projector
@@ -62,7 +63,7 @@ def test_the_kind_follows_from_the_options_the_sites_and_the_version_before(
         with pytest.raises(UsageError, match=outcome), gguf_model(None, args, convert):
             pass
         return
-    with gguf_model(None, args, convert) as (kind, _, can_try):
+    with gguf_model(AdminClient(tmp_path / "unused.sock"), args, convert) as (kind, _, can_try):
         assert (kind, not can_try) == (outcome, outcome is GGUF and not sites.can_try)
 
 
