@@ -18,7 +18,7 @@ from agent.cli.shared.login_connection import Welcome
 from agent.cli.shared.output import clean, print_json
 from agent.cli.shared.text_files import read_text
 from agent.drivers.system import keystore
-from agent.foundation.errors import AtollError, Refused, UsageError
+from agent.foundation.errors import AtollError, OutcomeUnknown, Refused, UsageError
 from agent.identity.certificates import cluster_id, key_id
 from agent.identity.invitations import CHARS_MAX, Invitation, decode_invitation
 from agent.identity.publishers import claim
@@ -124,9 +124,19 @@ def _accept(invitation: Invitation, client: LoginClient, key: Ed25519PrivateKey)
                 if time.monotonic() > give_up_at:
                     raise refusal from None
         time.sleep(RETRY_S)
-    submit_bodies(invited, secret, [claim(secret.public_key().public_bytes_raw(), key.public_key().public_bytes_raw())])
+    claimed = claim(secret.public_key().public_bytes_raw(), key.public_key().public_bytes_raw())
+    lost = None
+    try:
+        submit_bodies(invited, secret, [claimed])
+    except OutcomeUnknown as error:  # the site ends the connections of a used invitation, perhaps before its answer
+        lost = error
     client.site = invited.site  # the others may not know the key yet
-    return client.welcome()
+    try:
+        return client.welcome()
+    except Refused:
+        if lost is None:
+            raise
+        raise OutcomeUnknown(lost.what, mend="run `atoll login` again with the same invitation") from lost
 
 
 def _require_publisher(welcome: Welcome, refusal: AtollError) -> Welcome:

@@ -18,6 +18,9 @@ from chromium import Chromium
 from daemon_cluster import found, running, scratch, that_met, wait_for
 from laptop import DOUBLE, Laptop, Link, invited, takes_logins
 
+from agent.cli.login import login
+from agent.cli.parser import parse
+from agent.cli.shared.catalog_document_submission import submit_bodies
 from agent.client import Client, OutcomeUnknown, Refused, UsageError
 from tests.unit.workers.small_encoder import encoder_folder
 
@@ -132,6 +135,18 @@ def test_an_invitation_works_once_and_a_repeated_login_keeps_the_key(fleet, tmp_
     assert "was used already" in second.refusal("login", invitation)
     assert second.json("context", "list")["contexts"] == []
     assert first.json("login", invitation)["public"] == key
+
+
+def test_a_login_works_if_the_site_ends_the_invitation_before_it_answers(fleet, tmp_path, monkeypatch):
+    def lose_answer(*arguments):
+        submit_bodies(*arguments)
+        raise OutcomeUnknown("the agent went away before it answered")
+
+    monkeypatch.setenv("ATOLL_CONTEXTS", str(tmp_path / "logins"))
+    monkeypatch.setattr(login, "submit_bodies", lose_answer)
+    invitation = fleet[0].json("publisher", "add", "hasty", "--models", "hasty")["invitation"]
+    assert login.login(parse(["login", invitation])) == 0
+    assert Laptop(tmp_path).json("status")["name"] == "hub"
 
 
 def test_a_pipeline_applies_a_file_with_one_variable(fleet, dana, tmp_path):
