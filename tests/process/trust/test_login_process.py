@@ -1,5 +1,6 @@
 """Commands and the client from a machine that is no site, against real sites."""
 
+import asyncio
 import http.client
 import json
 import shutil
@@ -11,12 +12,17 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
 from pathlib import Path
 
+import aiohttp
 import numpy as np
 import onnx
 import pytest
+from chromium import Chromium
 from daemon_cluster import found, running, scratch, that_met, wait_for
 from laptop import DOUBLE, Laptop, Link, invited, takes_logins
 
+from agent.cli.login import login
+from agent.cli.parser import parse
+from agent.cli.shared.catalog_document_submission import submit_bodies
 from agent.client import Client, OutcomeUnknown, Refused, UsageError
 from tests.unit.workers.small_encoder import encoder_folder
 
@@ -136,6 +142,18 @@ def test_an_invitation_works_once_and_a_repeated_login_keeps_the_key(fleet, tmp_
     assert "was used already" in second.refusal("login", invitation)
     assert second.json("context", "list")["contexts"] == []
     assert first.json("login", invitation)["public"] == key
+
+
+def test_a_login_works_if_the_site_ends_the_invitation_before_it_answers(fleet, tmp_path, monkeypatch):
+    def lose_answer(*arguments):
+        submit_bodies(*arguments)
+        raise OutcomeUnknown("the agent went away before it answered")
+
+    monkeypatch.setenv("ATOLL_CONTEXTS", str(tmp_path / "logins"))
+    monkeypatch.setattr(login, "submit_bodies", lose_answer)
+    invitation = fleet[0].json("publisher", "add", "hasty", "--models", "hasty")["invitation"]
+    assert login.login(parse(["login", invitation])) == 0
+    assert Laptop(tmp_path).json("status")["name"] == "hub"
 
 
 def test_a_pipeline_applies_a_file_with_one_variable(fleet, dana, tmp_path):
@@ -262,19 +280,27 @@ def test_an_upload_leaves_a_site_that_goes_silent(dana, link, tmp_path):
         link.stalls_after = None
 
 
-def test_an_open_web_ui_moves_to_the_next_site(dana, link):
-    with dana.start("ui") as ui:
-        try:
-            page, browser = signed_in(ui.stdout.readline())
-            with browser.open(f"{page}/events?path=/1/status", timeout=60) as events:
+@pytest.mark.asyncio
+async def test_an_open_web_ui_moves_to_the_next_site_and_says_when_its_key_is_removed(fleet, link, tmp_path):
+    laptop = invited(fleet[0], "mover", "--models", "mover")
+    wait_for(lambda: "mover" in fleet[1].cli("publisher", "list").stdout)
+    async with aiohttp.ClientSession() as session:
+        browser = await Chromium.start(session, tmp_path)
+        with laptop.start("ui") as ui:
+            links = (line.strip() for line in ui.stdout if "#link=" in line)
+            try:
+                await browser.go(next(links))
+                await browser.until("document.getElementById('whereabouts')?.textContent.endsWith('at hub')")
                 link.is_silent = True
-                with pytest.raises((http.client.IncompleteRead, ConnectionError)):
-                    events.read()
-            same_page, browser = signed_in(next(line for line in ui.stdout if "#link=" in line))
-            with browser.open(f"{page}/session", timeout=60) as response:
-                assert (same_page, json.load(response)["name"]) == (page, "spare")
-        finally:
-            ui.kill()
+                new_tab = f"open({await asyncio.to_thread(next, links)!r}, '_blank', 'noopener')"
+                await browser.call("Runtime.evaluate", expression=new_tab, userGesture=True)
+                await browser.until("document.getElementById('whereabouts').textContent.endsWith('at spare')")
+                await browser.until("!document.querySelector('dialog, #connection p')")
+                fleet[0].cli("publisher", "remove", "mover")
+                await browser.until("document.getElementById('connection').textContent.includes('was removed')")
+            finally:
+                ui.kill()
+                await browser.close()
 
 
 def test_an_upload_goes_on_where_its_link_broke(fleet, dana, tmp_path):
