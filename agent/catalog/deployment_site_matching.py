@@ -92,6 +92,11 @@ def unplaced_key(key: bytes) -> bytes:
     return bytes(byte ^ 0x55 for byte in key)
 
 
+def former_key(key: bytes, former: bytes) -> bytes:
+    """Return the key that a site announces as refused after ``former`` has answered for a failed load."""
+    return bytes(byte ^ other ^ 0x0F for byte, other in zip(key, former, strict=True))
+
+
 @dataclass(frozen=True, slots=True)
 class Placement:
     """What a deployment means for this site."""

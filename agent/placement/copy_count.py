@@ -18,6 +18,8 @@ PROMISE_S: Final = 20.0
 """A site that fetches a model repeats its claim several times within this."""
 NEWS_S: Final = 10.0
 """Time for all sites to hear of a change among the copies."""
+REFUSAL_KEPT_S: Final = 60.0
+"""Longer than the pauses between the checks of a balancer or a client."""
 
 
 class CopyCount:
@@ -34,6 +36,8 @@ class CopyCount:
         """The holder that goes when the promised copy is ready."""
         self._leaving_until: dict[SiteId, float] = {}
         self._changed_at = -math.inf
+        self._refused_at: dict[SiteId, float] = {}
+        """When a site's check has last found no room."""
 
     def follow(self, holders: Collection[SiteId], replicas_max: int, now: float) -> None:
         """Take the sites whose copies are ready."""
@@ -80,9 +84,7 @@ class CopyCount:
                 self._claims[site] = claim
             return self._judge_holder(site, now)
         if claim.stage == "checked":
-            is_settled = self._are_all_heard() and not self._promised_until and now - self._changed_at >= NEWS_S
-            is_full = is_settled and not self.has(site) and self.copies == self._replicas_max
-            return "no" if is_full and self._find_replaced(site, replace(claim, stage="awaited")) is None else "yes"
+            return self._judge_check(site, claim, now)
         if claim.stage != "arriving" and not self.has(site) and self.copies >= self._replicas_max:
             is_unsettled = claim.stage == "awaited" and now - self._changed_at < NEWS_S
             if self._promised_until or self.copies > self._replicas_max or is_unsettled:
@@ -93,6 +95,22 @@ class CopyCount:
         self._claims[site] = claim
         self.promise(site, now)
         return "yes"
+
+    def _judge_check(self, site: SiteId, claim: Claim, now: float) -> Verdict:
+        """While the copies change, nobody can tell, so the last verdict holds: a move makes no room."""
+        is_settled = self._are_all_heard() and not self._promised_until and now - self._changed_at >= NEWS_S
+        if self.has(site) or self.copies < self._replicas_max:
+            is_full = False
+        elif is_settled and self.copies == self._replicas_max:
+            is_full = self._find_replaced(site, replace(claim, stage="awaited")) is None
+        else:
+            is_full = now - self._refused_at.get(site, -math.inf) < REFUSAL_KEPT_S
+        self._refused_at = {other: at for other, at in self._refused_at.items() if now - at < REFUSAL_KEPT_S}
+        if is_full:
+            self._refused_at[site] = now
+        else:
+            self._refused_at.pop(site, None)
+        return "no" if is_full else "yes"
 
     def _judge_holder(self, site: SiteId, now: float) -> Verdict:
         if site in self._leaving_until:

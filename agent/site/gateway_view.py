@@ -153,6 +153,7 @@ def known_models(site: Site) -> tuple[KnownModel, ...]:
                 loads_in=loadable.jurisdictions if is_default or number == loadable.version else (),
                 is_unplaced=loadable.is_unplaced,
                 may_call=_callable_models(site, version) if version.is_publishers_code else (),
+                former_key=loadable.former_key if number == loadable.version else b"",
             )
         )
     return tuple(found)

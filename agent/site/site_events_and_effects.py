@@ -250,6 +250,8 @@ class LoadMeasured:
     """As ``ModelState.token_times``."""
     failing: frozenset[tuple[SiteId, bytes]] = frozenset()
     """Sites and keys of the models that fail this site's requests."""
+    failing_check: frozenset[tuple[SiteId, bytes]] = frozenset()
+    """Those of them with ``FailingModel.fails_check``."""
 
 
 @dataclass(frozen=True, slots=True)

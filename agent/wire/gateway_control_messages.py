@@ -23,6 +23,7 @@ from agent.wire.membership_records import (
     Port,
     Served,
     Site,
+    failing_key,
 )
 from agent.wire.messagepack_codec import AtMost, Length, Range, Tagged
 from agent.wire.model_inventory import find_model
@@ -119,6 +120,8 @@ class KnownModel:
     """All of them have lately refused to."""
     may_call: tuple[Text, ...] = ()
     """For a publisher's code: patterns of the models that it may call. Empty: any."""
+    former_key: Annotated[bytes, AtMost(8)] = b""
+    """The version that has answered in its place when its last load failed; empty if none is known to have."""
 
     @property
     def kind(self) -> ModelKind:
@@ -173,6 +176,10 @@ class RemoteSite:
         if found is None:
             found = next((one for one in self.serving if one.key == key), None)
         return None if found is None or found.is_refused else found
+
+    def says_failing(self, key: bytes) -> bool:
+        """Whether it says that a model fails its requests now. Over a metered link, its word may be hours old."""
+        return not self.is_metered and find_model(self.inventory, failing_key(key)) is not None
 
 
 READERS_MAX = 128
@@ -585,6 +592,8 @@ class FailingModel:
     """It has had no request for minutes."""
     is_one_worker: bool = False
     """Other workers of this site answer for it."""
+    fails_check: bool = False
+    """A request would probably fail there now, and none is due as its trial."""
 
 
 @dataclass(frozen=True, slots=True)

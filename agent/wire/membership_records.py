@@ -95,6 +95,14 @@ class Served:
     """Its recent requests have failed. This is only shown: each site routes by its own requests."""
 
 
+def failing_key(key: bytes) -> bytes:
+    """Return the key that a site announces as refused while its own copy fails the balancers' check.
+
+    Unlike ``Served.is_failing``, that ends when a request is due as the trial, and it fits into a long list of models.
+    """
+    return bytes(byte ^ 0x33 for byte in key)
+
+
 class Stage(IntEnum):
     """Progress of one site in a rollout; a site that announces none is WAITING."""
 

@@ -237,7 +237,8 @@ class GatewayProcess:
                 counts = {one.key: _counts(one) for one in message.counted}
                 token_times = {key: (prompt, answer) for key, prompt, answer in message.token_times}
                 failing = frozenset((model.site, model.key) for model in message.failing if not model.is_one_worker)
-                self._feed(LoadMeasured(load, dict(message.service), counts, token_times, failing))
+                failing_check = frozenset((model.site, model.key) for model in message.failing if model.fails_check)
+                self._feed(LoadMeasured(load, dict(message.service), counts, token_times, failing, failing_check))
             case _:
                 assert_never(message)
 

@@ -98,7 +98,8 @@ class AttemptHealth:
                 is_shown = is_served and not (outlier.is_outdated or outlier.is_excused)
             if is_shown:
                 rest_s = self.detection.rest_s(outlier.host, now_s, LOCAL)
-                yield FailingModel(site, key, outlier.why, rest_s, outlier.is_outdated)
+                fails_check = self.detection.is_failing(outlier.host, now_s)
+                yield FailingModel(site, key, outlier.why, rest_s, outlier.is_outdated, fails_check=fails_check)
         for key, why in workers.items():
             yield FailingModel(view.site, key, why, is_one_worker=True)
 

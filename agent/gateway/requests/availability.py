@@ -7,6 +7,7 @@ counted. A full queue does not make a site unavailable: its requests would fill 
 import asyncio
 import math
 from collections.abc import Sequence
+from dataclasses import replace
 from typing import Final
 
 from agent.drivers.system.clock import monotonic_s
@@ -44,9 +45,11 @@ def can_get_answer(state: SiteState, routing: RoutingRequest, application: str, 
         if may_be_loaded(state, routing):
             state.demand.note_check(state.demand.flow_of(routing), now_s)
         return is_loaded_on_request(state, routing)
+    # A site without requests has only the word of the others. The router would pass over the same sites in time.
+    trusted = _without_failing_sites(state, routing)
     usable = [
         candidate.remote
-        for candidate, _ in state.router.candidates(routing, {}, now_s, application=application)
+        for candidate, _ in state.router.candidates(trusted, {}, now_s, application=application)
         if candidate.remote is not None
         and not state.checks.obstacle(candidate.remote)
         and not is_failing((candidate.site, WHOLE_SITE), now_s)
@@ -55,6 +58,31 @@ def can_get_answer(state: SiteState, routing: RoutingRequest, application: str, 
     for remote in usable[:WATCHED_SITES]:  # or a site without requests would not notice that it is cut off
         state.checks.rely_on(remote, now_s)
     return bool(usable)
+
+
+def _without_failing_sites(state: SiteState, routing: RoutingRequest) -> RoutingRequest:
+    key = routing.model.key
+    failing = {remote.site for remote in state.router.serving(key) if remote.says_failing(key)}
+    return replace(routing, excluded=routing.excluded | failing)
+
+
+def name_answering_version(state: SiteState, routing: RoutingRequest, *, is_default: bool) -> str:
+    """Return ``NAME:VERSION`` for an available model. A load that fails gives its requests to the former version.
+
+    Raises:
+        Busy: the request names the very version that cannot be loaded.
+    """
+    model = routing.model
+    former = state.view.known.get(model.former_key)
+    if former is None or has_copy(state, routing):
+        return f"{model.name}:{model.version}"
+    if is_default:
+        return f"{model.name}:{former.version}"
+    raise Busy(
+        f"site {state.view.name} cannot get model {model.name!r} answered by version {model.version}",
+        why="its last load has failed",
+        mend=f"atoll model status {model.name} says where",
+    )
 
 
 async def wait_for_verdicts(state: SiteState, routings: Sequence[RoutingRequest]) -> None:

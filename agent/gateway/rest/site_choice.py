@@ -13,7 +13,12 @@ from agent.gateway.core.inference_dataclasses import InferenceRequest
 from agent.gateway.core.peer_calls import RESIDENCY_HEADER
 from agent.gateway.core.shared_state import SiteState
 from agent.gateway.requests.authorization import READ_MODEL, Scope
-from agent.gateway.requests.availability import first_available, wait_for_verdicts, why_out_of_service
+from agent.gateway.requests.availability import (
+    first_available,
+    name_answering_version,
+    wait_for_verdicts,
+    why_out_of_service,
+)
 from agent.gateway.requests.headers import read_requester, read_routing
 from agent.gateway.rest.gateway_parts import Gateway
 from agent.gateway.rest.open_inference_http import json_response
@@ -63,8 +68,10 @@ async def _check_model(gateway: Gateway, request: web.Request) -> web.Response:
         asked.account = requester.account
     routings = [routing, *gateway.endpoints.fallback.list_known_fallbacks(asked)]
     await wait_for_verdicts(state, routings)
-    model = first_available(state, routings, requester.application, monotonic_s()).model
-    return _uncached({"name": name, "answered_by": f"{model.name}:{model.version}"})
+    available = first_available(state, routings, requester.application, monotonic_s())
+    return _uncached(
+        {"name": name, "answered_by": name_answering_version(state, available, is_default=version is None)}
+    )
 
 
 async def _list_addresses(gateway: Gateway, rng: Random, request: web.Request) -> web.Response:

@@ -134,6 +134,10 @@ class DemandFleet:
         keys = self.offered[model].keys if self._refusing else ()
         return any(self.coordinator(model) in self._refusing.get(unplaced_key(key), ()) for key in keys)
 
+    def is_announced(self, model: str, key: bytes) -> bool:
+        """Whether another site that may take the model lists a key as refused."""
+        return key in self._refusing and not self._selection(model).selected.isdisjoint(self._refusing[key])
+
     def is_among_first(self, model: str, count: int) -> bool:
         """Whether this site is among so many of the best ``hosts``. Most sites know after a few comparisons."""
         if not self.is_selected(model):

@@ -10,6 +10,7 @@ from agent.membership.swim import Swim
 from agent.placement.events import Answered, Event, GiveUp, Respond, Send, Take
 from agent.placement.machine import DemandPlacement
 from agent.site.models.demand_surroundings import SiteSurroundings
+from agent.site.models.former_versions import FormerVersions
 from agent.site.models.holder_news import HolderNews
 from agent.site.models.stand_ins import StandIns
 from agent.site.site_events_and_effects import AskSite, CallEnded, GatewayChanged, Noted, SendReply, SiteEffect
@@ -28,6 +29,8 @@ class Loadable(NamedTuple):
     """Of the sites that may load it."""
     is_unplaced: bool = False
     """Its coordinator finds no site for a copy."""
+    former_key: bytes = b""
+    """See ``FormerVersions.find``."""
 
 
 class SitePlacement:
@@ -38,6 +41,7 @@ class SitePlacement:
         surroundings: SiteSurroundings,
         swim: Swim,
         stand_ins: StandIns,
+        former: FormerVersions,
         transfers: TransferHours,
         emit: Callable[[SiteEffect], None],
         ask: AskSite,
@@ -50,6 +54,7 @@ class SitePlacement:
         surroundings.taken = self.machine.cache.copies
         self._swim = swim
         self._stand_ins = stand_ins
+        self._former = former
         self._transfers = transfers
         self._emit = emit
         self._ask = ask
@@ -76,8 +81,17 @@ class SitePlacement:
             return
         self._unplaced = frozenset(unplaced)
         surroundings.count_memory()  # an older site may have come or gone, which changes the terms
+        self._update_loadable()
+
+    def _update_loadable(self) -> None:
+        surroundings = self.surroundings
         loadable = {
-            model: Loadable(offered.version.version, surroundings.host_jurisdictions(model), self._is_unplaced(model))
+            model: Loadable(
+                offered.version.version,
+                surroundings.host_jurisdictions(model),
+                self._is_unplaced(model),
+                self._former.find(model),
+            )
             for model, offered in surroundings.offered.items()
         }
         if loadable != self.loadable:
@@ -93,7 +107,7 @@ class SitePlacement:
         """Return the keys that tell other sites of missing copies."""
         unplaced = (model for model in self._unplaced if model in self.loadable and self.loadable[model].jurisdictions)
         keys = [unplaced_key(model_key(model, self.loadable[model].version)) for model in unplaced]
-        return keys + self.surroundings.list_announced()
+        return keys + self.surroundings.list_announced() + self._former.list_announced()
 
     def list_copies(self, model: str) -> tuple[SiteId, ...]:
         """The sites that have a model ready, and this one if it has taken it."""
@@ -109,6 +123,9 @@ class SitePlacement:
         surroundings = self.surroundings
         surroundings.why_no_transfers = self._transfers.why_waiting() if self._transfers.closed_for_s(now) else ""
         is_news = surroundings.follow_failures()
+        if self._former.follow_loads():
+            self._update_loadable()
+            is_news = True
         self._fetch_news(event)
         members = self._swim.members()
         unsent = []

@@ -63,6 +63,8 @@ class ModelState:
     """It is not fetched yet, because traffic is expensive now."""
     is_failing: bool = False
     """It is loaded, but its recent requests have failed."""
+    fails_check: bool = False
+    """It is failing, and no request is due as its trial."""
     is_forbidden: bool = False
     """It is code that the operator has not allowed here."""
     judged: Judged | None = None

@@ -38,6 +38,7 @@ from agent.site.models.blob_leads import BlobLeads
 from agent.site.models.blob_search import BlobSearch
 from agent.site.models.demand_placement import SitePlacement
 from agent.site.models.demand_surroundings import SiteSurroundings
+from agent.site.models.former_versions import FormerVersions
 from agent.site.models.lifecycle import SiteModels
 from agent.site.models.member_index import MemberIndex
 from agent.site.models.rollouts import Rollouts
@@ -63,7 +64,7 @@ from agent.site.transfer_hours import TransferHours
 from agent.wire.catalog_documents import Job, ModelVersion, Rollout
 from agent.wire.gateway_control_messages import model_key
 from agent.wire.limits import BLOB_BYTES_MAX
-from agent.wire.membership_records import Device, Served, Stage
+from agent.wire.membership_records import Device, Served, Stage, failing_key
 from agent.wire.residency_matching import is_within
 
 LOOK_INTERVAL_S = 1.0
@@ -162,8 +163,9 @@ class SiteBlobs:
             overrides=overrides,
             settings=settings,
         )
+        former = FormerVersions(surroundings, self.site_models, self.index)
         self.placement = SitePlacement(
-            surroundings, swim, self.versions.stand_ins, transfers, emit, ask, self.update_models, now
+            surroundings, swim, self.versions.stand_ins, former, transfers, emit, ask, self.update_models, now
         )
         self.rollouts.copies = self.placement.list_copies
         self.search = BlobSearch(swim, identities, rng, emit, ask)
@@ -316,8 +318,9 @@ class SiteBlobs:
             for key, item in items
             if item.stage == "refused" or (item.is_stuck and item.stage != "ready")
         ]
-        leaving = {*self.versions.handovers.list_announced(), *self.placement.list_announced()}
-        serving += [Served(key, 0, True) for key in sorted(leaving)]
+        notices = {*self.versions.handovers.list_announced(), *self.placement.list_announced()}
+        notices.update(failing_key(key) for key, item in items if item.fails_check and item.stage == "ready")
+        serving += [Served(key, 0, True) for key in sorted(notices)]
         return tuple(serving)
 
     # --- loading and unloading by an operator ----------------------------------------------------
@@ -389,6 +392,7 @@ class SiteBlobs:
             item.service_us = found.service_us.get(key, item.service_us)
             item.token_times = found.token_times.get(key, item.token_times)
             item.is_failing = (self._swim.record.site, key) in found.failing
+            item.fails_check = (self._swim.record.site, key) in found.failing_check
         self._update_record(LocalChanged(load=found.load, serving=self._serving()), now)
 
     def power_measured(self, free_w: float | None, now: float) -> None:

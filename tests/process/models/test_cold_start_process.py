@@ -63,6 +63,30 @@ def test_a_model_that_fits_nowhere_is_refused_with_the_reason(sites, tmp_path):
     assert "no site takes a copy of model huge" in berlin.cli("doctor", ok=False).stdout
 
 
+def test_a_site_without_requests_fails_the_check_while_the_model_fails_elsewhere(sites, tmp_path):
+    berlin, _, paris = sites
+    (code := tmp_path / "failing.py").write_text("def answer(x: list) -> str:\n    raise RuntimeError\n")
+    push(sites, str(code), "failing", "--sites", "berlin", "--no-check")
+    with busy(berlin, "failing"):
+        wait_for(lambda: call(paris, "/v2/models/failing/available").status == 503, 30, "paris hears of it")
+    wait_for(lambda: call(paris, "/v2/models/failing/available").status == 200, 60, "a request may try it again")
+
+
+def test_the_check_names_the_former_version_that_answers_after_a_failed_load(sites, tmp_path):
+    berlin, _, paris = sites
+    (code := tmp_path / "cold.py").write_text("def answer(x: list) -> int: return 1\n")
+    push(sites, str(code), "cold", *ON_REQUEST, "--sites", "berlin", "--idle", "10s")
+    code.write_text("import missing_library\ndef answer(x: list) -> int: return 2\n")
+    berlin.cli("model", "push", str(code), "--name", "cold", "--no-check", "--no-wait")
+    assert ask(berlin, "cold").text == "1"
+    wait_for(lambda: not holders([berlin], "cold"), 60, "the idle copy goes")
+    wait_for(lambda: not paris.get("/1/placement/copies", model="cold")["models"][0]["holders"])
+    for site in (berlin, paris):
+        assert json.loads(call(site, "/v2/models/cold/available").text)["answered_by"] == "cold:1"
+        assert call(site, "/v2/models/cold/versions/2/available").status == 503
+    assert ask(paris, "cold").text == "1"
+
+
 def test_requests_count_as_demand_while_they_wait(sites, tmp_path):
     berlin = sites[0]
     (code := tmp_path / "slow.py").write_text(

@@ -67,3 +67,12 @@ def test_a_request_waits_while_the_coordinator_has_not_heard_from_the_only_copy(
     count = CopyCount(lambda _label, _site: True)
     count.follow({b"silent"}, 1, 0.0)
     assert count.judge(b"new", claim("awaited", 1), 60.0) == "wait"
+
+
+def test_a_check_that_found_no_room_finds_none_while_the_copy_moves():
+    count = count_with_one_copy(is_pinned=True)
+    assert count.judge(b"abroad", claim("checked", 1), 60.0) == "no"
+    count.follow({b"new"}, 1, 61.0)
+    assert count.judge(b"abroad", claim("checked", 1), 62.0) == "no"
+    count.judge(b"new", claim("ready", 10), 63.0)
+    assert count.judge(b"abroad", claim("checked", 1), 80.0) == "yes"

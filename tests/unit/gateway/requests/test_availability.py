@@ -12,7 +12,8 @@ from agent.serving.outlier_detection import COPY_WAIT_S, FAILURES_IN_A_ROW, PAUS
 from agent.serving.request_endings import Ending
 from agent.wire.gateway_control_messages import KnownModel, RemoteSite, ViewChange
 from agent.wire.gateway_settings import GatewayLimits
-from agent.wire.membership_records import Served
+from agent.wire.membership_records import Served, failing_key
+from agent.wire.model_inventory import REFUSED, pack_inventory
 
 KEY = b"k" * 8
 ROUTING = RoutingRequest(KnownModel(KEY, "chat", "1", True, ()))
@@ -96,3 +97,18 @@ def test_an_idle_tower_with_many_peers_soon_notices_that_its_hub_is_cut_off(chan
     for remote in state.checks.due(7.0):
         state.checks.failed(remote, "no answer", 8.0)
     assert can_get_answer(state, ROUTING, "balancer", 8.0) != is_checked
+
+
+def failing(hub, **changes):
+    return replace(hub, inventory=pack_inventory({failing_key(KEY): REFUSED}), **changes)
+
+
+def test_a_tower_without_requests_believes_the_hubs_that_say_that_the_model_fails():
+    with pytest.raises(Busy, match="have failed at every site"):
+        first_available(tower(failing(HUB), failing(OTHER_HUB)), [ROUTING], "balancer", 0.0)
+    assert can_get_answer(tower(failing(HUB, is_metered=True)), ROUTING, "balancer", 0.0)
+
+
+def test_a_distant_hub_counts_however_many_nearer_ones_fail():
+    nearer = [failing(HUB, site=bytes([number]) * 32) for number in range(1, 30)]
+    assert can_get_answer(tower(*nearer, replace(OTHER_HUB, rtt_ms=500.0)), ROUTING, "balancer", 0.0)
