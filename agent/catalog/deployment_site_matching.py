@@ -4,7 +4,7 @@ There is no coordinator: each site evaluates the same deployments. A site outsid
 never holds it, whatever a deployment says (fail-closed: an unknown model or label means no).
 """
 
-from collections.abc import Callable, Collection, Iterable, Sequence
+from collections.abc import Callable, Collection, Container, Iterable, Sequence
 from dataclasses import dataclass, replace
 from typing import Protocol
 
@@ -77,6 +77,12 @@ class PlacementCandidate:
     def declines(self, key: bytes) -> bool:
         """Whether another site has to serve a version in its place."""
         return bool(self.refuses) and (key in self.refuses or handover_key(key) in self.refuses)
+
+
+def list_unknown_places(deployment: Deployment, sites: Container[str], regions: Container[str]) -> list[str]:
+    """Return what a deployment names and the cluster lacks, as texts like ``site olso``."""
+    unknown = [f"site {site}" for site in deployment.sites if site not in sites]
+    return unknown + [f"region {region}" for region in deployment.regions if region not in regions]
 
 
 def handover_key(key: bytes) -> bytes:

@@ -31,6 +31,8 @@ LABEL_REMEMBERED_S: Final = 300.0
 IN_USE_S: Final = 15.0
 IN_USE_PER_S: Final = 1.0
 """A site outside of a label hears this rate if there was a request within ``IN_USE_S``, and otherwise 0."""
+SHOWN_WINDOW_S: Final = 30.0
+"""Of the rates that operators see."""
 DAY_S: Final = 86_400.0
 EVICTIONS_REMEMBERED_S: Final = 4 * 3600.0
 BURSTY_EVICTIONS: Final = 2.5
@@ -59,6 +61,8 @@ class Flow:
 
     own: RequestRate = field(default_factory=RequestRate)
     received: RequestRate = field(default_factory=RequestRate)
+    runs_for_others: FadingSum = field(default_factory=lambda: FadingSum(SHOWN_WINDOW_S))
+    """Only shown. Unlike a ``RequestRate`` it does not begin at its full height, so those of all sites add up."""
     referred: ReferredDemand = field(default_factory=ReferredDemand)
     run_s: RecentMean = field(default_factory=RecentMean)
     queue_s: RecentMean = field(default_factory=RecentMean)
@@ -153,6 +157,8 @@ class Demand:
             flow.ran_at = now
             flow.run_s.add(counts.run_s, counts.runs)
             flow.queue_s.add(counts.queue_s, counts.runs)
+        if counts.runs_for_others:
+            flow.runs_for_others.add(counts.runs_for_others, now)
         if counts.forwards:
             flow.away_s.add(counts.away_s, counts.forwards)
             flow.overhead_s.add(counts.overhead_s, counts.forwards)

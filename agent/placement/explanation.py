@@ -1,18 +1,18 @@
 """Says why a site has a model or lacks it, for the operator."""
 
+from collections.abc import Callable, Collection
 from typing import Final, NamedTuple
 
 from agent.placement.cache import MARGIN
-from agent.placement.demand import Worth
-from agent.placement.estimates import RequestRate
+from agent.placement.demand import SHOWN_WINDOW_S, Flow, Worth
 from agent.placement.machine import DemandPlacement
 from agent.placement.referrals import is_overloaded
-from agent.placement.surroundings import Surroundings
+from agent.placement.surroundings import Label, Surroundings
 
-SHOWN_WINDOW_S: Final = 30.0
 RECENT_S: Final = 300.0
 """Older demand is not shown."""
 FAILURE_SHOWN_S: Final = 60.0
+SHUT_OUT: Final = "replicas_max is reached by copies that may not answer its requests"
 
 
 class Explanation(NamedTuple):
@@ -22,13 +22,16 @@ class Explanation(NamedTuple):
     """A ``CopyStage``; empty without a copy."""
     own_per_s: float
     received_per_s: float
-    reason: str
-    is_late: bool
-    lacks_memory: bool
+    """The requests of other sites that this one answers."""
+    reason: str = ""
+    is_late: bool = False
+    lacks_memory: bool = False
     """The demand would be worth a copy, but there is no room."""
-    is_overloaded: bool
-    unplaced: str
+    is_overloaded: bool = False
+    unplaced: str = ""
     """Why this site's last search has found no site for a copy."""
+    is_shut_out: bool = False
+    """Its own requests have a residency that no copy meets, and the model may have no further copy."""
 
 
 def explain(machine: DemandPlacement, surroundings: Surroundings, model: str, now: float) -> Explanation | None:
@@ -46,27 +49,62 @@ def explain(machine: DemandPlacement, surroundings: Surroundings, model: str, no
 
     worth = machine.demand.worth(model, now)
     lacks_memory = False
-    if copy is None:
+    is_shut_out = _is_shut_out(machine, surroundings, model, now)
+    if copy is None and is_shut_out:
+        reason = surroundings.why_unable(model) or SHUT_OUT
+    elif copy is None:
         reason, lacks_memory = _why_absent(machine, surroundings, model, worth, now)
     elif copy.stage == "ready":
         reason = surroundings.why_unable(model) or _why_present(machine, model, worth, now)
     else:
         reason = surroundings.why_unable(model) or copy.reason
-    return Explanation(
-        stage="" if copy is None else copy.stage,
-        own_per_s=sum(_shown_per_s(flow.own, now) for flow in flows),
-        received_per_s=sum(_shown_per_s(flow.received, now) for flow in flows),
+    return _count(machine, model, flows, now)._replace(
         reason=reason,
         is_late=worth.is_late,
         lacks_memory=lacks_memory,
         is_overloaded=any(is_overloaded(flow, now) for flow in flows),
         unplaced=unplaced,
+        is_shut_out=is_shut_out,
     )
 
 
-def _shown_per_s(rate: RequestRate, now: float) -> float:
+def count_labels(
+    machine: DemandPlacement, model: str, is_wanted: Callable[[Label], bool], now: float
+) -> Explanation | None:
+    """As ``explain``, but only the stage and the rates of some labels. Nothing in it shows whether there are others."""
+    flows = [flow for label, flow in machine.demand.of(model).flows.items() if is_wanted(label)]
+    if model not in machine.cache.copies and all(now - flow.seen_at > RECENT_S for flow in flows):
+        return None
+    return _count(machine, model, flows, now)
+
+
+def _count(machine: DemandPlacement, model: str, flows: Collection[Flow], now: float) -> Explanation:
     """A fading mean would show demand for minutes after it has ended."""
-    return rate.mean_per_s(SHOWN_WINDOW_S, now) if now - rate.counted_at < SHOWN_WINDOW_S else 0.0
+    copy = machine.cache.copies.get(model)
+    asked = (flow for flow in flows if _is_asked(flow, now))
+    received = (flow for flow in flows if now - flow.received.counted_at < SHOWN_WINDOW_S)
+    return Explanation(
+        stage="" if copy is None else copy.stage,
+        own_per_s=sum(flow.own.mean_per_s(SHOWN_WINDOW_S, now) for flow in asked),
+        received_per_s=sum(flow.runs_for_others.at(now) for flow in received) / SHOWN_WINDOW_S,
+    )
+
+
+def _is_asked(flow: Flow, now: float) -> bool:
+    return now - flow.own.counted_at < SHOWN_WINDOW_S
+
+
+def _is_shut_out(machine: DemandPlacement, surroundings: Surroundings, model: str, now: float) -> bool:
+    """The searches cannot tell: a site accepts each time, until the coordinator has refused again."""
+    if len(surroundings.holders(model)) < surroundings.terms[model].replicas_max:
+        return False
+    return any(
+        _is_asked(flow, now)
+        and not (model in machine.cache.copies and surroundings.allows(label, surroundings.me))
+        and surroundings.nearest_copy(model, label) is None
+        and any(surroundings.hosts(model, label))
+        for label, flow in machine.demand.of(model).flows.items()
+    )
 
 
 def _why_present(machine: DemandPlacement, model: str, worth: Worth, now: float) -> str:

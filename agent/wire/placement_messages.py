@@ -56,6 +56,8 @@ class ModelCounts:
     """Whether a balancer or a client has asked if a request would get a copy."""
     is_missed: bool = False
     """Whether a site that should have a copy has said that it has none."""
+    runs_for_others: Counter = 0
+    """Those of ``runs`` that other sites have forwarded. A request may be ``received`` at several sites."""
 
 
 @dataclass(frozen=True, slots=True)

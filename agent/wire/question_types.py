@@ -295,6 +295,7 @@ class SiteDemand(TypedDict):
     requests_per_s: float
     """Of the site's own applications."""
     received_per_s: float
+    """Of other sites, and answered here."""
     why: str
     is_late: bool
     """Its applications miss their latency target when another site answers."""
@@ -304,12 +305,16 @@ class SiteDemand(TypedDict):
     is_overloaded: bool
     unplaced: str
     """Why the site has found no host for a copy that is needed."""
+    is_shut_out: NotRequired[bool]
+    """No copy may answer some of its requests, and ``replicas_max`` allows no further one."""
 
 
 class Placements(TypedDict):
     """A row for each model of which the site has a copy or demand."""
 
     models: list[SiteDemand]
+    is_partial: NotRequired[bool]
+    """The asker is outside the residency of some recent request. It gets no reasons, and only the rates that it may."""
 
 
 class WaitingCode(TypedDict):

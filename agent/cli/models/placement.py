@@ -1,7 +1,9 @@
 """Shows where the demand for models is, where their copies are and why, and which region lacks capacity."""
 
+from itertools import islice
 from typing import Any
 
+from agent.cli.models.unknown_places import describe_unknown_places
 from agent.cli.shared.client import AdminClient
 from agent.cli.shared.output import ROWS_MAX, abridged, clean, print_table, print_unanswered
 from agent.foundation.errors import NotFound
@@ -27,7 +29,9 @@ def why_unplaced(client: AdminClient, deployment: Deployment) -> str:
 
 
 def print_placement(report: Json, *, is_detailed: bool) -> None:
-    """Print the report; nothing if no model follows demand."""
+    """Print the names that deployments may have misspelt, and the models that follow demand."""
+    for model, places in islice(report.get("unknown_places", {}).items(), ROWS_MAX):
+        print(clean(describe_unknown_places(model, places)))
     models = report["models"]
     if not models:
         return
@@ -35,8 +39,11 @@ def print_placement(report: Json, *, is_detailed: bool) -> None:
     if is_detailed:
         _print_model(models[0])
     else:
-        _print_overview(models, is_complete=not report["unanswered"])
+        _print_overview(models, is_complete=not (report["unanswered"] or report["partial"]))
     print_unanswered(report, "no demand is known of")
+    if report["partial"]:
+        names = abridged(report["partial"], ROWS_MAX)
+        print(f"requests whose residency excludes this site are left out at {names}; run the command there to see all")
 
 
 def _describe_rate(requests_per_s: float, *, is_complete: bool) -> str:
@@ -58,6 +65,9 @@ def _print_overview(models: list[Json], *, is_complete: bool) -> None:
         for model in models[:ROWS_MAX]
     ]
     print_table(("follows demand", "requests/s", "copies", "at", "lacks capacity"), rows, nothing="")
+    if why_kept := next((model["why_kept"] for model in models if model["why_kept"]), ""):
+        names = abridged([model["model"] for model in models if model["why_kept"] == why_kept], NAMES_SHOWN_MAX)
+        print(f"a copy of {names} is kept for now, because {clean(why_kept)}")
     if len(models) > ROWS_MAX:
         print(f"--json lists all {len(models)} models")
     print("atoll model status NAME shows a model's regions, and the reason for each copy")
@@ -72,6 +82,8 @@ def _name_shortages(model: Json) -> str:
 def _print_model(model: Json) -> None:
     bounds = f"{model['replicas_min']} to {model['replicas_max']} copies"
     print(f"{model['model']} follows demand with {bounds}, and has {len(model['holders'])}")
+    if model["why_kept"]:
+        print(f"a copy is kept for now, because {clean(model['why_kept'])}")
     if model["unplaced"]:
         print(f"no site takes a copy that is needed: {clean(model['unplaced'])}")
     regions = sorted(model["regions"], key=lambda region: not region["shortage"])

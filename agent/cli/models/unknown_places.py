@@ -1,7 +1,8 @@
 """Warns of deployments that name sites or regions which the cluster lacks."""
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 
+from agent.catalog.deployment_site_matching import list_unknown_places
 from agent.cli.models.removal_confirmation import NAMES_SHOWN_MAX
 from agent.cli.shared.client import AdminClient
 from agent.cli.shared.output import abridged
@@ -18,8 +19,10 @@ def warn_of_unknown_places(client: AdminClient, bodies: Iterable[Body]) -> None:
     sites = {name for member in members for name in (member["name"], *member.get("aliases", ()))}
     regions = {member["region"] for member in members}
     for deployment in placed:
-        unknown = [f"site {site}" for site in deployment.sites if site not in sites]
-        unknown += [f"region {region}" for region in deployment.regions if region not in regions]
-        if unknown:
-            names = abridged(unknown, NAMES_SHOWN_MAX)
-            note(f"atoll: deployment.{deployment.model}: no {names} is known; it gets the model once it joins")
+        if unknown := list_unknown_places(deployment, sites, regions):
+            note(f"atoll: {describe_unknown_places(deployment.model, unknown)}")
+
+
+def describe_unknown_places(model: str, places: Sequence[str]) -> str:
+    """``places``: as from ``list_unknown_places``."""
+    return f"deployment.{model}: no {abridged(places, NAMES_SHOWN_MAX)} is known; it gets the model once it joins"

@@ -2,7 +2,7 @@
 
 import asyncio
 from collections import defaultdict
-from collections.abc import Sequence
+from collections.abc import Callable, Mapping, Sequence
 from typing import Final
 
 from aiohttp import web
@@ -10,13 +10,16 @@ from aiohttp import web
 from agent.daemon.api.json_bodies import Json, answer
 from agent.daemon.api.many_sites import ask_fleet, sort_for_sample
 from agent.daemon.api.site_listing import LISTED_MAX
-from agent.daemon.core.site_names import living_names
+from agent.daemon.core.site_names import living_names, name_some
 from agent.daemon.core.site_questions import SiteQuestions
 from agent.daemon.placement.site_report import MODELS_TOLD_MAX
 from agent.drivers.system.clock import monotonic_s
 from agent.foundation.fleet_answers import FleetAnswers
+from agent.membership.member import REACHABLE
+from agent.placement.explanation import SHUT_OUT
 from agent.site.site import Site
-from agent.wire.question_types import ModelWanted, SiteDemand
+from agent.wire.capability_levels import Capability, supports
+from agent.wire.question_types import ModelWanted, Placements
 from agent.wire.questions import PLACEMENT
 
 WAIT_S: Final = 5.0
@@ -32,13 +35,16 @@ DEMAND_PER_S_MIN: Final = 0.1
 """A few stray requests make no shortage."""
 SERVING: Final = ("ready", "arriving")
 
-_Answers = FleetAnswers[list[SiteDemand]]
+_Answers = FleetAnswers[Placements]
 
 
 class FleetPlacement:
     """The routes for ``atoll model status`` and the web UI."""
 
-    def __init__(self, site: Site, questions: SiteQuestions) -> None:
+    def __init__(
+        self, site: Site, questions: SiteQuestions, find_unknown_places: Callable[[], Mapping[str, list[str]]]
+    ) -> None:
+        self._find_unknown_places = find_unknown_places
         self._site = site
         self._questions = questions
         self._kept: dict[str, tuple[float, _Answers]] = {}
@@ -51,22 +57,26 @@ class FleetPlacement:
     async def show(self, request: web.Request) -> web.Response:
         """``GET /1/placement[?model=NAME]``; docs/publish/placement.md has the keys."""
         name = request.query.get("model", "")
+        unknown = {model: places for model, places in self._find_unknown_places().items() if name in ("", model)}
         if not self._list_models(name):
-            return answer({"models": [], "unanswered": []})
+            return answer({"models": [], "unanswered": [], "partial": [], "unknown_places": unknown})
         found = await self._ask(name)
         site = self._site
         identities = filter(None, (site.identity, *map(site.identities.get, site.swim.members())))
         regions = {identity.claims.name: identity.claims.region for identity in identities}
         by_model: defaultdict[str, list[Json]] = defaultdict(list)
-        for other, rows in found.answers.items():
-            for row in rows:
+        for other, placements in found.answers.items():
+            for row in placements["models"]:
                 by_model[row["model"]].append({"site": other, "region": regions.get(other, ""), **row})
 
         unanswered = found.list_unanswered()
-        partly_known = {regions.get(other, "") for group in unanswered for other in group["sites"]}
+        partial = sorted(other for other, placements in found.answers.items() if placements.get("is_partial"))
+        missing = (other for group in unanswered for other in group["sites"])
+        partly_known = {regions.get(other, "") for other in (*missing, *partial)}
         models = self._list_models(name)
         for model in models:
             told = sorted(by_model[model["model"]], key=lambda row: (not row["copy"], -row["requests_per_s"]))
+            model["why_kept"] = self._explain_minimum(model["model"])
             model["requests_per_s"] = round(sum(row["requests_per_s"] for row in told), 2)
             model["unplaced"] = next((row["unplaced"] for row in told if row["unplaced"]), "")
             model["regions"] = sum_regions(told, [regions.get(holder, "") for holder in model["holders"]])
@@ -74,7 +84,17 @@ class FleetPlacement:
                 region["is_complete"] = region["region"] not in partly_known
             if name:
                 model["sites"] = told
-        return answer({"models": models, "unanswered": unanswered})
+        return answer({"models": models, "unanswered": unanswered, "partial": partial, "unknown_places": unknown})
+
+    def _explain_minimum(self, model: str) -> str:
+        """Say why a model keeps a copy although its ``replicas_min`` is 0; empty if it does not."""
+        surroundings = self._site.placement.surroundings
+        if surroundings.terms[model].replicas_min == surroundings.offered[model].deployment.replicas_min:
+            return ""
+        living = (member for member in self._site.swim.members().values() if member.state in REACHABLE)
+        if older := [member.site for member in living if not supports(member.record, Capability.DEMAND)]:
+            return f"sites of an older release cannot wait for a load: {name_some(self._site, older)}"
+        return "a copy needs a successor"
 
     def _list_models(self, name: str) -> list[Json]:
         self._site.placement.catch_up(monotonic_s())
@@ -82,7 +102,7 @@ class FleetPlacement:
         return [
             {
                 "model": model,
-                "replicas_min": terms.replicas_min,
+                "replicas_min": surroundings.offered[model].deployment.replicas_min,
                 "replicas_max": terms.replicas_max,
                 "holders": sorted(map(surroundings.name_of, surroundings.holders(model))),
             }
@@ -93,8 +113,10 @@ class FleetPlacement:
     async def _ask(self, model: str) -> _Answers:
         arguments: ModelWanted = {"model": model} if model else {}
 
-        async def ask(site: str) -> list[SiteDemand]:
-            return (await self._questions.ask(site, PLACEMENT, arguments))["models"][:MODELS_TOLD_MAX]
+        async def ask(site: str) -> Placements:
+            placements = await self._questions.ask(site, PLACEMENT, arguments)
+            del placements["models"][MODELS_TOLD_MAX:]
+            return placements
 
         async with self._asking:
             fresh = [(name, kept) for name, kept in self._kept.items() if monotonic_s() < kept[0]]
@@ -128,6 +150,8 @@ def _find_shortage(rows: Sequence[Json], copies: int) -> str:
     if serving and len(serving) >= copies and all(row["is_overloaded"] for row in serving):
         return "requests queue at all of its copies"
     has_demand = sum(row["requests_per_s"] for row in rows) >= DEMAND_PER_S_MIN
+    if has_demand and (shut_out := next((row["site"] for row in rows if row.get("is_shut_out")), "")):
+        return f"at {shut_out}, {SHUT_OUT}"
     if serving or copies or not has_demand or any(row["can_take"] for row in rows):
         return ""
     return next((f"at {row['site']}, {row['why']}" for row in rows if row["lacks_capacity"]), "")

@@ -1,26 +1,35 @@
 """This site's demand and copies, and what it has failed to place."""
 
 import math
-from collections.abc import Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from typing import Any, Final
 
+from agent.daemon.api.derived import RECIPIENT
 from agent.daemon.core.findings import Finding, Reader
 from agent.drivers.system.clock import monotonic_s
-from agent.placement.explanation import FAILURE_SHOWN_S, RECENT_S, Explanation, explain
+from agent.placement.explanation import FAILURE_SHOWN_S, RECENT_S, Explanation, count_labels, explain
+from agent.placement.surroundings import Label
 from agent.site.models.handovers import HANDED_OVER
 from agent.site.site import Site
+from agent.training.origin_policy import WITHHELD
 from agent.wire.origin import Origin
 from agent.wire.placement_messages import ONLY_HERE
 from agent.wire.question_types import Placements, SiteDemand
 
 MODELS_TOLD_MAX: Final = 200
 """Rows in an answer about all models, those in trouble and the busiest first: about 60 KB."""
-_NO_DEMAND: Final = Explanation("", 0.0, 0.0, "", is_late=False, lacks_memory=False, is_overloaded=False, unplaced="")
+_NO_DEMAND: Final = Explanation("", 0.0, 0.0)
 
 
-async def answer_placement(site: Site, arguments: Mapping[str, Any], _by: str) -> Placements:
-    """Answer for one ``model``, or for all."""
+async def answer_placement(
+    site: Site, origins: Callable[[], Sequence[Origin]], arguments: Mapping[str, Any], _by: str
+) -> Placements:
+    """Answer for one ``model``, or for all. ``origins``: of all that the site has lately handled.
+
+    A recipient outside a request's label gets a part for every model, or it would learn which model was asked.
+    """
     now = monotonic_s()
+    is_partial = not RECIPIENT.get().may_get(origins(), "load")
     placement = site.placement
     placement.catch_up(now)
     placement.machine.cache.follow_site(now)
@@ -29,13 +38,29 @@ async def answer_placement(site: Site, arguments: Mapping[str, Any], _by: str) -
         is_wanted = arguments.get("model") in (None, model)
         if not is_wanted:
             continue
-        found = explain(placement.machine, placement.surroundings, model, now)
+        if is_partial:
+            found = _explain_in_part(site, model, now)
+        else:
+            found = explain(placement.machine, placement.surroundings, model, now)
         if placement.surroundings.has_failed_to_load(model) and not (found and found.stage):
             found = (found or _NO_DEMAND)._replace(reason=_describe_failed_load(site, model))
         if found is not None:
             rows.append(_describe(site, model, found))
     rows.sort(key=lambda row: (bool(row["unplaced"]), row["requests_per_s"] + row["received_per_s"]), reverse=True)
-    return {"models": rows[:MODELS_TOLD_MAX]}
+    return {"models": rows[:MODELS_TOLD_MAX], "is_partial": is_partial}
+
+
+def _explain_in_part(site: Site, model: str, now: float) -> Explanation | None:
+    def is_told(label: Label) -> bool:
+        return label != ONLY_HERE and RECIPIENT.get().may_get([Origin("request", residency=label)], "load")
+
+    found = count_labels(site.placement.machine, model, is_told, now)
+    return found and found._replace(reason=site.placement.surroundings.why_unable(model) or WITHHELD)
+
+
+def list_unlabelled_origins(origins: Sequence[Origin]) -> list[Origin]:
+    """Return those that bind the whole answer. Only the labels of requests are counted apart."""
+    return [origin for origin in origins if origin.kind != "request" or origin.has_floor]
 
 
 def list_demand_origins(site: Site) -> set[Origin]:
@@ -66,6 +91,7 @@ def _describe(site: Site, model: str, found: Explanation) -> SiteDemand:
         "lacks_capacity": found.lacks_memory or (is_unable and surroundings.is_selected(model)),
         "is_overloaded": found.is_overloaded,
         "unplaced": found.unplaced,
+        "is_shut_out": found.is_shut_out,
     }
 
 

@@ -86,6 +86,7 @@ class DemandCounts:
         """Count an answer of this site's workers."""
         row = self._row(self.flow_of(routing))
         row.runs += 1
+        row.runs_for_others += routing.hops > 0
         row.run_s += (outcome.ran.compute_us or outcome.ran.run_us) / 1e6
         row.queue_s += outcome.ran.queue_us / 1e6
 

@@ -69,9 +69,8 @@ async def _check_model(gateway: Gateway, request: web.Request) -> web.Response:
     routings = [routing, *gateway.endpoints.fallback.list_known_fallbacks(asked)]
     await wait_for_verdicts(state, routings)
     available = first_available(state, routings, requester.application, monotonic_s())
-    return _uncached(
-        {"name": name, "answered_by": name_answering_version(state, available, is_default=version is None)}
-    )
+    answered_by = name_answering_version(state, available, is_default=version is None)
+    return _uncached({"name": name, "answered_by": answered_by})
 
 
 async def _list_addresses(gateway: Gateway, rng: Random, request: web.Request) -> web.Response:

@@ -122,10 +122,7 @@ class SitePlacement:
         self.catch_up(now)
         surroundings = self.surroundings
         surroundings.why_no_transfers = self._transfers.why_waiting() if self._transfers.closed_for_s(now) else ""
-        is_news = surroundings.follow_failures()
-        if self._former.follow_loads():
-            self._update_loadable()
-            is_news = True
+        is_news = self._follow_failures()
         self._fetch_news(event)
         members = self._swim.members()
         unsent = []
@@ -153,6 +150,14 @@ class SitePlacement:
             self._update_models(now)
         for sent in unsent:
             self.step(Answered(sent, None), now)
+
+    def _follow_failures(self) -> bool:
+        """Return whether ``list_announced`` may have changed."""
+        is_news = self.surroundings.follow_failures()
+        if self._former.follow_loads():
+            self._update_loadable()
+            return True
+        return is_news
 
     def _fetch_news(self, event: Event) -> None:
         """Ask the sites whose copies are not as gossip has told."""

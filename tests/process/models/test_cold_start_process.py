@@ -12,6 +12,7 @@ import tritonclient.grpc
 from chromium import Chromium
 from daemon_cluster import that_met, wait_for
 from demand_cluster import ask, busy, call, holders, push, write_model
+from released_sites import released_program
 from thermometer import attach_thermometer
 
 from agent.membership.swim import NEWS_S
@@ -19,6 +20,7 @@ from tests.unit.workers.small_decoder import language_folder
 
 pytestmark = [pytest.mark.process, pytest.mark.timeout(400)]
 
+RELEASE_0_4 = "68b4605d"
 ON_REQUEST = ("--replicas-min", "0", "--replicas-max", "2")
 SETTINGS = {
     "berlin": "[serving.code]\nprocesses = 1",
@@ -85,6 +87,53 @@ def test_the_check_names_the_former_version_that_answers_after_a_failed_load(sit
         assert json.loads(call(site, "/v2/models/cold/available").text)["answered_by"] == "cold:1"
         assert call(site, "/v2/models/cold/versions/2/available").status == 503
     assert ask(paris, "cold").text == "1"
+
+
+def test_status_and_doctor_name_a_misspelt_site(sites, tmp_path):
+    berlin, bonn, _ = sites
+    push(sites, write_model(tmp_path / "m.onnx", 1), "deck", "--sites", "berlin")
+    (file := tmp_path / "deck.toml").write_text('[deployment.deck]\nversion = "1"\nsites = ["berlin", "pairs"]\n')
+    berlin.cli("apply", "--yes", str(file))
+    wait_for(lambda: "deployment.deck: no site pairs is known" in bonn.cli("model", "status", "deck").stdout)
+    assert "deployment.deck: no site pairs is known" in bonn.cli("doctor", ok=False).stdout
+
+
+def test_a_labelled_request_hides_from_abroad_only_itself_and_shows_the_shortage_at_home(tmp_path):
+    with that_met({"berlin": "DE", "paris": "FR"}) as (berlin, paris):
+        push([berlin, paris], write_model(tmp_path / "m.onnx", 1), "open", "--replicas-max", "1")
+        push([berlin, paris], write_model(tmp_path / "m.onnx", 2), "held", "--replicas-max", "1")
+        berlin.cli("model", "load", "held")
+
+        def report(site, model):
+            return site.get("/1/placement", model=model)["models"][0]
+
+        def is_refused_for_lack_of_capacity():
+            assert ask(paris, "held", {"Atoll-Residency": "FR"}).status == 503
+            return any("replicas_max is reached" in region["shortage"] for region in report(paris, "held")["regions"])
+
+        wait_for(lambda: holders([berlin, paris], "held") == {"berlin"})
+        wait_for(is_refused_for_lack_of_capacity, 60)
+        assert ask(paris, "open").status == 200
+        wait_for(lambda: report(berlin, "open")["requests_per_s"])
+        assert [row["site"] for row in report(berlin, "held")["sites"]] == ["berlin"]
+        status = berlin.cli("model", "status", "open").stdout
+        assert " or more" in status
+        assert "left out at paris" in status
+        assert ask(paris, "held").site == "berlin"
+        wait_for(lambda: report(berlin, "held")["sites"][0]["received_per_s"])
+
+
+def test_status_says_that_an_older_site_is_why_a_copy_is_kept(tmp_path):
+    def configure(site):
+        if site.name == "old":
+            site.program = released_program(site.folder / "released", RELEASE_0_4)
+
+    with that_met({"berlin": "DE", "old": "DE"}, configure) as (berlin, _):
+        push([berlin], write_model(tmp_path / "m.onnx", 1), "rare", *ON_REQUEST)
+        status = berlin.cli("model", "status", "rare").stdout
+        assert "with 0 to 2 copies" in status
+        assert "sites of an older release cannot wait for a load: old" in status
+        assert "a copy of rare is kept" in berlin.cli("model", "status").stdout
 
 
 def test_requests_count_as_demand_while_they_wait(sites, tmp_path):

@@ -8,6 +8,8 @@ const ROWS_MAX = 100; // the copies and the busiest sites come first
 const rateColumn = (title, key) => ({ title, numeric: true, value: (row) => row[key], show: (row) => (row[key] ? number(row[key]) : "–") });
 const withReason = (shown, why) => element("div", {}, shown, element("span", { class: "why" }, why));
 const unplacedText = (model) => (model.unplaced ? `No site takes a copy that is needed: ${model.unplaced}` : "");
+const partialText = ({ partial = [] }) => (partial.length ? `Requests whose residency excludes this site are left out at ${partial.slice(0, ROWS_MAX).join(", ")}.` : "");
+const unknownText = (answer) => `${unansweredText(answer)} ${partialText(answer)}`.trim();
 
 /** A panel for one model, which is hidden unless that follows demand: `{element, stop()}`. */
 export function placementPanel(site, name) {
@@ -43,12 +45,13 @@ export function placementPanel(site, name) {
     panel.hidden = !model;
     if (!model) return;
     const listed = model.sites.length > ROWS_MAX ? ` ${ROWS_MAX} of ${model.sites.length} sites are listed.` : "";
-    setText(summary, `It follows demand with ${model.replicas_min} to ${model.replicas_max} copies, and has ${model.holders.length}.${listed}`);
+    const kept = model.why_kept ? ` A copy is kept for now, because ${model.why_kept}.` : "";
+    setText(summary, `It follows demand with ${model.replicas_min} to ${model.replicas_max} copies, and has ${model.holders.length}.${kept}${listed}`);
     setText(problem, unplacedText(model));
     tables.hidden = !model.regions.length;
     regions.update(model.regions);
     sites.update(model.sites.slice(0, ROWS_MAX));
-    setText(unknown, unansweredText(answer));
+    setText(unknown, unknownText(answer));
   });
   return { element: panel, stop };
 }
@@ -78,7 +81,7 @@ export function shortagePanel(site) {
     const shortages = answer.models.flatMap(listShortages).sort((a, b) => b.requests_per_s - a.requests_per_s);
     panel.hidden = !shortages.length;
     rows.update(shortages.slice(0, ROWS_MAX));
-    setText(unknown, unansweredText(answer));
+    setText(unknown, unknownText(answer));
   });
   return { element: panel, stop };
 }
