@@ -1,5 +1,6 @@
 """Gives a request to the nearest site, and to the next if that fails and the request may be repeated."""
 
+import json
 import ssl
 from collections.abc import Callable, Iterator
 from contextlib import suppress
@@ -11,11 +12,11 @@ from threading import Lock
 from typing import Final, TypeVar
 from urllib.parse import quote
 
-from agent.client.nearest.exchange import Exchange, Request
+from agent.client.nearest.exchange import Exchange, Request, read_small
 from agent.client.nearest.idle_connections import IdleConnections
 from agent.client.nearest.model_sites import KnownSites, ModelSites
 from agent.client.nearest.trusted_hosts import TrustedHosts
-from agent.foundation.errors import AtollError, Busy, OutcomeUnknown, Unreachable
+from agent.foundation.errors import AtollError, Busy, NotFound, OutcomeUnknown, Unreachable
 
 RESIDENCY_HEADER: Final = "Atoll-Residency"
 ID_HEADER: Final = "Atoll-Request-Id"
@@ -56,6 +57,8 @@ class Failover:
         self._lock = Lock()
         self._site_of_id: dict[str, str] = {}
         self._site_of_key: dict[str, str] = {}
+        self._last_found = ""
+        """The site that has had the last request of another client, and so probably has the next."""
 
     def send(self, model: str, request: Request, read: Callable[[HTTPResponse], T]) -> T:
         """Return what ``read`` makes of the first answer.
@@ -95,9 +98,41 @@ class Failover:
         return sites.ranked()
 
     def send_feedback(self, model: str, request_id: str, request: Request, read: Callable[[HTTPResponse], T]) -> T:
-        """Send a label to the site that has kept its request; to ``url`` if this client has not made that."""
-        site = self._site_of_id.get(_name_request(model, request_id), self._hosts.seeds[0])
+        """Send a label to the site that has kept its request. If this client has not made that, begin at ``url``.
+
+        Raises:
+            NotFound: no site has the request.
+            AtollError: a site that may have it has not answered, or the label is refused.
+        """
+        known = self._site_of_id.get(_name_request(model, request_id))
+        exchange = Exchange(known or self._hosts.seeds[0], self._tls, idle=self._idle)
+        try:
+            return self._run(exchange, request, read, is_watched=False)
+        except AtollError as error:
+            if known or not is_fault_of_site(exchange):
+                raise
+            site = self._find_request(model, request_id, request, error)
         return self._run(Exchange(site, self._tls, idle=self._idle), request, read, is_watched=False)
+
+    def _find_request(self, model: str, request_id: str, feedback: Request, error_at_url: AtollError) -> str:
+        """Ask the other sites with the id alone: the request may have had a residency that excludes them."""
+        check = replace(feedback, body=json.dumps({"id": request_id, "is_check": True}).encode())
+        try:
+            others = [url for url in self.ranked(model, "") if url != self._hosts.seeds[0]]
+        except AtollError:
+            raise error_at_url from None
+        errors = [error_at_url]
+        for url in sorted(others, key=lambda url: url != self._last_found):
+            exchange = Exchange(url, self._tls, idle=self._idle)
+            try:
+                self._run(exchange, check, read_small, is_watched=True)
+            except AtollError as error:
+                if is_fault_of_site(exchange):
+                    errors.append(error)
+            else:
+                self._last_found = url
+                return url
+        raise next((error for error in errors if not isinstance(error, NotFound)), error_at_url)
 
     def _run(self, exchange: Exchange, request: Request, read: Callable[[HTTPResponse], T], *, is_watched: bool) -> T:
         authorized = replace(request, headers={**request.headers, **self._authorization})

@@ -537,7 +537,7 @@ class InferenceHandler:
             raise UsageError(
                 f"model {request.model.name!r} gives several answers to a request",
                 why="infer returns one, as Triton does for models with a decoupled transaction policy",
-                mend="use ask, or ModelStreamInfer over gRPC",
+                mend="use ask, or ModelStreamInfer over gRPC, without an idempotency key",
             )
         return await pool.infer(request, header_bytes, turn, is_patient=is_patient)
 

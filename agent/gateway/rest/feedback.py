@@ -26,10 +26,12 @@ _LABEL = Component(
 _REQUEST = Component(
     "FeedbackRequest",
     {
-        "description": "`id` is the answer's Atoll-Request-Id. `labels` has one for each row, or null",
+        "description": "`id` is the answer's Atoll-Request-Id. `labels` has one for each row, or null."
+        " `is_check` only asks whether this site has the request",
         "oneOf": [
             object_of({"id": NAME, "label": _LABEL}),
             object_of({"id": NAME, "labels": list_of({"anyOf": [_LABEL, {"type": "null"}]})}),
+            object_of({"id": NAME, "is_check": {"type": "boolean", "enum": [True]}}),
         ],
     },
 )

@@ -57,7 +57,7 @@ from agent.gateway.requests.headers import (
     text_until,
     timeout_of,
 )
-from agent.gateway.requests.inference import InferenceHandler, last_answer
+from agent.gateway.requests.inference import InferenceHandler, last_answer, takes_no_key
 from agent.gateway.requests.metadata import ServerMetadata
 from agent.gateway.requests.model_fallback import ModelFallback, fallback_headers
 from agent.gateway.requests.model_repository import PUSH, Repository, read_parameters, read_ready_only
@@ -451,6 +451,8 @@ class Endpoints:
             if translation and asked.model.kind.takes_text:
                 answered = await last_answer(self._inference, asked)
             elif kinds_of(signature).is_stream:
+                if asked.idempotency_key is not None:  # another site would be asked for one answer, and name no key
+                    raise takes_no_key(asked.model.name)
                 asked.text_until = text_until(self._state, headers)  # code may pass on a language model's text
                 return await self._stream(request, asked, events(signature), outcome)
             elif asked.model.kind.hears_long and is_transcriber(signature):

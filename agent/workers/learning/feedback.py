@@ -84,13 +84,19 @@ def store_feedback(collector: Collector, feedback: Sequence[Feedback]) -> int:
 async def take_feedback(collector: Collector, recent: RecentRequests, application: str, body: Mapping[str, Any]) -> int:
     """Label the rows of one of this application's requests, and return how many.
 
+    With ``is_check`` in place of labels, only look whether the site has the request.
+
     Raises:
         NotFound: the request is neither kept nor waiting.
         UsageError: a label does not fit, or the id is that of different requests. Nothing is stored then.
         Busy: there is no room.
     """
     request_id, labels = body.get("id"), body.get("labels", [body.get("label")])
-    is_formed = isinstance(labels, list) and ("label" in body) != ("labels" in body)
+    if isinstance(request_id, str) and body == {"id": request_id, "is_check": True}:
+        if not any(copies_of(collector, recent, application, request_id)):
+            raise _unknown_request(collector, application, request_id)
+        return 0
+    is_formed = isinstance(labels, list) and ("label" in body) != ("labels" in body) and "is_check" not in body
     if not (isinstance(request_id, str) and request_id and is_formed and any(one is not None for one in labels)):
         raise UsageError("the feedback needs an id and a label", mend=_FORM)
     copies = copies_of(collector, recent, application, request_id)
@@ -107,10 +113,14 @@ async def take_feedback(collector: Collector, recent: RecentRequests, applicatio
         collector.refusals.append(wall_s())
         raise
     if not feedback.rows:
-        days = collector.terms.feedback_days
-        raise NotFound(
-            f"this site does not have the request {request_id!r:.80} of application {application!r}",
-            why=f"requests wait for {f'{days:g} days, as far as disk_mib has room' if days else 'at most an hour'}",
-            mend="send feedback to the site that got the request; for later feedback, raise its feedback_days",
-        )
+        raise _unknown_request(collector, application, request_id)
     return store_feedback(collector, [feedback])
+
+
+def _unknown_request(collector: Collector, application: str, request_id: str) -> NotFound:
+    days = collector.terms.feedback_days
+    return NotFound(
+        f"this site does not have the request {request_id!r:.80} of application {application!r}",
+        why=f"requests wait for {f'{days:g} days, as far as disk_mib has room' if days else 'at most an hour'}",
+        mend="send feedback to the site that got the request; for later feedback, raise its feedback_days",
+    )

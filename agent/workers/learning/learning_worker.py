@@ -210,7 +210,7 @@ class LearningWorker:
             self._recent.add(seen)
 
     async def _feedback(self, request: web.Request) -> web.Response:
-        body, counts = await read_object(request, ("id", "label", "labels")), []
+        body, counts = await read_object(request, ("id", "label", "labels", "is_check")), []
         missing: AtollError = Busy("the data set is not open", mend="see atoll status")
         for collector in self._collecting(request.query["model"]):
             try:

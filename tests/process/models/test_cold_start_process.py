@@ -136,6 +136,15 @@ def test_status_says_that_an_older_site_is_why_a_copy_is_kept(tmp_path):
         assert "a copy of rare is kept" in berlin.cli("model", "status").stdout
 
 
+def test_every_site_refuses_an_idempotency_key_for_a_streaming_model_in_the_same_words(sites, tmp_path):
+    (code := tmp_path / "parts.py").write_text(
+        "from collections.abc import Iterator\ndef answer(x: list) -> Iterator[str]:\n    yield 'part'\n"
+    )
+    push(sites, str(code), "parts", "--sites", "berlin", "--no-check")
+    for site in sites:
+        assert "takes no idempotency key" in ask(site, "parts", {"Idempotency-Key": "once"}).text
+
+
 def test_requests_count_as_demand_while_they_wait(sites, tmp_path):
     berlin = sites[0]
     (code := tmp_path / "slow.py").write_text(

@@ -10,7 +10,7 @@ from threading import Barrier, Event, Semaphore, Thread
 
 import pytest
 
-from agent.client import AtollError, Client, OutcomeUnknown, Refused, Unreachable, model_calls
+from agent.client import AtollError, Client, NotFound, OutcomeUnknown, Refused, Unreachable, model_calls
 from agent.client.nearest import exchange, model_sites
 from agent.gateway.core.peer_calls import LOST_HEADER
 from tests.unit.virtual_time import block_until
@@ -22,6 +22,7 @@ class Site(ThreadingHTTPServer):
         self.name, self.distance_s = name, distance_s
         self.url = f"http://{host}:{self.server_port}"
         self.listed, self.gets, self.posts = [], [], []
+        self.bodies = []
         self.connections = []
         """That of each POST."""
         self.before_answer = self.before_check = lambda: True
@@ -65,7 +66,7 @@ class Handler(BaseHTTPRequestHandler):
 
     def do_POST(self):
         site = self.server
-        self.rfile.read(int(self.headers["Content-Length"]))
+        site.bodies.append(self.rfile.read(int(self.headers["Content-Length"])))
         site.posts.append(self.path.rpartition("/")[2])
         site.connections.append(self.connection)
         site.before_answer()
@@ -177,6 +178,23 @@ def test_a_moving_client_changes_its_site_and_feedback_follows_each_request(site
     block_until(lambda: client.ask("m", "text", id="second") == "far")
     assert client.feedback("m", {"first": 1, "second": 0}) == 2
     assert near.posts[-1] == far.posts[-1] == "feedback"
+
+
+@pytest.mark.parametrize("fault", [404, "disconnects"])
+def test_a_new_client_finds_the_site_of_a_request_by_its_id_alone(sites, fault):
+    near, far = sites
+    far.fault = fault
+    assert Client(url=far.url, nearest_of="*").feedback("m", {"old": 1}) == 1
+    assert [*map(json.loads, near.bodies)] == [{"id": "old", "is_check": True}, {"id": "old", "label": 1}]
+
+
+@pytest.mark.parametrize(("fault", "error"), [(404, NotFound), (403, NotFound), ("disconnects", Unreachable)])
+def test_a_request_counts_as_unknown_only_if_no_site_that_may_have_it_is_silent(sites, fault, error):
+    near, far = sites
+    near.fault, far.fault = fault, 404
+    with pytest.raises(error):
+        Client(url=far.url, nearest_of="*").feedback("m", {"old": 1})
+    assert [b"label" in body for body in near.bodies] == [False]
 
 
 def test_after_a_long_pause_no_request_goes_by_the_old_list(sites, client, monkeypatch):

@@ -74,6 +74,18 @@ async def test_a_request_waits_through_a_restart_until_its_time_is_up(tmp_path):
         await site.report("a", None, "no")
 
 
+async def test_a_check_finds_a_request_of_its_own_application_and_labels_nothing(tmp_path):
+    site = Site(tmp_path, feedback_days=7)
+    await site.ask("a", 1)
+    check = {"id": "a", "is_check": True}
+    assert await take_feedback(site.collector, site.recent, "app", check) == 0
+    with pytest.raises(NotFound):
+        await take_feedback(site.collector, site.recent, "other", check)
+    with pytest.raises(UsageError):
+        await take_feedback(site.collector, site.recent, "app", check | {"label": "no"})
+    assert site.labels(8) == {}
+
+
 async def test_reports_count_only_together_with_the_silent_requests_of_their_time(tmp_path):
     site = Site(tmp_path, feedback_days=30, silence="yes", samples_per_day=100_000)
     await site.ask("a", 1, 2, 3, 4)
