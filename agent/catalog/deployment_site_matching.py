@@ -13,6 +13,7 @@ from agent.foundation.ids import SiteId
 from agent.identity.claims import Claims
 from agent.wire.catalog_documents import Deployment, ModelVersion
 from agent.wire.gateway_control_messages import model_key
+from agent.wire.model_inventory import handover_key
 from agent.wire.residency_matching import Group, is_within
 
 NO_LLAMA_SERVER = "it has no llama-server, and forwards requests"
@@ -83,24 +84,6 @@ def list_unknown_places(deployment: Deployment, sites: Container[str], regions: 
     """Return what a deployment names and the cluster lacks, as texts like ``site olso``."""
     unknown = [f"site {site}" for site in deployment.sites if site not in sites]
     return unknown + [f"region {region}" for region in deployment.regions if region not in regions]
-
-
-def handover_key(key: bytes) -> bytes:
-    """Return the key that a site announces as refused while it serves a version only until another site does.
-
-    A list of models cannot have the version's own key as both served and refused.
-    """
-    return bytes(byte ^ 0xFF for byte in key)
-
-
-def unplaced_key(key: bytes) -> bytes:
-    """Return the key that a model's coordinator announces as refused while no site takes a copy that is needed."""
-    return bytes(byte ^ 0x55 for byte in key)
-
-
-def former_key(key: bytes, former: bytes) -> bytes:
-    """Return the key that a site announces as refused after ``former`` has answered for a failed load."""
-    return bytes(byte ^ other ^ 0x0F for byte, other in zip(key, former, strict=True))
 
 
 @dataclass(frozen=True, slots=True)

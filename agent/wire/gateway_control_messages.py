@@ -23,10 +23,9 @@ from agent.wire.membership_records import (
     Port,
     Served,
     Site,
-    failing_key,
 )
 from agent.wire.messagepack_codec import AtMost, Length, Range, Tagged
-from agent.wire.model_inventory import find_model
+from agent.wire.model_inventory import failing_key, find_model
 from agent.wire.model_kinds import KINDS, ONNX, ModelKind
 from agent.wire.origin import ORIGINS_MAX, Origin
 from agent.wire.placement_messages import DemandCounted, HostFound, NoHostFound
@@ -78,6 +77,8 @@ class LocalModel:
     """It is a stand-in that is ready, but the worker with its job's code is still starting."""
     previous_key: ModelKey | None = None
     """The version to which this site returns if this one fails its rollout."""
+    outlasts_drain: bool = False
+    """This site is drained, but answers other sites until the copy has a successor."""
 
     @property
     def is_about_to_be_ready(self) -> bool:
@@ -169,6 +170,8 @@ class RemoteSite:
     """Its own link is metered, so it gets only requests that no other site can answer."""
     public_url: Text = ""
     """As in its record, so it may be any text."""
+    is_restarting: bool = False
+    """It is draining only because it starts again."""
 
     def served(self, key: bytes) -> Served | None:
         """Its entry for a model; None if it does not serve it."""

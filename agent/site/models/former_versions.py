@@ -6,11 +6,11 @@ that. Sites that have not tried hear of it by gossip, unless the version has wor
 
 from typing import NamedTuple
 
-from agent.catalog.deployment_site_matching import former_key
 from agent.site.models.demand_surroundings import SiteSurroundings
 from agent.site.models.lifecycle import SiteModels
 from agent.site.models.member_index import MemberIndex
 from agent.wire.gateway_control_messages import model_key
+from agent.wire.model_inventory import former_key
 
 
 class _Former(NamedTuple):

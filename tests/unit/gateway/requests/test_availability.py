@@ -12,8 +12,8 @@ from agent.serving.outlier_detection import COPY_WAIT_S, FAILURES_IN_A_ROW, PAUS
 from agent.serving.request_endings import Ending
 from agent.wire.gateway_control_messages import KnownModel, RemoteSite, ViewChange
 from agent.wire.gateway_settings import GatewayLimits
-from agent.wire.membership_records import Served, failing_key
-from agent.wire.model_inventory import REFUSED, pack_inventory
+from agent.wire.membership_records import Served
+from agent.wire.model_inventory import REFUSED, failing_key, pack_inventory
 
 KEY = b"k" * 8
 ROUTING = RoutingRequest(KnownModel(KEY, "chat", "1", True, ()))
