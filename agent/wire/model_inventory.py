@@ -44,6 +44,19 @@ def unplaced_key(key: bytes) -> bytes:
     return bytes(byte ^ 0x55 for byte in key)
 
 
+def failing_key(key: bytes) -> bytes:
+    """Return the key that a site announces as refused while its own copy fails the balancers' check.
+
+    Unlike ``Served.is_failing``, that ends when a request is due as the trial, and it fits into a long list of models.
+    """
+    return bytes(byte ^ 0x33 for byte in key)
+
+
+def former_key(key: bytes, former: bytes) -> bytes:
+    """Return the key that a site announces as refused after ``former`` has answered for a failed load."""
+    return bytes(byte ^ other ^ 0x0F for byte, other in zip(key, former, strict=True))
+
+
 def pace_of(served: Served) -> int:
     """The pace byte of a model: its run time, or that it is refused."""
     if served.is_refused:
