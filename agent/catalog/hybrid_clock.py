@@ -17,6 +17,9 @@ from agent.wire.catalog_documents import Stamp
 AHEAD_MS_MAX: Final = 5 * 60 * 1000
 """Clocks without a time source drift less than this in a month; more means a wrong clock."""
 
+IN_THE_FUTURE: Final = "in the future"
+"""In the refusal of such a stamp."""
+
 DIFFERS_MS: Final = 60 * 1000
 """Difference that is reported to the operator: synchronized clocks agree within a second, and an answer takes
 up to ten."""
@@ -54,7 +57,7 @@ class HybridClock:
         ahead_ms = stamp.wall_ms - wall_ms
         if ahead_ms > AHEAD_MS_MAX:
             raise Malformed(
-                f"a document is stamped {ahead_ms // 1000} s in the future",
+                f"a document is stamped {ahead_ms // 1000} s {IN_THE_FUTURE}",
                 why=f"the limit is {AHEAD_MS_MAX // 1000} s",
                 mend="set the clock of the site where it was signed, or of this one",
             )

@@ -25,7 +25,7 @@ from agent.cli.shared.output import clean, print_json, size
 from agent.cli.shared.reporting import reporting_to, show_activity
 from agent.cli.shared.svg_line_chart import Chart, svg
 from agent.drivers.system.state_files import BY_UMASK, open_replacement
-from agent.foundation.errors import AtollError, NotFound, UsageError
+from agent.foundation.errors import AtollError, Busy, NotFound, Unreachable, UsageError
 from agent.wire.catalog_documents import Job
 
 ABOUT = "job.json"
@@ -296,7 +296,18 @@ def _fetch(client: AdminClient, done: WrittenFiles, name: str, part: str, answer
     except _Unwritable:
         raise
     except AtollError as error:
-        done.missing[name] = error
+        if part == "model" and _has_no_exporter(client, answer["id"], error):
+            done.left_out[name] = str(error)
+        else:
+            done.missing[name] = error
+
+
+def _has_no_exporter(client: AdminClient, job: str, error: AtollError) -> bool:
+    """Without ``publish``, only a site that can run the job exports it, and a login cannot go to such a site."""
+    if not client.is_login or isinstance(error, Unreachable | Busy):
+        return False
+    submitted = find_body(client, Job, "job", job)
+    return submitted is not None and not submitted.publish
 
 
 def _fetch_folder(client: AdminClient, done: WrittenFiles, answer: dict[str, Any]) -> None:

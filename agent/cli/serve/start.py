@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any
 
 from agent.cli.shared.local_site_folder import own_local_site
 from agent.drivers.system.platforms import require_linux
-from agent.foundation.errors import UsageError
+from agent.foundation.errors import AtollError, UsageError
 from agent.foundation.valid_name_patterns import MODEL
 
 if TYPE_CHECKING:
@@ -68,6 +68,14 @@ def start_serving(
         from agent.cli.serve.served_model import ServedModel  # noqa: PLC0415 - it takes half a second
 
         return ServedModel(site, file, options, push, refresh=refresh, replaces_own=replaces_own, timeout_s=timeout_s)
-    except BaseException:
+    except BaseException as error:
         site.leave()
+        from agent.catalog.hybrid_clock import IN_THE_FUTURE  # noqa: PLC0415 - as above
+
+        if isinstance(error, AtollError) and IN_THE_FUTURE in error.why:
+            raise UsageError(
+                "the local site can publish nothing, because this machine's clock was ahead at an earlier start",
+                why=error.why.partition(";")[0],
+                mend=f"wait that long, or delete {site.folder.path}; the site then converts its models again",
+            ) from error
         raise

@@ -15,6 +15,7 @@ from agent.cli.shared.context_choice import (
     named_context,
 )
 from agent.cli.shared.local_site_folder import own_local_site
+from agent.cli.shared.reporting import note
 from agent.foundation.errors import ConfigError, Unreachable, UsageError
 
 if TYPE_CHECKING:
@@ -107,6 +108,8 @@ def admin_client(args: argparse.Namespace) -> AdminClient:
         from agent.cli.shared.login_client import LoginClient  # noqa: PLC0415 - cryptography, for logins
 
         stored = login_context(context)
+        if not named_context(args) and os.path.exists(local := own_local_site().config):  # noqa: PTH110 - as above
+            note(f"atoll: using the login {context}; for the site of `atoll serve`, add --config {local}")
         return LoginClient(stored.invitation, stored.key)
     given: Path | None = args.socket
     if given is not None:

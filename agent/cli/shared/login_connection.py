@@ -1,7 +1,6 @@
 """Opens a connection to a site that takes logins: TCP, perhaps through a proxy, then TLS and the key's proof."""
 
 import http.client
-import ipaddress
 import json
 import socket
 import ssl
@@ -140,12 +139,13 @@ def _open_tcp(site: LoginSite) -> socket.socket:
 
 def _proxy_for(host: str) -> str:
     """Follow ``HTTPS_PROXY`` and ``NO_PROXY``, or the system's settings, as other programs of a laptop do."""
-    try:
-        is_here = ipaddress.ip_address(host).is_loopback
-    except ValueError:
-        is_here = host == "localhost"
-    proxy = "" if is_here else getproxies().get("https", "")
-    return "" if not proxy or proxy_bypass(host) else proxy
+    proxies = getproxies()
+    if not (proxy := proxies.get("https", "")) or proxy_bypass(host):
+        return ""
+    from agent.drivers.network.http_proxy import Proxy  # noqa: PLC0415 - asyncio, for few users
+
+    exceptions = tuple(proxies.get("no", "").replace(",", " ").split())  # urllib knows no networks
+    return proxy if Proxy("", 0, no_proxy=exceptions).is_for(host) else ""
 
 
 def _open_tunnel(proxy: str, host: str, port: int) -> socket.socket:
@@ -154,6 +154,8 @@ def _open_tunnel(proxy: str, host: str, port: int) -> socket.socket:
         through = http.client.HTTPConnection(parts.hostname or "", parts.port or 80, timeout=STEP_S)
     except ValueError:
         raise OSError("HTTPS_PROXY is no address") from None
+    if parts.scheme.startswith("socks"):
+        raise OSError("HTTPS_PROXY names a SOCKS proxy, and only HTTP proxies work; NO_PROXY can exempt the site")
     headers = {}
     if parts.username:
         credentials = f"{unquote(parts.username)}:{unquote(parts.password or '')}"

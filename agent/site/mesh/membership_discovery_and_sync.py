@@ -12,7 +12,7 @@ from typing import Protocol, assert_never
 
 from agent.catalog.catalog import Catalog
 from agent.catalog.history import DocumentHistory
-from agent.catalog.hybrid_clock import DIFFERS_MS, Clocks, HybridClock
+from agent.catalog.hybrid_clock import DIFFERS_MS, IN_THE_FUTURE, Clocks, HybridClock
 from agent.foundation.database_write_requests import Put, Scalar, Write
 from agent.foundation.errors import Malformed
 from agent.foundation.ids import SiteId
@@ -536,7 +536,7 @@ class SiteMembership:
     def _warn_of_refusals(self, site: SiteId, errors: Sequence[str]) -> None:
         """Warn once per member why its documents are refused here; nobody else would notice."""
         first = next((error for error in errors if error), "")
-        kind = "future" if "in the future" in first else first  # that text contains seconds
+        kind = "future" if IN_THE_FUTURE in first else first  # that text contains seconds
         if self._warned_refusals.get(site, "") == kind:
             return
         if not kind:

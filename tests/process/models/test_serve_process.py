@@ -162,6 +162,16 @@ def test_it_copes_with_taken_ports_a_long_home_and_an_expired_certificate():
         assert not Path(sockets).exists()
 
 
+def test_it_says_what_to_do_after_the_clock_was_set_back(user):
+    (library,) = Path("/usr/lib").glob("*/faketime/libfaketimeMT.so.1")
+    ahead = ("env", f"LD_PRELOAD={library}", "FAKETIME=+2h")
+    process = user.start(*ahead, *ATOLL, "serve", DOUBLE)
+    assert any("Ctrl-C" in line for line in process.stdout)
+    process.send_signal(signal.SIGINT)
+    assert process.wait(60) == 0
+    assert f"delete {user.folder}" in user.atoll("serve", times_model(user.home, 3)).stderr
+
+
 def test_a_failed_push_or_agent_ends_the_command_and_leaves_no_process(user):
     (user.home / "broken.onnx").write_bytes(b"no model")
     done = user.atoll("serve", "broken.onnx")

@@ -426,6 +426,14 @@ def test_contexts_choose_between_clusters_and_each_trusts_only_its_own(fleet, ad
         assert admin.json("status")["name"] == "hub"
 
 
+def test_a_command_says_that_it_uses_the_login_while_a_local_site_runs(dana, tmp_path):
+    beside = Laptop(dana.folder, XDG_STATE_HOME=str(tmp_path))
+    assert not beside.cli("status").stderr
+    (tmp_path / "atoll/local").mkdir(parents=True)
+    (tmp_path / "atoll/local/running.toml").touch()
+    assert "for the site of `atoll serve`, add --config" in beside.cli("status").stderr
+
+
 def test_commands_choose_a_context_side_by_side(dana):
     name = dana.json("context", "show")["context"]
     with ThreadPoolExecutor(16) as threads:

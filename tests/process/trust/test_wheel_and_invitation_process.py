@@ -208,6 +208,13 @@ def test_a_job_trains_at_two_sites_behind_nat_and_its_result_is_fetched(dana, hu
     with torch.no_grad():
         assert roc_auc_score(1 - is_benign, model.eval()(torch.tensor(rows, dtype=torch.float32))) > 0.95
 
+    text = (dana.home / "job.toml").read_text()
+    (dana.home / "job.toml").write_text(
+        text.replace('publish = "dana-tumours"', "").replace("rounds = 2", "rounds = 1")
+    )
+    dana.run("python", "-c", "from agent.client import Client; Client().submit('job.toml').download('unpublished')")
+    assert (dana.home / "unpublished/final.safetensors").exists()
+
 
 def test_the_hospitals_notebook_runs_over_the_login(dana, hub, hospitals):
     shutil.copytree(EXAMPLES / "hospitals", dana.home / "hospitals")
