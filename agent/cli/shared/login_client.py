@@ -1,6 +1,7 @@
 """The admin API of a cluster from a machine that is no site: stays with one site, and takes the next if that fails."""
 
 import http.client
+import os
 import ssl
 import threading
 import time
@@ -60,7 +61,7 @@ class _SiteChanged(BaseException):
 
 
 class LoginClient(AdminClient):
-    """Safe to use from several threads."""
+    """Safe to use from several threads, and in a forked process."""
 
     is_login = True
 
@@ -72,12 +73,18 @@ class LoginClient(AdminClient):
         self._idle: list[tuple[WatchedConnection, float]] = []
         self._sites_of_keys: OrderedDict[str, LoginSite] = OrderedDict()
         self._signs: dict[LoginSite, _Sign] = {}
+        self._work = _Work()
+        self._welcome: Welcome | None = None
+        self.begin_in_process()
+        _CLIENTS.add(self)
+        weakref.finalize(self, _close_all, self._idle)
+
+    def begin_in_process(self) -> None:
+        """A forked process would read its parent's answers, and wait for locks of threads that it does not have."""
+        _close_all(self._idle)  # this sends nothing, so the parent keeps them
         self._checking = threading.Lock()
         self._lock = threading.Lock()
         self._turns = threading.BoundedSemaphore(AT_ONCE_MAX)
-        self._work = _Work()
-        self._welcome: Welcome | None = None
-        weakref.finalize(self, _close_all, self._idle)
 
     @property
     def this_site(self) -> str:
@@ -341,6 +348,18 @@ class LoginClient(AdminClient):
         return Unreachable(
             f"the connection to {describe(self.site)} broke", why=explain_failure(error), mend="try again"
         )
+
+
+_CLIENTS = weakref.WeakSet[LoginClient]()
+
+
+def _begin_after_fork() -> None:
+    for client in _CLIENTS:
+        client.begin_in_process()
+
+
+if hasattr(os, "register_at_fork"):  # Windows cannot fork
+    os.register_at_fork(after_in_child=_begin_after_fork)
 
 
 class _Work(threading.local):

@@ -3,8 +3,11 @@
 import asyncio
 import http.client
 import json
+import os
 import shutil
 import signal
+import subprocess
+import sys
 import time
 import urllib.error
 import urllib.request
@@ -245,6 +248,27 @@ def test_a_publisher_gets_the_vectors_and_scores_that_applications_get(fleet, da
         connected.embed("dana-embed", [1, 2])
     with pytest.raises(Refused):
         connected.embed("payroll", texts)
+
+
+def test_forked_processes_do_not_share_the_kept_connection(dana, connected):
+    script = """
+import multiprocessing
+from agent.client import Client
+
+def ask(number):
+    return client.ask("dana-kept", {"x": [[number, 0]]})[0][0]
+
+client = Client()
+for _ in range(5):
+    assert ask(9) == 18
+    with multiprocessing.get_context("fork").Pool(4) as pool:
+        assert pool.map_async(ask, range(4), 1).get(60) == [0, 2, 4, 6]
+"""
+    assert connected.ask("dana-kept", {"x": [[1, 0]]}) == [[2.0, 0.0]]
+    done = subprocess.run(
+        [sys.executable, "-c", script], env=os.environ | dana.variables, capture_output=True, check=False
+    )
+    assert (done.returncode, done.stderr) == (0, b"")
 
 
 def test_a_read_leaves_a_silent_site_before_its_own_time_limit(connected, link, monkeypatch, capsys):
