@@ -56,6 +56,8 @@ MACHINES = {
     "cli/doctor/site_offline.py": {"_database"},  # the agent's own files
     "cli/shared/context_choice.py": {"current_context"},
     "cli/shared/contexts.py": {"load_context"},
+    "cli/shared/last_login_site.py": {"find_first_site"},
+    "cli/models/git_checkout.py": {"identify_repository"},  # Git's
     "cli/shared/login_connection.py": {"_tls_context"},
     "cli/serve/fingerprint.py": {"_describe_file", "_with_companions"},
     "cli/serve/local_site.py": {"LocalSite._failure"},
