@@ -106,6 +106,8 @@ class Link:
                     time.sleep(0.1)
                 if not self.is_silent:
                     target.sendall(piece)
+        while self.is_silent:
+            time.sleep(0.1)
         for end in (source, target):
             with suppress(OSError):
                 end.shutdown(socket.SHUT_RDWR)

@@ -26,8 +26,8 @@ CONNECTIONS_MAX = 32
 PIECE_BYTES = 64 << 10
 CHECK_S = 2.0
 """Between two checks of the site. Each is a handshake, of which a site takes 50 a second."""
-REFUSAL_S = 5.0
-"""How long the page has to learn why it ends; a browser connects again after 3 s."""
+REFUSAL_S = 8.0
+"""How long the open tabs have to learn why they end; each connects again within 3 s."""
 
 
 class PageTunnel(socketserver.ThreadingTCPServer):
@@ -45,7 +45,6 @@ class PageTunnel(socketserver.ThreadingTCPServer):
         self._places = threading.BoundedSemaphore(CONNECTIONS_MAX)
         self._browsers: set[socket.socket] = set()
         self._last_problem = ""
-        self._has_told_refusal = threading.Event()
 
     def carry(self, make_link: Callable[[], str], show_link: Callable[[str], None]) -> NoReturn:
         """Serve browsers. Sites share no sessions, so a new link is made and shown whenever another site takes over.
@@ -59,7 +58,7 @@ class PageTunnel(socketserver.ThreadingTCPServer):
                 time.sleep(CHECK_S)
                 self._check_site(make_link, show_link)
         except Refused:
-            self._has_told_refusal.wait(REFUSAL_S)
+            time.sleep(REFUSAL_S)
             raise
         finally:
             self.shutdown()
@@ -119,10 +118,8 @@ class PageTunnel(socketserver.ThreadingTCPServer):
         head = f"HTTP/1.1 403 Forbidden\r\nContent-Type: application/json\r\nContent-Length: {len(body)}\r\n"
         with suppress(OSError):
             browser.settimeout(REFUSAL_S)
-            asked = browser.recv(PIECE_BYTES)
+            browser.recv(PIECE_BYTES)  # closing with an unread request would discard the answer
             browser.sendall(f"{head}Connection: close\r\n\r\n".encode() + body)
-            if asked.startswith(b"GET /session"):  # the page shows the error of this request
-                self._has_told_refusal.set()
 
 
 def _is_own(browser: socket.socket) -> bool:
