@@ -164,10 +164,9 @@ class AdminJobResults:
             )
         site = self._driver.site
         if not site.site_jobs.may_hold(job, site.me):
-            here = site.identity.claims.jurisdiction
             raise Refused(
                 f"the result of {job.id} may not be at {this_site()}",
-                why=f"its residency is {', '.join(job.residency)}, {this_site()} is in {here}",
+                why=f"its residency is {', '.join(job.residency)}, the site is in {site.identity.claims.jurisdiction}",
                 mend="run the command at a site that is there",
             )
         return value
