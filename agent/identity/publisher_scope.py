@@ -203,7 +203,8 @@ def describe_place(publisher: Publisher) -> str:
 def describe_scope(publisher: Publisher) -> str:
     """Return what the key may do, to follow the word "may"."""
     jobs = ", and submit training jobs" if publisher.may_submit_jobs else ""
-    return f"publish {', '.join(publisher.models)} at {describe_place(publisher)}{jobs}"
+    uses = f", and use {', '.join(publisher.uses)}" if publisher.uses else ""
+    return f"publish {', '.join(publisher.models)} at {describe_place(publisher)}{jobs}{uses}"
 
 
 def out_of_scope(publisher: Publisher, action: str, option: str = "") -> Refused:

@@ -161,14 +161,15 @@ def known_models(site: Site) -> tuple[KnownModel, ...]:
 
 
 def _callable_models(site: Site, version: ModelVersion) -> tuple[str, ...]:
-    """Return the patterns of the version's signer; after a takeover, those of whoever has the model's name now."""
+    """Return the patterns of the version's signer; after a takeover, those of whoever has or last had the model's name.
+
+    They are never empty, which would allow every model.
+    """
     entry = site.catalog.get(key_of(version))
     signer = None if entry is None else find_holder(entry.document.author, holders_in(site.catalog))
-    owners = (
-        grant for grant in site.catalog.of_kind(Publisher) if grant.is_active and may_use_model(grant, version.name)
-    )
-    grants = owners if signer is None else [signer.publisher]
-    return tuple(pattern for grant in grants for pattern in (*grant.models, *grant.uses))
+    owners = [grant for grant in site.catalog.of_kind(Publisher) if may_use_model(grant, version.name)]
+    grants = [signer.publisher] if signer is not None else [grant for grant in owners if grant.is_active] or owners
+    return tuple(pattern for grant in grants for pattern in (*grant.models, *grant.uses)) or (version.name,)
 
 
 def _closed(record: SiteRecord) -> str:

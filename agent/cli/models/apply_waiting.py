@@ -129,6 +129,11 @@ def _wait_for_sites(caller: Caller, deployment: Deployment, sites: list[str], pa
     version = find_body(client, ModelVersion, "model", named)
     if version is None:
         raise AtollError(f"{named} is not in the catalog", mend="`atoll model list` shows what there is")
+    if len(sites) < deployment.replicas:
+        note(
+            f"atoll: WARNING: {named} should have {deployment.replicas} copies, but only {len(sites)} living sites fit"
+        )
+        deployment = replace(deployment, replicas=len(sites))
     site_ids = read_site_ids(client)
     expected = {name: site_ids.get(name, "") for name in sites}
     served = wait_until_served(caller, patience, expected, deployment, version)

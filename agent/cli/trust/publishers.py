@@ -24,8 +24,17 @@ from agent.foundation.errors import NotFound, TooOld, UsageError
 from agent.identity.invitations import encode_invitation
 from agent.identity.publisher_listing import present_holders, publisher_row, publisher_rows
 from agent.identity.publisher_scope import describe_scope, why_not_signed
-from agent.identity.publishers import KeyHolder, find_holder, format_time, has_expired, holders_in, new_publisher
+from agent.identity.publishers import (
+    KeyHolder,
+    find_holder,
+    format_time,
+    has_expired,
+    holders_in,
+    may_use_model,
+    new_publisher,
+)
 from agent.identity.reviews import id_of
+from agent.wire.catalog_documents import ModelVersion
 from agent.wire.documents.publisher import Publisher
 
 AHEAD_S_MAX = 100 * 365 * 86_400
@@ -94,6 +103,7 @@ def change(args: argparse.Namespace) -> int:
         takeover = Takeover(client, {}, [holder.author])
         takeover.is_affected = lambda signed: bool(why_not_signed(holder, signed.document.stamp, signed.body))
         steps = takeover.around(args, signer, lambda: submit_bodies(client, signer, [holder.publisher]))
+        _warn_of_orphaned_code(holder.publisher, steps)
     _print_terms(args, holder, steps)
     return 0
 
@@ -230,6 +240,16 @@ def _warn_of_places(client: AdminClient, publisher: Publisher) -> None:
         note(f"atoll: note: the cluster has no {abridged(unknown, NAMES_SHOWN_MAX)} yet")
     if publisher.may_submit_jobs and (publisher.regions or publisher.tiers):
         note("atoll: note: its jobs can train, but publish no model; for that, give it sites only with --sites")
+
+
+def _warn_of_orphaned_code(publisher: Publisher, steps: Sequence[Step]) -> None:
+    bodies = (step.present.body for step in steps)
+    code = (body for body in bodies if isinstance(body, ModelVersion) and body.is_publishers_code)
+    if names := sorted({version.name for version in code if not may_use_model(publisher, version.name)}):
+        note(
+            f"atoll: WARNING: the code of {abridged(names, NAMES_SHOWN_MAX)} may call no other model, until a publisher"
+            " has its name or an admin pushes a new version"
+        )
 
 
 def _revoke(

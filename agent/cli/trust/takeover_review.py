@@ -2,7 +2,7 @@
 
 import hashlib
 from collections.abc import Iterable, Sequence
-from dataclasses import fields
+from dataclasses import fields, is_dataclass
 from pathlib import Path
 from typing import NamedTuple
 
@@ -10,6 +10,7 @@ from agent.cli.shared.output import clean, utc
 from agent.cli.shared.text_files import read_text, unwritable
 from agent.foundation.errors import UsageError
 from agent.wire.catalog_documents import Body, Document, Review
+from agent.wire.documents.applied_file import AppliedEntry
 from agent.wire.documents.kinds import key_of
 from agent.wire.messagepack_codec import pack
 
@@ -106,5 +107,10 @@ def _shown_places(value: object) -> str:
 def _shown(value: object) -> str:
     if isinstance(value, bytes):
         return value.hex()[:12]
+    if isinstance(value, tuple) and value and isinstance(value[0], AppliedEntry):
+        return str(len(value))  # hashes; the entries have lines of their own
     text = f"[{', '.join(map(_shown, value))}]" if isinstance(value, tuple) else str(value)
+    if is_dataclass(value):
+        given = (column.name for column in fields(value) if getattr(value, column.name) != column.default)
+        text = f"({', '.join(f'{name} {_shown(getattr(value, name))}' for name in given)})"
     return text if len(text) <= VALUE_CHARS_MAX else f"{text[:VALUE_CHARS_MAX]}... (cut)"

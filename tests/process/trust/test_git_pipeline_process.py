@@ -131,9 +131,14 @@ def check_mistakes_on_a_branch(repository):
 
 
 def check_absent_sites(repository, hub, shops):
+    git(repository.folder, "switch", "main")
     shops[1].cli("leave")
     wait_for(lambda: "left" in hub.cli("members").stdout, what="the hub hears that south has left")
     assert "not waiting for shop-price:2 at south" in repository.run()
+    repository.commit(
+        'name = "shop"\n[deployment.shop-price]\nversion = "2"\nsites = ["north", "south"]\nreplicas = 2\n'
+    )
+    assert "should have 2 copies, but only 1 living" in repository.run()
     shops[0].cli("leave")
     wait_for(lambda: hub.cli("members").stdout.count("left") >= 2, what="the hub hears that north has left")
     assert "no living site may serve shop-price" in repository.run(ok=False)

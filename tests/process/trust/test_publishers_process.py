@@ -123,6 +123,7 @@ def test_files_rollbacks_and_removals_work_for_its_own_models(sites, team):
 def test_its_code_needs_approval_and_calls_only_its_own_models(sites, team):
     berlin, paris, _ = sites
     push(berlin, "ads", 4)
+    push(berlin, "others", 4)
     (berlin.folder / "caller.py").write_text(CALLER)
     berlin.cli("model", "push", str(berlin.folder / "caller.py"), "--name", "fraud-code", "--no-wait", *team)
     wait_for(lambda: serves(berlin, "fraud-code"), 60, "the code", sites)
@@ -163,7 +164,7 @@ def test_an_older_site_is_named_and_keeps_taking_the_admins_changes(sites, team)
     assert "shop cannot check a publisher's signature" in done.stderr
     push(berlin, "ads", 6, "--everywhere")
     assert serves(shop, "ads") == {"2"}
-    assert set(documents(shop, "deployment")) == {"ads"}
+    assert set(documents(shop, "deployment")) == {"ads", "others"}
 
 
 def test_narrowing_takes_over_only_what_is_beyond_the_new_scope(sites, team):
@@ -206,6 +207,7 @@ def test_models_outlast_a_new_key_the_admin_who_added_it_and_the_removal(sites, 
         for site, model, version in ((paris, "fraud-card", "5"), (rome, "fraud-all", "1"), (shop, "fraud-all", "1")):
             wait_for(lambda site=site, model=model, version=version: serves(site, model) == {version}, 60, model, sites)
     assert "not approved" in json.dumps(paris.get("/1/models", model="fraud-code"))
+    assert "may not call 'others'" in berlin.cli("infer", "fraud-code", "name=others", ok=False).stderr
     for site in (berlin, paris):
         assert "removed key" not in site.cli("doctor", ok=False).stdout
 

@@ -237,3 +237,11 @@ def test_the_gateway_learns_which_models_a_publishers_code_may_call(cluster):
     assert cluster.sign(replace(VERSION, is_code=True)) == ""
     assert cluster.hub.site.catalog.get(Key("model", "fraud-a:1")).body.is_publishers_code
     assert [known.may_call for known in known_models(cluster.hub.site)] == [("fraud-*", "public"), ()]
+
+
+@pytest.mark.parametrize(
+    ("change", "may_call"), [({"is_active": False}, ("fraud-*",)), ({"models": ("risk-*",)}, ("fraud-a",))]
+)
+def test_code_that_an_admin_has_taken_over_may_not_call_every_model(cluster, change, may_call):
+    cluster.as_admin(replace(PUBLISHER, **change), replace(VERSION, is_code=True, is_publishers_code=True))
+    assert [known.may_call for known in known_models(cluster.hub.site)] == [may_call]

@@ -9,7 +9,7 @@ import pytest
 
 from agent.cli.trust.takeover_review import Version, write_review
 from agent.identity.certificates import key_id
-from agent.wire.catalog_documents import Deployment, Document, Stamp
+from agent.wire.catalog_documents import Deployment, Document, Rollout, Stamp
 from tests.unit.cli.fake_trust import FakeTrust
 
 if TYPE_CHECKING:
@@ -26,6 +26,13 @@ def test_a_review_says_that_a_deployment_without_sites_goes_to_any(tmp_path: Pat
     newest, _, first = (tmp_path / "review").read_text().splitlines()[-3:]
     assert newest.endswith("sites: [paris] -> any; tiers: [edge] -> any")
     assert first.endswith("sites: any")
+
+
+def test_a_review_shows_only_the_given_terms_of_a_rollout(tmp_path: Path) -> None:
+    author = bytes(32)
+    body = Deployment("m", "2", (), rollout=Rollout("1", is_paused=True))
+    write_review(tmp_path / "review", [[Version(Document(Stamp(0, 0), author, b"", bytes(64)), body)]], {author})
+    assert "rollout: (previous 1, is_paused True)" in (tmp_path / "review").read_text()
 
 
 def test_a_second_admin_signs_with_a_key_that_never_left_its_place(
