@@ -6,12 +6,14 @@ One client asks a real site on the same machine, one call after the other. The f
 settings and loads modules, is not counted. The command, in a process of its own, is there for comparison.
 """
 
+import os
 import statistics
 import time
 from collections.abc import Callable
 
 import harness
 from daemon_cluster import found, running, scratch
+from laptop import invited, takes_logins
 from report import Row, publish, row
 
 from agent.client import Client
@@ -46,10 +48,15 @@ def measure_client(client: Client) -> list[Row]:
 def measure() -> dict[str, list[Row]]:
     """Return the tables."""
     with scratch() as folder, running(site := found(folder, "berlin")):
+        takes_logins(site)
         site.start().wait_ready()
         rows = measure_client(Client(site.config))
         command_ms = time_calls(lambda: site.cli("status", "--json", is_fresh=True), COMMANDS)
-        return {"At a site": [*rows, row("atoll status --json", command_ms, "ms")]}
+        os.environ.update(invited(site, "dana", "--models", "dana-*").variables)
+        return {
+            "At a site": [*rows, row("atoll status --json", command_ms, "ms")],
+            "Over a login, with TLS on loopback": measure_client(Client(context="dana")),
+        }
 
 
 if __name__ == "__main__":
