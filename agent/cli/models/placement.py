@@ -67,7 +67,7 @@ def _print_overview(models: list[Json], *, is_complete: bool) -> None:
     print_table(("follows demand", "requests/s", "copies", "at", "lacks capacity"), rows, nothing="")
     if why_kept := next((model["why_kept"] for model in models if model["why_kept"]), ""):
         names = abridged([model["model"] for model in models if model["why_kept"] == why_kept], NAMES_SHOWN_MAX)
-        print(f"a copy of {names} is kept for now, because {clean(why_kept)}")
+        print(f"a copy of {names} is kept, because {clean(why_kept)}")
     if len(models) > ROWS_MAX:
         print(f"--json lists all {len(models)} models")
     print("atoll model status NAME shows a model's regions, and the reason for each copy")
@@ -83,7 +83,7 @@ def _print_model(model: Json) -> None:
     bounds = f"{model['replicas_min']} to {model['replicas_max']} copies"
     print(f"{model['model']} follows demand with {bounds}, and has {len(model['holders'])}")
     if model["why_kept"]:
-        print(f"a copy is kept for now, because {clean(model['why_kept'])}")
+        print(f"a copy is kept, because {clean(model['why_kept'])}")
     if model["unplaced"]:
         print(f"no site takes a copy that is needed: {clean(model['unplaced'])}")
     regions = sorted(model["regions"], key=lambda region: not region["shortage"])

@@ -1,7 +1,7 @@
 """The answer to ``atoll status``."""
 
 import os
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
 
 from aiohttp import web
 
@@ -97,11 +97,18 @@ class AdminStatus:
         if self._core.site.is_isolated:
             return "isolated", ["no other site is heard; see atoll peers --why"]
         if self._core.site.is_draining:
-            reasons = ["drained by the operator; atoll undrain ends it"]
-            if models := self._core.site.site_blobs.list_awaiting_successor():
-                reasons.append(f"it answers for {', '.join(models)} until another site does")
-            return "draining", reasons
+            return "draining", ["drained by the operator; atoll undrain ends it", *self._describe_handovers()]
         return "ready", []
+
+    def _describe_handovers(self) -> Iterator[str]:
+        """Say which requests would fail if this drained site were switched off."""
+        site = self._core.site
+        if models := site.site_blobs.list_awaiting_successor():
+            yield f"it answers for {', '.join(models)} until another site does"
+        only_here = site.site_blobs.list_awaiting_successor(in_jurisdiction=True)
+        if names := ", ".join(name for name in only_here if name not in models):
+            place = folded(site.identity.claims.jurisdiction)
+            yield f"it has the only copy of {names} in {place}, and answers the requests that must stay there"
 
     def _processes(self) -> list[Json]:
         inference = self._inference

@@ -344,10 +344,18 @@ class SiteBlobs:
         """Whether this site is drained, and has told the others that they may still ask it for a version."""
         return self._is_drained and handover_key(key) in self._handover_keys
 
-    def list_awaiting_successor(self) -> list[str]:
-        """Return the models for which other sites still depend on this drained one."""
-        members = self._swim.members().values()
-        taking = [member for member in members if member.state == "alive" and member.record.status == "alive"]
+    def list_awaiting_successor(self, *, in_jurisdiction: bool = False) -> list[str]:
+        """Return the models for which other sites still depend on this drained one.
+
+        ``in_jurisdiction``: for the requests that must stay in this site's jurisdiction.
+        """
+        members = self._swim.members()
+        taking = [
+            members[site]
+            for site, candidate in self.versions.shortlists.candidates().items()
+            if site in members and candidate.is_taking and members[site].state == "alive"
+            if not in_jurisdiction or candidate.place.jurisdiction == self._place
+        ]
         return sorted(
             item.version.name
             for key, item in self.site_models.items.items()

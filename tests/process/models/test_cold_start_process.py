@@ -385,3 +385,14 @@ def test_a_first_request_gets_a_new_copy_if_the_site_with_the_only_one_is_silent
         finally:
             for pid in processes:
                 os.kill(pid, signal.SIGCONT)
+
+
+def test_a_drained_site_answers_the_requests_that_may_not_go_to_its_successor_and_says_so(tmp_path):
+    with that_met({"berlin": "DE", "paris": "FR"}) as sites:
+        push(sites, write_model(tmp_path / "m.onnx", 3), "moved", "--replicas", "1")
+        drained, other = sites if holders(sites, "moved") == {"berlin"} else reversed(sites)
+        place = "DE" if drained.name == "berlin" else "FR"
+        drained.cli("drain")
+        wait_for(lambda: ask(other, "moved").site == other.name, 30, "the successor answers", sites)
+        assert ask(other, "moved", {"Atoll-Residency": place})[:2] == (200, drained.name)
+        wait_for(lambda: f"only copy of moved in {place}" in drained.cli("status").stdout, 20, "it says so", sites)

@@ -45,7 +45,7 @@ export function placementPanel(site, name) {
     panel.hidden = !model;
     if (!model) return;
     const listed = model.sites.length > ROWS_MAX ? ` ${ROWS_MAX} of ${model.sites.length} sites are listed.` : "";
-    const kept = model.why_kept ? ` A copy is kept for now, because ${model.why_kept}.` : "";
+    const kept = model.why_kept ? ` A copy is kept, because ${model.why_kept}.` : "";
     setText(summary, `It follows demand with ${model.replicas_min} to ${model.replicas_max} copies, and has ${model.holders.length}.${kept}${listed}`);
     setText(problem, unplacedText(model));
     tables.hidden = !model.regions.length;
