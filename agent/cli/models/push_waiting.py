@@ -153,6 +153,7 @@ def wait_until_served(
     served = Served(is_ready, places, ready, tuple(paused), took_s)
     _note_not_serving(place for place in places if place["name"] in expected and place not in state.refused)
     named = f"{version.name}:{version.version}"
+    _warn_if_all_drained(client, named, ready)
     try:
         _report_refusals(client, state, deployment)
         if paused:
@@ -163,6 +164,13 @@ def wait_until_served(
     except AtollError as error:
         return replace(served, failure=error)
     return served
+
+
+def _warn_if_all_drained(client: AdminClient, named: str, ready: Sequence[str]) -> None:
+    members = client.get("/1/members")["members"] if ready else []
+    if ready and {member["name"] for member in members if member["status"] == "draining"}.issuperset(ready):
+        names = abridged([*map(clean, ready)], NAMES_SHOWN_MAX)
+        note(f"atoll: WARNING: only drained sites have {named} ({names}); other sites use it after `atoll undrain`")
 
 
 def _timed_out(named: str, patience: Patience, details: Iterable[str]) -> AtollError:

@@ -13,6 +13,7 @@ from agent.membership.member_addresses import has_one_port, is_reachable
 from agent.membership.swim import Swim
 from agent.wire.capability_levels import Capability, supports
 from agent.wire.membership_records import RolloutProgress, SiteRecord, Stage
+from agent.wire.model_inventory import handover_key
 
 K = TypeVar("K")
 _NO_KEYS = frozenset[bytes]()
@@ -31,6 +32,8 @@ class _Entry:
     served: frozenset[bytes] = _NO_KEYS
     """As ``ready``, but also while it is suspect."""
     ignores_demand: bool = False
+    drained: frozenset[bytes] = _NO_KEYS
+    """Those of ``ready`` for which it answers no other site, because it is drained."""
 
 
 _NOBODY = _Entry()
@@ -55,6 +58,7 @@ class MemberIndex:
         self._own_fitness = _fitness(swim.record)
         self._entries: dict[SiteId, _Entry] = {}
         self._serving = Counter[bytes]()
+        self._drained = Counter[bytes]()
         self._trials: dict[bytes, dict[SiteId, RolloutProgress]] = {}
         self._stages = Counter[tuple[bytes, Stage]]()
         self._older = self._ignoring_metering = self._ignoring_demand = 0
@@ -62,7 +66,7 @@ class MemberIndex:
         self.fitness_changes = 0
         """How often ``changed_for_replicas`` has got a member."""
         self.ready_changes = 0
-        """How often ``ready`` has changed."""
+        """How often ``ready`` or ``only_drained`` may have changed."""
         self.changed_for_rollouts: set[SiteId] = set()
         self.changed_for_replicas: set[SiteId] = set()
         """Members that changed since the owner of rollouts or of placement last emptied the set."""
@@ -72,6 +76,11 @@ class MemberIndex:
     def ready(self) -> Collection[bytes]:
         """Keys of the versions that a living member serves."""
         return self._serving.keys()
+
+    @property
+    def only_drained(self) -> set[bytes]:
+        """Those of ``ready`` that no member answers for, because all that serve them are drained."""
+        return {key for key, count in self._drained.items() if count == self._serving[key]}
 
     @property
     def has_older(self) -> bool:
@@ -133,6 +142,9 @@ class MemberIndex:
             if _recount(self._serving, came, went):
                 self._is_first_or_last = True
                 self.ready_changes += 1
+        if self._drained or after.drained:
+            _recount(self._drained, after.drained - before.drained, before.drained - after.drained)
+            self.ready_changes += (before.drained, before.ready) != (after.drained, after.ready)
         if before.trials != after.trials:
             self._move_trials(site, before.trials, after.trials)
         if (before.presence, before.trials) != (after.presence, after.trials):
@@ -204,4 +216,11 @@ def _entry_of(member: Member | None, identity: Identity | None) -> _Entry:
         (is_living, is_older, ignores_metering, ignores_demand, _fitness(record), member.refused, claims),
         member.ready if is_living else _NO_KEYS,
         ignores_demand,
+        _list_drained(member),
     )
+
+
+def _list_drained(member: Member) -> frozenset[bytes]:
+    if member.state != "alive" or member.record.status == "alive" or member.record.is_restarting:
+        return _NO_KEYS
+    return frozenset(key for key in member.ready if handover_key(key) not in member.refused)

@@ -356,11 +356,14 @@ class SiteBlobs:
             if site in members and candidate.is_taking and members[site].state == "alive"
             if not in_jurisdiction or candidate.place.jurisdiction == self._place
         ]
-        return sorted(
-            item.version.name
-            for key, item in self.site_models.items.items()
-            if self.outlasts_drain(key) and not any(key in member.ready for member in taking)
-        )
+        deployed = self.versions.deployed()
+        awaiting = set()
+        for key, item in self.site_models.items.items():
+            name = item.version.name
+            successors = key, model_key(name, deployed.get(name, item.version.version))
+            if self.outlasts_drain(key) and all(member.ready.isdisjoint(successors) for member in taking):
+                awaiting.add(name)
+        return sorted(awaiting)
 
     # --- loading and unloading by an operator ----------------------------------------------------
     def check_loadable(self, name: str, version: str) -> list[ModelVersion]:

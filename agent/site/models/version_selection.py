@@ -340,6 +340,12 @@ class ModelVersions:
         found = {key for key, item in self._site_models.items.items() if item.stage == "ready"}
         return (found - self.candidates).union(self._index.ready)
 
+    def _answered(self) -> set[bytes]:
+        """As ``_ready``, without the versions that only drained members have."""
+        items = self._site_models.items
+        elsewhere = (key for key in self._index.only_drained if key not in items or items[key].stage != "ready")
+        return self._ready().difference(elsewhere)
+
     def _own_choices(self) -> set[tuple[str, str]]:
         """Versions that this site has chosen for itself. While they load, another site's choice is no substitute."""
         own = self._rollouts.own.by_model
@@ -353,11 +359,11 @@ class ModelVersions:
     def basis(self) -> tuple[object, ...]:
         """All that ``all_versions`` and ``defaults`` depend on; much quicker than they are in a large catalog."""
         kept = self._loads_in_use(), self.stand_ins.versions, self._own_choices()
-        return self._catalog.digest8, self.published(), self.deployed(), self._ready(), *kept
+        return self._catalog.digest8, self.published(), self.deployed(), self._ready(), self._index.only_drained, *kept
 
     def defaults(self, versions: Iterable[ModelVersion]) -> dict[str, str]:
         """The version that answers by default, by model: the deployed one, else the newest that is served."""
-        ready = self._ready()
+        ready = self._answered()
         served: dict[str, list[tuple[Stamp, str]]] = {}
         for version in versions:
             is_ready = not version.kind.is_attached and model_key(version.name, version.version) in ready

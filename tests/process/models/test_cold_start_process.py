@@ -396,3 +396,23 @@ def test_a_drained_site_answers_the_requests_that_may_not_go_to_its_successor_an
         wait_for(lambda: ask(other, "moved").site == other.name, 30, "the successor answers", sites)
         assert ask(other, "moved", {"Atoll-Residency": place})[:2] == (200, drained.name)
         wait_for(lambda: f"only copy of moved in {place}" in drained.cli("status").stdout, 20, "it says so", sites)
+        berlin = sites[0]
+        berlin.cli("model", "push", write_model(tmp_path / "m.onnx", 4), "--name", "moved", "--yes")
+        wait_for(lambda: ask(other, "moved").text == "[4.0]", 30, "the next version answers", sites)
+        wait_for(lambda: "until another site" not in drained.cli("status").stdout, 20, "it has a successor", sites)
+
+
+def test_the_old_version_answers_while_only_a_drained_site_has_the_new_one(tmp_path):
+    with that_met({"berlin": "DE", "bonn": "DE"}) as sites:
+        berlin, bonn = sites
+        push(sites, write_model(tmp_path / "m.onnx", 1), "moved", "--sites", "berlin")
+        bonn.cli("drain")
+        wait_for(lambda: "draining" in berlin.cli("members").stdout, 20, "berlin hears of the drain", sites)
+        with busy(berlin, "moved") as answers:
+            file = write_model(tmp_path / "m.onnx", 2)
+            pushed = berlin.cli("model", "push", file, "--name", "moved", "--sites", "bonn", "--yes")
+            assert ask(berlin, "moved")[:3] == (200, "berlin", "[1.0]")
+            bonn.cli("undrain")
+            wait_for(lambda: answers[-1].text == "[2.0]", 30, "the new version answers", sites)
+        assert {answer.status for answer in answers} == {200}
+        assert "only drained sites have moved:2" in pushed.stderr
