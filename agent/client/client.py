@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Any, Literal, TypeAlias
 from urllib.parse import quote
 
 from agent.cli.models.catalog_changes import ApplyOptions, CatalogChanges
-from agent.cli.models.encoder_requests import EMBEDDINGS_PATH, RERANK_PATH, vectors_in
+from agent.cli.models.encoder_requests import RERANK_PATH, embed_in_batches, vectors_in
 from agent.cli.models.table_push import describe_library, describe_unchecked
 from agent.cli.shared.context_choice import chosen_context
 from agent.cli.streams.counts import count_rows
@@ -146,7 +146,7 @@ class Client:
         if not given:
             return []
         calls = ModelCalls(self._site, model, residency, self._failover)
-        vectors = vectors_in(calls.send_json(EMBEDDINGS_PATH, {**parameters, "input": given}))
+        vectors = vectors_in(embed_in_batches(model, given, parameters, calls.send_json))
         return vectors[0] if isinstance(texts, str) else vectors
 
     def rerank(
@@ -166,7 +166,8 @@ class Client:
         if not given:
             return []
         calls = ModelCalls(self._site, model, residency, self._failover)
-        return [*calls.send_json(RERANK_PATH, {**parameters, "query": query, "documents": given})["results"]]
+        fields = {**parameters, "model": model, "query": query, "documents": given}
+        return [*calls.send_json(RERANK_PATH, fields)["results"]]
 
     def nearest_sites(self, model: str, *, residency: str | Iterable[str] = ()) -> list[str]:
         """Return the URLs of the sites in the order in which ``ask`` would try them now. It needs ``nearest_of``."""
@@ -365,7 +366,9 @@ def _list_texts(texts: Any) -> list[str]:
     is_sequence = isinstance(texts, Iterable) and not (isinstance(texts, Mapping) or is_a(texts, "pandas", "DataFrame"))
     given = [*texts] if is_sequence and not isinstance(texts, str) else [texts]
     if others := [type(text).__name__ for text in given if not isinstance(text, str)]:
-        raise UsageError(f"a {others[0]} is no text", mend="give a text, or a list or column of texts without gaps")
+        raise UsageError(
+            f"a value of the type {others[0]} is no text", mend="give a text, or a list or column of texts without gaps"
+        )
     return [*map(str, given)]
 
 

@@ -11,7 +11,7 @@ from functools import cached_property, partial
 from http.client import HTTPResponse
 from itertools import chain
 from typing import Any, NamedTuple
-from urllib.parse import quote, unquote
+from urllib.parse import quote
 
 from agent.bundles.cell_values import OTHERS
 from agent.bundles.column_kinds import column_name
@@ -173,9 +173,9 @@ class ModelCalls:
             progress.add(1, time.monotonic())
         return frames.of_answers(answers)
 
-    def send_json(self, path: str, fields: Mapping[str, object]) -> Any:
-        """Return the answer of a route under ``/v1``, which has the model's name in its body."""
-        return self._send(path, *body_of({**fields, "model": unquote(self._model)}), {})
+    def send_json(self, path: str, fields: Mapping[str, object] | None) -> Any:
+        """Return the answer of a route about this model; without ``fields``, the request is a GET."""
+        return self._send(path, None, JSON, {}) if fields is None else self._send(path, *body_of({**fields}), {})
 
     def feedback(self, labels: Any) -> int:
         """Send each label, and return the number of rows that the site has labelled."""
