@@ -119,6 +119,12 @@ def check_place(publisher: Publisher, deployment: Deployment) -> None:
         raise out_of_scope(publisher, f"deploy {deployment.model} {place}", _place_option(publisher))
 
 
+def check_present_place(publisher: Publisher, deployment: Deployment) -> None:
+    """Raise ``Refused`` if a model is deployed beyond the publisher's sites, so that only an admin may change it."""
+    if place := place_beyond(publisher, deployment):
+        raise out_of_scope(publisher, f"change {deployment.model}, which is deployed {place}", _place_option(publisher))
+
+
 def _place_option(publisher: Publisher) -> str:
     return "--sites" if publisher.sites else "--regions" if publisher.regions else "--tiers"
 

@@ -129,10 +129,13 @@ class Application:
         allowed = [need for need in needs if self._allows(need)]
         if len(allowed) < len(needs) and (self.scopes or frozenset()).isdisjoint(allowed):
             refused = next(need for need in needs if need not in allowed)[:80]
+            mend = f"an admin adds it to models in [application.{self.name}]"
+            if self.name == PAGE:
+                mend = "a login asks only its key's models; for others, give an application's token"
             raise ScopeLacking(
                 f"the application {self.name!r} may not use the model {refused.partition(':')[2]!r}",
                 why=f"its models are {', '.join(self.models)[:200]}",
-                mend=f"an admin adds it to models in [application.{self.name}]",
+                mend=mend,
                 scope=refused,
             )
         return allowed

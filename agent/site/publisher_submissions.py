@@ -17,11 +17,11 @@ from agent.foundation.errors import Refused
 from agent.identity.publisher_scope import (
     MODEL_KINDS,
     check_model,
+    check_present_place,
     deployment_of,
     may_build_on,
     model_of,
     out_of_scope,
-    place_beyond,
 )
 from agent.identity.publishers import KeyHolder, find_holder, holders_in, may_use_model
 from agent.identity.reviews import id_of
@@ -89,8 +89,7 @@ class PublisherRules:
         """Raise ``Refused`` unless the model is the publisher's, and is served at none but its sites."""
         check_model(holder.publisher, model)
         for deployment in self._deployments(model):
-            if place := place_beyond(holder.publisher, deployment):
-                raise out_of_scope(holder.publisher, f"change {model}, which is deployed {place}", "--sites")
+            check_present_place(holder.publisher, deployment)
 
     def _deployments(self, model: str) -> list[Deployment]:
         """Without a deployment of its own, a model is served where the jobs say that have published it."""

@@ -144,7 +144,7 @@ def diff_file(options: ApplyOptions, caller: Caller) -> CatalogChanges:
         wanted = _trained_versions(client, wanted, present) | wanted
         differing = [body for key, body in wanted.items() if present.get(key) != body]
         warn_of_unknown_places(client, differing)
-        warn_of_refusals(caller, wanted, present)
+        warn_of_refusals(caller, wanted | pruning.pruned, present)
     return CatalogChanges(name, tuple(list_entries(wanted, present, pruning)))
 
 

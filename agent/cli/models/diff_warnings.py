@@ -8,24 +8,26 @@ from agent.cli.shared.caller import Caller
 from agent.cli.shared.catalog_document_submission import check_can_publish
 from agent.cli.shared.reporting import note
 from agent.foundation.errors import Refused
-from agent.identity.publisher_scope import check_model, check_place
+from agent.identity.publisher_scope import check_model, check_place, check_present_place
 from agent.wire.catalog_documents import Deployment, Key, ModelVersion
 from agent.wire.documents.publisher import Publisher
 
 
 def warn_of_refusals(caller: Caller, wanted: Entries, present: Entries) -> None:
-    """Warn of retired versions, and of what a login's key may not deploy."""
+    """Warn of retired versions, and of what a login's key may not deploy; ``wanted`` includes the pruned entries."""
     publisher = _find_publisher(caller)
     for key, deployment in wanted.items():
-        if not (isinstance(deployment, Deployment) and deployment.is_active):
+        if not isinstance(deployment, Deployment):
             continue
         version_key = Key("model", f"{deployment.model}:{deployment.version}")
         version = wanted.get(version_key, present.get(version_key))
-        if isinstance(version, ModelVersion) and version.is_retired:
+        if deployment.is_active and isinstance(version, ModelVersion) and version.is_retired:
             _warn(f"deployment {deployment.model} names {version_key.name}, which is retired")
-        if publisher is not None and deployment != present.get(key):
+        if publisher is not None and deployment != (former := present.get(key)):
             try:
                 check_model(publisher, deployment.model)
+                if isinstance(former, Deployment) and former.is_active:
+                    check_present_place(publisher, former)
                 check_place(publisher, deployment)
             except Refused as refusal:
                 _warn(refusal.what)

@@ -26,7 +26,7 @@ from agent.cli.models.stream_checks import warn_of_unfit_streams
 from agent.cli.models.tensor_confirmation import mark_changed_tensors
 from agent.cli.models.unmeasured_conditions import warn_of_unmeasured
 from agent.cli.shared.caller import Caller, command_caller
-from agent.cli.shared.catalog_document_submission import check_can_publish, submit_bodies
+from agent.cli.shared.catalog_document_submission import check_can_publish, find_body, submit_bodies
 from agent.cli.shared.client import AdminClient, Json
 from agent.cli.shared.output import ROWS_MAX, abridged, clean, print_json, size
 from agent.cli.shared.reporting import Reporter, note, reporting_to
@@ -171,7 +171,11 @@ def _check_allowed(options: PushOptions, caller: Caller, signing: PushSigner) ->
     signer, client = signing.find_signer(), caller.client
     residency = options.residency or ()
     labels = (*residency, *options.jurisdictions)
-    scope = check_can_publish(client, signer, "model", labels, model=options.name, residency=" ".join(residency))
+    # A pipeline pushes all its versions again, also those of a model that its key may no longer change.
+    named = f"{options.name}:{options.version}"
+    is_repeated = options.no_deploy and options.version and find_body(client, ModelVersion, "model", named)
+    changed = "" if is_repeated else options.name
+    scope = check_can_publish(client, signer, "model", labels, model=changed, residency=" ".join(residency))
     options = replace(options, scope=scope)
     if scope.publisher is not None and options.upstream is not None:
         check_upstream(scope.publisher, options.upstream)

@@ -150,7 +150,8 @@ class LoginClient(AdminClient):
             try:
                 stored = upload_in_pieces(self, file, size, residency, on_piece)
             except OutsideResidency as error:
-                assert work.site is not None, "it has answered"
+                if work.site is None:  # every site has refused
+                    raise
                 work.given_up[work.site] = OutsideResidency(describe(work.site), why=error.what)
                 raise _SiteChanged from None
             work.uploaded.append(stored)

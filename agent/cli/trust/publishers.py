@@ -34,7 +34,7 @@ from agent.identity.publishers import (
     new_publisher,
 )
 from agent.identity.reviews import id_of
-from agent.wire.catalog_documents import ModelVersion
+from agent.wire.catalog_documents import Deployment, ModelVersion
 from agent.wire.documents.publisher import Publisher
 
 AHEAD_S_MAX = 100 * 365 * 86_400
@@ -104,6 +104,7 @@ def change(args: argparse.Namespace) -> int:
         takeover.is_affected = lambda signed: bool(why_not_signed(holder, signed.document.stamp, signed.body))
         steps = takeover.around(args, signer, lambda: submit_bodies(client, signer, [holder.publisher]))
         _warn_of_orphaned_code(holder.publisher, steps)
+        _warn_of_lost_deployments(holder.publisher, steps)
     _print_terms(args, holder, steps)
     return 0
 
@@ -249,6 +250,16 @@ def _warn_of_orphaned_code(publisher: Publisher, steps: Sequence[Step]) -> None:
         note(
             f"atoll: WARNING: the code of {abridged(names, NAMES_SHOWN_MAX)} may call no other model, until a publisher"
             " has its name or an admin pushes a new version"
+        )
+
+
+def _warn_of_lost_deployments(publisher: Publisher, steps: Sequence[Step]) -> None:
+    bodies = (step.present.body for step in steps)
+    active = (body for body in bodies if isinstance(body, Deployment) and body.is_active)
+    if names := sorted(body.model for body in active if may_use_model(publisher, body.model)):
+        note(
+            f"atoll: WARNING: {publisher.owner} cannot change {abridged(names, NAMES_SHOWN_MAX)} until you deploy"
+            " them within its sites"
         )
 
 

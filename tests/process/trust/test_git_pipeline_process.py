@@ -130,6 +130,14 @@ def check_mistakes_on_a_branch(repository):
     assert "shop-stock:1, which is retired" in shown
 
 
+def check_a_narrowed_key(repository, hub):
+    assert "shop cannot change shop-price" in hub.cli("publisher", "change", "shop", "--sites", "north").stderr
+    repository.run()
+    repository.commit(PRICE.format(2).replace(', "south"', ""))
+    assert "may not change shop-price, which is deployed at south" in repository.run("mistake")
+    hub.cli("publisher", "change", "shop", "--sites", "north,south")
+
+
 def check_absent_sites(repository, hub, shops):
     git(repository.folder, "switch", "main")
     shops[1].cli("leave")
@@ -192,6 +200,7 @@ def test_the_pipeline_shows_applies_rolls_out_fails_and_prunes(tmp_path):
         assert answers(shops) == [[-1, -3], [-1, -3]]
 
         check_mistakes_on_a_branch(repository)
+        check_a_narrowed_key(repository, hub)
         check_absent_sites(repository, hub, shops)
 
 

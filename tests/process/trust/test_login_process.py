@@ -235,6 +235,11 @@ def test_a_publisher_gets_the_vectors_and_scores_that_applications_get(fleet, da
     assert connected.embed("dana-embed", "a " * 99, truncate=True)
     printed = dana.cli("embed", "dana-embed", "-", text="\n".join(texts) + "\n").stdout
     assert [*map(json.loads, printed.splitlines())] == vectors
+    many = [texts[0]] * 2048 + [texts[1]]
+    assert connected.embed("dana-embed", many)[2047:] == [pytest.approx(vector, abs=1e-5) for vector in vectors[:2]]
+    answer = json.loads(dana.cli("embed", "dana-embed", "-", "--json", text="\n".join(many)).stdout)
+    assert (answer["model"], [row["index"] for row in answer["data"]]) == ("dana-embed:1", [*range(2049)])
+    assert dana.cli("embed", "dana-embed", "a " * 99, "--truncate").stdout
 
     rated = at_gateway("/v1/rerank", model="dana-rate", query="invoice", documents=texts)["results"]
     assert connected.rerank("dana-rate", "invoice", texts) == rated
@@ -375,11 +380,13 @@ def test_a_job_with_a_residency_is_read_at_a_site_within_it_also_with_a_new_key(
     only_hub = Laptop(tmp_path / "only-hub")
     invitation = hub.json("invite", "--sites", "hub")["invitation"]
     only_hub.cli("login", invitation, "--admin-key", hub.identity_dir / "admin.key")
+    (tmp_path / "train.py").write_text("def model():\n    return 'of erin'\n")
+    job.write_text('name = "own"\ncode = "train.py"\ndataset = "digits"\nrounds = 1\nresidency = ["FR"]\n')
+    assert "no site of this login may have the files" in only_hub.refusal("job", "submit", job)
     monkeypatch.setenv("ATOLL_CONTEXTS", only_hub.variables["ATOLL_CONTEXTS"])
     with pytest.raises(Refused, match="site hub may not have the metrics"):
         Client().job(submitted["id"]).metrics()
 
-    (tmp_path / "train.py").write_text("def model():\n    return 'of erin'\n")
     job.write_text('name = "own"\ncode = "train.py"\ndataset = "digits"\nrounds = 1\n')
     submitted = erin.cli("job", "submit", job, "--json")
     assert "site hub has no data set 'digits'" in submitted.stderr
