@@ -11,7 +11,7 @@ from pathlib import PurePosixPath
 
 from agent.catalog.document_lifetime import is_withdrawn, withdrawn
 from agent.catalog.toml_format import write
-from agent.wire.catalog_documents import Body, Deployment, Key
+from agent.wire.catalog_documents import Body, Deployment, FleetSettings, Key
 from agent.wire.documents.applied_file import FILE, HASH_BYTES, AppliedEntry, AppliedFile
 from agent.wire.documents.kinds import key_of
 from agent.wire.documents.stream import Stream
@@ -77,6 +77,20 @@ def plan_without_name(wanted: Entries, present: Entries) -> Pruning:
         )
         if entries != record.entries:
             found.records.append(replace(record, entries=entries))
+    return found
+
+
+def list_paused_by_command(name: str, wanted: Entries, present: Entries) -> list[Key]:
+    """Return the entries that are as this named file has last applied them, but for a pause of their rollout."""
+    record = record_of(name, present) if name else None
+    applied = set() if record is None else set(record.entries)
+    found = []
+    for key, body in wanted.items():
+        former = present.get(key)
+        if isinstance(former, Deployment | FleetSettings) and former.rollout is not None and former.rollout.is_paused:
+            resumed = replace(former, rollout=replace(former.rollout, is_paused=False))
+            if _entry(resumed) == _entry(body) and _entry(body) in applied:
+                found.append(key)
     return found
 
 

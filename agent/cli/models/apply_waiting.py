@@ -164,6 +164,9 @@ def _wait_for_rollout(caller: Caller, deployment: Deployment, give_up_at: float)
         if rollout["established"] == deployment.version:
             caller.reporter.step(f"{named} is rolled out")
             return
+        if rollout["terms"].get("is_paused"):
+            note(f"atoll: not waiting for {named}: its rollout was paused")
+            return
         if time.monotonic() >= give_up_at:
             raise AtollError(
                 f"the rollout of {named} has not ended in time",

@@ -11,6 +11,7 @@ from pathlib import Path
 from typing import Any
 
 from agent.catalog.immutable_versions import content_differs
+from agent.catalog.pruning import list_paused_by_command
 from agent.catalog.rollout import at_once, is_rollout
 from agent.catalog.rollout import continued as continue_deployment
 from agent.catalog.rollout_history import find_unproven, is_same_change
@@ -113,7 +114,7 @@ def apply_file(options: ApplyOptions, caller: Caller) -> CatalogChanges:
         pruning = plan_pruning(client, options, name, wanted, present)
         if not name:
             pruning.records = list_records_of_others(caller, pruning)
-        wanted = trained | wanted
+        wanted = trained | _with_pauses(name, wanted, present)
         differing = {key: body for key, body in wanted.items() if present.get(key) != body}
         bodies = [note_outcome(client, body, present.get(key)) for key, body in (differing | pruning.pruned).items()]
         bodies.sort(key=_submit_order)
@@ -141,7 +142,7 @@ def diff_file(options: ApplyOptions, caller: Caller) -> CatalogChanges:
         warn_of_unheard_login_sites(client)
         wanted = _completed(client, wanted, present)
         pruning = plan_pruning(client, options, name, wanted, present)
-        wanted = _trained_versions(client, wanted, present) | wanted
+        wanted = _trained_versions(client, wanted, present) | _with_pauses(name, wanted, present)
         differing = [body for key, body in wanted.items() if present.get(key) != body]
         warn_of_unknown_places(client, differing)
         warn_of_refusals(caller, wanted | pruning.pruned, present)
@@ -453,6 +454,15 @@ def _completed(client: AdminClient, wanted: dict[Key, Body], present: dict[Key, 
     """Add what a file does not say, but the catalog has."""
     wanted = continue_rollouts(client, _with_publish_times(client, wanted, present), present)
     return _with_attempts(client, wanted, present)
+
+
+def _with_pauses(name: str, wanted: dict[Key, Body], present: dict[Key, Body]) -> dict[Key, Body]:
+    """A pipeline that runs for another reason must not lift an operator's pause."""
+    paused = list_paused_by_command(name, wanted, present)
+    for key in paused:
+        command = "rollout" if key.kind == "deployment" else "settings"
+        note(f"note: {key.kind} {key.name} stays paused until `atoll {command} resume {key.name}`")
+    return wanted | {key: present[key] for key in paused}
 
 
 def _with_publish_times(client: AdminClient, wanted: dict[Key, Body], present: dict[Key, Body]) -> dict[Key, Body]:

@@ -48,6 +48,8 @@ def plan_pruning(client: AdminClient, options: ApplyOptions, name: str, wanted: 
             why="two files with one name would prune each other's entries",
             mend="give this file a name of its own; or add --same-file if it was moved or renamed",
         )
+    elif options.prune and path == "-" and record.path != path:
+        note(f"atoll: WARNING: the name {name!r} belongs to {clean(record.path)}; the input is taken to be that file")
     pruning = plan(record, wanted, present, _needed(client, present) if options.prune else {}, prune=options.prune)
     # Only with another change: applying an unchanged file needs no key.
     pruning.records = [replace(record, repository=record.repository or repository) for record in pruning.records]

@@ -130,6 +130,19 @@ def check_mistakes_on_a_branch(repository):
     assert "shop-stock:1, which is retired" in shown
 
 
+def check_a_pause(repository, hub):
+    repository.commit(PRICE.format(1).replace("observe_s = 1", "observe_s = 3600"))
+    with ThreadPoolExecutor(1) as pool:
+        running = pool.submit(repository.run)
+        wait_for(lambda: hub.get("/1/rollouts", model="shop-price")["rollouts"][0]["version"] == "1", 60, "it begins")
+        hub.cli("rollout", "pause", "shop-price")
+        assert "paused" in running.result()
+    for _ in range(2):
+        assert "shop-price stays paused" in repository.run()
+    repository.commit(PRICE.format(2))
+    repository.run()
+
+
 def check_a_narrowed_key(repository, hub):
     assert "shop cannot change shop-price" in hub.cli("publisher", "change", "shop", "--sites", "north").stderr
     repository.run()
@@ -199,6 +212,7 @@ def test_the_pipeline_shows_applies_rolls_out_fails_and_prunes(tmp_path):
         assert "shop-stock:1 stays retired" in repository.run()
         assert answers(shops) == [[-1, -3], [-1, -3]]
 
+        check_a_pause(repository, hub)
         check_mistakes_on_a_branch(repository)
         check_a_narrowed_key(repository, hub)
         check_absent_sites(repository, hub, shops)

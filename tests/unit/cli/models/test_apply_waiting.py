@@ -18,6 +18,7 @@ RUNNING = {
     "previous": "1",
     "established": "1",
     "is_stopped": False,
+    "terms": {"is_paused": False},
     "waves": [[{"name": "shop", "stage": "trying", "gate": ""}]],
     "checks": [UNMEASURED],
 }
@@ -42,6 +43,7 @@ def test_a_timeout_names_the_condition_that_the_rollout_waits_for(monkeypatch):
     ("row", "terms", "reason"),
     [
         ({}, {"is_paused": True}, "its rollout is paused"),
+        ({"terms": {"is_paused": True}}, {}, "its rollout was paused"),
         ({}, {"better_on": "patients"}, "each site compares it"),
         ({"version": "job-7"}, {}, "a job's version job-7"),
     ],

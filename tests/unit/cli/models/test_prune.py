@@ -1,5 +1,6 @@
 """``atoll apply --prune`` withdraws only what has come from that file."""
 
+import io
 import json
 from dataclasses import replace
 
@@ -68,6 +69,13 @@ def test_an_entry_that_a_file_without_a_name_has_taken_stays_and_both_commands_s
     assert "--prune of the file 'shops' spares" in run("apply", "", "a").err
     assert "policy a is not pruned: it was applied from a file without a name" in run("apply --prune", "shops", "").out
     assert not ended(canned)
+
+
+def test_a_file_on_stdin_is_told_whose_name_it_has(run, atoll, founded, monkeypatch) -> None:
+    run("apply", "shops", "ab")
+    text = 'name = "shops"\n[policy.a]\nanswer_in = ["DE"]\n'
+    monkeypatch.setattr("sys.stdin", io.TextIOWrapper(io.BytesIO(text.encode())))
+    assert "belongs to shops/fleet.toml" in atoll("diff", "--prune", "-", "--config", founded).err
 
 
 def test_an_entry_that_a_command_has_changed_stays(run, canned) -> None:
