@@ -1,24 +1,53 @@
-"""Names the sites that ``apply`` and ``diff`` know nothing about, because the answering site does not hear them."""
+"""What ``apply`` and ``diff`` do about the sites that the answering site does not hear."""
 
+from collections.abc import Iterable
+
+from agent.catalog.rollout import at_once
 from agent.cli.models.removal_confirmation import NAMES_SHOWN_MAX
+from agent.cli.shared.caller import Caller
+from agent.cli.shared.catalog_document_submission import check_can_publish
 from agent.cli.shared.client import AdminClient, Json
 from agent.cli.shared.output import abridged, clean
 from agent.cli.shared.reporting import note
-from agent.wire.catalog_documents import Deployment
+from agent.identity.publisher_scope import place_beyond
+from agent.identity.publishers import may_use_model
+from agent.wire.catalog_documents import Body, Deployment
 
 HEARD = ("alive", "draining")
 
 
-def warn_of_unheard_login_sites(client: AdminClient) -> None:
-    """An earlier run may have changed the catalog at another site of the login."""
+def warn_of_unheard_login_sites(client: AdminClient) -> bool:
+    """An earlier run may have changed the catalog at another site of the login; returns whether one is not heard."""
     if not (others := client.list_other_sites()):
-        return
+        return False
     members = (member for member in _list_absent(client) if bytes.fromhex(member["site"]) in others)
     if names := [clean(member["name"]) for member in members]:
         note(
             f"atoll: WARNING: {client.this_site} does not hear {abridged(names, NAMES_SHOWN_MAX)}, so it may lack"
             " changes that were made there; run this again when they hear each other"
         )
+    return bool(names)
+
+
+def is_catching_up(client: AdminClient) -> bool:
+    """Whether a login's site has just started, and takes the others for alive before it has heard them."""
+    return bool(client.list_other_sites() and client.get("/1/stamp", kind="deployment").get("is_behind"))
+
+
+def list_renewed(caller: Caller, unchanged: Iterable[Body]) -> list[Deployment]:
+    """Return the deployments to sign again, so that they outrank a change at an unheard site.
+
+    The file may be the revert of that change. A rollout that has ended must not begin again.
+    """
+    publisher = check_can_publish(caller.client, caller.signer, "deployment").publisher
+    rollouts = caller.client.get("/1/rollouts")["rollouts"]
+    ended = {row["model"] for row in rollouts if row["established"] == row["version"]}
+    return [
+        at_once(body) if body.model in ended else body
+        for body in unchanged
+        if isinstance(body, Deployment)
+        if publisher is None or (may_use_model(publisher, body.model) and not place_beyond(publisher, body))
+    ]
 
 
 def list_absent_sites(client: AdminClient, deployment: Deployment) -> list[str]:

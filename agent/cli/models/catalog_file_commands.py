@@ -17,7 +17,7 @@ from agent.catalog.rollout import continued as continue_deployment
 from agent.catalog.rollout_history import find_unproven, is_same_change
 from agent.catalog.settings_documents import continued, with_attempt, with_waiver
 from agent.catalog.toml_format import DOCUMENTS_PER_FILE_MAX, changes, read_named, table_of, write
-from agent.cli.models.absent_sites import warn_of_unheard_login_sites
+from agent.cli.models.absent_sites import is_catching_up, list_renewed, warn_of_unheard_login_sites
 from agent.cli.models.application_checks import check_applications
 from agent.cli.models.apply_waiting import read_patience, wait_for_deployments
 from agent.cli.models.catalog_changes import (
@@ -105,8 +105,8 @@ def apply_file(options: ApplyOptions, caller: Caller) -> CatalogChanges:
     with reporting_to(caller.reporter):
         name, wanted = _read(options.file)
         client = caller.client
+        may_be_behind = warn_of_unheard_login_sites(client) or is_catching_up(client)
         present = _present(client)
-        warn_of_unheard_login_sites(client)
         trained = _trained_versions(client, wanted, present)
         _check_versions(wanted, present | trained)
         _check_contents(client, wanted)
@@ -127,6 +127,9 @@ def apply_file(options: ApplyOptions, caller: Caller) -> CatalogChanges:
             confirm_pruning(caller.confirmation, pruning.pruned, plans)
             # The records come last, so that a command that was interrupted prunes the rest when it is repeated.
             submit_bodies(client, signer, [*bodies, *pruning.records])
+        unchanged = (body for key, body in wanted.items() if key not in differing)
+        if may_be_behind and (renewed := list_renewed(caller, unchanged)):
+            submit_bodies(client, caller.signer, renewed)
         _warn_of_unmatched_sites(client, wanted.values())
         warn_of_unknown_places(client, bodies)
         warn_of_unmeasured(client, bodies)

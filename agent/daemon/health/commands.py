@@ -117,8 +117,9 @@ class AdminCommands:
         check_labels(labels, self._zones())
 
     def signer_scope(self, author: bytes, query: Mapping[str, str]) -> Json:
-        """See ``describe_signer``."""
-        return describe_signer(self._core.site, author, query, int(wall_s() * 1000))
+        """See ``describe_signer``. The key ``is_behind`` says that the site may have missed documents."""
+        site = self._core.site
+        return {"is_behind": site.is_behind, **describe_signer(site, author, query, int(wall_s() * 1000))}
 
     def _zones(self) -> set[str]:
         """Those of the trust log and of the members, because sites admitted by earlier versions may have any."""

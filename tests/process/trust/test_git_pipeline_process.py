@@ -226,3 +226,29 @@ def test_a_version_that_is_not_deployed_is_served_nowhere_and_passes_on_its_resi
         hub.cli(*push, str(negation(tmp_path / "2.onnx", "x")))
         versions = [(row["version"], row["residency"], row["sites"]) for row in hub.get("/1/models")["models"]]
         assert sorted(versions) == [("1", ["DE"], []), ("2", ["DE"], [])]
+
+
+def test_a_revert_at_a_site_that_has_missed_the_change_wins_when_the_sites_meet_again(tmp_path):
+    def deploy(version, *options):
+        text = PRICE.format(version).replace('"north", "south"', '"hub", "spare"')
+        (tmp_path / "fleet.toml").write_text(text)
+        return pipeline.cli("apply", *options, "--yes", tmp_path / "fleet.toml")
+
+    with that_met(dict.fromkeys(("hub", "spare"), "DE"), takes_logins) as (hub, spare):
+        pipeline = invited(hub, "shop", "--models", "shop-*", "--login-at", "hub,spare")
+        negated = negation(tmp_path / "negated.onnx", "x")
+        for version, file in enumerate((negated, DOUBLE, negated), 1):
+            pipeline.cli("model", "push", file, "--name", "shop-price", "--version", version, "--no-deploy")
+        deploy(1, "--wait")
+        deploy(2, "--wait")
+        wait_for(lambda: spare.get("/1/rollouts")["rollouts"][0]["established"] == "2", what="spare has the rollout")
+        spare.stop()
+        deploy(3)
+        hub.stop()
+        spare.start()
+        wait_for(lambda: pipeline.json("status")["name"] == "spare", 60, "spare answers alone")
+        assert "is unchanged" in deploy(2).stdout
+        hub.start().wait_ready()
+        wait_for(lambda: 'version = "2"' in hub.cli("get", "deployment").stdout, 60, "the hub hears of the revert")
+        wait_for(lambda: answers([hub, spare]) == [[2, 6], [2, 6]], 60, "both serve the reverted version")
+        assert "is unchanged" in deploy(2).stdout
