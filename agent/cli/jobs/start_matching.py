@@ -59,7 +59,7 @@ def _find_difference(client: AdminClient, start: Start, bundle: CodeBundle, base
     if [file.content for file in code.files] == [file.content for file in bundle.files]:
         return ""
     _require_comparable(client, earlier, start, bundle)
-    columns = client.get(f"/1/jobs/{earlier.id}/columns")["columns"]
+    columns = client.for_job(earlier.id).get(f"/1/jobs/{earlier.id}/columns")["columns"]
     outline = DataOutline(tuple(ColumnInfo(column["name"], column["kind"]) for column in columns))
     reply = run_blocking(_compare_inputs(earlier, code, bundle, base, start, outline))
     if reply.has_moved:
@@ -74,7 +74,7 @@ def _require_comparable(client: AdminClient, earlier: Job, start: Start, bundle:
         raise UsageError(why)
     if any(row["digest"] == earlier.code.hex() and row["refused"] for row in client.get("/1/code")["code"]):
         raise UsageError(f"its code is revoked at {client.this_site}")
-    rounds = client.get(f"/1/jobs/{earlier.id}")["rounds_done"]
+    rounds = client.for_job(earlier.id).get(f"/1/jobs/{earlier.id}")["rounds_done"]
     if _digest(start.source).hex() not in {row["parameters"] for row in rounds}:  # its author may have moved them
         raise UsageError("the file differs from the parameters of its rounds")
 

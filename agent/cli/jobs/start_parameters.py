@@ -126,7 +126,7 @@ def _download(connect: Callable[[], AdminClient], spec: JobSpec, path: Path) -> 
             f"start is {spec.start!r:.100}",
             mend=f"write the id of a job, ID:best, ID:final, or the path of a {SUFFIX} file",
         )
-    client = connect()
+    client = connect().for_job(job)
     shown = client.get(f"/1/jobs/{job}")
     part = part or ("best" if shown.get("patience") and shown.get("best") else "final")
     with path.open("wb") as file:

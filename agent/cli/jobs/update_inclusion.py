@@ -11,7 +11,7 @@ DIGEST_CHARS_SHOWN = 16
 
 def audit(args: argparse.Namespace) -> int:
     """Print what became of each update of this site; 1 if a round is wrong."""
-    answer = admin_client(args).get(f"/1/jobs/{args.job}/audit")
+    answer = admin_client(args).for_job(args.job).get(f"/1/jobs/{args.job}/audit")
     if args.json:
         print_json(answer)
         return 1 if answer["findings"] else 0
