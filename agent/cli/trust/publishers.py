@@ -89,7 +89,9 @@ def change(args: argparse.Namespace) -> int:
     signer, client = load_signer(args), admin_client(args)
     holders = [holder for holder in _find(client, args.name) if holder.publisher.is_active]
     if not holders:
-        raise UsageError(f"{args.name} was removed", mend=f"atoll publisher add {args.name} gives it a new key")
+        raise UsageError(
+            f"{args.name} was removed", mend=f"atoll publisher add {args.name} --models NAMES adds it again"
+        )
     if len(holders) > 1:
         raise UsageError(
             f"{args.name} has {len(holders)} keys",

@@ -7,7 +7,7 @@ document is stamped just after the one that it replaces. So it loses to any real
 import argparse
 import base64
 import sys
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Container, Iterable, Mapping, Sequence
 from dataclasses import dataclass, replace
 from itertools import groupby
 
@@ -131,12 +131,19 @@ class Takeover:
         """Decide which version of each document stays."""
         if (kept := self._kept) is None:
             return [Step(one, one) for one in versions]
-        steps = []
-        for one in versions:
-            history = [one] if one.id in kept else self._history(one)
-            good = (v for v in history if v.id in kept or v.document.author not in self._authors)
-            steps.append(Step(one, next(good, None)))
-        return steps
+        steps = [self._plan_reviewed(version, kept, ()) for version in versions]
+        models = (step.present.body for step in steps if step.kept is None)
+        dropped = {(body.name, body.version) for body in models if isinstance(body, ModelVersion)}
+        return [
+            self._plan_reviewed(step.present, kept, dropped) if step.kept and _deploys(step.kept, dropped) else step
+            for step in steps
+        ]
+
+    def _plan_reviewed(self, present: Version, kept: set[str], dropped: Container[tuple[str, str]]) -> Step:
+        """A deployment goes with the version that it names, which would otherwise go on answering."""
+        history = [present] if present.id in kept and not _deploys(present, dropped) else self._history(present)
+        good = (version for version in history if version.id in kept or version.document.author not in self._authors)
+        return Step(present, next((version for version in good if not _deploys(version, dropped)), None))
 
     def _history(self, version: Version) -> list[Version]:
         """The version, and the earlier ones to which it could go back."""
@@ -212,6 +219,11 @@ class Takeover:
             (deployed, "a deployment still names {}; remove it: atoll model remove"),
         )
         return [text.format(abridged(names, NAMES_SHOWN_MAX)) for names, text in texts if names]
+
+
+def _deploys(version: Version, models: Container[tuple[str, str]]) -> bool:
+    body = version.body
+    return isinstance(body, Deployment) and body.is_active and (body.model, body.version) in models
 
 
 def _packed_body(version: Version) -> bytes:

@@ -24,6 +24,7 @@ _HEADING = """\
 # Each line is one version of a document, with what it has changed. Replace "keep" by "drop" where the key's owner did
 # not sign it, then run the same command again. A thief can choose the time, so judge by the content.
 # Of each document, the newest version that is kept stays in force. If none is kept, the document is withdrawn.
+# A deployment of a dropped model version is dropped with it.
 # Whatever the key signs from now on, or is missing here, is dropped.
 """
 

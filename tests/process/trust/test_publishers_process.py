@@ -1,6 +1,7 @@
 """A team's key at real sites, one of which runs release 0.4. The tests build on each other."""
 
 import json
+import re
 
 import pytest
 from daemon_cluster import admit, has_finished, running, that_met, wait_for, write_digits
@@ -226,3 +227,16 @@ def test_a_key_has_all_names_of_a_renamed_site_and_is_not_replaced_by_mistake():
         assert "has a key already" in hub.cli("publisher", "add", "wind", other, "--models", "sun-*", ok=False).stderr
         pushed = push(hub, "wind-none", 3, "--sites", "mill", "--regions", "sea", *as_team)
         assert "mill does not get it: it is not in the region sea" in pushed.stderr
+
+
+def test_a_version_that_a_review_drops_stops_answering_although_its_deployment_is_kept(tmp_path):
+    with that_met({"hub": "DE"}) as (hub,):
+        public, as_team = new_key(hub, "wind")
+        hub.cli("publisher", "add", "wind", public, "--models", "wind-*")
+        push(hub, "wind-yaw", 1, *as_team)
+        push(hub, "wind-yaw", 2, *as_team)
+        remove = ("publisher", "remove", "wind", "--review", str(review := tmp_path / "review"))
+        hub.cli(*remove, ok=False)
+        review.write_text(re.sub(r"keep(?= \w+  model wind-yaw:2)", "drop", review.read_text()))
+        hub.cli(*remove)
+        wait_for(lambda: serves(hub, "wind-yaw") == {"1"}, 30, "the former version is back", [hub])
