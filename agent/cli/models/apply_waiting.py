@@ -34,7 +34,7 @@ def read_patience(args: argparse.Namespace) -> Patience | None:
     """Return how long a parsed ``atoll apply`` waits; None if it does not."""
     if args.wait:
         timeout_s = TIMEOUT_S if args.timeout is None else args.timeout
-        return Patience(timeout_s, args.allow_paused, "--timeout waits longer")
+        return Patience(timeout_s, args.allow_paused, "--timeout waits longer", skips_lost_sites=True)
     if args.timeout is not None or args.allow_paused:
         raise UsageError("--timeout and --allow-paused do nothing without --wait", mend="add --wait")
     return None

@@ -38,6 +38,8 @@ class Patience:
     """Sites that wait for their hours for transfers are no failure."""
     advice: str
     """What the user can do about a timeout."""
+    skips_lost_sites: bool = False
+    """A site that dies meanwhile is no failure, unless it is the last."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -133,6 +135,8 @@ def wait_until_served(
     while True:
         asked_at = time.monotonic()
         answer = client.get("/1/models", model=version.name)
+        if patience.skips_lost_sites:
+            expected = _without_lost_sites(client, expected)
         pause_s = max(POLL_S, POLL_RATIO * (time.monotonic() - asked_at))
         _require_ours(answer, version)
         places = _places(answer, version.name, version.version)
@@ -164,6 +168,15 @@ def wait_until_served(
     except AtollError as error:
         return replace(served, failure=error)
     return served
+
+
+def _without_lost_sites(client: AdminClient, expected: tuple[str, ...]) -> tuple[str, ...]:
+    members = client.get("/1/members")["members"]
+    lost = {member["name"] for member in members if member["status"] in ("dead", "left")}.intersection(expected)
+    if not lost or len(lost) == len(expected):
+        return expected
+    note(f"atoll: not waiting for {abridged([*map(clean, sorted(lost))], NAMES_SHOWN_MAX)}, which went off meanwhile")
+    return tuple(name for name in expected if name not in lost)
 
 
 def _warn_if_all_drained(client: AdminClient, named: str, ready: Sequence[str]) -> None:

@@ -2,6 +2,7 @@
 
 import json
 import os
+import signal
 import subprocess
 import sys
 import threading
@@ -252,3 +253,15 @@ def test_a_revert_at_a_site_that_has_missed_the_change_wins_when_the_sites_meet_
         wait_for(lambda: 'version = "2"' in hub.cli("get", "deployment").stdout, 60, "the hub hears of the revert")
         wait_for(lambda: answers([hub, spare]) == [[2, 6], [2, 6]], 60, "both serve the reverted version")
         assert "is unchanged" in deploy(2).stdout
+
+
+def test_apply_stops_waiting_for_a_site_that_goes_off_meanwhile(tmp_path):
+    with that_met(dict.fromkeys(("hub", "north", "south"), "DE")) as (hub, _, south):
+        hub.cli("model", "push", str(DOUBLE), "--name", "price", "--no-deploy")
+        (file := tmp_path / "fleet.toml").write_text('[deployment.price]\nversion = "1"\nsites = ["north", "south"]\n')
+        os.kill(south.pid_of("model-worker"), signal.SIGSTOP)
+        with Laptop(tmp_path / "operator").start("apply", file, "--wait", "--config", hub.config) as applying:
+            wait_for(lambda: "loading" in json.dumps(south.get("/1/status")["models"]), 30, "south begins to load")
+            south.crash()
+            assert "not waiting for south, which went off" in applying.communicate(timeout=CLI_S_MAX)[1]
+        assert applying.returncode == 0
