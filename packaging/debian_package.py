@@ -18,6 +18,7 @@ from pathlib import Path
 import command_line_files
 from architectures import AMD64, ARCHITECTURES, ROOT, Architecture
 from binary_requirements import unmet_requirements
+from build_lock import only_builder
 from python_environment import (
     AUDIO,
     CURRENT,
@@ -93,6 +94,7 @@ LINKS = {
 }
 
 
+@only_builder()
 def site_package(folder: Path = DIST, architecture: Architecture = AMD64, *, is_quick: bool = False) -> Path:
     """Write the package of the agent; ``is_quick``: without compression, for tests."""
     tree = architecture.build / "atoll"
@@ -134,6 +136,13 @@ def library_packages(
     folder: Path = DIST, architecture: Architecture = AMD64, *, is_quick: bool = False, is_for_gpu: bool = True
 ) -> Iterator[Path]:
     """Write the packages with libraries, each without what those have on which it depends."""
+    with only_builder():
+        yield from _write_library_packages(folder, architecture, is_quick=is_quick, is_for_gpu=is_for_gpu)
+
+
+def _write_library_packages(
+    folder: Path, architecture: Architecture, *, is_quick: bool, is_for_gpu: bool
+) -> Iterator[Path]:
     compression = ("-Znone",) if is_quick else ("-Zzstd", "-z9")
     restart = dict.fromkeys(("postinst", "postrm"), _script("restart"))
     project = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]

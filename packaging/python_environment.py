@@ -16,6 +16,7 @@ from collections.abc import Iterable
 from pathlib import Path
 
 from architectures import AMD64, ROOT, Architecture, unpack_debian_packages
+from build_lock import only_builder
 
 HERE = Path(__file__).parent
 BUILD = AMD64.build
@@ -97,6 +98,7 @@ def version() -> str:
     return found[1]
 
 
+@only_builder()
 def build(architecture: Architecture = AMD64) -> Path:
     """Make the folder, and return it. What the agent needs is made anew only if it has changed."""
     folder = architecture.build / "version"
@@ -121,6 +123,7 @@ def build(architecture: Architecture = AMD64) -> Path:
     return folder
 
 
+@only_builder()
 def build_wheel(folder: Path) -> Path:
     """Write the agent's wheel into ``folder``, for machines that are no sites."""
     constraints = f"--build-constraint={ROOT}/constraints.txt"

@@ -105,7 +105,7 @@ def refusal_at(holder: KeyHolder, now_ms: int) -> Refused | None:
     publisher, name = holder.publisher, holder.name
     invite = _INVITE.format(name)
     if not publisher.is_active:
-        return Refused(f"this key of {name} was removed", mend=invite)
+        return Refused(f"this key of {name} was removed", mend=f"{invite} --models NAMES")
     if has_expired(publisher, now_ms):
         return Refused(
             f"the key of {name} expired on {format_time(publisher.expires_at_s)}",

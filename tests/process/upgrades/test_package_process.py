@@ -41,6 +41,7 @@ from agent.workers.tables.skops_import import import_skops
 from tests.served_tables import ask_library, check_answers, list_records
 
 sys.path.append(str(ROOT / "packaging"))
+from build_lock import only_builder
 from debian_package import GPU_FILES, gpu_package, site_package
 from python_environment import BUILD, CPU_RUNTIME, PACKAGES, version
 
@@ -113,8 +114,9 @@ def newer_package(folder: Path) -> Path:
 def packages(tmp_path_factory) -> dict[str, Path]:
     """Packages by their version, of which the newer one has the same programs, and ``atoll-gpu``."""
     folder = tmp_path_factory.mktemp("packages")
-    older = site_package(folder, is_quick=True)
-    return {OLDER: older, NEWER: newer_package(folder), "gpu": for_gpus(folder)}
+    with only_builder():
+        older = site_package(folder, is_quick=True)
+        return {OLDER: older, NEWER: newer_package(folder), "gpu": for_gpus(folder)}
 
 
 @pytest.fixture(scope="module")
