@@ -96,6 +96,8 @@ class RolloutPeer:
     """Its reported state; None: waiting."""
     is_older: bool = False
     """Its release passes a change whether or not the conditions were measured."""
+    is_drained: bool = False
+    """It is away, but known to run, so its pass counts as evidence."""
 
     @property
     def stage(self) -> Stage:
@@ -703,7 +705,8 @@ class SiteRollout:
         if number == 0:
             return ""
         before = planned[number - 1]
-        if not any(p.presence == "alive" and p.stage in GONE_ON for p in self._vouching(planned, number)):
+        running = (peer for peer in self._vouching(planned, number) if peer.presence == "alive" or peer.is_drained)
+        if not any(peer.stage in GONE_ON for peer in running):
             names = ", ".join(peer.name for peer in before[:NAMES_SHOWN])
             return f"nobody of wave {number} is alive: {names}"
         answered = sum(p.trial.requests for p in before if p.trial is not None)

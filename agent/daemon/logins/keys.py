@@ -67,6 +67,7 @@ def _other_names(core: Core, key: Ed25519PublicKey) -> dict[LoginRole, str]:
 def _unknown(key: Ed25519PublicKey) -> Refused:
     return Refused(
         f"the key {short(key_id(key))} may not use this cluster",
-        why="it is no admin's, publisher's, submitter's, reviewer's or viewer's, or it was removed",
+        why="it is no admin's, publisher's, submitter's or reviewer's, nor among this site's own [page] viewers;"
+        " or it was removed",
         mend=f"an admin can add it: atoll publisher add NAME {key.public_bytes_raw().hex()} --models MODELS",
     )

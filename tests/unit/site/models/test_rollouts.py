@@ -334,3 +334,13 @@ def test_a_site_that_cannot_fetch_the_version_is_left_behind_named_and_follows_l
     fetch(model("2"))
     six.world.run(25)
     assert six.stages() == ["ENDED"] * 6
+
+
+def test_the_pass_of_a_drained_site_in_the_first_wave_lets_the_rollout_go_on() -> None:
+    six = Six()
+    six.begin()
+    six.world.run(3)
+    first = six.in_order()[0]
+    six.world.feed(first, DrainRequested(True))
+    six.world.run(75)
+    assert six.answering("2") == 6
