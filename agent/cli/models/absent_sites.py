@@ -34,18 +34,21 @@ def is_catching_up(client: AdminClient) -> bool:
     return bool(client.list_other_sites() and client.get("/1/stamp", kind="deployment").get("is_behind"))
 
 
-def list_renewed(caller: Caller, unchanged: Iterable[Body]) -> list[Deployment]:
+def list_to_sign_again(caller: Caller, unchanged: Iterable[Body]) -> list[Deployment]:
     """Return the deployments to sign again, so that they outrank a change at an unheard site.
 
-    The file may be the revert of that change. A rollout that has ended must not begin again.
+    The file may be the revert of that change. A rollout that has ended must not begin again. One in which the sites
+    choose their versions, or that a job's version has replaced, is left alone.
     """
     publisher = check_can_publish(caller.client, caller.signer, "deployment").publisher
     rollouts = caller.client.get("/1/rollouts")["rollouts"]
     ended = {row["model"] for row in rollouts if row["established"] == row["version"]}
+    rolled_out = {row["model"]: row["version"] for row in rollouts}
     return [
         at_once(body) if body.model in ended else body
         for body in unchanged
-        if isinstance(body, Deployment)
+        if isinstance(body, Deployment) and not (body.rollout and body.rollout.better_on)
+        if rolled_out.get(body.model, body.version) == body.version
         if publisher is None or (may_use_model(publisher, body.model) and not place_beyond(publisher, body))
     ]
 

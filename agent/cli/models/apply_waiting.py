@@ -28,6 +28,7 @@ TIMEOUT_S = 1800.0
 POLL_S = 1.0
 """No wave is observed for less."""
 REJOIN_S = 30.0
+"""Time for a site that has restarted to hear the others again."""
 
 
 def read_patience(args: argparse.Namespace) -> Patience | None:

@@ -17,7 +17,7 @@ from agent.catalog.rollout import continued as continue_deployment
 from agent.catalog.rollout_history import find_unproven, is_same_change
 from agent.catalog.settings_documents import continued, with_attempt, with_waiver
 from agent.catalog.toml_format import DOCUMENTS_PER_FILE_MAX, changes, read_named, table_of, write
-from agent.cli.models.absent_sites import is_catching_up, list_renewed, warn_of_unheard_login_sites
+from agent.cli.models.absent_sites import is_catching_up, list_to_sign_again, warn_of_unheard_login_sites
 from agent.cli.models.application_checks import check_applications
 from agent.cli.models.apply_waiting import read_patience, wait_for_deployments
 from agent.cli.models.catalog_changes import (
@@ -30,7 +30,7 @@ from agent.cli.models.catalog_changes import (
 )
 from agent.cli.models.diff_warnings import warn_of_refusals
 from agent.cli.models.fallback_checks import check_fallbacks
-from agent.cli.models.prune import confirm_pruning, list_records_of_others, plan_pruning
+from agent.cli.models.prune import confirm_pruning, list_changeable_records, plan_pruning
 from agent.cli.models.push_documents import blobs_in
 from agent.cli.models.removal_confirmation import confirm_losses
 from agent.cli.models.retire import find_version
@@ -113,7 +113,7 @@ def apply_file(options: ApplyOptions, caller: Caller) -> CatalogChanges:
         wanted = _completed(client, wanted, present)
         pruning = plan_pruning(client, options, name, wanted, present)
         if not name:
-            pruning.records = list_records_of_others(caller, pruning)
+            pruning.records = list_changeable_records(caller, pruning)
         wanted = trained | _with_pauses(name, wanted, present)
         differing = {key: body for key, body in wanted.items() if present.get(key) != body}
         bodies = [note_outcome(client, body, present.get(key)) for key, body in (differing | pruning.pruned).items()]
@@ -128,7 +128,7 @@ def apply_file(options: ApplyOptions, caller: Caller) -> CatalogChanges:
             # The records come last, so that a command that was interrupted prunes the rest when it is repeated.
             submit_bodies(client, signer, [*bodies, *pruning.records])
         unchanged = (body for key, body in wanted.items() if key not in differing)
-        if may_be_behind and (renewed := list_renewed(caller, unchanged)):
+        if may_be_behind and (renewed := list_to_sign_again(caller, unchanged)):
             submit_bodies(client, caller.signer, renewed)
         _warn_of_unmatched_sites(client, wanted.values())
         warn_of_unknown_places(client, bodies)

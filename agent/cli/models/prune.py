@@ -56,14 +56,14 @@ def plan_pruning(client: AdminClient, options: ApplyOptions, name: str, wanted: 
     return pruning
 
 
-def list_records_of_others(caller: Caller, pruning: Pruning) -> list[AppliedFile]:
+def list_changeable_records(caller: Caller, pruning: Pruning) -> list[AppliedFile]:
     """For a file without a name: return the records that the caller's key may change, and say what that means."""
     records = pruning.records
     if records and (publisher := check_can_publish(caller.client, caller.signer, FILE).publisher) is not None:
         records = [record for record in records if may_apply_file(publisher, record.name)]
     for record in records:
         note(
-            f"note: --prune of the file {record.name!r} spares the entries of this one, until that is applied with them"
+            f"note: --prune of the file {record.name!r} spares these entries, until you apply them from that file again"
         )
     return records
 

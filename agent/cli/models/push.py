@@ -32,7 +32,7 @@ from agent.cli.shared.output import ROWS_MAX, abridged, clean, print_json, size
 from agent.cli.shared.reporting import Reporter, note, reporting_to
 from agent.drivers.system.state_files import replace_file
 from agent.foundation.errors import AtollError, UsageError
-from agent.identity.publisher_scope import check_place, check_upstream
+from agent.identity.publisher_scope import check_model, check_place, check_upstream
 from agent.wire.catalog_documents import Body, Deployment, ModelVersion
 from agent.wire.model_kinds import ONNX, UPSTREAM
 
@@ -177,6 +177,8 @@ def _check_allowed(options: PushOptions, caller: Caller, signing: PushSigner) ->
     changed = "" if is_repeated else options.name
     scope = check_can_publish(client, signer, "model", labels, model=changed, residency=" ".join(residency))
     options = replace(options, scope=scope)
+    if scope.publisher is not None:
+        check_model(scope.publisher, options.name)
     if scope.publisher is not None and options.upstream is not None:
         check_upstream(scope.publisher, options.upstream)
     if options.no_deploy:

@@ -4,7 +4,7 @@ from unittest.mock import Mock
 
 import pytest
 
-from agent.cli.models import apply_waiting
+from agent.cli.models import absent_sites, apply_waiting
 from agent.cli.models.push_waiting import Patience
 from agent.cli.parser import parse
 from agent.cli.shared.caller import Caller
@@ -71,3 +71,15 @@ def test_waiting_outlasts_a_restart_of_the_site_and_a_timeout_says_that_the_file
 def test_a_timeout_without_wait_is_refused():
     with pytest.raises(UsageError, match="without --wait"):
         apply_waiting.read_patience(parse(["apply", "fleet.toml", "--timeout", "1m"]))
+
+
+def test_a_site_that_is_behind_signs_no_rollout_again_whose_version_the_sites_or_a_job_choose(monkeypatch):
+    monkeypatch.setattr(absent_sites, "check_can_publish", lambda *_: Mock(publisher=None))
+    versions = {"ended": "2", "compared": "2", "trained": "job-7"}
+    rows = [{"model": model, "version": version, "established": version} for model, version in versions.items()]
+    caller = Mock(client=Mock(get=Mock(return_value={"rollouts": rows})))
+    unchanged = [
+        Deployment(model, "2", (), rollout=Rollout("1", better_on="rows" * (model == "compared"))) for model in versions
+    ]
+    (signed,) = absent_sites.list_to_sign_again(caller, unchanged)
+    assert (signed.model, signed.rollout.previous) == ("ended", "")
