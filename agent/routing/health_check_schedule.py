@@ -146,6 +146,11 @@ class HealthCheckSchedule:
         """Whether the site has answered since its last failed check."""
         return (path := self._path(remote)) is not None and path.is_open
 
+    def is_in_doubt(self, remote: RemoteSite) -> bool:
+        """Whether the site still counts as reachable, while a check of it is under way or awaited after a failure."""
+        path = self._path(remote)
+        return path is not None and not path.obstacle and (path.is_under_way or path.next_at != NEVER)
+
     def findings(self) -> dict[SiteId, str]:
         """Return the obstacle of each checked site that has one, or whose record says that it cannot be called."""
         return {

@@ -12,6 +12,7 @@ from typing import Final, TypeVar
 
 from agent.drivers.system.clock import monotonic_s
 from agent.foundation.errors import AtollError, Busy, Unreachable
+from agent.foundation.ids import SiteId
 from agent.gateway.core.inference_dataclasses import InferenceRequest
 from agent.gateway.core.request_outcomes import Declined
 from agent.gateway.core.shared_state import SiteState
@@ -25,8 +26,10 @@ WAITING_PER_MODEL_MAX: Final = 512
 """Each request holds a connection, and other models need some too."""
 LOOK_S: Final = 0.25
 """Workers and health checks change without a new view."""
-CHECK_S: Final = 3.0
-"""Time for a health check of a site that a request could not reach."""
+NEWS_S: Final = 3.0
+"""Time for the news that a site has died or has given up its copy."""
+CHECKS_S_MAX: Final = 20.0
+"""Time for the health checks of a silent site: one for each of a few open connections, and one for a new connection."""
 REFUSED_AT_ONCE_S: Final = 1.0
 """For so long after a refusal, further requests get it too, instead of having all sites asked again."""
 LINE_SHARE: Final = 0.8
@@ -142,15 +145,24 @@ async def _has_lost_last_copy(state: SiteState, request: InferenceRequest, error
         or not may_be_loaded(state, request.routing)
     ):
         return False
-    until = min(monotonic_s() + CHECK_S, request.deadline - LOOK_S)
-    while has_copy(state, request.routing):
+    failed_at = monotonic_s()
+    holders = _list_holders(state, request.routing)
+    # The successor may be ready at the same moment at which the loss shows.
+    while has_copy(state, request.routing) and _list_holders(state, request.routing) <= holders:
         is_replaced = request.is_default and resolve(state.view, request.model.name, None).key != request.model.key
+        is_checked = any(map(state.checks.is_in_doubt, state.router.serving(request.model.key)))
+        until = min(failed_at + (CHECKS_S_MAX if is_checked else NEWS_S), request.deadline - LOOK_S)
         if monotonic_s() >= until or is_replaced:
             return False
         if is_gone:
             state.demand.note_miss(state.demand.flow_of(request.routing))
         await asyncio.sleep(LOOK_S)
     return True
+
+
+def _list_holders(state: SiteState, routing: RoutingRequest) -> set[SiteId]:
+    others = {remote.site for remote in state.router.serving(routing.model.key)}
+    return others if state.eligibility(routing).removed else others | {state.view.site}
 
 
 def _check_hope(state: SiteState, request: InferenceRequest, since: float) -> None:
