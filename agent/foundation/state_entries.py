@@ -13,6 +13,7 @@ class StateFile(StrEnum):
 
     AUDIT_JOURNAL = "audit.journal"
     DATABASE = "atoll.db"
+    DRAINED = "drained"
     HISTORY = "history.db"
     LAST_FAILURE = "last_failure.json"
     MACHINE = "machine"

@@ -61,10 +61,17 @@ class Settings(TypedDict):
     settings: Any
 
 
+class DrainWanted(TypedDict, total=False):
+    """``keep``: a restart does not end the drain. Releases before 0.5 ignore it."""
+
+    keep: bool
+
+
 class Draining(TypedDict):
-    """Whether the site drains from now on."""
+    """Whether the site drains from now on, and whether that outlasts a restart."""
 
     draining: bool
+    is_kept: NotRequired[bool]
 
 
 class Reloaded(TypedDict):

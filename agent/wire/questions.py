@@ -42,7 +42,7 @@ REPORT = Question("report", types.Nothing, types.Json, "members", "itemized", _S
 STATUS = Question("status", types.Nothing, types.Json, "admins", "itemized", _SINCE_0_1)
 DOCTOR = Question("doctor", types.Nothing, types.Checks, "admins", "itemized", _SINCE_0_1)
 LOG = Question("log", types.LogWanted, types.Log, "admins", "itemized", _SINCE_0_1)
-DRAIN = Question("drain", types.Nothing, types.Draining, "admins", "no data", _SINCE_0_1, is_audited=True)
+DRAIN = Question("drain", types.DrainWanted, types.Draining, "admins", "no data", _SINCE_0_1, is_audited=True)
 UNDRAIN = Question("undrain", types.Nothing, types.Draining, "admins", "no data", _SINCE_0_1, is_audited=True)
 RELOAD = Question("reload", types.Nothing, types.Reloaded, "admins", "no data", _SINCE_0_2, is_audited=True)
 RESTART = Question("restart", types.RestartWanted, types.Restarting, "admins", "no data", _SINCE_0_2, is_audited=True)

@@ -196,7 +196,7 @@ class SimulatedSites:
             record = {"at": 1.7e9, "process": "control", "level": "info", "text": f"site {name} is ready"}
             return {"records": [record], "after": ""}
         row["status"] = {"drain": "draining", "undrain": "alive"}[question]
-        return {"draining": question == "drain"}
+        return {"draining": True, "is_kept": True} if question == "drain" else {"draining": False}
 
     def _flows(self, row: dict[str, Any]) -> dict[str, Any]:
         if row["status"] == "dead":

@@ -2,12 +2,14 @@
 
 import argparse
 import sys
+from typing import Any
 
 from agent import __version__
 from agent.cli.shared.config_lookup import admin_client, config_path, own_config
 from agent.cli.shared.output import clean, print_json, utc
 from agent.cli.shared.removal_warnings import holdings_of, print_unharmed, warn_of_site, warnings_of
 from agent.cli.shared.unexpected_errors import explained
+from agent.foundation.errors import Refused
 
 
 def run(args: argparse.Namespace) -> int:
@@ -65,28 +67,41 @@ def drain(args: argparse.Namespace) -> int:
     for text in warnings_of(clean(args.site or "this site"), holdings):
         print(f"atoll: WARNING: {text}", file=sys.stderr)
     print_unharmed(args, holdings)
-    return _set_draining(args, draining=True)
+    answer = _set_draining(args, draining=True, keep=args.keep)
+    is_kept = answer.get("is_kept", False)
+    if args.keep and not is_kept:
+        raise Refused(
+            f"{clean(args.site or 'this site')} is drained, but only until it restarts",
+            why="its agent is older than 0.5",
+            mend="drain it again after each restart, or upgrade it",
+        )
+    if args.json:
+        print_json(answer)
+    elif is_kept:
+        print("draining: no new work from other sites until atoll undrain, also after a restart")
+    else:
+        print("draining: no new work from other sites until atoll undrain or a restart; --keep outlasts restarts")
+    return 0
 
 
 def undrain(args: argparse.Namespace) -> int:
     """Take work from other sites again."""
-    return _set_draining(args, draining=False)
-
-
-def _set_draining(args: argparse.Namespace, *, draining: bool) -> int:
-    if args.site is None:
-        answer = admin_client(args).post("/1/draining", {"draining": draining})
-    else:
-        from agent.cli.shared.site_questions import SiteAsker  # noqa: PLC0415 - cryptography, for other sites
-        from agent.wire.questions import DRAIN, NOTHING, UNDRAIN  # noqa: PLC0415
-
-        told = SiteAsker(args, args.site).ask(DRAIN if draining else UNDRAIN, NOTHING)
-        answer = dict(told)
+    answer = _set_draining(args, draining=False)
     if args.json:
         print_json(answer)
     else:
-        print("draining: no new work from other sites" if draining else "accepting work from other sites again")
+        print("accepting work from other sites again")
     return 0
+
+
+def _set_draining(args: argparse.Namespace, *, draining: bool, keep: bool = False) -> dict[str, Any]:
+    if args.site is None:
+        return dict(admin_client(args).post("/1/draining", {"draining": draining, "keep": keep}))
+    from agent.cli.shared.site_questions import SiteAsker  # noqa: PLC0415 - cryptography, for other sites
+    from agent.wire.questions import DRAIN, NOTHING, UNDRAIN  # noqa: PLC0415
+
+    asker = SiteAsker(args, args.site)
+    return dict(asker.ask(DRAIN, DRAIN.arguments(keep=keep)) if draining else asker.ask(UNDRAIN, NOTHING))
 
 
 def leave(args: argparse.Namespace) -> int:

@@ -128,8 +128,9 @@ def _drain(args: argparse.Namespace, known: VerifiedTrustLog, site: str, *, chec
     if name is None:
         return None  # it is no member, and its name may be another machine's by now
     drained = None
+    is_kept = False
     with contextlib.suppress(AtollError):  # a site that is off has no requests
-        SiteAsker(args, name).ask(DRAIN, NOTHING)
+        is_kept = SiteAsker(args, name).ask(DRAIN, DRAIN.arguments()).get("is_kept", False)
         drained = name
         if not args.json:
             print(f"{clean(name)} is drained; its requests get {args.grace:g} s to finish", file=sys.stderr)
@@ -138,8 +139,9 @@ def _drain(args: argparse.Namespace, known: VerifiedTrustLog, site: str, *, chec
         try:
             _require_dispensable(clean(name), holdings_of(admin_client(args), "retire", site=site))
         except Refused:
-            with contextlib.suppress(AtollError):
-                SiteAsker(args, name).ask(UNDRAIN, NOTHING)
+            if not is_kept:  # a kept drain is an operator's, from before this command
+                with contextlib.suppress(AtollError):
+                    SiteAsker(args, name).ask(UNDRAIN, NOTHING)
             raise
     return drained
 

@@ -1,4 +1,4 @@
-"""Commands that change a site: take signed catalog documents, drain, leave and stop."""
+"""Commands that change a site: take signed catalog documents, leave and stop."""
 
 import asyncio
 from collections.abc import Mapping, Sequence
@@ -20,7 +20,7 @@ from agent.identity.document_signing import check_author, labels_of
 from agent.identity.jurisdiction_parsing import check_labels, zones_of
 from agent.identity.publishers import holder_of
 from agent.site.long_site_lists import require_readable
-from agent.site.site_events_and_effects import DrainRequested, LeaveRequested, Submitted
+from agent.site.site_events_and_effects import LeaveRequested, Submitted
 from agent.wire.catalog_documents import Document, FleetSettings, Scope, Stamp, Submitter
 from agent.wire.documents.application import ApplicationEntry, EntryToken
 from agent.wire.documents.kinds import key_of
@@ -128,10 +128,6 @@ class AdminCommands:
         places = {identity.claims.jurisdiction for identity in known if identity is not None}
         return {*zones_of(site.trust.jurisdictions, site.trust.groups), *places}
 
-    async def set_draining(self, draining: bool) -> None:  # noqa: FBT001 - the one thing it sets
-        """Stop (or resume) taking forwarded requests and training rounds; local requests go on."""
-        self._core.driver.feed(DrainRequested(draining))
-
     async def leave(self) -> None:
         """Say goodbye to the members, then stop. Returns when the goodbye is sent."""
         self._core.driver.feed(LeaveRequested())
@@ -164,13 +160,6 @@ class AdminCommands:
             record_for_login(request, *(f"change {row['kind']} {row['name']}" for row in results if row["accepted"]))
             return answer({"results": results})
 
-        async def drain(request: web.Request) -> web.Response:
-            draining = (await read_object(request)).get("draining")
-            if not isinstance(draining, bool):
-                raise UsageError("draining: expected true or false")
-            await self.set_draining(draining)
-            return answer({"draining": draining})
-
         async def leave(_: web.Request) -> web.Response:
             await self.leave()
             return answer({})
@@ -182,7 +171,6 @@ class AdminCommands:
         return [
             LoginRoute(SIGNERS, web.get("/1/stamp", stamp)),
             LoginRoute(SIGNERS, web.post("/1/documents", submit)),
-            web.post("/1/draining", drain),
             web.post("/1/leave", leave),
             web.post("/1/stop", stop),
         ]

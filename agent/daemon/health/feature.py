@@ -7,6 +7,7 @@ from agent.daemon.core.feature_interface import Core, Feature
 from agent.daemon.health import limit_usage
 from agent.daemon.health.commands import AdminCommands
 from agent.daemon.health.doctor import AdminDoctor
+from agent.daemon.health.drain import Drain
 from agent.daemon.health.reload_and_restart import ReloadAndRestart
 from agent.daemon.health.remote_admin_handlers import AdminQuestions
 from agent.daemon.health.site_metrics import render_site
@@ -28,13 +29,14 @@ def wire_health(core: Core, audit: AuditLog, models: ModelsFeature) -> HealthFea
     """The status and the doctor also show the features that are added later."""
     settings, site = core.settings, core.site
     commands, doctor = AdminCommands(core), AdminDoctor(core.findings)
-    status = AdminStatus(core, models.inference, commands)
+    drain = Drain(settings.state_dir, core.driver.feed)
+    status = AdminStatus(core, models.inference, commands, drain)
     report = SiteReport(status.status, lambda: site.swim.load, settings.state_dir)
-    asked = AdminQuestions(settings, core.driver, status, doctor, core.input_origins)
+    asked = AdminQuestions(settings, status, doctor, core.input_origins)
     restarting = ReloadAndRestart(site, core.reloading, core.lifecycle)
     return HealthFeature(
-        routes=[*status.routes(), *commands.routes(), *doctor.routes()],
-        questions=[*asked.questions(), *restarting.questions(), answer_with(REPORT, report.answer)],
+        routes=[*status.routes(), *commands.routes(), *drain.routes(), *doctor.routes()],
+        questions=[*asked.questions(), *drain.questions(), *restarting.questions(), answer_with(REPORT, report.answer)],
         checks=[no_data(restarting.checks)],
         slow_checks=[no_data(lambda: limit_usage.checks(limit_usage.uses(site, audit, models.applications.here)))],
         metrics=[open_to_members(lambda: render_site(site, settings.state_dir))],

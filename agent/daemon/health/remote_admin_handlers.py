@@ -1,42 +1,34 @@
-"""Answers to the questions that only admins may ask a site: its state, log and settings, and to drain it."""
+"""Answers to the questions that only admins may ask a site: its state, log and settings."""
 
 import asyncio
-import logging
 from collections.abc import Mapping
-from functools import partial
 from typing import Any
 
 from agent.config.settings import SiteSettings
 from agent.config.shown_settings import shown_settings
 from agent.daemon.api.derived import RECIPIENT, Answerer, Origins, answer_with
 from agent.daemon.api.json_bodies import Json
-from agent.daemon.core.state_machine_driver import Driver
 from agent.daemon.health.doctor import AdminDoctor
 from agent.daemon.health.status import AdminStatus
 from agent.drivers.telemetry.recent_log import READ_MAX, read_recent, withheld_until
 from agent.foundation.errors import UsageError
-from agent.site.site_events_and_effects import DrainRequested
 from agent.wire.limits import ANSWER_BYTES_MAX
-from agent.wire.question_types import Checks, Draining, Log, Settings
-from agent.wire.questions import DOCTOR, DRAIN, LOG, SETTINGS, STATUS, UNDRAIN
+from agent.wire.question_types import Checks, Log, Settings
+from agent.wire.questions import DOCTOR, LOG, SETTINGS, STATUS
 
 LINES = 100
 """Number of log records if the question names none."""
 ANSWER_SHARE = 0.9
 """Share of an answer's size that the records may take; the rest is for the JSON around them."""
 
-_log = logging.getLogger("atoll.questions")
-
 
 class AdminQuestions:
-    """Reads and changes this site for an admin."""
+    """Reads this site for an admin."""
 
-    def __init__(
-        self, settings: SiteSettings, driver: Driver, status: AdminStatus, doctor: AdminDoctor, origins: Origins
-    ) -> None:
+    def __init__(self, settings: SiteSettings, status: AdminStatus, doctor: AdminDoctor, origins: Origins) -> None:
         """``origins``: of the inputs that the log tells of."""
         self._origins = origins
-        self._settings, self._driver, self._status, self._doctor = settings, driver, status, doctor
+        self._settings, self._status, self._doctor = settings, status, doctor
 
     def reconfigure(self, settings: SiteSettings) -> None:
         """Show these settings from now on."""
@@ -49,8 +41,6 @@ class AdminQuestions:
             answer_with(DOCTOR, self._run_checks),
             answer_with(LOG, self._read_log),
             answer_with(SETTINGS, self._show_settings),
-            answer_with(DRAIN, partial(self._drain, is_draining=True)),
-            answer_with(UNDRAIN, partial(self._drain, is_draining=False)),
         ]
 
     async def _show_status(self, _: Mapping[str, Any], by: str) -> Json:  # noqa: ARG002 - the same for all
@@ -82,8 +72,3 @@ class AdminQuestions:
 
     async def _show_settings(self, _: Mapping[str, Any], by: str) -> Settings:  # noqa: ARG002 - the same for all
         return {"settings": shown_settings(self._settings)}
-
-    async def _drain(self, _: Mapping[str, Any], by: str, *, is_draining: bool) -> Draining:
-        _log.info("%s by %s", "drained" if is_draining else "undrained", by)
-        self._driver.feed(DrainRequested(is_draining))
-        return {"draining": is_draining}

@@ -12,6 +12,7 @@ from agent.daemon.api.roles import PageRoute
 from agent.daemon.core.feature_interface import Core
 from agent.daemon.core.findings import Finding, Reader, in_order
 from agent.daemon.health.commands import AdminCommands
+from agent.daemon.health.drain import Drain
 from agent.daemon.models.serving_supervisor import GatewayProcess
 from agent.drivers.system.clock import monotonic_s
 from agent.drivers.system.memory_tuning import resident_bytes
@@ -30,8 +31,9 @@ _RELEASED_NAMES = {"fork-server": "nursery"}
 class AdminStatus:
     """Collects the state of one site from memory."""
 
-    def __init__(self, core: Core, inference: GatewayProcess, commands: AdminCommands) -> None:
+    def __init__(self, core: Core, inference: GatewayProcess, commands: AdminCommands, drain: Drain) -> None:
         self._core, self._inference, self._commands = core, inference, commands
+        self._drain = drain
 
     async def status(self) -> Json:
         """State of this site.
@@ -97,7 +99,8 @@ class AdminStatus:
         if self._core.site.is_isolated:
             return "isolated", ["no other site is heard; see atoll peers --why"]
         if self._core.site.is_draining:
-            return "draining", ["drained by the operator; atoll undrain ends it", *self._describe_handovers()]
+            ending = "only atoll undrain" if self._drain.is_kept else "atoll undrain or a restart"
+            return "draining", [f"drained by the operator; {ending} ends it", *self._describe_handovers()]
         return "ready", []
 
     def _describe_handovers(self) -> Iterator[str]:

@@ -175,6 +175,7 @@ async def test_a_site_is_drained_and_its_log_followed(sites, browser) -> None:
         await browser.click(".drain")
         await browser.click("dialog .primary")
         await browser.until(f"document.querySelector('.drain').innerText === '{following}'")
+        assert (shop.state_dir / "drained").exists() == (following == "Undrain"), "a reboot would not end it"
     hub.wait_for_log("'omar' (admin) asks the web UI for POST '/1/sites/shop/drain'")
     await check_both_widths(browser, "panel")
     await browser.click(".drain + button")

@@ -81,6 +81,24 @@ def test_an_admin_drains_another_site(sites: list[Daemon]) -> None:
     wait_for(lambda: paris.get("/1/status")["state"] == "ready", what="paris is back")
 
 
+def test_only_a_kept_drain_outlasts_a_restart(sites: list[Daemon]) -> None:
+    berlin, paris = sites
+
+    def state_after_restart():
+        paris.stop()
+        paris.start().wait_ready()
+        wait_for(lambda: paris.get("/1/status")["state"] in ("ready", "draining"), 30, "paris hears berlin", sites)
+        return paris.get("/1/status")["state"]
+
+    assert berlin.json("drain", "paris", "--keep") == {"draining": True, "is_kept": True}
+    assert state_after_restart() == "draining"
+    assert not paris.is_ready()
+    wait_for(lambda: "draining" in berlin.cli("members").stdout, 30, "berlin hears of it", sites)
+    paris.cli("undrain")
+    paris.cli("drain")
+    assert state_after_restart() == "ready"
+
+
 def test_the_support_bundle_of_a_site_in_use_has_none_of_its_secrets(sites: list[Daemon]) -> None:
     berlin, _ = sites
     application = berlin.json("app", "token", "create", "shop", "--scope", "read")["token"]

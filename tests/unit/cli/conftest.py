@@ -18,6 +18,7 @@ from agent.cli.main import main
 from agent.daemon.alerts.alerting import Alerting
 from agent.daemon.api.http_server import AdminServer
 from agent.daemon.api.json_bodies import Json
+from agent.daemon.health.drain import Drain
 from agent.daemon.jobs import result_routes
 from agent.daemon.jobs.code_approval import AdminCode
 from agent.daemon.jobs.committees import AdminCommittees
@@ -462,9 +463,6 @@ class CannedSite:
     async def control(self, model: str, _who: str, *, is_load: bool) -> None:
         self.asked.append(("load" if is_load else "unload", model))
 
-    async def set_draining(self, draining: bool) -> None:  # noqa: FBT001
-        self.asked.append(("draining", draining))
-
     async def leave(self) -> None:
         self.asked.append("leave")
 
@@ -531,6 +529,7 @@ def socket_path(canned: CannedSite, loop_thread: LoopThread, tmp_path: Path) -> 
         *Alerting.routes(canned),
         *AdminCode.routes(canned),
         *result_routes.routes(canned),
+        *Drain(tmp_path, canned.asked.append).routes(),
     )
     server = loop_thread.run(AdminServer.start(path, more))
     yield path

@@ -46,7 +46,7 @@ export function siteDetails(aside, name, site, near) {
 
   async function drainConsequences() {
     const { holdings } = await site.get(`/1/holdings?operation=drain&name=${encodeURIComponent(name)}`);
-    return ["It takes no more work from other sites.", ...holdings.map(({ text }) => `${text[0].toUpperCase()}${text.slice(1).replace("); ", "): ")}.`)];
+    return ["It takes no more work from other sites until you undrain it, also after a restart.", ...holdings.map(({ text }) => `${text[0].toUpperCase()}${text.slice(1).replace("); ", "): ")}.`)];
   }
 
   function changeDrain() {
@@ -54,8 +54,9 @@ export function siteDetails(aside, name, site, near) {
       const question = isDraining ? `Give ${name} work again?` : `Drain ${name}?`;
       const why = isDraining ? "Other sites send it requests and training rounds again." : await drainConsequences();
       if (!(await site.confirm(question, isDraining ? "Undrain" : "Drain", why))) return;
-      await site.ask(name, isDraining ? "undrain" : "drain");
-      site.tell(isDraining ? `${name} takes work again` : `${name} is draining`);
+      const { draining, is_kept: isKept } = await (isDraining ? site.ask(name, "undrain") : site.ask(name, "drain", { keep: true }));
+      if (!draining) site.tell(`${name} takes work again`);
+      else site.tell(isKept ? `${name} is draining` : `${name} is draining, but only until it restarts, because its agent is older than 0.5`);
     });
   }
 

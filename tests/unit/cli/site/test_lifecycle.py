@@ -2,9 +2,12 @@
 
 import json
 from typing import TYPE_CHECKING
+from unittest.mock import AsyncMock
 
 import agent
+from agent.daemon.health.drain import Drain
 from agent.foundation.errors import Unreachable
+from agent.site.site_events_and_effects import DrainRequested
 
 if TYPE_CHECKING:
     from conftest import Atoll, CannedSite
@@ -15,7 +18,30 @@ def test_draining_leaving_and_stopping_reach_the_agent(canned: "CannedSite", ato
     assert json.loads(atoll("undrain", "--json").out) == {"draining": False}
     assert atoll("leave").code == 0
     assert atoll("stop").code == 0
-    assert canned.asked == [("draining", True), ("draining", False), "leave", "stop"]
+    assert canned.asked == [DrainRequested(is_draining=True), DrainRequested(is_draining=False), "leave", "stop"]
+
+
+def test_a_drain_says_whether_a_restart_ends_it(atoll):
+    assert "or a restart" in atoll("drain").out
+    assert json.loads(atoll("drain", "--keep", "--json").out) == {"draining": True, "is_kept": True}
+    assert "also after a restart" in atoll("drain").out
+    atoll("undrain")
+    assert json.loads(atoll("drain", "--json").out) == {"draining": True}
+
+
+def test_a_drain_that_cannot_be_kept_fails_and_leaves_the_site_drained(canned, atoll, tmp_path):
+    (tmp_path / ".drained.new").mkdir()
+    done = atoll("drain", "--keep")
+    assert done.code
+    assert "drained only until a restart" in done.err
+    assert canned.asked == [DrainRequested(is_draining=True)]
+
+
+def test_a_kept_drain_fails_at_an_agent_that_cannot_keep_it(atoll, monkeypatch):
+    monkeypatch.setattr(Drain, "begin", AsyncMock(return_value={"draining": True}))
+    done = atoll("drain", "--keep")
+    assert done.code
+    assert "only until it restarts" in done.err
 
 
 def test_the_version_needs_no_agent(bare: "Atoll") -> None:

@@ -134,9 +134,6 @@ class Site:
     async def control(self, model: str, _who: str, *, is_load: bool) -> None:
         self._note("control", model, is_load)
 
-    async def set_draining(self, draining: bool) -> None:  # noqa: FBT001
-        self._note("draining", draining)
-
     async def leave(self) -> None:
         self._note("leave")
 
@@ -373,14 +370,12 @@ async def test_a_release_of_a_model_is_passed_on(client: aiohttp.ClientSession, 
     assert status == 400
 
 
-async def test_draining_leaving_and_stopping_are_passed_on(client: aiohttp.ClientSession, site: Site) -> None:
-    assert await asked(client, "POST", "/1/draining", json={"draining": True}) == (200, {"draining": True})
-    assert (await asked(client, "POST", "/1/draining", json={"draining": 1}))[0] == 400
+async def test_renewing_leaving_and_stopping_are_passed_on(client: aiohttp.ClientSession, site: Site) -> None:
     assert await asked(client, "POST", "/1/renew") == (200, {"expires_at": 2e9})
     site.asked.remove(("renew",))
     assert await asked(client, "POST", "/1/leave") == (200, {})
     assert await asked(client, "POST", "/1/stop") == (200, {})
-    assert site.asked == [("draining", True), ("leave",), ("stop",)]
+    assert site.asked == [("leave",), ("stop",)]
 
 
 async def test_watching_streams_each_change_and_ends_with_the_job(client: aiohttp.ClientSession, site: Site) -> None:

@@ -1,7 +1,7 @@
 """What admins may ask a site, and with which arguments."""
 
 from types import SimpleNamespace
-from unittest.mock import AsyncMock, Mock
+from unittest.mock import AsyncMock
 
 import pytest
 
@@ -9,18 +9,16 @@ from agent.config.read import parse
 from agent.daemon.health.remote_admin_handlers import AdminQuestions
 from agent.drivers.telemetry.recent_log import READ_MAX
 from agent.foundation.errors import UsageError
-from agent.site.site_events_and_effects import DrainRequested
 
 
 @pytest.fixture
 def site(tmp_path):
-    """The questions by name, and the events that they cause."""
+    """The questions by name."""
     (tmp_path / "recent.log").write_bytes(b'{"at": 5.0, "text": "a"}\n{"at": 6.0, "text": "b"}\n')
-    feed = Mock()
     settings = parse(f'[site]\nstate_dir = "{tmp_path}"')
     operations = SimpleNamespace(status=AsyncMock(return_value={"state": "ready"}), doctor=AsyncMock(return_value=[]))
-    answers = AdminQuestions(settings, SimpleNamespace(feed=feed), operations, operations, tuple).questions()
-    return SimpleNamespace(answers={answer.question.name: answer for answer in answers}, feed=feed)
+    answers = AdminQuestions(settings, operations, operations, tuple).questions()
+    return SimpleNamespace(answers={answer.question.name: answer for answer in answers})
 
 
 async def test_the_log_is_cut_to_what_is_wanted(site):
@@ -40,10 +38,7 @@ async def test_wrong_arguments_are_told(site, arguments):
         await site.answers["log"](arguments, "x")
 
 
-async def test_an_admin_drains_the_site_and_sees_its_settings(site):
-    assert await site.answers["drain"]({}, "admin 1") == {"draining": True}
-    site.feed.assert_called_once_with(DrainRequested(is_draining=True))
-    assert await site.answers["undrain"]({}, "admin 1") == {"draining": False}
+async def test_an_admin_sees_the_state_and_the_settings(site):
     assert await site.answers["status"]({}, "x") == {"state": "ready"}
     assert await site.answers["doctor"]({}, "x") == {"checks": []}
     assert (await site.answers["settings"]({}, "x"))["settings"]["listen"]["http_port"] == 8000
