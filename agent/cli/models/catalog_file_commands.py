@@ -15,7 +15,7 @@ from agent.catalog.pruning import list_paused_by_command
 from agent.catalog.rollout import at_once, is_rollout
 from agent.catalog.rollout import continued as continue_deployment
 from agent.catalog.rollout_history import find_unproven, is_same_change
-from agent.catalog.settings_documents import continued, with_attempt, with_waiver
+from agent.catalog.settings_documents import SETTINGS, continued, with_attempt, with_waiver
 from agent.catalog.toml_format import DOCUMENTS_PER_FILE_MAX, changes, read_named, table_of, write
 from agent.cli.models.absent_sites import is_catching_up, list_to_sign_again, warn_of_unheard_login_sites
 from agent.cli.models.application_checks import check_applications
@@ -35,6 +35,7 @@ from agent.cli.models.push_documents import blobs_in
 from agent.cli.models.removal_confirmation import confirm_losses
 from agent.cli.models.retire import find_version
 from agent.cli.models.rollout import continue_rollouts, note_outcome
+from agent.cli.models.settings_restarts import list_restart_warnings
 from agent.cli.models.stream_checks import check_streams
 from agent.cli.models.unknown_places import warn_of_unknown_places
 from agent.cli.models.unmeasured_conditions import warn_of_unmeasured
@@ -125,6 +126,7 @@ def apply_file(options: ApplyOptions, caller: Caller) -> CatalogChanges:
             signer = caller.signer
             plans = confirm_losses(client, caller.confirmation, bodies)
             confirm_pruning(caller.confirmation, pruning.pruned, plans)
+            caller.confirmation.warn(list_restart_warnings(bodies, present.values()))
             # The records come last, so that a command that was interrupted prunes the rest when it is repeated.
             submit_bodies(client, signer, [*bodies, *pruning.records])
         unchanged = (body for key, body in wanted.items() if key not in differing)
@@ -149,6 +151,8 @@ def diff_file(options: ApplyOptions, caller: Caller) -> CatalogChanges:
         differing = [body for key, body in wanted.items() if present.get(key) != body]
         warn_of_unknown_places(client, differing)
         warn_of_refusals(caller, wanted | pruning.pruned, present)
+        for warning in list_restart_warnings([*differing, *pruning.pruned.values()], present.values()):
+            note(f"atoll: WARNING: {warning}")
     return CatalogChanges(name, tuple(list_entries(wanted, present, pruning)))
 
 
@@ -239,6 +243,7 @@ def rollback(args: argparse.Namespace) -> int:
     confirm_losses(client, confirmation_of(args), [found], is_needed=False)
     _warn_if_unproven(found, [body for _, body in documents])
     restored = _to_sign_again(found, present)
+    _warn_of_restarts(client, args, restored, present)
     changed = note_outcome(client, restored, present)
     if restored != found or changed is not restored:
         found = changed
@@ -257,6 +262,12 @@ def rollback(args: argparse.Namespace) -> int:
 def _check_restored_terms(client: AdminClient, body: Body) -> None:
     if isinstance(body, ApplicationEntry | Scope):  # other rollbacks need not read the whole catalog
         check_applications(client, [body], _present(client))
+
+
+def _warn_of_restarts(client: AdminClient, args: argparse.Namespace, body: Body, present: Body) -> None:
+    if isinstance(body, FleetSettings):
+        others = (other for row, other in _documents(client, kind=SETTINGS) if row["name"] != body.name)
+        confirmation_of(args).warn(list_restart_warnings([body], [present, *others]))
 
 
 def _previous(documents: list[tuple[dict[str, Any], Body]], site: str) -> tuple[dict[str, Any], Body]:

@@ -1,0 +1,98 @@
+"""Says when a change of fleet settings restarts sites without regard to waves or maintenance windows."""
+
+from collections.abc import Iterable, Iterator, Mapping
+from contextlib import suppress
+from operator import attrgetter
+from typing import Any
+
+from agent.catalog.settings_documents import precedence, values_of
+from agent.config.declarations import ANY, entries
+from agent.config.live_settings import is_live
+from agent.config.sections.strictness import fewer_places
+from agent.config.settings import SiteSettings
+from agent.foundation.errors import Malformed
+from agent.wire.catalog_documents import Body, FleetSettings
+
+
+def list_restart_warnings(changed: Iterable[Body], present: Iterable[Body]) -> list[str]:
+    """Return a warning for each such change. A site's own file may spare it the restart, which is not known here."""
+    documents = {body.name: body for body in present if isinstance(body, FleetSettings)}
+    warnings = []
+    for body in changed:
+        if not isinstance(body, FleetSettings):
+            continue
+        if keys := ", ".join(_list_tightened(body, documents)):
+            warnings.append(
+                f"settings.{body.name} tightens {keys}, which waits for no wave and no maintenance window: all sites"
+                " where the value changes restart at the same time. To restart only a few, select them in a separate"
+                " document"
+            )
+        elif keys := ", ".join(_list_urgent(body, documents.get(body.name))):
+            warnings.append(
+                f"settings.{body.name} changes {keys}: sites restart in waves, also outside their maintenance windows."
+                " To keep to the windows, apply a file with these values"
+            )
+    return warnings
+
+
+def _list_tightened(body: FleetSettings, documents: Mapping[str, FleetSettings]) -> Iterator[str]:
+    """Yield the protections that need a restart, and may become stricter at some site."""
+    former = documents.get(body.name)
+    before, after = _values(former), _values(body)
+    has_same_sites = former is not None and _selection(former) == _selection(body)
+    may_lose_sites = former is not None and _may_lose_sites(former, body)
+    displaced = [before, *(_values(other) for other in documents.values() if _may_displace(body, other))]
+    for entry in entries():
+        key, is_stricter = entry.name, entry.declared.stricter
+        if is_stricter is None or entry.part or ANY in key or is_live(key):
+            continue
+        changes = []
+        if key in before and (key not in after or may_lose_sites):
+            changes.append((before[key], attrgetter(key)(SiteSettings())))
+        if key in after and not (has_same_sites and before.get(key) == after[key]):
+            changes += [(values[key], after[key]) for values in displaced if key in values]
+        if any(is_stricter(old, new) for old, new in changes):
+            yield key
+
+
+def _list_urgent(body: FleetSettings, former: FleetSettings | None) -> list[str]:
+    """Return the changed keys that need a restart, if the rollout ignores maintenance windows."""
+    before, after = _values(former), _values(body)
+    changed = (key for key in before | after if before.get(key) != after.get(key))
+    return sorted(key for key in changed if body.rollout.is_urgent and not is_live(key))
+
+
+def _values(body: FleetSettings | None) -> dict[str, Any]:
+    """Return what a document sets, by dotted key."""
+    with suppress(Malformed):  # sites refuse such a document
+        if body is not None and body.is_active:
+            return dict(_flatten(values_of(body), ""))
+    return {}
+
+
+def _flatten(table: Mapping[str, Any], above: str) -> Iterator[tuple[str, Any]]:
+    for name, value in table.items():
+        if isinstance(value, dict):
+            yield from _flatten(value, f"{above}{name}.")
+        else:
+            yield above + name, value
+
+
+def _lists(body: FleetSettings) -> tuple[tuple[str, ...], ...]:
+    """An empty one selects every site."""
+    return body.sites, body.regions, body.tiers, body.jurisdictions, body.labels
+
+
+def _selection(body: FleetSettings) -> object:
+    return _lists(body), precedence(body)
+
+
+def _may_lose_sites(former: FleetSettings, body: FleetSettings) -> bool:
+    return precedence(body) < precedence(former) or any(map(fewer_places, _lists(former), _lists(body)))
+
+
+def _may_displace(body: FleetSettings, other: FleetSettings) -> bool:
+    """Whether the document wins over another at a site that both may select. A site may have several labels."""
+    pairs = (body.sites, other.sites), (body.regions, other.regions), (body.tiers, other.tiers)
+    are_apart = any(own and others and set(own).isdisjoint(others) for own, others in pairs)
+    return precedence(body) > precedence(other) and not are_apart
