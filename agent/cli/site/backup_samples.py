@@ -11,7 +11,15 @@ from typing import BinaryIO
 from agent.cli.site.backup_file import STATE
 from agent.config.settings import SiteSettings
 from agent.drivers.database.erasure_record import ErasureRecord
-from agent.drivers.database.sample_store import FILE_NAME, FORMAT, RESTORED, SampleStore, copy_database
+from agent.drivers.database.sample_store import (
+    FILE_NAME,
+    FIRST_ON_DISK,
+    FORMAT,
+    RESTORED,
+    SampleStore,
+    copy_database,
+    read_fact,
+)
 from agent.drivers.system.directory_fsync_and_listing import synced
 from agent.foundation.errors import StoreFault
 
@@ -41,12 +49,16 @@ def sample_parts(settings: SiteSettings, dataset: str) -> Iterator[tuple[str, Bi
 
 
 def restore_samples(staged: Path, samples_dir: Path) -> dict[str, int | None]:
-    """Move unpacked data sets to their place. Return how many samples erasures took from each; None if it is locked.
+    """Bring unpacked data sets to their place. Return how many samples erasures took from each; None if it is locked.
 
     A data set that is still on this machine stays: it has newer labels, and lacks what was forgotten since the backup.
+    One that began on an empty disk gets the backup's samples in addition.
     """
     restored: dict[str, int | None] = {}
-    for name in (name for name in datasets_in(staged) if not (samples_dir / name).exists()):
+    for name in datasets_in(staged):
+        folder = samples_dir / name
+        if folder.exists() and not _began_without(folder, staged / name):
+            continue
         try:
             with closing(SampleStore(staged / name)) as store:
                 # These were deleted while the backup was being written.
@@ -54,6 +66,10 @@ def restore_samples(staged: Path, samples_dir: Path) -> dict[str, int | None]:
                 store.forget(gone, {sample.origin for sample in gone}, is_by_cell=False)
                 restored[name] = ErasureRecord(samples_dir, name).apply(store)
                 store.set_fact(RESTORED, restored[name] is None)
+                if folder.exists():
+                    _add_samples(store, folder)
+                    restored[name] = None
+                    continue
         except sqlite3.Error as error:
             mend = "check the free space, or add --without-samples"
             if FORMAT.is_damage(error):
@@ -63,6 +79,25 @@ def restore_samples(staged: Path, samples_dir: Path) -> dict[str, int | None]:
         unfinished = samples_dir / f"{name}.restoring"  # the folder may be on another disk
         shutil.rmtree(unfinished, ignore_errors=True)
         shutil.move(staged / name, unfinished)
-        unfinished.rename(samples_dir / name)
+        unfinished.rename(folder)
         synced(samples_dir)
     return restored
+
+
+def _began_without(folder: Path, backup: Path) -> bool:
+    """Whether the data set began on an empty disk, and the backup is from another one. Damaged ones are left alone."""
+    with suppress(sqlite3.Error):
+        if name := read_fact(folder, FIRST_ON_DISK):
+            with closing(SampleStore(backup)) as store:
+                return bool(store.fact(FIRST_ON_DISK) != name)
+    return False
+
+
+def _add_samples(backup: SampleStore, folder: Path) -> None:
+    """Add all samples or none, and lock the data set: this disk does not know who was forgotten on the former one."""
+    with closing(SampleStore(folder)) as store, store.transaction():
+        store.set_fact(RESTORED, value=True)
+        store.set_fact(FIRST_ON_DISK, None)  # the same backup must not bring back who is forgotten from now on
+        store.set_periods(dict(backup.periods()) | dict(store.periods()))
+        for draft in backup.drafts(backup.samples()):
+            store.add(*draft)

@@ -14,7 +14,7 @@ from typing import Final, NamedTuple
 
 import orjson
 
-from agent.drivers.database.sample_store import RESTORED, SampleStore
+from agent.drivers.database.sample_store import FIRST_ON_DISK, RESTORED, SampleStore
 from agent.drivers.system.state_files import read_state_file, remove_file, replace_file, require_type
 from agent.foundation.errors import Corruption
 from agent.foundation.state_entries import StateFolder
@@ -45,7 +45,11 @@ class ErasureRecord:
         if store.fact(RESTORED):
             remove_file(self._path)
         elif content is None or store.fact(_FACT) != [content.history, content.erasures]:
-            self._write(_Content(os.urandom(16).hex(), 0, ()), store)
+            history = os.urandom(16).hex()
+            if not (store.count or store.fact(_FACT) or self._path.exists()):
+                with suppress(sqlite3.Error):  # as in ``_write``
+                    store.set_fact(FIRST_ON_DISK, history)
+            self._write(_Content(history, 0, ()), store)
 
     @contextmanager
     def erasing(self, store: SampleStore | None) -> Iterator[None]:

@@ -86,6 +86,9 @@ COPY_WAIT_S: Final = 60.0
 _JSON_FIELDS: Final = ("cells", "answer", "label")
 RESTORED: Final = "restored"
 """The fact that the samples are from a backup, and may include persons who were forgotten since."""
+FIRST_ON_DISK: Final = "first on disk"
+"""A fact with a random name: the store began on a disk that had never had this data set, so it continues no backup
+without that name."""
 RESERVE: Final = "reserve"
 """In ``Sample.held_for``: no job has read the label, and it is kept for later candidates."""
 REQUESTS_SHARE: Final = 0.25
@@ -538,6 +541,13 @@ def read_origins(folder: Path) -> tuple[set[Origin], bool]:
         query = "select (select count(*) from samples) > (select count(*) from provenance)"
         origins = {origin for text in _distinct_origins(database) for origin in _origins(text)}
         return origins, bool(database.execute(query).fetchone()[0]) or "[]" in _distinct_origins(database)
+
+
+def read_fact(folder: Path, name: str) -> Any:
+    """As ``SampleStore.fact``, without changing anything in the folder."""
+    with closing(open_existing(folder / FILE_NAME, FORMAT)) as database:
+        row = database.execute("select value from facts where name = ?", (name,)).fetchone()
+        return row and _loaded(row[0])
 
 
 def _distinct_origins(database: sqlite3.Connection) -> Iterator[str]:

@@ -74,3 +74,38 @@ async def test_samples_are_locked_if_an_erasure_may_be_unknown(tmp_path, mishap)
     assert written(collector) == [*collector.weigh_labelled()] == models.mock_calls == []
     collector.release()
     assert len(written(collector)) == 2
+
+
+def restore_beside(state):
+    return restore_samples(shutil.copytree(state / "backup", state / "staged", dirs_exist_ok=True), state / "samples")
+
+
+async def test_a_backup_adds_its_samples_once_to_those_of_a_new_disk(tmp_path):
+    await backed_up(tmp_path)
+    for folder in ("samples", "erasures"):
+        shutil.rmtree(tmp_path / folder)
+    await visit(started(tmp_path), "later", {"patient": "P9", "age": 4})
+
+    assert restore_beside(tmp_path) == {"d": None}
+    site = started(tmp_path)
+    assert written(site.collector) == []
+    await forget(site, person="Secret")
+    site.collector.release()
+    assert restore_beside(tmp_path) == {}
+    site = started(tmp_path)
+    assert sorted(row["patient"] for row in written(site.collector)) == ["P8", "P9"]
+    assert not site.has(b"Secret")
+
+
+@pytest.mark.parametrize("erasure", ["person", "all", "crash"])
+async def test_a_backup_adds_nothing_to_a_data_set_that_has_gone_on_since(tmp_path, erasure):
+    site = await backed_up(tmp_path)
+    await forget(site, person="Secret")
+    if erasure == "all":
+        with ErasureRecord(tmp_path / "samples", "d").erasing(None):
+            shutil.rmtree(tmp_path / "samples")
+    elif erasure == "crash":
+        shutil.rmtree(tmp_path / "erasures")
+    started(tmp_path)
+    assert restore_beside(tmp_path) == {}
+    assert not started(tmp_path).has(b"Secret")
