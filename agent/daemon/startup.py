@@ -18,6 +18,7 @@ from agent.daemon.core.addresses import Addresses
 from agent.daemon.core.capabilities import capabilities
 from agent.daemon.core.effect_runner import EffectRunner
 from agent.daemon.core.feature_interface import Core
+from agent.daemon.core.last_run import LastRunFile
 from agent.daemon.core.lifecycle import Lifecycle
 from agent.daemon.core.privacy_ledgers import PrivacyLedgers
 from agent.daemon.core.restrictions_copy import RestrictionsCopy, apply_restrictions, mark_missing_database
@@ -68,14 +69,17 @@ async def open_core(
     store = await Store.open(settings.store_path)
     lifecycle.close_later(store.close)
     hardware = await asyncio.to_thread(detected_hardware, settings.hardware)
+    last_run = await asyncio.to_thread(LastRunFile, settings.state_dir, keys.site)
     if store.findings:  # they are deleted when the boot epoch is raised
-        await apply_restrictions(settings.state_dir, store, keys)
-        await apply_revocations(settings.state_dir, store)
+        await _apply_second_copies(settings.state_dir, store, keys, last_run)
     trust = await open_trust(store, keys)
     restrictions = RestrictionsCopy(settings.state_dir, store, keys.cluster)
     await restrictions.refresh()
     has_joined_again = bool(keys.identity.claims.replaces) or trust.has_revoked(keys.identity.claims.names)
-    boot_epoch = await raise_boot_epoch(store, keys.site, has_joined_again=has_joined_again)
+    boot_epoch = await raise_boot_epoch(
+        store, keys.site, has_joined_again=has_joined_again, used=last_run.stored.boot_epoch
+    )
+    await last_run.note_start(store, boot_epoch)
     blobs = BlobStore(
         settings.blobs_dir, reserve_bytes=settings.storage.blob_reserve_bytes, bytes_max=settings.storage.blob_bytes_max
     )
@@ -164,8 +168,16 @@ async def open_core(
         site=site,
         effect_runner=effect_runner,
         driver=driver,
+        last_run=last_run,
     )
     return core, network, stored.peers, state
+
+
+async def _apply_second_copies(state_dir: Path, store: Store, keys: keystore.SiteKeys, last_run: LastRunFile) -> None:
+    """Give a damaged database what the state folder keeps outside it."""
+    await apply_restrictions(state_dir, store, keys)
+    await apply_revocations(state_dir, store)
+    await last_run.restore_addresses(store)
 
 
 def _make_folders(settings: SiteSettings) -> None:

@@ -16,6 +16,7 @@ class StateFile(StrEnum):
     DRAINED = "drained"
     HISTORY = "history.db"
     LAST_FAILURE = "last_failure.json"
+    LAST_RUN = "last-run.json"
     MACHINE = "machine"
     OPEN_ERASURES = "open-erasures.json"
     PROXY_PASSWORD = "proxy.password"  # noqa: S105 - its name

@@ -9,10 +9,11 @@ from functools import lru_cache
 from ipaddress import IPv4Address, IPv6Address, ip_address
 from typing import Final
 
+from agent.foundation.private_addresses import is_private
 from agent.membership.member import REACHABLE, Member
 from agent.wire.capability_levels import Capability, supports
 from agent.wire.limits import MEMBERS_MAX
-from agent.wire.membership_records import Address, Closed, Feature, SiteRecord
+from agent.wire.membership_records import Address, Closed, Endpoint, Feature, SiteRecord
 
 _PORTS: Final = int(Closed.MESH | Closed.DATA | Closed.BY_CHOICE)
 _MESH: Final = int(Closed.MESH)
@@ -67,6 +68,19 @@ def has_digests(record: SiteRecord) -> bool:
 def is_hidden(record: SiteRecord) -> bool:
     """Whether others cannot connect to the site's mesh port."""
     return bool(record.closed & _MESH)
+
+
+def callable_endpoints(record: SiteRecord) -> list[Endpoint]:
+    """Where a site may be called.
+
+    A hidden site's private address is left out, because in this network it may belong to another machine. A site in the
+    same network has that address from its token, its seeds or multicast DNS.
+    """
+    if record.closed & Closed.BY_CHOICE:
+        return []
+    last = record.endpoint
+    every = [*(Endpoint(one.host, one.port, last.data_port) for one in record.addresses), last]
+    return [one for one in every if not (is_hidden(record) and is_private(one.host))]
 
 
 def can_relay(record: SiteRecord) -> bool:

@@ -12,6 +12,7 @@ from agent.config.admitted_sites import read_admitted
 from agent.config.drawn_shapes import read_drawings
 from agent.config.settings import SiteSettings
 from agent.config.stored_documents import read_state
+from agent.daemon.core.last_run import read_last_run
 from agent.daemon.core.restrictions_copy import read_copy
 from agent.drivers.database import deferred_audit_entries, outbox, sample_store, totals_store, usage_store
 from agent.drivers.database.erasure_record import ErasureRecord
@@ -61,6 +62,7 @@ def _try_reader(read: Callable[[], object]) -> Finding:
 def _list_readers(settings: SiteSettings) -> Iterator[Callable[[], object]]:
     yield OpenErasures(settings.state_dir).read
     yield partial(read_copy, settings.state_dir)
+    yield partial(read_last_run, settings.state_dir)
     yield partial(read_state, settings)
     yield partial(read_admitted, settings.identity_dir)
     yield partial(read_drawings, settings.identity_dir)

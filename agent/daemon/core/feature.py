@@ -26,7 +26,12 @@ def wire_core(core: Core) -> Feature:
         routes=[*site_questions.routes(core.questions), *core.holdings.routes()],
         questions=[answer_with(HOLDINGS, core.holdings.answer)],
         checks=[no_data(lambda: [clock_check(core.site)])],
-        tasks=[lambda: _follow_clocks(core.driver), core.lifecycle.watchdog, keep_collecting_garbage],
+        tasks=[
+            lambda: _follow_clocks(core.driver),
+            core.lifecycle.watchdog,
+            keep_collecting_garbage,
+            lambda: core.last_run.follow_members(core.site.swim),
+        ],
         metrics=[open_to_members(core.driver.lag.render)],
         reconfigure=[lambda settings: logging.getLogger().setLevel(settings.log.level.upper())],
     )

@@ -24,6 +24,7 @@ from agent.daemon.core.capabilities import capabilities_after
 from agent.daemon.core.effect_runner import EffectRunner
 from agent.daemon.core.findings import Finding, Reader
 from agent.daemon.core.holdings import Finder, Holdings
+from agent.daemon.core.last_run import LastRunFile
 from agent.daemon.core.lifecycle import Lifecycle
 from agent.daemon.core.outlets import (
     RecentRestrictions,
@@ -133,6 +134,7 @@ class Core:
     site: Site
     effect_runner: EffectRunner
     driver: Driver
+    last_run: LastRunFile
 
     def __post_init__(self) -> None:
         """Begin without features."""

@@ -65,15 +65,15 @@ CUT_BYTES_MAX = 64 * RANGES_MAX
 _log = logging.getLogger("atoll.daemon")
 
 
-async def raise_boot_epoch(store: Store, me: SiteId, *, has_joined_again: bool = False) -> int:
+async def raise_boot_epoch(store: Store, me: SiteId, *, has_joined_again: bool = False, used: int = 0) -> int:
     """Store and return a boot epoch that was never used before; below 2**32.
 
     If the database was damaged, the same transaction bars ``me`` from voting, because its
     promises may be lost. A new identity in the same folder may vote. ``has_joined_again``: the site replaces one of its
-    name.
+    name. ``used``: an epoch that a damaged database may have lost.
     """
     last = int(await read_meta(store, BOOT_EPOCH) or 0)
-    jump = BOOT_EPOCH_JUMP if store.findings else 1
+    jump = BOOT_EPOCH_JUMP + max(0, used - last) if store.findings else 1
     writes: list[Write] = [Put("meta", {"key": BOOT_EPOCH, "value": last + jump})]
     if store.findings:
         writes.append(Put("meta", {"key": VOTING_BARRED_KEY, "value": f"{me.hex()} {wall():%Y-%m-%d}"}))

@@ -19,7 +19,7 @@ from agent.config.proxy_settings import proxy_of
 from agent.config.settings import SiteSettings
 from agent.config.stored_documents import FILE_NAME
 from agent.daemon.core.startup_state_loading import JOIN_SEEDS, token_seeds
-from agent.daemon.trust.certificate_renewal import callable_endpoints, read_book
+from agent.daemon.trust.certificate_renewal import read_book
 from agent.drivers.database.store import Store
 from agent.drivers.hardware.machine_identity import describe_machine, hardware_addresses
 from agent.drivers.mesh.certificate_renewal_client import RenewalCalls
@@ -38,6 +38,7 @@ from agent.identity.certificates import site_id
 from agent.identity.enrolment.requests import EnrolReply, MachineDescription, make_request
 from agent.identity.join_tokens import JoinReply, check_credentials
 from agent.identity.trust_log import TrustLog
+from agent.membership.member_addresses import callable_endpoints
 from agent.wire.limits import MESH_BODY_BYTES_MAX
 from agent.wire.mesh_calls import Introduction
 from agent.wire.messagepack_codec import pack, unpack

@@ -27,7 +27,6 @@ from agent.drivers.system.clock import monotonic_s, wall, wall_s
 from agent.drivers.system.keystore import SiteKeys
 from agent.foundation.errors import AtollError, Refused, Unreachable
 from agent.foundation.ids import SiteId, short
-from agent.foundation.private_addresses import is_private
 from agent.foundation.state_machine_interface import NEVER, Woke
 from agent.identity.certificates import RENEWAL_SHARE, Identity, issuer_end, issuer_removed, key_id, read_passport
 from agent.identity.claims import LIFE_S_MAX, Claims
@@ -58,11 +57,11 @@ from agent.identity.renewal_protocol import (
 )
 from agent.identity.site_moves import moved, newest_claims
 from agent.identity.trust_log import TrustLog
-from agent.membership.member_addresses import is_hidden
+from agent.membership.member_addresses import callable_endpoints, is_hidden
 from agent.site.site import Site
 from agent.site.site_events_and_effects import Recertified, TrustFetched
 from agent.wire.documents.site_move import SiteMove
-from agent.wire.membership_records import STATEMENTS, Closed, Endpoint, SiteRecord
+from agent.wire.membership_records import STATEMENTS, Endpoint, SiteRecord
 from agent.wire.mesh_calls import Introduction
 from agent.wire.messagepack_codec import pack, unpack
 
@@ -485,19 +484,6 @@ class CertificateRenewal:
             return answer(await self.renew())
 
         return [web.post("/1/renew", renew_now)]
-
-
-def callable_endpoints(record: SiteRecord) -> list[Endpoint]:
-    """Where a site may be called.
-
-    A hidden site's private address is left out, because in this network it may belong to another machine. A site in the
-    same network has that address from its token, its seeds or multicast DNS.
-    """
-    if record.closed & Closed.BY_CHOICE:
-        return []
-    last = record.endpoint
-    every = [*(Endpoint(one.host, one.port, last.data_port) for one in record.addresses), last]
-    return [one for one in every if not (is_hidden(record) and is_private(one.host))]
 
 
 def read_book(book: Sequence[Introduction], root: bytes) -> tuple[tuple[Identity, SiteRecord], ...]:

@@ -92,7 +92,7 @@ def test_only_a_kept_drain_outlasts_a_restart(sites: list[Daemon]) -> None:
 
     assert berlin.json("drain", "paris", "--keep") == {"draining": True, "is_kept": True}
     assert state_after_restart() == "draining"
-    assert not paris.is_ready()
+    assert "only atoll undrain ends it" in paris.cli("status").stdout
     wait_for(lambda: "draining" in berlin.cli("members").stdout, 30, "berlin hears of it", sites)
     paris.cli("undrain")
     paris.cli("drain")

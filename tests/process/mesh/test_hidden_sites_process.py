@@ -8,7 +8,7 @@ import urllib.request
 
 import psutil
 import pytest
-from daemon_cluster import admit, found, running, scratch, start_together, wait_for
+from daemon_cluster import Daemon, admit, found, running, scratch, start_together, token_for, wait_for
 from onnx import TensorProto, helper
 from serving_site import save_model
 
@@ -214,3 +214,20 @@ def test_a_verified_export_shows_relays(sites, number, told):
     file.write_text("".join(line for at, line in enumerate(file.read_text().splitlines(keepends=True)) if at != 2))
     cut = site.cli(*verify, ok=False)
     assert (cut.returncode, told in cut.stdout) == (1, False), "a damaged log proves no sums"
+
+
+def test_a_shop_without_seeds_returns_each_time_that_its_database_is_lost():
+    with scratch() as folder:
+        hub = found(folder, "hub", "DE", extra="[discovery]\nmdns = false")
+        shop = Daemon(folder, "kiel", "[discovery]\nmdns = false\n[network]\ninbound = false")
+        with running(hub, shop):
+            shop.cli("join", token_for(hub.start().wait_ready(), "kiel"))
+            shop.start().wait_ready()
+            for _ in range(2):
+                before = shop.get("/1/status")["boot_epoch"]
+                shop.stop()
+                (shop.state_dir / "atoll.db").write_bytes(bytes(8192))
+                shop.start().wait_ready()
+                assert shop.get("/1/status")["boot_epoch"] > before
+                wait_for(lambda: not hub.cli("status", "kiel", ok=False).returncode, 60, "it is back", [hub, shop])
+            assert "duplicate identity" not in hub.log() + shop.log()

@@ -218,6 +218,7 @@ def test_each_damaged_state_file_is_named_with_a_remedy(settings):
         *("identity/fleet-settings", "identity/admitted_sites.json", "identity/drawn_shapes.json"),
         *("identity/audit-entry-1", "samples/d/labelled.residency", "samples/d/samples.db", "erasures/d.json"),
         *("samples/d/waiting/samples.db", "totals.db.damaged", "streams/outbox.db.damaged"),
+        "last-run.json",
         f"tensor-meanings/{bytes(32).hex()}",
     ]
     for name in names:
