@@ -1,8 +1,8 @@
 """Decides which documents are in use, and when ended ones are removed.
 
 A withdrawal is a newer document. It does not count as in use, but must be kept, because an offline site may
-still have the withdrawn one. After ``KEPT_DAYS`` no such site can return: certificates can be renewed for 90
-days at most, and later it has to join again. Then ended models and jobs are removed, of which there are
+still have the withdrawn one. After ``KEPT_DAYS`` no such site can return: after a year, it has to join
+again with an empty state. Then ended models and jobs are removed, of which there are
 thousands. The other kinds are kept for ever, so that a revoked token can never become valid again.
 """
 

@@ -1,17 +1,19 @@
 """What to do with a site whose certificate expired so long ago that nobody renews it.
 
 A certificate is valid for two weeks at most, and renewed up to ``EXPIRED_GRACE`` after that. Later
-the site needs a new token, and new keys in an empty state folder. The old folder is moved and not
-deleted, because it holds the site's audit log.
+the site needs a new token. After ``STATE_KEPT``, it also needs new keys in an empty state folder. The old folder is
+then moved and not deleted, because it holds the site's audit log.
 """
 
 import shlex
-from datetime import datetime
+from datetime import datetime, timedelta
 from pathlib import Path
 
 from agent.identity.certificates import EXPIRED_GRACE, Identity
 from agent.identity.claims import Claims
 
+STATE_KEPT = timedelta(days=365)
+"""From the start of its last certificate. Sites remember removed models and jobs for a little longer."""
 _SERVICE = ("systemctl stop atoll", "systemctl start atoll")
 
 
@@ -23,6 +25,11 @@ def renewable_until(identity: Identity) -> datetime:
 def is_too_late(identity: Identity, now: datetime) -> bool:
     """Whether the site needs a new token."""
     return now > renewable_until(identity)
+
+
+def may_keep_state(identity: Identity, now: datetime) -> bool:
+    """Whether the site may join again with its keys and its database."""
+    return now <= identity.not_before + STATE_KEPT
 
 
 def token_command(claims: Claims) -> str:
@@ -50,13 +57,15 @@ def find_former_folder(state_dir: Path) -> Path:
     return Path(f"{state_dir}.old")
 
 
-def join_commands(state_dir: Path, config: Path | None) -> str:
+def join_commands(state_dir: Path, config: Path | None, *, keeps_state: bool) -> str:
     """Commands that let the machine join again with a token, as one line for a shell.
 
     ``config``: the site's settings file; None = that of the packaged service.
     """
     option = "" if config is None else f" --config {shlex.quote(str(config))}"
     stop, start = _SERVICE if config is None else (f"atoll stop{option}", f"atoll run{option}")
+    if keeps_state:
+        return f"{stop}; atoll join TOKEN{option}; {start}"
     old, moved = shlex.quote(str(state_dir)), shlex.quote(str(find_former_folder(state_dir)))
     return f"{stop}; mv {old} {moved}; atoll join TOKEN{option}; {start}"
 

@@ -59,6 +59,8 @@ T = TypeVar("T")
 TokenId = Annotated[bytes, Length(8)]
 Host = Annotated[str, AtMost(64)]
 Seeds = Annotated[tuple[tuple[Host, Port], ...], AtMost(SEEDS_MAX)]
+KEY_IS_GONE = "this key is revoked or retired"
+"""A joining site looks for these words, also in the answer of an older issuer."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -264,7 +266,7 @@ def _grant(row: TokenRow, request: JoinRequest, revoked: Collection[bytes]) -> t
     if site is None:
         return row, Refused("the request is not signed by the key it asks to certify")
     if site in revoked:
-        return row, Refused("this key is revoked or retired", mend="empty the identity folder for a new key")
+        return row, Refused(KEY_IS_GONE, mend="empty the identity folder for a new key")
     if request.name != row.name:
         return row, Refused(
             f"the token is not for a site named {request.name}",

@@ -14,7 +14,7 @@ from collections.abc import Callable
 from contextlib import suppress
 from pathlib import Path
 
-from agent.cli.shared.config_lookup import config_path
+from agent.cli.shared.config_lookup import config_path, own_config
 from agent.cli.shared.output import print_json
 from agent.cli.shared.service_user import adopt
 from agent.cli.shared.standard_streams import report
@@ -37,6 +37,7 @@ from agent.cli.site.new_site_files import (
 )
 from agent.cli.site.packaged_service import is_packaged, stop_service
 from agent.cli.site.prepared_token import TOKEN_FILE, prepared_token
+from agent.cli.site.returning_site import find_returning_site, readmit
 from agent.config.field_validators import is_loopback
 from agent.config.proxy_settings import proxy_of
 from agent.config.settings import SiteSettings
@@ -122,9 +123,12 @@ def _join(args: argparse.Namespace, token: Token | PrivateEnrolmentKey, is_wante
     """
     settings = planned_settings(args)
     config = config_path(args)
-    notes = check_machine(args, settings)
+    returning = find_returning_site(token, settings) if isinstance(token, Token) else None
+    notes = [] if returning else check_machine(args, settings)
     ways = Ways(settings.seeds, proxy_of(settings.network), os.environ, lambda: announced(token, settings))
-    if isinstance(token, Token):
+    if isinstance(token, Token) and returning:
+        admission = readmit(token, returning, settings, own_config(args), timeout_s=args.timeout, ways=ways)
+    elif isinstance(token, Token):
         admission = _admission(args, token, settings, ways)
     else:
         if is_packaged(config):
@@ -151,7 +155,7 @@ def _join(args: argparse.Namespace, token: Token | PrivateEnrolmentKey, is_wante
     asyncio.run(_keep_seeds(settings, admission.seeds))
     done = complete_join(settings.identity_dir, chain=reply.chain, root=reply.root, trust=reply.trust)
     keep_root_certificate(done.root, config)
-    usage = take_former_usage(settings, done)
+    usage = "" if returning else take_former_usage(settings, done)
     adopt(settings, config)
     claims = done.identity.claims
     if args.json:
@@ -174,12 +178,15 @@ def _join(args: argparse.Namespace, token: Token | PrivateEnrolmentKey, is_wante
             f"{claims.name} ({done.site.hex()[:8]}) is a site of cluster {done.cluster.hex()[:16]}:"
             f" {claims.region}, {claims.tier}, {claims.jurisdiction}"
         )
-        if is_written:
-            print(f"settings   {config}")
-        if is_proxy_new:
-            print(f"proxy      {admission.proxy}, from the environment: there is no direct connection")
-        if usage:
-            print(f"usage      {usage}")
+        details = {
+            "state": returning and f"it has kept its keys and everything else in {settings.state_dir}",
+            "settings": is_written and config,
+            "proxy": is_proxy_new and f"{admission.proxy}, from the environment: there is no direct connection",
+            "usage": usage,
+        }
+        for title, text in details.items():
+            if text:
+                print(f"{title:<10} {text}")
     start_or_advise(args, notes)
     return 0
 

@@ -17,6 +17,7 @@ from pathlib import Path
 
 from agent.cli.shared import port_conflicts
 from agent.cli.shared.argument_types import DEFAULT_CONFIG
+from agent.cli.shared.client import AdminClient
 from agent.cli.shared.config_lookup import config_option, config_path
 from agent.cli.site.packaged_service import is_packaged, start_service
 from agent.config.initial_config_file import as_lines, render, with_values
@@ -26,7 +27,7 @@ from agent.config.sections.site import STATE_DIR
 from agent.config.settings import SiteSettings
 from agent.drivers.system.installer_files import ROOT_CERTIFICATE
 from agent.drivers.system.state_files import PUBLIC, replace_file
-from agent.foundation.errors import AtollError, ConfigError, UsageError
+from agent.foundation.errors import AtollError, ConfigError, Refused, Unreachable, UsageError
 from agent.wire.limits import ADDRESSES_MAX
 
 FREE_BYTES_MIN = 64 << 20
@@ -108,6 +109,17 @@ def check_machine(args: argparse.Namespace, settings: SiteSettings) -> list[str]
             "the site could not listen at its ports", why="\n".join(troubles), mend=f"{port_conflicts.MEND} of {config}"
         )
     return [f"{one}: set another in [listen] of {config}" for one in troubles]
+
+
+def require_stopped(settings: SiteSettings) -> None:
+    """Raise ``Refused`` if an agent runs with this state folder."""
+    with suppress(Unreachable):
+        AdminClient(settings.admin_socket).get("/1/status")
+        raise Refused(
+            "an agent runs here",
+            why=f"it uses {settings.state_dir}",
+            mend="stop it (systemctl stop atoll, or atoll stop), then run the command again",
+        )
 
 
 @contextmanager

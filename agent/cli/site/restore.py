@@ -9,11 +9,9 @@ import asyncio
 import os
 import shutil
 import sys
-from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
-from agent.cli.shared.client import AdminClient
 from agent.cli.shared.config_lookup import config_option, config_path
 from agent.cli.shared.output import clean, print_json, utc
 from agent.cli.shared.passphrase import known_passphrase
@@ -22,7 +20,7 @@ from agent.cli.shared.text_files import create_private, read_text, unreadable
 from agent.cli.site.backup import BACKUP
 from agent.cli.site.backup_file import STATE, Part, read_about, read_backup
 from agent.cli.site.backup_samples import datasets_in, restore_samples
-from agent.cli.site.new_site_files import keep_root_certificate, make_state_dir, write_new_settings
+from agent.cli.site.new_site_files import keep_root_certificate, make_state_dir, require_stopped, write_new_settings
 from agent.cli.site.packaged_service import is_packaged
 from agent.cli.site.restored_audit_log import copy_later_entries, keep_audit_log
 from agent.cli.site.restored_totals import restore_totals
@@ -37,7 +35,7 @@ from agent.drivers.system import keystore
 from agent.drivers.system.directory_fsync_and_listing import synced
 from agent.drivers.system.keystore import SiteKeys
 from agent.drivers.system.tensor_memory import restore_memories
-from agent.foundation.errors import ConfigError, Corruption, Refused, Unreachable, UsageError
+from agent.foundation.errors import ConfigError, Corruption, UsageError
 from agent.foundation.magic_numbers import SQLITE
 from agent.foundation.state_entries import StateFile, StateFolder
 from agent.identity.passphrase_normalization import normalized
@@ -80,10 +78,11 @@ def restore(args: argparse.Namespace) -> int:
             asyncio.run(_prepare(staged / found.store_path.name, keys, about["made_at"]))
             asyncio.run(_keep_restrictions(staged / found.store_path.name, found, keys))
             about["audit_log_kept"] = keep_audit_log(staged, found, keys.site)
-            about["samples_kept"] = datasets_in(found.samples_dir)
+            present = datasets_in(found.samples_dir)
             for folder, _, _ in os.walk(staged):
                 synced(Path(folder))
             erased = restore_samples(staged_samples, found.samples_dir)
+            about["samples_kept"] = [name for name in present if name not in erased]
             about["samples_restored"] = [*erased]
             about["samples_locked"] = [name for name, count in erased.items() if count is None]
             about["samples_erased"] = {name: count for name, count in erased.items() if count is not None}
@@ -131,13 +130,7 @@ def _use_copy(args: argparse.Namespace, found: SiteSettings | None) -> int:
 
 def _check_unused(found: SiteSettings, *, is_replacing: bool) -> None:
     """Check that no agent runs here, and that there is no site, or that it may be replaced."""
-    with suppress(Unreachable):
-        AdminClient(found.admin_socket).get("/1/status")
-        raise Refused(
-            "an agent runs here",
-            why=f"it uses {found.state_dir}",
-            mend="stop it (systemctl stop atoll, or atoll stop), then run the command again",
-        )
+    require_stopped(found)
     if (found.identity_dir / "chain.pem").exists() and not is_replacing:
         raise UsageError(
             f"there is a site in {found.state_dir}",

@@ -20,9 +20,9 @@ from agent.daemon.trust.log_commands import AdminTrust
 from agent.daemon.trust.publisher_expiry import check_expiry
 from agent.daemon.trust.retired_issuers import retired_issuers, sync_certificates
 from agent.drivers.mesh.server import MeshServer
-from agent.drivers.system.clock import wall_s
+from agent.drivers.system.clock import wall, wall_s
 from agent.identity.certificates import key_id
-from agent.identity.expired_certificate_instructions import join_commands
+from agent.identity.expired_certificate_instructions import join_commands, may_keep_state
 from agent.wire.documents.site_move import SiteMove
 from agent.wire.mesh_calls import Introduction
 from agent.wire.questions import RENEW, SYNC_CERTIFICATES, TOKEN
@@ -56,7 +56,7 @@ def wire_trust(core: Core, book: Sequence[Introduction]) -> TrustFeature:
         book,
         SystemRandom(),
         driver.spawn,
-        join_commands(settings.state_dir, core.config),
+        join_commands(settings.state_dir, core.config, keeps_state=may_keep_state(keys.identity, wall())),
         proxy_of(settings.network),
         retired,
     )

@@ -175,8 +175,8 @@ def ended_and_healed(hub: Daemon, paris: Daemon) -> None:
 
 
 def found_long_ago(folder: Path, monkeypatch: pytest.MonkeyPatch) -> Daemon:
-    """A cluster whose issuer could certify 200 days ago."""
-    monkeypatch.setattr("agent.cli.site.init.wall", lambda: datetime.now(UTC) - timedelta(days=200))
+    """A cluster whose issuer could certify 400 days ago."""
+    monkeypatch.setattr("agent.cli.site.init.wall", lambda: datetime.now(UTC) - timedelta(days=400))
     hub = Daemon(folder, "berlin")
     secret = folder / "passphrase"
     secret.write_text("correct horse battery\n")
@@ -204,6 +204,7 @@ def test_a_site_that_was_off_for_too_long_is_told_how_to_join_again(monkeypatch:
                 assert "paris cannot be reached" in retiring, "though it is no member now"
                 paris.start().wait_ready()
                 back_with_a_new_token(hub, paris)
+                back_as_a_new_site(hub, paris)
 
 
 def book_holds(hub: Daemon, paris: Daemon) -> None:
@@ -232,12 +233,32 @@ def back_with_a_new_token(hub: Daemon, paris: Daemon) -> None:
         assert command in text
         assert f"atoll join TOKEN --config {paris.config}" in text
     token = hub.cli(*shlex.split(re.search(r"\((atoll token create [^)]*)\)", line)[1])[1:]).stdout
+    before = paris.get("/1/status")
+    assert "an agent runs here" in paris.cli("join", token.strip(), ok=False).stderr
     paris.stop()
-    paris.state_dir.rename(f"{paris.state_dir}.old")
-    paris.cli("join", token.strip())
+    assert "has its data in FR" in paris.cli("join", token_for(hub, "paris", "DE"), ok=False).stderr
+    assert "already holds an identity" in paris.cli("join", token_for(hub, "lyon", "FR"), ok=False).stderr
+    assert "kept its keys" in paris.cli("join", token.strip()).stdout
     paris.start().wait_ready()
     wait_for(lambda: hub.alive() == paris.alive() == {"berlin", "paris"}, 30, "back", [hub, paris])
     assert command not in hub.cli("members").stdout
+    after = paris.get("/1/status")
+    assert (after["site"], after["boot_epoch"]) == (before["site"], before["boot_epoch"] + 1)
+
+
+def back_as_a_new_site(hub: Daemon, paris: Daemon) -> None:
+    paris.stop()
+    hub.cli("site", "revoke", "paris", "--yes")
+    token = token_for(hub, "paris", "FR")
+    for days, reason in ((370, "away for more than 365 days"), (100, "was revoked or replaced")):
+        let_end(hub, paris, days=days)
+        refusal = paris.cli("join", token, ok=False).stderr
+        assert reason in refusal
+        assert f"mv {paris.state_dir} {paris.state_dir}.old" in refusal
+    paris.state_dir.rename(f"{paris.state_dir}.old")
+    paris.cli("join", token)
+    paris.start().wait_ready()
+    wait_for(lambda: hub.alive() == paris.alive() == {"berlin", "paris"}, 30, "back", [hub, paris])
 
 
 def test_an_issuer_whose_own_certificate_has_ended_certifies_itself() -> None:

@@ -5,9 +5,16 @@ from pathlib import Path
 import pytest
 from cluster_of_keys import NOW, Cluster
 
+from agent.catalog.document_lifetime import KEPT_DAYS
 from agent.cli.parser import build
 from agent.identity.certificates import EXPIRED_GRACE, SITE_LIFE, Identity, read_passport
-from agent.identity.expired_certificate_instructions import expiry_note, is_too_late, join_commands, token_command
+from agent.identity.expired_certificate_instructions import (
+    STATE_KEPT,
+    expiry_note,
+    is_too_late,
+    join_commands,
+    token_command,
+)
 
 CLUSTER = Cluster()
 END = NOW + SITE_LIFE
@@ -44,4 +51,9 @@ def test_the_token_is_for_the_same_place() -> None:
 )
 def test_the_commands_mean_this_very_site(config: Path | None, expected: str) -> None:
     moved = "mv /var/lib/atoll /var/lib/atoll.old"
-    assert join_commands(Path("/var/lib/atoll"), config) == expected.format(moved)
+    assert join_commands(Path("/var/lib/atoll"), config, keeps_state=False) == expected.format(moved)
+    assert join_commands(Path("/var/lib/atoll"), config, keeps_state=True) == expected.replace("{}; ", "")
+
+
+def test_a_site_keeps_its_catalog_only_while_others_remember_what_was_removed_from_it():
+    assert STATE_KEPT.days < KEPT_DAYS
