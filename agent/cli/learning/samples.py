@@ -3,14 +3,16 @@
 import argparse
 import sys
 from collections.abc import Mapping
+from contextlib import suppress
 from datetime import datetime
 from typing import Any
 
 from agent.cli.cluster.ui import open_page
 from agent.cli.shared.client import UPLOAD_TIMEOUT_S, Json
 from agent.cli.shared.config_lookup import admin_client
-from agent.cli.shared.output import clean, print_json
+from agent.cli.shared.output import ROWS_MAX, abridged, clean, print_json, print_unanswered
 from agent.cli.shared.privacy_tables import budget_lines
+from agent.foundation.errors import AtollError
 
 CONDITIONS = ("all", "before", "since", "id", "request", "source", "labeller", "where", "person", "unsearchable")
 NOT_FOUND = (
@@ -51,6 +53,9 @@ def forget(args: argparse.Namespace) -> int:
     if "published" in done:  # a person is named, and the agent is not of an older release
         ledgers = admin_client(args).get("/1/privacy")["datasets"]
         done = {**done, "ledger": next((ledger for ledger in ledgers if ledger["dataset"] == args.dataset), None)}
+        # The erasure is done, so it is reported even if the agent is too old for this question, or has stopped.
+        with suppress(AtollError):
+            done["other_sites"] = admin_client(args).get("/1/dataset-sites", dataset=args.dataset)
     own = done.get("own_data", {})
     may_stay = done.get("unsearchable") or done.get("unclear_events") or own.get("rows")
     may_stay = may_stay or own.get("is_complete") is False
@@ -60,6 +65,7 @@ def forget(args: argparse.Namespace) -> int:
     else:
         _print_forgotten(args, done, has_matched=has_matched)
         _print_left(args, done)
+        _print_other_sites(args.dataset, done.get("other_sites", {}))
         if erasure := done.get("erasure"):
             is_completed = was_found and not (may_stay or args.dry_run)
             print(f"This {'completes' if is_completed else 'is'} erasure {erasure} of the audit report.")
@@ -101,6 +107,12 @@ def _print_forgotten(args: argparse.Namespace, done: Mapping[str, Any], *, has_m
     if "not_reached" in done:  # else the agent is of an older release
         verb = "Would empty" if args.dry_run else "Emptied"
         print(f"{verb} the logs of models, and of the jobs on these samples.")
+
+
+def _print_other_sites(dataset: str, found: Json) -> None:
+    if sites := found.get("sites"):
+        print(f"ONLY THIS SITE: {dataset} is also at {abridged(sites, ROWS_MAX)}. Run the command there too.")
+    print_unanswered(found, f"UNKNOWN whether {dataset} is also at")
 
 
 def _print_own_data(own: Mapping[str, Any]) -> None:

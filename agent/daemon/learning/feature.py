@@ -9,6 +9,7 @@ from agent.daemon.core.feature_interface import Core, Feature
 from agent.daemon.core.findings import Finding, for_each
 from agent.daemon.learning.admin_samples import LABEL_VIEW, AdminSamples
 from agent.daemon.learning.comparisons import is_verdict_public
+from agent.daemon.learning.dataset_sites import dataset_sites_route
 from agent.daemon.learning.holdings import learning_holdings
 from agent.daemon.learning.overview import VIEW, LearningOverview
 from agent.daemon.learning.supervisor import LearningSupervisor
@@ -26,7 +27,7 @@ def wire_learning(core: Core, audit: AuditLog) -> Feature:
     core.site.site_blobs.rollouts.is_verdict_public = lambda name: is_verdict_public(core, supervisor.status, name)
 
     return Feature(
-        routes=[*samples.routes(), *overview.routes()],
+        routes=[*samples.routes(), *overview.routes(), dataset_sites_route(core)],
         holdings=learning_holdings(core, supervisor),
         views=[VIEW, LABEL_VIEW],
         questions=[

@@ -285,3 +285,17 @@ def test_a_site_that_only_answers_forgets_what_its_models_have_printed():
         wait_for(lambda: post(hub, "risk/ask", {"note": "Ursula"}) and kept_files_with(hub, b"Ursula"), 90)
         assert "Emptied the logs" in hub.cli("dataset", "forget", "visits", "--person", "Ursula", ok=False).stdout
         assert kept_files_with(hub, b"Ursula") == []
+
+
+def test_an_erasure_names_the_other_sites_with_the_data_set_and_those_that_are_off():
+    visits = table("datasets.visits", collect="risk", person="patient")
+    places = {"hub": "DE", "kiel": "DE", "depot": "DE"}
+    with that_met(places, lambda site: site.configure("" if site.name == "depot" else visits)) as (hub, _, depot):
+        forget = ("dataset", "forget", "visits", "--person", "Ursula")
+        wait_for(lambda: hub.get("/1/samples")["datasets"], 60, "the worker runs", [hub])
+        found = json.loads(hub.cli(*forget, "--json", ok=False).stdout)["other_sites"]
+        assert found == {"sites": ["kiel"], "unanswered": []}
+        depot.stop()
+        said = hub.cli(*forget, ok=False).stdout
+        assert "visits is also at kiel. Run the command there too" in said
+        assert "UNKNOWN whether visits is also at depot" in said
