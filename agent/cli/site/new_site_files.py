@@ -94,7 +94,7 @@ def check_machine(args: argparse.Namespace, settings: SiteSettings) -> list[str]
         raise ConfigError(
             f"{settings.identity_dir} already holds an identity",
             why="a site belongs to one cluster, and its keys are never overwritten",
-            mend="choose another state_dir, or move the folder away to start over",
+            mend="start the site that is here; for another one, choose another state_dir, or move the folder away",
         )
     config = config_path(args)
     _check_folder(settings.state_dir, "the state folder", f"{_HERE} folder with --state-dir")

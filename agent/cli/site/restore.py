@@ -12,7 +12,7 @@ import sys
 from pathlib import Path
 from typing import Any
 
-from agent.cli.shared.config_lookup import config_option, config_path
+from agent.cli.shared.config_lookup import config_option, config_path, own_config
 from agent.cli.shared.output import clean, print_json, utc
 from agent.cli.shared.passphrase import known_passphrase
 from agent.cli.shared.service_user import adopt
@@ -32,12 +32,14 @@ from agent.drivers.database.store import Store
 from agent.drivers.database.store_downgrade import copy_for, replace_newer
 from agent.drivers.database.store_schema import SCHEMA_VERSION
 from agent.drivers.system import keystore
+from agent.drivers.system.clock import wall
 from agent.drivers.system.directory_fsync_and_listing import synced
 from agent.drivers.system.keystore import SiteKeys
 from agent.drivers.system.tensor_memory import restore_memories
 from agent.foundation.errors import ConfigError, Corruption, UsageError
 from agent.foundation.magic_numbers import SQLITE
 from agent.foundation.state_entries import StateFile, StateFolder
+from agent.identity.expired_certificate_instructions import is_too_late, join_commands, may_keep_state, token_command
 from agent.identity.passphrase_normalization import normalized
 
 REPLACED_MAX = 1000
@@ -75,7 +77,7 @@ def restore(args: argparse.Namespace) -> int:
                 if not (args.without_samples and path.is_relative_to(staged_samples)):
                     _write(path, part)
             keys = keystore.load(staged / found.identity_dir.name)
-            asyncio.run(_prepare(staged / found.store_path.name, keys, about["made_at"]))
+            asyncio.run(_prepare(staged / found.store_path.name, found, keys, about["made_at"]))
             asyncio.run(_keep_restrictions(staged / found.store_path.name, found, keys))
             about["audit_log_kept"] = keep_audit_log(staged, found, keys.site)
             present = datasets_in(found.samples_dir)
@@ -102,7 +104,19 @@ def restore(args: argparse.Namespace) -> int:
     keep_root_certificate(keys.root, config)
     adopt(found, config)
     _print_result(args, about, found, former, None if is_new else text)
+    _warn_if_token_is_needed(args, found, keys)
     return 0
+
+
+def _warn_if_token_is_needed(args: argparse.Namespace, found: SiteSettings, keys: SiteKeys) -> None:
+    identity, now = keys.identity, wall()
+    if is_too_late(identity, now) and keys.issuer is None:  # an issuer certifies its own site
+        commands = join_commands(found.state_dir, own_config(args), keeps_state=may_keep_state(identity, now))
+        print(
+            "atoll: WARNING: the backup's certificate is too old to be renewed, so other sites refuse this one. Create"
+            f" a token at an issuer ({token_command(identity.claims)}), then join again here ({commands})",
+            file=sys.stderr,
+        )
 
 
 def _use_copy(args: argparse.Namespace, found: SiteSettings | None) -> int:
@@ -147,13 +161,15 @@ def _write(path: Path, part: Part) -> None:
         os.fsync(file.fileno())
 
 
-async def _prepare(path: Path, keys: SiteKeys, made_at: float) -> None:
+async def _prepare(path: Path, found: SiteSettings, keys: SiteKeys, made_at: float) -> None:
     """Bring the database to this version, and mark it as possibly out of date."""
-    from agent.daemon.core.startup_state_loading import mark_restored  # noqa: PLC0415 - much of the agent
+    from agent.daemon.core.last_run import LastRunFile  # noqa: PLC0415 - much of the agent
+    from agent.daemon.core.startup_state_loading import mark_restored  # noqa: PLC0415 - the same
 
+    used = LastRunFile(found.state_dir, keys.site).stored.boot_epoch
     store = await Store.open(path)
     try:
-        await mark_restored(store, keys.site, made_at)
+        await mark_restored(store, keys.site, made_at, used)
     finally:
         await store.close()
 

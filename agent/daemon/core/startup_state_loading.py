@@ -94,7 +94,7 @@ async def _note_usage_epoch(store: Store, epoch: int) -> list[Write]:
     return writes
 
 
-async def mark_restored(store: Store, me: SiteId, made_at: float) -> None:
+async def mark_restored(store: Store, me: SiteId, made_at: float, used: int = 0) -> None:
     """Make the database of a backup safe to run, though others rely on what this site has told them since.
 
     ``me`` is barred from voting, and its boot epoch gets beyond any that was used, also by an earlier restoration
@@ -105,9 +105,10 @@ async def mark_restored(store: Store, me: SiteId, made_at: float) -> None:
         store: of the backup.
         me: the site of the backup.
         made_at: when the backup was made, Unix time.
+        used: the last boot epoch on this machine, which the restoration of an older backup may have made higher.
     """
     since_s = max(0, int(wall_s() - made_at))
-    epoch = int(await read_meta(store, BOOT_EPOCH) or 0) + BOOT_EPOCH_JUMP + since_s
+    epoch = max(int(await read_meta(store, BOOT_EPOCH) or 0) + since_s, used) + BOOT_EPOCH_JUMP
     tokens = await store.read(lambda database: [row["id"] for row in database["tokens"].rows])
     barred = f"{me.hex()} {wall():%Y-%m-%d} {RESTORED}"
     await store.commit(

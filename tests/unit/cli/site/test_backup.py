@@ -7,6 +7,7 @@ import shutil
 import sqlite3
 from collections.abc import Sequence
 from contextlib import closing
+from datetime import UTC, datetime, timedelta
 from pathlib import Path
 from typing import TYPE_CHECKING, TypeVar
 from unittest.mock import Mock
@@ -309,3 +310,23 @@ def test_the_meanings_of_tensors_come_back_unless_the_machine_has_intact_ones(fo
     done = bare("restore", tmp_path / "backup", "--config", founded, "--replace", "--json", *secret)
     assert json.loads(done.out)["format"] > backup_file.FORMAT_WITH_DATA
     assert [*map(read_memory, (lost, damaged, changed))] == [earlier, earlier, later]
+
+
+def test_a_restore_counts_on_from_the_last_start_on_this_machine(founded, bare, tmp_path, secret):
+    settings = load(founded)
+    assert bare("backup", tmp_path / "file", "--config", founded, *secret).code == 0
+    used = 200 * BOOT_EPOCH_JUMP  # as after the restoration of a backup from last winter
+    last_run = {"site": keystore.load(settings.identity_dir).site.hex(), "boot_epoch": used, "addresses": []}
+    (settings.state_dir / "last-run.json").write_text(json.dumps(last_run))
+    assert bare("restore", tmp_path / "file", "--replace", "--config", founded, *secret).code == 0
+    assert state(founded)[1] > used + BOOT_EPOCH_JUMP
+
+
+@pytest.mark.parametrize("days", [100, 150])
+def test_a_restore_says_if_the_site_needs_a_token(founded, bare, tmp_path, secret, monkeypatch, days):
+    for file in load(founded).identity_dir.glob("issuer.*"):
+        file.unlink()
+    assert bare("backup", tmp_path / "file", "--config", founded, *secret).code == 0
+    monkeypatch.setattr("agent.cli.site.restore.wall", lambda: datetime.now(UTC) + timedelta(days=days))
+    done = bare("restore", tmp_path / "file", "--replace", "--config", founded, *secret)
+    assert (done.code, "; atoll join TOKEN" in done.err) == (0, days == 150)
