@@ -80,11 +80,10 @@ def restore(args: argparse.Namespace) -> int:
             asyncio.run(_prepare(staged / found.store_path.name, found, keys, about["made_at"]))
             asyncio.run(_keep_restrictions(staged / found.store_path.name, found, keys))
             about["audit_log_kept"] = keep_audit_log(staged, found, keys.site)
-            present = datasets_in(found.samples_dir)
             for folder, _, _ in os.walk(staged):
                 synced(Path(folder))
             erased = restore_samples(staged_samples, found.samples_dir)
-            about["samples_kept"] = [name for name in present if name not in erased]
+            about["samples_kept"] = [name for name in datasets_in(found.samples_dir) if name not in erased]
             about["samples_restored"] = [*erased]
             about["samples_locked"] = [name for name, count in erased.items() if count is None]
             about["samples_erased"] = {name: count for name, count in erased.items() if count is not None}

@@ -319,7 +319,7 @@ def test_a_restore_counts_on_from_the_last_start_on_this_machine(founded, bare, 
     last_run = {"site": keystore.load(settings.identity_dir).site.hex(), "boot_epoch": used, "addresses": []}
     (settings.state_dir / "last-run.json").write_text(json.dumps(last_run))
     assert bare("restore", tmp_path / "file", "--replace", "--config", founded, *secret).code == 0
-    assert state(founded)[1] > used + BOOT_EPOCH_JUMP
+    assert write(founded, ()) > used + BOOT_EPOCH_JUMP
 
 
 @pytest.mark.parametrize("days", [100, 150])
