@@ -37,7 +37,7 @@ from agent.cli.site.new_site_files import (
 )
 from agent.cli.site.packaged_service import is_packaged, stop_service
 from agent.cli.site.prepared_token import TOKEN_FILE, prepared_token
-from agent.cli.site.returning_site import find_returning_site, readmit
+from agent.cli.site.returning_site import find_returning_site, mark_lost_database, readmit
 from agent.config.field_validators import is_loopback
 from agent.config.proxy_settings import proxy_of
 from agent.config.settings import SiteSettings
@@ -152,6 +152,8 @@ def _join(args: argparse.Namespace, token: Token | PrivateEnrolmentKey, is_wante
     if admission.proxy is not None and not settings.seeds:
         # ``atoll doctor`` asks the proxy for them; the agent has them in its database anyway.
         add_settings(config, {"discovery.seeds": admission.seeds})
+    if returning:
+        mark_lost_database(settings)
     asyncio.run(_keep_seeds(settings, admission.seeds))
     done = complete_join(settings.identity_dir, chain=reply.chain, root=reply.root, trust=reply.trust)
     keep_root_certificate(done.root, config)

@@ -12,6 +12,7 @@ from agent.config.settings import SiteSettings
 from agent.drivers.system import keystore
 from agent.drivers.system.clock import wall
 from agent.drivers.system.keystore import JoinKeys, SiteKeys
+from agent.drivers.system.state_files import replace_file
 from agent.foundation.errors import ConfigError, Refused
 from agent.identity.certificates import read_passport
 from agent.identity.expired_certificate_instructions import (
@@ -66,3 +67,9 @@ def readmit(
             mend=f"use a new token ({token_command(claims)}); afterwards, atoll site move changes the jurisdiction",
         )
     return admission
+
+
+def mark_lost_database(settings: SiteSettings) -> None:
+    """Put an empty file, which counts as damaged, where the database is missing. A new one would hide the loss."""
+    if not settings.store_path.exists():
+        replace_file(settings.store_path, b"")

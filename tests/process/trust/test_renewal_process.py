@@ -245,6 +245,14 @@ def back_with_a_new_token(hub: Daemon, paris: Daemon) -> None:
     after = paris.get("/1/status")
     assert (after["site"], after["boot_epoch"]) == (before["site"], before["boot_epoch"] + 1)
 
+    paris.stop()
+    let_end(hub, paris, days=100)
+    for file in paris.state_dir.glob("atoll.db*"):
+        file.unlink()
+    paris.cli("join", token_for(hub, "paris", "FR"))
+    assert paris.start().wait_ready().get("/1/status")["boot_epoch"] > after["boot_epoch"]
+    assert "its database was damaged" in paris.log()
+
 
 def back_as_a_new_site(hub: Daemon, paris: Daemon) -> None:
     paris.stop()
