@@ -29,8 +29,8 @@ def list_restart_warnings(changed: Iterable[Body], present: Iterable[Body]) -> l
             )
         elif keys := ", ".join(_list_urgent(body, documents.get(body.name))):
             warnings.append(
-                f"settings.{body.name} changes {keys}: sites restart in waves, also outside their maintenance windows."
-                " To keep to the windows, apply a file with these values"
+                f"settings.{body.name}: sites where {keys} changes restart in waves, also outside their maintenance"
+                " windows. To keep to the windows, apply a file with these values"
             )
     return warnings
 
@@ -56,10 +56,11 @@ def _list_tightened(body: FleetSettings, documents: Mapping[str, FleetSettings])
 
 
 def _list_urgent(body: FleetSettings, former: FleetSettings | None) -> list[str]:
-    """Return the changed keys that need a restart, if the rollout ignores maintenance windows."""
-    before, after = _values(former), _values(body)
-    changed = (key for key in before | after if before.get(key) != after.get(key))
-    return sorted(key for key in changed if body.rollout.is_urgent and not is_live(key))
+    """Return the keys that need a restart, if the rollout ignores maintenance windows.
+
+    Those that are the same in both documents count too, because a site may still be waiting to take them.
+    """
+    return sorted(key for key in _values(former) | _values(body) if body.rollout.is_urgent and not is_live(key))
 
 
 def _values(body: FleetSettings | None) -> dict[str, Any]:

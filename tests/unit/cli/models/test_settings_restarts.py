@@ -59,6 +59,7 @@ def test_a_new_document_warns_only_if_it_can_displace_a_looser_one(atoll, tmp_pa
     ("before", "after", "needs_restart"),
     [
         ("serving.batch_rows_max = 8", "serving.batch_rows_max = 4", True),
+        ("serving.batch_rows_max = 8", 'serving.batch_rows_max = 8\nlog.level = "error"', True),
         ('log.level = "error"', 'log.level = "warning"', False),
     ],
 )
