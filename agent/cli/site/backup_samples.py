@@ -12,8 +12,8 @@ from agent.cli.site.backup_file import STATE
 from agent.config.settings import SiteSettings
 from agent.drivers.database.erasure_record import ErasureRecord
 from agent.drivers.database.sample_store import (
+    BEGUN_EMPTY,
     FILE_NAME,
-    FIRST_ON_DISK,
     FORMAT,
     RESTORED,
     SampleStore,
@@ -52,7 +52,7 @@ def restore_samples(staged: Path, samples_dir: Path) -> dict[str, int | None]:
     """Bring unpacked data sets to their place. Return how many samples erasures took from each; None if it is locked.
 
     A data set that is still on this machine stays: it has newer labels, and lacks what was forgotten since the backup.
-    One that began on an empty disk gets the backup's samples in addition.
+    One that began anew after the loss of its disk or folder gets the backup's samples in addition.
     """
     restored: dict[str, int | None] = {}
     for name in datasets_in(staged):
@@ -85,19 +85,19 @@ def restore_samples(staged: Path, samples_dir: Path) -> dict[str, int | None]:
 
 
 def _began_without(folder: Path, backup: Path) -> bool:
-    """Whether the data set began on an empty disk, and the backup is from another one. Damaged ones are left alone."""
+    """Whether the data set began anew after a loss, and the backup is from before that. Damaged ones are left alone."""
     with suppress(sqlite3.Error):
-        if name := read_fact(folder, FIRST_ON_DISK):
+        if name := read_fact(folder, BEGUN_EMPTY):
             with closing(SampleStore(backup)) as store:
-                return bool(store.fact(FIRST_ON_DISK) != name)
+                return bool(store.fact(BEGUN_EMPTY) != name)
     return False
 
 
 def _add_samples(backup: SampleStore, folder: Path) -> None:
-    """Add all samples or none, and lock the data set: this disk does not know who was forgotten on the former one."""
+    """Add all samples or none, and lock the data set: nothing here says who was forgotten before the loss."""
     with closing(SampleStore(folder)) as store, store.transaction():
         store.set_fact(RESTORED, value=True)
-        store.set_fact(FIRST_ON_DISK, None)  # the same backup must not bring back who is forgotten from now on
+        store.set_fact(BEGUN_EMPTY, None)  # the same backup must not bring back who is forgotten from now on
         store.set_periods(dict(backup.periods()) | dict(store.periods()))
         for draft in backup.drafts(backup.samples()):
             store.add(*draft)

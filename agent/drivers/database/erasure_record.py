@@ -14,7 +14,7 @@ from typing import Final, NamedTuple
 
 import orjson
 
-from agent.drivers.database.sample_store import FIRST_ON_DISK, RESTORED, SampleStore
+from agent.drivers.database.sample_store import BEGUN_EMPTY, RESTORED, SampleStore
 from agent.drivers.system.state_files import read_state_file, remove_file, replace_file, require_type
 from agent.foundation.errors import Corruption
 from agent.foundation.state_entries import StateFolder
@@ -46,9 +46,10 @@ class ErasureRecord:
             remove_file(self._path)
         elif content is None or store.fact(_FACT) != [content.history, content.erasures]:
             history = os.urandom(16).hex()
-            if not (store.count or store.fact(_FACT) or self._path.exists()):
+            may_be_erased = self._path.exists() if content is None else bool(content.erasures and not content.left)
+            if not (store.count or store.fact(_FACT) or may_be_erased):
                 with suppress(sqlite3.Error):  # as in ``_write``
-                    store.set_fact(FIRST_ON_DISK, history)
+                    store.set_fact(BEGUN_EMPTY, history)
             self._write(_Content(history, 0, ()), store)
 
     @contextmanager

@@ -86,9 +86,9 @@ COPY_WAIT_S: Final = 60.0
 _JSON_FIELDS: Final = ("cells", "answer", "label")
 RESTORED: Final = "restored"
 """The fact that the samples are from a backup, and may include persons who were forgotten since."""
-FIRST_ON_DISK: Final = "first on disk"
-"""A fact with a random name: the store began on a disk that had never had this data set, so it continues no backup
-without that name."""
+BEGUN_EMPTY: Final = "begun empty"
+"""A fact with a random name: the store began empty, and not because of an erasure. A backup without that name has
+samples that were lost."""
 RESERVE: Final = "reserve"
 """In ``Sample.held_for``: no job has read the label, and it is kept for later candidates."""
 REQUESTS_SHARE: Final = 0.25

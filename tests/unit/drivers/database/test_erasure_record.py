@@ -80,9 +80,10 @@ def restore_beside(state):
     return restore_samples(shutil.copytree(state / "backup", state / "staged", dirs_exist_ok=True), state / "samples")
 
 
-async def test_a_backup_adds_its_samples_once_to_those_of_a_new_disk(tmp_path):
+@pytest.mark.parametrize("lost", [("samples", "erasures"), ("samples",)])
+async def test_a_backup_adds_its_samples_once_to_those_from_after_a_loss(tmp_path, lost):
     await backed_up(tmp_path)
-    for folder in ("samples", "erasures"):
+    for folder in lost:
         shutil.rmtree(tmp_path / folder)
     await visit(started(tmp_path), "later", {"patient": "P9", "age": 4})
 
