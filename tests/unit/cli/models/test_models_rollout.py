@@ -205,7 +205,7 @@ def test_scripts_get_json_whether_or_not_something_changes(run: Run, canned: "Ca
 
 @pytest.mark.parametrize("change", [{}, {"is_paused": True}, {"attempt": 99}])
 def test_a_rollback_of_settings_skips_pauses_and_succeeds_without_earlier_values(run: Run, canned, change) -> None:
-    first, second = (settings(f"serving.slots = {one}", "all") for one in (1, 2))
+    first, second = (settings(f"training.code.processes = {one}", "all") for one in (1, 2))
     canned.known = [replace(second, rollout=replace(second.rollout, **change)), second]
     done = run("rollback", "settings", "all", "--json")
     assert (done.code, json.loads(done.out), canned.bodies) == (0, {"changed": []}, [])
