@@ -29,7 +29,7 @@ def list_restart_warnings(changed: Iterable[Body], present: Iterable[Body]) -> l
             )
         elif keys := ", ".join(_list_urgent(body, documents.get(body.name))):
             warnings.append(
-                f"settings.{body.name}: sites where {keys} changes restart in waves, also outside their maintenance"
+                f"settings.{body.name}: a change of {keys} restarts sites in waves, also outside their maintenance"
                 " windows. To keep to the windows, apply a file with these values"
             )
     return warnings
@@ -79,17 +79,17 @@ def _flatten(table: Mapping[str, Any], above: str) -> Iterator[tuple[str, Any]]:
             yield above + name, value
 
 
-def _lists(body: FleetSettings) -> tuple[tuple[str, ...], ...]:
-    """An empty one selects every site."""
+def _selectors(body: FleetSettings) -> tuple[tuple[str, ...], ...]:
+    """Return the lists by which a document selects sites. An empty list leaves out no site."""
     return body.sites, body.regions, body.tiers, body.jurisdictions, body.labels
 
 
 def _selection(body: FleetSettings) -> object:
-    return _lists(body), precedence(body)
+    return _selectors(body), precedence(body)
 
 
 def _may_lose_sites(former: FleetSettings, body: FleetSettings) -> bool:
-    return precedence(body) < precedence(former) or any(map(fewer_places, _lists(former), _lists(body)))
+    return precedence(body) < precedence(former) or any(map(fewer_places, _selectors(former), _selectors(body)))
 
 
 def _may_displace(body: FleetSettings, other: FleetSettings) -> bool:

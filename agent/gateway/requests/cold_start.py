@@ -150,8 +150,8 @@ async def _has_lost_last_copy(state: SiteState, request: InferenceRequest, error
     # The successor may be ready at the same moment at which the loss shows.
     while has_copy(state, request.routing) and _list_holders(state, request.routing) <= holders:
         is_replaced = request.is_default and resolve(state.view, request.model.name, None).key != request.model.key
-        is_checked = any(map(state.checks.is_in_doubt, state.router.serving(request.model.key)))
-        until = min(failed_at + (CHECKS_S_MAX if is_checked else NEWS_S), request.deadline - LOOK_S)
+        awaits_check = any(map(state.checks.is_in_doubt, state.router.serving(request.model.key)))
+        until = min(failed_at + (CHECKS_S_MAX if awaits_check else NEWS_S), request.deadline - LOOK_S)
         if monotonic_s() >= until or is_replaced:
             return False
         if is_gone:
