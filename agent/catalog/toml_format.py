@@ -262,18 +262,19 @@ def _settings_table(body: FleetSettings) -> dict[str, object]:
     """With dotted keys, so that each setting has a line of its own."""
     found = _table(body, SettingsTable, rollout=SettingsRolloutTable())
     try:
-        found |= _dotted(values_of(body))
+        found |= dotted_items(values_of(body))
     except Malformed:
         found["values"] = body.values
     terms = _table(body.rollout, SettingsRolloutTable, healthy_s=body.healthy_s)
-    return found | dict(_dotted({"rollout": terms}))
+    return found | dict(dotted_items({"rollout": terms}))
 
 
-def _dotted(table: Mapping[str, object], above: str = "") -> Iterator[tuple[str, object]]:
+def dotted_items(table: Mapping[str, object], above: str = "") -> Iterator[tuple[str, object]]:
+    """Yield the values of nested tables with their dotted keys, as TOML writes them."""
     for name, value in table.items():
         key = above + _toml_key(name)
         if isinstance(value, dict):
-            yield from _dotted(value, f"{key}.")
+            yield from dotted_items(value, f"{key}.")
         else:
             yield key, tuple(value) if isinstance(value, list) else value
 

@@ -6,6 +6,7 @@ from operator import attrgetter
 from typing import Any
 
 from agent.catalog.settings_documents import precedence, values_of
+from agent.catalog.toml_format import dotted_items
 from agent.config.declarations import ANY, entries
 from agent.config.live_settings import is_live
 from agent.config.sections.strictness import fewer_places
@@ -67,16 +68,8 @@ def _values(body: FleetSettings | None) -> dict[str, Any]:
     """Return what a document sets, by dotted key."""
     with suppress(Malformed):  # sites refuse such a document
         if body is not None and body.is_active:
-            return dict(_flatten(values_of(body), ""))
+            return dict(dotted_items(values_of(body)))
     return {}
-
-
-def _flatten(table: Mapping[str, Any], above: str) -> Iterator[tuple[str, Any]]:
-    for name, value in table.items():
-        if isinstance(value, dict):
-            yield from _flatten(value, f"{above}{name}.")
-        else:
-            yield above + name, value
 
 
 def _selectors(body: FleetSettings) -> tuple[tuple[str, ...], ...]:
