@@ -76,6 +76,8 @@ class Capability(IntEnum):
     """It takes documents that a publisher's key has signed."""
     LOGINS = 26
     """It answers ``login-address``."""
+    RECOVERY = 27
+    """It keeps what other sites need after the loss of their disks, and takes part in erasures for the fleet."""
 
 
 OWN_LEVEL: Final = int(max(Capability))
