@@ -1,0 +1,31 @@
+"""Keeps the gossip keys of a recovered site's former identities.
+
+An erasure that was ordered while the site's disk was dead is sealed to such a key. No site accepts it for gossip.
+"""
+
+from contextlib import suppress
+from pathlib import Path
+from typing import Final
+
+from cryptography.hazmat.primitives.asymmetric.x25519 import X25519PrivateKey
+
+from agent.drivers.system.keystore import keep_beside_keys
+from agent.identity.claims import REPLACES_MAX
+
+FILE_NAME: Final = "former-gossip-keys"
+_KEY_BYTES: Final = 32
+
+
+def read_former_keys(identity_dir: Path) -> list[X25519PrivateKey]:
+    """Return them, the latest first. A damaged key opens nothing, so the site then asks others for the secret."""
+    content = b""
+    with suppress(OSError):
+        content = (identity_dir / FILE_NAME).read_bytes()[: REPLACES_MAX * _KEY_BYTES]
+    ends = range(_KEY_BYTES, len(content) + 1, _KEY_BYTES)
+    return [X25519PrivateKey.from_private_bytes(content[end - _KEY_BYTES : end]) for end in ends]
+
+
+def keep_former_key(identity_dir: Path, key: X25519PrivateKey) -> None:
+    """Add a key durably."""
+    keys = [key, *read_former_keys(identity_dir)][:REPLACES_MAX]
+    keep_beside_keys(identity_dir, FILE_NAME, b"".join(former.private_bytes_raw() for former in keys))
