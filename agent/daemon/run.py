@@ -37,6 +37,7 @@ from agent.daemon.streams.feature import wire_streams
 from agent.daemon.trust.feature import wire_trust
 from agent.daemon.upgrades.feature import wire_upgrades
 from agent.daemon.usage.feature import wire_usage
+from agent.daemon.witnesses.feature import wait_for_witnesses, wire_witnesses
 from agent.drivers.network import harmless_exceptions, tls
 from agent.drivers.system import memory_tuning
 from agent.drivers.telemetry.recent_log import keep_recent
@@ -106,6 +107,7 @@ async def _start(
     core, network, book, state = await open_core(settings, config, addresses, lifecycle, progress)
     core.add(wire_core(core))
     core.add(wire_upgrades(core))
+    core.add(wire_witnesses(core))
     trust = core.add(wire_trust(core, book))
     audit = core.add(await wire_audit(core, lambda: trust.renewing.keys))
     enrol = core.add(await wire_enrolment(core, trust.joining, state)).issuer.answer
@@ -148,6 +150,6 @@ async def _start(
 
 
 async def _become_ready(core: Core, inference: GatewayProcess) -> None:
-    await wait_for_gateway(inference, core.lifecycle)
+    await asyncio.gather(wait_for_gateway(inference, core.lifecycle), wait_for_witnesses(core.notes))
     claims = core.site.identity.claims
     core.lifecycle.ready(f"site {claims.name} ({claims.jurisdiction}) is ready")

@@ -20,9 +20,11 @@ from agent.daemon.core.effect_runner import EffectRunner
 from agent.daemon.core.feature_interface import Core
 from agent.daemon.core.last_run import LastRunFile
 from agent.daemon.core.lifecycle import Lifecycle
+from agent.daemon.core.note_state import load_note_key
 from agent.daemon.core.privacy_ledgers import PrivacyLedgers
 from agent.daemon.core.restrictions_copy import RestrictionsCopy, apply_restrictions, mark_missing_database
 from agent.daemon.core.revoked_code import apply_revocations, copy_revocations
+from agent.daemon.core.sealed_notes import SealedNotes
 from agent.daemon.core.startup_state_loading import raise_boot_epoch, restore
 from agent.daemon.core.state_machine_driver import Driver
 from agent.daemon.enrolment.copied_state import CopiedState, take_new_identity
@@ -169,6 +171,7 @@ async def open_core(
         effect_runner=effect_runner,
         driver=driver,
         last_run=last_run,
+        notes=await SealedNotes.open(site, store, network.client, await asyncio.to_thread(load_note_key, keys)),
     )
     return core, network, stored.peers, state
 

@@ -14,6 +14,9 @@ CANCELLED = 499
 CALL_LIMITED = 402
 """The status that a request counts with if a limit has refused a call of its model's code. Its client gets 429."""
 INTERNAL_ERROR = "internal error of the gateway; see its log"
+END_THE_WAIT = (
+    "start the sites that atoll witnesses list names; if they are lost, run atoll witnesses skip at this site"
+)
 ERROR_CHARS_MAX = 1000
 """Longest error text; ONNX Runtime quotes whole graphs in some messages."""
 
@@ -140,6 +143,15 @@ def deadline_exceeded() -> DeadlineExceeded:
 def site_starting() -> Busy:
     """Return the error for a request that arrives before the gateway can handle it."""
     return Busy("the site is starting", mend="try again later")
+
+
+def witnesses_awaited() -> Busy:
+    """Return the error for a token or key that may have been revoked since the site's backup."""
+    return Busy(
+        "this site cannot check credentials yet",
+        why="it was restored or damaged, and waits for other sites to say what was revoked",
+        mend=END_THE_WAIT,
+    )
 
 
 def status_of(error: AtollError) -> int:

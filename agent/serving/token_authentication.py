@@ -26,7 +26,7 @@ from typing import Final
 
 from agent.foundation.errors import UsageError
 from agent.foundation.valid_name_patterns import SCOPE
-from agent.serving.error_responses import ScopeLacking, Unauthenticated
+from agent.serving.error_responses import ScopeLacking, Unauthenticated, witnesses_awaited
 from agent.wire.gateway_control_messages import ApplicationToken
 
 READ: Final = "read"
@@ -155,6 +155,8 @@ class TokenAuthenticator:
 
     def __init__(self, *, is_required: bool, tokens: Iterable[ApplicationToken] = ()) -> None:
         self.is_required = is_required
+        self.awaits_witnesses = False
+        """Whether tokens are held back, so that an unknown one may be valid later."""
         # The timing of a look-up reveals at most the start of a hash, not the secret.
         self._by_start: dict[bytes, tuple[ApplicationToken, Application]] = {}
         self.add(tokens)
@@ -176,6 +178,7 @@ class TokenAuthenticator:
 
         Raises:
             Unauthenticated: a required token is missing, or a token is invalid, unknown or expired.
+            Busy: the token may be one that is held back.
         """
         if not authorizations:
             return self._without_token(f"no token was given; send {_EXPECTED}")
@@ -190,6 +193,8 @@ class TokenAuthenticator:
         digest = _hash(text)
         token, application = self._by_start.get(digest[:_START_BYTES], (None, _NO_TOKEN))
         if token is None or not hmac.compare_digest(token.hash, digest):
+            if self.awaits_witnesses:
+                raise witnesses_awaited()
             why = "it was revoked, belongs to another site or a suspended or removed application, or is mistyped"
             raise _invalid("unknown", "the token is not known at this site", why)
         if token.expires_at and now >= token.expires_at:
@@ -200,7 +205,7 @@ class TokenAuthenticator:
     def _without_token(self, why: str) -> Application:
         if not self.is_required:
             return _NO_TOKEN
-        why = why if self._by_start else f"{why}; there is no token at this site yet"
+        why = why if self._by_start or self.awaits_witnesses else f"{why}; there is no token at this site yet"
         raise Unauthenticated("this site requires a token", why=why, mend=MAKE_ONE, reason="missing")
 
 

@@ -8,6 +8,7 @@ code needs.
 
 import re
 from collections.abc import Callable, Iterable, Mapping, Sequence
+from math import inf, nextafter
 
 from packaging.tags import Tag
 
@@ -54,6 +55,7 @@ class CodePermission:
         tags: Sequence[Tag] = (),
         *,
         refused: Iterable[Digest] = (),
+        awaits_witnesses: bool = False,
         advice: Callable[[str], str] = lambda _: "",
     ) -> None:
         """``approved``: Unix time of each approval. ``version_of`` returns the version of an installed package.
@@ -64,6 +66,9 @@ class CodePermission:
         """
         self.approved, self._why_never = dict(approved), why_never
         self.refused = set(refused)
+        self.awaits_witnesses = awaits_witnesses
+        """Whether revocations may be missing. Only code that the operator has approved since the start runs then."""
+        self._approved_anew: set[Digest] = set()
         self.reviewed: dict[Digest, dict[bytes, str]] = {}
         """Code that enough reviewers have signed, with their names by key."""
         self._reviews_needed = 0
@@ -117,8 +122,11 @@ class CodePermission:
         if is_approved:
             self.approved[digest] = wall_s
             self.refused.discard(digest)
+            if self.awaits_witnesses:
+                self._approved_anew.add(digest)
         else:
-            self.approved.pop(digest, None)
+            # After a restoration the later decision wins, and the clock may have gone back.
+            wall_s = max(wall_s, nextafter(self.approved.pop(digest, 0.0), inf))
             self.refused.add(digest)
         gone, new = (REFUSED_KEY, APPROVED_KEY) if is_approved else (APPROVED_KEY, REFUSED_KEY)
         row: dict[str, str | float] = {"key": new + digest.hex(), "value": wall_s}
@@ -139,7 +147,10 @@ class CodePermission:
     def lacks_approval(self, digest: Digest, allowed: str) -> bool:
         """Whether a person's decision is what keeps code from running; ``allowed``: none, approved or signers."""
         is_approved = allowed == "signers" or digest in self.approved or digest in self.reviewed
-        return allowed != "none" and (digest in self.refused or not is_approved)
+        return allowed != "none" and (digest in self.refused or self._is_held_back(digest) or not is_approved)
+
+    def _is_held_back(self, digest: Digest) -> bool:
+        return self.awaits_witnesses and digest not in self._approved_anew
 
     def model_lacks_approval(self, version: ModelVersion) -> bool:
         """As ``lacks_approval``; False for a model that is no code."""
@@ -167,6 +178,8 @@ class CodePermission:
         short = digest.hex()[:SHOWN_CHARS]
         if digest in self.refused:
             return f"{operator} has revoked it, and can allow it with atoll code approve {short}"
+        if self._is_held_back(digest):
+            return "this site was restored, and waits for its witnesses to say what was revoked; see atoll doctor there"
         if self._reviews_needed:
             return (
                 f"{self._reviews_needed} of this site's reviewers must read it with atoll code show "

@@ -69,6 +69,8 @@ class StoredState:
     """Unix time at which the operator approved each digest of jobs' code."""
     refused_code: frozenset[Digest] = frozenset()
     """Digests that the operator has revoked."""
+    awaits_witnesses: bool = False
+    """Whether revocations may be missing until ``WitnessesHeard``."""
     upgrade: bytes = b""
     """What this site remembers of the last upgrade (``site/upgrade.py``)."""
     settings_progress: bytes = b""

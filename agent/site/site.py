@@ -96,6 +96,7 @@ from agent.site.site_events_and_effects import (
     TrustFetched,
     TrustSubmitted,
     WallClock,
+    WitnessesHeard,
     WorkerDown,
     WorkerUp,
 )
@@ -227,6 +228,7 @@ class Site:
         )
         self.swim, self.discovery = members.swim, members.discovery
         self.state_sync, self.duplicates = members.state_sync, members.duplicates
+        self.synced_with = members.synced_with
         self.removed_keys = self.state_sync.removed_keys
         self.reachability, self.inbound = members.reachability, members.inbound
         self.planner, self.gossip_paths = members.planner, members.gossip_paths
@@ -239,6 +241,7 @@ class Site:
             settings.code_of_models,
             settings.wheel_tags,
             refused=stored.refused_code,
+            awaits_witnesses=stored.awaits_witnesses,
             advice=settings.package_advice,
         )
         self.signer = signer
@@ -426,6 +429,8 @@ class Site:
                 self.site_blobs.override(event, self.wall_s(now), now)
             case CodeDecided():
                 self._code_decided(event, now)
+            case WitnessesHeard():
+                self._release_code(now)
             case Reconfigured():
                 self._reconfigured(event, now)
             case WorkerUp():
@@ -893,6 +898,16 @@ class Site:
         self._outbox.append(Noted(f"code {event.digest.hex()} is {word} by the operator"))
         self._approval_changed(event.digest, now)
         self._outbox.append(Resolved(event.token, ("",)))
+
+    def _release_code(self, now: float) -> None:
+        """Let the models and jobs begin whose code has waited for the witnesses."""
+        self.code_permission.awaits_witnesses = False
+        jobs = [machine.job for machine in self.site_jobs.machines.values() if not machine.is_over]
+        versions = [item.version for item in self.site_models.items.values()]
+        digests = {Digest(running.code) for running in jobs if running.code}
+        digests.update(version.manifest for version in versions if version.kind.needs_approval)
+        for digest in sorted(digests):
+            self._approval_changed(digest, now)
 
     def _count_reviews(self) -> list[Digest]:
         signed = self.state_sync.review_keys().signatures(self.catalog.of_kind(Review))

@@ -214,6 +214,11 @@ class CodeDecided:
 
 
 @dataclass(frozen=True, slots=True)
+class WitnessesHeard:
+    """A restored site has got back its revocations, or goes on without them."""
+
+
+@dataclass(frozen=True, slots=True)
 class Reconfigured:
     """Settings that can change while the site runs have changed."""
 
@@ -383,6 +388,7 @@ SiteEvent = (
     | ModelReleased
     | ModelOverridden
     | CodeDecided
+    | WitnessesHeard
     | WorkerUp
     | WorkerDown
     | LoadMeasured

@@ -361,6 +361,8 @@ class Applications:
     has_more: bool = False
     """The next message has further ones of the same ``call``."""
     entries: Annotated[tuple[ApplicationEntry, ...], AtMost(TOKENS_AT_ONCE)] = ()
+    awaits_witnesses: bool = False
+    """Further tokens are held back, because the site does not know yet whether they were revoked."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -36,6 +36,7 @@ from agent.wire.membership_records import (
     Site,
 )
 from agent.wire.messagepack_codec import AtMost, Length, Range, Tagged, omitted
+from agent.wire.note_messages import KeepNote, NoteKept
 from agent.wire.placement_messages import (
     ClaimVerdicts,
     CopyAnswer,
@@ -799,6 +800,7 @@ Call = (
     | ModelReasonWanted
     | CohortWanted
     | SiteAsked
+    | KeepNote
     | KeepUsage
     | LetFetch
     | Volunteer
@@ -835,6 +837,7 @@ Reply = (
     | DialedBack
     | CohortReport
     | SiteAnswered
+    | NoteKept
     | UsageKept
     | StatisticsOffer
     | MaskedSums
@@ -887,6 +890,7 @@ _CALLS: dict[int, tuple[type, DerivesFrom]] = {
     91: (CopyWanted, "open to members"),
     92: (CopyClaims, "open to members"),
     93: (RecordWanted, "open to members"),
+    98: (KeepNote, "no data"),
 }
 CALLS = Tagged({tag: call for tag, (call, _) in _CALLS.items()})
 CALL_DERIVES_FROM = dict(_CALLS.values())
@@ -927,5 +931,6 @@ REPLIES = Tagged(
         91: CopyAnswer,
         92: ClaimVerdicts,
         93: RecordTold,
+        98: NoteKept,
     }
 )

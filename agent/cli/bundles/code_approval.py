@@ -199,6 +199,8 @@ def _decide(args: argparse.Namespace, word: str) -> int:
             mend="add --fleet; or leave out the key to decide for this site alone",
         )
     decided = admin_client(args).post(f"/1/code/{word}", {"digest": args.digest})
+    if warning := decided.get("warning"):
+        print(f"atoll: WARNING: {clean(warning)}", file=sys.stderr)
     if args.json:
         print_json(decided)
         return 0

@@ -100,6 +100,8 @@ def revoke(args: argparse.Namespace) -> int:
     if args.fleet or (args.id and args.id not in list_own_ids(admin_client(args), args.name)):
         return _revoke_for_fleet(args)
     answer = admin_client(args).post("/1/applications/revoke", {"name": args.name})
+    if warning := answer.get("warning"):
+        print(f"atoll: WARNING: {warning}", file=sys.stderr)
     rows = admin_client(args).get("/1/applications/tokens")["tokens"]
     has_others = any(row["name"] == args.name and row["is_fleet"] and row["state"] == "valid" for row in rows)
     if has_others:

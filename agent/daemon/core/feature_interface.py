@@ -37,6 +37,7 @@ from agent.daemon.core.outlets import (
 )
 from agent.daemon.core.reachability import obstacles
 from agent.daemon.core.reloading import Reconfigure, Reloading
+from agent.daemon.core.sealed_notes import SealedNotes
 from agent.daemon.core.site_questions import SiteQuestions
 from agent.daemon.core.state_machine_driver import Driver
 from agent.drivers.blobs.blob_store import BlobStore
@@ -135,6 +136,7 @@ class Core:
     effect_runner: EffectRunner
     driver: Driver
     last_run: LastRunFile
+    notes: SealedNotes
 
     def __post_init__(self) -> None:
         """Begin without features."""

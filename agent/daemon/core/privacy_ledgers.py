@@ -49,6 +49,8 @@ SUCCESSION_KEY = "privacy_succession "
 """Start of the key of the row with a ``Succession``, as JSON; the data set follows."""
 SOURCE_KEY = "privacy_source "
 """Start of the key of the row with the path and the query that a ledger was last charged for; the data set follows."""
+FORMER_KEY = "privacy_former"
+"""The row with the identity whose ledgers a recovered site has taken over, until its first start has noted that."""
 
 Pay = Callable[[Plan], Awaitable[None]]
 

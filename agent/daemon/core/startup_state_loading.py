@@ -18,7 +18,8 @@ from agent.catalog.rollout import FAILED_COUNTS_KEY, OBSERVATION_KEY, RolloutSta
 from agent.catalog.rollout_gates import NO_COUNTS, RequestCounts
 from agent.catalog.rollout_observation import NO_OBSERVATION, Observation
 from agent.config.field_validators import split_host_port
-from agent.daemon.core.privacy_ledgers import LOSS_KEY
+from agent.daemon.core.note_state import AWAITED_KEY, await_witnesses
+from agent.daemon.core.privacy_ledgers import FORMER_KEY, LOSS_KEY
 from agent.daemon.core.store_queries import read_meta, read_rows
 from agent.drivers.blobs.blob_store import BlobStore
 from agent.drivers.database.store import Store
@@ -78,6 +79,7 @@ async def raise_boot_epoch(store: Store, me: SiteId, *, has_joined_again: bool =
     if store.findings:
         writes.append(Put("meta", {"key": VOTING_BARRED_KEY, "value": f"{me.hex()} {wall():%Y-%m-%d}"}))
         writes.append(Put("meta", {"key": LOSS_KEY, "value": last + jump}))
+        writes.append(await_witnesses(0))
         writes.append(Delete("meta", (FINDING,)))
     if store.findings or (has_joined_again and not last):
         writes.append(lost_at(wall_s()))
@@ -94,29 +96,37 @@ async def _note_usage_epoch(store: Store, epoch: int) -> list[Write]:
     return writes
 
 
-async def mark_restored(store: Store, me: SiteId, made_at: float, used: int = 0) -> None:
+async def mark_restored(
+    store: Store, me: SiteId, made_at: float, used: int = 0, *, former: SiteId | None = None
+) -> None:
     """Make the database of a backup safe to run, though others rely on what this site has told them since.
 
     ``me`` is barred from voting, and its boot epoch gets beyond any that was used, also by an earlier restoration
     of the same backup: no site starts once a second. Tokens for new sites are deleted, as they may have been used.
-    The privacy ledgers wait for the operator's confirmation, and earlier jobs with secure sums get nothing more.
+    The site waits for its witnesses, its ledgers are in doubt, and earlier jobs with secure sums get nothing more.
 
     Args:
         store: of the backup.
-        me: the site of the backup.
+        me: the site that will run with it.
         made_at: when the backup was made, Unix time.
         used: the last boot epoch on this machine, which the restoration of an older backup may have made higher.
+        former: the site of the backup, if ``me`` is a new identity.
     """
     since_s = max(0, int(wall_s() - made_at))
     epoch = max(int(await read_meta(store, BOOT_EPOCH) or 0) + since_s, used) + BOOT_EPOCH_JUMP
     tokens = await store.read(lambda database: [row["id"] for row in database["tokens"].rows])
     barred = f"{me.hex()} {wall():%Y-%m-%d} {RESTORED}"
+    # The backup may be of a site that was still waiting itself.
+    awaited = await read_meta(store, AWAITED_KEY)
+    continued = [Put("meta", {"key": FORMER_KEY, "value": former})] if former and former != me else []
     await store.commit(
         [
             Put("meta", {"key": BOOT_EPOCH, "value": epoch}),
             Put("meta", {"key": VOTING_BARRED_KEY, "value": barred}),
             Put("meta", {"key": LOSS_KEY, "value": epoch}),
             lost_at(wall_s()),
+            await_witnesses(made_at if awaited is None else float(awaited)),
+            *continued,
             *await _note_usage_epoch(store, epoch),
             *(Delete("tokens", (one,)) for one in tokens),
         ]
@@ -208,9 +218,10 @@ async def restore(store: Store, blobs: BlobStore, me: SiteId) -> StoredState:
         coordinate=await _coordinate(store),
         upgrade=bytes(await read_meta(store, UPGRADE_KEY) or b""),
         barred_because=await barred_because(store, me),
+        awaits_witnesses=await read_meta(store, AWAITED_KEY) is not None,
         lost_s=await _lost_s(store),
-        approved_code=await _decided_code(store, APPROVED_KEY),
-        refused_code=frozenset(await _decided_code(store, REFUSED_KEY)),
+        approved_code=await read_decided_code(store, APPROVED_KEY),
+        refused_code=frozenset(await read_decided_code(store, REFUSED_KEY)),
     )
 
 
@@ -234,7 +245,8 @@ async def _history(store: Store) -> tuple[tuple[Key, int, Stamp], ...]:
     return tuple((Key(row["kind"], row["name"]), row["slot"], Stamp(row["wall_ms"], row["count"])) for row in rows)
 
 
-async def _decided_code(store: Store, key: str) -> dict[Digest, float]:
+async def read_decided_code(store: Store, key: str) -> dict[Digest, float]:
+    """Return the Unix time of each approval or revocation; ``key`` is ``APPROVED_KEY`` or ``REFUSED_KEY``."""
     rows = await read_rows(store, "SELECT key, value FROM meta WHERE key LIKE ?", f"{key}%")
     return {Digest(bytes.fromhex(row["key"].removeprefix(key))): float(row["value"]) for row in rows}
 

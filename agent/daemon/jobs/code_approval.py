@@ -16,6 +16,7 @@ from agent.daemon.api.logins import LOGIN, Login, this_site
 from agent.daemon.api.roles import LoginRoute, PageRoute
 from agent.daemon.core.effect_runner import EffectRunner
 from agent.daemon.core.revoked_code import copy_revocations
+from agent.daemon.core.sealed_notes import SealedNotes
 from agent.daemon.core.state_machine_driver import Driver
 from agent.daemon.models.loading import shown
 from agent.drivers.blobs.blob_store import BlobStore
@@ -260,7 +261,7 @@ class AdminCode:
         if not any(job.code == code and login.has_job(job.id) for job in jobs):
             raise Refused("this is not the code of one of your jobs", mend="ask an admin or a reviewer")
 
-    def routes(self) -> list[web.RouteDef]:
+    def routes(self, notes: SealedNotes) -> list[web.RouteDef]:
         """Routes of the admin API, for ``AdminServer.start``."""
 
         async def listed(_: web.Request) -> web.Response:
@@ -275,7 +276,12 @@ class AdminCode:
         async def decide(request: web.Request, *, is_approved: bool) -> web.Response:
             body = await read_object(request, {"digest"})
             digest = checked_digest(body.get("digest"))
-            return answer(await self.decide(digest, is_approved=is_approved))
+            decided = await self.decide(digest, is_approved=is_approved)
+            if is_approved:
+                notes.changed()
+            elif warning := await notes.publish():
+                decided["warning"] = warning
+            return answer(decided)
 
         return [
             LoginRoute(("reviewer", "submitter"), web.get("/1/code", listed)),

@@ -19,6 +19,7 @@ from agent.daemon.core.holdings import Finder
 from agent.daemon.jobs import result_routes
 from agent.daemon.jobs.budget_witnesses import BudgetWitnesses
 from agent.daemon.jobs.code_approval import AdminCode
+from agent.daemon.jobs.code_note import code_part
 from agent.daemon.jobs.code_reviews import AdminReviews
 from agent.daemon.jobs.committees import AdminCommittees
 from agent.daemon.jobs.election import barred_members
@@ -67,6 +68,7 @@ async def wire_jobs(core: Core, audit: AuditLog) -> JobsFeature:
     site, driver, store, blobs = core.site, core.driver, core.store, core.blobs
     machines = site.site_jobs.machines
     code = AdminCode(driver, core.effect_runner, blobs, core.mesh, core.settings.state_dir)
+    core.notes.add(code_part(code, store))
     row_trials = RowTrials(core, code)
     site.job_context.notice_refusal = row_trials.notice_refusal
     site.job_context.machines = machines
@@ -112,7 +114,7 @@ async def wire_jobs(core: Core, audit: AuditLog) -> JobsFeature:
         routes=[
             *jobs.routes(),
             _contract_route(core),
-            *code.routes(),
+            *code.routes(core.notes),
             *row_trials.routes(),
             *reviews.routes(),
             *AdminCommittees(driver, audit, lambda machine: barred_members(site, core.mesh, machine)).routes(),

@@ -16,12 +16,15 @@ from agent.daemon.api.json_bodies import Json, answer, read_object
 from agent.daemon.api.roles import LoginRoute, PageRoute
 from agent.daemon.core.findings import Finding, problem_if
 from agent.daemon.core.listen_checks import host_port
+from agent.daemon.core.sealed_notes import NotePart, SealedNotes
+from agent.daemon.core.store_queries import read_meta
 from agent.drivers.database.sqlite_utils_light_import import Database
 from agent.drivers.database.store import Store
 from agent.drivers.system.clock import wall_s
 from agent.foundation.errors import UsageError
 from agent.foundation.valid_name_patterns import NAME
 from agent.serving.cluster_wide_application_tokens import apply_entries, as_scope, require_active, valid_here
+from agent.serving.revoked_tokens import REVOKED_KEY, RevokedTokens
 from agent.serving.token_authentication import EVERY_MODEL, MAKE_ONE, PAGE, SECRET_BYTES, check_scopes, mint
 from agent.serving.token_store import TABLE, KeptToken, TokenChange, TokenStore
 from agent.site.application_entries import list_all_entries, list_entries
@@ -35,8 +38,8 @@ LIFE_S = (60.0, 10 * 365 * 86_400.0)
 PAGE_TOKENS_MAX = 256
 """One for each publisher that asks models here; the oldest is made anew when it is needed again."""
 
-Admitted = tuple[tuple[ApplicationToken, ...], tuple[ApplicationEntry, ...]]
-"""The valid tokens, and the active entries."""
+Admitted = tuple[tuple[ApplicationToken, ...], tuple[ApplicationEntry, ...], bool]
+"""The valid tokens, the active entries, and whether further tokens are held back."""
 Tell = Callable[[], Awaitable[bool]]
 
 
@@ -58,6 +61,10 @@ class AdminApplications:
         self._fleet_tokens: tuple[ApplicationToken, ...] = ()
         self._fleet_sources: object = None
         """What those were derived from; the gateway's tokens are compared every second."""
+        self._notes: SealedNotes | None = None
+        self._awaits_witnesses = False
+        self._created_anew: set[bytes] = set()
+        """The hashes of the tokens that were made during that wait, which no witness can know as revoked."""
         self.tell: Tell | None = None
         """Sends the valid tokens to the gateway; returns whether it has confirmed them."""
 
@@ -99,12 +106,15 @@ class AdminApplications:
     def valid(self) -> tuple[ApplicationToken, ...]:
         """All valid tokens, for the gateway; this site's own take precedence over the fleet's."""
         own = apply_entries(self._book.valid(wall_s()), self._list_entries())
-        return (*own, *self._of_fleet(), *(token for _, token in self._page_tokens.values()))
+        tokens = [*own, *self._of_fleet()]
+        if self._awaits_witnesses:
+            tokens = [token for token in own if token.hash in self._created_anew]
+        return (*tokens, *(token for _, token in self._page_tokens.values()))
 
     def list_admitted(self) -> Admitted:
         """Return all that the gateway knows of applications."""
         entries = {} if self._site is None else list_entries(self._site)
-        return self.valid(), tuple(entries.values())
+        return self.valid(), tuple(entries.values()), self._awaits_witnesses
 
     def _list_entries(self) -> dict[str, ApplicationEntry]:
         return {} if self._site is None else list_all_entries(self._site)
@@ -137,6 +147,36 @@ class AdminApplications:
                 assert self.tell is not None, "set before the admin socket opens"
                 await self.tell()
             return self._page_tokens[models][0]
+
+    # --- witnesses ---------------------------------------------------------------------------------
+    def keep_revocations_in(self, notes: SealedNotes) -> None:
+        """Have revocations outlive this machine, and hold back the tokens while some may be missing."""
+        self._notes = notes
+        self._awaits_witnesses = notes.is_waiting
+        notes.add(NotePart("tokens", self._read_part, self._merge_part, self._end_wait))
+
+    async def _read_revoked(self) -> RevokedTokens:
+        """Earlier releases have marked a revocation only in the token's row."""
+        stored = RevokedTokens.unpack(await read_meta(self._store, REVOKED_KEY) or b"")
+        return stored.with_tokens(self._book.all())
+
+    async def _read_part(self) -> bytes:
+        return (await self._read_revoked()).pack()
+
+    async def _merge_part(self, part: bytes) -> None:
+        async with self._changing:
+            known = await self._read_revoked()
+            revoked = known.merged(RevokedTokens.unpack(part))
+            for token in self._book.all():
+                if token.revoked_at is None and (revoked_at := revoked.time_of(token)) is not None:
+                    await self._change(self._book.revoke(token.name, revoked_at))
+            if revoked != known:
+                await self._store.commit([revoked.put()])
+
+    async def _end_wait(self, _: bool) -> None:  # noqa: FBT001 - the signature of ``NotePart.conclude``
+        self._awaits_witnesses = False
+        assert self.tell is not None, "set before the tasks start"
+        await self.tell()
 
     # --- the operator ------------------------------------------------------------------------------
     def tokens(self) -> list[Json]:
@@ -171,6 +211,8 @@ class AdminApplications:
             now = wall_s()
             expires_at = now + life_s if life_s else None
             kept = KeptToken(name, digest, scopes, now, expires_at)
+            if self._awaits_witnesses:
+                self._created_anew.add(digest)
             return {"token": token, **await self._change(self._book.create(kept, now))}
 
     async def revoke(self, name: str) -> Json:
@@ -178,16 +220,20 @@ class AdminApplications:
 
         Returns:
             Its row, and ``is_in_force``: whether the gateway has confirmed that the next request with
-            it will be refused.
+            it will be refused. Also ``warning``, if too few witnesses have acknowledged the revocation.
 
         Raises:
             NotFound: there is none.
         """
         async with self._changing:
-            return await self._change(self._book.revoke(name, wall_s()))
+            row = await self._change(self._book.revoke(name, wall_s()))
+        if self._notes is not None and (warning := await self._notes.publish()):
+            row["warning"] = warning
+        return row
 
     async def _change(self, change: TokenChange) -> Json:
-        await self._store.commit(change.writes())
+        revoked = (await self._read_revoked()).with_tokens([change.token])
+        await self._store.commit([*change.writes(), revoked.put()])
         self._book.apply(change)
         assert self.tell is not None, "set before the admin socket opens"
         return {**_row(change.token), "is_in_force": await self.tell()}
@@ -198,6 +244,8 @@ class AdminApplications:
         listen, valid = self.listen, len(self.valid()) - len(self._page_tokens)
         where = host_port(listen.http_host, listen.http_port)
         count = f"{valid} valid {'token' if valid == 1 else 'tokens'}"
+        if listen.is_token_required and self._awaits_witnesses:
+            return Finding("tokens", "not_measured", "they are held back until the witnesses have answered")
         if listen.is_token_required:
             evidence = f"applications need a token at {where}; there is none: all are refused"
             return Finding("tokens", problem_if(not valid), count if valid else evidence, MAKE_ONE)

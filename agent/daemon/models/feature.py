@@ -62,6 +62,7 @@ async def wire_models(core: Core, audit: AuditLog, connections: GatewayConnectio
     """No process starts before ``inference.start``."""
     site = core.site
     tokens = await AdminApplications.open(core.store, core.settings.listen, site)
+    tokens.keep_revocations_in(core.notes)
 
     def of_processes(settings: SiteSettings) -> tuple[GatewaySettings, WorkerPlan]:
         addresses = core.addresses

@@ -330,13 +330,17 @@ class GatewayProcess:
     def _post_applications(self) -> bool:
         self._applications_number += 1
         self._applications_sent = self._applications()
-        tokens, entries = self._applications_sent
+        tokens, entries, awaits_witnesses = self._applications_sent
         count = max(len(tokens), len(entries), 1)
         size = gateway_control_messages.TOKENS_AT_ONCE
         return all(
             self._post(
                 gateway_control_messages.Applications(
-                    self._applications_number, tokens[at : at + size], at + size < count, entries[at : at + size]
+                    self._applications_number,
+                    tokens[at : at + size],
+                    at + size < count,
+                    entries[at : at + size],
+                    awaits_witnesses,
                 )
             )
             for at in range(0, count, size)

@@ -422,6 +422,12 @@ def load(directory: Path) -> SiteKeys:
     )
 
 
+def find_site_key(directory: Path) -> Ed25519PrivateKey | None:
+    """Return the site's key alone; None if the folder has none."""
+    path = directory / "site.key"
+    return _load_ed25519(path) if path.exists() else None
+
+
 def load_admin(path: Path) -> Ed25519PrivateKey:
     """Load an admin key from any path.
 

@@ -159,6 +159,8 @@ class SiteMembership:
         self.is_isolated = False
         self._was_away = True
         """True from a start or an isolation until this site has fetched all that one member has."""
+        self.synced_with: set[SiteId] = set()
+        """The members whose whole catalog and trust log this site has fetched since its start."""
         self._asks_clocks_at: float | None = None
         self._homes: tuple[SiteId, ...] = ()
         """As last announced; with homes, a hidden site takes replicas."""
@@ -517,7 +519,7 @@ class SiteMembership:
         is_useful = bool(has_learned or errors.count("") or push or has_digests)
         has_more = page < PAGES_MAX and (has_parts if is_complete else is_useful)
         if who != self.me and not (has_more and reply.has_more):
-            self._was_away = False
+            self._caught_up_with(who)
         if self._is_fetching_pages(now, but=who):
             has_more = False  # another member sends the same pages; the next sync brings the rest
         if who is not None:
@@ -532,6 +534,11 @@ class SiteMembership:
                 self._sync(who, endpoint, page=page + 1, reason=reason)
 
         self._host.ask(who, endpoint, push, SYNC_TIMEOUT_S, pushed)
+
+    def _caught_up_with(self, site: SiteId | None) -> None:
+        self._was_away = False
+        if site is not None:
+            self.synced_with.add(site)
 
     def _warn_of_refusals(self, site: SiteId, errors: Sequence[str]) -> None:
         """Warn once per member why its documents are refused here; nobody else would notice."""
