@@ -4,12 +4,13 @@ A blob that is *wanted* here (served, or used by a running job) stays. A blob wi
 after ``unnamed_s``, because a model is stored before its document is signed. If space is needed, blobs of
 retired model versions are deleted at once. A blob that is referenced by the catalog or an ended job, but not
 wanted here, stays as a copy for others until the quota is used up; then it is deleted if two other sites hold
-it.
+it. A spare copy, which the site has never needed itself, goes last, and already if one other site holds it.
 
 The order of steps ensures that two sites never rely on each other's copy: a site first reports to others that
 it no longer holds the blob (``WithdrawBlob``), and only then asks who holds it. Consider the last site that
 withdrew: the sites that confirmed it still held the blob after that, so they have not withdrawn. So two copies
-remain, whatever the order of messages, failures and clocks (``tests/properties/test_retention_copies.py``).
+remain, or one after a spare copy has gone, whatever the order of messages, failures and clocks
+(``tests/properties/test_retention_copies.py``).
 
 Times are monotonic seconds.
 """
@@ -52,6 +53,8 @@ class Blob:
     """False for a partial blob, which does not count as a copy."""
     is_retired: bool = False
     """True if only retired model versions refer to it."""
+    is_spare: bool = False
+    """It is here only as a second copy, and must not keep the site from its own work."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -132,6 +135,7 @@ RetentionEffect = ListBlobs | Remove | WithdrawBlob | KeepBlob
 @dataclass(slots=True)
 class _Withdrawal:
     digest: Digest
+    holders_min: int
     open: frozenset[SiteId] = frozenset()
     holders: set[SiteId] = field(default_factory=set)
 
@@ -225,15 +229,15 @@ class Retention:
     def _withdraw(self, blobs: Mapping[Digest, Blob], now: float) -> list[RetentionEffect]:
         """Withdraw the blob that has been unwanted for the longest time."""
         candidates = [
-            (self._since[digest][1], digest)
+            (blob.is_spare, self._since[digest][1], digest)
             for digest, blob in blobs.items()
             if blob.standing is BlobUse.NAMED and blob.is_whole and digest not in self._retry_at
         ]
         if not candidates:
             self._needs_space = False
             return []
-        _, digest = min(candidates)
-        self._withdrawal = _Withdrawal(digest)
+        is_spare, _, digest = min(candidates)
+        self._withdrawal = _Withdrawal(digest, 1 if is_spare else COPIES_MIN)
         self._retry_at[digest] = now + REST_S
         return [WithdrawBlob(digest)]
 
@@ -254,9 +258,10 @@ class Retention:
         return self._decide(withdrawal, now)
 
     def _decide(self, withdrawal: _Withdrawal, now: float) -> list[RetentionEffect]:
-        if len(withdrawal.holders) >= COPIES_MIN:
+        if len(withdrawal.holders) >= withdrawal.holders_min:
             self._withdrawal, self._needs_space = None, False
-            return [Remove(withdrawal.digest, f"room is needed, and {COPIES_MIN} other sites hold it")]
+            others = "another site holds" if withdrawal.holders_min == 1 else f"{COPIES_MIN} other sites hold"
+            return [Remove(withdrawal.digest, f"room is needed, and {others} it")]
         if withdrawal.open:
             return []
         self._withdrawal = None

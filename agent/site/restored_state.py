@@ -61,6 +61,8 @@ class StoredState:
     """The version of each model that has last answered here."""
     blobs: frozenset[Digest] = frozenset()
     """Blobs that are complete on disk."""
+    spare_files: frozenset[Digest] = frozenset()
+    """Blobs that are here only as the second copy of a model."""
     parts: frozenset[Digest] = frozenset()
     """Blobs that are partly on disk."""
     coordinate: bytes = b""
@@ -148,7 +150,7 @@ class SiteCapabilities:
     model_memory_bytes: int = 1 << 30
     """For all loaded models together."""
     spare_bytes: int = 1 << 30
-    """Disk space for the files of models that no site has loaded."""
+    """Disk space for spare copies of the models of other sites."""
     model_processes: int = 1
     """Of each model whose processes answer one request at a time."""
     program: Program = Program()

@@ -135,6 +135,7 @@ from agent.wire.placement_messages import (
     RecordWanted,
 )
 from agent.wire.secure_sum_messages import MaskWanted
+from agent.wire.spare_messages import FilesLost, SpareWanted
 from agent.wire.statistics_messages import MaskedSumsWanted, StatisticsWanted
 from agent.wire.usage_records import KeepUsage
 
@@ -285,6 +286,7 @@ class Site:
             rollouts=stored.rollouts,
             own_versions=stored.own_versions,
             last_served=stored.last_served,
+            spare_files=stored.spare_files,
             settings=lambda: self.settings,
             permission=self.code_permission,
             transfers=transfers,
@@ -379,6 +381,7 @@ class Site:
                 pass
             case BlobFailed(digest, reason):
                 self.blob_retention.fetch_failed(digest)
+                self.site_blobs.spare_files.fetch_failed(digest, reason, now)
                 self.upgrade.fetch_failed(digest, now)
                 if self.site_models.fetch_failed(digest, reason, now):
                     self.site_blobs.serving_changed(now)
@@ -505,6 +508,7 @@ class Site:
             self.site_models.wake_at(),
             self.site_jobs.wake_at(),
             self.site_blobs.wake_at(),
+            self.site_blobs.copy_repair.wake_at(),
             self.blob_retention.wake_at(),
             self.upgrade.wake_at(),
             self.removed_keys.due_at,
@@ -573,6 +577,7 @@ class Site:
             self._expel_orphans(now)
         self._outbox += self.site_models.advance(now)
         self.site_blobs.woke(now)
+        self.site_blobs.copy_repair.woke(now)
         self.blob_retention.woke(now)
         self.upgrade.woke(now)
         self._job_effects(self.site_jobs.woke(now), now)
@@ -649,8 +654,15 @@ class Site:
                     self._members.sync_with(event.sender)
             case Have():
                 self.blob_retention.requested(message.blobs, now)
+                self.site_blobs.copy_repair.confirmed_to(event.sender, message.blobs, now)
                 held = tuple(digest in self.held for digest in message.blobs)
                 self._outbox.append(SendReply(event.call, HaveReply(held)))
+            case SpareWanted():
+                taken = self.site_blobs.copy_repair.answer(event.sender, message, now)
+                self._outbox.append(SendReply(event.call, taken))
+            case FilesLost():
+                self.site_blobs.copy_repair.files_lost(event.sender, now)
+                self._outbox.append(SendReply(event.call, Done()))
             case ModelReasonWanted(key):
                 item = self.site_models.items.get(key)
                 reason = "this model is not deployed there" if item is None else item.reason

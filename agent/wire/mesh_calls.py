@@ -61,6 +61,7 @@ from agent.wire.secure_sum_messages import (
     SumReply,
     SurvivorsSigned,
 )
+from agent.wire.spare_messages import FilesLost, SpareTaken, SpareWanted
 from agent.wire.statistics_messages import MaskedSums, MaskedSumsWanted, NoSumsYet, StatisticsOffer, StatisticsWanted
 from agent.wire.usage_records import KeepUsage, UsageKept
 
@@ -814,6 +815,8 @@ Call = (
     | BalancesWanted
     | PlacementCall
     | RecordWanted
+    | SpareWanted
+    | FilesLost
 )
 Reply = (
     SyncReply
@@ -847,6 +850,7 @@ Reply = (
     | Statements
     | PlacementReply
     | RecordTold
+    | SpareTaken
 )
 DerivesFrom = Literal["job", "itemized", "open to members", "no data"]
 """What the reply to a call derives from. ``job``: the rows of the named job, whose residency then applies.
@@ -891,6 +895,8 @@ _CALLS: dict[int, tuple[type, DerivesFrom]] = {
     92: (CopyClaims, "open to members"),
     93: (RecordWanted, "open to members"),
     98: (KeepNote, "no data"),
+    104: (SpareWanted, "open to members"),
+    105: (FilesLost, "no data"),
 }
 CALLS = Tagged({tag: call for tag, (call, _) in _CALLS.items()})
 CALL_DERIVES_FROM = dict(_CALLS.values())
@@ -932,5 +938,6 @@ REPLIES = Tagged(
         92: ClaimVerdicts,
         93: RecordTold,
         98: NoteKept,
+        104: SpareTaken,
     }
 )

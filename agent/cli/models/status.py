@@ -2,10 +2,11 @@
 
 import argparse
 
-from agent.cli.models.placement import print_placement, read_placement
+from agent.cli.models.placement import NAMES_SHOWN_MAX, Json, print_placement, read_placement
+from agent.cli.shared.client import AdminClient
 from agent.cli.shared.config_lookup import admin_client
 from agent.cli.shared.download_progress import progress_of
-from agent.cli.shared.output import ROWS_MAX, print_json, print_table, print_unanswered
+from agent.cli.shared.output import ROWS_MAX, abridged, clean, print_json, print_table, print_unanswered
 from agent.foundation.errors import NotFound
 
 
@@ -31,6 +32,7 @@ def status(args: argparse.Namespace) -> int:
             rows.append({"model": ":".join(key), "site": site, "state": state, "reason": reason, "download": download})
     rows.sort(key=lambda row: row["state"] == "ready")
     placement = read_placement(client, name)
+    files = [row for row in _read_files(client, name) if not version or row["model"] == args.model]
     if args.json:
         print_json(
             {
@@ -39,6 +41,7 @@ def status(args: argparse.Namespace) -> int:
                 "not_asked": found["not_asked"],
                 "unanswered": found.get("unanswered"),
                 "placement": placement,
+                "files": files,
             }
         )
         return 0
@@ -61,5 +64,28 @@ def status(args: argparse.Namespace) -> int:
     print_unanswered(found, "no progress is known of")
     if "unanswered" not in found and (found["silent"] or found["not_asked"]):  # the agent here is older
         print(f"no progress is known of {len(found['silent']) + found['not_asked']} sites")
+    _print_files(files, is_detailed=bool(name))
     print_placement(placement, is_detailed=bool(name))
     return 0
+
+
+def _read_files(client: AdminClient, model: str) -> list[Json]:
+    try:
+        return list(client.get("/1/model-files", model=model)["files"])
+    except NotFound:  # the agent here is older
+        return []
+
+
+def _print_files(files: list[Json], *, is_detailed: bool) -> None:
+    """Name the sites that have a model's files; without details, only where they are too few."""
+    for row in [row for row in files if is_detailed or row["lacks_copy"]][:ROWS_MAX]:
+        model, sites = row["model"], abridged(row["sites"], NAMES_SHOWN_MAX)
+        if not row["is_complete"]:
+            text = f"the files of {model} were found at {sites or 'no site'}; not all sites were asked or have answered"
+        elif not row["sites"]:
+            text = f"no running site has the files of {model}; start a site that had them, or push the model again"
+        elif row["lacks_copy"]:
+            text = f"{sites} has the last copy of {model}; atoll doctor there says why"
+        else:
+            text = f"the files of {model} are at {sites}"
+        print(clean(text))

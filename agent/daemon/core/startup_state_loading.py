@@ -40,6 +40,7 @@ from agent.site.code_permission import APPROVED_KEY, REFUSED_KEY
 from agent.site.jobs import TERMS_KEY
 from agent.site.mesh.duplicate_identities import COPIED, DUPLICATE, MEND
 from agent.site.model_load_overrides import ModelOverride
+from agent.site.models.spare_files import SPARE_KEY
 from agent.site.models.stand_ins import LAST_SERVED_KEY
 from agent.site.restored_state import COORDINATE_KEY, LOST_AT_KEY, VOTING_BARRED_KEY, StoredState, lost_at
 from agent.site.upgrade import MEMORY_KEY as UPGRADE_KEY
@@ -189,6 +190,7 @@ async def restore(store: Store, blobs: BlobStore, me: SiteId) -> StoredState:
     rows["terms"] = await read_rows(store, "SELECT * FROM meta WHERE key LIKE ?", f"{TERMS_KEY}%")
     rows["own"] = await read_rows(store, "SELECT * FROM meta WHERE key LIKE ?", f"{OWN_VERSION_KEY}%")
     rows["served"] = await read_rows(store, "SELECT * FROM meta WHERE key LIKE ?", f"{LAST_SERVED_KEY}%")
+    rows["spare"] = await read_rows(store, "SELECT * FROM meta WHERE key LIKE ?", f"{SPARE_KEY}%")
     rows["rollouts"] = await read_rows(
         store,
         "SELECT *, (SELECT value FROM meta WHERE key = ? || model) AS counts,"
@@ -214,6 +216,7 @@ async def restore(store: Store, blobs: BlobStore, me: SiteId) -> StoredState:
         own_versions=tuple(_decoded(rows["own"], lambda row: unpack(OwnVersion, row["value"]))),
         last_served=tuple(_decoded(rows["served"], lambda row: unpack(ModelVersion, row["value"]))),
         blobs=held,
+        spare_files=frozenset(Digest(row["value"]) for row in rows["spare"] if isinstance(row["value"], bytes)),
         parts=frozenset(blobs.list_partial()),
         coordinate=await _coordinate(store),
         upgrade=bytes(await read_meta(store, UPGRADE_KEY) or b""),

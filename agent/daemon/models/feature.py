@@ -4,6 +4,7 @@ import asyncio
 import contextlib
 import logging
 from dataclasses import dataclass, replace
+from functools import partial
 
 from aiohttp import web
 
@@ -22,6 +23,7 @@ from agent.daemon.models.application_tokens import AdminApplications
 from agent.daemon.models.cluster_request_stats import ClusterModelRequests
 from agent.daemon.models.downloads import Downloads
 from agent.daemon.models.failing_models import failing_checks
+from agent.daemon.models.file_copies import check_copies, show_copies
 from agent.daemon.models.gateway_settings import gateway_settings
 from agent.daemon.models.holdings import ModelHoldings
 from agent.daemon.models.idempotency_key_store import IdempotencyKeys
@@ -123,6 +125,7 @@ async def wire_models(core: Core, audit: AuditLog, connections: GatewayConnectio
         views=VIEWS,
         routes=[
             LoginRoute("publisher", web.get("/1/publishing/served", served)),
+            LoginRoute("viewer", web.get("/1/model-files", partial(show_copies, site, core.mesh))),
             sites_route(site, core.questions.list_offline),
             *rollouts.routes(core.questions),
             *(route for part in with_routes for route in part.routes()),
@@ -143,6 +146,7 @@ async def wire_models(core: Core, audit: AuditLog, connections: GatewayConnectio
         ],
         slow_checks=[
             open_to_members(accuracy.check),
+            open_to_members(lambda: check_copies(site, monotonic_s())),
             no_data(lambda: check_enforcement(site)),
             no_data(lambda: check_expiry(tokens.tokens(), list_entries(site), wall_s())),
             no_data(lambda: [admin.check(), *health.refused_models(site, admin.troubles())]),

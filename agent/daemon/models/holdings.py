@@ -103,27 +103,28 @@ class ModelHoldings:
         asked = sorted(living, key=lambda one: one.site not in origins)[:ASKED_MAX]
         if member is not None and member.state == "alive":
             asked.append(member)
-        answers = await asyncio.gather(*(self._held_by(one, blobs) for one in asked))
+        answers = await asyncio.gather(*(ask_which_held(self._mesh, one, blobs) for one in asked))
         held = {one.site: found for one, found in zip(asked, answers, strict=True)}
         there = site.held if target == site.me else held.pop(target, None)
         kept = kept.union(*filter(None, held.values()))
         missing = ((version, set(version.blobs) - kept) for version in versions)
         return _named(version for version, lacking in missing if lacking and (there is None or lacking & there))
 
-    async def _held_by(self, member: Member, blobs: Sequence[Digest]) -> set[Digest] | None:
-        """Return which of the blobs a member has; None if the member does not answer."""
-        found: set[Digest] = set()
-        with suppress(AtollError, TimeoutError):
-            async with asyncio.timeout(ASKING_S_MAX):
-                for first in range(0, len(blobs), BLOBS_PER_CALL):
-                    call = Have(tuple(blobs[first : first + BLOBS_PER_CALL]))
-                    endpoint = member.record.endpoint
-                    _, reply = await self._mesh.call(member.site, endpoint, call, ASKING_S_MAX)
-                    if not isinstance(reply, HaveReply):
-                        return None
-                    found.update(one for one, has in zip(call.blobs, reply.held, strict=False) if has)
-                return found
-        return None
+
+async def ask_which_held(mesh: MeshClient, member: Member, blobs: Sequence[Digest]) -> set[Digest] | None:
+    """Return which of the blobs a member has; None if the member does not answer."""
+    found: set[Digest] = set()
+    with suppress(AtollError, TimeoutError):
+        async with asyncio.timeout(ASKING_S_MAX):
+            for first in range(0, len(blobs), BLOBS_PER_CALL):
+                call = Have(tuple(blobs[first : first + BLOBS_PER_CALL]))
+                endpoint = member.record.endpoint
+                _, reply = await mesh.call(member.site, endpoint, call, ASKING_S_MAX)
+                if not isinstance(reply, HaveReply):
+                    return None
+                found.update(one for one, has in zip(call.blobs, reply.held, strict=False) if has)
+            return found
+    return None
 
 
 def ready_at(site: Site, target: SiteId, versions: Iterable[ModelVersion]) -> list[ModelVersion]:

@@ -34,8 +34,11 @@ class BlobScrubbing:
         damaged: Callable[[], Collection[Digest]],
         feed: Callable[[BlobDamaged], object],
         rng: Random,
+        held: Collection[Digest] = (),
     ) -> None:
-        """``damaged``: blobs known to be damaged and not fetched again yet."""
+        """``damaged``: blobs known to be damaged and not fetched again yet. ``held``: those that the site counts on."""
+        self._held = held
+        self._missing: set[Digest] = set()
         self._blobs, self._damaged, self._feed = blobs, damaged, feed
         self._scrub = Scrub(rng)
         self._retry_at = 0.0
@@ -54,6 +57,10 @@ class BlobScrubbing:
             for digest in tuple(self._damaged()):
                 self._feed(BlobDamaged(digest))
         files = await asyncio.to_thread(self._blobs.files)
+        # A file must be missing twice, because it may have arrived just after the listing.
+        missed_before, self._missing = self._missing, {digest for digest in self._held if digest not in files}
+        for digest in sorted(missed_before & self._missing):
+            self._feed(BlobDamaged(digest))
         for digest in self._scrub.due(files, now, self._blobs.verified()):
             await self._check(digest, files[digest])
 

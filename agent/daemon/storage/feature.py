@@ -19,7 +19,7 @@ from agent.site.long_site_lists import unread
 def wire_storage(core: Core, audit: AuditLog) -> Feature:
     """``audit`` is part of a copy of the database."""
     site, blobs = core.site, core.blobs
-    scrubbing = BlobScrubbing(blobs, lambda: site.site_blobs.damaged_here, core.driver.feed, SystemRandom())
+    scrubbing = BlobScrubbing(blobs, lambda: site.site_blobs.damaged_here, core.driver.feed, SystemRandom(), site.held)
     admin_blobs = AdminBlobs(core.driver, core.effect_runner, blobs)
 
     def reconfigure(settings: SiteSettings) -> None:

@@ -1,7 +1,7 @@
 """Decides with ``agent.distribution.retention`` which blobs this site keeps, and removes the others."""
 
 from collections import defaultdict
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from functools import partial
 from typing import assert_never
 
@@ -118,15 +118,26 @@ class BlobRetention:
                 use = BlobUse.UNNAMED if retired else BlobUse.NAMED
                 for digest in version.blobs:
                     found[digest].append((text, use))
+        for digest, text, use in (*self._list_spares(), *self._list_job_files()):
+            found[digest].append((text, use))
+        return found
+
+    def _list_spares(self) -> Iterator[tuple[Digest, str, BlobUse]]:
+        spares = self._site_blobs.spare_files
+        for version in spares.list_kept():
+            for digest in version.blobs:
+                use = BlobUse.WANTED if spares.is_fetching(digest) else BlobUse.NAMED
+                yield digest, f"model {version.name}:{version.version}, a spare copy", use
+
+    def _list_job_files(self) -> Iterator[tuple[Digest, str, BlobUse]]:
         for job, machine in self._site_jobs.machines.items():
             references = machine.references()
             exported = machine.value.exported if machine.value is not None else None
             for digest in references.needed:
-                found[digest].append((f"job {job}", BlobUse.WANTED))
+                yield digest, f"job {job}", BlobUse.WANTED
             for digest in references.named:
-                if digest != exported:  # listed above, as a model
-                    found[digest].append((f"job {job}, ended", BlobUse.NAMED))
-        return found
+                if digest != exported:  # listed as a model
+                    yield digest, f"job {job}, ended", BlobUse.NAMED
 
     def _packages(self) -> dict[Digest, list[tuple[str, BlobUse]]]:
         """Packages of the agent, which sites fetch from each other."""
@@ -161,7 +172,7 @@ class BlobRetention:
         known = self._catalog.model(version.name, version.version)
         return known is not None and known.is_retired
 
-    def _blobs(self) -> dict[Digest, Blob]:
+    def _blobs(self, now: float) -> dict[Digest, Blob]:
         try:
             names = self.references()
         except Malformed:
@@ -170,11 +181,16 @@ class BlobRetention:
         here = set(self._site_blobs.held)
         if (leaving := self._retention.withdrawn) is not None:
             here.add(leaving)
+        spares = self._site_blobs.spare_files
+        # One spare copy must not displace another.
+        is_for_own_work = not spares.may_lack_room(now) or any(
+            item.needs_fetch for item in self._site_blobs.site_models.items.values()
+        )
         for digest in sorted(here | self._parts):
             uses = [use for _, use in names.get(digest, ())]
             use = max(uses, default=BlobUse.UNNAMED)
             is_retired = bool(uses) and use is BlobUse.UNNAMED
-            found[digest] = Blob(use, digest in here, is_retired)
+            found[digest] = Blob(use, digest in here, is_retired, is_for_own_work and digest in spares.digests)
         return found
 
     # --- effects ---------------------------------------------------------------------------------
@@ -182,7 +198,7 @@ class BlobRetention:
         for effect in self._retention.step(event, now):
             match effect:
                 case ListBlobs():
-                    self._step(BlobsListed(self._blobs()), now)
+                    self._step(BlobsListed(self._blobs(now)), now)
                 case Remove(digest, why):
                     self._remove(digest, why, now)
                 case WithdrawBlob(digest):
@@ -196,8 +212,11 @@ class BlobRetention:
         if self._use_of(digest) is BlobUse.WANTED:  # it became needed since the check
             self._restore(digest, now)
             return
+        if digest not in self._parts:
+            self._site_blobs.spare_files.removed(digest, now)
         self._parts.discard(digest)
         self._site_blobs.withdraw(digest)
+        self._site_blobs.copy_repair.models_changed(now)
         self._removed.append(digest)
         self._emit(ForgetBlob(digest))
         self._emit(Noted(f"blob {short(digest)} is removed: {why}"))

@@ -139,14 +139,6 @@ class DemandFleet:
         """Whether another site that may take the model lists a key as refused."""
         return key in self._refusing and not self._selection(model).selected.isdisjoint(self._refusing[key])
 
-    def is_among_first(self, model: str, count: int) -> bool:
-        """Whether this site is among so many of the best ``hosts``. Most sites know after a few comparisons."""
-        if not self.is_selected(model):
-            return False
-        own_rank = self._rank(model, self.me)
-        better = (site for site in self._selection(model).hosts if self._rank(model, site) < own_rank)
-        return len(list(islice(better, count))) < count
-
     # --- see ``Surroundings`` --------------------------------------------------------------------
     def nearest_copy(self, model: str, label: Label) -> Neighbor | None:
         """Also a copy that its site is handing over."""

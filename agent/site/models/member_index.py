@@ -34,6 +34,8 @@ class _Entry:
     ignores_demand: bool = False
     drained: frozenset[bytes] = _NO_KEYS
     """Those of ``ready`` for which it answers no other site, because it is drained."""
+    boot_epoch: int = 0
+    ignores_spares: bool = False
 
 
 _NOBODY = _Entry()
@@ -61,12 +63,14 @@ class MemberIndex:
         self._drained = Counter[bytes]()
         self._trials: dict[bytes, dict[SiteId, RolloutProgress]] = {}
         self._stages = Counter[tuple[bytes, Stage]]()
-        self._older = self._ignoring_metering = self._ignoring_demand = 0
+        self._older = self._ignoring_metering = self._ignoring_demand = self._ignoring_spares = 0
         self._servers: dict[bytes, set[SiteId]] = {}
         self.fitness_changes = 0
         """How often ``changed_for_replicas`` has got a member."""
         self.ready_changes = 0
         """How often ``ready`` or ``only_drained`` may have changed."""
+        self.holder_changes = 0
+        """How often a member has come, gone or restarted, or has changed what it serves."""
         self.changed_for_rollouts: set[SiteId] = set()
         self.changed_for_replicas: set[SiteId] = set()
         """Members that changed since the owner of rollouts or of placement last emptied the set."""
@@ -96,6 +100,15 @@ class MemberIndex:
     def all_follow_demand(self) -> bool:
         """Whether every living member has ``Capability.DEMAND``."""
         return not self._ignoring_demand
+
+    @property
+    def all_keep_spares(self) -> bool:
+        """Whether every living member looks after a second copy of its models' files."""
+        return not self._ignoring_spares
+
+    def count_servers(self, key: bytes) -> int:
+        """Return how many living members serve a version."""
+        return self._serving[key]
 
     def watch(self, keys: Collection[bytes]) -> None:
         """Keep the ``servers`` of these versions. For all, that would take too much memory in a large cluster."""
@@ -133,6 +146,12 @@ class MemberIndex:
         self._older += after.is_older - before.is_older
         self._ignoring_metering += after.ignores_metering - before.ignores_metering
         self._ignoring_demand += after.ignores_demand - before.ignores_demand
+        self._ignoring_spares += after.ignores_spares - before.ignores_spares
+        self.holder_changes += (
+            before.boot_epoch != after.boot_epoch
+            or before.presence != after.presence
+            or before.ready is not after.ready
+        )
         if self._servers and before.served is not after.served:
             for key in (before.served ^ after.served) & self._servers.keys():
                 self._servers[key] ^= {site}
@@ -217,6 +236,8 @@ def _entry_of(member: Member | None, identity: Identity | None) -> _Entry:
         member.ready if is_living else _NO_KEYS,
         ignores_demand,
         _list_drained(member),
+        record.boot_epoch,
+        is_living and not supports(record, Capability.RECOVERY),
     )
 
 

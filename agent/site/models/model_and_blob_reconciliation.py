@@ -16,7 +16,7 @@ from agent.catalog.own_versions import OwnVersion, OwnVersions
 from agent.catalog.rollout import GONE_BACK, RolloutState
 from agent.federation.state import events as job
 from agent.foundation.database_write_requests import Write
-from agent.foundation.ids import Digest, short
+from agent.foundation.ids import Digest, SiteId, short
 from agent.foundation.state_machine_interface import NEVER, Woke
 from agent.identity.claims import Claims
 from agent.identity.known_identities import KnownIdentities
@@ -36,8 +36,10 @@ from agent.site.model_load_overrides import (
 from agent.site.models.blob_labels import BlobLabels
 from agent.site.models.blob_leads import BlobLeads
 from agent.site.models.blob_search import BlobSearch
+from agent.site.models.copy_repair import CopyRepair
 from agent.site.models.demand_placement import SitePlacement
 from agent.site.models.demand_surroundings import SiteSurroundings
+from agent.site.models.file_places import FilePlaces
 from agent.site.models.former_versions import FormerVersions
 from agent.site.models.lifecycle import SiteModels
 from agent.site.models.member_index import MemberIndex
@@ -94,6 +96,7 @@ class SiteBlobs:
         rollouts: Mapping[str, tuple[bytes, RolloutState]],
         own_versions: Collection[OwnVersion],
         last_served: Collection[ModelVersion],
+        spare_files: Collection[Digest],
         settings: Callable[[], SiteCapabilities],
         permission: CodePermission,
         transfers: TransferHours,
@@ -171,7 +174,25 @@ class SiteBlobs:
         self.rollouts.copies = self.placement.list_copies
         self.search = BlobSearch(swim, identities, rng, emit, ask)
         self.leads = BlobLeads(catalog, swim, identities, site_jobs, self.versions)
-        self._spare_files = SpareFiles(surroundings, held, self.search.is_running, self._fetch_spare)
+        self.spare_files = SpareFiles(
+            spare_files,
+            held,
+            lambda: settings().spare_bytes,
+            lambda key: key in self.site_models.items and not self.site_models.items[key].unable,
+            self._fetch_spare,
+            emit,
+        )
+        self.copy_repair = CopyRepair(
+            swim=swim,
+            index=self.index,
+            places=FilePlaces(claims, swim, identities, self.versions, deployed, self.leads),
+            spares=self.spare_files,
+            held=held,
+            list_in_use=self.versions.in_use,
+            offer=self._offer_model,
+            transfers=transfers,
+            ask=ask,
+        )
         self.answered: frozenset[bytes] = frozenset()
         """Keys of the models that the gateway has confirmed to answer for."""
         self._announced: dict[bytes, Served] = {}
@@ -245,6 +266,7 @@ class SiteBlobs:
     def members_changed(self, now: float) -> None:
         """Members changed as ``index`` was told: do again only what depends on that."""
         news = self.index.take_news()
+        self.copy_repair.members_changed(now)
         if news.is_for_rollouts:
             self.schedule_rollout_check(now)
         if news.is_first_or_last and self.versions.is_awaiting_successor:
@@ -260,7 +282,6 @@ class SiteBlobs:
         self.members_changed(now)  # this site's own record may just have been published
         if now >= self.placement.machine.wake_at():
             self.placement.step(Woke(), now)
-            self._spare_files.fetch_due(self._settings().spare_bytes, now)
         is_due = now >= min(self._rollouts_at, self.rollouts.wake_at())
         if now >= self._placement_at() or (is_due and self._check_rollouts(now)):
             self.update_models(now)  # one record tells of stages and models
@@ -278,6 +299,7 @@ class SiteBlobs:
 
     def serving_changed(self, now: float) -> None:
         """Announce which models are ready and which are refused here, and how far its rollouts are."""
+        self.copy_repair.models_changed(now)
         self.versions.stand_ins.note_ready()
         if writes := self.versions.stand_ins.take_writes():
             self._emit(Persist(tuple(writes)))
@@ -489,6 +511,8 @@ class SiteBlobs:
         """A blob is complete: label it, and continue with the models that need it."""
         self.held.add(digest)
         self.search.stored(digest)
+        self.spare_files.fetch_next()
+        self.copy_repair.file_changed(digest, now)
         self.damaged_here.discard(digest)
         self._label_models({digest})
         if digest in self.labels:
@@ -507,6 +531,7 @@ class SiteBlobs:
         if digest in self.held:
             self.held.discard(digest)
             self.damaged_here.add(digest)
+            self.copy_repair.file_changed(digest, now)
             text = f"blob {short(digest)} is damaged on this site's disk"
             self._emit(Noted(text, is_warning=True))
             if self.site_models.damaged(digest):
@@ -572,6 +597,7 @@ class SiteBlobs:
         models = [item.version for item in self.site_models.items.values()]
         models += [version for version, _ in self.versions.published()]  # of deleted jobs too
         models += self.rollouts.own.versions()
+        models += self.spare_files.list_kept()
         if all(digest not in version.blobs for version in (*models, *self._catalog.of_kind(ModelVersion))):
             self.withdraw(digest)
             self._emit(job.ForgetBlob(digest))
@@ -582,14 +608,21 @@ class SiteBlobs:
             if digest not in self.held:
                 self.search.find(digest, leads, BLOB_BYTES_MAX, partial(self.site_models.must_pause, digest))
 
-    def _fetch_spare(self, version: ModelVersion) -> None:
-        if self._catalog.model(version.name, version.version) is None:
-            return  # the sites of a job keep its result
-        leads = replace(self.leads.of_model(version), fetchers=())
+    def _fetch_spare(self, version: ModelVersion, holder: SiteId) -> None:
+        leads = self.leads.of_model(version)
+        leads = replace(leads, origins=(holder, *leads.origins), fetchers=())
         missing = set(version.blobs) - self.held
         self._label_models(missing)
+        self._offer_model(version)
         for digest in sorted(missing):
             self.search.find(digest, leads, BLOB_BYTES_MAX)
+
+    def _offer_model(self, version: ModelVersion) -> None:
+        """Label the files that have no label yet: a job's model has no document for ``_label_models``."""
+        for digest in version.blobs:
+            if digest not in self.labels:
+                self.labels[digest] = version.residency
+                self._emit(GatewayChanged())
 
     def _accuracy_required(self, version: ModelVersion) -> Judged | None:
         """The accuracy that a version must reach by its rollout; None if none is required."""

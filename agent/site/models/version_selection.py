@@ -96,6 +96,15 @@ class ModelVersions:
         found.update({(v.name, v.version): v for v in self._catalog.of_kind(ModelVersion)})
         return found
 
+    def in_use(self) -> dict[bytes, ModelVersion]:
+        """Return the versions that are deployed or that any site serves, by key."""
+        deployed = [*self.deployed().items()]
+        deployments = self._rollouts.deployed.of_kind(Deployment)
+        deployed += [(deployment.model, deployment.version) for deployment in deployments if deployment.is_active]
+        keys = self._ready().union(model_key(*name) for name in deployed)
+        versions = {model_key(*name): version for name, version in self.loadable().items() if not version.is_retired}
+        return {key: version for key, version in versions.items() if key in keys}
+
     def _loads_in_use(self) -> list[ModelVersion]:
         """Return the versions with a job's code that are loaded here or ready at any site.
 

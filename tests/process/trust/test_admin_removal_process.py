@@ -134,6 +134,7 @@ def test_code_keeps_the_signatures_of_people_who_leave(sites):
     berlin.cli("reviewer", "add", "hans", hans["public"], *as_admin)
     (code := berlin.folder / "serve.py").write_text("def answer(text: str) -> str:\n    return text\n")
     pushed = ("model", "push", str(code), "--name", "echo", "--sites", "berlin", "--no-check")
+    pushed += ("--residency", "DE")  # or paris would keep a spare copy
     digest = berlin.json(*pushed, *as_admin)["digest"]
     for key in (hans["file"], as_admin[1]):
         berlin.cli("code", "approve", digest, "--fleet", "--key", key)
