@@ -162,6 +162,7 @@ class Fleet:
             shop.cli("code", "approve", self.hub.model("risk", "1")["digest"])
         self.wait(lambda: all(ask(shop) == (200, shop.name) for shop in self.shops), "the shops answer themselves")
         self.push_oracle()
+        self.push_draft()
         self.hub.cli("apply", "-", text=STREAM.format("light"))
         self.job = self.hub.json("job", "submit", str(self.folder / "daily.toml"))["id"]
         self.shop.admin.post("/1/sources/door/shapes", {"lines": LINES, "zones": {}})
@@ -190,6 +191,11 @@ class Fleet:
         model = helper.make_model(graph, ir_version=8, opset_imports=[helper.make_opsetid("", 17)])
         (file := self.folder / "light.onnx").write_bytes(model.SerializeToString())
         return said_by(self.hub, "model", "push", file, "--name", "light", *options, code=code)
+
+    def push_draft(self):
+        """No other site keeps a copy of a version that is not in use."""
+        (file := self.folder / "draft.py").write_text(MODEL % "tired")
+        said_by(self.shop, "model", "push", file, "--name", "draft", "--no-deploy", *self.admin)
 
     def push_oracle(self):
         said_by(
@@ -226,7 +232,7 @@ class Fleet:
         return self.wait(lambda: ask(self.other, "oracle") == (200, "shop-1"), "the other shop is answered")
 
     def has_only_copies(self):
-        return self.wait(lambda: ask(self.shop, "oracle") == (200, "shop-1"), "the shop has its own model")
+        return any("model draft:1" in row["names"] for row in self.shop.get("/1/blobs")["blobs"])
 
     def has_guests(self):
         return self.wait(lambda: self.hub.name in self.other.alive(), "a shop reaches the hub")
@@ -405,7 +411,7 @@ def restore_shop(fleet):
     shop.start().wait_ready()
     fleet.wait(lambda: shop.alive() == {"hub-2", "shop-1", "shop-2"}, "the shop is back")
     assert "refuse this site" not in str(shop.get("/1/status")["reasons"])
-    fleet.push_oracle()  # as it says
+    fleet.push_draft()  # as it says; the oracle comes back from its spare copy
     shop.cli("dataset", "release", "visits")
     fleet.check("restore", said, warned=OMITTED | {"budgets", "audit_log"})
     (row,) = (row for row in shop.json("audit", "report")["access"] if row["action"] == "backed up")
