@@ -35,6 +35,11 @@ class Member:
     """Share of its inference slots in use, as last heard. In a large cluster that can be minutes ago."""
 
     @property
+    def is_drained(self) -> bool:
+        """Whether it runs and takes no work from other sites, other than for a restart."""
+        return self.state == "alive" and self.record.status == "draining" and not self.record.is_restarting
+
+    @property
     def serving(self) -> tuple[Served, ...]:
         """All models that it serves or refuses, as far as known."""
         return unpack_inventory(self.inventory) if self.inventory else self.record.serving

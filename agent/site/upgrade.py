@@ -179,7 +179,7 @@ class SiteUpgrade:
             presence: Literal["alive", "suspect", "away"] = "suspect" if is_awaited else "away"
             if is_alive:
                 presence = "alive"
-            found[site] = RolloutPeer(site, identity.claims.name, presence, trial)
+            found[site] = RolloutPeer(site, identity.claims.name, presence, trial, is_drained=member.is_drained)
         return found
 
     def planned_waves(self, release: Release, peers: Mapping[SiteId, RolloutPeer]) -> list[list[SiteId]]:

@@ -473,7 +473,7 @@ def peers_of(body: FleetSettings, view: SiteView, *, is_new: bool) -> dict[SiteI
         if member.state == "alive" and member.record.status == "alive":
             presence = "alive"
         is_older = not supports(member.record, Capability.MEASURED_CONDITIONS)
-        found[site] = RolloutPeer(site, identity.claims.name, presence, trial, is_older)
+        found[site] = RolloutPeer(site, identity.claims.name, presence, trial, is_older, member.is_drained)
     return found
 
 

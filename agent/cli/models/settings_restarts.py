@@ -14,6 +14,8 @@ from agent.config.settings import SiteSettings
 from agent.foundation.errors import Malformed
 from agent.wire.catalog_documents import Body, FleetSettings
 
+ALL_PERCENT = 100.0
+
 
 def list_restart_warnings(changed: Iterable[Body], present: Iterable[Body]) -> list[str]:
     """Return a warning for each such change. A site's own file may spare it the restart, which is not known here."""
@@ -32,6 +34,11 @@ def list_restart_warnings(changed: Iterable[Body], present: Iterable[Body]) -> l
             warnings.append(
                 f"settings.{body.name}: a change of {keys} restarts sites in waves, also outside their maintenance"
                 " windows. To keep to the windows, apply a file with these values"
+            )
+        elif keys := ", ".join(_list_in_one_wave(body, documents.get(body.name))):
+            warnings.append(
+                f"settings.{body.name} has a single wave, so a change of {keys} may restart all its sites at the same"
+                " time. To begin with a few, give its rollout waves such as [5, 25, 100]"
             )
     return warnings
 
@@ -62,6 +69,21 @@ def _list_urgent(body: FleetSettings, former: FleetSettings | None) -> list[str]
     Those that are the same in both documents count too, because a site may still be waiting to take them.
     """
     return sorted(key for key in _values(former) | _values(body) if body.rollout.is_urgent and not is_live(key))
+
+
+def _list_in_one_wave(body: FleetSettings, former: FleetSettings | None) -> list[str]:
+    """Return the keys that need a restart, if all sites are in the first wave."""
+    documents = [body] if former is None else [body, former]
+    is_for_one_site = all(len(document.sites) == 1 for document in documents)
+    if is_for_one_site or min(body.rollout.waves, default=ALL_PERCENT) < ALL_PERCENT:
+        return []
+    before, after = _values(former), _values(body)
+    # With other waves before, sites may still be waiting to take the former values.
+    has_same_plan = (
+        former is not None and _selection(former) == _selection(body) and former.rollout.waves == body.rollout.waves
+    )
+    changed = (key for key in before | after if not has_same_plan or before.get(key) != after.get(key))
+    return sorted(key for key in changed if not is_live(key))
 
 
 def _values(body: FleetSettings | None) -> dict[str, Any]:

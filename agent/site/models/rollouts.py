@@ -635,9 +635,7 @@ class Rollouts:
             is_older = self._is_older(site)
             if is_older and trial is not None:
                 trial = infer_measured(trial)
-            record = member.record
-            is_drained = member.state == "alive" and record.status == "draining" and not record.is_restarting
-            found[site] = RolloutPeer(site, identity.claims.name, presence, trial, is_older, is_drained)
+            found[site] = RolloutPeer(site, identity.claims.name, presence, trial, is_older, member.is_drained)
         return found
 
 

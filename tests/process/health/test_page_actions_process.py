@@ -253,6 +253,17 @@ async def test_going_back_from_paused_settings_restores_the_values_before_them(s
     await shows(browser, 'serving.shares = ["till=2"]')
 
 
+async def test_going_back_asks_before_it_restarts_sites_outside_their_windows(sites, browser) -> None:
+    hub, _ = sites
+    for rows in (8, 4):
+        apply(hub, f'[settings.batches]\nregions = ["nowhere"]\nserving.batch_rows_max = {rows}')
+    assert "outside their maintenance windows" in await act(browser, "#/settings/batches", "Go back", "warned")
+    wait_for(lambda: not any(map(is_command, hub.children())), what="cancelling ends the command")
+    assert "batch_rows_max = 4" in hub.cli("get", "settings", "batches").stdout
+    await act(browser, "#/settings/batches", "Go back")
+    assert "batch_rows_max = 8" in hub.cli("get", "settings", "batches").stdout
+
+
 async def test_people_are_added_and_removed(sites, browser) -> None:
     hub, _ = sites
     key = keystore.make_admin(hub.folder / "ines").public_key().public_bytes_raw().hex()

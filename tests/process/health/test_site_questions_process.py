@@ -8,6 +8,7 @@ import threading
 import urllib.error
 import urllib.request
 from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
 from typing import Any
@@ -15,6 +16,7 @@ from urllib.request import urlopen
 
 import pytest
 from daemon_cluster import PASSPHRASE, Daemon, that_met, token_for, wait_for
+from serving_site import times_model
 
 from agent import __version__
 
@@ -97,6 +99,22 @@ def test_only_a_kept_drain_outlasts_a_restart(sites: list[Daemon]) -> None:
     paris.cli("undrain")
     paris.cli("drain")
     assert state_after_restart() == "ready"
+
+
+def test_a_refused_retirement_leaves_a_kept_drain(sites: list[Daemon]) -> None:
+    berlin, paris = sites
+    wait_for(lambda: "paris" in berlin.alive(), 30, "paris is back", sites)
+    berlin.cli("model", "push", str(times_model(berlin.folder, 2)), "--name", "double", "--everywhere")
+    paris.cli("drain", "--keep")
+    logged = len(paris.log())
+    with ThreadPoolExecutor(1) as thread:
+        retiring = thread.submit(berlin.cli, "site", "retire", "paris", "--grace", "4s", ok=False)
+        paris.wait_for_log("drained by", logged)
+        berlin.admin.post("/1/draining", {"draining": True})  # now no other site serves the model
+        assert "requests would fail" in retiring.result().stderr
+    assert "only atoll undrain" in paris.cli("status").stdout
+    for site in sites:
+        site.cli("undrain")
 
 
 def test_the_support_bundle_of_a_site_in_use_has_none_of_its_secrets(sites: list[Daemon]) -> None:

@@ -85,6 +85,8 @@ def versions(machines: list[InstalledMachine]) -> Counter[str]:
 def test_five_sites_are_upgraded_and_no_request_is_lost(machines: list[InstalledMachine]) -> None:
     sites = [machine.site for machine in machines]
     first = sites[0]
+    drained = sites[2]
+    drained.cli("drain", "--keep")
     load = Load()
     clients = [threading.Thread(target=load.ask, args=(site,)) for site in sites]
     clients += [threading.Thread(target=load.ask_by_grpc, args=(site,)) for site in sites[-2:]]
@@ -100,5 +102,6 @@ def test_five_sites_are_upgraded_and_no_request_is_lost(machines: list[Installed
             client.join()
     assert Counter(load.lost) == {}
     assert min(load.answers[name] for name in (*NAMES, "rome by gRPC")) > 50
+    assert drained.wait_ready().get("/1/status")["state"] == "draining"
     told = first.cli("upgrade", "status").stdout
     assert "this site runs Atoll 0.2.0" in told

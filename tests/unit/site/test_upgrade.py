@@ -13,6 +13,7 @@ from agent.foundation.ids import Digest
 from agent.membership.events import LocalChanged
 from agent.site.restored_state import Program
 from agent.site.site_events_and_effects import (
+    DrainRequested,
     InstallerReported,
     LeaveRequested,
     LoadMeasured,
@@ -187,6 +188,8 @@ class Fleet:
         stored, again = remembered(machine.node), machine.node
         self.world.down.discard(again.site.me)
         machine.node = self.world.add(stored=stored, again=again, program=Program(machine.version, "m1", ""))
+        if again.site.is_draining:  # as with drain --keep
+            self.world.feed(machine.node, DrainRequested(is_draining=True))
         machine.node.persisted = again.persisted + machine.node.persisted
         machine.switch = VersionSwitch(machine.journal)
         machine.health, machine.told, machine.seen, machine.back_at = ("it has not reported", None, 0, 0.0)
@@ -203,6 +206,17 @@ def test_one_site_after_the_other_restarts_with_the_new_version() -> None:
     times = [at for at, _ in fleet.restarts]
     assert len(times) == 6
     assert times[1] - times[0] > 5.0, "the second wave waits until the first has observed it"
+
+
+def test_an_upgrade_goes_on_after_a_drained_site_has_passed_its_first_wave() -> None:
+    fleet = Fleet()
+    nodes = {machine.node.site.me: machine.node for machine in fleet.machines}
+    fleet.world.feed(nodes[in_order("2.0", nodes)[0]], DrainRequested(is_draining=True))
+    fleet.submit(release())
+    fleet.finish(90)
+    assert fleet.versions() == ["2.0"] * 6
+    (first_at, _), (second_at, _), *_ = fleet.restarts
+    assert second_at - first_at > 5.0, "the second wave waits until the first has observed it"
 
 
 def test_a_site_that_stops_reporting_its_upgrade_is_awaited_but_not_for_ever(monkeypatch) -> None:

@@ -69,3 +69,16 @@ def test_a_rollback_warns_if_it_restarts_sites_outside_their_windows(atoll, tmp_
     done = atoll("rollback", "settings", "speed")
     assert done.code == 0
     assert ("outside their maintenance windows" in done.err) == needs_restart
+
+
+@pytest.mark.parametrize(
+    ("text", "is_at_once"),
+    [
+        ("serving.batch_rows_max = 8\nrollout.waves = [100]", True),
+        ("serving.batch_rows_max = 8\nrollout.waves = [50, 100]", False),
+        ('serving.batch_rows_max = 8\nrollout.waves = [100]\nsites = ["kiel"]', False),
+        ('log.level = "error"\nrollout.waves = [100]', False),
+    ],
+)
+def test_apply_warns_if_a_single_wave_restarts_all_sites(atoll, tmp_path, text, is_at_once):
+    assert ("at the same time" in apply(atoll, tmp_path, text)) == is_at_once
