@@ -59,6 +59,7 @@ nav:
       - operate/move.md
       - operate/reload.md
       - operate/upgrade.md
+      - operate/scheduled-backups.md
       - operate/backup.md
       - operate/damage.md
       - operate/holdings.md

@@ -10,6 +10,7 @@ from types import MappingProxyType
 from typing import Annotated
 
 from agent.config.field_validators import IS_NAME, split_host_port
+from agent.config.sections.backups import BackupsPart
 from agent.config.sections.datasets import DATASETS_MAX, NO_PATH, DatasetPart
 from agent.config.sections.maintenance import MaintenancePart
 from agent.config.sections.monitoring import AlertsPart, LogPart, TracingPart
@@ -56,6 +57,7 @@ class SiteSettings:
     membership: MembershipPart = section(MembershipPart)
     serving: ServingPart = section(ServingPart)
     storage: StoragePart = section(StoragePart)
+    backups: BackupsPart = section(BackupsPart)
     training: TrainingPart = section(TrainingPart)
     datasets: Annotated[Mapping[str, DatasetPart], LengthLimit(DATASETS_MAX), Keys(IS_NAME)] = named_tables(
         example="mnist", is_live=True, stricter=is_withdrawn
@@ -180,6 +182,11 @@ class SiteSettings:
     def blobs_dir(self) -> Path:
         """Content-addressed files: models, parameters, updates."""
         return self.state_dir / StateFolder.BLOBS
+
+    @property
+    def backups_dir(self) -> Path:
+        """The site's newest scheduled backup, and those that it holds for others."""
+        return self.state_dir / StateFolder.BACKUPS
 
     @property
     def jobs_dir(self) -> Path:

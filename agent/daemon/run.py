@@ -10,6 +10,7 @@ from agent.config.stored_documents import StoredDocuments
 from agent.daemon.alerts.feature import wire_alerts
 from agent.daemon.api.http_server import AdminServer
 from agent.daemon.audit.feature import wire_audit
+from agent.daemon.backups.feature import wire_backups
 from agent.daemon.core.addresses import Addresses
 from agent.daemon.core.feature import wire_core
 from agent.daemon.core.feature_interface import Core
@@ -124,6 +125,7 @@ async def _start(
     core.add(wire_streams(core, audit.log))
     core.add(wire_learning(core, audit.log))
     core.add(wire_moves(core, trust, audit.log))
+    core.add(await wire_backups(core, audit.log, lambda: trust.renewing.keys))
     core.add(wire_fleet_settings(core, stored, models.inference))
     usage = core.add(await wire_usage(core, models.inference))
     core.add(await wire_limits(core, models.inference, usage.fleet))

@@ -30,6 +30,7 @@ class StateFile(StrEnum):
 class StateFolder(StrEnum):
     """Everything below these is the agent's."""
 
+    BACKUPS = "backups"
     BLOBS = "blobs"
     DEPLOY = "deploy"
     ENGINES = "engines"

@@ -103,6 +103,7 @@ from agent.site.site_events_and_effects import (
 from agent.site.transfer_hours import TransferHours
 from agent.site.upgrade import SiteUpgrade
 from agent.training.job_terms import require_same_terms
+from agent.wire.backup_messages import BackupPieceWanted, BackupsWanted, DropBackups, HoldBackup
 from agent.wire.capability_levels import BITS_FOR_OLDER_SITES, OWN_LEVEL
 from agent.wire.catalog_documents import Body, Document, FleetSettings, Job, Release, Review, Reviewer, Stamp, Submitter
 from agent.wire.documents.kinds import BODIES, key_of
@@ -270,7 +271,7 @@ class Site:
             tombstones=stored.tombstones,
             jobs_kept=settings.jobs_kept,
         )
-        self._transfers = transfers = TransferHours(
+        self.transfers = transfers = TransferHours(
             settings.transfer_hours,
             lambda at: settings.second_of_day(self.wall_s(at), self.settings.maintenance.time_zone),
         )
@@ -681,6 +682,10 @@ class Site:
                 | ReceiptWanted()
                 | SiteAsked()
                 | KeepUsage()
+                | HoldBackup()
+                | BackupsWanted()
+                | BackupPieceWanted()
+                | DropBackups()
                 | StatisticsWanted()
                 | MaskedSumsWanted()
                 | LimitReports()
@@ -856,8 +861,8 @@ class Site:
         before, why = self._job_context.resting_because, ""
         if self.throttled.step >= TRAINING:
             why = self.throttled.reason
-        elif self._transfers.closed_for_s(now):
-            why = f"this site {self._transfers.why_waiting()}"
+        elif self.transfers.closed_for_s(now):
+            why = f"this site {self.transfers.why_waiting()}"
         self._job_context.resting_because = why
         if bool(why) != bool(before):
             if why:

@@ -10,6 +10,17 @@ from dataclasses import dataclass
 from typing import Annotated, Literal
 
 from agent.wire.audit_witness_messages import Receipt, Testimony
+from agent.wire.backup_messages import (
+    BackupCall,
+    BackupPiece,
+    BackupPieceWanted,
+    BackupProgress,
+    BackupReply,
+    BackupsHeld,
+    BackupsWanted,
+    DropBackups,
+    HoldBackup,
+)
 from agent.wire.catalog_documents import RANGES_MAX, BlobDigest, Document, Key, Stamp
 from agent.wire.data_report import DataReport
 from agent.wire.limit_messages import BalancesWanted, Grants, LimitReports, ReportsWanted, Statements
@@ -803,6 +814,7 @@ Call = (
     | SiteAsked
     | KeepNote
     | KeepUsage
+    | BackupCall
     | LetFetch
     | Volunteer
     | Nominate
@@ -842,6 +854,7 @@ Reply = (
     | SiteAnswered
     | NoteKept
     | UsageKept
+    | BackupReply
     | StatisticsOffer
     | MaskedSums
     | NoSumsYet
@@ -894,6 +907,10 @@ _CALLS: dict[int, tuple[type, DerivesFrom]] = {
     91: (CopyWanted, "open to members"),
     92: (CopyClaims, "open to members"),
     93: (RecordWanted, "open to members"),
+    94: (HoldBackup, "open to members"),
+    95: (BackupsWanted, "open to members"),
+    96: (BackupPieceWanted, "open to members"),
+    97: (DropBackups, "no data"),
     98: (KeepNote, "no data"),
     104: (SpareWanted, "open to members"),
     105: (FilesLost, "no data"),
@@ -937,6 +954,9 @@ REPLIES = Tagged(
         91: CopyAnswer,
         92: ClaimVerdicts,
         93: RecordTold,
+        94: BackupProgress,
+        95: BackupsHeld,
+        96: BackupPiece,
         98: NoteKept,
         104: SpareTaken,
     }

@@ -33,6 +33,15 @@ class LoginAddress(TypedDict):
     port: int
 
 
+class LastBackup(TypedDict):
+    """A site's last scheduled backup that a destination has confirmed."""
+
+    state: str
+    made_at: float | None
+    held_at: list[str]
+    note: str
+
+
 class Checks(TypedDict):
     """The findings of ``atoll doctor``."""
 

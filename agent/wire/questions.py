@@ -49,6 +49,9 @@ RESTART = Question("restart", types.RestartWanted, types.Restarting, "admins", "
 HISTORY = Question("history", types.HistoryWanted, types.History, "members", "itemized", _SINCE_0_2)
 SITE_MOVE = Question("move", types.MoveWanted, types.MoveEffects, "members", "itemized", _SINCE_0_3)
 HOLDINGS = Question("holdings", types.HoldingsWanted, types.SiteHoldings, "members", "itemized", _SINCE_0_4)
+LAST_BACKUP = Question(
+    "last-backup", types.Nothing, types.LastBackup, "members", "open to members", Capability.RECOVERY
+)
 
 # Settings
 SETTINGS = Question("settings", types.Nothing, types.Settings, "admins", "no data", _SINCE_0_1)

@@ -42,6 +42,7 @@ PACKAGES = (
     "paho-mqtt",
     "protobuf",
     "psutil",
+    "pyrage",
     "python-multipart",
     "rich",
     "sqlite-utils",

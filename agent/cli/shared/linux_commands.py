@@ -20,7 +20,9 @@ _REASONS: Final = {
     "streams.stream_try:": _TRIAL,
 }
 """Why, and what to do, by the beginning of a command's ``module:function``."""
-_PORTABLE: Final = frozenset({"site.lifecycle:version"})
+_PORTABLE: Final = frozenset(
+    {"site.lifecycle:version", "site.backup_commands:make_key", "site.backup_commands:list_backups"}
+)
 
 
 def check_platform(run: str) -> None:

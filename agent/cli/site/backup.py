@@ -5,8 +5,9 @@ import os
 import shutil
 import sqlite3
 import sys
-from collections.abc import Collection, Iterator
+from collections.abc import Callable, Collection, Iterator, Sequence
 from contextlib import ExitStack, closing, contextmanager, suppress
+from dataclasses import dataclass
 from io import BytesIO
 from itertools import chain
 from pathlib import Path
@@ -15,7 +16,7 @@ from typing import BinaryIO
 
 from agent import __version__
 from agent.audit.sample_access import access_decision
-from agent.cli.shared.client import UPLOAD_TIMEOUT_S, Json
+from agent.cli.shared.client import UPLOAD_TIMEOUT_S, AdminClient, Json
 from agent.cli.shared.config_lookup import admin_client, config_path, settings
 from agent.cli.shared.output import clean, print_json, size, utc
 from agent.cli.shared.passphrase import new_passphrase
@@ -32,15 +33,29 @@ from agent.drivers.database.sqlite_files import DamagedContent, check_pages, is_
 from agent.drivers.database.totals_store import existing_totals
 from agent.drivers.database.usage_store import UsageStore
 from agent.drivers.system import keystore
+from agent.drivers.system.age_keys import BackupKey
 from agent.drivers.system.clock import wall_s
+from agent.drivers.system.file_locks import FileLock
 from agent.drivers.system.state_files import open_replacement
 from agent.drivers.system.tensor_memory import list_memories
 from agent.foundation.errors import Busy, Corruption, Unreachable, UsageError
 from agent.foundation.ids import SiteId, short
+from agent.wire.usage_records import Ledger
 
 BACKUP = "the backup"
 _SCHEMA = slice(60, 64)
 """Where SQLite's file format has the database's own version (sqlite.org/fileformat2.html, section 1.3)."""
+
+
+@dataclass(frozen=True, slots=True)
+class Contents:
+    """What differs between the backups of one site."""
+
+    config: Path
+    identity_files: Sequence[Path]
+    datasets: Sequence[str]
+    keeps_usage: Callable[[Ledger], bool] | None = None
+    """None keeps all."""
 
 
 def back_up(args: argparse.Namespace) -> int:
@@ -54,39 +69,9 @@ def back_up(args: argparse.Namespace) -> int:
     omitted = [row for row in _holdings(args, found) if not (args.with_samples and row["kind"] == LABELS.name)]
     for dataset in samples:
         _record_access(args, found, keys.site, dataset)
-    memories = list_memories(found.tensors_dir)
-    about = {
-        "atoll": __version__,
-        "made_at": wall_s(),
-        "site": keys.site.hex(),
-        "name": keys.identity.claims.name,
-        "cluster": keys.cluster.hex(),
-        "samples": samples,
-        "has_totals": found.totals_path.exists(),
-        "has_tensor_meanings": bool(memories),
-        "has_usage": found.usage_path.exists(),
-    }
-    # The file gets its name last: the database's files are checked when ``stack`` is left.
-    with _new_file(args.file) as file, ExitStack() as stack:
-        database = stack.enter_context(_database(args, found))
-        others = [path for path in (found.audit_journal, *_identity_files(found)) if path.exists()]
-        parts = [
-            (SETTINGS, BytesIO(read_text(config_path(args), FILE_BYTES_MAX).encode())),
-            *((STATE + path.name, part) for path, part in database),
-            *_totals(found),
-            *(
-                (STATE + str(path.relative_to(found.state_dir)), stack.enter_context(path.open("rb")))
-                for path in others
-            ),
-        ]
-        if about["has_usage"]:
-            parts.append((STATE + found.usage_path.name, stack.enter_context(_copy_usage(found))))
-        head = database[0][1].read(_SCHEMA.stop) if database else b""  # a new site has none yet
-        about["database"] = int.from_bytes(head[_SCHEMA])
-        of_samples = (part for dataset in samples for part in sample_parts(found, dataset))
-        of_tensors = _open_in_turn(found, memories)
-        _check(file, passphrase, write_backup(file, passphrase, about, chain(parts, of_tensors, of_samples)))
-    names = [str(path.relative_to(found.identity_dir)) for path in _identity_files(found)]
+    contents = Contents(config_path(args), list_identity_files(found), samples)
+    about = write_site(args.file, found, admin_client(args), contents, passphrase)
+    names = [str(path.relative_to(found.identity_dir)) for path in contents.identity_files]
     written = args.file.stat().st_size
     if args.json:
         print_json({"file": str(args.file), "bytes": written, **about, "identity": names, "omits": omitted})
@@ -104,6 +89,52 @@ def back_up(args: argparse.Namespace) -> int:
     return 0
 
 
+def write_site(
+    target: Path,
+    found: SiteSettings,
+    client: AdminClient,
+    contents: Contents,
+    secret: str | BackupKey,
+    recipients: Sequence[str] = (),
+) -> Json:
+    """Write a backup as ``write_backup`` does, read it again, and return what its ``backup.json`` says."""
+    keys = keystore.load(found.identity_dir)
+    memories = list_memories(found.tensors_dir)
+    about: Json = {
+        "atoll": __version__,
+        "made_at": wall_s(),
+        "site": keys.site.hex(),
+        "name": keys.identity.claims.name,
+        "cluster": keys.cluster.hex(),
+        "samples": [*contents.datasets],
+        "has_totals": found.totals_path.exists(),
+        "has_tensor_meanings": bool(memories),
+        "has_usage": found.usage_path.exists(),
+        "has_keys": found.identity_dir / "site.key" in contents.identity_files,
+    }
+    # The file gets its name last: the database's files are checked when ``stack`` is left.
+    with _new_file(target) as file, ExitStack() as stack:
+        database = stack.enter_context(_database(client, found))
+        others = [path for path in (found.audit_journal, *contents.identity_files) if path.exists()]
+        parts = [
+            (SETTINGS, BytesIO(read_text(contents.config, FILE_BYTES_MAX).encode())),
+            *((STATE + path.name, part) for path, part in database),
+            *_totals(found),
+            *(
+                (STATE + str(path.relative_to(found.state_dir)), stack.enter_context(path.open("rb")))
+                for path in others
+            ),
+        ]
+        if about["has_usage"]:
+            parts.append((STATE + found.usage_path.name, stack.enter_context(_copy_usage(found, contents.keeps_usage))))
+        head = database[0][1].read(_SCHEMA.stop) if database else b""  # a new site has none yet
+        about["database"] = int.from_bytes(head[_SCHEMA])
+        of_samples = (part for dataset in contents.datasets for part in sample_parts(found, dataset))
+        of_tensors = _open_in_turn(found, memories)
+        _check(file, secret, write_backup(file, secret, about, chain(parts, of_tensors, of_samples), recipients))
+    return about
+
+
 def _open_in_turn(found: SiteSettings, paths: Collection[Path]) -> Iterator[tuple[str, BinaryIO]]:
     """A site may have more models than a process may open files."""
     for path in paths:
@@ -118,12 +149,15 @@ def _totals(found: SiteSettings) -> Iterator[tuple[str, BinaryIO]]:
 
 
 @contextmanager
-def _copy_usage(found: SiteSettings) -> Iterator[BinaryIO]:
+def _copy_usage(found: SiteSettings, is_kept: Callable[[Ledger], bool] | None) -> Iterator[BinaryIO]:
     """The copy is a file, because a hub's usage may not fit into its memory."""
     with TemporaryDirectory(prefix="atoll-") as folder:
         copy = Path(folder, found.usage_path.name)
         with closing(UsageStore(found.usage_path)) as store:
             store.copy_to(copy)
+        if is_kept is not None:
+            with closing(UsageStore(copy)) as store:
+                store.keep_only(is_kept)
         with copy.open("rb") as file:
             yield file
 
@@ -149,7 +183,7 @@ def _record_access(args: argparse.Namespace, found: SiteSettings, site: SiteId, 
         adopt(found, config_path(args))
 
 
-def _identity_files(found: SiteSettings) -> list[Path]:
+def list_identity_files(found: SiteSettings) -> list[Path]:
     """Files with keys and certificates, without what an interrupted write has left."""
     folder = found.identity_dir
     return [
@@ -169,18 +203,18 @@ def _new_file(path: Path) -> Iterator[BinaryIO]:
         raise unwritable(path, error, "name another file") from error
 
 
-def _check(file: BinaryIO, passphrase: str, count: int) -> None:
+def _check(file: BinaryIO, secret: str | BackupKey, count: int) -> None:
     """Read the backup from the disk, as ``atoll restore`` does."""
     file.flush()
     os.fsync(file.fileno())
     os.posix_fadvise(file.fileno(), 0, 0, os.POSIX_FADV_DONTNEED)
     file.seek(0)
-    if sum(1 for _ in read_backup(file, passphrase)) != count:
+    if sum(1 for _ in read_backup(file, secret)) != count:
         raise Corruption("the backup lacks a part", mend="run the command again")
 
 
 @contextmanager
-def _database(args: argparse.Namespace, found: SiteSettings) -> Iterator[list[tuple[Path, BinaryIO]]]:
+def _database(client: AdminClient, found: SiteSettings) -> Iterator[list[tuple[Path, BinaryIO]]]:
     """The files of the database as of one moment, with the names that they get.
 
     While the agent runs it makes a copy, as no other process may open the database. While it does not, the
@@ -188,7 +222,7 @@ def _database(args: argparse.Namespace, found: SiteSettings) -> Iterator[list[tu
     """
     path = found.store_path
     try:
-        copy = Path(admin_client(args).post("/1/database/copy", timeout_s=UPLOAD_TIMEOUT_S)["file"])
+        copy = _copy_running_database(client, found)
     except Unreachable:
         before = _fingerprints(path)
         _check_stopped_database(path, before)
@@ -199,12 +233,19 @@ def _database(args: argparse.Namespace, found: SiteSettings) -> Iterator[list[tu
                 "the database has changed during the backup", why="the agent was started", mend="run the command again"
             ) from None
         return
-    with copy.open("rb") as file:
-        try:
-            _check_database(copy, path)
-        finally:
-            copy.unlink()
-        yield [(path, file)]
+    with copy:
+        yield [(path, copy)]
+
+
+def _copy_running_database(client: AdminClient, found: SiteSettings) -> BinaryIO:
+    """The agent's copy always has the same name, so a command and the schedule take turns."""
+    with ExitStack() as stack:
+        with suppress(OSError):  # no agent makes a copy on a read-only disk
+            stack.enter_context(FileLock(found.identity_dir / "root.pem"))
+        copy = Path(client.post("/1/database/copy", timeout_s=UPLOAD_TIMEOUT_S)["file"])
+        stack.callback(copy.unlink)
+        _check_database(copy, found.store_path)
+        return copy.open("rb")
 
 
 def _check_stopped_database(path: Path, files: Collection[Path]) -> None:

@@ -6,6 +6,8 @@
 ``state/``       database, audit journal, keys, certificates, totals, usage and meanings of tensors; samples if chosen
 ===============  =====================================================================
 
+A scheduled backup is encrypted to public keys instead of a passphrase, and lacks the keys that can sign.
+
 Without Atoll, ``age --decrypt FILE | tar --extract --gzip`` unpacks it.
 """
 
@@ -16,14 +18,17 @@ import os
 import re
 import tarfile
 import zlib
-from collections.abc import Iterable, Iterator
+from collections.abc import Generator, Iterable, Iterator, Sequence
 from contextlib import closing, contextmanager
 from dataclasses import dataclass
 from itertools import chain
+from pathlib import Path
 from typing import IO, Any, BinaryIO, cast
 
 from agent.cli.shared.tar_entries import CheckedEntry
+from agent.cli.shared.text_files import read_text
 from agent.drivers.system.age_encryption import PIECE_BYTES, DecryptedReader, EncryptedWriter
+from agent.drivers.system.age_keys import BackupKey, KeyDecryptedReader, encrypting_to
 from agent.foundation.errors import Corruption, Refused
 from agent.foundation.text_file_encoding import decode_text
 
@@ -36,6 +41,8 @@ ABOUT = "backup.json"
 SETTINGS = "atoll.toml"
 STATE = "state/"
 ABOUT_BYTES_MAX = 1 << 16
+KEY_FILE_BYTES_MAX = 1 << 16
+"""Hundreds of keys; refuses another file given by mistake."""
 
 _STATE_FILE = re.compile(
     r"state/(atoll\.db(-wal)?|(totals|usage)\.db|audit\.journal|(identity|samples|tensor-meanings)(/[^/.][^/]*)+)"
@@ -62,14 +69,33 @@ class Part:
         return decode_text(self.read(bytes_max), self.backup.name, Corruption)
 
 
-def write_backup(file: BinaryIO, passphrase: str, about: dict[str, Any], parts: Iterable[tuple[str, BinaryIO]]) -> int:
-    """Write a backup with ``parts`` (name in the archive, open file); return the number of its files."""
+def read_backup_key(path: Path) -> BackupKey:
+    """Read the operator's secret keys; raises ``UsageError``."""
+    return BackupKey(read_text(path, KEY_FILE_BYTES_MAX), str(path))
+
+
+def write_backup(
+    file: BinaryIO,
+    secret: str | BackupKey,
+    about: dict[str, Any],
+    parts: Iterable[tuple[str, BinaryIO]],
+    recipients: Sequence[str] = (),
+) -> int:
+    """Write a backup with ``parts`` (name in the archive, open file); return the number of its files.
+
+    ``secret`` opens it. If that is a key and no passphrase, so do the keys of ``recipients``.
+    """
     form = FORMAT_WITH_DATA if about.get("samples") or about.get("has_totals") else FORMAT
     if about.get("has_tensor_meanings") or about.get("has_usage"):
         form = FORMAT_WITH_TENSORS
     head = io.BytesIO(json.dumps({"format": form, **about}).encode())
+    encrypting = (
+        closing(EncryptedWriter(file, secret))
+        if isinstance(secret, str)
+        else encrypting_to(file, [*recipients, secret.recipient])
+    )
     with (
-        closing(EncryptedWriter(file, passphrase)) as encrypted,
+        encrypting as encrypted,
         # The lowest level: signatures and hashes, most of the content, do not become smaller.
         gzip.GzipFile(fileobj=cast("BinaryIO", encrypted), mode="wb", compresslevel=1) as packed,
         tarfile.open(fileobj=packed, mode="w|") as archive,
@@ -82,15 +108,22 @@ def write_backup(file: BinaryIO, passphrase: str, about: dict[str, Any], parts: 
         return len(archive.getmembers())
 
 
-def read_backup(file: BinaryIO, passphrase: str) -> Iterator[tuple[str, Part]]:
+def read_backup(file: BinaryIO, secret: str | BackupKey) -> Generator[tuple[str, Part], None, None]:
     """Yield the parts of a backup in their order; each must be read before the next one.
 
     Raises:
-        UsageError: it is not a backup, or the passphrase is wrong.
+        UsageError: it is not a backup, or the passphrase or key is wrong.
         Refused: a newer version has written it.
         Corruption: it was cut or changed.
     """
-    plain = DecryptedReader(file, passphrase)
+    if isinstance(secret, str):
+        yield from _read_parts(file, DecryptedReader(file, secret))
+    else:
+        with closing(KeyDecryptedReader(file, secret)) as plain:
+            yield from _read_parts(file, plain)
+
+
+def _read_parts(file: BinaryIO, plain: DecryptedReader | KeyDecryptedReader) -> Iterator[tuple[str, Part]]:
     expected = [ABOUT, SETTINGS]
     with (
         _reporting_damage(file),

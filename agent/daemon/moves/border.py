@@ -97,7 +97,7 @@ async def deletions(core: Core, place: str) -> list[str]:
 async def _plan_samples(core: Core, place: str) -> tuple[list[str], list[str]]:
     from agent.daemon.moves.samples import plan_samples  # noqa: PLC0415 - few sites ever move
 
-    deleted = {folder.name for folder, _ in _forbidden_samples(core, place)}
+    deleted = {folder.name for folder, _ in forbidden_samples(core, place)}
     return await asyncio.to_thread(plan_samples, core.settings, place, core.site.trust.groups, deleted)
 
 
@@ -148,11 +148,14 @@ def _forbidden_records(core: Core, place: str) -> Iterator[tuple[str, list[Path]
         yield f"any totals of lines and zones whose source's residency excludes {place}", []
     if core.settings.usage_path.exists():
         yield f"any usage of applications whose residency excludes {place}; copies at other sites remain", []
+    if core.settings.backups_dir.exists():
+        text = "the scheduled backups in its state folder; other sites send their newest again where that is allowed"
+        yield text, [core.settings.backups_dir]
     if devices := [*core.settings.streams_dir.glob(f"{core.settings.devices_path.name}*")]:
         yield "the names of the devices that have sent readings", devices
     if lists := former_file_lists(core.settings, (stream.name for stream in core.site.catalog.of_kind(Stream))):
         yield "the names of the files that former sources and streams have read", lists
-    for folder, why in _forbidden_samples(core, place):
+    for folder, why in forbidden_samples(core, place):
         yield f"the samples of data set {folder.name}, because {why}", [folder]
 
 
@@ -174,7 +177,7 @@ def what_stays(place: str) -> str:
     )
 
 
-def _forbidden_samples(core: Core, place: str) -> Iterator[tuple[Path, str]]:
+def forbidden_samples(core: Core, place: str) -> Iterator[tuple[Path, str]]:
     """Samples are kept requests, so they may go only where those requests could have been answered."""
     site, groups = core.site, core.site.trust.groups
     here, models = site.identity.claims.jurisdiction, {one.name for one in forbidden_versions(site, place).values()}

@@ -4,6 +4,8 @@ A header holds the file's key, encrypted with a key that scrypt derives from the
 pieces of 64 KiB (ChaCha20-Poly1305). Each is authenticated with its number and whether it is the last one, so a file
 that was cut, changed or put together anew does not open.
 
+pyrage (see ``age_keys``) takes a passphrase only with the whole content in memory, which a backup with samples exceeds.
+
 Source: github.com/C2SP/C2SP, age.md ("The scrypt recipient type", "Payload").
 """
 
@@ -84,7 +86,14 @@ class DecryptedReader:
         self._file = file
         # By lines and not by ``seek``, so that the file may be a pipe.
         lines = (file.readline(_LINE_BYTES_MAX) for _ in range(_HEADER_LINES))
-        header = _HEADER.fullmatch(b"".join(lines))
+        beginning = b"".join(lines)
+        if beginning.startswith(_VERSION + b"-> X25519 "):
+            raise UsageError(
+                f"{file.name} is encrypted to a key, and no passphrase opens it",
+                why="it may be a scheduled backup, which lacks the site's keys",
+                mend="bring the site back with `atoll recover --backup-key KEY --from FILE`",
+            )
+        header = _HEADER.fullmatch(beginning)
         if header is None or int(header[3]) > WORK_MAX:
             raise UsageError(
                 f"{file.name} is not a file that a passphrase opens",

@@ -1,0 +1,57 @@
+"""Scheduled backups."""
+
+from collections.abc import Sequence
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Annotated
+
+from agent.config.field_validators import IS_NAME, absolute_path
+from agent.foundation.setting_declaration import ANY_ADMIN, DELEGATED, FILE_ONLY, AtLeast, setting
+from agent.foundation.toml_reading import Between, Each, LengthLimit
+
+
+def _has_secret_key(recipients: Sequence[str]) -> bool:
+    return any("AGE-SECRET-KEY" in recipient.upper() for recipient in recipients)
+
+
+def _are_public_keys(recipients: Sequence[str]) -> str | None:
+    from agent.drivers.system.age_keys import is_recipient  # noqa: PLC0415 - a library, for sites with this setting
+
+    if _has_secret_key(recipients):
+        return "has a secret key, which must stay off the sites; write its public key, which begins with age1"
+    if not all(map(is_recipient, recipients)):
+        return "has a text that is no public key of age; copy all of what `atoll backups key FILE` prints"
+    return None
+
+
+@dataclass(frozen=True, slots=True)
+class BackupsPart:
+    """Backups that the site makes by itself, and those that it holds. See docs/operate/scheduled-backups.md."""
+
+    recipients: Annotated[tuple[str, ...], LengthLimit(16), _are_public_keys] = setting(
+        (), DELEGATED, is_live=True, holds_secret=_has_secret_key
+    )
+    """Public keys from `atoll backups key`. Whoever has one of their secret keys can read the site's backups, with its
+    database and this file. Empty: the site makes no backups."""
+
+    folder: Annotated[Path | None, absolute_path] = setting(None, DELEGATED, is_live=True, example="/mnt/backups")
+    """An existing folder on another disk, which gets the backups instead of other sites. Sites can share it."""
+
+    sites: Annotated[tuple[str, ...], LengthLimit(64), Each(IS_NAME)] = setting((), DELEGATED, is_live=True)
+    """The only sites that may get the backups. Empty: any whose link is not metered. Residency applies either way."""
+
+    copies: Annotated[int, Between(1, 5)] = setting(2, ANY_ADMIN, is_live=True)
+    """How many other sites get each backup."""
+
+    # These two need delegation because together they decide how long erased samples remain in backups.
+    every_hours: Annotated[float, Between(0.001, 744.0)] = setting(24.0, DELEGATED, is_live=True)
+    """Time between two backups, hours."""
+
+    keep: Annotated[int, Between(1, 60)] = setting(7, DELEGATED, is_live=True)
+    """How many backups are kept."""
+
+    samples: bool = setting(False, FILE_ONLY, is_live=True)
+    """Whether the backups have the collected samples and their labels."""
+
+    hold_mib: Annotated[int, AtLeast(0, high=1 << 30)] = setting(10_240, ANY_ADMIN, is_live=True)
+    """Disk space for the backups of other sites, MiB. One site gets at most half of it. 0: accept none."""

@@ -1,0 +1,70 @@
+"""Finds the jurisdictions in which other sites may hold this site's backups. Encryption does not lift a residency."""
+
+import asyncio
+import sqlite3
+from collections.abc import Collection, Iterator
+from contextlib import contextmanager
+from pathlib import Path
+
+from agent.daemon.core.feature_interface import Core
+from agent.daemon.moves.border import forbidden_samples
+from agent.drivers.database.sample_store import BEGUN_EMPTY, FILE_NAME, read_fact, read_origins
+from agent.drivers.database.totals_store import existing_totals
+from agent.foundation.countries import folded
+from agent.foundation.errors import StoreFault
+from agent.identity.claims import is_name
+from agent.training.origin_policy import may_be_in
+from agent.wire.backup_messages import SampleSet
+from agent.wire.residency_matching import is_within
+
+
+async def list_labels(core: Core) -> set[tuple[str, ...]]:
+    """Return the labels of all that has figures in every backup: data sets, sources, jobs and totals."""
+    settings, site = core.settings, core.site
+    labels = {dataset.residency for dataset in settings.datasets.values()}
+    labels |= {source.residency for source in settings.sources.values()}
+    of_jobs = {machine.job.residency for machine in site.site_jobs.machines.values()}
+    # A site outside a job's residency does not have its figures.
+    labels |= {label for label in of_jobs if is_within(site.identity.claims.jurisdiction, label, site.trust.groups)}
+    labels |= await asyncio.to_thread(_read_labels_of_totals, settings.totals_path)
+    return labels - {()}
+
+
+def _read_labels_of_totals(path: Path) -> set[tuple[str, ...]]:
+    with existing_totals(path) as store:
+        return {tuple(label) for labels in store.residencies().values() for label in labels}
+
+
+def list_sample_sets(samples_dir: Path) -> list[SampleSet]:
+    """Return the data sets that have a store of samples. Blocks."""
+    found = []
+    for folder in sorted(file.parent for file in samples_dir.glob(f"*/{FILE_NAME}") if is_name(file.parent.name)):
+        with _reading_samples(folder.name):
+            found.append(SampleSet(folder.name, str(read_fact(folder, BEGUN_EMPTY) or "")))
+    return found
+
+
+async def select_places(core: Core, dataset: str, places: Collection[str]) -> set[str]:
+    """Return those of ``places`` to which a move of the site could take all samples of the data set."""
+    folder = core.settings.samples_dir / dataset
+    with _reading_samples(dataset):
+        origins, has_unknown = await asyncio.to_thread(read_origins, folder)
+    part = core.settings.datasets.get(dataset)
+
+    def may_cross_to(place: str) -> bool:
+        if has_unknown and not (part and part.residency):
+            return False
+        return all(forbidden != folder for forbidden, _ in forbidden_samples(core, place))
+
+    here = folded(core.site.identity.claims.jurisdiction)
+    allowed = (place for place in places if may_be_in(place, origins, core.site.trust.groups))
+    return {place for place in allowed if folded(place) == here or may_cross_to(place)}
+
+
+@contextmanager
+def _reading_samples(dataset: str) -> Iterator[None]:
+    try:
+        yield
+    except sqlite3.Error as error:
+        mend = "see docs/operate/damage.md"
+        raise StoreFault(f"the samples of {dataset} cannot be read", why=str(error), mend=mend) from error

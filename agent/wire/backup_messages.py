@@ -1,0 +1,110 @@
+"""The signed description of a scheduled backup, and the calls with which sites hold backups for each other."""
+
+from dataclasses import dataclass
+from typing import Annotated, Final
+
+from agent.wire.limits import CHUNK_BYTES
+from agent.wire.membership_records import Counter, Identifier, Jurisdictions, Name, Passport, Signature
+from agent.wire.messagepack_codec import AtMost, Range
+
+DESCRIPTION_BYTES_MAX: Final = 24 << 10
+"""Room for the names of some hundred data sets."""
+BACKUPS_MAX: Final = 128
+"""Backups of one site at one holder. Their descriptions fit into one reply."""
+
+UnixTime = Annotated[float, Range(0.0, 1e11)]
+Piece = Annotated[bytes, AtMost(CHUNK_BYTES)]
+
+
+@dataclass(frozen=True, slots=True)
+class SampleSet:
+    """The samples of one data set in a backup."""
+
+    dataset: Name
+    beginning: Name = ""
+    """Changes when the data set begins anew after the loss of its samples."""
+
+
+@dataclass(frozen=True, slots=True)
+class BackupDescription:
+    """What can be known of a backup without the operator's key."""
+
+    digest: Identifier
+    """SHA-256 of the encrypted file."""
+    size_bytes: Counter
+    made_at: UnixTime
+    began_at: UnixTime
+    """Names the history of the site's database. A recovery continues it; damage or an empty site begins another."""
+    terms: Identifier
+    """A digest of the recipients and of all else whose change calls for a new backup."""
+    samples: Annotated[tuple[SampleSet, ...], AtMost(1024)] = ()
+    places: Jurisdictions = ()
+    """The jurisdictions whose sites may get the file; empty: all."""
+    omitted: Annotated[tuple[Name, ...], AtMost(1024)] = ()
+    """Data sets whose samples were wanted, but may go to no holder."""
+
+
+@dataclass(frozen=True, slots=True)
+class SignedBackup:
+    """A packed ``BackupDescription``, with all that is needed to verify it after its site is lost."""
+
+    body: Annotated[bytes, AtMost(DESCRIPTION_BYTES_MAX)]
+    signature: Signature
+    passport: Passport
+
+
+@dataclass(frozen=True, slots=True)
+class HoldBackup:
+    """A piece of the caller's own backup. An empty one asks where to continue. The reply is ``BackupProgress``."""
+
+    backup: SignedBackup
+    offset: Counter
+    piece: Piece
+
+
+@dataclass(frozen=True, slots=True)
+class BackupProgress:
+    """Counts all bytes only once the file is on disk and matches its digest."""
+
+    received_bytes: Counter
+
+
+@dataclass(frozen=True, slots=True)
+class BackupsWanted:
+    """Asks for the backups of the caller and of its former identities. The reply is ``BackupsHeld``."""
+
+    reread: Identifier | None = None
+    """The digest of a backup that the holder is to read in full first."""
+
+
+@dataclass(frozen=True, slots=True)
+class BackupsHeld:
+    """The newest come first."""
+
+    backups: Annotated[tuple[SignedBackup, ...], AtMost(BACKUPS_MAX)]
+
+
+@dataclass(frozen=True, slots=True)
+class BackupPieceWanted:
+    """The reply is ``BackupPiece``."""
+
+    digest: Identifier
+    offset: Counter
+
+
+@dataclass(frozen=True, slots=True)
+class BackupPiece:
+    """A part of the encrypted file."""
+
+    piece: Piece
+
+
+@dataclass(frozen=True, slots=True)
+class DropBackups:
+    """Names backups that the caller no longer needs. The reply is ``Done``."""
+
+    digests: Annotated[tuple[Identifier, ...], AtMost(BACKUPS_MAX)]
+
+
+BackupCall = HoldBackup | BackupsWanted | BackupPieceWanted | DropBackups
+BackupReply = BackupProgress | BackupsHeld | BackupPiece

@@ -1,0 +1,204 @@
+"""Sites back themselves up, and their successors get the backups back. The tests build on each other."""
+
+import io
+import os
+import shutil
+import subprocess
+import tarfile
+import time
+from pathlib import Path
+
+import pytest
+from daemon_cluster import admit, found, running, scratch, start_together, token_for, wait_for
+
+from agent.cli.site.backup_file import read_backup, read_backup_key
+from agent.drivers.blobs.backup_folder import find_backups, read_stored_backup
+from agent.drivers.database.sample_store import SampleStore
+from agent.drivers.system import keystore
+
+pytestmark = [pytest.mark.process, pytest.mark.timeout(240)]
+
+
+class Fleet:
+    """The only hub, and two shops that take no calls."""
+
+    def __init__(self, folder):
+        self.folder = folder
+        self.hub = found(folder, "hub")
+        self.hidden = f'[network]\ninbound = false\n[discovery]\nseeds = ["{self.hub.host}:7411"]\n'
+        self.bonn = admit(self.hub, "bonn", "DE", self.hidden)
+        self.lyon = admit(self.hub, "lyon", "FR", self.hidden)
+        self.key = folder / "backup.key"
+        recipient = self.hub.json("backups", "key", str(self.key))["recipient"]
+        self.setting = f'[backups]\nrecipients = ["{recipient}"]\nkeep = 2\nevery_hours = 744\n'
+        self.root = keystore.load(self.hub.identity_dir).root
+
+    def turn_on(self, site, more=""):
+        site.configure(("" if site is self.hub else self.hidden) + self.setting + more)
+        site.cli("reload")
+
+    def read_parts(self, path):
+        with path.open("rb") as file:
+            return [name for name, _ in read_backup(file, read_backup_key(self.key))]
+
+
+@pytest.fixture(scope="module")
+def fleet():
+    with scratch() as folder:
+        fleet = Fleet(folder)
+        with running(fleet.hub, fleet.bonn, fleet.lyon):
+            start_together(fleet.hub, fleet.bonn, fleet.lyon)
+            yield fleet
+            for site in (fleet.hub, fleet.bonn, fleet.lyon):
+                assert "Traceback" not in site.log(), site.log()
+
+
+def standing(site):
+    return next(row for row in site.get("/1/backups/fleet")["sites"] if row["name"] == site.name)
+
+
+def listed(site):
+    return [row["id"] for row in site.get("/1/backups")["backups"]]
+
+
+def held(holder, name):
+    return sorted(holder.state_dir.glob(f"backups/held/{name}.*/*.backup"))
+
+
+def back_up(site):
+    return site.json("backups", "now")["id"]
+
+
+def test_one_setting_backs_the_only_hub_up_to_shops_behind_nat(fleet):
+    hub = fleet.hub
+    assert "backups.recipients is not set" in hub.cli("backups", "now", ok=False).stderr
+    assert standing(hub)["state"] == "off"
+    (hub.identity_dir / "several-pieces").write_bytes(os.urandom(700_000))
+    shutil.copy(hub.identity_dir / "admin.key", hub.identity_dir / "admin.old")
+    fleet.turn_on(hub)
+    wait_for(lambda: standing(hub)["held_at"] == ["bonn", "lyon"], 60, "both hold it", [hub])
+    assert "bonn" in fleet.lyon.cli("backups", "list", "--all").stdout
+    assert listed(fleet.bonn) == []
+
+    older, newer = back_up(hub), back_up(hub)
+    assert listed(hub) == [newer, older]
+    assert len(held(fleet.bonn, "hub")) == len(held(fleet.lyon, "hub")) == 2
+
+
+def test_age_opens_a_fetched_backup_which_has_no_private_key(fleet):
+    file = fleet.folder / "fetched.backup"
+    fleet.hub.cli("backups", "fetch", listed(fleet.hub)[0][:8], str(file))
+    assert read_stored_backup(file, fleet.root).backup.identity.claims.name == "hub"
+    plain = subprocess.check_output(["age", "--decrypt", "--identity", fleet.key, file])
+    with tarfile.open(fileobj=io.BytesIO(plain)) as archive:
+        parts = {entry.name: archive.extractfile(entry).read() for entry in archive}
+    assert {"atoll.toml", "state/atoll.db", "state/identity/chain.pem", "state/identity/root.pem"} <= parts.keys()
+    assert [name for name, content in parts.items() if b"PRIVATE KEY" in content] == []
+    assert fleet.read_parts(file) == [*parts]
+
+
+def test_a_damaged_copy_does_not_count_and_is_replaced(fleet):
+    newest = listed(fleet.hub)[0]
+    (copy,) = [path for path in held(fleet.bonn, "hub") if newest[:8] in path.name]
+    intact = copy.read_bytes()
+    copy.write_bytes(intact[::-1])
+    wait_for(lambda: listed(fleet.hub) and copy.read_bytes() == intact, 30, "it is repaired", [fleet.hub])
+
+
+def test_a_holder_without_room_is_reported(fleet):
+    fleet.bonn.configure(fleet.hidden + "[backups]\nhold_mib = 1\n")
+    fleet.bonn.cli("reload")
+    made = fleet.hub.json("backups", "now")
+    assert (made["state"], made["held_at"]) == ("at risk", ["lyon"])
+    assert "hold_mib" in made["note"]
+    fleet.bonn.configure(fleet.hidden)
+    fleet.bonn.cli("reload")
+
+
+def test_backups_stay_within_the_residency_of_the_data(fleet):
+    dataset = f'[datasets.visits]\npath = "{fleet.folder}/visits"\nresidency = '
+    fleet.turn_on(fleet.hub, dataset + '["DE"]')
+    assert fleet.hub.json("backups", "now")["held_at"] == ["bonn"]
+    assert not held(fleet.lyon, "hub")
+
+    fleet.turn_on(fleet.lyon, dataset + '["FR"]')
+    assert "be within FR" in fleet.lyon.cli("backups", "now", ok=False).stderr
+    assert standing(fleet.lyon)["state"] == "none"
+    assert held(fleet.hub, "lyon") == held(fleet.bonn, "lyon") == []
+
+
+def test_samples_go_only_if_the_file_allows_it_and_only_where_they_may_be(fleet):
+    bonn = fleet.bonn
+    SampleStore(bonn.state_dir / "samples/former").close()  # no setting says that these may leave the country
+    for more, datasets, holders in (
+        ("", [], ["hub", "lyon"]),
+        ('samples = true\nsites = ["lyon"]', [], ["lyon"]),
+        ("samples = true", ["former"], ["hub"]),
+    ):
+        fleet.turn_on(bonn, more)
+        made = bonn.json("backups", "now")
+        assert (made["datasets"], made["held_at"]) == (datasets, holders)
+        assert ("lacks the samples of former" in made["note"]) == (holders == ["lyon"])
+        file = Path(bonn.admin.post("/1/backups/fetch", {"id": made["id"]})["file"])
+        assert ("state/samples/former/samples.db" in fleet.read_parts(file)) == bool(datasets)
+
+
+@pytest.mark.root
+def test_a_missing_full_or_unmounted_folder_does_not_count(fleet):
+    lyon, disk = fleet.lyon, fleet.folder / "disk"
+    fleet.turn_on(lyon, f'folder = "{disk}"')
+    assert "mount its disk" in lyon.cli("backups", "now", ok=False).stderr
+    disk.mkdir()
+    assert lyon.json("backups", "now")["state"] == "at risk"
+    subprocess.run(["mount", "-t", "tmpfs", "-o", "size=1m", "tmpfs", disk], check=True)
+    try:
+        ids = [back_up(lyon) for _ in range(3)]
+        assert standing(lyon)["state"] == "good"
+        (disk / "filler").write_bytes(bytes(shutil.disk_usage(disk).free))
+        assert "No space left" in lyon.cli("backups", "now", ok=False).stderr
+        assert [stored.backup.digest.hex() for stored in find_backups(disk, fleet.root, "lyon")] == [ids[2], ids[1]]
+    finally:
+        subprocess.run(["umount", "--lazy", disk], check=True)
+    assert "is not mounted" in lyon.cli("backups", "now", ok=False).stderr
+    assert standing(lyon)["state"] == "none"
+
+
+def test_a_metered_site_waits_for_its_hours_and_holds_nothing_unasked(fleet):
+    hub, lyon = fleet.hub, fleet.lyon
+    hour = (time.localtime().tm_hour + 12) % 24
+    lyon.stop()
+    link = f'[membership]\nlink = "metered"\ntransfers = "{hour:02}:00-{hour:02}:30"\n'
+    lyon.configure(fleet.hidden + fleet.setting + link)
+    lyon.start().wait_ready()
+    wait_for(lambda: "hours for transfers" in standing(lyon)["note"], 60, "it waits", [lyon])
+    assert not held(hub, "lyon")
+    assert "hub" in lyon.json("backups", "now")["held_at"]
+
+    fleet.turn_on(hub, 'sites = ["lyon"]')
+    assert "hours for transfers" in hub.cli("backups", "now", ok=False).stderr
+    fleet.turn_on(hub)
+    made = hub.json("backups", "now")
+    assert (made["state"], made["held_at"]) == ("good", ["bonn"])
+
+
+def test_neither_a_damaged_database_nor_an_empty_successor_displaces_good_backups(fleet):
+    hub, bonn = fleet.hub, fleet.bonn
+    good = {back_up(bonn), back_up(bonn)}
+
+    def start_and_back_up():
+        bonn.start().wait_ready()
+        wait_for(lambda: standing(bonn)["state"] == "good", 60, "it is backed up", [bonn, hub])
+        later = {back_up(bonn), back_up(bonn)}
+        assert good | later <= {*listed(bonn)}
+
+    bonn.stop()
+    with (bonn.state_dir / "atoll.db").open("r+b") as database:
+        database.write(bytes(4096))
+    start_and_back_up()
+
+    bonn.stop()
+    hub.cli("site", "revoke", "bonn", "--yes")
+    shutil.rmtree(bonn.state_dir)
+    bonn.cli("join", token_for(hub, "bonn"))
+    start_and_back_up()
+    assert bonn.admin.post("/1/backups/fetch", {"id": min(good)})["is_revoked"]
