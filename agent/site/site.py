@@ -127,6 +127,7 @@ from agent.wire.mesh_calls import (
     SyncRequest,
     Testify,
 )
+from agent.wire.note_messages import KeepNote
 from agent.wire.placement_messages import (
     CopyClaims,
     CopyWanted,
@@ -681,6 +682,7 @@ class Site:
                 | Testify()
                 | ReceiptWanted()
                 | SiteAsked()
+                | KeepNote()
                 | KeepUsage()
                 | HoldBackup()
                 | BackupsWanted()
