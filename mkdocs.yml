@@ -60,6 +60,7 @@ nav:
       - operate/reload.md
       - operate/upgrade.md
       - operate/scheduled-backups.md
+      - operate/recover.md
       - operate/backup.md
       - operate/damage.md
       - operate/holdings.md

@@ -107,7 +107,7 @@ def verify_export(lines: Iterable[str], cluster: bytes) -> VerifiedExport:
     seen, heads, findings = _receipts(head, root, owner, keys)
     verifier = Verifier(site=owner.site, signer=keys, heads=heads)
     relayed = RelayedTraffic()
-    for row in _rows(source):
+    for row in read_rows(source):
         if verifier.is_hopeless:
             break
         if (entry := verifier.add(row)) is not None:
@@ -147,7 +147,8 @@ def _receipts(
     return seen, heads, findings
 
 
-def _rows(lines: Iterator[str]) -> Iterator[dict[str, Scalar]]:
+def read_rows(lines: Iterator[str]) -> Iterator[dict[str, Scalar]]:
+    """Decode the lines after the first one; raises ``Malformed``."""
     for number, line in enumerate(lines, 2):
         if line.strip():
             row = _object(line, number)

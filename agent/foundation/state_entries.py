@@ -41,6 +41,7 @@ class StateFolder(StrEnum):
     JOBS = "jobs"
     MODEL_LOGS = "model-logs"
     PACKAGES = "packages"
+    RECOVERING = "recovering"
     REPLACED = "replaced-"
     """A number follows."""
     RESTORING = "restoring"

@@ -1,8 +1,7 @@
 """What to do with a site whose certificate expired so long ago that nobody renews it.
 
 A certificate is valid for two weeks at most, and renewed up to ``EXPIRED_GRACE`` after that. Later
-the site needs a new token. After ``STATE_KEPT``, it also needs new keys in an empty state folder. The old folder is
-then moved and not deleted, because it holds the site's audit log.
+the site needs a new token. After ``STATE_KEPT``, it also needs new keys, and the catalog from other sites.
 """
 
 import shlex
@@ -53,21 +52,18 @@ def token_command(claims: Claims) -> str:
 
 
 def find_former_folder(state_dir: Path) -> Path:
-    """Return where ``join_commands`` moves the state folder."""
+    """Return where operators move the state folder before a machine joins as a new site."""
     return Path(f"{state_dir}.old")
 
 
-def join_commands(state_dir: Path, config: Path | None, *, keeps_state: bool) -> str:
+def join_commands(config: Path | None) -> str:
     """Commands that let the machine join again with a token, as one line for a shell.
 
     ``config``: the site's settings file; None = that of the packaged service.
     """
     option = "" if config is None else f" --config {shlex.quote(str(config))}"
     stop, start = _SERVICE if config is None else (f"atoll stop{option}", f"atoll run{option}")
-    if keeps_state:
-        return f"{stop}; atoll join TOKEN{option}; {start}"
-    old, moved = shlex.quote(str(state_dir)), shlex.quote(str(find_former_folder(state_dir)))
-    return f"{stop}; mv {old} {moved}; atoll join TOKEN{option}; {start}"
+    return f"{stop}; atoll recover TOKEN{option}; {start}"
 
 
 def expiry_note(identity: Identity, now: datetime) -> str:

@@ -134,6 +134,10 @@ class KnownIdentities:
             if not entry.identity.is_revoked(revoked):
                 yield entry.identity
 
+    def with_passports(self) -> list[tuple[Identity, Passport]]:
+        """All identities, even revoked ones, each with its passport."""
+        return [(entry.identity, entry.passport) for entry in self._entries.values()]
+
     def take_renewed(self) -> frozenset[SiteId]:
         """Sites whose passport was replaced by a newer one since the last call."""
         renewed, self._renewed = frozenset(self._renewed), set()

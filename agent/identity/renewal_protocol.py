@@ -119,7 +119,7 @@ def with_trust(reply: RenewalReply, request: RenewalRequest, log: TrustLog) -> R
 
 
 def check_renewal(
-    me: SiteId, request: RenewalRequest, log: TrustLog, now: datetime, known: Iterable[Identity] = ()
+    me: SiteId, request: RenewalRequest, log: TrustLog, now: datetime, known: Iterable[Identity] = (), root: bytes = b""
 ) -> Identity:
     """Verify a renewal request and return the site that sent it.
 
@@ -129,6 +129,7 @@ def check_renewal(
         log: has the root and the revocations.
         now: wall-clock time, with time zone.
         known: the verified certificates that this site has of others; they may be expired or revoked.
+        root: the root certificate, if the log is still empty.
 
     Raises:
         Refused: revoked, expired for too long, not signed with the certified key, meant for another
@@ -145,7 +146,7 @@ def check_renewal(
             f" {_span(abs(apart_s))} {'behind' if apart_s > 0 else 'ahead'}",
             mend="set the clock that is wrong; the renewal is tried again by itself",
         )
-    identity = verify_passport(request.passport, log.root, now, (), grace=EXPIRED_GRACE)
+    identity = verify_passport(request.passport, root or log.root, now, (), grace=EXPIRED_GRACE)
     revoked = log.reasons()
     if identity.issuer in revoked:
         trusted = [other for other in known if other.site == identity.site and other.issuer not in revoked]

@@ -532,6 +532,11 @@ class Site:
         return self._job_context.is_draining
 
     @property
+    def is_catching_up(self) -> bool:
+        """Whether this site may have missed documents, and there is a member to ask."""
+        return self._members.is_catching_up
+
+    @property
     def is_behind(self) -> bool:
         """Whether the catalog may have stricter settings than this site runs with; none of its data may leave then."""
         return self._has_unread_settings or self._members.is_catching_up

@@ -174,6 +174,18 @@ class FlowsWanted(TypedDict):
     what: NotRequired[str]
 
 
+class AboutName(TypedDict):
+    """The name of a site."""
+
+    name: str
+
+
+class Passports(TypedDict):
+    """Each is packed, in hexadecimal."""
+
+    passports: list[str]
+
+
 class AboutSite(TypedDict):
     """The id of a site in hexadecimal."""
 

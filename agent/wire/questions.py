@@ -74,6 +74,7 @@ ACCEPT_AUDIT_LOG = Question(
 TOKEN = Question("token", types.TokenWanted, types.Json, "admins", "no data", _SINCE_0_2, is_audited=True)
 RENEW = Question("renew", types.Nothing, types.Json, "admins", "no data", _SINCE_0_3, is_audited=True)
 SYNC_CERTIFICATES = Question("sync-certificates", types.Nothing, types.KnownIssuers, "admins", "no data", _SINCE_0_3)
+NAMESAKES = Question("namesakes", types.AboutName, types.Passports, "members", "no data", Capability.RECOVERY)
 LOGIN_ADDRESS = Question("login-address", types.Nothing, types.LoginAddress, "members", "no data", Capability.LOGINS)
 
 # Enrolment. Only admins see waiting machines, because with a serial number a thief of the key could pose as one.

@@ -128,12 +128,7 @@ def _inside(folder: Path) -> Iterator[Path]:
 
 def _certificate(settings: SiteSettings, config: Path | None) -> Finding:
     from agent.drivers.system import keystore  # noqa: PLC0415 - cryptography, if it is installed
-    from agent.identity.expired_certificate_instructions import (  # noqa: PLC0415 - as above
-        is_too_late,
-        join_commands,
-        may_keep_state,
-        token_command,
-    )
+    from agent.identity.expired_certificate_instructions import is_too_late, join_commands, token_command  # noqa: PLC0415 - as above
 
     identity = keystore.load(settings.identity_dir).identity
     now = wall()
@@ -151,7 +146,7 @@ def _certificate(settings: SiteSettings, config: Path | None) -> Finding:
             f"{evidence}; it expired too long ago to be renewed",
             "set the clock if it is wrong; otherwise create a token at an issuer"
             f" ({token_command(identity.claims)}), then join again here"
-            f" ({join_commands(settings.state_dir, config, keeps_state=may_keep_state(identity, now))})",
+            f" ({join_commands(config)})",
         )
     if left_s <= 0:
         return problem(

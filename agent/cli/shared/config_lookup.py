@@ -22,7 +22,7 @@ if TYPE_CHECKING:
     from agent.cli.shared.contexts import Context
     from agent.config.settings import SiteSettings
 
-CREATE_OR_RUN_A_SITE = ("init", "join", "restore", "run")
+CREATE_OR_RUN_A_SITE = ("init", "join", "recover", "restore", "run")
 """These verbs never mean the site of ``atoll serve``."""
 
 

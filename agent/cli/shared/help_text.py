@@ -13,7 +13,7 @@ GROUPS = {
     "Watch cameras and sensors": "stream source",
     "Configure the cluster": "apply diff get history rollback settings",
     "Inspect and troubleshoot": "status members doctor logs peers hw alert support-bundle version",
-    "Operate sites": "site enrol reload restart drain undrain stop leave upgrade backup backups restore blobs",
+    "Operate sites": "site enrol reload restart drain undrain stop leave upgrade backup backups restore recover blobs",
     "Manage trust and compliance": "trust admin issuer renew publisher submitter reviewer code policy audit witnesses",
 }
 """The verbs by task, in the order of the help. Every verb must be here."""

@@ -14,6 +14,7 @@ _TRIAL: Final = (
 )
 _REASONS: Final = {
     "site.": _SITE,
+    "recovery.": _SITE,
     "doctor.": _SITE,
     "jobs.trial:": _TRIAL,
     "streams.source_try:": _TRIAL,

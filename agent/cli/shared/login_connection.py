@@ -80,12 +80,13 @@ def _prove(
         shown = read_verified_leaf(connection.getpeercert(binary_form=True) or b"", root)
     except (Malformed, Refused) as error:
         raise Unreachable(describe(site), why=f"its certificate is no site's: {error.what}") from None
-    if shown.site != site.site:
+    # Only an issuer can certify that a site has replaced another, as after ``atoll recover``.
+    if site.site not in (shown.site, *shown.claims.replaces):
         why = f"another site, {shown.claims.name}, answers there; if it has replaced this one, ask for a new invitation"
         raise Unreachable(describe(site), why=why)
     try:
         challenge = bytes.fromhex(_read_line(connection)["challenge"])
-        connection.sendall(make_proof(key, site.site, challenge, purpose))
+        connection.sendall(make_proof(key, shown.site, challenge, purpose))
         answer = _read_line(connection)
         if "error" in answer:
             raise error_from(answer["status"], answer)

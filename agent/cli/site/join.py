@@ -66,7 +66,7 @@ CANDIDATES_MAX = 64
 def join(args: argparse.Namespace) -> int:
     """Join with the token that was given, or with the one that was left for this machine."""
     if args.token is not None:
-        return _join(args, _decoded(_token_text(args.token)), lambda: True)
+        return _join(args, _decoded(read_token(args.token)), lambda: True)
     while True:
         tried = _state_of_token_file()
         code = _join_with_prepared_token(args, tried)
@@ -154,7 +154,7 @@ def _join(args: argparse.Namespace, token: Token | PrivateEnrolmentKey, is_wante
         add_settings(config, {"discovery.seeds": admission.seeds})
     if returning:
         mark_lost_database(settings)
-    asyncio.run(_keep_seeds(settings, admission.seeds))
+    asyncio.run(keep_seeds(settings, admission.seeds))
     done = complete_join(settings.identity_dir, chain=reply.chain, root=reply.root, trust=reply.trust)
     keep_root_certificate(done.root, config)
     usage = "" if returning else take_former_usage(settings, done)
@@ -232,7 +232,8 @@ def announced(token: Token | PrivateEnrolmentKey, settings: SiteSettings) -> tup
     return tuple(dict.fromkeys(addresses))[:CANDIDATES_MAX]
 
 
-async def _keep_seeds(settings: SiteSettings, seeds: tuple[str, ...]) -> None:
+async def keep_seeds(settings: SiteSettings, seeds: tuple[str, ...]) -> None:
+    """Store the addresses that the agent calls first."""
     store = await Store.open(settings.store_path)
     try:
         await store.commit((Put("meta", {"key": SEEDS_KEY, "value": " ".join(seeds)}),))
@@ -240,7 +241,8 @@ async def _keep_seeds(settings: SiteSettings, seeds: tuple[str, ...]) -> None:
         await store.close()
 
 
-def _token_text(given: str) -> str:
+def read_token(given: str) -> str:
+    """Return the argument, or for ``-`` a line of the standard input."""
     if given != "-":
         return given
     if sys.stdin.isatty():

@@ -9,6 +9,7 @@ import asyncio
 import os
 import shutil
 import sys
+from collections.abc import Sequence
 from pathlib import Path
 from typing import Any
 
@@ -39,7 +40,7 @@ from agent.drivers.system.tensor_memory import restore_memories
 from agent.foundation.errors import ConfigError, Corruption, UsageError
 from agent.foundation.magic_numbers import SQLITE
 from agent.foundation.state_entries import StateFile, StateFolder
-from agent.identity.expired_certificate_instructions import is_too_late, join_commands, may_keep_state, token_command
+from agent.identity.expired_certificate_instructions import is_too_late, join_commands, token_command
 from agent.identity.passphrase_normalization import normalized
 
 REPLACED_MAX = 1000
@@ -75,10 +76,10 @@ def restore(args: argparse.Namespace) -> int:
             for name, part in parts:
                 path = staged / name.removeprefix(STATE)
                 if not (args.without_samples and path.is_relative_to(staged_samples)):
-                    _write(path, part)
+                    write_part(path, part)
             keys = keystore.load(staged / found.identity_dir.name)
             asyncio.run(_prepare(staged / found.store_path.name, found, keys, about["made_at"]))
-            asyncio.run(_keep_restrictions(staged / found.store_path.name, found, keys))
+            asyncio.run(keep_restrictions(staged / found.store_path.name, found, keys))
             about["audit_log_kept"] = keep_audit_log(staged, found, keys.site)
             for folder, _, _ in os.walk(staged):
                 synced(Path(folder))
@@ -90,7 +91,7 @@ def restore(args: argparse.Namespace) -> int:
             about["totals"] = restore_totals(staged / found.totals_path.name, found.totals_path)
             about["usage"] = restore_usage(staged / found.usage_path.name, found.usage_path)
             restore_memories(staged / found.tensors_dir.name, found.tensors_dir)
-            former = _move(staged, found)
+            former = move_site(staged, found)
         except OSError as error:
             raise ConfigError(
                 f"the site cannot be written to {found.state_dir}",
@@ -103,14 +104,14 @@ def restore(args: argparse.Namespace) -> int:
     keep_root_certificate(keys.root, config)
     adopt(found, config)
     _print_result(args, about, found, former, None if is_new else text)
-    _warn_if_token_is_needed(args, found, keys)
+    _warn_if_token_is_needed(args, keys)
     return 0
 
 
-def _warn_if_token_is_needed(args: argparse.Namespace, found: SiteSettings, keys: SiteKeys) -> None:
+def _warn_if_token_is_needed(args: argparse.Namespace, keys: SiteKeys) -> None:
     identity, now = keys.identity, wall()
     if is_too_late(identity, now) and keys.issuer is None:  # an issuer certifies its own site
-        commands = join_commands(found.state_dir, own_config(args), keeps_state=may_keep_state(identity, now))
+        commands = join_commands(own_config(args))
         print(
             "atoll: WARNING: the backup's certificate is too old to be renewed, so other sites refuse this one. Create"
             f" a token at an issuer ({token_command(identity.claims)}), then join again here ({commands})",
@@ -130,7 +131,7 @@ def _use_copy(args: argparse.Namespace, found: SiteSettings | None) -> int:
     keys = keystore.load(found.identity_dir)
     staged = found.store_path.with_suffix(".former")
     asyncio.run(stage_copy(args.file, staged, keys.site))
-    asyncio.run(_keep_restrictions(staged, found, keys))
+    asyncio.run(keep_restrictions(staged, found, keys))
     copy_later_entries(staged, found, keys.site)
     replace_newer(found.store_path, staged)
     adopt(found, config_path(args))
@@ -152,7 +153,8 @@ def _check_unused(found: SiteSettings, *, is_replacing: bool) -> None:
         )
 
 
-def _write(path: Path, part: Part) -> None:
+def write_part(path: Path, part: Part) -> None:
+    """Unpack one file of a backup durably."""
     path.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
     with create_private(path) as file:
         shutil.copyfileobj(part, file)
@@ -173,7 +175,7 @@ async def _prepare(path: Path, found: SiteSettings, keys: SiteKeys, made_at: flo
         await store.close()
 
 
-async def _keep_restrictions(path: Path, found: SiteSettings, keys: SiteKeys) -> None:
+async def keep_restrictions(path: Path, found: SiteSettings, keys: SiteKeys) -> None:
     """Add to an earlier database the policies and revocations that this machine has learnt since."""
     from agent.daemon.core import restrictions_copy, revoked_code  # noqa: PLC0415 - much of the agent
 
@@ -193,17 +195,23 @@ async def _keep_restrictions(path: Path, found: SiteSettings, keys: SiteKeys) ->
         await store.close()
 
 
-def _move(staged: Path, found: SiteSettings) -> Path | None:
-    """Put everything in its place; return the folder with what was there before."""
+def make_replaced_folder(state_dir: Path) -> Path:
+    """Make the next ``replaced-N``."""
+    folders = (state_dir / f"{StateFolder.REPLACED}{number}" for number in range(1, REPLACED_MAX))
+    folder = next(folder for folder in folders if not folder.exists())
+    folder.mkdir(mode=0o700)
+    return folder
+
+
+def move_site(staged: Path, found: SiteSettings, outdated: Sequence[Path] = ()) -> Path | None:
+    """Put everything in its place; return the folder with what was there before, and with the ``outdated`` files."""
     state = found.state_dir
     store = found.store_path
     log = store.with_name(f"{store.name}-wal")
     places = (found.identity_dir, store, log, found.audit_journal, found.machine_file, found.enrolling_dir)
     former = None
-    if there := [place for place in places if place.exists()]:
-        names = (state / f"{StateFolder.REPLACED}{number}" for number in range(1, REPLACED_MAX))
-        former = next(name for name in names if not name.exists())
-        former.mkdir(mode=0o700)
+    if there := [place for place in (*places, *outdated) if place.exists()]:
+        former = make_replaced_folder(state)
         for place in there:
             place.rename(former / place.name)
     for place in reversed(places):
@@ -267,8 +275,8 @@ def _print_result(
         print("next       systemctl enable --now atoll")
     else:
         print(f"next       atoll run{config_option(args)}   (or: systemctl enable --now atoll)")
-    print("then       atoll app token list: tokens revoked since the backup are valid again")
-    print("           atoll code list: so is code revoked since, unless this state folder has kept the revocation")
+    print("then       atoll witnesses list: on a new disk, later revocations of tokens and code come from these")
+    print("           without witnesses, revoke them again (atoll app token list, atoll code list)")
     print("           atoll token create: unused join tokens are no longer valid")
 
 

@@ -26,6 +26,10 @@ from agent.identity.join_tokens import KEY_IS_GONE, Token
 from agent.wire.membership_records import Passport
 
 
+class KeyIsGone(Refused):
+    """The site's key was revoked or replaced. The token can still be used with new keys."""
+
+
 def find_returning_site(token: Token, settings: SiteSettings) -> SiteKeys | None:
     """Return the keys of the site on this machine, if it needs a token and this one is for it."""
     try:
@@ -45,12 +49,12 @@ def readmit(
         AtollError: as ``admit``, or the site cannot keep its state.
     """
     claims = keys.identity.claims
-    start_anew = f"join as a new site: {join_commands(settings.state_dir, config, keeps_state=False)}"
+    new_keys = f"give it new keys, which keeps its data: {join_commands(config)}"
     if not may_keep_state(keys.identity, wall()):
         raise ConfigError(
             f"{claims.name} has been away for more than {STATE_KEPT.days} days",
             why="it would bring back models and jobs whose removal the other sites have forgotten",
-            mend=start_anew,
+            mend=new_keys,
         )
     require_stopped(settings)
     try:
@@ -58,7 +62,7 @@ def readmit(
     except Refused as error:
         if KEY_IS_GONE not in error.why:
             raise
-        raise Refused(REFUSED, why=f"{claims.name} was revoked or replaced meanwhile", mend=start_anew) from error
+        raise KeyIsGone(REFUSED, why=f"{claims.name} was revoked or replaced meanwhile", mend=new_keys) from error
     place = read_passport(Passport(admission.reply.chain), keys.root).claims.jurisdiction
     if place != claims.jurisdiction:
         raise ConfigError(

@@ -9,7 +9,7 @@ from agent.cli.shared.config_lookup import admin_client
 from agent.cli.shared.csv_tables import csv_text
 from agent.cli.shared.output import abridged, clean, print_json, span
 from agent.cli.shared.standard_streams import report
-from agent.foundation.errors import UsageError
+from agent.foundation.errors import NotFound, UsageError
 
 PLACE = ("region", "tier", "jurisdiction")
 WRONG_USAGE = 2
@@ -18,6 +18,8 @@ NAMED_MAX = 5
 
 def create_token(args: argparse.Namespace) -> int:
     """Print a token that admits one site, once."""
+    if args.recover:
+        _take_former_claims(args)
     if vars(args)["from"] is not None:
         return _create_many(args)
     if missing := [f"--{one}" for one in ("name", *PLACE) if vars(args)[one] is None]:
@@ -43,11 +45,34 @@ def create_token(args: argparse.Namespace) -> int:
     if sys.stdout.isatty():
         print(
             f"Within {span(args.ttl)}, run this on the machine that will be {args.name}:\n"
-            "  atoll join TOKEN\n"
+            f"  atoll {'recover' if args.recover else 'join'} TOKEN\n"
             "Whoever has the token can take that name; it works once.",
             file=sys.stderr,
         )
     return 0
+
+
+def _take_former_claims(args: argparse.Namespace) -> None:
+    """Fill in the options that were not given from the site's latest certificate."""
+    from agent.cli.shared.site_questions import SiteAsker  # noqa: PLC0415 - loads cryptography
+    from agent.identity.certificates import read_passport  # noqa: PLC0415 - the same
+    from agent.wire.membership_records import Passport  # noqa: PLC0415 - only for this option
+    from agent.wire.messagepack_codec import unpack  # noqa: PLC0415 - the same
+    from agent.wire.questions import NAMESAKES  # noqa: PLC0415 - the same
+
+    if args.name is None:
+        raise UsageError("--recover needs --name", mend="name the lost site")
+    passports = SiteAsker(args, None).ask(NAMESAKES, NAMESAKES.arguments(name=args.name))["passports"]
+    if not passports and all(vars(args)[option] for option in PLACE):
+        return
+    if not passports:
+        mend = "check the name with atoll members; for a revoked site, add --region, --tier and --jurisdiction"
+        raise NotFound(f"this site remembers no other site called {args.name}", mend=mend)
+    root = bytes.fromhex(admin_client(args).get("/1/root-certificate")["certificate"])
+    claims = read_passport(unpack(Passport, bytes.fromhex(passports[0])), root).claims
+    for option in (*PLACE, "roles"):
+        setattr(args, option, getattr(args, option) or getattr(claims, option))
+    args.life = args.life or claims.life_s
 
 
 def _create_many(args: argparse.Namespace) -> int:

@@ -19,6 +19,7 @@ from agent.daemon.audit.routes import Period
 from agent.daemon.audit.witnessing import AuditWitnessing
 from agent.daemon.core.site_names import name_of
 from agent.drivers.database.audit_log import AuditLog
+from agent.drivers.database.former_audit_logs import read_pages
 from agent.drivers.system.clock import monotonic_s, wall_s
 from agent.drivers.system.keystore import SiteKeys
 from agent.foundation.database_write_requests import Scalar
@@ -122,11 +123,15 @@ class AdminEgressAudit:
     async def report(self, period: Period, jurisdiction: str) -> Json:
         """See ``AuditOperations.report``."""
         report = EgressReport(jurisdiction)
+        former_pages = read_pages(self._keys().directory)
+        while page := await asyncio.to_thread(next, former_pages, None):
+            await asyncio.to_thread(_count, report, page, period)
         async for rows in self._audit.pages():
             await asyncio.to_thread(_count, report, rows, period)
         groups = self._site.identities.groups
         lines = report.lines(partial(receiver_of, self._site), groups)
         claims = self._site.identity.claims
+        own_ids = {self._site.me, *claims.replaces}
         return {
             "rows": [
                 {
@@ -142,7 +147,7 @@ class AdminEgressAudit:
                     "is_within": one.is_within,
                 }
                 for one in lines
-                if one.receiver != self._site.me or one.kind != "statistics"  # its own part of a total has not left
+                if one.receiver not in own_ids or one.kind != "statistics"  # its own part of a total has not left
             ],
             "sent": report.sent.rows(self._site.me),
             "relayed": report.relayed.rows(claims.name, claims.jurisdiction),

@@ -140,6 +140,8 @@ class EffectRunner:
         self.ledgers, self._samples_dir = ledgers, samples_dir
         self._sums = SecureSumEffects(trainers, blobs, self._verified, self._stored)
         self.inference: Serving | None = None
+        self.fetches_blobs = True
+        """If not, a fetch never ends, so that no rollout takes it for a failure."""
         self.permissions: Callable[[Job], Container[str]] = lambda _: ("code", "data")
         """``Site.permissions``, set later."""
         self.cycle_of: Callable[[Job], int] = lambda _: 0
@@ -192,7 +194,8 @@ class EffectRunner:
             case Resolved():
                 self._resolve(effect)
             case FetchBlob():
-                self._run(self._fetch(effect))
+                if self.fetches_blobs:
+                    self._run(self._fetch(effect))
             case PauseFetch(digest):
                 self._run(self._pause_fetch(digest))
             case job.ReadBlob(digest, is_start):

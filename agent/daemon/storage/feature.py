@@ -53,6 +53,8 @@ def _store_troubles(core: Core) -> list[str]:
 def _checks(core: Core) -> Iterator[Finding]:
     site, found = core.site, _store_troubles(core)
     evidence, remedy = "; ".join(found) or "sound", "free disk space; check the disk"
+    if core.store.findings:
+        remedy += "; `atoll recover` brings the lost rows back from a backup"
     readers = Reader.ALL if core.driver.fault else ~Reader.STATUS
     yield Finding("database", problem_if(found), evidence, remedy, readers=readers, reasons=found[-1:])
     found = site.blob_retention.damaged()

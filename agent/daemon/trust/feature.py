@@ -17,15 +17,16 @@ from agent.daemon.trust.holdings import dependent_sites
 from agent.daemon.trust.issuer_promotion import IssuerSetup
 from agent.daemon.trust.join_server import JoinServer, living_records
 from agent.daemon.trust.log_commands import AdminTrust
+from agent.daemon.trust.namesakes import Namesakes
 from agent.daemon.trust.publisher_expiry import check_expiry
 from agent.daemon.trust.retired_issuers import retired_issuers, sync_certificates
 from agent.drivers.mesh.server import MeshServer
-from agent.drivers.system.clock import wall, wall_s
+from agent.drivers.system.clock import wall_s
 from agent.identity.certificates import key_id
-from agent.identity.expired_certificate_instructions import join_commands, may_keep_state
+from agent.identity.expired_certificate_instructions import join_commands
 from agent.wire.documents.site_move import SiteMove
 from agent.wire.mesh_calls import Introduction
-from agent.wire.questions import RENEW, SYNC_CERTIFICATES, TOKEN
+from agent.wire.questions import NAMESAKES, RENEW, SYNC_CERTIFICATES, TOKEN
 
 VIEWS = [View("people", "People and keys", "people.js", position=95, group="Security")]
 
@@ -56,7 +57,7 @@ def wire_trust(core: Core, book: Sequence[Introduction]) -> TrustFeature:
         book,
         SystemRandom(),
         driver.spawn,
-        join_commands(settings.state_dir, core.config, keeps_state=may_keep_state(keys.identity, wall())),
+        join_commands(core.config),
         proxy_of(settings.network),
         retired,
     )
@@ -94,6 +95,7 @@ def wire_trust(core: Core, book: Sequence[Introduction]) -> TrustFeature:
         routes=[*joining.routes(), *renewing.routes(), *admin.routes(), *people.routes(core)],
         questions=[
             answer_with(TOKEN, joining.token_for_admin),
+            answer_with(NAMESAKES, Namesakes(core.identities, book, keys.root).answer),
             answer_with(RENEW, renewing.renew_for_admin),
             answer_with(SYNC_CERTIFICATES, partial(sync_certificates, driver)),
         ],

@@ -121,6 +121,15 @@ class SiteKeys:
 
 
 @dataclass(frozen=True, slots=True)
+class Certificates:
+    """Whose an identity folder is, also if it has no private keys."""
+
+    identity: Identity
+    passport: Passport = field(repr=False)
+    root: bytes = field(repr=False)
+
+
+@dataclass(frozen=True, slots=True)
 class FoundingResult:
     """A new cluster with one site."""
 
@@ -423,9 +432,27 @@ def load(directory: Path) -> SiteKeys:
 
 
 def find_site_key(directory: Path) -> Ed25519PrivateKey | None:
-    """Return the site's key alone; None if the folder has none."""
-    path = directory / "site.key"
-    return _load_ed25519(path) if path.exists() else None
+    """Return the site's key alone; None if it is missing or damaged."""
+    try:
+        return _load_ed25519(directory / "site.key")
+    except ConfigError:
+        return None
+
+
+def load_certificates(directory: Path) -> Certificates:
+    """Load the site's certificate, and verify it with the folder's root certificate.
+
+    Raises:
+        ConfigError: missing or damaged.
+    """
+    root = load_root_certificate(directory / "root.pem")
+    chain, identity = _load_chain(directory / "chain.pem", root)
+    return Certificates(identity, Passport(chain), root)
+
+
+def load_gossip_key(directory: Path) -> X25519PrivateKey:
+    """Load it from a folder that may lack the other keys; raises ``ConfigError``."""
+    return _load_x25519(directory / "gossip.key")
 
 
 def load_admin(path: Path) -> Ed25519PrivateKey:
@@ -602,7 +629,7 @@ def _damaged(path: Path, why: str) -> ConfigError:
         why=why,
         mend=(
             "bring the site back from its backup (atoll restore FILE), "
-            "or join again with a new token and an empty folder"
+            "or give it new keys with a token (atoll recover TOKEN)"
         ),
     )
 

@@ -312,6 +312,7 @@ class SiteMembership:
                 case swim_events.MemberChanged(site, before, after):
                     self._host.member_changed(site)
                     moved.append(site)
+                    self._look_for_successor(site, now)
                     self.inventories.changed(site, now)
                     name = self._name(site)
                     was = "" if before is None else f" (was {before})"
@@ -441,6 +442,14 @@ class SiteMembership:
         # Hidden sites would take the places of those through which the others are found.
         for one in () if is_hidden(record) and record.homes else addresses_of(record):
             self.discovery.learn(Endpoint(one.host, one.port, record.endpoint.data_port), "book", record.site, now)
+
+    def _look_for_successor(self, site: SiteId, now: float) -> None:
+        """Call whoever is at a lost member's address: a new hub has other keys, and cannot call a hidden site."""
+        member = self.swim.members().get(site)
+        if member is None or member.state == "alive" or is_hidden(member.record):
+            return
+        if is_hidden(self.swim.record) or site in self._identities.issuer_sites():
+            self.look_for(member.record, now)
 
     def contact_candidates(self, now: float) -> None:
         """Start a state sync with each address that discovery has due."""

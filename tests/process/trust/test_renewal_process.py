@@ -231,7 +231,7 @@ def back_with_a_new_token(hub: Daemon, paris: Daemon) -> None:
     ]
     for text in told:
         assert command in text
-        assert f"atoll join TOKEN --config {paris.config}" in text
+        assert f"atoll recover TOKEN --config {paris.config}" in text
     token = hub.cli(*shlex.split(re.search(r"\((atoll token create [^)]*)\)", line)[1])[1:]).stdout
     before = paris.get("/1/status")
     assert "an agent runs here" in paris.cli("join", token.strip(), ok=False).stderr
@@ -262,7 +262,7 @@ def back_as_a_new_site(hub: Daemon, paris: Daemon) -> None:
         let_end(hub, paris, days=days)
         refusal = paris.cli("join", token, ok=False).stderr
         assert reason in refusal
-        assert f"mv {paris.state_dir} {paris.state_dir}.old" in refusal
+        assert "atoll recover TOKEN" in refusal
     paris.state_dir.rename(f"{paris.state_dir}.old")
     paris.cli("join", token)
     paris.start().wait_ready()

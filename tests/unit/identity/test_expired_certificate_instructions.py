@@ -45,14 +45,12 @@ def test_the_token_is_for_the_same_place() -> None:
 @pytest.mark.parametrize(
     ("config", "expected"),
     [
-        (None, "systemctl stop atoll; {}; atoll join TOKEN; systemctl start atoll"),
-        (Path("/a b"), "atoll stop {0}; {{}}; atoll join TOKEN {0}; atoll run {0}".format("--config '/a b'")),
+        (None, "systemctl stop atoll; atoll recover TOKEN; systemctl start atoll"),
+        (Path("/a b"), "atoll stop {0}; atoll recover TOKEN {0}; atoll run {0}".format("--config '/a b'")),
     ],
 )
 def test_the_commands_mean_this_very_site(config: Path | None, expected: str) -> None:
-    moved = "mv /var/lib/atoll /var/lib/atoll.old"
-    assert join_commands(Path("/var/lib/atoll"), config, keeps_state=False) == expected.format(moved)
-    assert join_commands(Path("/var/lib/atoll"), config, keeps_state=True) == expected.replace("{}; ", "")
+    assert join_commands(config) == expected
 
 
 def test_a_site_keeps_its_catalog_only_while_others_remember_what_was_removed_from_it():

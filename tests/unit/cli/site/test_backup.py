@@ -329,4 +329,4 @@ def test_a_restore_says_if_the_site_needs_a_token(founded, bare, tmp_path, secre
     assert bare("backup", tmp_path / "file", "--config", founded, *secret).code == 0
     monkeypatch.setattr("agent.cli.site.restore.wall", lambda: datetime.now(UTC) + timedelta(days=days))
     done = bare("restore", tmp_path / "file", "--replace", "--config", founded, *secret)
-    assert (done.code, "; atoll join TOKEN" in done.err) == (0, days == 150)
+    assert (done.code, "; atoll recover TOKEN" in done.err) == (0, days == 150)

@@ -1,0 +1,1 @@
+"""``atoll recover``: brings a site back after the loss of its disk, its database or its certificate."""

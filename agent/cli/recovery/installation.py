@@ -1,0 +1,168 @@
+"""Puts a site together from its new keys and its sources, and moves it into the state folder."""
+
+import asyncio
+import re
+import shutil
+import sqlite3
+from collections.abc import Sequence
+from contextlib import closing, suppress
+from pathlib import Path
+from typing import Final
+
+from agent.cli.recovery.database import add_mesh, add_state, opened
+from agent.cli.recovery.report import Report, list_changed_settings, listed
+from agent.cli.recovery.sources import DAMAGED_DATABASES, Source, choose_secret
+from agent.cli.recovery.workspace import Workspace
+from agent.cli.shared.output import utc
+from agent.cli.shared.text_files import read_text
+from agent.cli.site.backup_samples import datasets_in, restore_samples
+from agent.cli.site.new_site_files import write_new_settings
+from agent.cli.site.restore import keep_restrictions, make_replaced_folder, move_site
+from agent.cli.site.restored_totals import restore_totals
+from agent.cli.site.restored_usage import restore_usage
+from agent.config.initial_config_file import render, with_values
+from agent.config.read import FILE_BYTES_MAX, parse
+from agent.config.settings import SiteSettings
+from agent.daemon.core.note_state import SECRET_FILE
+from agent.daemon.core.startup_state_loading import mark_restored
+from agent.drivers.database import sample_store
+from agent.drivers.database.former_audit_logs import keep_log, list_logs
+from agent.drivers.database.sqlite_files import check_pages, is_empty, open_copy
+from agent.drivers.system import keystore
+from agent.drivers.system.clock import wall_s
+from agent.drivers.system.directory_fsync_and_listing import synced
+from agent.drivers.system.former_keys import keep_former_key
+from agent.drivers.system.state_files import replace_file, sync_path
+from agent.drivers.system.tensor_memory import restore_memories
+from agent.foundation.errors import ConfigError
+from agent.foundation.state_entries import StateFile, StateFolder
+
+ISSUER_FILES: Final = ("issuer.key", "issuer.new.key", "issuer.pem")
+
+
+def stage_site(
+    workspace: Workspace, sources: Sequence[Source], *, is_issuer: bool, has_fleet: bool
+) -> keystore.SiteKeys:
+    """Make the identity folder and the database. Where sources differ, the one listed first wins."""
+    identity_dir = workspace.staged / StateFolder.IDENTITY
+    shutil.copytree(workspace.agent.identity_dir, identity_dir)
+    for name in () if is_issuer else ISSUER_FILES:
+        (identity_dir / name).unlink(missing_ok=True)
+    for source in sources:
+        _carry_files(source, identity_dir)
+        _keep_audit_logs(source, identity_dir)
+    for source in reversed(sources):
+        with suppress(ConfigError):  # the site then asks others for what was sealed to that key
+            keep_former_key(identity_dir, keystore.load_gossip_key(source.identity_dir))
+    if secret := choose_secret(sources):
+        replace_file(identity_dir / SECRET_FILE, secret)
+    for path in workspace.agent.state_dir.glob(f"{StateFile.DATABASE}*"):
+        shutil.copy(path, workspace.staged)
+    keys = keystore.load(identity_dir)
+    asyncio.run(_stage_database(workspace, sources, keys, has_fleet=has_fleet))
+    for path in workspace.staged.rglob("*"):
+        sync_path(path)
+    return keys
+
+
+def _carry_files(source: Source, identity_dir: Path) -> None:
+    """The new keys and certificates are there already, so they stay."""
+    for path in source.identity_dir.rglob("*"):
+        target = identity_dir / path.relative_to(source.identity_dir)
+        if path.is_file() and path.name not in ISSUER_FILES and not target.exists():
+            if path.name == "admin.key" and not source.has_admin_key():
+                continue
+            target.parent.mkdir(0o700, parents=True, exist_ok=True)
+            shutil.copy(path, target)
+
+
+def _keep_audit_logs(source: Source, identity_dir: Path) -> None:
+    damaged = [path for path in source.folder.glob(DAMAGED_DATABASES) if not path.name.endswith("-wal")]
+    if source.owner is not None:
+        for database in (source.database, *damaged):
+            keep_log(database, source.owner, identity_dir)
+
+
+async def _stage_database(
+    workspace: Workspace, sources: Sequence[Source], keys: keystore.SiteKeys, *, has_fleet: bool
+) -> None:
+    path = workspace.staged / StateFile.DATABASE
+    former = next((source.owner.identity.site for source in sources if source.owner), None)
+    made_at = min((source.made_at for source in sources), default=wall_s())
+    await add_mesh(path, sources, keys.cluster)
+    async with opened(path) as store:
+        await add_state(store, sources, has_fleet=has_fleet)
+        await mark_restored(store, keys.site, made_at, former=former)
+    await keep_restrictions(path, workspace.settings, keys)
+
+
+def restore_stores(settings: SiteSettings, backups: Sequence[Source], report: Report) -> None:
+    """Add the backups' samples, totals, usage and meanings of tensors to those on this machine."""
+    for name in datasets_in(settings.samples_dir):
+        if _is_sound(settings.samples_dir / name / sample_store.FILE_NAME):
+            report.kept.append(f"the samples of {name}")
+        elif any(name in datasets_in(backup.folder / StateFolder.SAMPLES) for backup in backups):
+            aside = shutil.move(settings.samples_dir / name, make_replaced_folder(settings.state_dir))
+            report.check.append(f"the damaged samples of {name} are in {aside}, which no erasure reaches; delete it")
+        else:
+            report.lost.append(f"the samples of {name}: they are damaged, and in no backup (docs/operate/damage.md)")
+    for backup in backups:
+        for name in restore_samples(backup.folder / StateFolder.SAMPLES, settings.samples_dir):
+            report.restored.append(f"the samples of {name}; the agent repeats later erasures before they are used")
+            report.lost.append(f"samples and labels of {name} from after {utc(backup.made_at)}")
+        if totals := restore_totals(backup.folder / StateFile.TOTALS, settings.totals_path):
+            report.restored.append(f"totals of streams: {totals}")
+        if usage := restore_usage(backup.folder / StateFile.USAGE, settings.usage_path):
+            report.restored.append(f"usage: {usage}")
+        restore_memories(backup.folder / StateFolder.TENSOR_MEANINGS, settings.tensors_dir)
+
+
+def _is_sound(path: Path) -> bool:
+    try:
+        with closing(open_copy(path)) as database:
+            check_pages(database)
+    except sqlite3.DatabaseError:
+        return False
+    return not is_empty(path)
+
+
+def restore_settings(config: Path, state_dir: Path, backups: Sequence[Source], report: Report) -> None:
+    """Write the newest backup's settings file, unless the machine has one."""
+    if not backups:
+        if write_new_settings(config, render({"site.name": report.name, "site.state_dir": state_dir})):
+            report.lost.append(f"the site's own settings: {config} has the defaults")
+        return
+    text = backups[0].settings
+    if not config.exists():
+        write_new_settings(config, _with_state_dir(text, state_dir, report))
+        report.restored.append(f"the settings in {config}")
+    elif changed := list_changed_settings(text, read_text(config, FILE_BYTES_MAX)):
+        beside = config.with_name(f"{config.name}.restored")
+        replace_file(beside, text.encode())
+        report.check.append(f"{config} is unchanged, and differs from the backup's {beside} in {listed(changed)}")
+
+
+def _with_state_dir(text: str, state_dir: Path, report: Report) -> str:
+    former = parse(text, "the backup's settings").state_dir
+    if former == state_dir:
+        return text
+    changed = with_values(re.sub(r"(?m)^[ \t]*state_dir[ \t]*=.*\n?", "", text), {"site.state_dir": state_dir})
+    if changed is None:
+        raise ConfigError(f"the backup's settings name the state folder {former}", mend=f"add --state-dir {former}")
+    report.check.append(f"the state folder is now {state_dir}; it was {former}")
+    return changed
+
+
+def install_site(workspace: Workspace, report: Report) -> None:
+    """Move the staged site into the state folder, its identity last. This can be repeated after a power cut."""
+    settings = workspace.settings
+    identity_dir = workspace.staged / StateFolder.IDENTITY
+    if (workspace.staged / StateFile.DATABASE).exists():
+        damaged = list(settings.state_dir.glob(DAMAGED_DATABASES))
+        if former := move_site(workspace.staged, settings, damaged):
+            report.kept.append(f"the former keys and database, in {former}; delete it once the site works")
+    elif identity_dir.exists():
+        identity_dir.rename(settings.identity_dir)
+        synced(settings.state_dir)
+    if logs := list_logs(settings.identity_dir):
+        report.restored.append(f"the audit log of the former keys, in {logs[0].parent} and in atoll audit report")

@@ -1,0 +1,88 @@
+"""Finds out what a recovery could not bring back."""
+
+import tomllib
+from collections.abc import Sequence
+from dataclasses import replace
+from pathlib import Path
+
+from agent.cli.recovery.database import read_versions
+from agent.cli.recovery.report import Report, listed
+from agent.cli.recovery.sources import Source
+from agent.cli.recovery.workspace import Workspace
+from agent.cli.shared.output import utc
+from agent.cli.shared.text_files import read_text
+from agent.cli.site.backup_samples import datasets_in
+from agent.config.delegation import settings_in
+from agent.config.holding_kinds import AWAITED_FEEDBACK, EVENTS, HISTORY, SNAPSHOTS
+from agent.config.layers import read_own
+from agent.config.protections import protected
+from agent.config.read import FILE_BYTES_MAX
+from agent.config.settings import SiteSettings
+from agent.config.stored_documents import read_state
+from agent.daemon.api.many_sites import ask_fleet
+from agent.daemon.core.feature_interface import Core
+from agent.daemon.core.site_names import living_names
+from agent.daemon.models.holdings import ask_which_held
+from agent.drivers.blobs.blob_store import BlobStore
+
+_DATABASE = "application tokens, code approvals and audit entries"
+
+
+async def list_lost_models(core: Core, settings: SiteSettings, sources: Sequence[Source]) -> list[str]:
+    """Name the versions whose files are neither on this machine nor at a site that answers."""
+    known = list(core.site.versions.all_versions().values())
+    if not known and sources:  # a single site has nobody to tell it the catalog
+        known = await read_versions(sources[0])
+    versions = [version for version in known if not version.is_retired]
+    missing = {blob for version in versions for blob in version.blobs}.difference(BlobStore(settings.blobs_dir).list())
+
+    async def ask(name: str) -> None:
+        missing.difference_update(await ask_which_held(core.mesh, core.questions.member(name), sorted(missing)) or ())
+
+    await ask_fleet(living_names(core.site), ask, sites_max=None)
+    lost = [f"{version.name}:{version.version}" for version in versions if missing.intersection(version.blobs)]
+    return [f"the files of {listed(lost)}, which no answering site has: push them again"] if lost else []
+
+
+def describe_database(sources: Sequence[Source], report: Report, *, has_fleet: bool) -> None:
+    """Say what has become of the database's rows."""
+    own = next((source for source in sources if not source.origin), None)
+    backups = [source for source in sources if source.origin]
+    if has_fleet:
+        report.restored.append("the catalog and the trust log, from other sites; the agent fetches its models")
+    if backups:
+        report.restored.append(f"the backup's {_DATABASE}, and its privacy ledgers")
+    if own is not None:
+        report.kept.append("all intact rows of the database, and the other files in the state folder")
+    if own is not None and own.is_current:
+        return
+    since = f" from after {utc(backups[-1 if own else 0].made_at)}" if backups else ""
+    if own is not None:
+        report.lost.append(f"application tokens{since} that are older than the damage, and the damaged rows")
+    else:
+        report.lost.append(f"the site's own {_DATABASE}{since}")
+    if backups and not has_fleet:
+        report.check.append(f"no other site knows of revocations, erasures and catalog changes{since}: repeat them")
+
+
+def describe_lost_disk(config: Path, workspace: Workspace, backups: Sequence[Source], report: Report) -> None:
+    """Name what a site with the recovered settings has had on its disk only."""
+    if not backups:
+        report.lost.append("all samples, labels, totals of streams and drawn lines that it had, as there is no backup")
+    stored = read_state(SiteSettings(site=replace(workspace.settings.site, state_dir=workspace.staged)))
+    settings = protected(read_own(config), stored.in_effect(), stored).settings
+    collecting = [name for name, dataset in settings.datasets.items() if dataset.collect]
+    if backups and (lacking := sorted(set(collecting).difference(datasets_in(settings.samples_dir)))):
+        report.lost.append(f"all samples and labels of {listed(lacking)}, which the backup does not have")
+    if backups and settings.sources:
+        report.lost.append(f"totals of streams and drawn lines from after {utc(backups[0].made_at)}")
+    kinds = [HISTORY]
+    if settings.sources:
+        kinds += [EVENTS, SNAPSHOTS]
+    if collecting:
+        kinds.append(AWAITED_FEEDBACK)
+    report.lost += [kind.title for kind in kinds if not kind.files(settings)]
+    for setting in settings_in(tomllib.loads(read_text(config, FILE_BYTES_MAX))):
+        names_file = setting.is_path and setting.path[0] != "site" and isinstance(setting.value, str)
+        if names_file and not Path(setting.value).exists():
+            report.lost.append(f"{setting.value}, which {setting.key} names: put it back")

@@ -1,0 +1,237 @@
+"""``atoll recover`` brings back a shop and the only hub, whose shop takes no calls. The tests build on each other."""
+
+import json
+import shutil
+from contextlib import closing
+from dataclasses import dataclass, replace
+from datetime import UTC, datetime, timedelta
+from http.client import HTTPConnection
+from pathlib import Path
+
+import pytest
+from daemon_cluster import Daemon, found, running, scratch, token_for, wait_for
+
+from agent.drivers.system import keystore
+from agent.identity.certificates import issue_site
+
+pytestmark = [pytest.mark.process, pytest.mark.timeout(400)]
+
+TOKENS = 'http_tokens = "always"'
+RECOVERY_S = 300
+
+
+@dataclass
+class Fleet:
+    hub: Daemon
+    shop: Daemon
+    safe: Path
+
+    @property
+    def backup_key(self):
+        return "--backup-key", str(self.safe / "backup.key")
+
+    @property
+    def root_key(self):
+        return "--root-key", str(self.safe / "root.key"), "--passphrase-file", str(self.hub.folder / "passphrase")
+
+    def token(self):
+        return self.hub.json("token", "create", "--name", "shop", "--recover")["token"]
+
+    def start(self, site):
+        site.start().wait_ready()
+        sites = [self.hub, self.shop]
+        wait_for(lambda: self.hub.alive() == self.shop.alive() == {"hub", "shop"}, 90, "met", sites)
+        wait_for(lambda: not site.get("/1/status")["witnesses"]["is_waiting"], 90, "heard its witnesses", sites)
+
+
+@pytest.fixture(scope="module")
+def fleet():
+    with scratch() as folder:
+        hub, shop = found(folder, "hub"), Daemon(folder, "shop")
+        shutil.move(hub.identity_dir / "operator", folder / "safe")
+        recipient = hub.json("backups", "key", str(folder / "safe/backup.key"))["recipient"]
+        settings = f'[discovery]\nmdns = false\n[backups]\nrecipients = ["{recipient}"]\n'
+        hub.configure(settings, TOKENS)
+        shop.configure(f"{settings}[network]\ninbound = false\n", TOKENS)
+        with running(hub, shop):
+            hub.start().wait_ready()
+            shop.cli("join", token_for(hub, "shop"))
+            fleet = Fleet(hub, shop, folder / "safe")
+            fleet.start(shop)
+            yield fleet
+            for site in (hub, shop):
+                assert "Traceback" not in site.log(), site.log()
+
+
+def recover(site, *options):
+    done = site.cli("recover", *options, "--json", timeout_s=RECOVERY_S)
+    assert "Traceback" not in done.stderr
+    return json.loads(done.stdout)
+
+
+def refusal(site, *options):
+    done = site.cli("recover", *options, ok=False, timeout_s=RECOVERY_S)
+    assert done.returncode == 1, done.stdout + done.stderr
+    return done.stderr
+
+
+def create_token(site, name):
+    return site.json("app", "token", "create", name, "--scope", "infer:*")["token"]
+
+
+def is_accepted(site, token):
+    with closing(HTTPConnection(site.host, 8000, timeout=30)) as connection:
+        connection.request("POST", "/v2/models/absent/infer", b"{}", {"Authorization": f"Bearer {token}"})
+        return connection.getresponse().status not in (401, 403, 503)
+
+
+def lose_disk(site):
+    site.crash()
+    site.wait_for_orphans()
+    shutil.rmtree(site.state_dir)
+
+
+def expire_certificate(site, issuer):
+    keys, signer = keystore.load(site.identity_dir), keystore.load(issuer.identity_dir).issuer
+    claims = replace(keys.identity.claims, life_s=600)
+    leaf = issue_site(signer, keys.site_private.public_key(), claims, datetime.now(UTC) - timedelta(minutes=20))
+    keystore.store_chain(keys, (leaf, signer.certificate))
+
+
+def test_a_shop_gets_its_backup_from_the_hub_and_the_old_machine_is_shut_out(fleet):
+    hub, shop = fleet.hub, fleet.shop
+    till, leaked = create_token(shop, "till"), create_token(shop, "leaked")
+    hub.cli("undrain", "shop")
+    commands = shop.json("audit", "report")["commands"]
+    shop.cli("backups", "now")
+    shop.cli("app", "token", "revoke", "leaked")
+    before = shop.get("/1/status")
+    shop.crash()
+    old = Daemon(shop.folder.parent, "old-shop", "[network]\ninbound = false\n")
+    shutil.move(shop.state_dir, old.state_dir)
+
+    token = fleet.token()
+    assert "--backup-key FILE" in refusal(shop, token)
+    assert not shop.identity_dir.exists()
+    report = recover(shop, token, *fleet.backup_key)
+    fleet.start(shop)
+
+    assert report["replaces"] == [before["site"]]
+    assert [backup["from"] for backup in report["backups"]] == ["hub"]
+    assert (is_accepted(shop, till), is_accepted(shop, leaked)) == (True, False)
+    assert shop.json("audit", "report")["commands"] == commands
+    (former_log,) = shop.identity_dir.glob("former-audit-logs/*")
+    shop.cli("audit", "verify", str(former_log), "--cluster", before["cluster"])
+    shop.cli("audit", "verify")
+    with running(old):
+        old.start().wait_ready()
+        wait_for(lambda: "is retired" in "; ".join(old.get("/1/status")["reasons"]), 60, "refused", [old])
+
+
+def test_a_damaged_database_gets_its_tokens_back_and_keeps_those_made_since(fleet):
+    shop = fleet.shop
+    earlier = create_token(shop, "earlier")
+    shop.cli("backups", "now")
+    shop.stop()
+    (shop.state_dir / "atoll.db").write_bytes(b"damaged" * 4096)
+    fleet.start(shop)
+    later = create_token(shop, "later")
+    shop.cli("backups", "now")
+    assert not is_accepted(shop, earlier)
+    shop.stop()
+
+    recover(shop, fleet.token(), *fleet.backup_key)
+    fleet.start(shop)
+
+    assert (is_accepted(shop, earlier), is_accepted(shop, later)) == (True, True)
+    assert not list(shop.state_dir.glob("atoll.db.damaged*"))
+
+
+def test_the_root_key_does_not_replace_a_running_site(fleet):
+    spare = Daemon(fleet.safe.parent, "spare", f'[discovery]\nmdns = false\nseeds = ["{fleet.hub.host}:7411"]\n')
+
+    assert "hub is running on another machine" in refusal(spare, "--name", "hub", *fleet.root_key)
+
+    wait_for(lambda: {row["name"] for row in fleet.hub.get("/1/trust")["sites"]} == {"hub", "shop"}, 30, "no trace")
+
+
+def test_the_only_hub_comes_back_from_its_shop_and_admits_sites_again(fleet):
+    hub, shop = fleet.hub, fleet.shop
+    office = create_token(hub, "office")
+    hub.cli("backups", "now")
+    before = keystore.load(hub.identity_dir).identity
+    lose_disk(hub)
+
+    report = recover(hub, "--name", "hub", *fleet.root_key, *fleet.backup_key)
+    fleet.start(hub)
+
+    after = keystore.load(hub.identity_dir).identity
+    assert replace(after.claims, gossip_key=before.claims.gossip_key, replaces=()) == before.claims
+    assert [backup["from"] for backup in report["backups"]] == ["shop"]
+    assert is_accepted(hub, office)
+    hub.cli("status", "shop")
+    wait_for(lambda: hub.cli("issuer", "remove", before.issuer.hex()[:8], *fleet.root_key), 90, "renewed", [hub, shop])
+    assert keystore.load(shop.identity_dir).identity.issuer == after.issuer
+
+
+def test_a_revoked_site_needs_a_token_and_then_keeps_its_data(fleet):
+    hub, shop = fleet.hub, fleet.shop
+    scanner = create_token(shop, "scanner")
+    shop.stop()
+    hub.cli("site", "revoke", "shop", "--yes")
+    expire_certificate(shop, hub)
+
+    assert "either a token or the root key" in refusal(shop, *fleet.backup_key)
+    report = recover(shop, fleet.token())
+    fleet.start(shop)
+
+    assert (report["lost"], is_accepted(shop, scanner)) == ([], True)
+
+
+def test_an_expired_certificate_is_renewed_for_the_same_keys(fleet):
+    shop = fleet.shop
+    site = shop.get("/1/status")["site"]
+    shop.stop()
+    expire_certificate(shop, fleet.hub)
+
+    report = recover(shop, fleet.token(), *fleet.backup_key)
+    fleet.start(shop)
+
+    assert (report["site"], report["lost"]) == (site, [])
+
+
+def test_a_hub_without_a_backup_returns_after_the_shops_certificate_has_expired(fleet):
+    hub, shop = fleet.hub, fleet.shop
+    shop.stop()
+    expire_certificate(shop, hub)
+    lose_disk(hub)
+    shop.start().wait_ready()
+
+    report = recover(hub, "--name", "hub", *fleet.root_key, "--without-backup")
+    fleet.start(hub)
+
+    assert any("application tokens" in line for line in report["lost"])
+    hub.cli("renew", "shop")
+
+
+def test_a_single_site_comes_back_with_its_settings_from_a_backup_made_by_hand():
+    with scratch() as folder, running(site := found(folder, "alone")):
+        site.configure("[discovery]\nmdns = false\n", TOKENS)
+        settings, passphrase = site.config.read_text(), str(site.folder / "passphrase")
+        shutil.move(site.identity_dir / "operator", folder / "safe")
+        site.start().wait_ready()
+        token = create_token(site, "till")
+        site.cli("backup", str(folder / "backup"), "--passphrase-file", passphrase)
+        lose_disk(site)
+        site.config.unlink()
+
+        root_key = "--root-key", str(folder / "safe/root.key"), "--passphrase-file", passphrase
+        backup = "--from", str(folder / "backup"), "--backup-passphrase-file", passphrase
+        report = recover(
+            site, "--name", "alone", "--state-dir", str(site.state_dir), "--timeout", "1s", *root_key, *backup
+        )
+        site.start().wait_ready()
+
+        assert site.config.read_text() == settings
+        assert any("no other site knows of revocations" in line for line in report["check"])
+        wait_for(lambda: is_accepted(site, token), 30, "the token works", [site])
