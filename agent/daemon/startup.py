@@ -50,7 +50,12 @@ from agent.site.site import Site
 from agent.site.site_events_and_effects import SiteEvent
 from agent.wire.mesh_calls import Introduction
 
-_SWIM_SETTINGS = {"lan": SwimSettings.lan, "wan": SwimSettings.wan, "metered": SwimSettings.metered}
+_SWIM_SETTINGS = {
+    "auto": SwimSettings.auto,
+    "lan": SwimSettings.lan,
+    "wan": SwimSettings.wan,
+    "metered": SwimSettings.metered,
+}
 
 _log = logging.getLogger("atoll")
 

@@ -28,6 +28,7 @@ from dataclasses import dataclass, field
 from math import inf
 from typing import Final, Literal, assert_never
 
+from agent.foundation.link_limits import link_limit_s
 from agent.foundation.randomness import Rng
 from agent.foundation.state_machine_interface import Woke
 
@@ -209,7 +210,7 @@ class Fetch:
         self._held_by: list[int] | None = None
         """Element ``k``: chunks that more than ``k`` partial sources have; None: to be computed."""
         self._in_flight_max = in_flight_max
-        self._stall_s = stall_s
+        self._lan_stall_s = self._stall_s = stall_s
         self._arrived_at = self._fed_at = now
         """Time of the last chunk, and of the last one from a partial source."""
         self._stepped_at = self._began_at = now
@@ -246,6 +247,10 @@ class Fetch:
             case _:
                 assert_never(event)
         return effects + self._plan(now)
+
+    def allow_for(self, round_trip_s: float) -> None:
+        """Wait longer for progress, because a source is behind a link with this round trip."""
+        self._stall_s = link_limit_s(self._lan_stall_s, round_trip_s)
 
     def wake_at(self) -> float:
         """Return the time of the next timer event."""

@@ -3,15 +3,19 @@
 This is SWIM section 3.1 with Lifeguard's nacks and timeouts scaled by local health. A failed probe
 leads to no accusation if the cause may be on this side: our send failed, our process was stalled,
 the target was heard meanwhile, or nobody at all answers.
+
+Distant members have a slower protocol period of their own, so that they neither pay for a LAN's pace nor slow it down.
 """
 
 from collections.abc import Callable, Sequence
 from functools import partial
 
 from agent.foundation.ids import SiteId
+from agent.foundation.link_limits import DIRECT_ROUND_TRIPS, link_limit_s
 from agent.foundation.randomness import Rng
 from agent.foundation.state_machine_interface import NEVER
 from agent.membership.coordinate_tracking import CoordinateTracker
+from agent.membership.link_measurement import LinkMeasurement
 from agent.membership.member import Peer
 from agent.membership.packet_building import PacketBuilder
 from agent.membership.probe_order_and_tracking import OpenProbes, Probe, ProbeOrder, Relay
@@ -24,8 +28,10 @@ from agent.wire.membership_records import Signed
 NACK_SHARE = 0.6
 """A relay sends its nack after this share of the indirect timeout, so that it arrives in time."""
 CALL_SHARE = 0.4
-"""In a large cluster, a sync with a silent member waits for this share of the indirect timeout: it needs a new
-connection, and most often one packet was lost."""
+"""In a large cluster or over a distance, a sync with a silent member waits for this share of the indirect timeout, and
+for a round trip: it needs a new connection, and most often one packet was lost."""
+PING_ROUND_TRIPS, INDIRECT_ROUND_TRIPS = 1.5, 2.0
+"""Added to the timeouts of a direct and of an indirect probe of a member outside the LAN."""
 
 
 class LocalHealth:
@@ -66,6 +72,7 @@ class FailureDetector:
         now: float,
         accuse: Callable[[Peer, bool, float], None],
         locations: CoordinateTracker,
+        links: LinkMeasurement,
     ) -> None:
         """``accuse(peer, is_refused, now)`` is called for each probe that ends in evidence."""
         self._me, self._roster, self._packets, self._syncs = me, roster, packets, syncs
@@ -74,6 +81,9 @@ class FailureDetector:
         self._lagged_at = float("-inf")
         self.health = LocalHealth(settings.health_max)
         self.order = ProbeOrder(me, rng)
+        self._links = links
+        self._distant_order = ProbeOrder(me, rng)
+        self._distant_period_at = now
         self._open = OpenProbes(settings.probes_max)
         self.period_at = now + rng.uniform(0, settings.probe_interval_s)
         """When the next protocol period begins."""
@@ -97,12 +107,24 @@ class FailureDetector:
             unmetered = self._roster.unmetered()
             if not unmetered and self._settings.is_metered:
                 unmetered = self._roster.reachable()
-            target = self.order.next(unmetered)
+            target = self.order.next(self._roster.near() if self._roster.has_distant else unmetered)
             peer = None if target is None else self._roster.get(target)
-            if peer is not None and peer.is_reachable:
+            if peer is not None and peer.is_reachable and not peer.is_distant:
                 self.probe(peer, now)
+            if self._roster.has_distant and self._distant_period_at <= now:
+                self._probe_distant(now)
             if not self._settings.is_metered:
                 self._watch_metered(unmetered, now)
+
+    def _probe_distant(self, now: float) -> None:
+        """Take one turn among all members, but leave near ones out: a large LAN must not all probe its one shop."""
+        self._distant_period_at = now + self._settings.distant_probe_interval_s
+        target = self._distant_order.next(self._roster.unmetered())
+        peer = None if target is None else self._roster.get(target)
+        if peer is None or not peer.is_reachable:
+            self._distant_period_at = now
+        elif peer.is_distant:
+            self.probe(peer, now)
 
     def _watch_metered(self, unmetered: Sequence[SiteId], now: float) -> None:
         """Probe the members on metered links that no other site probes, each now and then."""
@@ -118,15 +140,23 @@ class FailureDetector:
     def probe(self, peer: Peer, now: float) -> bool:
         """Probe a member now; False if it is being probed already or too many probes are open."""
         timeout_s = peer.round_trip.timeout_s(self._settings.probe_timeout_min_s, self._settings.probe_timeout_s)
-        probe = self._open.open(peer.site, now, now + timeout_s * self.health.scale)
+        timeout_s = self._limit_s(timeout_s * self.health.scale, peer, PING_ROUND_TRIPS, now)
+        probe = self._open.open(peer.site, now, now + timeout_s)
         if probe is None:
             return False
-        self._packets.ping(peer, probe.number, now, is_place_wanted=self._locations.is_wanted(peer))
+        self._ping(peer, probe.number, now, is_place_wanted=self._locations.is_wanted(peer))
         return True
 
     def ping_once(self, peer: Peer, now: float) -> None:
         """Ping a dead or departed member, without consequences if it does not answer."""
-        self._packets.ping(peer, self._open.number(), now)
+        self._ping(peer, self._open.number(), now)
+
+    def _ping(self, peer: Peer, number: int, now: float, *, is_place_wanted: bool = False) -> None:
+        self._links.ping_sent(peer.site, number, now)
+        self._packets.ping(peer, number, now, is_place_wanted=is_place_wanted)
+
+    def _limit_s(self, lan_limit_s: float, peer: Peer, round_trips: float, now: float) -> float:
+        return link_limit_s(lan_limit_s, self._links.round_trip_s(peer, now), round_trips)
 
     def _run_probe(self, probe: Probe, now: float) -> None:
         peer = self._roster.get(probe.target)
@@ -141,29 +171,35 @@ class FailureDetector:
             self._call(probe, now)
         else:
             probe.repeat_at = NEVER
-            self._packets.ping(peer, probe.number, now)
+            self._ping(peer, probe.number, now)
 
     def _go_indirect(self, probe: Probe, peer: Peer, now: float) -> None:
         """Ask other members to ping the target, ping it once more ourselves, and try a sync over TCP."""
         probe.stage = "indirect"
         if probe.repeat_at <= now:  # otherwise the ping after a refused port is still to come
             probe.repeat_at = NEVER
-        probe.due_at = now + self._settings.indirect_timeout_s * self.health.scale
+        timeout_s = self._settings.indirect_timeout_s * self.health.scale
+        probe.due_at = now + self._limit_s(timeout_s, peer, INDIRECT_ROUND_TRIPS, now)
         reachable = self._roster.unmetered() or self._roster.reachable()
         count = self._settings.indirect_probes
-        chosen = self._rng.sample(reachable, min(count + 1, len(reachable)))
+        near = self._roster.near()
+        helpers = near if len(near) > count and not peer.is_distant else reachable
+        chosen = self._rng.sample(helpers, min(count + 1, len(helpers)))
         for site in [site for site in chosen if site != probe.target][:count]:
             relay = self._roster.get(site)
             if relay is not None and relay.state == "alive":
                 probe.relays.add(site)
                 build = partial(PingRequest, probe.number, probe.target)
                 self._packets.send(relay, build, now)
-        self._packets.ping(peer, probe.number, now)
-        if self._roster.is_large and not peer.is_relayed:
-            probe.call_at = now + CALL_SHARE * (probe.due_at - now)
+        self._ping(peer, probe.number, now)
+        if (self._roster.is_large or peer.is_distant) and not peer.is_relayed:
+            probe.call_at = now + self._limit_s(CALL_SHARE * timeout_s, peer, 1, now)
         else:
             self._call(probe, now)
-        beyond = self.order.beyond(probe.target, reachable)
+        if peer.is_distant:
+            beyond = self._distant_order.beyond(probe.target, reachable)
+        else:
+            beyond = self.order.beyond(probe.target, near or reachable)
         if beyond is not None and (following := self._roster.get(beyond)) is not None:
             self.probe(following, now)
 
@@ -176,12 +212,18 @@ class FailureDetector:
         if self._is_excused(peer, now, is_refused=is_refused):
             return
         if not is_refused:
-            silent = len(probe.relays) - len(probe.nacks)
+            silent = sum(self._is_nack_overdue(site, peer, now) for site in probe.relays - probe.nacks)
             self.health.change(silent if probe.relays else 1)
         was_heard = peer.heard_at is not None and peer.heard_at >= probe.sent_at
         if was_heard or (probe.has_send_failed and not probe.nacks):
             return
         self._accuse(peer, is_refused, now)
+
+    def _is_nack_overdue(self, site: SiteId, target: Peer, now: float) -> bool:
+        """Whether the link to a relay is fast enough for its nack to have come by the end of the probe."""
+        relay = self._roster.get(site)
+        spare_s = self._limit_s((1 - NACK_SHARE) * self._settings.indirect_timeout_s, target, INDIRECT_ROUND_TRIPS, now)
+        return relay is None or self._links.round_trip_s(relay, now) < spare_s
 
     def _is_excused(self, peer: Peer, now: float, *, is_refused: bool) -> bool:
         """Whether its silence proves nothing: it may still be starting, or it answers over TCP."""
@@ -189,8 +231,9 @@ class FailureDetector:
             return True
         if not is_refused and (self._roster.may_be_starting(peer, now) or self._roster.is_healing(now)):
             return True
+        connecting_s = self._limit_s(0.0, peer, DIRECT_ROUND_TRIPS, now)
         called_until = peer.called_at + 2 * self._settings.sync_spacing_s
-        return not is_refused and now < max(called_until, peer.settled_at)
+        return not is_refused and now < max(called_until, peer.settled_at) + connecting_s
 
     # --- answers ---------------------------------------------------------------------------------
     def ack_received(self, sender: SiteId, ack: Ack, now: float) -> None:
@@ -243,10 +286,10 @@ class FailureDetector:
         if subject is None or request.subject in (self._me, asker):
             return
         nack_at = now + NACK_SHARE * self._settings.indirect_timeout_s
-        drop_at = now + 2 * self._settings.indirect_timeout_s
+        drop_at = now + self._limit_s(2 * self._settings.indirect_timeout_s, subject, PING_ROUND_TRIPS, now)
         relay = self._open.relay(asker, request.number, request.subject, nack_at, drop_at)
         if relay is not None:
-            self._packets.ping(subject, relay.number, now)
+            self._ping(subject, relay.number, now)
 
     def _run_relay(self, relay: Relay, now: float) -> None:
         if relay.drop_at <= now:

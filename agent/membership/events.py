@@ -22,6 +22,8 @@ class Heard:
 
     sender: SiteId
     message: GossipMessage
+    waited_s: float = 0.0
+    """How long it has waited at this machine to be read."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -83,6 +85,7 @@ class LocalChanged:
     sends_alerts: bool | None = None
     settings: bytes | None = None
     is_restarting: bool = False
+    link_ms: int | None = None
 
 
 @dataclass(frozen=True, slots=True)

@@ -62,8 +62,14 @@ class _Path:
 class GossipPaths:
     """The ways from one site to each member."""
 
-    def __init__(self, own: Callable[[], SiteRecord], members: Mapping[SiteId, Member]) -> None:
-        """``own`` returns this site's record; ``members`` is a live view."""
+    def __init__(
+        self,
+        own: Callable[[], SiteRecord],
+        members: Mapping[SiteId, Member],
+        ack_delay_s: Callable[[], float] = lambda: 0.0,
+    ) -> None:
+        """``own`` returns this site's record; ``members`` is a live view; ``ack_delay_s``: see ``Swim``."""
+        self._ack_delay_s = ack_delay_s
         self._own, self._members = own, members
         self.me, self._here = own().site, own().endpoint
         self._paths: dict[SiteId, _Path] = {}
@@ -81,7 +87,7 @@ class GossipPaths:
         """Whether nobody answers this site's datagrams."""
         if not self.versions:
             return True
-        if self._unanswered < BLOCKED_AFTER_PINGS or now < self._unanswered_at + self._patience_s:
+        if self._unanswered < BLOCKED_AFTER_PINGS or now < self._unanswered_at + self._patience_s + self._ack_delay_s():
             return False
         # After a partition or a power cut, hundreds of sites get no ack for a while, and all would take homes.
         self._is_confirmed = (

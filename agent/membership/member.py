@@ -33,6 +33,8 @@ class Member:
     """Its model list, packed, if it does not fit into its record; else empty."""
     load: float = 0.0
     """Share of its inference slots in use, as last heard. In a large cluster that can be minutes ago."""
+    is_distant: bool = False
+    """It was measured to be outside this site's LAN, so routine traffic with it is rare. Never if ``link`` is set."""
 
     @property
     def is_drained(self) -> bool:
@@ -78,6 +80,10 @@ class Peer:
     known_at: float
     """When it became known, since our start."""
     round_trip: RoundTrip = field(default_factory=RoundTrip)
+    link_samples: tuple[float, ...] = ()
+    """The latest round trips in the network alone (``link_measurement``)."""
+    link_measured_at: float = float("-inf")
+    is_distant: bool = False
     coordinate: bytes = b""
     """Its latest coordinate, from its record or an ack; empty if it never sent one."""
     suspicion: Suspicion | None = None
@@ -128,4 +134,5 @@ class Peer:
             self.is_relayed,
             self.inventory,
             self.load,
+            self.is_distant,
         )

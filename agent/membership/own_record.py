@@ -60,6 +60,7 @@ class OwnRecord:
             addresses=wanted.addresses if change.addresses is None else change.addresses,
             homes=wanted.homes if change.homes is None else change.homes,
             settings=wanted.settings if change.settings is None else change.settings,
+            link_ms=wanted.link_ms if change.link_ms is None else change.link_ms,
             is_restarting=wanted.is_restarting or change.is_restarting,
         )
         if change.sends_alerts is not None:
@@ -178,6 +179,7 @@ class OwnRecord:
             or (self._has_vitals and now.catalog != self.catalog)
             or now.closed != wanted.closed
             or now.addresses != wanted.addresses
+            or now.link_ms != wanted.link_ms
             or now.homes != wanted.homes
             or now.sends_alerts != wanted.sends_alerts
             or now.settings != wanted.settings

@@ -9,12 +9,14 @@ from collections.abc import Callable, Sequence
 
 from agent.foundation.errors import Malformed
 from agent.foundation.ids import SiteId
+from agent.foundation.link_limits import link_limit_s
 from agent.foundation.randomness import Rng
 from agent.foundation.signer_interface import Signer
 from agent.membership.cpu_shortage import CpuShortage
 from agent.membership.detector import FailureDetector
 from agent.membership.events import IdentityCloned, SwimEffect
 from agent.membership.isolation import Isolation
+from agent.membership.link_measurement import LinkMeasurement
 from agent.membership.member import Peer
 from agent.membership.own_record import SEQUENCE_MAX, OwnRecord, is_quiet
 from agent.membership.packet_building import PacketBuilder
@@ -40,6 +42,8 @@ CHECKERS_GROWTH = 1.4
 
 About ``SMALL_SITES`` sites probe it at the first check. If all sites did, each would add its own accusation.
 """
+REFUTE_ROUND_TRIPS = 8
+"""A suspect has at least so many round trips to refute, which is enough to connect to another home first."""
 HOMELESS_PATIENCE = 3.0
 """Factor for the time to refute while the cluster splits, if the suspect or this site depends on homes.
 
@@ -81,9 +85,10 @@ class Accusations:
         out: list[SwimEffect],
         read: Read,
         cpu: CpuShortage,
+        links: LinkMeasurement,
     ) -> None:
         """Takes the parts of one site's ``Swim``; effects are appended to ``out``."""
-        self._read, self._cpu = read, cpu
+        self._read, self._cpu, self._links = read, cpu, links
         self._me, self._signer, self._own, self._roster = me, signer, own, roster
         self._rumors, self._isolation = rumors, isolation
         self._syncs, self._packets = syncs, packets
@@ -250,6 +255,8 @@ class Accusations:
         """Whether a refutation may have missed this site, so that the suspect gets more time."""
         roster = self._roster
         if self._isolation.is_silent(now) or roster.may_be_starting(peer, now) or roster.is_healing(now):
+            return True
+        if now < suspicion.started_at + link_limit_s(0.0, self._links.round_trip_s(peer, now), REFUTE_ROUND_TRIPS):
             return True
         patience = self._cpu.patience(now)
         if (peer.record.homes or self._own.record.homes) and self._is_splitting():

@@ -42,7 +42,7 @@ SPLIT_SHARE = 0.125
 """If a smaller share of members fails, a guest that has lost both homes nearly always reaches the next relay."""
 SCAN_PAUSE_S = 0.0015
 """Pause between two scans of all suspects, per suspect, so that scanning takes a constant share of the CPU."""
-_LISTS = _REACHABLE, _UNMETERED, _CALLABLE, _METERED, _OLDER, _DEAD, _LOST = range(7)
+_LISTS = _REACHABLE, _UNMETERED, _CALLABLE, _METERED, _OLDER, _DEAD, _LOST, _NEAR, _NEAR_CALLABLE = range(9)
 
 
 class StatementResult(enum.Enum):
@@ -115,6 +115,19 @@ class Roster:
     def callable(self) -> Sequence[SiteId]:
         """The members of ``unmetered`` that are neither hidden nor suspect."""
         return self._lists[_CALLABLE]
+
+    def near(self) -> Sequence[SiteId]:
+        """The members of ``unmetered`` that are not known to be distant."""
+        return self._lists[_NEAR]
+
+    def near_callable(self) -> Sequence[SiteId]:
+        """The members of ``callable`` that are not known to be distant."""
+        return self._lists[_NEAR_CALLABLE]
+
+    @property
+    def has_distant(self) -> bool:
+        """Whether any member of ``unmetered`` is distant."""
+        return len(self.near()) < len(self.unmetered())
 
     def metered(self) -> Sequence[SiteId]:
         """Reachable members on metered links."""
@@ -269,6 +282,13 @@ class Roster:
         load = load_percent / 100
         if abs(load - peer.load) >= self._settings.load_step or load == 0 < peer.load:
             peer.load = load
+            self.refresh(peer)
+
+    def set_distant(self, peer: Peer, *, is_distant: bool) -> None:
+        """Apply what was measured of the link to a member."""
+        if peer.is_distant != is_distant:
+            peer.is_distant = is_distant
+            self._index(peer)
             self.refresh(peer)
 
     def _follow_record(self, peer: Peer, now: float) -> None:
@@ -498,6 +518,8 @@ def _lists_of(peer: Peer) -> int:
     if record.is_metered:
         return lists | 1 << _METERED
     is_callable = peer.state == "alive" and not is_hidden(record)
+    if not peer.is_distant:
+        lists |= 1 << _NEAR | is_callable << _NEAR_CALLABLE
     return lists | 1 << _UNMETERED | is_callable << _CALLABLE
 
 

@@ -1,7 +1,7 @@
 """All parameters of membership, derived from the kind of link and the number of sites.
 
 The values start from memberlist's LAN and WAN profiles; the docstrings give the reason for each
-difference. All durations are in seconds.
+difference. All durations are in seconds. Timeouts grow with the measured round trips (``link_limit_s``).
 """
 
 import math
@@ -12,13 +12,15 @@ SLOW_SILENCE_S, SLOW_ISOLATION_S = 40.0, 60.0
 """``silence_s`` and ``isolation_s`` where answers are expected every ``watch_interval_s`` only."""
 METERED_SYNC_S = 1800.0
 """Mean time between state syncs over a metered link: each costs some ten kilobytes."""
+DISTANT_SYNC_S = 600.0
+"""Mean time between routine state syncs with distant members. Probes show sooner if views or catalogs differ."""
 SMALL_SITES = 16
 """Up to this size, a rumor is cheap and reaches everybody at once. Timeouts are never shorter than for this size."""
 
 
 @dataclass(frozen=True, slots=True)
 class Settings:
-    """How fast to probe, gossip, suspect and retry; made by ``lan``, ``wan`` or ``metered``."""
+    """How fast to probe, gossip, suspect and retry; made by ``auto``, ``lan``, ``wan`` or ``metered``."""
 
     probe_interval_s: float
     """One protocol period (SWIM section 3.1) at full health; a ping and an ack cost 180 B."""
@@ -47,6 +49,9 @@ class Settings:
     """Mean time between state syncs with a random member, up to 64 sites."""
     quiet_sync_s: float = field(default=0.0, kw_only=True)
     """The same where no member has come or gone, and no catalog has changed, for a while: there is little to repair."""
+
+    distant_probe_interval_s: float = field(default=0.0, kw_only=True)
+    """The protocol period for distant members; 0: no member counts as distant."""
 
     is_metered: bool = False
     """Traffic of this site costs money: other sites contact it only when they must."""
@@ -142,6 +147,12 @@ class Settings:
     """Smaller changes of a member's load are ignored."""
     service_step: float = 0.25
     """Relative change of a run time that is published."""
+
+    @classmethod
+    def auto(cls) -> Self:
+        """As ``lan`` among near members, and sparing with those that are measured to be distant."""
+        # Through a home, a site's own probe and one by another cost it about 900 B, so this takes 0.4 GB a month.
+        return replace(cls.lan(), distant_probe_interval_s=6.0)
 
     @classmethod
     def lan(cls) -> Self:

@@ -17,6 +17,7 @@ from types import MappingProxyType
 from typing import assert_never
 
 from agent.foundation.ids import SiteId
+from agent.foundation.link_limits import link_limit_s
 from agent.foundation.randomness import Rng
 from agent.foundation.signer_interface import Signer
 from agent.foundation.state_machine_interface import NEVER, Woke
@@ -48,6 +49,7 @@ from agent.membership.events import (
     SyncWith,
 )
 from agent.membership.isolation import Isolation
+from agent.membership.link_measurement import LinkMeasurement
 from agent.membership.lost_member_retry import LostMemberRetry
 from agent.membership.member import Member, Peer
 from agent.membership.member_addresses import has_digests
@@ -58,7 +60,7 @@ from agent.membership.roster import Roster
 from agent.membership.rumors import Rumors
 from agent.membership.settings import METERED_SYNC_S, Settings
 from agent.membership.sync_schedule import SyncPlan
-from agent.wire.gossip import Ack, CatalogChange, Gossip, GossipMessage, Nack, Ping, PingRequest
+from agent.wire.gossip import Ack, CatalogChange, Gossip, Nack, Ping, PingRequest
 from agent.wire.membership_records import Served, Signed, SiteRecord, Vitals
 from agent.wire.mesh_calls import MemberHead
 
@@ -119,6 +121,7 @@ class Swim:
         self._locations = CoordinateTracker(
             me=self._me, own=self._own, settings=settings, rng=rng, out=self._out, now=now
         )
+        self._links = LinkMeasurement(self._own, self._roster, settings)
         self._detector = FailureDetector(
             me=self._me,
             roster=self._roster,
@@ -129,6 +132,7 @@ class Swim:
             now=now,
             accuse=lambda peer, is_refused, at: self._accusations.accuse(peer, at, is_refused=is_refused),
             locations=self._locations,
+            links=self._links,
         )
         self._recovery = LostMemberRetry(self._roster, settings, rng, self._try_lost)
         self._accusations = Accusations(
@@ -146,6 +150,7 @@ class Swim:
             out=self._out,
             read=read,
             cpu=self._cpu,
+            links=self._links,
         )
         self._spreading = CatalogSpreading(
             own=self._own,
@@ -256,6 +261,28 @@ class Swim:
         peer = self._roster.get(site)
         return None if peer is None else self._locations.distance_s(peer, self._stepped_at)
 
+    def link_s(self, site: SiteId) -> float:
+        """The round trip to a member for which time limits must allow (``link_limit_s``); 0 if unknown."""
+        peer = self._roster.get(site)
+        return 0.0 if peer is None else self._links.round_trip_s(peer, self._stepped_at)
+
+    def slowest_link_s(self) -> float:
+        """The longest ``link_s`` of a reachable member, for a wait that may depend on any of them."""
+        return max(map(self.link_s, self._roster.reachable()), default=0.0)
+
+    @property
+    def own_link_s(self) -> float | None:
+        """The measured round trip to the nearest member, in the network alone; None if there is none yet."""
+        return self._links.own_link_s
+
+    def ack_delay_s(self) -> float:
+        """How much longer than in a LAN this site may go without an ack although all is well."""
+        return link_limit_s(self._probe_pause_s(), self.own_link_s or 0.0, 1)
+
+    def _probe_pause_s(self) -> float:
+        is_alone_in_lan = self._roster.has_distant and not self._roster.near()
+        return self._settings.distant_probe_interval_s if is_alone_in_lan else 0.0
+
     def estimated_s(self, site: SiteId) -> float | None:
         """The round trip to a member by coordinates alone; None if unknown or too inaccurate."""
         peer = self._roster.get(site)
@@ -345,7 +372,7 @@ class Swim:
             case Woke():
                 pass
             case Heard():
-                self._message_received(event.sender, event.message, now)
+                self._message_received(event, now)
             case Introduced():
                 self._introduced(event, now)
             case SendFailed():
@@ -432,6 +459,7 @@ class Swim:
                 now,
                 least_s=self._sync_pause_s(now) if unmetered else METERED_SYNC_S,
                 retried=unmetered,
+                near=self._roster.near_callable() if self._roster.has_distant else None,
             )
             self._syncs.run_look_up(now)
             self._syncs.run_catalog(now)
@@ -485,7 +513,8 @@ class Swim:
             self._spreading.older_record_changed(peer, now)
 
     # --- received messages -----------------------------------------------------------------------
-    def _message_received(self, sender: SiteId, message: GossipMessage, now: float) -> None:  # noqa: C901 - one arm a message
+    def _message_received(self, heard: Heard, now: float) -> None:  # noqa: C901 - one arm a message
+        sender, message = heard.sender, heard.message
         accusations = self._accusations
         for signed in message.rumors:
             if signed.body not in accusations.seen:  # saves a call for most rumors
@@ -500,13 +529,11 @@ class Swim:
             case Ping():
                 place = self._locations.for_ack(is_wanted=message.is_place_wanted)
                 vitals = self._packets.vitals_for(message)
-                ack = partial(Ack, message.number, self._me, coordinate=place, vitals=vitals)
+                waited_ms = int(1000 * heard.waited_s)
+                ack = partial(Ack, message.number, self._me, coordinate=place, vitals=vitals, waited_ms=waited_ms)
                 self._packets.send(peer, ack, now)
             case Ack():
-                self._detector.ack_received(sender, message, now)
-                self._answer_received(now)
-                if message.subject == sender:
-                    self._vitals_heard(peer, message.vitals, now)
+                self._ack_received(peer, message, heard.waited_s, now)
             case CatalogChange():
                 is_notice = not message.documents
                 self._spreading.heard(peer, message.vitals.catalog, now, is_notice=is_notice)
@@ -520,6 +547,17 @@ class Swim:
             case _:
                 assert_never(message)
 
+    def _ack_received(self, peer: Peer, ack: Ack, waited_s: float, now: float) -> None:
+        self._detector.ack_received(peer.site, ack, now)
+        if ack.subject != peer.site:
+            self._answer_received(now)
+            return
+        nearest = self._links.ack_received(peer, ack, waited_s, now)
+        self._answer_received(now)
+        self._vitals_heard(peer, ack.vitals, now)
+        if nearest is not None:
+            self._detector.probe(nearest, now)
+
     def _vitals_heard(self, peer: Peer, vitals: Vitals | None, now: float) -> None:
         if not has_digests(peer.record):
             self._spreading.heard(peer, peer.record.catalog, now)
@@ -529,11 +567,11 @@ class Swim:
         self._roster.take_load(peer, vitals.load_percent)
         self._spreading.heard(peer, vitals.catalog, now)
         if not (self._settings.is_metered or peer.record.is_metered):  # they get few rumors
-            self._syncs.view_heard(now, is_same=vitals.view == mine.view)
+            self._syncs.view_heard(now, is_same=vitals.view == mine.view, delay_s=self.ack_delay_s())
 
     def _answer_received(self, now: float) -> None:
         was_silent, was_isolated = self._isolation.is_silent(now), self._isolation.is_isolated
-        self._isolation.heard(now)
+        self._isolation.heard(now, self._probe_pause_s(), self.own_link_s or 0.0)
         if was_isolated:
             self._packets.is_isolated = False
             self._out.append(IsolationChanged(is_isolated=False))
@@ -651,6 +689,7 @@ class Swim:
         self._cpu.lagged(lag_s, now)
         self._detector.health.change(min(self._settings.health_max // 2, math.ceil(lag_s)))
         self._detector.lagged(now)
+        self._links.lagged()
         self._isolation.lagged(lag_s, now)
         self._roster.hold_all(lag_s, now + self._settings.probe_timeout_s)
         accusable_s = self._settings.probe_timeout_s + self._settings.indirect_timeout_s

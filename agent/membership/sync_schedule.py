@@ -15,7 +15,7 @@ from agent.foundation.randomness import Rng
 from agent.foundation.state_machine_interface import NEVER
 from agent.membership.cpu_shortage import CpuShortage
 from agent.membership.events import CATALOG_DIFFERS, PERIODIC, VIEWS_DIFFER
-from agent.membership.settings import Settings
+from agent.membership.settings import DISTANT_SYNC_S, Settings
 
 PARTNERS_MAX = 3
 """Members tried for one periodic sync; some may have a sync with us open or recent."""
@@ -70,13 +70,15 @@ class SyncPlan:
         self._targets: dict[SiteId, _Target] = {}
         self.has_joined = False
         """Whether a sync has succeeded since the start."""
-        self._periodic_at = now
+        self._periodic_at = self._distant_at = now
         self._is_brought_forward = False
         self._look_up_at, self._look_up_free_at = NEVER, now
         self._look_up_with: SiteId | None = None
         self._periodic_with: SiteId | None = None
         self._failed: deque[SiteId] = deque(maxlen=FAILED_MAX)
         self._retried_with: SiteId | None = None
+        self._retry_at, self._retry_pause_s = now, 0.0
+        """With distant members, failed syncs are repeated with growing pauses."""
         self._cpu = cpu or CpuShortage(now)
         self._budget, self._budget_at = float(settings.sync_burst), now
         self._catalog_at = NEVER
@@ -128,6 +130,7 @@ class SyncPlan:
         if site == self._retried_with:
             self._retried_with = None
             if succeeded and self._failed:  # they probably failed in the same outage
+                self._retry_at, self._retry_pause_s = now, 0.0
                 self._periodic_at = min(self._periodic_at, now + self._rng.uniform(*REPEAT_S))
         if site == self._periodic_with:
             self._periodic_with = None
@@ -195,14 +198,26 @@ class SyncPlan:
             self._periodic_at = now + period_s * self._rng.uniform(0.8, 1.2)
 
     def run_periodic(
-        self, partners: Sequence[SiteId], sites: int, now: float, least_s: float = 0.0, retried: Sequence[SiteId] = ()
+        self,
+        partners: Sequence[SiteId],
+        sites: int,
+        now: float,
+        least_s: float = 0.0,
+        retried: Sequence[SiteId] = (),
+        near: Sequence[SiteId] | None = None,
     ) -> None:
         """Start the periodic sync if due; every second until the first success.
 
         ``retried``: further members with which a failed sync is repeated, such as those behind NAT.
+        ``near``: the partners that are not distant, if any member is. Most routine syncs are with those only.
         """
         if self._periodic_at > now:
             return
+        is_routine = self.has_joined and not self._is_brought_forward
+        if near is not None and is_routine and now < self._distant_at:
+            partners = near
+        elif near is not None:
+            self._distant_at = now + DISTANT_SYNC_S * self._rng.uniform(0.8, 1.2)
         self._is_brought_forward = False
         period_s = self._cpu.patience(now)
         if self.has_joined:
@@ -213,6 +228,13 @@ class SyncPlan:
             if self.start(site, reason, now, spacing_s=1.0):
                 self._periodic_with = site
                 break
+        if near is None or now >= self._retry_at:
+            self._retry_failed(partners, retried, now)
+
+    def _retry_failed(self, partners: Sequence[SiteId], retried: Sequence[SiteId], now: float) -> None:
+        longer_s = min(2 * self._retry_pause_s + self._settings.sync_spacing_s, DISTANT_SYNC_S)
+        self._retry_pause_s = longer_s if self._failed else 0.0
+        self._retry_at = now + self._retry_pause_s
         while self._failed and self.has_joined:
             if (site := self._failed.popleft()) in partners or site in retried:
                 if self.start_with_silent(site, "failed before", now):
@@ -222,13 +244,16 @@ class SyncPlan:
                 break
 
     # --- differing views -------------------------------------------------------------------------
-    def view_heard(self, now: float, *, is_same: bool) -> None:
-        """A member told the digest of its view: sync if no member agrees with this site for a while."""
+    def view_heard(self, now: float, *, is_same: bool, delay_s: float = 0.0) -> None:
+        """A member told the digest of its view: sync if no member agrees with this site for a while.
+
+        ``delay_s``: how much later than in a LAN the next member tells its digest.
+        """
         if is_same:
             self._repair_at, self._repair_free_at = NEVER, now
             self._repair_pause_s = RUMORS_TAKE_S[0]
         elif self._repair_at == NEVER and self.has_joined:
-            self._repair_at = max(self._repair_free_at, now + self._rng.uniform(*RUMORS_TAKE_S))
+            self._repair_at = max(self._repair_free_at, now + delay_s + self._rng.uniform(*RUMORS_TAKE_S))
 
     def learned(self, statements: int, now: float) -> None:
         """Note how much news a sync has brought; if it is a lot, sync with another member next."""

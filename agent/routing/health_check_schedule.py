@@ -46,6 +46,8 @@ RELIED_S: Final = 5.0
 """Pause between checks of a site on which the answer to a balancer rests."""
 METERED_S: Final = 6 * 3600.0
 """Pause between routine checks of a site that is reached over a metered link."""
+IDLE_DISTANT_S: Final = 2 * 3600.0
+"""Pause between routine checks of a distant site that no request wants."""
 METERED_RETRY_S_MAX: Final = 600.0
 NEW_S: Final = 0.5
 """Pause between checks while some sites were never checked."""
@@ -57,6 +59,8 @@ class _Path:
 
     remote: RemoteSite
     used_at: float = 0.0
+    wanted_at: float = -NEVER
+    """When a request last wanted it; in a small cluster, sites count as used without that."""
     checked_at: float = -1.0
     """Time of the last check; below 0: never."""
     is_open: bool = False
@@ -73,7 +77,13 @@ class _Path:
         if self.remote.needs_relay:
             return False
         is_new = self.checked_at < 0
-        return is_new or not self.remote.is_metered or now_s - self.checked_at >= METERED_S
+        if self.remote.is_metered:
+            return is_new or now_s - self.checked_at >= METERED_S
+        return is_new or not self.is_idle_and_distant(now_s) or now_s - self.checked_at >= IDLE_DISTANT_S
+
+    def is_idle_and_distant(self, now_s: float) -> bool:
+        """Whether checks would be most of the traffic with a site outside the LAN."""
+        return self.remote.is_distant and now_s - self.wanted_at > USED_S
 
 
 class HealthCheckSchedule:
@@ -99,10 +109,17 @@ class HealthCheckSchedule:
 
     def use(self, site: SiteId, now_s: float) -> None:
         """Check a member from now on, until no request has wanted it for ``USED_S``."""
+        path = self._keep(site, now_s)
+        if path.obstacle and path.is_idle_and_distant(now_s) and not (path.is_under_way or path.remote.is_metered):
+            path.next_at, path.pause_s = now_s, RETRY_S
+        path.wanted_at = now_s
+
+    def _keep(self, site: SiteId, now_s: float) -> _Path:
         if (path := self._paths.get(site)) is None:
             remote = self._sites[site]
             path = self._paths[site] = _Path(remote, next_at=now_s if remote.closed else NEVER)
         path.used_at = now_s
+        return path
 
     def rely_on(self, remote: RemoteSite, now_s: float) -> None:
         """Check a site often, because its turn may be minutes away; over a costly way, only while it is suspect."""
@@ -118,11 +135,11 @@ class HealthCheckSchedule:
         path = self._paths.get(remote.site)
         if path is None:
             if len(self._sites) <= SMALL_CLUSTER:
-                self.use(remote.site, now_s)
+                self._keep(remote.site, now_s)
             return
         if _address(path.remote) != _address(remote):
             self.forget(remote.site)
-            self.use(remote.site, path.used_at)
+            self._keep(remote.site, path.used_at).wanted_at = path.wanted_at
             return
         if remote.closed and not path.remote.closed:
             path.is_open, path.next_at, path.pause_s = False, now_s, RETRY_S
@@ -170,7 +187,7 @@ class HealthCheckSchedule:
         """Return the sites to check now; the caller reports each with ``reached`` or ``failed``."""
         if len(self._sites) <= SMALL_CLUSTER:
             for site in self._sites:
-                self.use(site, now_s)
+                self._keep(site, now_s)
         for site in [site for site, path in self._paths.items() if now_s - path.used_at > USED_S]:
             self.forget(site)
         waiting = [path for path in self._paths.values() if not path.is_under_way]
@@ -220,7 +237,8 @@ class HealthCheckSchedule:
         path.next_at = now_s + path.pause_s * self._rng.uniform(0.8, 1.2)
         if self._is_expected(remote.site, now_s) and not path.remote.is_metered:
             return
-        pause_s_max = METERED_RETRY_S_MAX if path.remote.is_metered else RETRY_S_MAX
+        is_costly = path.remote.is_metered or path.is_idle_and_distant(now_s)
+        pause_s_max = METERED_RETRY_S_MAX if is_costly else RETRY_S_MAX
         path.pause_s = min(path.pause_s * 2, max(pause_s_max, len(self._paths) * NEW_S))
 
     def _path(self, remote: RemoteSite) -> _Path | None:

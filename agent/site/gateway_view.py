@@ -4,6 +4,7 @@ import math
 from dataclasses import replace
 
 from agent.foundation.ids import SiteId
+from agent.foundation.link_limits import DISTANT_S
 from agent.hardware.load_shedding import ALL
 from agent.identity.publishers import find_holder, holders_in, may_use_model
 from agent.membership.member_addresses import has_one_port, is_hidden
@@ -188,6 +189,7 @@ def remote_site(site: Site, other: SiteId) -> RemoteSite | None:
     record, claims = member.record, identity.claims
     distance_s = site.swim.distance_s(other)
     rtt_ms = RTT_MS_UNKNOWN if distance_s is None else _rounded_rtt_ms(1000.0 * distance_s)
+    link_s = site.swim.link_s(other)
     homes = record.homes if is_hidden(record) else ()
     is_unrelayed = site.planner.is_unrelayed(other)
     is_load_fresh = len(site.swim.members()) < GOSSIPED_LOAD_SITES_MAX
@@ -217,4 +219,6 @@ def remote_site(site: Site, other: SiteId) -> RemoteSite | None:
         pays_for_traffic=record.is_metered,
         public_url=record.public_url,
         is_restarting=record.is_restarting,
+        link_s=_rounded_rtt_ms(1000 * link_s) / 1000 if link_s >= DISTANT_S else 0.0,
+        is_distant=member.is_distant,
     )

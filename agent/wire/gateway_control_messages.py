@@ -172,6 +172,10 @@ class RemoteSite:
     """As in its record, so it may be any text."""
     is_restarting: bool = False
     """It is draining only because it starts again."""
+    link_s: Annotated[float, Range(0.0, 1e9)] = 0.0
+    """The round trip for which time limits allow (``link_limit_s``); 0 in a LAN."""
+    is_distant: bool = False
+    """See ``Member``."""
 
     def served(self, key: bytes) -> Served | None:
         """Its entry for a model; None if it does not serve it."""

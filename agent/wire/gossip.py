@@ -34,6 +34,8 @@ class Ack:
     another site."""
     vitals: Vitals | None = omitted(None)
     """Left out if the sender is idle and has the digests of the ping's ``check``, or if ``subject`` is another site."""
+    waited_ms: Counter = omitted(0)
+    """How long the ping waited at the sender's machine before it was read. Not sent before 0.5."""
 
 
 @dataclass(frozen=True, slots=True)

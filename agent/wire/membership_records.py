@@ -298,6 +298,8 @@ class SiteRecord:
     """Its highest ``Capability``, which this release may not know; 0 before release 0.5. Test it with ``supports``."""
     public_url: Annotated[str, AtMost(PUBLIC_URL_CHARS_MAX)] = omitted("")
     """Where applications outside the sites reach it; empty: nowhere."""
+    link_ms: Annotated[int, Range(0, 2**16 - 1)] = omitted(0)
+    """Round trip to its nearest member, if that is slow (``membership/link_measurement.py``); else 0."""
 
 
 LOAD_PERCENT_MAX = 10**8

@@ -353,7 +353,7 @@ async def over_udp(victim: Townsman, packets: Iterator[bytes], number: int) -> D
     listening = GossipSocket(
         victim.sealer,
         GossipPaths(lambda: victim.swim.record, {}),
-        lambda sender, _: heard.append(sender),
+        lambda sender, *_: heard.append(sender),
         heard.append,
         heard.append,
     )

@@ -30,6 +30,7 @@ import pytest
 from daemon_cluster import make_founder, scratch, token_for, wait_for
 from namespaces import MUST_RUN, Machine, Site, ip, tool, why_not
 from preloaded import CLONE_NEWNET
+from wan_switch import DEVICE, WideNetwork, hardware_address
 
 WHY_NOT = why_not("nft", "tc", "tinyproxy")
 NEEDS_ROUTERS = [
@@ -244,6 +245,35 @@ class Router(Host):
         file = self.net.folder / "proxy.password"
         file.write_text(f"{PROXY_PASSWORD}\n")
         return proxy_settings(self.inside, file)
+
+
+class SlowLink:
+    """Replaces the cable from the backbone to a host, or to its router, by one through the delaying switch."""
+
+    def __init__(self, host: Host, round_trip_s: float) -> None:
+        edge = self._edge = host._uplink if isinstance(host._uplink, Router) else host
+        net = host.net
+        self._ends = (f"{net.mark}{edge.port}a", f"{net.mark}{edge.port}b")
+        self._switch = net.stack.enter_context(WideNetwork(self._ends))
+        edge.ip("link", "del", "eth0")
+        plugs = ((edge, "eth0", BACKBONE_V4), (net.backbone, edge.port, edge.address))
+        for index, (machine, device, _) in enumerate(plugs):
+            space = self._switch.namespace(self._ends[index])
+            ip("-n", space, "link", "set", DEVICE, "netns", machine.space)
+            machine.ip("link", "set", DEVICE, "name", device, "up")
+        edge.add(f"{edge.address}/32")
+        edge.ip("route", "replace", "default", "via", BACKBONE_V4, "dev", "eth0", "onlink")
+        net.backbone.ip("route", "replace", edge.address, "dev", edge.port)
+        for index, (machine, device, neighbour) in enumerate(plugs):  # a mobile link has no ARP
+            machine.ip("neigh", "replace", neighbour, "lladdr", hardware_address(1 - index).hex(":"), "dev", device)
+        self.set(round_trip_s)
+
+    def set(self, round_trip_s: float, *, jitter_s: float = 0.0, loss: float = 0.0) -> None:
+        self._switch.trips({self._ends: round_trip_s}, jitter_s=jitter_s, loss=loss)
+
+    def traffic_bytes(self) -> int:
+        """All that has crossed it in both directions, with Ethernet headers."""
+        return self._edge.traffic_bytes()
 
 
 class NetworkSite(Site):

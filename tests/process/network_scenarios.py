@@ -20,11 +20,11 @@ def with_data(net, name, host, extra="", listen="", **more):
     return net.site(name, host, f'[datasets.digits]\npath = "{data}"\n{extra}', listen, **more)
 
 
-def post(site, path, body):
+def post(site, path, body, timeout_s=20):
     """The status and the body of the response that an application at this site gets."""
     with closing(http.client.HTTPConnection("127.0.0.1", 8000)) as connection:
         connection.sock = site.machine.new_socket()
-        connection.sock.settimeout(patient(20))
+        connection.sock.settimeout(patient(timeout_s))
         connection.sock.connect(("127.0.0.1", 8000))
         connection.request("POST", path, json.dumps(body), {"Content-Type": "application/json"})
         response = connection.getresponse()
@@ -46,8 +46,8 @@ def push_doubling(admin, site):
     admin.cli("model", "push", model, "--name", site.name, "--sites", site.name, "--no-wait", "--no-check")
 
 
-def doubles(caller, site):
-    status, text = post(caller, f"/v2/models/{site.name}/infer", QUESTION)
+def doubles(caller, site, timeout_s=20):
+    status, text = post(caller, f"/v2/models/{site.name}/infer", QUESTION, timeout_s)
     assert status == 200, text
     answer = json.loads(text)
     return (answer["parameters"]["served_by"], answer["outputs"][0]["data"]) == (site.name, [2, 4])

@@ -45,6 +45,7 @@ def lines(answer: dict[str, Any]) -> list[str]:
         f"site      {clean(answer['site'][:16])}  {place}",
         f"cluster   {clean(answer['cluster'][:16])}  {counts}",
         *_network(answer.get("network")),
+        *_link(answer.get("link")),
         f"http      {clean(answer['http'])}",
         f"identity  {_certificate(answer['certificate'])}",
         f"hardware  {clean(hardware['profile'])} ({clean(hardware['why'])}); {provided}" + _sensor_readings(answer),
@@ -103,6 +104,15 @@ def _network(network: dict[str, Any] | None) -> list[str]:
     if network and (guests := network["guests"]):
         return [f"network   home of {guests} site{'s' * (guests != 1)}"]
     return []
+
+
+def _link(link: dict[str, Any] | None) -> list[str]:
+    """Return a line about the measured link; sites of older releases do not report it."""
+    if not link or link["round_trip_ms"] is None:
+        return []
+    distant = link["distant_sites"]
+    outside = f"; {distant} site{'s' * (distant != 1)} outside this LAN" if distant else ""
+    return [f"link      {link['round_trip_ms']:g} ms to the nearest site and back ({clean(link['setting'])}){outside}"]
 
 
 def _sensor_readings(answer: dict[str, Any]) -> str:

@@ -8,6 +8,7 @@ from contextlib import suppress
 from typing import TypeVar
 
 from agent.daemon.api.site_listing import LISTED_MAX
+from agent.drivers.network.link_timeouts import link_timeout
 from agent.foundation.errors import AtollError, Unreachable
 from agent.foundation.fleet_answers import FleetAnswers
 
@@ -33,7 +34,8 @@ async def ask_fleet(
         names: all sites that are meant, the most important first. Do not shorten the list: give ``sites_max``.
         ask: returns one site's answer, or raises why there is none.
         offline: further sites that are meant. They count as silent without being called.
-        wait_s: limit for all sites together. Those whose turn has not come by then count as not asked.
+        wait_s: limit for all sites together, which grows on slow links (``link_timeout``). Those whose turn has not
+            come by then count as not asked.
         sites_max: the others count as not asked.
         at_once: sites that are asked at the same time.
     """
@@ -51,7 +53,7 @@ async def ask_fleet(
         found.add(name, outcome)
 
     with suppress(TimeoutError):
-        async with asyncio.timeout(wait_s):
+        async with link_timeout(wait_s):
             await ask_each(meant[:sites_max], begin, note, at_once)
     for name in under_way:
         found.add(name, Unreachable(f"{name} does not answer", why=f"no answer within {wait_s:g} s"))
@@ -63,7 +65,7 @@ async def ask_fleet(
 async def answer_within(wait_s: float, asking: Awaitable[T]) -> T:
     """Return one site's answer, or raise ``Unreachable`` if it takes longer."""
     try:
-        async with asyncio.timeout(wait_s):
+        async with link_timeout(wait_s):
             return await asking
     except TimeoutError:
         raise Unreachable("the site does not answer", why=f"no answer within {wait_s:g} s") from None

@@ -13,6 +13,7 @@ from agent.daemon.api.json_bodies import Json, answer
 from agent.daemon.api.roles import LoginRoute, PageRoute
 from agent.daemon.core.site_names import name_of
 from agent.daemon.core.site_questions import HERE, SiteQuestions
+from agent.drivers.network.link_timeouts import link_timeout
 from agent.foundation.errors import AtollError, Refused, TooOld, UsageError
 from agent.foundation.ids import SiteId
 from agent.site.site import Site
@@ -110,7 +111,7 @@ class Holdings:
         }
         why = "it does not answer"
         try:
-            async with asyncio.timeout(timeout_s):
+            async with link_timeout(timeout_s):
                 told = await self._questions.ask(name_of(self._site, site), HOLDINGS, wanted)
             if told["site"] == site.hex():  # its name may be another machine's by now
                 return [

@@ -21,6 +21,7 @@ from agent.daemon.core.state_machine_driver import Driver
 from agent.daemon.models.loading import shown
 from agent.drivers.blobs.blob_store import BlobStore
 from agent.drivers.mesh.client import MeshClient, RemoteBlobs
+from agent.drivers.network.link_timeouts import link_timeout
 from agent.federation.job_state_machine import JobMachine
 from agent.foundation.errors import Busy, NotFound, Refused, Unreachable, UsageError
 from agent.foundation.ids import ID_BYTES, Digest
@@ -206,7 +207,7 @@ class AdminCode:
             source.name for source, holder in zip(sources, holders, strict=True) if members[holder].record.is_metered
         }
         try:
-            async with asyncio.timeout(FETCH_S):
+            async with link_timeout(FETCH_S):
                 await self.blobs.fetch(digest, sources, BUNDLE_BYTES_MAX, metered)
         except (TimeoutError, Unreachable):
             raise Unreachable(

@@ -13,6 +13,7 @@ from agent.daemon.core.site_names import name_of
 from agent.daemon.core.state_machine_driver import Driver
 from agent.daemon.jobs.observation import observe
 from agent.drivers.database.audit_log import AuditLog
+from agent.drivers.network.link_timeouts import link_timeout
 from agent.drivers.system.clock import wall_s
 from agent.election.unique_ballots import quorum_of
 from agent.federation.job_state_machine import JobMachine
@@ -155,7 +156,7 @@ class AdminCommittees:
         changed = asyncio.Event()
         unwatch = self._driver.watch(changed.set)
         try:
-            async with asyncio.timeout(CHANGE_TIMEOUT_S):
+            async with link_timeout(CHANGE_TIMEOUT_S, self._driver.site.swim.slowest_link_s()):
                 while not is_done():
                     changed.clear()
                     await changed.wait()

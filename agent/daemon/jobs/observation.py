@@ -8,6 +8,7 @@ from agent.daemon.core.state_machine_driver import Driver
 from agent.drivers.system.clock import monotonic_s
 from agent.federation.job_state_machine import JobMachine
 from agent.federation.state.events import Observed
+from agent.foundation.link_limits import DIRECT_ROUND_TRIPS, link_limit_s
 from agent.site.site_events_and_effects import JobEventReceived
 
 POLL_S = 0.01
@@ -29,11 +30,14 @@ async def observe(driver: Driver, machines: Iterable[JobMachine], how: Observed,
     known = {one.job.id: len(one.history.rounds) for one in parts}
     for one in parts:
         driver.feed(JobEventReceived(one.job.id, how))
-    await _until(lambda: all(one.is_current(since) for one in parts), READ_WAIT_S)
+    link_s = driver.site.swim.own_link_s or 0.0
+    await _until(
+        lambda: all(one.is_current(since) for one in parts), link_limit_s(READ_WAIT_S, link_s, DIRECT_ROUND_TRIPS)
+    )
     # The read may have found rounds that this site did not know of.
     behind = [one for one in parts if needs_last or one in were_behind or _is_behind(one)]
     wait_s = ROUNDS_WAIT_S if how.wants_rounds else LAST_ROUND_WAIT_S
-    await _until(lambda: not any(one.history.is_catching_up for one in behind), wait_s)
+    await _until(lambda: not any(one.history.is_catching_up for one in behind), link_limit_s(wait_s, link_s, 2))
     if how.wants_rounds and any(known[one.job.id] != len(one.history.rounds) for one in behind):
         await _until(lambda: not driver.is_writing, READ_WAIT_S)  # they are shown from the database
 

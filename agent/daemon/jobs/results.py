@@ -14,6 +14,7 @@ from agent.daemon.jobs.observation import observe
 from agent.daemon.jobs.result_routes import Part
 from agent.drivers.blobs.blob_store import BlobStore
 from agent.drivers.mesh.client import MeshClient, RemoteBlobs
+from agent.drivers.network.link_timeouts import link_timeout
 from agent.drivers.training.labelled_residency import require_current
 from agent.drivers.training.processes import Trainers
 from agent.drivers.training.trainer_client import JobFiles
@@ -137,7 +138,8 @@ class AdminJobResults:
         if not self._driver.site.site_jobs.may_hold(machine.job, self._driver.site.me):
             return ()
         try:
-            path = await asyncio.wait_for(self._here(machine, value.final.by_site), SMALL_BLOB_S)
+            async with link_timeout(SMALL_BLOB_S, self._driver.site.swim.slowest_link_s()):
+                path = await self._here(machine, value.final.by_site)
             return unpack(SiteEvaluations, await asyncio.to_thread(path.read_bytes)).sites
         except (AtollError, OSError):
             return ()

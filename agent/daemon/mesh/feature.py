@@ -14,6 +14,7 @@ from agent.daemon.core.findings import Check
 from agent.daemon.core.startup_state_loading import token_seeds
 from agent.daemon.mesh.dial_back_server import DialBackServer
 from agent.daemon.mesh.health import identity_check, members_check, outbound_check
+from agent.daemon.mesh.link_status import link_checks, link_summary
 from agent.daemon.mesh.members import AdminMembers
 from agent.daemon.mesh.monthly_traffic import MonthlyTraffic
 from agent.daemon.mesh.network import MeshNetwork
@@ -94,7 +95,13 @@ async def wire_mesh(
 
     async def summary() -> Json:
         gossip = {**core.effect_runner.gossip_counts(), "malformed": site.swim.malformed, "forged": site.swim.forged}
-        return {"network": status.summary(), **traffic.summary(), "gossip": gossip, "discovery": counters(site, mdns)}
+        return {
+            "network": status.summary(),
+            "link": link_summary(site.swim, settings.membership.link),
+            **traffic.summary(),
+            "gossip": gossip,
+            "discovery": counters(site, mdns),
+        }
 
     return MeshFeature(
         views=VIEWS,
@@ -106,6 +113,7 @@ async def wire_mesh(
         slow_checks=[
             no_data(lambda: [members_check(site, certificate), outbound_check(site, core.obstacles())]),
             no_data(lambda: status.checks(monotonic_s())),
+            no_data(lambda: link_checks(site.swim, settings.membership.link)),
         ],
         status=open_to_members(summary),
         tasks=[lambda: traffic.keep(core.store, is_metered=site.swim.is_metered)],

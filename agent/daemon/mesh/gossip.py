@@ -46,7 +46,7 @@ def gossip_socket(
     gossip = GossipSocket(
         sealer,
         site.gossip_paths,
-        heard=lambda sender, message: feed(Heard(sender, message)),
+        heard=lambda sender, message, waited_s: feed(Heard(sender, message, waited_s)),
         send_failed=lambda target: feed_soon(SendFailed(target)),
         port_refused=lambda target: feed_soon(PortRefused(target)),
     )

@@ -7,6 +7,7 @@ from contextlib import suppress
 from agent.config.holding_kinds import LOCAL_MODELS, ONLY_COPIES, ONLY_SERVED, HoldingKind
 from agent.daemon.core.holdings import Change, Finder
 from agent.drivers.mesh.client import MeshClient
+from agent.drivers.network.link_timeouts import link_timeout
 from agent.drivers.system.clock import monotonic_s
 from agent.foundation.errors import AtollError
 from agent.foundation.ids import Digest, SiteId
@@ -115,7 +116,7 @@ async def ask_which_held(mesh: MeshClient, member: Member, blobs: Sequence[Diges
     """Return which of the blobs a member has; None if the member does not answer."""
     found: set[Digest] = set()
     with suppress(AtollError, TimeoutError):
-        async with asyncio.timeout(ASKING_S_MAX):
+        async with link_timeout(ASKING_S_MAX):
             for first in range(0, len(blobs), BLOBS_PER_CALL):
                 call = Have(tuple(blobs[first : first + BLOBS_PER_CALL]))
                 endpoint = member.record.endpoint

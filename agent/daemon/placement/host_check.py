@@ -8,6 +8,7 @@ from aiohttp import web
 from agent.daemon.api.json_bodies import answer
 from agent.daemon.core.state_machine_driver import Driver
 from agent.drivers.system.clock import monotonic_s
+from agent.foundation.link_limits import DIRECT_ROUND_TRIPS, link_limit_s
 from agent.wire.placement_messages import DemandCounted, ModelCounts
 
 WAIT_S: Final = 4.0
@@ -20,7 +21,8 @@ async def check_hosts(driver: Driver, request: web.Request) -> web.Response:
     searches = driver.site.placement.machine.searches
     began_at = monotonic_s()
     driver.feed(DemandCounted(0.0, (ModelCounts(model, is_checked=True),)))
-    while monotonic_s() < began_at + WAIT_S:
+    wait_s = link_limit_s(WAIT_S, driver.site.swim.slowest_link_s(), DIRECT_ROUND_TRIPS)
+    while monotonic_s() < began_at + wait_s:
         await asyncio.sleep(LOOK_S)
         if not searches.is_searching(model):
             break

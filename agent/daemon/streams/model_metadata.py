@@ -1,6 +1,5 @@
 """Fetches the metadata of a stream's model for ``atoll apply``, also if only other sites serve it."""
 
-import asyncio
 from contextlib import closing, suppress
 from fnmatch import fnmatchcase
 from typing import Final
@@ -8,6 +7,7 @@ from typing import Final
 from agent.daemon.api.json_bodies import Json
 from agent.daemon.core.feature_interface import Core
 from agent.daemon.models.served_metadata import list_callers
+from agent.drivers.network.link_timeouts import link_timeout
 from agent.drivers.processes.gateway_client import GatewayClient
 from agent.foundation.errors import AtollError
 
@@ -20,7 +20,7 @@ async def model_metadata(core: Core, model: str, source: str) -> Json:
     urls = [part.url for name, part in core.settings.sources.items() if fnmatchcase(name, source)]
     found = {"metadata": "", "has_frames": any(url and not url.lower().startswith("mqtt") for url in urls)}
     with closing(GatewayClient(core.settings.calls_socket)) as client, suppress(TimeoutError):
-        async with asyncio.timeout(WITHIN_S):
+        async with link_timeout(WITHIN_S, core.site.swim.slowest_link_s()):
             for caller in list_callers(core, "stream-check", model):
                 with suppress(AtollError):
                     answer = await client.metadata(model, caller)

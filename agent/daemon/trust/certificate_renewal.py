@@ -27,6 +27,7 @@ from agent.drivers.system.clock import monotonic_s, wall, wall_s
 from agent.drivers.system.keystore import SiteKeys
 from agent.foundation.errors import AtollError, Refused, Unreachable
 from agent.foundation.ids import SiteId, short
+from agent.foundation.link_limits import DIRECT_ROUND_TRIPS, link_limit_s
 from agent.foundation.state_machine_interface import NEVER, Woke
 from agent.identity.certificates import RENEWAL_SHARE, Identity, issuer_end, issuer_removed, key_id, read_passport
 from agent.identity.claims import LIFE_S_MAX, Claims
@@ -396,8 +397,9 @@ class CertificateRenewal:
         waiter: asyncio.Future[str] = asyncio.get_running_loop().create_future()
         self._waiting.append(waiter)
         self._step(Wanted())
+        link_s = 0.0 if self._site is None else self._site.swim.record.link_ms / 1000
         try:
-            async with asyncio.timeout(timeout_s or NOW_TIMEOUT_S):
+            async with asyncio.timeout(link_limit_s(timeout_s or NOW_TIMEOUT_S, link_s, DIRECT_ROUND_TRIPS)):
                 error = await waiter
         except TimeoutError:
             error = "some sites have not answered yet"

@@ -24,6 +24,7 @@ from agent.daemon.usage.gateway_usage import GatewayUsage
 from agent.daemon.usage.shut_out import ShutOut
 from agent.daemon.usage.site_usage import SiteUsage
 from agent.drivers.database.usage_store import UsageStore
+from agent.drivers.network.link_timeouts import link_timeout
 from agent.drivers.system.clock import wall_s
 from agent.foundation.errors import Busy, StoreFault
 from agent.foundation.ids import SiteId
@@ -77,7 +78,7 @@ async def wire_usage(core: Core, inference: GatewayProcess) -> UsageFeature:
         if change.operation != "retire":
             return []
         with suppress(TimeoutError, StoreFault, Busy):
-            async with asyncio.timeout(HAND_OVER_S):
+            async with link_timeout(HAND_OVER_S):
                 await gateway.collect()
                 heads = await usage.use(UsageStore.list_heads)
                 with answering(OPERATOR):  # the asker learns only yes or no

@@ -24,11 +24,11 @@ from agent.distribution.fetch_schedule import (
     SourceAdded,
 )
 from agent.distribution.manifest import Manifest, parse
-from agent.drivers.system.cpu_starvation import patient_timeout
+from agent.drivers.network.link_timeouts import SlowestLink, link_timeout
 from agent.foundation.errors import AtollError, Corruption, NotFound, Refused, Unreachable
 from agent.foundation.ids import Digest, short
 from agent.foundation.randomness import Rng
-from agent.foundation.state_machine_interface import Machine, Woke
+from agent.foundation.state_machine_interface import Woke
 
 CHUNK_TIMEOUT_S: Final = 15.0
 """256 KiB at 150 kbit/s; a slower source is not worth waiting for."""
@@ -161,7 +161,8 @@ class BlobFetch:
             self._has_manifest = True
             for name in sorted(self._sources, key=lambda name: (name in self._metered, name != self._answered)):
                 self._events.put_nowait(SourceAdded(name, name in self._metered))
-            await self._chunks(manifest, held)
+            async with link_timeout(None) as slowest:
+                await self._chunks(manifest, held, slowest)
             await asyncio.to_thread(self._sink.publish)
         finally:
             await _cancel(self._requests)
@@ -200,17 +201,15 @@ class BlobFetch:
             await _cancel(under_way)
 
     async def _one_manifest(self, name: str) -> bytes:
-        async with patient_timeout(MANIFEST_TIMEOUT_S):
+        async with link_timeout(MANIFEST_TIMEOUT_S):
             encoded = await self._sources[name].manifest(self._digest)
         await asyncio.to_thread(parse, self._digest, encoded)
         return encoded
 
     # --- the chunks ------------------------------------------------------------------------------
-    async def _chunks(self, manifest: Manifest, held: set[int]) -> None:
+    async def _chunks(self, manifest: Manifest, held: set[int], slowest: SlowestLink) -> None:
         loop = asyncio.get_running_loop()
-        machine: Machine[FetchEvent, FetchEffect] = Fetch(
-            chunks=len(manifest.chunks), held=held, rng=self._rng, now=loop.time()
-        )
+        machine = Fetch(chunks=len(manifest.chunks), held=held, rng=self._rng, now=loop.time())
         effects = machine.step(Woke(), loop.time())
         while not any(self._carry_out(manifest, effect) for effect in effects):
             event: FetchEvent | Exception = Woke()
@@ -219,6 +218,7 @@ class BlobFetch:
                     event = await self._events.get()
             if isinstance(event, Exception):
                 raise event
+            machine.allow_for(slowest.round_trip_s)
             effects = machine.step(event, loop.time())
 
     def _carry_out(self, manifest: Manifest, effect: FetchEffect) -> bool:
@@ -253,7 +253,7 @@ class BlobFetch:
 
     async def _availability(self, source: str) -> FetchEvent:
         try:
-            async with patient_timeout(CHUNK_TIMEOUT_S):
+            async with link_timeout(CHUNK_TIMEOUT_S):
                 available = await self._sources[source].held(self._digest)
         except (NotFound, Corruption):
             return AvailabilityReceived(source, 0)
@@ -264,7 +264,7 @@ class BlobFetch:
     async def _chunk(self, manifest: Manifest, request: RequestChunk) -> FetchEvent:
         source, index = request.source, request.index
         try:
-            async with patient_timeout(CHUNK_TIMEOUT_S):
+            async with link_timeout(CHUNK_TIMEOUT_S):
                 data = await self._sources[source].chunk(self._digest, index)
         except (NotFound, Corruption):
             return ChunkFailed(source, index, "missing")

@@ -16,7 +16,7 @@ import aiohttp
 
 from agent.drivers.network import tcp_connect
 from agent.drivers.network.connection_pool import BEFORE_SENDING, PooledConnection, SitePool
-from agent.drivers.system.cpu_starvation import patient_timeout
+from agent.drivers.network.link_timeouts import link_timeout
 
 if TYPE_CHECKING:
     from aiohttp.client_reqrep import ClientRequest
@@ -67,11 +67,13 @@ class LateRequests:
         self._late: set[asyncio.Task[Any]] = set()
         self._counts = Counter[Hashable]()
 
-    async def run(self, site: Hashable, request: Callable[[], Awaitable[T]], timeout_s: float) -> T:
+    async def run(
+        self, site: Hashable, request: Callable[[], Awaitable[T]], timeout_s: float, round_trip_s: float = 0.0
+    ) -> T:
         """Return the result of a request through a ``CallPool``. One that is given up before it is sent is never sent.
 
         Raises:
-            TimeoutError: after ``timeout_s``; see ``patient_timeout``.
+            TimeoutError: after ``timeout_s``; see ``link_timeout``.
         """
         is_wanted = True
 
@@ -83,14 +85,14 @@ class LateRequests:
             BEFORE_SENDING.set(require_wanted)
             return await request()
 
-        task = asyncio.create_task(guarded())
-        try:
-            async with patient_timeout(timeout_s):
+        async with link_timeout(timeout_s, round_trip_s):
+            task = asyncio.create_task(guarded())
+            try:
                 return await asyncio.shield(task)
-        finally:
-            is_wanted = False
-            if not task.done():
-                self._let_end(site, task)
+            finally:
+                is_wanted = False
+                if not task.done():
+                    self._let_end(site, task)
 
     def _let_end(self, site: Hashable, task: "asyncio.Task[Any]") -> None:
         wait_s = LATE_S if self._counts[site] < LATE_PER_SITE_MAX else 0.0

@@ -3,6 +3,7 @@
 The other site first identifies itself (``GET /join/1/chain``), then gets a request that is valid for it only.
 """
 
+import socket
 import ssl
 from collections.abc import Callable
 from http import HTTPStatus
@@ -14,12 +15,14 @@ from agent.drivers.mesh.routes import CHAIN_PATH, RENEWAL_PATH
 from agent.drivers.network import tls
 from agent.drivers.network.http_client import url_host
 from agent.drivers.network.http_proxy import Proxy
+from agent.drivers.network.link_timeouts import kernel_round_trip_s
 from agent.drivers.network.tcp_connect import link_socket
 from agent.drivers.system.clock import wall
 from agent.drivers.system.cpu_starvation import patient_timeout
 from agent.drivers.system.keystore import SiteKeys
 from agent.foundation.errors import Malformed, Refused, Unreachable
 from agent.foundation.ids import SiteId
+from agent.foundation.link_limits import link_limit_s
 from agent.identity.certificates import read_passport
 from agent.identity.join_tokens import IssuerProof
 from agent.identity.renewal_protocol import REPLY_ENTRIES_BYTES_MAX, RenewalReply, make_renewal
@@ -69,11 +72,21 @@ class RenewalCalls:
         """Send what ``request`` makes for the site that answers at the address; returns and raises as ``ask``."""
         keys = self._keys()
         proxy = self._proxy if self._proxy and self._proxy.is_for(host) else None
-        connector = aiohttp.TCPConnector(ssl=tls.renew_context(keys), limit=1, socket_factory=link_socket)
+        sockets: list[socket.socket] = []
+
+        def new_socket(found: tuple[int, int, int, str, object]) -> socket.socket:
+            sockets.append(link_socket(found))
+            return sockets[-1]
+
+        def link_extra_s() -> float:
+            # A site whose certificate has expired gets no acks, so only TCP knows the round trip.
+            return link_limit_s(0.0, max(map(kernel_round_trip_s, sockets), default=0.0))
+
+        connector = aiohttp.TCPConnector(ssl=tls.renew_context(keys), limit=1, socket_factory=new_socket)
         base = f"https://{url_host(host)}:{port}"
         try:
             async with (
-                patient_timeout(timeout_s),
+                patient_timeout(timeout_s, extra_s=link_extra_s),
                 aiohttp.ClientSession(
                     base, connector=connector, auto_decompress=False, cookie_jar=aiohttp.DummyCookieJar()
                 ) as session,

@@ -14,12 +14,13 @@ from agent.drivers.mesh.unreachable_reason import NotConnected, cause_of, cause_
 from agent.drivers.network import tls
 from agent.drivers.network.connection_pool import LAST_CONNECTION, Target, dial_directly
 from agent.drivers.network.http_client import url_host
+from agent.drivers.network.link_timeouts import link_timeout
 from agent.drivers.network.splice import HEARTBEAT_S
 from agent.drivers.system.clock import wall
-from agent.drivers.system.cpu_starvation import patient_timeout
 from agent.drivers.system.keystore import SiteKeys
 from agent.foundation.errors import AtollError, Malformed, NotFound, NotUnderstood, Unreachable
 from agent.foundation.ids import Digest, SiteId, short
+from agent.foundation.link_limits import DIRECT_ROUND_TRIPS
 from agent.site.unreachable_reason_codes import NO_ANSWER, UnreachableReason
 from agent.wire.limits import CHUNK_BYTES, MESH_BODY_BYTES_MAX
 from agent.wire.membership_records import Endpoint
@@ -99,6 +100,9 @@ class MeshClient:
         """Abort calls from addresses that this machine no longer has."""
         self._pool.close_left(is_here)
 
+    def _link_s(self, site: SiteId) -> float:
+        return 0.0 if self._dialer is None else self._dialer.link_s(site)
+
     def _require_certificate(self) -> None:
         if wall() > self._ends_at:
             raise Unreachable(
@@ -121,7 +125,7 @@ class MeshClient:
     ) -> tuple[SiteId, Reply]:
         """Call a member; return the answering site and its reply. ``site`` None: any member at that address.
 
-        ``may_detour``: see ``ConnectionPlanner.ways``.
+        ``timeout_s``: the limit in a LAN; see ``link_timeout``. ``may_detour``: see ``ConnectionPlanner.ways``.
 
         Raises:
             Unreachable: no connection, another site answers, or no answer in time.
@@ -146,10 +150,10 @@ class MeshClient:
 
         try:
             if site is None:  # its connection is not kept
-                async with patient_timeout(timeout_s):
+                async with link_timeout(timeout_s):
                     status, body, answering = await post()
             else:
-                status, body, answering = await self._late.run(site, post, timeout_s)
+                status, body, answering = await self._late.run(site, post, timeout_s, self._link_s(site))
         except (aiohttp.ClientError, TimeoutError, OSError) as error:
             raise _call_error(_who(site, endpoint), error) from None
         if status != HTTPStatus.OK:
@@ -171,7 +175,7 @@ class MeshClient:
         """
         self._require_certificate()
         try:
-            async with patient_timeout(SOCKET_TIMEOUT_S):
+            async with link_timeout(SOCKET_TIMEOUT_S, self._link_s(site), DIRECT_ROUND_TRIPS):
                 return await self._session.ws_connect(
                     _url(endpoint.host, endpoint.mesh_port, path),
                     ssl=self._context,
@@ -190,7 +194,7 @@ class MeshClient:
         try:
             self._require_certificate()
             async with (
-                patient_timeout(DIAL_TIMEOUT_S),
+                link_timeout(DIAL_TIMEOUT_S, self._link_s(site), DIRECT_ROUND_TRIPS),
                 self._session.get(
                     _url(host, port, path),
                     headers={"Connection": "close"},
@@ -226,10 +230,10 @@ class MeshClient:
 
         try:
             if "/chunks/" in path:  # a chunk that nobody wants costs more than a new connection
-                async with patient_timeout(PART_TIMEOUT_S):
+                async with link_timeout(PART_TIMEOUT_S, self._link_s(site)):
                     status, body = await get()
             else:
-                status, body = await self._late.run(site, get, PART_TIMEOUT_S)
+                status, body = await self._late.run(site, get, PART_TIMEOUT_S, self._link_s(site))
         except (aiohttp.ClientError, TimeoutError, OSError) as error:
             raise _call_error(short(site), error) from None
         if status != HTTPStatus.OK:

@@ -18,12 +18,13 @@ from agent.drivers.mesh.home_connections import HomeConnections
 from agent.drivers.network import tcp_connect, tls
 from agent.drivers.network.connection_pool import Dialed, Target
 from agent.drivers.network.http_proxy import Proxy
+from agent.drivers.network.link_timeouts import link_timeout
 from agent.drivers.network.tcp_connect import HEAD_START_S, Connected, first_success
 from agent.drivers.network.tls_detach import Declined, request_detach
 from agent.drivers.system.clock import monotonic_s
-from agent.drivers.system.cpu_starvation import patient_timeout
 from agent.drivers.system.keystore import SiteKeys
 from agent.foundation.ids import SiteId
+from agent.foundation.link_limits import DIRECT_ROUND_TRIPS, link_limit_s
 from agent.membership.member_addresses import can_relay, has_one_port, ip_of, is_hidden, is_off_limits
 from agent.site.mesh.connection_planning import DIRECT, ConnectionPlanner, Way
 from agent.wire.home_messages import CallBack
@@ -82,6 +83,10 @@ class Dialer:
         """Use the renewed certificate."""
         self._context = tls.client_context(keys)
 
+    def link_s(self, site: SiteId) -> float:
+        """Return the round trip to a member for which time limits must allow."""
+        return self._planner.link_s(site)
+
     async def close(self) -> None:
         """Give up the connections that are being made in the background."""
         for task in self._tasks:
@@ -99,12 +104,12 @@ class Dialer:
             or where is None
             or address not in (Address(where.host, where.mesh_port), Address(where.host, where.data_port))
         ):
-            async with patient_timeout(DIRECT_TIMEOUT_S):
+            async with link_timeout(DIRECT_TIMEOUT_S, planner.own().link_ms / 1000, DIRECT_ROUND_TRIPS):
                 made = await tcp_connect.connect((address,), self._proxy)
             return Dialed(made.socket, made.name)
         if target.is_test:
             port = None if address.port == where.mesh_port else address.port
-            async with patient_timeout(DIRECT_TIMEOUT_S):
+            async with link_timeout(DIRECT_TIMEOUT_S, self.link_s(site), DIRECT_ROUND_TRIPS):
                 made = await self.connect_directly(site, port, is_for_another=True, is_test=True)
             return Dialed(made.socket, made.name)
         if not target.may_be_indirect:
@@ -159,8 +164,9 @@ class Dialer:
     def _head_start_s(self, way: Way, site: SiteId) -> float:
         members = self._planner.members
         if way.kind == "direct":
-            return HEAD_START_S if members[site].record.homes else PATIENT_HEAD_START_S
-        slowest_s = max(members[one].rtt_s or 0.0 for one in (site, way.via or site) if one in members)
+            patient_s = link_limit_s(PATIENT_HEAD_START_S, self.link_s(site), 1)
+            return HEAD_START_S if members[site].record.homes else patient_s
+        slowest_s = max(members[one].rtt_s or self.link_s(one) for one in (site, way.via or site) if one in members)
         punch_s = PUNCH_TIMEOUT_S if way.kind == "punched" else 0.0
         return HEAD_START_S + DETOUR_ROUND_TRIPS * slowest_s + punch_s
 
@@ -168,10 +174,10 @@ class Dialer:
         site, via = target.site, way.via
         assert site is not None, "a member"
         if via is None:
-            async with patient_timeout(DIRECT_TIMEOUT_S):
+            async with link_timeout(DIRECT_TIMEOUT_S, self.link_s(site), DIRECT_ROUND_TRIPS):
                 return await self._directly(site, target, caller)
         try:
-            async with patient_timeout(DETOUR_TIMEOUT_S):
+            async with link_timeout(DETOUR_TIMEOUT_S, max(self.link_s(site), self.link_s(via))):
                 if way.kind == "reversed":
                     return Dialed(await self._reversed(site, via, caller))
                 if way.kind == "punched":
@@ -299,13 +305,13 @@ class Dialer:
             host, _, port = note.partition(" ")
             if not (port.isdecimal() and 0 < int(port) < 1 << 16):
                 raise Declined("it names no port")
-            return await self._punch(made, Address(host, int(port)))
+            return await self._punch(made, site, Address(host, int(port)))
 
-    async def _punch(self, made: Connected, other: Address) -> socket.socket:
+    async def _punch(self, made: Connected, site: SiteId, other: Address) -> socket.socket:
         """Connect to the other site from the local port of ``made``, for which the router has a mapping."""
         if ip_of(other.host) is None or is_off_limits(other.host, self._planner.own().endpoint.host):
             raise Declined("it names no address of another machine")
-        async with asyncio.timeout(PUNCH_TIMEOUT_S):
+        async with asyncio.timeout(link_limit_s(PUNCH_TIMEOUT_S, self.link_s(site), 2)):
             return (await tcp_connect.connect_to(other, made.socket.getsockname()[1])).socket
 
     # --- as the called site ----------------------------------------------------------------------
@@ -318,7 +324,7 @@ class Dialer:
 
     async def _call_back(self, message: CallBack, relay: SiteId | None) -> None:
         try:
-            async with patient_timeout(DETOUR_TIMEOUT_S):
+            async with link_timeout(DETOUR_TIMEOUT_S, self.link_s(message.to)):
                 made = await self.connect_directly(
                     message.to, is_for_another=True, shares_port=message.punch is not None
                 )
@@ -328,7 +334,7 @@ class Dialer:
                     return
                 with made.socket:
                     _require_no_proxy(made)
-                    self.adopt(await self._punch(made, message.punch), None)
+                    self.adopt(await self._punch(made, message.caller, message.punch), None)
         except OSError as error:
             _log.debug("no call back to %s: %r", self._planner.name(message.to), error)
 

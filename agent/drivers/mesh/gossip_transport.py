@@ -11,16 +11,18 @@ reports it only with ``IP_RECVERR``, through the socket's error queue (ip(7)).
 import asyncio
 import contextlib
 import errno
+import fcntl
 import ipaddress
 import logging
 import socket
+import struct
 import sys
 from collections import OrderedDict
 from collections.abc import Callable, Sequence
 from typing import Protocol
 
 from agent.drivers.mesh.traffic import udp_packet_bytes
-from agent.drivers.system.clock import monotonic_s
+from agent.drivers.system.clock import monotonic_s, wall_s
 from agent.foundation.errors import AtollError, ConfigError, Malformed
 from agent.foundation.ids import SiteId, short
 from agent.foundation.token_bucket import SenderBuckets
@@ -32,6 +34,10 @@ from agent.wire.limits import PACKET_BYTES_MAX
 from agent.wire.membership_records import Address, Endpoint
 
 _IP_RECVERR, _IPV6_RECVERR = 11, 25
+_SIOCGSTAMPNS = 0x8907
+_TIMESPEC = struct.Struct("ll")
+_WAITED_S_MAX = 60.0
+"""A packet that seems to have waited longer shows that the clock was set."""
 _ERRNO_BYTES = 4
 _V4, _V6 = 4, 6
 _BROADCAST = ipaddress.IPv4Address("255.255.255.255")
@@ -83,11 +89,11 @@ class GossipSocket:
         self,
         seal: Seal,
         paths: GossipPaths,
-        heard: Callable[[SiteId, GossipMessage], None],
+        heard: Callable[[SiteId, GossipMessage, float], None],
         send_failed: Callable[[SiteId], None],
         port_refused: Callable[[SiteId], None],
     ) -> None:
-        """The callbacks run in the loop's thread."""
+        """The callbacks run in the loop's thread. ``heard`` also gets the seconds that a packet waited to be read."""
         self._seal, self._paths, self._heard = seal, paths, heard
         self.to_link: Callable[[SiteId, bytes], None] = lambda *_: None
         """Sends a packet on the connection with a home or a guest."""
@@ -142,6 +148,7 @@ class GossipSocket:
             ) from None
         version = _V6 if is_v6 else _V4
         assert version not in self._sockets, "one address of each family"
+        _waited_s(bound)  # the kernel notes arrivals only after the first question
         self._sockets[version] = bound
         self._paths.versions = frozenset(self._sockets)
         asyncio.get_running_loop().add_reader(bound.fileno(), self._readable, bound)
@@ -160,7 +167,7 @@ class GossipSocket:
                 self._drain_errors(bound)
                 continue
             self.received_bytes += udp_packet_bytes(data, source[0])
-            self._take(data, Address(*source[:2]))
+            self._take(data, Address(*source[:2]), bound)
             if not self._sockets:  # closed by a callback
                 return
         self._fell_behind(bound, since)
@@ -178,7 +185,7 @@ class GossipSocket:
         """Take a packet that has come on the connection with a home or a guest."""
         self._take(data, site)
 
-    def _take(self, data: bytes, source: Address | SiteId) -> None:
+    def _take(self, data: bytes, source: Address | SiteId, bound: socket.socket | None = None) -> None:
         """Decrypt, decode and deliver a packet, or forward it; drop invalid ones."""
         self.received += 1
         now, by = monotonic_s(), None
@@ -199,7 +206,7 @@ class GossipSocket:
             return
         hop = Hop(by or sender, source) if isinstance(source, Address) else Hop(source, None)
         self._paths.heard(sender, hop, message, now)
-        self._heard(sender, message)
+        self._heard(sender, message, 0.0 if bound is None else _waited_s(bound))
 
     def _forward(self, forwarded: Forwarded, now: float) -> None:
         hop = self._paths.forward_to(forwarded.by, forwarded.target, now)
@@ -305,6 +312,16 @@ class GossipSocket:
 def _is_usable(address: ipaddress.IPv4Address | ipaddress.IPv6Address) -> bool:
     """Whether the address is valid as a destination."""
     return not (address.is_multicast or address.is_unspecified or address == _BROADCAST)
+
+
+def _waited_s(bound: socket.socket) -> float:
+    """Return how long ago the kernel received the datagram that was read last (socket(7)); 0 if unknown."""
+    try:
+        seconds, nanoseconds = _TIMESPEC.unpack(fcntl.ioctl(bound, _SIOCGSTAMPNS, bytes(_TIMESPEC.size)))
+    except OSError:
+        return 0.0
+    waited_s = wall_s() - float(seconds + nanoseconds / 1e9)
+    return waited_s if 0.0 < waited_s < _WAITED_S_MAX else 0.0
 
 
 def _is_refusal(level: int, data: bytes) -> bool:

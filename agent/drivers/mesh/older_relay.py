@@ -19,10 +19,11 @@ from agent.drivers.mesh.dialer import DIRECT_TIMEOUT_S, Dialer
 from agent.drivers.mesh.relay_server import RelayPlaces, number_in, site_in
 from agent.drivers.mesh.server import MemberHandler
 from agent.drivers.network.connection_pool import Target
+from agent.drivers.network.link_timeouts import link_timeout
 from agent.drivers.network.splice import HEARTBEAT_S, SocketLink, SplicedConnection, StreamLink, splice
-from agent.drivers.system.cpu_starvation import patient_timeout
 from agent.foundation.errors import AtollError, Busy, Malformed, NotFound
 from agent.foundation.ids import SiteId
+from agent.foundation.link_limits import DIRECT_ROUND_TRIPS
 from agent.membership.member_addresses import has_one_port
 from agent.site.mesh.connection_planning import ConnectionPlanner
 
@@ -120,7 +121,7 @@ class OlderRelay:
 
     # --- as the relay ----------------------------------------------------------------------------
     async def _open(self, site: SiteId, port: str) -> SplicedConnection:
-        async with patient_timeout(DIRECT_TIMEOUT_S):
+        async with link_timeout(DIRECT_TIMEOUT_S, self._planner.link_s(site), DIRECT_ROUND_TRIPS):
             if (waiting := self._waiting.get(site)) is not None:
                 return await self._have_it_come(site, waiting, port)
             record = self._planner.record(site)

@@ -15,8 +15,8 @@ from aiohttp import web
 from agent.drivers.mesh.dialer import ASK_PATH, COME_PATH, DETOUR_TIMEOUT_S, FROM_PATH, PUNCH_PATH, TO_PATH, Dialer
 from agent.drivers.mesh.home_connections import HOME_PATH, HomeConnections
 from agent.drivers.mesh.server import MemberHandler
+from agent.drivers.network.link_timeouts import link_timeout
 from agent.drivers.network.tls_detach import accept_detach
-from agent.drivers.system.cpu_starvation import patient_timeout
 from agent.foundation.errors import Busy, Malformed, NotFound, Refused
 from agent.foundation.ids import ID_BYTES, SiteId
 from agent.membership.member import REACHABLE
@@ -116,7 +116,7 @@ class RelayServer:
         if transport is None:
             raise ConnectionResetError
         caller = _address(transport.get_extra_info("peername"))
-        async with patient_timeout(DETOUR_TIMEOUT_S):
+        async with link_timeout(DETOUR_TIMEOUT_S, self._planner.link_s(guest)):
             with await self._dialer.call_back(guest, sender, caller) as far:
                 called = _address(far.getpeername())
                 (await accept_detach(request, f"{called.host} {called.port}")).close()

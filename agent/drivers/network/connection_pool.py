@@ -22,11 +22,12 @@ import aiohttp
 
 from agent.drivers.network import tcp_connect
 from agent.drivers.network.dial_queue import DialQueue
+from agent.drivers.network.link_timeouts import kernel_round_trip_s, link_timeout
 from agent.drivers.network.tls import Verify, peer_identity
 from agent.drivers.network.tls_pinning import require_site, server_name
-from agent.drivers.system.cpu_starvation import patient_timeout
 from agent.foundation.errors import Malformed, Refused
 from agent.foundation.ids import SiteId
+from agent.foundation.link_limits import DIRECT_ROUND_TRIPS, link_limit_s
 from agent.wire.membership_records import Address
 
 if TYPE_CHECKING:
@@ -174,7 +175,7 @@ class SitePool(aiohttp.BaseConnector):
     ) -> "ResponseHandler":
         target, host = Target.of_key(req.server_hostname or ""), req.url.host or ""
         try:
-            async with patient_timeout(timeout.sock_connect):
+            async with link_timeout(timeout.sock_connect):
                 dialed = await self._dial(target, Address(host, req.port or 0))
                 site, protocol = await self._handshake(dialed, cast("ssl.SSLContext", req.ssl), target)
         except OSError as error:
@@ -220,8 +221,10 @@ class SitePool(aiohttp.BaseConnector):
             # The kernel's count is right even if this process has not run for a while.
             is_expected = protocol.is_connected() and protocol in self.with_heartbeats
             silent_s = _silence_s(protocol.transport) if is_expected else 0.0
-            if silent_s < silent_s_max:
-                self._watches[protocol] = loop.call_later(silent_s_max - silent_s, look)
+            connection = protocol.transport.get_extra_info("socket") if protocol.transport else None
+            limit_s = link_limit_s(silent_s_max, kernel_round_trip_s(connection), DIRECT_ROUND_TRIPS)
+            if silent_s < limit_s:
+                self._watches[protocol] = loop.call_later(limit_s - silent_s, look)
                 return
             site = self._made[protocol].site
             for one, made in self._made.items():

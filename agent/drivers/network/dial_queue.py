@@ -18,12 +18,13 @@ T = TypeVar("T")
 class _Dials:
     places: asyncio.Semaphore
     progress_at: float
+    stalled_s: float
     callers: int = 0
     is_burst: bool = False
 
     @property
     def is_stalled(self) -> bool:
-        return monotonic_s() - self.progress_at > STALLED_S
+        return monotonic_s() - self.progress_at > self.stalled_s
 
 
 class DialQueue:
@@ -41,7 +42,7 @@ class DialQueue:
         """
         dials = self._dials.get(destination)
         if dials is None or dials.is_stalled:
-            dials = _Dials(asyncio.Semaphore(self._dials_max), monotonic_s())
+            dials = _Dials(asyncio.Semaphore(self._dials_max), monotonic_s(), max(STALLED_S, limit_s))
             self._dials[destination] = dials
         dials.callers += 1
         dials.is_burst |= dials.callers > self._dials_max
@@ -58,7 +59,7 @@ async def _connect(dials: _Dials, connect: Callable[[], Awaitable[T]], limit_s: 
     if dials.is_stalled:
         raise TimeoutError
     loop = asyncio.get_running_loop()
-    limit = asyncio.timeout(STALLED_S)
+    limit = asyncio.timeout(dials.stalled_s)
 
     def end_unless_burst() -> None:
         if not (dials.is_burst or limit.expired()):

@@ -9,7 +9,9 @@ from functools import partial
 from typing import Final, NamedTuple, Protocol, TypeVar
 
 from agent.drivers.network.http_proxy import Proxy
+from agent.drivers.network.link_timeouts import kernel_round_trip_s, note_round_trip
 from agent.drivers.system.cpu_starvation import patient_timeout
+from agent.foundation.link_limits import DIRECT_ROUND_TRIPS, link_limit_s
 from agent.membership.member_addresses import ip_of
 from agent.wire.membership_records import Address
 
@@ -71,6 +73,13 @@ def set_link_options(connection: socket.socket) -> None:
         (socket.TCP_NODELAY, 1),
     ):
         connection.setsockopt(socket.IPPROTO_TCP, option, value)
+
+
+def fit_to_link(connection: socket.socket) -> None:
+    """Give TCP the time to repeat lost packets on a new connection over a slow link."""
+    silent_s = link_limit_s(SILENT_MS_MAX / 1000, kernel_round_trip_s(connection), DIRECT_ROUND_TRIPS)
+    with contextlib.suppress(OSError):  # closed, or no TCP socket
+        connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT, round(1000 * silent_s))
 
 
 def link_socket(found: tuple[int, int, int, str, object]) -> socket.socket:
@@ -221,4 +230,6 @@ async def connect_to(address: Address, shared_port: int | None = None) -> Connec
     except BaseException:
         made.close()
         raise
+    fit_to_link(made)
+    note_round_trip(kernel_round_trip_s(made))
     return Connected(made, address=address)

@@ -15,11 +15,12 @@ from typing import Final
 
 from aiohttp import web
 
+from agent.drivers.network.link_timeouts import kernel_round_trip_s, link_timeout
 from agent.drivers.network.tcp_connect import Connected
 from agent.drivers.network.tls import Verify
 from agent.drivers.network.tls_pinning import require_site, server_name
-from agent.drivers.system.cpu_starvation import patient_timeout
 from agent.foundation.ids import SiteId
+from agent.foundation.link_limits import DIRECT_ROUND_TRIPS
 
 DETACHED: Final = b"\x17\x03\x03\x00\x01\x00"
 """The client sends this when it has stopped decrypting. It is framed as a TLS record, for firewalls that check that."""
@@ -85,7 +86,7 @@ async def accept_detach(request: web.Request, note: str = "") -> socket.socket:
         bare.setblocking(False)
         transport.write(f"HTTP/1.1 101 Switching Protocols\r\n{NOTE_HEADER}: {note}\r\n\r\n".encode())
         transport.abort()
-        async with patient_timeout(DETACHED_TIMEOUT_S):
+        async with link_timeout(DETACHED_TIMEOUT_S, kernel_round_trip_s(bare), DIRECT_ROUND_TRIPS):
             await _skip(bare, len(DETACHED))
     except BaseException:
         bare.close()

@@ -26,10 +26,12 @@ from dataclasses import dataclass, field
 from typing import Protocol
 from weakref import WeakKeyDictionary
 
-from agent.drivers.network.tcp_connect import set_link_options
+from agent.drivers.network.link_timeouts import kernel_round_trip_s
+from agent.drivers.network.tcp_connect import fit_to_link, set_link_options
 from agent.drivers.network.tls import DATA_ALPN
 from agent.drivers.system.cpu_starvation import Slowdown
 from agent.foundation.ids import SiteId
+from agent.foundation.link_limits import DIRECT_ROUND_TRIPS, link_limit_s
 from agent.foundation.token_bucket import TokenBucket
 
 HANDSHAKE_TIMEOUT_S = 5.0
@@ -229,6 +231,8 @@ class HandshakeGate:
                 self._out_of_files(error)
                 return
             connection.setblocking(False)
+            if not self._is_for_all:
+                fit_to_link(connection)
             self._receive(connection, str(address[0]).removeprefix("::ffff:"))
 
     def _out_of_files(self, error: OSError) -> None:
@@ -253,11 +257,15 @@ class HandshakeGate:
         loop = asyncio.get_running_loop()
         group = self._members if is_member else self._strangers
         group.waiting[pending] = None
-        timeout_s = HANDSHAKE_TIMEOUT_S * self._slowdown.factor()
+        timeout_s = self._limit_s(HANDSHAKE_TIMEOUT_S, pending)
         pending.timer = loop.call_later(timeout_s, self._drop, group, pending)
         loop.add_reader(pending.connection.fileno(), self._ready, group, pending)
         if len(group.waiting) > (self._waiting_max or WAITING_MAX):
             self._drop(group, _oldest_of_busiest(group))
+
+    def _limit_s(self, lan_limit_s: float, pending: _Pending) -> float:
+        round_trip_s = kernel_round_trip_s(pending.connection)
+        return link_limit_s(lan_limit_s * self._slowdown.factor(), round_trip_s, DIRECT_ROUND_TRIPS)
 
     def _known_addresses(self) -> frozenset[str]:
         now = asyncio.get_running_loop().time()
@@ -362,10 +370,7 @@ class HandshakeGate:
 
         try:
             transport, _ = await loop.connect_accepted_socket(
-                factory,
-                pending.connection,
-                ssl=self._context,
-                ssl_handshake_timeout=timeout_s * self._slowdown.factor(),
+                factory, pending.connection, ssl=self._context, ssl_handshake_timeout=self._limit_s(timeout_s, pending)
             )
         except OSError:  # TLS errors and time-outs are also OSErrors
             self.turned_away += 1
@@ -375,7 +380,7 @@ class HandshakeGate:
             raise
         if self._is_for_all or transport.get_extra_info("peercert"):
             return
-        timer = loop.call_later(STRANGER_S * self._slowdown.factor(), self._end, transport)
+        timer = loop.call_later(self._limit_s(STRANGER_S, pending), self._end, transport)
         self._anonymous[transport] = timer
         if len(self._anonymous) > STRANGERS_MAX:
             ended = next((one for one in self._anonymous if one.is_closing()), None)

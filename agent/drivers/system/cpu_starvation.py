@@ -7,7 +7,7 @@ load. The kernel knows how long a process was ready to run but not running (``sc
 import asyncio
 import contextlib
 import os
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Callable
 
 from agent.drivers.system.clock import monotonic_s
 from agent.foundation.hang_criteria import PATIENCE_MAX
@@ -62,8 +62,13 @@ class Slowdown:
 
 
 @contextlib.asynccontextmanager
-async def patient_timeout(limit_s: float | None, pid: int | None = None) -> AsyncIterator[None]:
-    """As ``asyncio.timeout``, but longer by what the process waits for a processor, up to ``PATIENCE_MAX`` times."""
+async def patient_timeout(
+    limit_s: float | None, pid: int | None = None, extra_s: Callable[[], float] = lambda: 0.0
+) -> AsyncIterator[None]:
+    """As ``asyncio.timeout``, but longer by what the process waits for a processor, up to ``PATIENCE_MAX`` times.
+
+    ``extra_s`` is asked for further time whenever the limit would expire.
+    """
     if limit_s is None:
         yield
         return
@@ -74,8 +79,9 @@ async def patient_timeout(limit_s: float | None, pid: int | None = None) -> Asyn
     def check(due_at: float) -> None:
         nonlocal timer
         due_at = min(due_at + wait.take_s(), last_at)
-        if due_at > loop.time() + SLACK * limit_s:
-            timer = loop.call_at(due_at, check, due_at)
+        extended_at = due_at + extra_s()
+        if extended_at > loop.time() + SLACK * limit_s:
+            timer = loop.call_at(extended_at, check, due_at)
         else:
             limit.reschedule(loop.time())
 

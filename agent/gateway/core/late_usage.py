@@ -10,6 +10,7 @@ from typing import Final
 from agent.drivers.system.clock import monotonic_s, wall_s
 from agent.foundation.errors import AtollError
 from agent.foundation.ids import SiteId
+from agent.foundation.link_limits import link_limit_s
 from agent.gateway.core.inference_dataclasses import InferenceRequest
 from agent.gateway.core.outcome_reports import OUTCOME_HEADER, read_report
 from agent.gateway.core.peer_calls import ID_HEADER, TENANT_HEADER, PeerClient
@@ -127,7 +128,7 @@ class LateUsage:
             self._state.application_limits.charge(outcome.account, tokens)
 
     async def _ask_site(self, remote: RemoteSite, headers: dict[str, str]) -> Spent:
-        deadline = monotonic_s() + ASKING_S_MAX
+        deadline = monotonic_s() + link_limit_s(ASKING_S_MAX, remote.link_s)
         try:
             answer = await self._peers.call(
                 remote, "POST", PATH, headers=headers, body=b"", deadline=deadline, is_long=True

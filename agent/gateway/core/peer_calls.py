@@ -31,11 +31,13 @@ from agent.drivers.network.connection_pool import (
 )
 from agent.drivers.network.harmless_exceptions import is_closed_connection
 from agent.drivers.network.http_client import ClosedBeforeSending, Response, Server
+from agent.drivers.network.link_timeouts import note_round_trip
 from agent.drivers.system import clock
 from agent.drivers.system.keystore import SiteKeys
 from agent.drivers.system.open_files import fit_open_files
 from agent.foundation.errors import Malformed, Refused, Unreachable
 from agent.foundation.ids import SiteId, short
+from agent.foundation.link_limits import DIRECT_ROUND_TRIPS, link_limit_s
 from agent.foundation.private_addresses import is_private
 from agent.gateway.core import forwarded_answer_framing
 from agent.gateway.core.fair_places import add_count
@@ -275,6 +277,7 @@ class PeerClient:
         """
         self._require_certificate(remote)
         _ROUTED_TO.set(remote)
+        note_round_trip(remote.link_s)
         flow = remote.site, headers.get(TENANT_HEADER, "")
         own = self._by_tenant.get(flow, 0)
         if self.under_way.get(remote.site, 0) >= CONNECTIONS_PER_SITE_MAX and own < OVERTAKING_MAX:
@@ -479,7 +482,9 @@ class PeerClient:
 
 def connect_timeout_s(remote: RemoteSite) -> float:
     """How long a request waits for a connection to the site."""
-    return HIDDEN_CONNECT_TIMEOUT_S if remote.homes else CONNECT_TIMEOUT_S
+    if remote.homes:
+        return link_limit_s(HIDDEN_CONNECT_TIMEOUT_S, remote.link_s)
+    return link_limit_s(CONNECT_TIMEOUT_S, remote.link_s, DIRECT_ROUND_TRIPS)
 
 
 def _detail(remote: RemoteSite, error: Exception, cause: UnreachableReason) -> str:

@@ -10,6 +10,7 @@ from typing import Final
 
 from agent.drivers.network.connection_pool import SitePool
 from agent.foundation.ids import SiteId
+from agent.foundation.link_limits import link_limit_s
 from agent.wire.gateway_control_messages import RemoteSite
 
 LOOK_S: Final = 0.2
@@ -61,7 +62,9 @@ class RelayWatch:
         """Whether the relay is dead, or suspect while the site has a better home."""
         if relay not in self._sites:
             return True
-        if self._is_alive(relay) or silence_s < SILENT_S or site not in self._sites:
+        if self._is_alive(relay) or site not in self._sites:
+            return False
+        if silence_s < link_limit_s(SILENT_S, self._sites[site].link_s, 1):
             return False
         return any(map(self._is_alive, self._sites[site].homes))
 

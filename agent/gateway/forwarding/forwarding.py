@@ -25,6 +25,7 @@ from agent.drivers.network.connection_pool import PooledConnection
 from agent.drivers.system.clock import monotonic_s
 from agent.foundation.errors import AtollError, Busy, Unreachable
 from agent.foundation.ids import SiteId
+from agent.foundation.link_limits import link_limit_s
 from agent.foundation.state_machine_interface import NEVER
 from agent.gateway.core import forwarded_answer_framing
 from agent.gateway.core.code_worker_pool import CodeEnded
@@ -318,7 +319,8 @@ class Forwarding:
         key = routing.model.key
         headers = {ID_HEADER: request_id, HOPS_HEADER: str(routing.hops + 1)}
         for candidate, _ in self.candidates(routing)[:ATTEMPTS_MAX]:
-            until = min(deadline, monotonic_s() + METADATA_TIMEOUT_S)
+            link_s = 0.0 if candidate.remote is None else candidate.remote.link_s
+            until = min(deadline, monotonic_s() + link_limit_s(METADATA_TIMEOUT_S, link_s))
             try:
                 answer = await self.call(candidate, key, "GET", path, headers=headers, body=None, deadline=until)
             except Unreachable as error:

@@ -12,6 +12,7 @@ from typing import Any
 from agent.drivers.system.clock import monotonic_s
 from agent.foundation.errors import AtollError, Unreachable
 from agent.foundation.ids import SiteId
+from agent.foundation.link_limits import link_limit_s
 from agent.gateway.core.load_reports import note_load
 from agent.gateway.core.peer_calls import HOPS_HEADER, ID_HEADER, PeerClient, connect_timeout_s
 from agent.gateway.core.shared_state import SiteState
@@ -55,7 +56,7 @@ class HealthChecker:
 
     async def _get(self, remote: RemoteSite, path: str, key: bytes = b"") -> None:
         """Call a site, and record the load that it reports."""
-        deadline = monotonic_s() + connect_timeout_s(remote) + ANSWER_S
+        deadline = monotonic_s() + connect_timeout_s(remote) + link_limit_s(ANSWER_S, remote.link_s, 1)
         headers = {ID_HEADER: os.urandom(8).hex(), HOPS_HEADER: "1"}
         answer = await self._peers.call(remote, "GET", path, headers=headers, body=None, deadline=deadline)
         note_load(self._state, remote.site, answer, self._peers.under_way.get(remote.site, 0), key)

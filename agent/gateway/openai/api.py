@@ -18,6 +18,7 @@ from typing import Any, Literal
 from aiohttp import web
 from aiohttp.hdrs import AUTHORIZATION, CONTENT_TYPE
 
+from agent.drivers.network.link_timeouts import link_timeout
 from agent.drivers.system.clock import wall_s
 from agent.foundation.errors import AtollError, NotFound, UsageError
 from agent.gateway.core.inference_dataclasses import InferenceRequest, InferenceResponse
@@ -198,7 +199,7 @@ class OpenAiApi:
         if not model.kind.may_transcribe:
             return model.kind.takes_text
         try:
-            async with asyncio.timeout(LIST_S):
+            async with link_timeout(LIST_S):
                 routing = RoutingRequest(model)
                 return is_transcriber(await self._server_metadata.tensors(routing, request_id))
         except (AtollError, TimeoutError):  # no site can run it now

@@ -9,8 +9,10 @@ from itertools import takewhile
 from aiohttp import web
 from aiohttp.http_exceptions import HttpProcessingError
 
+from agent.drivers.network.link_timeouts import kernel_round_trip_s
 from agent.drivers.system.clock import monotonic_s
 from agent.foundation.errors import Busy, UsageError
+from agent.foundation.link_limits import link_limit_s
 from agent.gateway.core.fair_places import add_count
 from agent.gateway.requests.body_heap import BodyHeap
 from agent.serving.error_responses import TooLarge, TooSlow, UnknownEncoding
@@ -147,7 +149,9 @@ class BodyReader:
                 if request.content_length and content.total_bytes > reading.size and self._has_plenty_of_room():
                     self._take(reading, (await content.readchunk())[0])  # it has arrived, so it needs no timer
                     continue
-                late_s = begun + BODY_TIMEOUT_S + reading.size / BODY_BYTES_PER_S_MIN
+                connection = request.transport.get_extra_info("socket") if request.transport else None
+                start_s = link_limit_s(BODY_TIMEOUT_S, kernel_round_trip_s(connection))
+                late_s = begun + start_s + reading.size / BODY_BYTES_PER_S_MIN
                 async with asyncio.timeout(late_s - monotonic_s()):
                     if self._has_plenty_of_room():
                         # ``readany`` joins what has arrived: a needless copy, unless a client chose tiny chunks.

@@ -4,6 +4,7 @@ from collections.abc import Callable
 from dataclasses import dataclass, field
 from typing import Final
 
+from agent.foundation.link_limits import link_limit_s
 from agent.simulation.fleet.host import Host, Process
 from agent.simulation.fleet.links import Links
 from agent.simulation.fleet.scenario import (
@@ -66,7 +67,8 @@ class Calls:
     def begin(self, exchange: Exchange, timeout_s: float, *, is_pooled: bool = True) -> None:
         """Send the request; ``is_pooled``: on an idle connection, if there is one."""
         self._open[exchange] = None
-        self._clock.call_at(self._clock.now + timeout_s, self._fail, exchange)
+        link_s = 0.0 if exchange.target is None else exchange.caller.site.swim.link_s(exchange.target.id)
+        self._clock.call_at(self._clock.now + link_limit_s(timeout_s, link_s), self._fail, exchange)
         caller, target = exchange.caller, exchange.target
         idle = self._idle.get(caller, {}).get(target) if target and is_pooled else None
         while idle:
@@ -134,6 +136,7 @@ class Calls:
             legs += [(caller.host, via), (target, via)][: 1 + (way.kind == "relayed")]
         for host in (one for leg in legs for one in leg):
             host.sent["relayed" if host is via and host is not target else exchange.purpose] += HANDSHAKE_BYTES
+            host.received[exchange.purpose] += HANDSHAKE_BYTES
             if host.process is not None:
                 host.process.do(HANDSHAKE_S, lambda: None)
         self.handshakes += len(legs)
@@ -169,6 +172,7 @@ class Calls:
             return
         sent = int(size * STREAM_FACTOR) + CALL_BYTES
         sender.sent[exchange.purpose] += sent
+        receiver.received[exchange.purpose] += sent
         if (relay := connection.relay) is None:
             takes_s = links.stream_s(sender, receiver)
         else:
@@ -206,6 +210,7 @@ class Calls:
         for host in (exchange.caller.host, exchange.target):
             purpose = "requests" if exchange.purpose == "requests" else "keepalive"
             host.sent[purpose] += int(probes) * PROBE_BYTES
+            host.received[purpose] += int(probes) * PROBE_BYTES
 
     def _fail(self, exchange: Exchange) -> None:
         if exchange in self._open:

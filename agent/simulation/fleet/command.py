@@ -16,7 +16,7 @@ def add_arguments(parser: ArgumentParser) -> None:
     """Add the options of ``python -m agent.simulation fleet``."""
     parser.add_argument("--seed", type=int, default=1)
     parser.add_argument("--sites", type=int, default=100)
-    parser.add_argument("--link", choices=("lan", "wan"), default="wan")
+    parser.add_argument("--link", choices=("auto", "lan", "wan"), default="wan")
     parser.add_argument("--hidden", type=float, default=0.3, help="share of sites behind NAT")
     parser.add_argument(
         "--phases",

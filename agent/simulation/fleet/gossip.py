@@ -89,6 +89,7 @@ class Gossip:
             host.sent[purpose] += size + SEGMENT_BYTES
             ways = self._ways[process]
             other = ways.guests.get(hop.site) or ways.homes[hop.site]
+            other.host.received[purpose] += size + SEGMENT_BYTES
             if links.passes(host, other.host):
                 at = now + links.stream_s(host, other.host)
                 self._clock.call_at(at, self._arrive, other, Hop(host.id, None), packet, count)
@@ -97,6 +98,7 @@ class Gossip:
         receiver = links.at_address.get(hop.address.host)
         if receiver is None or receiver.id != hop.site:
             return
+        receiver.received[purpose] += size
         source = Address(host.endpoint.host, PORT)
         if host.router is not None:
             source = host.router.outbound(source.host, hop.address, now, links.rng)

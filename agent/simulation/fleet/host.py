@@ -53,6 +53,8 @@ class Host:
     uplink_free_at: float = 0.0
     sent: Counter[str] = field(default_factory=Counter)
     """Bytes by their purpose."""
+    received: Counter[str] = field(default_factory=Counter)
+    """The same for the gossip and calls that were sent to it."""
 
     def store(self, put: Put) -> None:
         """Keep a row if ``stored`` reads it."""

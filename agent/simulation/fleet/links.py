@@ -32,6 +32,7 @@ class Links:
         """Draw the delay of a packet."""
         near_s, far_s = self.plan.rtt_s
         rtt_s = near_s + (far_s - near_s) * math.dist(one.place, other.place) / FARTHEST
+        rtt_s += self.plan.router_rtt_s * ((one.router is not None) + (other.router is not None))
         return rtt_s * (0.475 + 0.05 * self.rng.random())
 
     def stream_s(self, one: Host, other: Host, crossings: int = 1) -> float:

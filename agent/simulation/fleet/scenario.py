@@ -33,7 +33,7 @@ class FleetScenario:
 
     sites: int = 100
     seed: int = 1
-    link: Literal["lan", "wan"] = "wan"
+    link: Literal["auto", "lan", "wan"] = "wan"
     regions: int = 8
     hidden_share: float = 0.3
     """Sites behind a router of their own, which translates addresses."""
@@ -41,6 +41,8 @@ class FleetScenario:
     """Sites that hold the data set of the jobs."""
     rtt_s: tuple[float, float] = (0.02, 0.3)
     """Round trip between the nearest and between the farthest two sites."""
+    router_rtt_s: float = 0.0
+    """What the link of each hidden site adds to a round trip."""
     loss: float = 0.01
     uplink_bytes_per_s: float = 12.5e6
     commit_s: float = 0.02

@@ -86,6 +86,8 @@ class ConnectionPlanner:
     """Where seeds have led to a member."""
     waits_here: Callable[[SiteId], bool] = lambda _: False
     """Whether an older member that cannot be called waits at this site for callers."""
+    link_s: Callable[[SiteId], float] = lambda _: 0.0
+    """See ``Swim.link_s``."""
     _memories: dict[SiteId, _Memory] = field(default_factory=dict)
     _shortlist: Mapping[str, Sequence[SiteId]] | None = None
     _shortlist_until: float = -NEVER

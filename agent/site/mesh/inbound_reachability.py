@@ -34,6 +34,8 @@ PAUSE_GROWTH, SETTLED_PAUSE_S = 1.5, 300.0
 A check costs three handshakes for each site that is asked, so only one site is asked to confirm a result. If that site
 finds something else, the other sites are asked at once.
 """
+DISTANT_PAUSE_GROWTH, DISTANT_SETTLED_PAUSE_S = 4.0, 1800.0
+"""The same if all members that can be asked are distant."""
 SPREAD_S, CROWD = 0.1, 8
 """The first check is spread over this time for each member beyond ``CROWD`` per site that can be asked: a few hubs may
 serve a thousand hidden sites that start at once."""
@@ -75,6 +77,7 @@ class InboundReachability:
         self._waiting = 0
         self._votes: list[Closed] = []
         self._is_costly, self._equal_results, self._unanswered = False, 0, 0
+        self._is_distant = False
         self._is_sample = False
         """Only one of several sites was asked."""
         self._lag_s = 0.0
@@ -133,6 +136,7 @@ class InboundReachability:
             return
         alive, self._is_public_asked = self._askable()
         self._is_costly = self._swim.is_metered or all(one.record.is_metered for one in alive)
+        self._is_distant = all(member.is_distant for member in alive)
         self._next_at = now + (METERED_PAUSE_S / 12 if alive and self._is_costly else CLOSED_PAUSE_S)
         self._votes, self.evidence = [], self.evidence if alive else ()
         count = 1 if self._equal_results else ASKED
@@ -199,7 +203,9 @@ class InboundReachability:
         self.members_changed(now)  # a public member may have come while the neighbours were asked
 
     def _pause_s(self, first_s: float, checks: int) -> float:
-        pause_s = min(first_s * PAUSE_GROWTH ** min(checks - 1, 20), SETTLED_PAUSE_S)
+        growth = DISTANT_PAUSE_GROWTH if self._is_distant else PAUSE_GROWTH
+        settled_s = DISTANT_SETTLED_PAUSE_S if self._is_distant else SETTLED_PAUSE_S
+        pause_s = min(first_s * growth ** min(checks - 1, 20), settled_s)
         return pause_s * self._rng.uniform(0.8, 1.2)
 
 

@@ -16,6 +16,7 @@ from agent.catalog.hybrid_clock import DIFFERS_MS, IN_THE_FUTURE, Clocks, Hybrid
 from agent.foundation.database_write_requests import Put, Scalar, Write
 from agent.foundation.errors import Malformed
 from agent.foundation.ids import SiteId
+from agent.foundation.link_limits import DIRECT_ROUND_TRIPS, link_limit_s
 from agent.foundation.signer_interface import Signer
 from agent.foundation.state_machine_interface import Woke
 from agent.identity.certificates import Identity
@@ -143,13 +144,14 @@ class SiteMembership:
         self.joining: JoinBatching[SyncRequest] = JoinBatching()
         self.state_sync = StateSync(me, passport, identities, self.swim, catalog, clock, trust, history)
         self.inventories = ModelListFetch(self.swim, rng, host.ask, self.step)
-        self.gossip_paths = GossipPaths(lambda: self.swim.record, self.swim.members())
+        self.gossip_paths = GossipPaths(lambda: self.swim.record, self.swim.members(), self.swim.ack_delay_s)
         self.planner = ConnectionPlanner(
             lambda: self.swim.record,
             self.swim.members(),
             self._claims,
             lambda: identities.groups,
             self.discovery.found_at,
+            link_s=self.swim.link_s,
         )
         self.inbound = InboundReachability(
             self.swim, rng, host.ask, self._inbound_changed, self.planner.is_public, self.gossip_paths.links
@@ -269,8 +271,14 @@ class SiteMembership:
 
     def _answer_sync(self, call: int, sender: SiteId, request: SyncRequest, now: float) -> None:
         reply = self.state_sync.answer(request, sender, self._host.wall_s(now))
-        _set_paging(self._sending_pages_until, sender, now, has_more=reply.has_more)
+        self._set_paging(self._sending_pages_until, sender, now, has_more=reply.has_more)
         self._emit(SendReply(call, reply))
+
+    def _set_paging(self, until: dict[SiteId, float], site: SiteId, now: float, *, has_more: bool) -> None:
+        if has_more:
+            until[site] = now + link_limit_s(PAGE_S_MAX, self.swim.link_s(site), DIRECT_ROUND_TRIPS)
+        else:
+            until.pop(site, None)
 
     def _is_sending_pages(self, site: SiteId | None, now: float) -> bool:
         """Whether a site fetches pages from here, so that nothing need be pushed to it."""
@@ -532,7 +540,7 @@ class SiteMembership:
         if self._is_fetching_pages(now, but=who):
             has_more = False  # another member sends the same pages; the next sync brings the rest
         if who is not None:
-            _set_paging(self._fetching_pages_until, who, now, has_more=has_more)
+            self._set_paging(self._fetching_pages_until, who, now, has_more=has_more)
         if push is None or who is None:
             if has_more:
                 self._sync(who, endpoint, page=page + 1, reason=reason)
@@ -596,13 +604,6 @@ class SiteMembership:
         self._host.catalog_changed(now)
         self.step(swim_events.CatalogGrew(), now)
         self._emit(TrustChanged(), GatewayChanged(), *map(GatewayChanged, gone))
-
-
-def _set_paging(until: dict[SiteId, float], site: SiteId, now: float, *, has_more: bool) -> None:
-    if has_more:
-        until[site] = now + PAGE_S_MAX
-    else:
-        until.pop(site, None)
 
 
 def record_of(introduction: Introduction) -> SiteRecord | None:

@@ -47,11 +47,15 @@ class End:
         self.socket = GossipSocket(
             Seal(me),
             GossipPaths(lambda: SimpleNamespace(site=me, endpoint=None), {}),
-            lambda sender, message: self.heard.put_nowait((sender, message)),
+            self._note,
             self.failed.append,
             self.refused.put_nowait,
         )
         self.host, self.port = host, free_port(host)
+
+    def _note(self, sender, message, waited_s):
+        self.waited_s = waited_s
+        self.heard.put_nowait((sender, message))
 
     @property
     def where(self) -> Endpoint:

@@ -1,0 +1,67 @@
+"""Time limits that grow when the work inside them crosses a slow link.
+
+Code that waits for other sites seldom knows which links will be used. So whatever calls a site reports the round trip
+with ``note_round_trip``, and every ``link_timeout`` around that call grows as ``link_limit_s`` says.
+"""
+
+import contextlib
+import socket
+import struct
+from collections.abc import AsyncIterator
+from contextvars import ContextVar
+from dataclasses import dataclass
+from typing import Final
+
+from agent.drivers.system.cpu_starvation import patient_timeout
+from agent.foundation.link_limits import CALL_ROUND_TRIPS, link_limit_s
+
+_SMOOTHED_ROUND_TRIP: Final = struct.Struct("=68xI")
+"""``tcpi_rtt`` of struct tcp_info (linux/tcp.h), microseconds."""
+
+
+@dataclass(slots=True)
+class SlowestLink:
+    """The slowest link that the work within one time limit has used so far."""
+
+    round_trip_s: float = 0.0
+    is_over: bool = False
+
+
+_ENCLOSING: Final = ContextVar[tuple[SlowestLink, ...]]("enclosing_link_timeouts", default=())
+
+
+@contextlib.asynccontextmanager
+async def link_timeout(
+    lan_limit_s: float | None, round_trip_s: float = 0.0, round_trips: float = CALL_ROUND_TRIPS
+) -> AsyncIterator[SlowestLink]:
+    """As ``patient_timeout``, plus so many round trips of the slowest link that is used inside, also by new tasks.
+
+    ``round_trip_s``: that of a link which the caller knows to be used.
+    """
+    slowest = SlowestLink()
+    # A task inherits the limits of its creator, and may outlive them.
+    enclosing = tuple(link for link in _ENCLOSING.get() if not link.is_over)
+    _ENCLOSING.set((*enclosing, slowest))
+    note_round_trip(round_trip_s)
+    try:
+        async with patient_timeout(lan_limit_s, extra_s=lambda: link_limit_s(0.0, slowest.round_trip_s, round_trips)):
+            yield slowest
+    finally:
+        slowest.is_over = True
+
+
+def note_round_trip(round_trip_s: float) -> None:
+    """Tell the time limits around the caller that it uses a link with this round trip."""
+    for link in _ENCLOSING.get():
+        link.round_trip_s = max(link.round_trip_s, round_trip_s)
+
+
+def kernel_round_trip_s(connection: socket.socket | None) -> float:
+    """Return the round trip that TCP has measured to the other end, which may be a relay or a proxy; 0 if unknown."""
+    if connection is None:
+        return 0.0
+    try:
+        info = connection.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, _SMOOTHED_ROUND_TRIP.size)
+    except OSError:  # closed, or no TCP socket
+        return 0.0
+    return float(_SMOOTHED_ROUND_TRIP.unpack(info)[0]) / 1e6
