@@ -31,7 +31,7 @@ CALL_SHARE = 0.4
 """In a large cluster or over a distance, a sync with a silent member waits for this share of the indirect timeout, and
 for a round trip: it needs a new connection, and most often one packet was lost."""
 PING_ROUND_TRIPS, INDIRECT_ROUND_TRIPS = 1.5, 2.0
-"""Added to the timeouts of a direct and of an indirect probe of a member outside the LAN."""
+"""Allowed for in the timeouts of a direct and of an indirect probe of a member outside the LAN."""
 
 
 class LocalHealth:
@@ -140,8 +140,8 @@ class FailureDetector:
     def probe(self, peer: Peer, now: float) -> bool:
         """Probe a member now; False if it is being probed already or too many probes are open."""
         timeout_s = peer.round_trip.timeout_s(self._settings.probe_timeout_min_s, self._settings.probe_timeout_s)
-        timeout_s = self._limit_s(timeout_s * self.health.scale, peer, PING_ROUND_TRIPS, now)
-        probe = self._open.open(peer.site, now, now + timeout_s)
+        least_s = self._limit_s(self._settings.probe_timeout_min_s, peer, PING_ROUND_TRIPS, now)
+        probe = self._open.open(peer.site, now, now + max(timeout_s * self.health.scale, least_s))
         if probe is None:
             return False
         self._ping(peer, probe.number, now, is_place_wanted=self._locations.is_wanted(peer))

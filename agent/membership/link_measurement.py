@@ -81,12 +81,15 @@ class LinkMeasurement:
         Returns:
             The nearest member, if it is to be probed now because this site's link seems to have changed.
         """
-        ping = self._pings.pop((peer.site, ack.number), None)
+        ping = self._pings.get((peer.site, ack.number))
         if ping is None:
             return None
         sample_s = min(max(now - ping.sent_at - waited_s - ack.waited_ms / 1000, 0.0), ROUND_TRIP_S_MAX)
-        if ping.is_repeated and sample_s <= self.round_trip_s(peer, now):
-            return None  # it may answer the first of the two pings, so the round trip is only known to be no shorter
+        if not ping.is_repeated:
+            del self._pings[peer.site, ack.number]
+        elif sample_s <= self.round_trip_s(peer, now):
+            # It may answer the first ping, so it is only a lower bound. The ack of the second one is still awaited.
+            return None
         peer.link_samples = (*peer.link_samples, sample_s)[-SAMPLES:]
         peer.link_measured_at = now
         if self._settings.distant_probe_interval_s:

@@ -15,6 +15,8 @@ from agent.foundation.fleet_answers import FleetAnswers
 T = TypeVar("T")
 AT_ONCE = 16
 """200 sites answer within a second, and this one still has time for others."""
+GROWN_WAIT_S_MAX = 26.0
+"""The command line gives up after 30 s, so one slow and silent site would cost it the answers of all others."""
 
 _log = logging.getLogger("atoll.questions")
 
@@ -53,7 +55,7 @@ async def ask_fleet(
         found.add(name, outcome)
 
     with suppress(TimeoutError):
-        async with link_timeout(wait_s):
+        async with link_timeout(wait_s, grown_s_max=GROWN_WAIT_S_MAX):
             await ask_each(meant[:sites_max], begin, note, at_once)
     for name in under_way:
         found.add(name, Unreachable(f"{name} does not answer", why=f"no answer within {wait_s:g} s"))

@@ -5,6 +5,7 @@ with ``note_round_trip``, and every ``link_timeout`` around that call grows as `
 """
 
 import contextlib
+import math
 import socket
 import struct
 from collections.abc import AsyncIterator
@@ -32,19 +33,28 @@ _ENCLOSING: Final = ContextVar[tuple[SlowestLink, ...]]("enclosing_link_timeouts
 
 @contextlib.asynccontextmanager
 async def link_timeout(
-    lan_limit_s: float | None, round_trip_s: float = 0.0, round_trips: float = CALL_ROUND_TRIPS
+    lan_limit_s: float | None,
+    round_trip_s: float = 0.0,
+    round_trips: float = CALL_ROUND_TRIPS,
+    *,
+    grown_s_max: float = math.inf,
 ) -> AsyncIterator[SlowestLink]:
     """As ``patient_timeout``, plus so many round trips of the slowest link that is used inside, also by new tasks.
 
-    ``round_trip_s``: that of a link which the caller knows to be used.
+    ``round_trip_s``: that of a link which the caller knows to be used. ``grown_s_max``: links add no time beyond it.
     """
     slowest = SlowestLink()
+
+    def extra_s() -> float:
+        room_s = max(grown_s_max - (lan_limit_s or 0.0), 0.0)
+        return min(link_limit_s(0.0, slowest.round_trip_s, round_trips), room_s)
+
     # A task inherits the limits of its creator, and may outlive them.
     enclosing = tuple(link for link in _ENCLOSING.get() if not link.is_over)
     _ENCLOSING.set((*enclosing, slowest))
     note_round_trip(round_trip_s)
     try:
-        async with patient_timeout(lan_limit_s, extra_s=lambda: link_limit_s(0.0, slowest.round_trip_s, round_trips)):
+        async with patient_timeout(lan_limit_s, extra_s=extra_s):
             yield slowest
     finally:
         slowest.is_over = True

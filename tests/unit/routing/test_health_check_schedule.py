@@ -174,3 +174,13 @@ def test_a_check_from_before_a_site_had_a_home_does_not_count(ends_late) -> None
         checks.failed(ONE, "no route", 3.0)
     assert checks.findings() == {}
     assert checks.due(4.0) == [housed]
+
+
+def test_distant_site_is_checked_often_only_while_requests_want_it() -> None:
+    distant = replace(ONE, is_distant=True)
+    checks = made(distant)
+    assert checks.due(1.0) == [distant]
+    checks.reached(distant, 1.0)
+    assert checks.due(1000.0) == []
+    checks.use(distant.site, 1010.0)
+    assert checks.due(1010.0) == [distant]

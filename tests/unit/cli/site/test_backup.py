@@ -231,7 +231,7 @@ def test_samples_come_back_only_if_chosen_and_never_replace_newer_ones(founded, 
 
 
 def test_restoring_a_metered_site_says_which_models_wait_for_the_night(founded, bare, tmp_path, secret):
-    founded.write_text(founded.read_text().replace('#link = "lan"', 'link = "metered"'))
+    founded.write_text(founded.read_text().replace('#link = "auto"', 'link = "metered"'))
     assert bare("backup", tmp_path / "file", "--config", founded, *secret).code == 0
     assert "only at 22:00-06:00" in bare("restore", tmp_path / "file", "--replace", "--config", founded, *secret).err
 

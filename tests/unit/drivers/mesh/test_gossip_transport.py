@@ -4,6 +4,7 @@ import asyncio
 import errno
 import os
 import socket
+import time
 from collections.abc import AsyncIterator
 from types import SimpleNamespace
 
@@ -52,6 +53,7 @@ class End:
             self.refused.put_nowait,
         )
         self.host, self.port = host, free_port(host)
+        self.waited_s = 0.0
 
     def _note(self, sender, message, waited_s):
         self.waited_s = waited_s
@@ -85,6 +87,15 @@ async def test_a_message_arrives_with_its_sender(ends: tuple[End, End]) -> None:
     one.socket.send(OTHER, other.where, Ping(7, ()))
     async with asyncio.timeout(5):
         assert await other.heard.get() == (ONE, Ping(7, ()))
+
+
+async def test_a_busy_receiver_learns_how_long_a_packet_has_waited(ends: tuple[End, End]) -> None:
+    one, other = ends
+    async with asyncio.timeout(5):
+        while other.waited_s < 0.04:  # the kernel begins to note arrivals a moment after it was asked to
+            one.socket.send(OTHER, other.where, Ping(7, ()))
+            time.sleep(0.05)  # noqa: ASYNC251 - the loop is to be busy
+            await other.heard.get()
 
 
 async def test_what_does_not_open_or_decode_is_counted_and_dropped(ends: tuple[End, End]) -> None:
