@@ -10,6 +10,8 @@ DIRECT_ROUND_TRIPS: Final = 5
 """TCP, TLS and a request on a direct connection take three; two more allow for a lost packet."""
 CALL_ROUND_TRIPS: Final = 14
 """A call on a new relayed connection takes ten; four more allow for lost packets and for TCP's slow start."""
+TRANSFER_ROUND_TRIPS: Final = 2 * CALL_ROUND_TRIPS
+"""A call that makes the other site fetch a file of some megabytes, on connections of its own."""
 
 
 def link_limit_s(lan_limit_s: float, round_trip_s: float, round_trips: float = CALL_ROUND_TRIPS) -> float:

@@ -52,6 +52,10 @@ class SimulatedContext:
         """Whether the two sites are connected; every site knows at once."""
         return self._world.network.is_connected(self._site.index, self._world.index[site])
 
+    def link_s(self, site: SiteId) -> float:  # noqa: ARG002 - the protocol's shape
+        """This world has no membership that could measure links."""
+        return 0.0
+
     def is_anyone_away(self) -> bool:
         """Whether a site that is not revoked is not seen."""
         return any(one.id not in self._world.revoked and one.id not in self.alive() for one in self._world.sites)

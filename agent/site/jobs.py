@@ -151,6 +151,10 @@ class SiteJobContext:
             return called.cause not in NO_ANSWER
         return not member.is_relayed or is_hidden(member.record) or bool(member.record.homes)
 
+    def link_s(self, site: SiteId) -> float:
+        """See ``JobContext``."""
+        return self._swim.link_s(site)
+
     def is_anyone_away(self) -> bool:
         """Whether a dead member may come back; those that left or were revoked do not count."""
         members = self._swim.members().items()

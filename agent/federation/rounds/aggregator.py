@@ -126,6 +126,7 @@ from agent.federation.state.job_register_transitions import (
 )
 from agent.federation.state.metric_averaging import metrics_of_round, pooled_counts
 from agent.foundation.ids import Digest, JobId, SiteId
+from agent.foundation.link_limits import DIRECT_ROUND_TRIPS, TRANSFER_ROUND_TRIPS, link_limit_s
 from agent.foundation.state_machine_interface import NEVER
 from agent.training.built_in_metrics import metrics_from
 from agent.wire import mesh_calls
@@ -742,7 +743,7 @@ class Aggregator:
         self._waiting_for = f"{len(status.open)} more site{'s' * (len(status.open) != 1)}"
         again_at = status.close_at
         if not self._job.staleness_max:  # otherwise late updates count in a later round
-            ask_at = status.close_at - ASK_BEFORE_S
+            ask_at = status.close_at - link_limit_s(ASK_BEFORE_S, status.link_s, DIRECT_ROUND_TRIPS)
             if now < ask_at:
                 again_at = ask_at
             else:
@@ -1192,8 +1193,10 @@ class Aggregator:
             return self._waiting_for
         if not self._context.may_run(self._job):
             return "the job's code may not run here any more, and the export needs it"
-        if now - self._stuck_since > STUCK_S and self.phase in ("securing", "committing"):
-            return "a majority of the committee has not answered for a while"
+        if self.phase in ("securing", "committing"):
+            link_s = max(map(self._context.link_s, self._register.voters().everyone), default=0.0)
+            if now - self._stuck_since > link_limit_s(STUCK_S, link_s, TRANSFER_ROUND_TRIPS):
+                return "a majority of the committee has not answered for a while"
         if self.phase == "summing":
             return self.sum.resigned_because(now, OUT_OF_REACH_S)
         if self.phase == "collecting" and now - self._cohort.opened_at > OUT_OF_REACH_S:

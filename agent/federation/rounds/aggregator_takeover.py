@@ -30,6 +30,7 @@ from agent.federation.state.effect_queue import JobEnv
 from agent.federation.state.job_register import Committed, Outcome, Register
 from agent.federation.state.job_register_transitions import JobValue, claim
 from agent.foundation.ids import Digest, SiteId
+from agent.foundation.link_limits import link_limit_s
 from agent.foundation.state_machine_interface import NEVER
 from agent.training.code_report_filter import NEEDS_DATA, NO_PYTORCH
 from agent.wire.mesh_calls import Declined, Done, Reply, TakeOver
@@ -291,7 +292,8 @@ class AggregatorClaim:
                 return  # the register has moved meanwhile
             self._asking = None
             if is_taken:
-                self._at = at + TAKE_OVER_S
+                link_s = max(map(self._context.link_s, self._register.voters().everyone), default=0.0)
+                self._at = at + link_limit_s(TAKE_OVER_S, link_s)
             else:
                 self._claim(value, at)
 

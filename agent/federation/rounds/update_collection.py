@@ -15,7 +15,7 @@ from itertools import islice
 from typing import Literal
 
 from agent.federation.rounds.data_comparison import DataComparison
-from agent.federation.rounds.deadline import SitePaces, TrainingProgress, patience_s
+from agent.federation.rounds.deadline import ASKED_MAX, SitePaces, TrainingProgress, patience_s
 from agent.federation.rounds.sampling import Seats
 from agent.federation.rounds.sharded_averaging import UPDATES_AT_ONE_SITE
 from agent.federation.rounds.sum_contribution import FORGOTTEN_SUMS, terms_of
@@ -27,6 +27,7 @@ from agent.federation.state.job_register_transitions import LEFT_OUT_MAX, Contri
 from agent.federation.state.region import late_by as region_late_by
 from agent.federation.state.region import region_id
 from agent.foundation.ids import Digest, SiteId
+from agent.foundation.link_limits import TRANSFER_ROUND_TRIPS, link_limit_s
 from agent.foundation.state_machine_interface import NEVER
 from agent.training.built_in_metrics import CountsPool
 from agent.training.secure_sums.agreement import OTHER_TERMS, is_signed_key
@@ -111,6 +112,8 @@ class CohortStatus:
     """Sites and regions that the round still waits for."""
     close_at: float
     """When the round goes on without them."""
+    link_s: float = 0.0
+    """The slowest round trip to the open sites; of very many, to a sample."""
 
 
 class Cohort:
@@ -562,7 +565,7 @@ class Cohort:
             return
         missing = [blob for blob in entry.blobs if not self._context.is_held(blob)]
         entry.fetches = min(entry.fetches + 1, FETCHES_COUNTED_MAX)
-        self._refetch[place] = now + FETCH_TIMEOUT_S
+        self._refetch[place] = now + link_limit_s(FETCH_TIMEOUT_S, self._context.link_s(entry.site))
         self._outbox.emit(*(FetchBlob(blob, (entry.site,)) for blob in missing))
 
     def _fetched(self, place: SiteId, entry: CohortMember, now: float) -> None:
@@ -601,11 +604,13 @@ class Cohort:
             fetched = {*seated, *(one for one in fetched if self.entries[one].late_by)}
             open_ = open_ if len(seated) < self._job.sites_per_round else ()
         wait_s = patience_s(self._arrived_s, self._paces.of(open_)) if open_ else 0.0
+        link_s = max((self._context.link_s(self.entries[place].site) for place in open_[:ASKED_MAX]), default=0.0)
+        wait_s = link_limit_s(wait_s, link_s, 2 * TRANSFER_ROUND_TRIPS)  # the parameters go there, and an update back
         # How long a round takes is not known before its first update has come.
         longest_s = min(self._arrived_s, default=0.0) + self._job.round_timeout_s
         last_s = max((self.entries[place].after_s for place in open_), default=0.0)
         close_at = self.opened_at + last_s + min(wait_s, longest_s)
-        return CohortStatus(tuple(sorted(fetched)), open_, close_at)
+        return CohortStatus(tuple(sorted(fetched)), open_, close_at, link_s)
 
     def have_most_data(self, status: CohortStatus, now: float) -> bool:
         """Whether sites that still train have more data than all updates that are here."""

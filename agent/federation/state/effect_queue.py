@@ -36,6 +36,10 @@ class JobContext(Signer, Protocol):
         """Whether calls from here reach this living site, judged by the calls so far."""
         ...
 
+    def link_s(self, site: SiteId) -> float:
+        """The round trip to a site for which time limits must allow (``link_limit_s``)."""
+        ...
+
     def is_anyone_away(self) -> bool:
         """Whether any member is offline and may come back."""
         ...

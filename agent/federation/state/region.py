@@ -91,6 +91,10 @@ class RegionContext:
         """See ``JobContext``."""
         return self._around.is_callable(site)
 
+    def link_s(self, site: SiteId) -> float:
+        """See ``JobContext``."""
+        return self._around.link_s(site)
+
     def is_anyone_away(self) -> bool:
         """See ``JobContext``; members of other regions count, too."""
         return self._around.is_anyone_away()

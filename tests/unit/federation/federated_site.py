@@ -103,6 +103,9 @@ class Around:
     def is_callable(self, site: SiteId) -> bool:
         return site not in self.uncallable
 
+    def link_s(self, _: SiteId) -> float:
+        return 0.0
+
     def is_anyone_away(self) -> bool:
         return self.away
 
