@@ -10,7 +10,7 @@ between two shops are relayed and cross two slow links. Requests are counted fro
 the *pause* of 45 s closes relayed connections. The job has two rounds and needs every site.
 
 Idle traffic is the kernel's count at the slow link, in both directions and with Ethernet headers. The fleet has two
-hubs in one LAN and four shops, which all serve one model. It settles for four minutes, and a month is 30 days at the
+hubs in one LAN and four shops, and one deployed model. It settles for four minutes, and a month is 30 days at the
 rate of the following minutes. That leaves out what is rarer, such as a check of each connection every two hours.
 
 Simulated fleets run the whole ``Site`` machine, with 0.5 % loss. Their hubs share a LAN, and the shops are behind NAT.

@@ -20,7 +20,7 @@ from agent.membership.member import Peer
 from agent.membership.packet_building import PacketBuilder
 from agent.membership.probe_order_and_tracking import OpenProbes, Probe, ProbeOrder, Relay
 from agent.membership.roster import Roster
-from agent.membership.settings import Settings
+from agent.membership.settings import DISTANT_PATIENCE_S, Settings
 from agent.membership.sync_schedule import SyncPlan
 from agent.wire.gossip import Ack, Nack, PingRequest
 from agent.wire.membership_records import Signed
@@ -140,7 +140,8 @@ class FailureDetector:
     def probe(self, peer: Peer, now: float) -> bool:
         """Probe a member now; False if it is being probed already or too many probes are open."""
         timeout_s = peer.round_trip.timeout_s(self._settings.probe_timeout_min_s, self._settings.probe_timeout_s)
-        least_s = self._limit_s(self._settings.probe_timeout_min_s, peer, PING_ROUND_TRIPS, now)
+        slack_s = self._settings.probe_timeout_s if peer.is_distant else self._settings.probe_timeout_min_s
+        least_s = self._limit_s(slack_s, peer, PING_ROUND_TRIPS, now)
         probe = self._open.open(peer.site, now, now + max(timeout_s * self.health.scale, least_s))
         if probe is None:
             return False
@@ -179,6 +180,8 @@ class FailureDetector:
         if probe.repeat_at <= now:  # otherwise the ping after a refused port is still to come
             probe.repeat_at = NEVER
         timeout_s = self._settings.indirect_timeout_s * self.health.scale
+        if peer.is_distant and peer.suspicion is None:  # its own LAN may be waiting for a confirmation
+            timeout_s += DISTANT_PATIENCE_S
         probe.due_at = now + self._limit_s(timeout_s, peer, INDIRECT_ROUND_TRIPS, now)
         reachable = self._roster.unmetered() or self._roster.reachable()
         count = self._settings.indirect_probes

@@ -14,6 +14,8 @@ METERED_SYNC_S = 1800.0
 """Mean time between state syncs over a metered link: each costs some ten kilobytes."""
 DISTANT_SYNC_S = 600.0
 """Mean time between routine state syncs with distant members. Probes show sooner if views or catalogs differ."""
+DISTANT_PATIENCE_S = 3.0
+"""Further time for the ack of a distant member. Mobile links often stall, and a call to check costs 30 probes."""
 SMALL_SITES = 16
 """Up to this size, a rumor is cheap and reaches everybody at once. Timeouts are never shorter than for this size."""
 
@@ -151,8 +153,8 @@ class Settings:
     @classmethod
     def auto(cls) -> Self:
         """As ``lan`` among near members, and sparing with those that are measured to be distant."""
-        # Through a home, a site's own probe and one by another cost it about 900 B, so this takes 0.4 GB a month.
-        return replace(cls.lan(), distant_probe_interval_s=6.0)
+        # Through a home, a site's own probe and one by another cost it about 900 B, so this takes 0.3 GB a month.
+        return replace(cls.lan(), distant_probe_interval_s=8.0)
 
     @classmethod
     def lan(cls) -> Self:

@@ -58,7 +58,7 @@ from agent.membership.packet_building import PacketBuilder
 from agent.membership.records_and_accusations import Accusations, Read, read_statement
 from agent.membership.roster import Roster
 from agent.membership.rumors import Rumors
-from agent.membership.settings import METERED_SYNC_S, Settings
+from agent.membership.settings import DISTANT_PATIENCE_S, METERED_SYNC_S, Settings
 from agent.membership.sync_schedule import SyncPlan
 from agent.wire.gossip import Ack, CatalogChange, Gossip, Nack, Ping, PingRequest
 from agent.wire.membership_records import Served, Signed, SiteRecord, Vitals
@@ -281,7 +281,7 @@ class Swim:
 
     def _probe_pause_s(self) -> float:
         is_alone_in_lan = self._roster.has_distant and not self._roster.near()
-        return self._settings.distant_probe_interval_s if is_alone_in_lan else 0.0
+        return self._settings.distant_probe_interval_s + DISTANT_PATIENCE_S if is_alone_in_lan else 0.0
 
     def estimated_s(self, site: SiteId) -> float | None:
         """The round trip to a member by coordinates alone; None if unknown or too inaccurate."""
@@ -664,7 +664,7 @@ class Swim:
                     self._detector.probe(peer, now)
                 else:
                     self._detector.ping_once(peer, now)
-            if self._isolation.is_silent(now) or not self._roster.is_large:
+            if self._isolation.is_silent(now) or not (self._roster.is_large or self._roster.has_distant):
                 self._syncs.start_with_silent(chosen[0], "nobody heard", now)
         if self._isolation.became_isolated(now):
             self._packets.is_isolated = True

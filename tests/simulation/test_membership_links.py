@@ -4,7 +4,7 @@ from itertools import permutations
 
 import pytest
 
-from agent.membership.events import Heard, IsolationChanged, MemberChanged
+from agent.membership.events import PERIODIC, Heard, IsolationChanged, MemberChanged
 from agent.membership.settings import Settings
 from agent.simulation.membership_world import MembershipWorld, site_id
 from agent.simulation.network import Faults
@@ -76,7 +76,7 @@ def test_lan_with_shops_notices_a_failure_at_the_pace_of_a_lan():
     assert fleet.states(fleet.hubs[1]) == {"dead"}
 
 
-@pytest.mark.parametrize(("round_trip_s", "within_s"), [(0.06, 20), (2.0, 60)])
+@pytest.mark.parametrize(("round_trip_s", "within_s"), [(0.06, 26), (2.0, 60)])
 def test_lost_shop_is_declared_dead_and_then_costs_the_others_little(round_trip_s, within_s):
     fleet = Fleet(2, 3, round_trip_s)
     lost, others = fleet.shops[0], [*fleet.hubs, *fleet.shops[1:]]
@@ -91,6 +91,16 @@ def test_lost_shop_is_declared_dead_and_then_costs_the_others_little(round_trip_
     assert "lost member" not in fleet.syncs
     fleet.network.heal()
     assert fleet.until_converged(within_s) is not None
+
+
+def test_slow_answers_of_another_shop_cause_no_calls():
+    fleet = Fleet(1, 3, 0.06)
+    for pair in fleet.network.delays:
+        fleet.network.delays[pair] += fleet.shops[0] in pair
+    fleet.run(180)
+    fleet.syncs.clear()
+    fleet.run(180)
+    assert set(fleet.syncs) <= {PERIODIC}
 
 
 def test_link_that_gets_slower_and_faster_is_followed():

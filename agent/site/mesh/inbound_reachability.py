@@ -35,7 +35,7 @@ A check costs three handshakes for each site that is asked, so only one site is 
 finds something else, the other sites are asked at once.
 """
 DISTANT_PAUSE_GROWTH, DISTANT_SETTLED_PAUSE_S = 4.0, 1800.0
-"""The same if all members that can be asked are distant."""
+"""The same after a distant member was asked."""
 SPREAD_S, CROWD = 0.1, 8
 """The first check is spread over this time for each member beyond ``CROWD`` per site that can be asked: a few hubs may
 serve a thousand hidden sites that start at once."""
@@ -136,12 +136,13 @@ class InboundReachability:
             return
         alive, self._is_public_asked = self._askable()
         self._is_costly = self._swim.is_metered or all(one.record.is_metered for one in alive)
-        self._is_distant = all(member.is_distant for member in alive)
         self._next_at = now + (METERED_PAUSE_S / 12 if alive and self._is_costly else CLOSED_PAUSE_S)
         self._votes, self.evidence = [], self.evidence if alive else ()
         count = 1 if self._equal_results else ASKED
         self._lag_s, self._is_sample = 0.0, count == 1 < len(alive)
-        for member in self._rng.sample(alive, min(count, len(alive))):
+        asked = self._rng.sample(alive, min(count, len(alive)))
+        self._is_distant = any(member.is_distant for member in asked)
+        for member in asked:
             self._waiting += 1
             self._ask(member.site, member.record.endpoint, DialBack(), TIMEOUT_S, self._answered)
 
