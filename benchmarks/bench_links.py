@@ -15,7 +15,7 @@ rate of the following minutes. That leaves out what is rarer, such as a check of
 
 Simulated fleets run the whole ``Site`` machine, with 0.5 % loss. Their hubs share a LAN, and the shops are behind NAT.
 They settle for 400 s and are counted for 600 s, without the gateways' checks and the heartbeats to homes. In the
-simulated LAN, membership alone runs, for 20 seeds. Failures are power cuts, so that no port refuses.
+simulated LAN, membership alone runs, for 10 seeds. Failures are power cuts, so that no port refuses.
 """
 
 import json
@@ -222,7 +222,7 @@ def idle(minutes: float) -> Tables:
 def simulated_fleets() -> Tables:
     """Count the traffic of each shop in large fleets."""
     rows = []
-    for hubs, shop_count, round_trip_s in ((31, 1, 0.06), (10, 190, 0.06), (10, 50, SLOW_S)):
+    for hubs, shop_count, round_trip_s in ((31, 1, 0.06), (10, 140, 0.06), (8, 32, SLOW_S)):
         sites = hubs + shop_count
         plan = FleetScenario(sites, link="auto", hidden_share=shop_count / sites, rtt_s=(0.0005, 0.001), loss=0.005)
         plan.router_rtt_s = round_trip_s

@@ -8,7 +8,7 @@ from agent.membership.settings import Settings
 from agent.simulation.membership_world import MembershipWorld, site_id
 from agent.simulation.network import Faults
 
-SEEDS = 20
+SEEDS = 10
 SHOP_ONE_WAY_S = 0.03
 SETTLED_S, GIVE_UP_S = 90.0, 60.0
 

@@ -155,7 +155,7 @@ async def test_after_a_trial_hole_punching_replaces_the_relay(cluster, monkeypat
     hub, one, other = await cluster.hub_and_shops()
     aimed, ends = [], []
 
-    async def punch(made, address):
+    async def punch(made, _site, address):
         aimed.append((Address(*made.socket.getsockname()), address))
         ends[:] = ends or connection_pair()
         return ends.pop()
