@@ -5,8 +5,9 @@ import sys
 
 from agent.cli.shared.config_lookup import admin_client
 from agent.cli.shared.output import clean, print_json
+from agent.foundation.link_limits import ROUND_TRIP_S_MAX, link_limit_s
 
-CHANGE_TIMEOUT_S = 30.0
+CHANGE_TIMEOUT_S = link_limit_s(30.0, ROUND_TRIP_S_MAX)
 """The agent waits 20 s for a change to be decided."""
 
 

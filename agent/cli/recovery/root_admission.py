@@ -25,6 +25,7 @@ from agent.drivers.system import keystore
 from agent.drivers.system.clock import wall
 from agent.foundation.errors import AtollError, NotFound, Refused, Unreachable
 from agent.foundation.ids import SiteId, short
+from agent.foundation.link_limits import link_limit_s
 from agent.identity.certificates import Identity, RootKey, cluster_id, issue_site, make_issuer, read_passport, site_id
 from agent.identity.claims import REPLACES_MAX, Claims, check_place
 from agent.identity.jurisdiction_parsing import parse_jurisdiction
@@ -106,7 +107,7 @@ class RootAdmission:
             # Otherwise the fleet would wait for the provisional site for ever.
             await append_entry(core, self._root, RevokeSite(core.site.me, "a recovery was refused"))
             self.is_key_revoked = True
-            await asyncio.sleep(SPREAD_S)
+            await asyncio.sleep(link_limit_s(SPREAD_S, core.site.swim.own_link_s or 0.0))
             raise
 
     async def _require_lost(self, core: Core) -> None:

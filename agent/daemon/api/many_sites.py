@@ -8,7 +8,7 @@ from contextlib import suppress
 from typing import TypeVar
 
 from agent.daemon.api.site_listing import LISTED_MAX
-from agent.drivers.network.link_timeouts import link_timeout
+from agent.drivers.system.link_timeouts import link_timeout
 from agent.foundation.errors import AtollError, Unreachable
 from agent.foundation.fleet_answers import FleetAnswers
 

@@ -13,7 +13,7 @@ from agent.daemon.api.json_bodies import Json, answer
 from agent.daemon.api.roles import LoginRoute, PageRoute
 from agent.daemon.core.site_names import name_of
 from agent.daemon.core.site_questions import HERE, SiteQuestions
-from agent.drivers.network.link_timeouts import link_timeout
+from agent.drivers.system.link_timeouts import link_timeout
 from agent.foundation.errors import AtollError, Refused, TooOld, UsageError
 from agent.foundation.ids import SiteId
 from agent.site.site import Site

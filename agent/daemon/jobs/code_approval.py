@@ -21,7 +21,7 @@ from agent.daemon.core.state_machine_driver import Driver
 from agent.daemon.models.loading import shown
 from agent.drivers.blobs.blob_store import BlobStore
 from agent.drivers.mesh.client import MeshClient, RemoteBlobs
-from agent.drivers.network.link_timeouts import link_timeout
+from agent.drivers.system.link_timeouts import link_timeout
 from agent.federation.job_state_machine import JobMachine
 from agent.foundation.errors import Busy, NotFound, Refused, Unreachable, UsageError
 from agent.foundation.ids import ID_BYTES, Digest

@@ -13,8 +13,8 @@ from agent.daemon.core.site_names import name_of
 from agent.daemon.core.state_machine_driver import Driver
 from agent.daemon.jobs.observation import observe
 from agent.drivers.database.audit_log import AuditLog
-from agent.drivers.network.link_timeouts import link_timeout
 from agent.drivers.system.clock import wall_s
+from agent.drivers.system.link_timeouts import link_timeout
 from agent.election.unique_ballots import quorum_of
 from agent.federation.job_state_machine import JobMachine
 from agent.federation.state.events import Observed, RecoverRegister, ReplaceMember

@@ -14,7 +14,7 @@ from agent.daemon.jobs.observation import observe
 from agent.daemon.jobs.result_routes import Part
 from agent.drivers.blobs.blob_store import BlobStore
 from agent.drivers.mesh.client import MeshClient, RemoteBlobs
-from agent.drivers.network.link_timeouts import link_timeout
+from agent.drivers.system.link_timeouts import link_timeout
 from agent.drivers.training.labelled_residency import require_current
 from agent.drivers.training.processes import Trainers
 from agent.drivers.training.trainer_client import JobFiles

@@ -7,8 +7,8 @@ from contextlib import suppress
 from agent.config.holding_kinds import LOCAL_MODELS, ONLY_COPIES, ONLY_SERVED, HoldingKind
 from agent.daemon.core.holdings import Change, Finder
 from agent.drivers.mesh.client import MeshClient
-from agent.drivers.network.link_timeouts import link_timeout
 from agent.drivers.system.clock import monotonic_s
+from agent.drivers.system.link_timeouts import link_timeout
 from agent.foundation.errors import AtollError
 from agent.foundation.ids import Digest, SiteId
 from agent.membership.member import Member

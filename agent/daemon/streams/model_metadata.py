@@ -7,8 +7,8 @@ from typing import Final
 from agent.daemon.api.json_bodies import Json
 from agent.daemon.core.feature_interface import Core
 from agent.daemon.models.served_metadata import list_callers
-from agent.drivers.network.link_timeouts import link_timeout
 from agent.drivers.processes.gateway_client import GatewayClient
+from agent.drivers.system.link_timeouts import link_timeout
 from agent.foundation.errors import AtollError
 
 WITHIN_S: Final = 5.0

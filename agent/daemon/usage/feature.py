@@ -24,8 +24,8 @@ from agent.daemon.usage.gateway_usage import GatewayUsage
 from agent.daemon.usage.shut_out import ShutOut
 from agent.daemon.usage.site_usage import SiteUsage
 from agent.drivers.database.usage_store import UsageStore
-from agent.drivers.network.link_timeouts import link_timeout
 from agent.drivers.system.clock import wall_s
+from agent.drivers.system.link_timeouts import link_timeout
 from agent.foundation.errors import Busy, StoreFault
 from agent.foundation.ids import SiteId
 from agent.serving.usage.query import read_query

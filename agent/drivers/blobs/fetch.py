@@ -24,7 +24,7 @@ from agent.distribution.fetch_schedule import (
     SourceAdded,
 )
 from agent.distribution.manifest import Manifest, parse
-from agent.drivers.network.link_timeouts import SlowestLink, link_timeout
+from agent.drivers.system.link_timeouts import SlowestLink, link_timeout
 from agent.foundation.errors import AtollError, Corruption, NotFound, Refused, Unreachable
 from agent.foundation.ids import Digest, short
 from agent.foundation.randomness import Rng

@@ -16,7 +16,7 @@ import aiohttp
 
 from agent.drivers.network import tcp_connect
 from agent.drivers.network.connection_pool import BEFORE_SENDING, PooledConnection, SitePool
-from agent.drivers.network.link_timeouts import link_timeout
+from agent.drivers.system.link_timeouts import link_timeout
 
 if TYPE_CHECKING:
     from aiohttp.client_reqrep import ClientRequest

@@ -15,11 +15,11 @@ from agent.drivers.mesh.routes import CHAIN_PATH, RENEWAL_PATH
 from agent.drivers.network import tls
 from agent.drivers.network.http_client import url_host
 from agent.drivers.network.http_proxy import Proxy
-from agent.drivers.network.link_timeouts import kernel_round_trip_s
 from agent.drivers.network.tcp_connect import link_socket
 from agent.drivers.system.clock import wall
 from agent.drivers.system.cpu_starvation import patient_timeout
 from agent.drivers.system.keystore import SiteKeys
+from agent.drivers.system.link_timeouts import kernel_round_trip_s
 from agent.foundation.errors import Malformed, Refused, Unreachable
 from agent.foundation.ids import SiteId
 from agent.foundation.link_limits import link_limit_s

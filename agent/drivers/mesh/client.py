@@ -14,10 +14,10 @@ from agent.drivers.mesh.unreachable_reason import NotConnected, cause_of, cause_
 from agent.drivers.network import tls
 from agent.drivers.network.connection_pool import LAST_CONNECTION, Target, dial_directly
 from agent.drivers.network.http_client import url_host
-from agent.drivers.network.link_timeouts import link_timeout
 from agent.drivers.network.splice import HEARTBEAT_S
 from agent.drivers.system.clock import wall
 from agent.drivers.system.keystore import SiteKeys
+from agent.drivers.system.link_timeouts import link_timeout
 from agent.foundation.errors import AtollError, Malformed, NotFound, NotUnderstood, Unreachable
 from agent.foundation.ids import Digest, SiteId, short
 from agent.foundation.link_limits import DIRECT_ROUND_TRIPS

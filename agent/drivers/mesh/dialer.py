@@ -18,11 +18,11 @@ from agent.drivers.mesh.home_connections import HomeConnections
 from agent.drivers.network import tcp_connect, tls
 from agent.drivers.network.connection_pool import Dialed, Target
 from agent.drivers.network.http_proxy import Proxy
-from agent.drivers.network.link_timeouts import link_timeout
 from agent.drivers.network.tcp_connect import HEAD_START_S, Connected, first_success
 from agent.drivers.network.tls_detach import Declined, request_detach
 from agent.drivers.system.clock import monotonic_s
 from agent.drivers.system.keystore import SiteKeys
+from agent.drivers.system.link_timeouts import link_timeout
 from agent.foundation.ids import SiteId
 from agent.foundation.link_limits import DIRECT_ROUND_TRIPS, link_limit_s
 from agent.membership.member_addresses import can_relay, has_one_port, ip_of, is_hidden, is_off_limits

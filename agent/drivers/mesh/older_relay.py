@@ -19,8 +19,8 @@ from agent.drivers.mesh.dialer import DIRECT_TIMEOUT_S, Dialer
 from agent.drivers.mesh.relay_server import RelayPlaces, number_in, site_in
 from agent.drivers.mesh.server import MemberHandler
 from agent.drivers.network.connection_pool import Target
-from agent.drivers.network.link_timeouts import link_timeout
 from agent.drivers.network.splice import HEARTBEAT_S, SocketLink, SplicedConnection, StreamLink, splice
+from agent.drivers.system.link_timeouts import link_timeout
 from agent.foundation.errors import AtollError, Busy, Malformed, NotFound
 from agent.foundation.ids import SiteId
 from agent.foundation.link_limits import DIRECT_ROUND_TRIPS

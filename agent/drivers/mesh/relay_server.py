@@ -15,8 +15,8 @@ from aiohttp import web
 from agent.drivers.mesh.dialer import ASK_PATH, COME_PATH, DETOUR_TIMEOUT_S, FROM_PATH, PUNCH_PATH, TO_PATH, Dialer
 from agent.drivers.mesh.home_connections import HOME_PATH, HomeConnections
 from agent.drivers.mesh.server import MemberHandler
-from agent.drivers.network.link_timeouts import link_timeout
 from agent.drivers.network.tls_detach import accept_detach
+from agent.drivers.system.link_timeouts import link_timeout
 from agent.foundation.errors import Busy, Malformed, NotFound, Refused
 from agent.foundation.ids import ID_BYTES, SiteId
 from agent.membership.member import REACHABLE

@@ -22,9 +22,9 @@ import aiohttp
 
 from agent.drivers.network import tcp_connect
 from agent.drivers.network.dial_queue import DialQueue
-from agent.drivers.network.link_timeouts import kernel_round_trip_s, link_timeout
 from agent.drivers.network.tls import Verify, peer_identity
 from agent.drivers.network.tls_pinning import require_site, server_name
+from agent.drivers.system.link_timeouts import kernel_round_trip_s, link_timeout
 from agent.foundation.errors import Malformed, Refused
 from agent.foundation.ids import SiteId
 from agent.foundation.link_limits import DIRECT_ROUND_TRIPS, link_limit_s

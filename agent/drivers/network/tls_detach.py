@@ -15,10 +15,10 @@ from typing import Final
 
 from aiohttp import web
 
-from agent.drivers.network.link_timeouts import kernel_round_trip_s, link_timeout
 from agent.drivers.network.tcp_connect import Connected
 from agent.drivers.network.tls import Verify
 from agent.drivers.network.tls_pinning import require_site, server_name
+from agent.drivers.system.link_timeouts import kernel_round_trip_s, link_timeout
 from agent.foundation.ids import SiteId
 from agent.foundation.link_limits import DIRECT_ROUND_TRIPS
 

@@ -26,10 +26,10 @@ from dataclasses import dataclass, field
 from typing import Protocol
 from weakref import WeakKeyDictionary
 
-from agent.drivers.network.link_timeouts import kernel_round_trip_s
 from agent.drivers.network.tcp_connect import fit_to_link, set_link_options
 from agent.drivers.network.tls import DATA_ALPN
 from agent.drivers.system.cpu_starvation import Slowdown
+from agent.drivers.system.link_timeouts import kernel_round_trip_s
 from agent.foundation.ids import SiteId
 from agent.foundation.link_limits import DIRECT_ROUND_TRIPS, link_limit_s
 from agent.foundation.token_bucket import TokenBucket

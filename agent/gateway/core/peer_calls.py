@@ -31,9 +31,9 @@ from agent.drivers.network.connection_pool import (
 )
 from agent.drivers.network.harmless_exceptions import is_closed_connection
 from agent.drivers.network.http_client import ClosedBeforeSending, Response, Server
-from agent.drivers.network.link_timeouts import note_round_trip
 from agent.drivers.system import clock
 from agent.drivers.system.keystore import SiteKeys
+from agent.drivers.system.link_timeouts import note_round_trip
 from agent.drivers.system.open_files import fit_open_files
 from agent.foundation.errors import Malformed, Refused, Unreachable
 from agent.foundation.ids import SiteId, short

@@ -18,8 +18,8 @@ from typing import Any, Literal
 from aiohttp import web
 from aiohttp.hdrs import AUTHORIZATION, CONTENT_TYPE
 
-from agent.drivers.network.link_timeouts import link_timeout
 from agent.drivers.system.clock import wall_s
+from agent.drivers.system.link_timeouts import link_timeout
 from agent.foundation.errors import AtollError, NotFound, UsageError
 from agent.gateway.core.inference_dataclasses import InferenceRequest, InferenceResponse
 from agent.gateway.core.long_responses import in_turns, json_list

@@ -9,8 +9,8 @@ from itertools import takewhile
 from aiohttp import web
 from aiohttp.http_exceptions import HttpProcessingError
 
-from agent.drivers.network.link_timeouts import kernel_round_trip_s
 from agent.drivers.system.clock import monotonic_s
+from agent.drivers.system.link_timeouts import kernel_round_trip_s
 from agent.foundation.errors import Busy, UsageError
 from agent.foundation.link_limits import link_limit_s
 from agent.gateway.core.fair_places import add_count

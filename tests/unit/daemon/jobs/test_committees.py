@@ -85,6 +85,7 @@ class Site:
             substitute=lambda _job, members, _gone: next((site for site in SITES if site not in members), None),
         )
         site = SimpleNamespace(
+            swim=SimpleNamespace(slowest_link_s=lambda: 0.0),
             me=BERLIN,
             identities=self.identities,
             site_jobs=site_jobs,

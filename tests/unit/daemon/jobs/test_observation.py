@@ -42,6 +42,7 @@ def test_the_list_has_the_last_metrics_of_a_job_that_has_ended_early(
             machine.step(BlobLoaded(read.digest, data), 1.0)
 
     site = SimpleNamespace(
+        swim=SimpleNamespace(own_link_s=None),
         site_jobs=SimpleNamespace(machines={JOB: machine}, is_whole=lambda _: True, region=lambda _: None),
         catalog=SimpleNamespace(of_kind=lambda _: ()),
     )
@@ -65,7 +66,7 @@ async def test_it_waits_for_rounds_that_only_the_read_reveals(committed, needs_l
         job.value.round, history.is_catching_up = committed, True
         asyncio.get_running_loop().call_soon(fetched)
 
-    site = SimpleNamespace(site_jobs=SimpleNamespace(region=lambda _: None))
+    site = SimpleNamespace(swim=SimpleNamespace(own_link_s=None), site_jobs=SimpleNamespace(region=lambda _: None))
     driver = SimpleNamespace(site=site, feed=read, is_writing=False)
     await observe(driver, [job], Observed(wants_rounds=True), needs_last=needs_last)
     assert len(history.rounds) == committed

@@ -70,7 +70,7 @@ class World:
         site = SimpleNamespace(
             site_jobs=site_jobs,
             me=ME,
-            swim=SimpleNamespace(members=lambda: self.members),
+            swim=SimpleNamespace(members=lambda: self.members, slowest_link_s=lambda: 0.0),
             identity=SimpleNamespace(claims=SimpleNamespace(jurisdiction="US")),
         )
         driver = SimpleNamespace(site=site, feed=self.fed.append)

@@ -61,7 +61,7 @@ class World:
         monkeypatch.setattr(self.renewing._calls, "ask", self.ask)
         site = SimpleNamespace(
             me=self.renewing.keys.site,
-            swim=SimpleNamespace(members=dict, record=SimpleNamespace(closed=0)),
+            swim=SimpleNamespace(members=dict, record=SimpleNamespace(closed=0, link_ms=0)),
             discovery=SimpleNamespace(
                 hints=[SimpleNamespace(endpoint=e, site=None, mechanisms={"seed"}) for e in hints]
             ),

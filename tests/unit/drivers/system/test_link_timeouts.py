@@ -5,7 +5,7 @@ import socket
 
 import pytest
 
-from agent.drivers.network.link_timeouts import kernel_round_trip_s, link_timeout, note_round_trip
+from agent.drivers.system.link_timeouts import kernel_round_trip_s, link_timeout, note_round_trip
 
 
 async def call(round_trip_s, takes_s):
