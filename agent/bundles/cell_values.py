@@ -42,7 +42,7 @@ class ClassNumbers:
     def __init__(self, names: Sequence[str]) -> None:
         """``names`` lists the classes in the order of their numbers; it is empty if the job declares no classes."""
         self._exact = {name.strip(): number for number, name in enumerate(names)}
-        self._similar = {_key(name): number for number, name in enumerate(names)}
+        self._similar = {class_key(name): number for number, name in enumerate(names)}
         self._has_commas = any("," in name for name in names)
         if len(self._similar) < len(names):  # some differ in letter case only
             self._similar = {}
@@ -55,7 +55,7 @@ class ClassNumbers:
         cell = cell.strip()
         if not self._has_commas and _DECIMAL_COMMA.fullmatch(cell):
             cell = cell.replace(",", ".")
-        if (found := self._exact.get(cell, self._similar.get(_key(cell), -1))) >= 0:
+        if (found := self._exact.get(cell, self._similar.get(class_key(cell), -1))) >= 0:
             return found
         others = self._exact.get(OTHERS, -1)
         return self._exact.get("", others) if cell.lower() in MISSING else others
@@ -65,7 +65,7 @@ class ClassNumbers:
         return number == self._exact.get(OTHERS)
 
 
-def _key(text: str) -> str | Decimal:
+def class_key(text: str) -> str | Decimal:
     """Return a key that is equal for all spellings of a class, such as 1, 1.0 and true.
 
     Programs pad months and folder names with zeros (``01``), but never pad a fraction. So ``038.9`` is a code, and

@@ -12,6 +12,7 @@ from typing import Annotated
 from agent.config.field_validators import IS_NAME, split_host_port
 from agent.config.sections.backups import BackupsPart
 from agent.config.sections.datasets import DATASETS_MAX, NO_PATH, DatasetPart
+from agent.config.sections.erasure import ErasurePart
 from agent.config.sections.maintenance import MaintenancePart
 from agent.config.sections.monitoring import AlertsPart, LogPart, TracingPart
 from agent.config.sections.network import DiscoveryPart, ListenPart, MembershipPart, NetworkPart, RelayPart
@@ -74,6 +75,7 @@ class SiteSettings:
     )
     snapshots: SnapshotsPart = section(SnapshotsPart)
     remote_access: RemoteAccessPart = section(RemoteAccessPart)
+    erasure: ErasurePart = section(ErasurePart)
     hardware: HardwarePart = section(HardwarePart)
     page: PagePart = section(PagePart)
     login: LoginPart = section(LoginPart)

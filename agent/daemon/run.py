@@ -17,6 +17,7 @@ from agent.daemon.core.feature_interface import Core
 from agent.daemon.core.lifecycle import REQUESTS_S_MAX, Lifecycle
 from agent.daemon.core.restart import start_after_failure, start_again
 from agent.daemon.enrolment.feature import wire_enrolment
+from agent.daemon.erasures.feature import wire_erasures
 from agent.daemon.fleet_settings.feature import wire_fleet_settings
 from agent.daemon.hardware.feature import wire_hardware
 from agent.daemon.health.feature import wire_health
@@ -123,7 +124,8 @@ async def _start(
     core.add(wire_placement(core, models.inference))
     core.add(wire_storage(core, audit.log))
     core.add(wire_streams(core, audit.log))
-    core.add(wire_learning(core, audit.log))
+    learning = core.add(await wire_learning(core, audit.log))
+    core.add(wire_erasures(core, audit.log, learning.supervisor, lambda: trust.renewing.keys))
     core.add(wire_moves(core, trust, audit.log))
     core.add(await wire_backups(core, audit.log, lambda: trust.renewing.keys))
     core.add(wire_fleet_settings(core, stored, models.inference))

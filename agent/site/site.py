@@ -108,6 +108,7 @@ from agent.wire.capability_levels import BITS_FOR_OLDER_SITES, OWN_LEVEL
 from agent.wire.catalog_documents import Body, Document, FleetSettings, Job, Release, Review, Reviewer, Stamp, Submitter
 from agent.wire.documents.kinds import BODIES, key_of
 from agent.wire.documents.publisher import KeyClaim, Publisher
+from agent.wire.erasure_messages import ErasureOrdered, ErasureRecords, OrdersWanted, SecretsWanted
 from agent.wire.limit_messages import BalancesWanted, LimitReports, ReportsWanted
 from agent.wire.membership_records import Address, Endpoint, Feature, Passport, SiteRecord
 from agent.wire.mesh_calls import (
@@ -688,6 +689,10 @@ class Site:
                 | ReceiptWanted()
                 | SiteAsked()
                 | KeepNote()
+                | ErasureOrdered()
+                | ErasureRecords()
+                | OrdersWanted()
+                | SecretsWanted()
                 | KeepUsage()
                 | HoldBackup()
                 | BackupsWanted()

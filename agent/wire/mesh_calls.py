@@ -23,6 +23,16 @@ from agent.wire.backup_messages import (
 )
 from agent.wire.catalog_documents import RANGES_MAX, BlobDigest, Document, Key, Stamp
 from agent.wire.data_report import DataReport
+from agent.wire.erasure_messages import (
+    ErasureCall,
+    ErasureOrdered,
+    ErasureRecords,
+    ErasureReply,
+    OrderList,
+    OrderSecrets,
+    OrdersWanted,
+    SecretsWanted,
+)
 from agent.wire.limit_messages import BalancesWanted, Grants, LimitReports, ReportsWanted, Statements
 from agent.wire.limits import (
     ANSWER_BYTES_MAX,
@@ -822,6 +832,7 @@ Call = (
     | StatisticsWanted
     | MaskedSumsWanted
     | SumCall
+    | ErasureCall
     | LimitReports
     | ReportsWanted
     | BalancesWanted
@@ -860,6 +871,7 @@ Reply = (
     | NoSumsYet
     | SumReply
     | Grants
+    | ErasureReply
     | Statements
     | PlacementReply
     | RecordTold
@@ -914,6 +926,10 @@ _CALLS: dict[int, tuple[type, DerivesFrom]] = {
     98: (KeepNote, "no data"),
     104: (SpareWanted, "open to members"),
     105: (FilesLost, "no data"),
+    100: (ErasureOrdered, "open to members"),
+    101: (OrdersWanted, "no data"),
+    102: (SecretsWanted, "itemized"),
+    106: (ErasureRecords, "no data"),
 }
 CALLS = Tagged({tag: call for tag, (call, _) in _CALLS.items()})
 CALL_DERIVES_FROM = dict(_CALLS.values())
@@ -959,5 +975,8 @@ REPLIES = Tagged(
         96: BackupPiece,
         98: NoteKept,
         104: SpareTaken,
+        100: ErasureRecords,
+        101: OrderList,
+        102: OrderSecrets,
     }
 )

@@ -370,6 +370,13 @@ class DatasetNames(TypedDict):
     names: list[str]
 
 
+class PersonDatasets(TypedDict):
+    """All data sets of a site, and those that may have persons: they name a ``person``, collect, or once did."""
+
+    names: list[str]
+    with_persons: list[str]
+
+
 class AccountWanted(TypedDict):
     """A job's id, and the name of its data set."""
 

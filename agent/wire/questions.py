@@ -131,6 +131,9 @@ PRIVACY_SUCCESSION = Question(
 
 # Learning and streams. For samples and sources, the asked site's [remote_access] decides as well.
 LEARNING = Question("learning", types.LearningWanted, types.LearningReport, "members", "itemized", _SINCE_0_3)
+PERSON_DATASETS = Question(
+    "person-datasets", types.Nothing, types.PersonDatasets, "members", "no data", Capability.RECOVERY
+)
 SAMPLES = Question("samples", types.Json, types.Json, "members", "itemized", _SINCE_0_4)
 STREAMS = Question("streams", types.StreamsWanted, types.SiteStreams, "members", "itemized", _SINCE_0_3)
 COUNTS = Question("counts", types.Json, types.Json, "members", "itemized", _SINCE_0_4)

@@ -15,6 +15,8 @@ from agent.config.stored_documents import read_state
 from agent.daemon.core.last_run import read_last_run
 from agent.daemon.core.restrictions_copy import read_copy
 from agent.drivers.database import deferred_audit_entries, outbox, sample_store, totals_store, usage_store
+from agent.drivers.database.erasure_journal import read_journal
+from agent.drivers.database.erasure_order_store import order_store_path
 from agent.drivers.database.erasure_record import ErasureRecord
 from agent.drivers.database.open_erasures import OpenErasures
 from agent.drivers.database.sqlite_files import (
@@ -45,7 +47,14 @@ def find_damage(settings: SiteSettings) -> Iterator[Finding]:
         finding = guarded(CHECK, partial(_try_reader, read))
         if not (finding.ok and finding.is_measured):
             yield finding
-    for pattern in (settings.totals_path, settings.usage_path, settings.history_path, settings.streams_dir / "*"):
+    orders = order_store_path(settings.state_dir)
+    for pattern in (
+        settings.totals_path,
+        settings.usage_path,
+        settings.history_path,
+        orders,
+        settings.streams_dir / "*",
+    ):
         for path in sorted(pattern.parent.glob(damaged_path(pattern).name)):
             evidence = f"a damaged store was set aside as {path}"
             yield Finding(CHECK, ok=True, evidence=evidence, mend="check this disk (dmesg), then delete that file")
@@ -61,6 +70,8 @@ def _try_reader(read: Callable[[], object]) -> Finding:
 
 def _list_readers(settings: SiteSettings) -> Iterator[Callable[[], object]]:
     yield OpenErasures(settings.state_dir).read
+    yield partial(read_journal, settings.state_dir)
+    yield partial(_check_store, order_store_path(settings.state_dir))
     yield partial(read_copy, settings.state_dir)
     yield partial(read_last_run, settings.state_dir)
     yield partial(read_state, settings)

@@ -12,9 +12,21 @@ from agent.cli.shared.client import UPLOAD_TIMEOUT_S, Json
 from agent.cli.shared.config_lookup import admin_client
 from agent.cli.shared.output import ROWS_MAX, abridged, clean, print_json, print_unanswered
 from agent.cli.shared.privacy_tables import budget_lines
-from agent.foundation.errors import AtollError
+from agent.foundation.errors import AtollError, UsageError
 
-CONDITIONS = ("all", "before", "since", "id", "request", "source", "labeller", "where", "person", "unsearchable")
+CONDITIONS = (
+    "all",
+    "before",
+    "since",
+    "id",
+    "request",
+    "source",
+    "labeller",
+    "where",
+    "person",
+    "unsearchable",
+    "similar",
+)
 NOT_FOUND = (
     "NOT FOUND: nothing that was searched has this key, so this is no proof of an erasure. Check the key.\n"
     "  If it is right, the person was never in this data set, or was deleted earlier."
@@ -46,7 +58,22 @@ def forget(args: argparse.Namespace) -> int:
         for key, one in given.items()
         if one not in (None, False)
     }
+    if args.fleet:
+        from agent.cli.learning.fleet_erasure import order_erasure  # noqa: PLC0415 - cryptography
+
+        if body.keys() - {"person", "similar", "unsearchable"}:
+            mend = "give only --person, --similar and --unsearchable, or run it without --fleet"
+            raise UsageError("--fleet erases all of one person, and has no dry run", mend=mend)
+        return order_erasure(args)
+    if args.receipt or args.residency or args.admin_key:
+        raise UsageError("--receipt, --residency and --admin-key need --fleet")
+    return _forget_here(args, body)
+
+
+def _forget_here(args: argparse.Namespace, body: Json) -> int:
     done = admin_client(args).post(f"/1/samples/{args.dataset}/forget", body, timeout_s=UPLOAD_TIMEOUT_S)
+    if warning := done.get("warning"):
+        print(f"atoll: WARNING: {clean(warning)}", file=sys.stderr)
     has_matched = done["forgotten"] != 0 or any(
         map(done.get, ("waiting", "in_memory", "forgotten_elsewhere", "events"))
     )
@@ -58,7 +85,7 @@ def forget(args: argparse.Namespace) -> int:
             done["other_sites"] = admin_client(args).get("/1/dataset-sites", dataset=args.dataset)
     own = done.get("own_data", {})
     may_stay = done.get("unsearchable") or done.get("unclear_events") or own.get("rows")
-    may_stay = may_stay or own.get("is_complete") is False
+    may_stay = may_stay or done.get("similar") or own.get("is_complete") is False
     was_found = has_matched or done.get("was_found")
     if args.json:
         print_json(done)
@@ -111,7 +138,10 @@ def _print_forgotten(args: argparse.Namespace, done: Mapping[str, Any], *, has_m
 
 def _print_other_sites(dataset: str, found: Json) -> None:
     if sites := found.get("sites"):
-        print(f"ONLY THIS SITE: {dataset} is also at {abridged(sites, ROWS_MAX)}. Run the command there too.")
+        names = abridged(sites, ROWS_MAX)
+        print(f"ONLY THIS SITE: {dataset} is also at {names}. Run the command there too, or add --fleet.")
+    if sites := found.get("with_other_datasets"):
+        print(f"ONLY THIS SITE: other data sets may have the person at {abridged(sites, ROWS_MAX)}. Add --fleet.")
     print_unanswered(found, f"UNKNOWN whether {dataset} is also at")
 
 
@@ -146,10 +176,13 @@ def _print_left(args: argparse.Namespace, done: Mapping[str, Any]) -> None:
         lacking = f"the column {args.where[0]}" if args.where else "the key of a person"
         print(f"NOT COMPLETE: {rows} rows lack {lacking}, so they cannot be searched.")
         print("  Forget them by --request, or all of them by adding --unsearchable.")
+    if similar := done.get("similar"):
+        print(f"NOT COMPLETE: {similar} rows have this key with other punctuation, accents or leading zeros.")
+        print("  Add --similar erase if they are this person's, or else --similar keep.")
     events = done.get("unclear_events")
     if events:
-        print(f"NOT COMPLETE: {events} events of streams have this number in a text, where it may mean something else.")
-        print("  Forget those of a source by adding --source NAME --unsearchable.")
+        print(f"NOT COMPLETE: {events} events of streams have another spelling of the key, or its number in a text.")
+        print("  Add --similar for spellings. Forget the numbers of a source by adding --source NAME --unsearchable.")
     if done.get("own_data"):
         _print_own_data(done["own_data"])
     ledger = done.get("ledger")

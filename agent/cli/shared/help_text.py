@@ -9,7 +9,7 @@ GROUPS = {
     "Get started": "serve demo init run token join ui",
     "Work from a laptop or a pipeline": "invite login logout context",
     "Serve models": "model infer chat embed rerank rollout route app usage limits",
-    "Train models": "job dataset label learning",
+    "Train models": "job dataset erasure label learning",
     "Watch cameras and sensors": "stream source",
     "Configure the cluster": "apply diff get history rollback settings",
     "Inspect and troubleshoot": "status members doctor logs peers hw alert support-bundle version",

@@ -244,8 +244,9 @@ def _print_result(
     if restored := ", ".join(about["samples_locked"]):
         print(
             f"atoll: WARNING: the samples of {clean(restored)} are back as of {utc(about['made_at'])}, without later"
-            " labels, and with every person who was forgotten since; repeat each later `atoll dataset forget` as soon"
-            " as the site runs. The samples are locked until you then run `atoll dataset release NAME`",
+            " labels, and with every person who was forgotten since; they are locked until the agent has repeated"
+            " the erasures that other sites remember. At a single site, or if `atoll doctor` says so, repeat each later"
+            " `atoll dataset forget` yourself, and then run `atoll dataset release NAME`",
             file=sys.stderr,
         )
     if args.json:

@@ -217,8 +217,11 @@ class AdminSamples:
         return answer(await self._supervisor.call("POST", request.raw_path, body))
 
     async def _release(self, request: web.Request) -> web.Response:
-        name, requester = await self._admit(request)
+        name, requester = request.match_info["name"], await self._requester(request)
+        if name not in self._supervisor.abandoned:
+            self._require_collecting(name)
         await self._access.record(requester, name, "released")
+        await self._supervisor.repeat_erasures()
         return answer(await self._supervisor.call("POST", request.raw_path, {}))
 
     async def _requester(self, request: web.Request) -> Requester:
@@ -274,7 +277,7 @@ class AdminSamples:
         events = f"{done['events']} events of streams" if done.get("events") else ""
         for outcome in filter(None, (events, await progress.end(done | stays))):
             await self._access.record(requester, name, "forgot", outcome)
-        return answer(progress.result(done | stays))
+        return answer(progress.result(done | stays | {"warning": await self._core.notes.publish() or None}))
 
     @asynccontextmanager
     async def _record_failure(

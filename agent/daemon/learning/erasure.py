@@ -3,18 +3,21 @@
 import asyncio
 import os
 import shutil
-from collections.abc import Collection, Iterator, Mapping
+from collections.abc import Collection, Iterator, Mapping, Sequence
 from contextlib import suppress
 from typing import Any
 
 import orjson
 
 from agent.bundles.column_kinds import column_name
+from agent.config.sections.datasets import DatasetPart
 from agent.daemon.api.json_bodies import Json
 from agent.daemon.core.feature_interface import Core
 from agent.daemon.core.printed_data import empty_logs
 from agent.daemon.learning.supervisor import LearningSupervisor
+from agent.drivers.database.erasure_journal import Entry, Journal, hash_person
 from agent.drivers.database.erasure_record import ErasureRecord
+from agent.drivers.system.clock import wall_s
 from agent.drivers.system.disk_errors import as_store_fault
 from agent.drivers.training.dataset_sums_process import run_reader
 from agent.foundation.errors import AtollError, UsageError
@@ -23,11 +26,19 @@ from agent.identity.claims import is_name
 from agent.site.site_events_and_effects import Reconfigured
 from agent.wire.catalog_documents import Job
 from agent.wire.internal.learning_routes import SampleRoute
+from agent.wire.messagepack_codec import unpack
 
 TAP_S = 0.2
 """The gateway gathers answered requests for a quarter of this before the worker gets them."""
-_OF_EVENTS = {"before", "since", "source", "unsearchable", "all"}
+_OF_EVENTS = {"before", "since", "source", "unsearchable", "similar", "all"}
 """The conditions besides a key that an event can meet."""
+
+
+async def search_table(part: DatasetPart, column: str, keys: Sequence[str], similar: str) -> list[Json] | None:
+    """Return what ``agent.workers.data.person_search`` finds in a data set's ``path``; None if it cannot be read."""
+    order = {"path": str(part.path), "query": part.query, "column": column, "keys": keys, "similar": similar}
+    done = await run_reader("agent.workers.data.person_search", orjson.dumps(order))
+    return None if done.failure else list(orjson.loads(done.output))
 
 
 class Erasure:
@@ -36,6 +47,8 @@ class Erasure:
     def __init__(self, core: Core, supervisor: LearningSupervisor) -> None:
         self._core = core
         self._supervisor = supervisor
+        self._addition = Journal()
+        """What ``count`` has found for the journal."""
 
     def has_only_logs(self, name: str, conditions: Mapping[str, Any]) -> bool:
         """Whether a person is to be forgotten in a data set of files, or at a site that only answers requests."""
@@ -50,23 +63,27 @@ class Erasure:
             raise UsageError("the key of the person is empty", mend="give it with --person KEY")
         if self.has_only_logs(name, conditions):
             counts = dict.fromkeys(("forgotten", "labelled", "left", "unsearchable"), 0)
+            # The data set may have collected once, and then a backup has its samples.
+            if conditions.keys() <= {"person", "similar", "unsearchable"}:
+                entry = Entry(wall_s(), (hash_person(str(conditions["person"])),), self._field(name), dataset=name)
+                self._addition = Journal(entries=(entry,))
             return {**counts, "not_reached": [*self._not_searched(name), *self._not_reached(name)]}
-        if name not in self._supervisor.abandoned:
+        if not self._is_whole_folder(name, conditions):
             await asyncio.sleep(TAP_S)
             return await self._ask_worker(name, {**conditions, "is_trial": True})
-        if conditions != {"all": True}:
-            mend = "give only --all, or set `collect` again with samples_per_day = 0"
-            raise UsageError(f"data set {name} no longer collects, so its samples cannot be searched", mend=mend)
+        self._addition = Journal(entries=(Entry(wall_s(), dataset=name),))
         return {"forgotten": None, "labelled": None, "left": 0, "not_reached": [*self._not_reached(name)]}
 
     async def forget(self, name: str, conditions: Mapping[str, Any]) -> Json:
-        """Delete the rows, and what trainers and logs have of them."""
+        """Delete the rows, and what trainers and logs have of them. Call ``count`` first."""
+        await self._supervisor.journal.add(self._addition)
+        self._core.notes.changed()
         if self.has_only_logs(name, conditions):
-            await self._erase_copies({name}, {name})
+            await self.erase_copies({name}, {name})
             return await self.count(name, conditions)
-        if name in self._supervisor.abandoned:
+        if self._is_whole_folder(name, conditions):
             done = await self.count(name, conditions)
-            await self._erase_copies({name}, {name})
+            await self.erase_copies({name}, {name})
             record = ErasureRecord(self._core.settings.samples_dir, name)
             with as_store_fault(f"the samples of {name} cannot be deleted"), record.erasing(None):
                 await asyncio.to_thread(shutil.rmtree, self._core.settings.samples_dir / name)
@@ -77,7 +94,7 @@ class Erasure:
         except AtollError:
             # The rows may be gone already, and then a second try would find nothing that affects jobs.
             collecting = {key for key, part in self._core.settings.datasets.items() if part.collect}
-            await self._erase_copies(collecting, collecting)
+            await self.erase_copies(collecting, collecting)
             raise
 
     async def forget_events(self, name: str, conditions: Mapping[str, Any], *, is_trial: bool) -> Json:
@@ -106,13 +123,16 @@ class Erasure:
             return stays
         if await asyncio.to_thread(os.path.isdir, part.path):
             return stays
-        order = {"path": str(part.path), "query": part.query, "column": part.person, "key": str(conditions["person"])}
-        done = await run_reader("agent.workers.data.person_search", orjson.dumps(order))
-        found = {"rows": None, "is_complete": False} if done.failure else orjson.loads(done.output)
-        if part.collect and not done.failure and found["rows"] is None:
+        results = await search_table(part, part.person, [str(conditions["person"])], conditions.get("similar", ""))
+        found = results[0] if results else {"rows": None, "is_complete": False}
+        if part.collect and results and found["rows"] is None:
             return stays  # original data beside samples need not have the key that requests have
         about = {"path": str(part.path), "has_query": bool(part.query), "is_all_data": not part.collect}
         return stays | {"own_data": about | found}
+
+    def _is_whole_folder(self, name: str, conditions: Mapping[str, Any]) -> bool:
+        """Deleting all samples of a removed data set works even if they cannot be opened."""
+        return name in self._supervisor.abandoned and conditions == {"all": True}
 
     def _field(self, name: str) -> str:
         part = self._core.settings.datasets.get(name)
@@ -126,14 +146,17 @@ class Erasure:
 
     async def _ask_worker(self, name: str, body: Mapping[str, Any]) -> Json:
         done: Json = await self._supervisor.call("POST", SampleRoute.FORGET.path.format(name=name), body)
+        searched = done.pop("searched", ())
+        if packed := done.pop("journal", ""):
+            self._addition = unpack(Journal, bytes.fromhex(packed))
         # Also if nothing has matched: logs and jobs can have a request that was never kept, or has expired.
         if changed := done.pop("affects_jobs"):
             is_person = bool(self._keys(name, body))
-            await self._erase_copies(changed, {key for key, has_shrunk in changed.items() if has_shrunk or is_person})
+            await self.erase_copies(changed, {key for key, has_shrunk in changed.items() if has_shrunk or is_person})
         others = self._not_searched(name) if body.keys() & {"person", "where"} else ()
-        return done | {"not_reached": [*others, *self._not_reached(name)]}
+        return done | {"not_reached": [*others, *self._not_reached(name, searched)]}
 
-    async def _erase_copies(self, datasets: Collection[str], shrunk: Collection[str]) -> None:
+    async def erase_copies(self, datasets: Collection[str], shrunk: Collection[str]) -> None:
         """Trainers have the rows in memory. Started again, they go on without the forgotten ones."""
         core = self._core
         jobs = {job.id: job.dataset for job in core.site.catalog.of_kind(Job)} | self._supervisor.training()
@@ -164,11 +187,11 @@ class Erasure:
             if part.collect not in ("", model) and not (key and column_name(part.person) == key):
                 yield f"other samples of the person in data set {other}: forget them there"
 
-    def _not_reached(self, name: str) -> Iterator[str]:
+    def _not_reached(self, name: str, searched: Collection[str] = ()) -> Iterator[str]:
         settings = self._core.settings
         supervisor = self._supervisor
         for folder in sorted(settings.samples_dir.glob("*/")):
-            if folder.name != name and folder.name not in supervisor.status["datasets"]:
+            if folder.name not in (name, *searched) and folder.name not in supervisor.status["datasets"]:
                 yield f"data set {folder.name}, which is not open: atoll dataset forget {folder.name} --all"
         if (part := settings.datasets.get(name)) and not part.path.is_relative_to(settings.samples_dir):
             yield f"your own data in {part.path}"

@@ -35,7 +35,9 @@ class ErasureProgress:
         self._was_open = earlier is not None
         entry = earlier or OpenErasure(os.urandom(4).hex(), os.urandom(16).hex())
 
-        further = sorted((name, value) for name, value in conditions.items() if name not in ("person", "unsearchable"))
+        further = sorted(
+            (name, value) for name, value in conditions.items() if name not in ("person", "unsearchable", "similar")
+        )
         self._scope = entry.hashed(further) if further else ""
         open_scope = self._scope
         if earlier and earlier.scope != self._scope:  # only a command without further conditions covers both
@@ -108,6 +110,8 @@ def _obstacle(found: Json) -> str:
         return f"{count} rows stay in the data set's path"
     if found.get("unsearchable"):
         return f"{found['unsearchable']} rows cannot be searched"
+    if found.get("similar"):
+        return f"{found['similar']} rows have another spelling of the key"
     if found.get("unclear_events"):
         return f"{found['unclear_events']} events may name the person"
     return ""

@@ -1,6 +1,8 @@
 """Wires the data sets that collect."""
 
+import asyncio
 from collections.abc import Iterator
+from dataclasses import dataclass
 from functools import partial
 
 from agent.daemon.api.derived import answer_with, figures_of, itemized, no_data
@@ -9,24 +11,35 @@ from agent.daemon.core.feature_interface import Core, Feature
 from agent.daemon.core.findings import Finding, for_each
 from agent.daemon.learning.admin_samples import LABEL_VIEW, AdminSamples
 from agent.daemon.learning.comparisons import is_verdict_public
-from agent.daemon.learning.dataset_sites import dataset_sites_route
+from agent.daemon.learning.dataset_sites import dataset_sites_route, list_person_datasets
 from agent.daemon.learning.holdings import learning_holdings
+from agent.daemon.learning.journal_keeping import JournalKeeper
 from agent.daemon.learning.overview import VIEW, LearningOverview
 from agent.daemon.learning.supervisor import LearningSupervisor
 from agent.drivers.database.audit_log import AuditLog
-from agent.wire.questions import LEARNING, SAMPLES, VERDICTS
+from agent.wire.questions import LEARNING, PERSON_DATASETS, SAMPLES, VERDICTS
 
 
-def wire_learning(core: Core, audit: AuditLog) -> Feature:
+@dataclass(kw_only=True, eq=False, repr=False)
+class Learning(Feature):
+    """Erasures for the fleet use the worker too."""
+
+    supervisor: LearningSupervisor
+
+
+async def wire_learning(core: Core, audit: AuditLog) -> Learning:
     """Start nothing at a site where no data set collects."""
-    supervisor = LearningSupervisor(core)
+    journal = await asyncio.to_thread(JournalKeeper, core)
+    core.notes.add(journal.note_part())
+    supervisor = LearningSupervisor(core, journal)
     core.lifecycle.close_later(supervisor.close)
     overview = LearningOverview(core, supervisor)
     samples = AdminSamples(core, supervisor, AccessLog(core.site, audit))
     core.sample_origins = overview.origins
     core.site.site_blobs.rollouts.is_verdict_public = lambda name: is_verdict_public(core, supervisor.status, name)
 
-    return Feature(
+    return Learning(
+        supervisor=supervisor,
         routes=[*samples.routes(), *overview.routes(), dataset_sites_route(core)],
         holdings=learning_holdings(core, supervisor),
         views=[VIEW, LABEL_VIEW],
@@ -34,6 +47,7 @@ def wire_learning(core: Core, audit: AuditLog) -> Feature:
             answer_with(LEARNING, overview.answer),
             answer_with(VERDICTS, overview.verdicts),
             answer_with(SAMPLES, samples.answer_site),
+            answer_with(PERSON_DATASETS, partial(list_person_datasets, core, supervisor)),
         ],
         metrics=[itemized(overview.metrics, overview.origins)],
         checks=[
@@ -42,12 +56,12 @@ def wire_learning(core: Core, audit: AuditLog) -> Feature:
             figures_of(overview.origins, overview.checks),
         ],
         processes=supervisor.worker.processes,
-        tasks=[supervisor.worker.run],
-        reconfigure=[supervisor.worker.follow],
+        tasks=[supervisor.worker.run, supervisor.keep_tidy],
+        reconfigure=[supervisor.reconfigure],
     )
 
 
 def _checks(supervisor: LearningSupervisor) -> Iterator[Finding]:
     for name in supervisor.abandoned:
-        evidence = f"data set {name} no longer collects, but its samples are still here and do not expire"
+        evidence = f"data set {name} no longer collects, but its samples are still here until they expire"
         yield from for_each("old-samples", "advice", [evidence], f"atoll dataset forget {name} --all")

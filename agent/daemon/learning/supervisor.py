@@ -1,4 +1,9 @@
-"""Runs the learning worker while a data set of this site collects."""
+"""Runs the learning worker while a data set of this site collects, and briefly for those that no longer do."""
+
+import asyncio
+import logging
+import math
+from contextlib import suppress
 
 import orjson
 
@@ -6,11 +11,16 @@ from agent.daemon.api.json_bodies import Json
 from agent.daemon.core.feature_interface import Core
 from agent.daemon.core.on_demand_worker import Demand, OnDemandWorker
 from agent.daemon.learning.comparisons import follow_comparisons, may_look_back
+from agent.daemon.learning.journal_keeping import JournalKeeper
 from agent.drivers.processes.child_process import Callbacks
 from agent.drivers.processes.learning_client import LearningClient
+from agent.drivers.system.clock import monotonic_s
+from agent.foundation.errors import AtollError
 from agent.foundation.ids import JobId
+from agent.identity.claims import is_name
 from agent.wire.catalog_documents import ModelVersion
 from agent.wire.internal.learning_messages import STATUS_REQUEST, LearningSettings
+from agent.wire.internal.learning_routes import EXPIRE_PATH, REPEAT_PATH
 from agent.wire.messagepack_codec import pack
 from agent.wire.origin import Origin
 
@@ -19,14 +29,24 @@ FOLLOW_EVERY_S = 1.0
 """Trainers start and end without notice to features."""
 RESERVE_BYTES = 256 << 20
 """Samples leave this much more of the disk free than blobs do, so that models and events still find room."""
+EXPIRE_EVERY_S = 3600.0
+"""For data sets that have left the settings; as often as for the others."""
+LINGER_S = 3.0
+"""A worker that runs only for a call stays this long, because an erasure makes several."""
+
+_log = logging.getLogger("atoll.learning")
 
 
 class LearningSupervisor(LearningClient):
     """Keeps the worker's settings up to date, and calls it."""
 
-    def __init__(self, core: Core) -> None:
+    def __init__(self, core: Core, journal: JournalKeeper) -> None:
         super().__init__(core.settings.learning_socket)
         self._core = core
+        self.journal = journal
+        self._calls = 0
+        self._needed_until = -math.inf
+        self._reconfigured = asyncio.Event()
         self.status: Json = {"datasets": {}, "problems": []}
         """The worker's last report."""
         self.abandoned: list[str] = []
@@ -41,6 +61,49 @@ class LearningSupervisor(LearningClient):
         machines, jobs = self._core.site.site_jobs.machines, {JobId(one.job) for one in self._core.trainers.processes()}
         return {job: machines[job].job.dataset for job in jobs if job in machines}
 
+    def list_stored(self) -> set[str]:
+        """Return the data sets that have a folder of samples, even a damaged one. Blocks."""
+        return {folder.name for folder in self._core.settings.samples_dir.glob("*/") if is_name(folder.name)}
+
+    async def exchange(self, method: str, path: str, body: bytes) -> tuple[bytes, str]:
+        """Call the worker. It is started if only removed data sets have samples."""
+        self._calls += 1
+        if self.worker.process is None:
+            self._gives_up_at = None
+            self.worker.follow()
+        try:
+            return await super().exchange(method, path, body)
+        finally:
+            self._calls -= 1
+            self._needed_until = monotonic_s() + LINGER_S
+
+    async def repeat_erasures(self) -> Json:
+        """Apply the journal to the locked data sets. Returns ``erased``, ``is_covered`` and ``oldest_at`` of each."""
+        body = {"journal": pack(self.journal.journal).hex(), "excepted": self._core.settings.erasure.except_datasets}
+        return dict(await self.call("POST", REPEAT_PATH, body))
+
+    def reconfigure(self, _: object) -> None:
+        """Follow new settings."""
+        self.worker.follow()
+        self._reconfigured.set()
+
+    async def keep_tidy(self) -> None:
+        """Begin the journal with the first data set, and let the samples of removed ones expire, for ever."""
+        while True:
+            self._reconfigured.clear()
+            collecting = {name for name, part in self._core.settings.datasets.items() if part.collect}
+            stored = await asyncio.to_thread(self.list_stored)
+            try:
+                if collecting or stored:
+                    await self.journal.begin()
+                if stored - collecting:
+                    await self.call("POST", EXPIRE_PATH)
+            except AtollError as error:
+                _log.error("the upkeep of samples has failed, and is tried again in an hour: %s", error)
+            with suppress(TimeoutError):
+                async with asyncio.timeout(EXPIRE_EVERY_S):
+                    await self._reconfigured.wait()
+
     async def close(self) -> None:
         """Stop the worker for good."""
         await self.worker.close()
@@ -50,7 +113,8 @@ class LearningSupervisor(LearningClient):
         settings = self._settings()
         folders = {folder.name for folder in self._core.settings.samples_dir.glob("*/")}
         self.abandoned = sorted(folders - {dataset.name for dataset in settings.datasets})
-        if settings.datasets:
+        is_called = self._calls or monotonic_s() < self._needed_until
+        if settings.datasets or ((self.abandoned or self.worker.process) and is_called):
             return Demand(pack(settings), FOLLOW_EVERY_S)
         return Demand(None, FOLLOW_EVERY_S if may_look_back(self._core) else None)
 
@@ -70,6 +134,7 @@ class LearningSupervisor(LearningClient):
             sources=tuple(Origin("source", name, source.residency) for name, source in settings.sources.items()),
             groups=self._core.site.trust.groups,
             outside=tuple(sorted({version.name for version in versions if version.upstream in public})),
+            era=self.journal.journal.eras[0],
         )
 
     def _clean_up(self) -> None:

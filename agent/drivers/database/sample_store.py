@@ -3,7 +3,9 @@
 Jobs never see these files, only the labelled copy that ``agent.workers.learning.labelled_data`` writes beside them.
 """
 
+import math
 import os
+import re
 import shutil
 import sqlite3
 from collections.abc import Collection, Generator, Iterable, Iterator, Mapping, Sequence
@@ -89,6 +91,13 @@ RESTORED: Final = "restored"
 BEGUN_EMPTY: Final = "begun empty"
 """A fact with a random name: the store began empty, and not because of an erasure. A backup without that name has
 samples that were lost."""
+TERMS: Final = "terms"
+"""The fact with the data set's last settings, which go on applying after it has left them."""
+ERA: Final = "era"
+"""The fact that names the era of the site's journal of erasures."""
+BACKUPS: Final = "backups"
+"""A fact of locked samples: the era of each backup that they are from, and the time of its newest sample."""
+_CALL_NUMBERS: Final = re.compile(r"(\.\d+)+$")
 RESERVE: Final = "reserve"
 """In ``Sample.held_for``: no job has read the label, and it is kept for later candidates."""
 REQUESTS_SHARE: Final = 0.25
@@ -168,6 +177,22 @@ class Sample:
             return self.keys.persons
         in_cells = [key for cell in self.cells_of(field) if (key := written_key(cell))]
         return in_cells or (() if self.keys.field else self.keys.persons)
+
+    def all_keys(self, columns: Iterable[str]) -> set[str]:
+        """Return every key that it has, whichever ``person`` it was collected under, and those in these columns."""
+        in_cells = (written_key(cell) for column in set(columns) if column for cell in self.cells_of(column))
+        return {*self.keys.persons, self.sender, *in_cells} - {""}
+
+    @property
+    def sender(self) -> str:
+        """The key in its header, or its device, which may be named after the person who wears it."""
+        return self.keys.header or self.keys.device
+
+    @property
+    def request_ids(self) -> list[str]:
+        """Earlier releases have kept only the id of a call between models: the application's, with numbers added."""
+        caused_by = self.keys.ids if self.derives_from else [_CALL_NUMBERS.sub("", self.request)]
+        return [name for name in (self.request, self.body_id, *caused_by) if name]
 
     @property
     def origin(self) -> str:
@@ -548,6 +573,41 @@ def read_fact(folder: Path, name: str) -> Any:
     with closing(open_existing(folder / FILE_NAME, FORMAT)) as database:
         row = database.execute("select value from facts where name = ?", (name,)).fetchone()
         return row and _loaded(row[0])
+
+
+def datasets_in(samples_dir: Path) -> list[str]:
+    """Return the names of the data sets that have a database there."""
+    return sorted(file.parent.name for file in samples_dir.glob(f"[!.]*/{FILE_NAME}"))
+
+
+def list_locked(samples_dir: Path) -> list[str]:
+    """Return the data sets whose samples are locked after a restore, or may be because their file is busy."""
+    locked = []
+    for name in datasets_in(samples_dir):
+        try:
+            is_locked = read_fact(samples_dir / name, RESTORED)
+        except (sqlite3.Error, UnicodeDecodeError) as error:
+            is_locked = not FORMAT.is_damage(error)
+        if is_locked:
+            locked.append(name)
+    return locked
+
+
+def read_oldest_time(samples_dir: Path) -> float:
+    """Return the time of the oldest sample of all data sets that can be read; infinite without any."""
+    times = [math.inf]
+    for name in datasets_in(samples_dir):
+        path = samples_dir / name / FILE_NAME
+        with suppress(sqlite3.Error, UnicodeDecodeError), closing(open_existing(path, FORMAT)) as database:
+            times += (at for (at,) in database.execute("select at from samples order by at limit 1"))
+    return min(times)
+
+
+def read_key_terms(folder: Path) -> tuple[str, set[tuple[str, ...]]]:
+    """Return a store's ``person``, and the residencies of its data set and of its samples."""
+    terms = read_fact(folder, TERMS) or {}
+    origins, _ = read_origins(folder)
+    return terms.get("person", ""), {tuple(terms.get("residency", ())), *(origin.residency for origin in origins)}
 
 
 def _distinct_origins(database: sqlite3.Connection) -> Iterator[str]:

@@ -1,6 +1,7 @@
 """Keeps the gossip keys of a recovered site's former identities.
 
-An erasure that was ordered while the site's disk was dead is sealed to such a key. No site accepts it for gossip.
+An erasure that was ordered while the site's disk was dead is sealed to such a key. Scheduled backups leave out
+``gossip.key``, so a site that consents to erasures keeps its present key here too.
 """
 
 from contextlib import suppress
@@ -27,5 +28,6 @@ def read_former_keys(identity_dir: Path) -> list[X25519PrivateKey]:
 
 def keep_former_key(identity_dir: Path, key: X25519PrivateKey) -> None:
     """Add a key durably."""
-    keys = [key, *read_former_keys(identity_dir)][:REPLACES_MAX]
-    keep_beside_keys(identity_dir, FILE_NAME, b"".join(former.private_bytes_raw() for former in keys))
+    kept = [former.private_bytes_raw() for former in read_former_keys(identity_dir)]
+    if key.private_bytes_raw() not in kept:
+        keep_beside_keys(identity_dir, FILE_NAME, b"".join([key.private_bytes_raw(), *kept][:REPLACES_MAX]))

@@ -16,7 +16,8 @@ from agent.foundation.errors import AtollError, NotFound
 from agent.gateway.core.inference_dataclasses import InferenceRequest, InferenceResponse
 from agent.gateway.core.peer_calls import ID_HEADER
 from agent.gateway.requests.headers import PERSON_HEADER
-from agent.learning.persons import id_in, keys_in, written_key
+from agent.learning.persons import written_key
+from agent.learning.request_keys import id_in, keys_in
 from agent.serving.error_responses import OK
 from agent.serving.plain_output_conversion import JSON, plain_response
 from agent.serving.shared_memory_doorbell import NOT_RUN

@@ -144,6 +144,8 @@ class LearningSettings:
     groups: tuple[Group, ...] = ()
     outside: tuple[str, ...] = ()
     """The site's upstreams that may be anywhere, as the models that they serve."""
+    era: str = ""
+    """The present era of the journal of erasures."""
 
 
 STATUS_REQUEST = b"?"

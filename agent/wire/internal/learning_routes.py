@@ -9,6 +9,12 @@ FEEDBACK_PATH: Final = "/feedback"
 """The gateway posts an application's labels here."""
 DRIFT_PATH: Final = "/drift/{name}"
 """The control process gets the histories of a data set's drift and quality here."""
+ERASE_PATH: Final = "/erase"
+"""The control process posts the keys of the fleet's erasures here."""
+REPEAT_PATH: Final = "/repeat"
+"""The control process posts the journal of erasures here, for the samples that are locked."""
+EXPIRE_PATH: Final = "/expire"
+"""A post deletes the old samples of data sets that have left the settings."""
 
 
 class SampleRoute(Enum):

@@ -1,39 +1,47 @@
 """Counts a person's rows in the operator's own table, for ``atoll dataset forget``.
 
-Standard input is a JSON object with ``path``, ``query``, ``column`` and ``key``; every user could read a key among the
-arguments. The output has ``rows`` and ``is_complete``, and ``similar`` if only other spellings of the key occur. The
-process fails if the table cannot be read.
+Standard input is a JSON object with the arguments of ``search``; every user could read a key on a command line. For
+each key, the output has ``rows`` and ``is_complete``, and ``similar`` if other spellings of it occur. The process fails
+if the table cannot be read.
 """
 
 import json
-import re
 import sys
+from collections import Counter
+from collections.abc import Sequence
 from pathlib import Path
 
-from agent.learning.persons import compared_key
+from agent.learning.persons import compared_key, loose_forms
 from agent.training.data_format_detection import paths_read
 from agent.workers.data.local_data import GroupColumnUnsuitable, read_persons
 from agent.workers.sandbox.sandbox import confine
 
 
-def search(path: str, query: str, column: str, key: str) -> dict[str, object]:
-    """Return the number of the person's rows, or None without the column, and whether every line names a person."""
+def search(path: str, query: str, column: str, keys: Sequence[str], similar: str = "") -> list[dict[str, object]]:
+    """Return the number of each person's rows, or None without the column, and whether no other line can be theirs."""
     try:
         persons, has_skipped = read_persons(Path(path), query, column)
     except GroupColumnUnsuitable:
-        return {"rows": None, "is_complete": False}
-    key = compared_key(key.strip())
-    rows = persons.count(key)
-    parts = _parts(key)
-    # Finding nothing counts as proof of an erasure, so MRN8 must not pass while the table has MRN-008.
-    if not rows and parts and (similar := sum(_parts(person) == parts for person in persons if person)):
-        return {"rows": 0, "is_complete": False, "similar": similar}
-    return {"rows": rows, "is_complete": all(persons) and not has_skipped}
+        return [{"rows": None, "is_complete": False} for _ in keys]
+    counts = Counter(person for person in persons if person)
+    is_complete = all(persons) and not has_skipped
+    spellings: dict[str, set[str]] = {form: set() for key in keys for form in loose_forms(key)}
+    for person in counts:
+        for form in loose_forms(person) & spellings.keys():
+            spellings[form].add(person)
 
-
-def _parts(key: str) -> list[str]:
-    """Return the words and numbers of a key, without punctuation and leading zeros."""
-    return [part.lstrip("0") for part in re.findall(r"\d+|[^\W\d_]+", key)]
+    results: list[dict[str, object]] = []
+    for key in map(compared_key, keys):
+        others = {person for form in loose_forms(key) for person in spellings.get(form, ())} - {key}
+        other_rows = sum(counts[person] for person in others)
+        # Finding nothing counts as proof of an erasure, so MRN8 must not pass while the table has MRN-008.
+        if other_rows and not similar:
+            results.append({"rows": counts[key], "is_complete": False, "similar": other_rows})
+        else:
+            results.append(
+                {"rows": counts[key] + (other_rows if similar == "erase" else 0), "is_complete": is_complete}
+            )
+    return results
 
 
 def main() -> None:

@@ -17,7 +17,7 @@ import orjson
 
 from agent.bundles.column_kinds import column_name
 from agent.drivers.database.erasure_record import ErasureRecord
-from agent.drivers.database.sample_store import RESTORED, Draft, Keys, Sample, SampleStore
+from agent.drivers.database.sample_store import BACKUPS, ERA, RESTORED, TERMS, Draft, Keys, Sample, SampleStore
 from agent.drivers.system.clock import monotonic_s, wall_s
 from agent.drivers.training.labelled_residency import add_marks, write_marks
 from agent.foundation.errors import UsageError
@@ -147,6 +147,18 @@ class Collector:
             self._sources, self._groups = sources, groups
             self.store.follow_sources(sources)
             self._write(may_remove=True)
+
+    def note_terms(self, era: str) -> None:
+        """Store what a backup needs to know, and what applies once the data set has left the settings."""
+        for name, value in ((TERMS, orjson.loads(orjson.dumps(self.terms))), (ERA, era)):
+            if self.store.fact(name) != value:
+                self.store.set_fact(name, value)
+
+    def close(self) -> None:
+        """Close the stores."""
+        self.store.close()
+        if self._waiting:
+            self._waiting.close()
 
     def bias(self) -> str:
         """Say why the newest feedback is left out, and what helps; empty if it counts."""
@@ -333,6 +345,7 @@ class Collector:
     def release(self) -> None:
         """Let the samples be used after a restoration."""
         self.store.set_fact(RESTORED, value=False)
+        self.store.set_fact(BACKUPS, None)
         self.awaits_release = False
         self.store.revision += 1
         if self._erasures:
@@ -434,7 +447,7 @@ class Collector:
         if self.awaits_release:
             self.problems[RESTORED] = (
                 f"the samples of data set {self.name} are locked, because a backup may have brought forgotten persons"
-                f" back; forget them again, then run `atoll dataset release {self.name}`"
+                f" back; if that lasts, forget them again, then run `atoll dataset release {self.name}`"
             )
             return
         if not terms.train_on_samples:

@@ -5,17 +5,19 @@ Other conditions may only tidy one data set, so copies in the others are counted
 """
 
 import asyncio
-import re
-from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Mapping
 from dataclasses import dataclass, field
 from functools import partial
 from typing import Any, Final
 
 from agent.bundles.cell_values import ClassNumbers
 from agent.bundles.column_kinds import column_name
+from agent.drivers.database.erasure_journal import Entry, Journal, hash_cell, hash_text, make_addition
 from agent.drivers.database.sample_store import Sample
+from agent.drivers.system.clock import wall_s
 from agent.foundation.errors import UsageError
-from agent.learning.persons import compared_key
+from agent.learning.persons import compared_key, loose_forms
+from agent.wire.messagepack_codec import pack
 from agent.workers.learning.collector import Collector
 from agent.workers.learning.observations import Observation
 from agent.workers.learning.waiting import RecentRequests
@@ -25,16 +27,17 @@ _TESTS: Final[Mapping[str, Callable[[Sample, Any], bool]]] = {
     "before": lambda row, at: (row.keys.measured_at or row.at) < at,
     "since": lambda row, at: (row.keys.measured_at or row.at) >= at,
     "id": lambda row, wanted: row.id == wanted,
-    "request": lambda row, wanted: wanted in _ids(row),
+    "request": lambda row, wanted: wanted in row.request_ids,
     "source": lambda row, wanted: row.source == wanted,
     "labeller": lambda row, wanted: row.labeller == wanted,
 }
-CONDITIONS: Final = (*_TESTS, "where", "person", "unsearchable")
-_CALL_NUMBERS: Final = re.compile(r"(\.\d+)+$")
+CONDITIONS: Final = (*_TESTS, "where", "person", "unsearchable", "similar")
 
 
 @dataclass(slots=True)
-class _Found:
+class Found:
+    """The rows of one data set that a search has found."""
+
     kept: list[Sample] = field(default_factory=list)
     waiting: list[Sample] = field(default_factory=list)
     recent: dict[Observation, Sample] = field(default_factory=dict)
@@ -42,18 +45,19 @@ class _Found:
 
     @property
     def rows(self) -> list[Sample]:
+        """Those on disk and those in memory."""
         return [*self.kept, *self.waiting, *self.recent.values()]
 
     def count_stored(self) -> int:
         """A row that is kept and also waits for feedback counts once."""
-        return len({_place(row) for row in self.kept + self.waiting})
+        return len({place_of(row) for row in self.kept + self.waiting})
 
 
 class Forgetting:
     """One order to forget."""
 
     def __init__(self, collector: Collector, recent: RecentRequests, conditions: Mapping[str, Any]) -> None:
-        if not conditions.keys() - {"unsearchable"}:
+        if not conditions.keys() - {"unsearchable", "similar"}:
             raise UsageError("no samples are named", mend="give a condition such as --before DATE, or --all")
         self._collector = collector
         self._recent = recent
@@ -74,6 +78,10 @@ class Forgetting:
                 self._where = column, ClassNumbers(values)
         if "unsearchable" in conditions and not (self._persons or self._where):
             raise UsageError("--unsearchable needs --person or --where")
+        if "similar" in conditions and not self._persons:
+            raise UsageError("--similar needs --person")
+        self._forms = {form for persons in self._persons for key in persons for form in loose_forms(key)}
+        self._similar: set[tuple[str, int]] = set()
         self._places: set[tuple[str, int]] = set()
         self._requests: set[tuple[str, str]] = set()
 
@@ -87,7 +95,12 @@ class Forgetting:
 
         report = self._count_matches(to_forget) | self._count_copies(others)
         report["affects_jobs"] = {}
-        if not is_trial:
+        if similar := self._similar - {place_of(row) for found in to_forget.values() for row in found.rows}:
+            report["similar"] = len(similar)
+        report["searched"] = [collector.name for collector in to_forget if self._is_related(collector)]
+        if is_trial:
+            report["journal"] = pack(self._make_addition(to_forget)).hex()
+        else:
             report["affects_jobs"] = await self._forget(to_forget)
         return report
 
@@ -95,25 +108,27 @@ class Forgetting:
     def _is_for_all_datasets(self) -> bool:
         return bool(self._persons) or "request" in self._conditions
 
-    async def _search_own_dataset(self) -> _Found:
+    async def _search_own_dataset(self) -> Found:
         """Also note the places and requests of the rows, by which their copies in other data sets are found."""
         collector = self._collector
-        self._places = {_place(row) for row in collector.store.samples() if self._meets(row)}
-        found = await self._search(collector, lambda row: _place(row) in self._places or self._meets(row))
-        self._places = {_place(row) for row in found.rows}
+        self._places = {place_of(row) for row in collector.store.samples() if self._meets(row)}
+        found = await search_rows(
+            collector, self._recent, lambda row: place_of(row) in self._places or self._meets(row)
+        )
+        self._places = {place_of(row) for row in found.rows}
         self._requests = set()
         for row in found.rows:
-            self._requests.update((row.application, request_id) for request_id in _ids(row))
+            self._requests.update((row.application, request_id) for request_id in row.request_ids)
         return found
 
-    async def _search_other_datasets(self, collectors: Collection[Collector]) -> dict[Collector, _Found]:
+    async def _search_other_datasets(self, collectors: Collection[Collector]) -> dict[Collector, Found]:
         found = {}
         for other in collectors:
             if other is not self._collector:
-                found[other] = await self._search(other, partial(self._meets_in, other))
+                found[other] = await search_rows(other, self._recent, partial(self._meets_in, other))
         return found
 
-    def _count_matches(self, to_forget: Mapping[Collector, _Found]) -> dict[str, Any]:
+    def _count_matches(self, to_forget: Mapping[Collector, Found]) -> dict[str, Any]:
         own = to_forget[self._collector]
         counts = {
             "forgotten": len(own.kept),
@@ -129,7 +144,7 @@ class Forgetting:
         counts["unsearchable"] = len(unsearchable)
         return counts
 
-    def _count_copies(self, others: Mapping[Collector, _Found]) -> dict[str, Any]:
+    def _count_copies(self, others: Mapping[Collector, Found]) -> dict[str, Any]:
         copies = {}
         for collector, found in others.items():
             count = found.count_stored()
@@ -139,16 +154,19 @@ class Forgetting:
             return {"forgotten_elsewhere": copies, "left_elsewhere": {}}
         return {"forgotten_elsewhere": {}, "left_elsewhere": copies}
 
-    async def _forget(self, to_forget: Mapping[Collector, _Found]) -> dict[str, bool]:
+    async def _forget(self, to_forget: Mapping[Collector, Found]) -> dict[str, bool]:
         """Delete the rows from memory and from disk, and return ``affects_jobs``."""
         self._recent.forget(_collect_recent(to_forget.values()))
         origins: set[str] = set()
         for found in to_forget.values():
             origins.update(row.origin for row in found.rows)
+        if self._conditions == {"all": True}:
+            self._collector.forget_counts()
+        is_by_cell = bool(self._persons or self._where)
         affects_jobs = {}
         for collector, found in to_forget.items():
             if found.rows or self._is_related(collector):
-                affects_jobs[collector.name] = await self._delete(collector, found, origins)
+                affects_jobs[collector.name] = await delete_rows(collector, found, origins, is_by_cell=is_by_cell)
         return affects_jobs
 
     def _meets(self, row: Sample) -> bool | None:
@@ -169,12 +187,15 @@ class Forgetting:
     def _is_about(self, row: Sample, persons: set[str]) -> bool | None:
         """Whether the row is about one of these persons; None if it lacks the key that would tell."""
         keys = {compared_key(key) for key in row.persons(self._field)}
-        sender = row.keys.header or row.keys.device  # a device may be named after the person who wears it
-        if sender and compared_key(sender) in persons:
+        named = keys | {compared_key(row.sender)} if row.sender else keys
+        if not named.isdisjoint(persons):
             return True
-        if not keys:
-            return None
-        return not keys.isdisjoint(persons)
+        similar = self._conditions.get("similar")
+        if similar != "keep" and any(self._forms & loose_forms(key) for key in named):
+            if similar == "erase":
+                return True
+            self._similar.add(place_of(row))
+        return False if keys else None
 
     def _is_related(self, other: Collector) -> bool:
         """Whether the conditions mean the same there. Another application may use the same ids."""
@@ -182,48 +203,76 @@ class Forgetting:
         return has_same_key or other.terms.model == self._collector.terms.model
 
     def _meets_in(self, other: Collector, row: Sample) -> bool | None:
-        if _place(row) in self._places:
+        if place_of(row) in self._places:
             return True
         if other.terms.model == self._collector.terms.model:
             return self._meets(row)
         if self._persons and row.persons(self._field):
             return self._meets(row)
-        if any((row.application, name) in self._requests for name in _ids(row)):
+        if any((row.application, name) in self._requests for name in row.request_ids):
             return True  # the same request has reached another model
         return self._is_related(other) and self._meets(row)
 
-    async def _search(self, collector: Collector, meets: Callable[..., bool | None]) -> _Found:
-        found = _Found()
+    def _make_addition(self, to_forget: Mapping[Collector, Found]) -> Journal:
+        """Return what the journal needs to repeat this on the samples of a backup."""
+        given = self._conditions
+        persons = set.intersection(*self._persons) if self._persons else set()
+        entry = Entry(
+            at=wall_s(),
+            persons=tuple(sorted(map(hash_text, persons))),
+            column=self._field,
+            dataset=self._collector.name,
+            ids=(hash_text(given["id"]),) if "id" in given else (),
+            has_only_ids=bool(given.keys() & {"id", "labeller"} or (self._persons and not persons))
+            or given.get("all", True) is not True,
+            since=float(given["since"]) if "since" in given else None,
+            before=float(given["before"]) if "before" in given else None,
+            source=given.get("source"),
+            request=hash_text(given["request"]) if "request" in given else b"",
+            where=column_name(self._where[0]) if self._where else "",
+            cells=tuple(map(hash_cell, given["where"][1])) if self._where else (),
+            unsearchable=bool(given.get("unsearchable")),
+        )
+        erased = (
+            (row, collector.name, column_name(collector.terms.person))
+            for collector, found in to_forget.items()
+            for row in found.kept
+        )
+        return make_addition(entry, erased)
 
-        def chosen(rows: Iterable[Sample]) -> list[Sample]:
-            met = []
-            for row in rows:
-                if verdict := meets(row):
-                    met.append(row)
-                elif verdict is None:
-                    found.unsearchable.add(_place(row))
-            return met
 
-        if waiting := collector.waiting:  # millions of rows may wait, and the supervisor expects answers meanwhile
-            found.waiting = await asyncio.to_thread(chosen, waiting.samples())
-        found.kept = chosen(collector.store.samples())
-        recent = ((seen, collector.make_sample(seen)) for seen in self._recent.rows(collector.terms.model))
-        found.recent = {seen: row for seen, row in recent if chosen([row])}
-        return found
+async def search_rows(collector: Collector, requests: RecentRequests, meets: Callable[..., bool | None]) -> Found:
+    """Search the samples and the rows that wait. ``meets`` gives None for a row that cannot be searched."""
+    found = Found()
 
-    async def _delete(self, collector: Collector, found: _Found, origins: set[str]) -> bool:
-        is_by_cell = bool(self._persons or self._where)
-        places = {*map(_place, found.rows)}
-        if self._conditions == {"all": True}:
-            collector.forget_counts()
-        try:
-            # Read again, because upkeep and comparisons have gone on during the search.
-            kept = [row for row in collector.store.samples() if _place(row) in places]
-            return collector.forget(kept, origins, is_by_cell=is_by_cell)
-        finally:
-            if waiting := collector.waiting:
-                await asyncio.to_thread(waiting.forget, found.waiting, origins, is_by_cell=is_by_cell)
-                await asyncio.to_thread(waiting.compact)
+    def chosen(rows: Iterable[Sample]) -> list[Sample]:
+        met = []
+        for row in rows:
+            if verdict := meets(row):
+                met.append(row)
+            elif verdict is None:
+                found.unsearchable.add(place_of(row))
+        return met
+
+    if waiting := collector.waiting:  # millions of rows may wait, and the supervisor expects answers meanwhile
+        found.waiting = await asyncio.to_thread(chosen, waiting.samples())
+    found.kept = chosen(collector.store.samples())
+    recent = ((seen, collector.make_sample(seen)) for seen in requests.rows(collector.terms.model))
+    found.recent = {seen: row for seen, row in recent if chosen([row])}
+    return found
+
+
+async def delete_rows(collector: Collector, found: Found, origins: set[str], *, is_by_cell: bool) -> bool:
+    """Delete rows from the disk, as ``Collector.forget`` does."""
+    places = {*map(place_of, found.rows)}
+    try:
+        # Read again, because upkeep and comparisons have gone on during the search.
+        kept = [row for row in collector.store.samples() if place_of(row) in places]
+        return collector.forget(kept, origins, is_by_cell=is_by_cell)
+    finally:
+        if waiting := collector.waiting:
+            await asyncio.to_thread(waiting.forget, found.waiting, origins, is_by_cell=is_by_cell)
+            await asyncio.to_thread(waiting.compact)
 
 
 def _has_value(row: Sample, column: str, values: ClassNumbers) -> bool | None:
@@ -234,18 +283,13 @@ def _has_value(row: Sample, column: str, values: ClassNumbers) -> bool | None:
     return any(values.number(str(cell)) >= 0 for cell in cells)
 
 
-def _collect_recent(searches: Iterable[_Found]) -> set[Observation]:
+def _collect_recent(searches: Iterable[Found]) -> set[Observation]:
     recent: set[Observation] = set()
     for found in searches:
         recent.update(found.recent)
     return recent
 
 
-def _place(row: Sample) -> tuple[str, int]:
+def place_of(row: Sample) -> tuple[str, int]:
+    """Return what is equal for the copies of a row in all stores."""
     return row.origin, row.row
-
-
-def _ids(row: Sample) -> Sequence[str]:
-    """Earlier releases have kept only the id of a call between models: the application's, with numbers added."""
-    caused_by = row.keys.ids if row.derives_from else [_CALL_NUMBERS.sub("", row.request)]
-    return [name for name in (row.request, row.body_id, *caused_by) if name]

@@ -35,6 +35,7 @@ from agent.wire.internal.learning_messages import (
 from agent.wire.internal.learning_routes import DRIFT_PATH, FEEDBACK_PATH, REQUESTS_PATH
 from agent.wire.messagepack_codec import unpack
 from agent.workers.learning.collector import Collector
+from agent.workers.learning.erasure_routes import ErasureRoutes
 from agent.workers.learning.feedback import take_feedback
 from agent.workers.learning.local_models import LocalModels
 from agent.workers.learning.monitor import Monitor
@@ -74,7 +75,7 @@ class LearningWorker:
         reported = self._unopened
         self._settings, self._unopened, self.models.outside = settings, {}, settings.outside
         for name in self.collectors.keys() - {one.name for one in settings.datasets}:
-            self.collectors.pop(name).store.close()
+            self.collectors.pop(name).close()
             del self._teachers[name], self._monitors[name]
         for terms in settings.datasets:
             if (collector := self.collectors.get(terms.name)) is None:
@@ -92,15 +93,18 @@ class LearningWorker:
             collector.reserve_bytes = settings.reserve_bytes
             with _reporting(collector, "upkeep"):
                 collector.configure(terms, settings.sources, settings.groups)
+                collector.note_terms(settings.era)
             collector.is_in_training = terms.name in settings.in_training
 
     def routes(self) -> list[web.RouteDef]:
         """Return what the gateway and the control process may ask."""
+        erasures = ErasureRoutes(self.collectors, self._recent, lambda: self._settings)
         routes = [
             web.post(REQUESTS_PATH, self._requests),
             web.post(FEEDBACK_PATH, self._feedback),
             web.get(DRIFT_PATH, self._drift),
-            *SampleRoutes(self.collectors, self._recent).routes(),
+            *SampleRoutes(self.collectors, self._recent, erasures.open_all).routes(),
+            *erasures.routes(),
         ]
         return [_in_turn(route, self._turn) for route in routes]
 

@@ -13,7 +13,8 @@ import numpy as np
 
 from agent.bundles.column_kinds import column_name
 from agent.foundation.errors import UsageError
-from agent.learning.persons import keys_in, written_key
+from agent.learning.persons import written_key
+from agent.learning.request_keys import keys_in
 from agent.serving.json_with_nan import read_json
 from agent.serving.model_signature import FREE, LANGUAGE, PYTHON, Signature
 from agent.serving.named.model_names import CLASS, DATE, IMAGE, INTEGER, NUMBER, Column, names_of

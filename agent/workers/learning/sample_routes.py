@@ -1,8 +1,8 @@
 """What the site's operator does with samples; the control process passes these requests on."""
 
 import asyncio
-from collections.abc import Mapping
-from contextlib import suppress
+from collections.abc import Callable, Mapping
+from contextlib import AbstractContextManager, nullcontext, suppress
 from itertools import groupby, islice
 from typing import Any, Final, get_args
 
@@ -31,8 +31,15 @@ KEYS_MAX: Final = 10_000
 class SampleRoutes:
     """Serves each ``SampleRoute``."""
 
-    def __init__(self, collectors: Mapping[str, Collector], recent: RecentRequests) -> None:
+    def __init__(
+        self,
+        collectors: Mapping[str, Collector],
+        recent: RecentRequests,
+        open_all: Callable[[], AbstractContextManager[Mapping[str, Collector]]] | None = None,
+    ) -> None:
+        """``open_all`` adds the data sets that have left the settings."""
         self._collectors, self._recent = collectors, recent
+        self._open_all = open_all or (lambda: nullcontext(collectors))
 
     def routes(self) -> list[web.RouteDef]:
         """Return them."""
@@ -49,18 +56,13 @@ class SampleRoutes:
         }
         return [web.route(route.method, route.path, handlers[route]) for route in SampleRoute]
 
-    def _collector(self, request: web.Request, *, may_be_locked: bool = False) -> Collector:
-        if (found := self._collectors.get(request.match_info["name"])) is None:
-            raise Busy(
-                "the data set is not open",
-                why="it is still being opened, or its samples.db is damaged or cannot be read",
-                mend="try again; if it lasts, atoll status and atoll doctor at its site give the cause and the remedy",
-            )
-        if found.awaits_release and not may_be_locked:
+    def _collector(self, request: web.Request) -> Collector:
+        found = _find_collector(request, self._collectors)
+        if found.awaits_release:
             raise UsageError(
                 f"the samples of data set {found.name} are locked",
                 why="a backup may have brought forgotten persons back",
-                mend=f"forget them again, then run `atoll dataset release {found.name}`",
+                mend=f"see atoll doctor; if it lasts, forget them again, then run `atoll dataset release {found.name}`",
             )
         return found
 
@@ -165,17 +167,30 @@ class SampleRoutes:
         return answer({"settled": len(due)})
 
     async def _release(self, request: web.Request) -> web.Response:
-        self._collector(request, may_be_locked=True).release()
+        with self._open_all() as collectors:
+            _find_collector(request, collectors).release()
         return answer({})
 
     async def _forget(self, request: web.Request) -> web.Response:
         conditions = dict(await read_object(request, (*CONDITIONS, "is_trial")))
-        collector, is_trial = self._collector(request, may_be_locked=True), conditions.pop("is_trial", False)
-        forgetting = Forgetting(collector, self._recent, conditions)
-        if "where" in conditions:
-            recent = map(collector.make_sample, self._recent.rows(collector.terms.model))
-            _require_column(collector, [*collector.store.samples(), *recent], conditions["where"][0])
-        return answer(await forgetting.run([*self._collectors.values()], is_trial=is_trial))
+        is_trial = conditions.pop("is_trial", False)
+        with self._open_all() as collectors:
+            collector = _find_collector(request, collectors)
+            forgetting = Forgetting(collector, self._recent, conditions)
+            if "where" in conditions:
+                recent = map(collector.make_sample, self._recent.rows(collector.terms.model))
+                _require_column(collector, [*collector.store.samples(), *recent], conditions["where"][0])
+            return answer(await forgetting.run([*collectors.values()], is_trial=is_trial))
+
+
+def _find_collector(request: web.Request, collectors: Mapping[str, Collector]) -> Collector:
+    if (found := collectors.get(request.match_info["name"])) is None:
+        raise Busy(
+            "the data set is not open",
+            why="it is still being opened, or its samples.db is damaged or cannot be read",
+            mend="try again; if it lasts, atoll status and atoll doctor at its site give the cause and the remedy",
+        )
+    return found
 
 
 def _require_column(collector: Collector, rows: list[Sample], column: str) -> None:

@@ -294,7 +294,7 @@ def test_an_erasure_names_the_other_sites_with_the_data_set_and_those_that_are_o
         forget = ("dataset", "forget", "visits", "--person", "Ursula")
         wait_for(lambda: hub.get("/1/samples")["datasets"], 60, "the worker runs", [hub])
         found = json.loads(hub.cli(*forget, "--json", ok=False).stdout)["other_sites"]
-        assert found == {"sites": ["kiel"], "unanswered": []}
+        assert found == {"sites": ["kiel"], "with_other_datasets": [], "unanswered": []}
         depot.stop()
         said = hub.cli(*forget, ok=False).stdout
         assert "visits is also at kiel. Run the command there too" in said

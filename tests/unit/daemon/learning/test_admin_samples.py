@@ -20,6 +20,7 @@ from tests.unit.workers.learning.test_forgetting import visit
 from tests.unit.workers.learning.test_waiting import Site
 
 FULL = StoreFault("the disk is full")
+NOTES = Mock(publish=AsyncMock(return_value=""))
 
 
 def found():
@@ -28,8 +29,13 @@ def found():
 
 def served(folder, answers, writes=None):
     settings = SiteSettings(site=SitePart(state_dir=folder), datasets={"door": DatasetPart(collect="people")})
-    core = MagicMock(settings=settings, trainers=AsyncMock())
-    worker = Mock(abandoned=(), call=AsyncMock(side_effect=answers), training=lambda: {"job": "door", "other": "yard"})
+    core = MagicMock(settings=settings, trainers=AsyncMock(), notes=NOTES)
+    worker = Mock(
+        abandoned=(),
+        journal=AsyncMock(),
+        call=AsyncMock(side_effect=answers),
+        training=lambda: {"job": "door", "other": "yard"},
+    )
     access = AccessLog(core.site, Mock(write=AsyncMock(side_effect=writes)))
     application = web.Application()
     application.add_routes(AdminSamples(core, worker, access).routes())
@@ -74,7 +80,11 @@ async def served_with_rows(folder):
     site, write = Site(folder / "samples/d", person="patient", samples_per_day=1_000_000), AsyncMock()
     await visit(site, "visit-of-Secret", {"patient": "Secret", "age": 61}, is_labelled=False)
     settings = SiteSettings(site=SitePart(state_dir=folder), datasets={"d": DatasetPart(collect="m", person="patient")})
-    core, inner, outer = MagicMock(settings=settings, trainers=AsyncMock()), web.Application(), web.Application()
+    core, inner, outer = (
+        MagicMock(settings=settings, trainers=AsyncMock(), notes=NOTES),
+        web.Application(),
+        web.Application(),
+    )
 
     async def call(method, path, body=None):
         return await (await worker.request(method, path, json=body)).json()
@@ -82,7 +92,7 @@ async def served_with_rows(folder):
     async def exchange(method, path, _):
         return await (await worker.request(method, path)).read(), "application/json"
 
-    supervisor = Mock(abandoned=(), call=call, exchange=exchange, training=dict)
+    supervisor = Mock(abandoned=(), journal=AsyncMock(), call=call, exchange=exchange, training=dict)
     inner.add_routes(SampleRoutes({"d": site.collector}, site.recent).routes())
     outer.add_routes(AdminSamples(core, supervisor, AccessLog(core.site, Mock(write=write))).routes())
     async with TestClient(TestServer(inner)) as worker, TestClient(TestServer(outer), raise_for_status=True) as client:

@@ -7,7 +7,7 @@ import pytest
 from urllib3 import encode_multipart_formdata
 
 from agent.foundation.errors import AtollError
-from agent.learning.persons import keys_in
+from agent.learning.request_keys import keys_in
 from agent.serving.named.model_names import Column, ModelNames, Term
 from agent.serving.named.questions import read_question
 from tests.unit.serving.named.test_questions import CURL, ROW, TEXTS, model, numbers

@@ -1,0 +1,31 @@
+"""Builds the parts of the feature, at a site that has a use for them."""
+
+from collections.abc import Callable
+
+from agent.daemon.audit.access_log import AccessLog
+from agent.daemon.core.feature_interface import Core
+from agent.daemon.erasures.exchange import Exchange
+from agent.daemon.erasures.order_book import OrderBook
+from agent.daemon.erasures.participation import Participation
+from agent.daemon.erasures.receipts import ErasureDesk
+from agent.daemon.erasures.restored_samples import RestoredSamples
+from agent.daemon.erasures.upkeep import Upkeep
+from agent.daemon.learning.supervisor import LearningSupervisor
+from agent.drivers.database.audit_log import AuditLog
+from agent.drivers.system.keystore import SiteKeys
+from agent.wire.membership_records import Passport
+
+
+class Parts:
+    """What ``feature`` calls."""
+
+    def __init__(
+        self, core: Core, audit: AuditLog, supervisor: LearningSupervisor, keys: Callable[[], SiteKeys]
+    ) -> None:
+        access = AccessLog(core.site, audit)
+        self.book = OrderBook(core, lambda: Passport(keys().chain))
+        self.exchange = Exchange(core, self.book, audit)
+        participation = Participation(core, self.book, self.exchange, supervisor, access)
+        restored = RestoredSamples(core, supervisor, participation, access)
+        self.upkeep = Upkeep(core, self.book, self.exchange, participation, restored)
+        self.desk = ErasureDesk(core, self.book, self.exchange, participation, access)

@@ -1,0 +1,111 @@
+"""Erases the persons of several orders of the fleet in all data sets, with one search for all of them."""
+
+from collections import Counter, defaultdict
+from collections.abc import Sequence
+from functools import partial
+from typing import Any
+
+from agent.bundles.column_kinds import column_name
+from agent.drivers.database.erasure_journal import Entry, hash_person, make_addition
+from agent.drivers.database.sample_store import Sample
+from agent.learning.persons import compared_key, loose_forms, written_key
+from agent.wire.erasure_messages import SearchTerms
+from agent.wire.messagepack_codec import pack
+from agent.workers.learning.collector import Collector
+from agent.workers.learning.forgetting import Found, delete_rows, place_of, search_rows
+from agent.workers.learning.waiting import RecentRequests
+
+_Row = tuple[str, tuple[str, int]]
+"""A data set, and a row's place in its request. A row that is kept and also waits counts once."""
+
+
+class FleetForgetting:
+    """One search for keys that have the same terms."""
+
+    def __init__(
+        self, collectors: Sequence[Collector], recent: RecentRequests, keys: Sequence[str], terms: SearchTerms
+    ) -> None:
+        self._collectors = collectors
+        self._recent = recent
+        self._keys = keys
+        self._terms = terms
+        self._wanted = {compared_key(key) for key in keys}
+        self._by_form: defaultdict[str, set[str]] = defaultdict(set)
+        for key in self._wanted:
+            for form in loose_forms(key):
+                self._by_form[form].add(key)
+        self._models_with_persons = {
+            collector.terms.model
+            for collector in collectors
+            if collector.terms.person or collector.name == terms.dataset
+        }
+        self._erased: defaultdict[str, set[_Row]] = defaultdict(set)
+        self._similar: defaultdict[str, set[_Row]] = defaultdict(set)
+        self._by_place: defaultdict[tuple[str, int], set[str]] = defaultdict(set)
+        self._by_request: defaultdict[tuple[str, str], set[str]] = defaultdict(set)
+
+    async def run(self, at: float, *, is_trial: bool) -> dict[str, Any]:
+        """Return ``persons`` with the outcome for each key, and the data sets that are ``unsearchable``."""
+        found = await self._search()
+        if self._by_place:  # now the copies of these rows are found too, which may lack the key
+            found = await self._search()
+        if not is_trial:
+            self._recent.forget({seen for rows in found.values() for seen in rows.recent})
+            origins = {row.origin for rows in found.values() for row in rows.rows}
+            for collector, rows in found.items():
+                if rows.rows or collector.terms.model in self._models_with_persons:
+                    await delete_rows(collector, rows, origins, is_by_cell=True)
+        return {
+            "persons": [self._report(key, found, at) for key in self._keys],
+            "unsearchable": [collector.name for collector, rows in found.items() if rows.unsearchable],
+        }
+
+    async def _search(self) -> dict[Collector, Found]:
+        return {
+            collector: await search_rows(collector, self._recent, partial(self._meets, collector))
+            for collector in self._collectors
+        }
+
+    def _meets(self, collector: Collector, row: Sample) -> bool | None:
+        """Note whose row it is. None if it should have a key, and has none."""
+        columns = (self._terms.column, collector.terms.person)
+        keys = row.all_keys(columns)
+        has_key = bool(row.keys.persons) or any(map(row.persons, columns))
+        owners = self._wanted.intersection(map(compared_key, keys)).union(self._by_place.get(place_of(row), ()))
+        if not has_key:
+            for request in row.request_ids:
+                owners.update(self._by_request.get((row.application, request), ()))
+            # Any cell may be the key, but a bare number is more likely a measurement.
+            cells = (written_key(cell) for cell in (row.cells or {}).values() if isinstance(cell, str))
+            keys.update(cell for cell in cells if any(map(str.isalpha, cell)))
+
+        resembled = {wanted for key in keys for form in loose_forms(key) for wanted in self._by_form.get(form, ())}
+        if self._terms.similar == "erase":
+            owners |= resembled
+        address = (collector.name, place_of(row))
+        for key in () if self._terms.similar else resembled:
+            self._similar[key].add(address)
+        for key in owners:
+            self._erased[key].add(address)
+            self._by_place[place_of(row)].add(key)
+            for request in row.request_ids:
+                self._by_request[row.application, request].add(key)
+        if owners or has_key or collector.terms.model not in self._models_with_persons:
+            return bool(owners)
+        return True if self._terms.unsearchable else None
+
+    def _report(self, key: str, found: dict[Collector, Found], at: float) -> dict[str, Any]:
+        erased = self._erased[compared_key(key)]
+        similar = self._similar[compared_key(key)] - erased
+        stored = [
+            (row, collector.name, column_name(collector.terms.person))
+            for collector, rows in found.items()
+            for row in rows.kept
+            if (collector.name, place_of(row)) in erased or place_of(row) not in self._by_place
+        ]
+        addition = make_addition(Entry(at, (hash_person(key),), self._terms.column), stored)
+        return {
+            "erased": Counter(dataset for dataset, _ in erased),
+            "similar": sorted({dataset for dataset, _ in similar}),
+            "journal": pack(addition).hex(),
+        }
