@@ -63,6 +63,7 @@ nav:
       - operate/recover.md
       - operate/backup.md
       - operate/damage.md
+      - operate/witnesses.md
       - operate/holdings.md
       - operate/web-ui.md
       - operate/reverse-proxy.md

@@ -173,7 +173,9 @@ BUDGETS: Final = HoldingKind(
         "warn", "other budgets may wait for what it has spent, unless you give --successor or --no-successor"
     ),
     backup=KEEP,
-    restore=Outcome("warn", "nothing with epsilon leaves until you confirm the ledgers (atoll audit report)"),
+    restore=Outcome(
+        "warn", "nothing with epsilon leaves until witnesses or you confirm the ledgers (atoll audit report)"
+    ),
 )
 STREAMS: Final = HoldingKind(
     name="streams",

@@ -176,7 +176,9 @@ async def open_core(
         effect_runner=effect_runner,
         driver=driver,
         last_run=last_run,
-        notes=await SealedNotes.open(site, store, network.client, await asyncio.to_thread(load_note_key, keys)),
+        notes=await SealedNotes.open(
+            site, store, network.client, await asyncio.to_thread(load_note_key, keys), settings.state_dir
+        ),
     )
     return core, network, stored.peers, state
 

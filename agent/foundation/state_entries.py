@@ -22,6 +22,7 @@ class StateFile(StrEnum):
     PROXY_PASSWORD = "proxy.password"  # noqa: S105 - its name
     RECENT_LOG = "recent.log"
     RESTRICTIONS = "restrictions"
+    SEALED_NOTE = "sealed-note"
     SHUT_OUT = "shut-out"
     TOTALS = "totals.db"
     USAGE = "usage.db"

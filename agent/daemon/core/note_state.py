@@ -13,8 +13,10 @@ from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 from cryptography.hazmat.primitives.ciphers.aead import ChaCha20Poly1305
 
 from agent.drivers.system import keystore
+from agent.drivers.system.state_files import read_state_file, replace_file
 from agent.foundation.database_write_requests import Put
-from agent.foundation.errors import Malformed
+from agent.foundation.errors import Corruption, Malformed
+from agent.foundation.state_entries import StateFile
 from agent.wire.membership_records import Counter
 from agent.wire.messagepack_codec import AtMost, pack, unpack
 from agent.wire.note_messages import Note, Witnesses
@@ -62,6 +64,34 @@ class NoteKey:
             return unpack(Note, self._cipher.decrypt(sealed[:_NONCE_BYTES], sealed[_NONCE_BYTES:], None))
         except (InvalidTag, ValueError, Malformed):
             return None
+
+
+class NoteCopy:
+    """The note in the state folder, which a restore on the same machine finds even without witnesses."""
+
+    def __init__(self, state_dir: Path, key: NoteKey) -> None:
+        """The methods block."""
+        self._path = state_dir / StateFile.SEALED_NOTE
+        self._key = key
+
+    def read(self) -> Note | None:
+        """Return None if there is none, or if it is damaged or another site's."""
+        try:
+            sealed = read_state_file(self._path, bytes, "")
+        except Corruption as error:
+            _log.warning("%s", error)
+            return None
+        note = None if sealed is None else self._key.open(sealed)
+        if sealed is not None and note is None:
+            _log.warning("%s is damaged or another site's, so only witnesses know what was revoked", self._path)
+        return note
+
+    def write(self, note: Note) -> None:
+        """A full disk must not keep the note from the witnesses, so an error is only logged."""
+        try:
+            replace_file(self._path, self._key.seal(note))
+        except OSError as error:
+            _log.error("the second copy of revocations, erasures and budgets cannot be written: %s", error)
 
 
 def load_note_key(keys: keystore.SiteKeys) -> NoteKey:

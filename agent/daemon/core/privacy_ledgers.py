@@ -7,7 +7,7 @@ budget, but never releases anything without a charge.
 import asyncio
 import logging
 from collections import defaultdict
-from collections.abc import Awaitable, Callable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from math import ceil
@@ -23,13 +23,14 @@ from agent.drivers.system.clock import wall_s
 from agent.drivers.training.processes import TrainingResult
 from agent.foundation.database_write_requests import Delete, Put, Write
 from agent.foundation.errors import AtollError, Malformed, StoreFault
-from agent.foundation.ids import JobId
+from agent.foundation.ids import JobId, SiteId
 from agent.site.jobs import SiteJobs
 from agent.site.restored_state import VOTING_BARRED_KEY
-from agent.training.budget.accountant import add, epsilon_of, gaussian, noise_for
-from agent.training.budget.ledger import CYCLE, Account, Ledger, OverBudget
+from agent.training.budget.accountant import Curve, add, epsilon_of, gaussian, noise_for
+from agent.training.budget.ledger import COLUMN_CHARS_MAX, CYCLE, Account, Ledger, OverBudget
 from agent.training.budget.noisy_counts import has_counts, noisy_evaluation, noisy_sums
 from agent.training.budget.plan import Plan, metrics_noise
+from agent.training.budget.summary import RELATED_MAX, LedgerSummary, Spending
 from agent.training.data_statistics.request import StatisticsRequest
 from agent.training.privacy_floor import PrivacyFloor
 from agent.training.trainer_messages import AttemptFailed, EvaluateReply, Interrupted
@@ -78,6 +79,19 @@ class Succession:
         amounts = {key: epsilon for key, (_, epsilon) in self.unanswered.items()}
         return replace(self, unanswered={}, answered=self.answered | amounts | self.inherited)
 
+    def including(self, answered: Iterable[Spending], inherited: Sequence[Spending]) -> "Succession":
+        """Return the state of a ledger that has also answered for some spendings, and has others in its total."""
+        amounts = _raised(self.answered, (*answered, *inherited))
+        unanswered = {
+            key: (site, epsilon) for key, (site, epsilon) in self.unanswered.items() if epsilon > amounts.get(key, 0)
+        }
+        return replace(self, unanswered=unanswered, answered=amounts, inherited=_raised(self.inherited, inherited))
+
+
+def machine_of(site: SiteId) -> str:
+    """Return the first half of a key of ``Spendings``. No two sites of a cluster share eight bytes of their ids."""
+    return site[:8].hex()
+
 
 class PrivacyLedgers:
     """The ledgers of all data sets, by their names in the settings."""
@@ -109,9 +123,15 @@ class PrivacyLedgers:
         self.lacks_witness = False
         """No witness has answered when a budget was to be used for the first time."""
         self._sources: dict[str, str] = {}
+        self.before_merge: dict[str, Curve] = {}
+        """The total of each ledger before its notes raised it, while it waits for a confirmation."""
         self.changed = asyncio.Event()
         self.before_first_use: Callable[[], Awaitable[None]] | None = None
         """Asks other sites for a predecessor; set by ``agent.daemon.jobs.budget_witnesses``."""
+        self.on_change: Callable[[], None] = lambda: None
+        self.before_charge: Callable[[], None] = lambda: None
+        self.after_charge: Callable[[], Awaitable[None]] | None = None
+        """These three are set by ``agent.daemon.jobs.budget_note``. The last two may raise ``NotWitnessed``."""
 
     async def load(self) -> None:
         """Read the accounts."""
@@ -135,8 +155,90 @@ class PrivacyLedgers:
         for name in self._accounts.keys() & self._datasets.keys() - self._sources.keys():  # from an earlier release
             with suppress(StoreFault):
                 await self._change(name, lambda _: [])
+        if (former := await read_meta(self._store, FORMER_KEY)) is not None:
+            for summary in self.summarize():
+                await self.merge(summary, SiteId(former), is_former=True)
+            await self._store.commit([Delete("meta", (FORMER_KEY,))])
         for name in self.unconfirmed():
             _log.warning("the ledger of %s may be out of date; see atoll audit report", name)
+
+    def summarize(self) -> list[LedgerSummary]:
+        """Return what must outlive this machine of each ledger."""
+        return [self._summarize(self.ledger(name)) for name in self.names()]
+
+    def _summarize(self, ledger: Ledger) -> LedgerSummary:
+        dataset = ledger.dataset
+        succession = self.successions[dataset]
+        is_for_person = ledger.unit_of(ledger.accounts.values()) == "person"
+        return LedgerSummary(
+            dataset=dataset,
+            spent=ledger.spent(),
+            epsilon=self._spent(dataset),
+            group_column=ledger.person if is_for_person and len(ledger.person) <= COLUMN_CHARS_MAX else "",
+            is_complete=not ledger.is_in_doubt and (self.is_confirmed(dataset) or not self.has_joined_again),
+            closed_s=self._closed_s.get(dataset, 0.0),
+            source=self._sources.get(dataset, ""),
+            answered=_listed(succession.answered),
+            inherited=_listed(succession.inherited),
+            is_other_data=succession.is_other_data,
+        )
+
+    async def merge(self, summary: LedgerSummary, site: SiteId, *, is_former: bool) -> None:
+        """Raise a ledger to what it once was at ``site``, which is this site or a former identity of it.
+
+        If it lacked charges, earlier jobs are closed, because it is not known which of them had made those.
+        """
+        dataset = summary.dataset
+        its = [Spending(f"{machine_of(site)}/{dataset}", summary.epsilon)]
+        async with self._answering:
+            old = self.successions[dataset]
+            is_lacking = self.ledger(dataset).raise_to(summary.spent, summary.group_column) is not None
+            new = old.including(summary.answered, summary.inherited)
+            if is_former or is_lacking:  # the witnesses would otherwise name that spending as a predecessor
+                new = new.including(its, its if is_former else ())
+            new = replace(new, is_other_data=old.is_other_data or summary.is_other_data)
+            closed_s = max(self._closed_s.get(dataset, 0.0), summary.closed_s, wall_s() if is_lacking else 0.0)
+            if new == old and not is_lacking and closed_s == self._closed_s.get(dataset, 0.0):
+                return
+            rows = [_succession_row(dataset, new)]
+            if closed_s:
+                rows.append(Put("meta", {"key": CLOSED_KEY + dataset, "value": str(closed_s)}))
+            if summary.source and dataset not in self._sources:
+                rows.append(Put("meta", {"key": SOURCE_KEY + dataset, "value": summary.source}))
+
+            def raised(ledger: Ledger) -> list[Account]:
+                account = ledger.raise_to(summary.spent, summary.group_column)
+                if account is None:
+                    return []
+                if ledger.is_in_doubt:
+                    self.before_merge.setdefault(dataset, ledger.spent())
+                return [account]
+
+            await self._change(dataset, raised, rows, notes_source=False)
+            self.successions[dataset] = new
+            if closed_s:
+                self._closed_s[dataset] = closed_s
+            if summary.source:
+                self._sources.setdefault(dataset, summary.source)
+
+    async def resume(self, dataset: str) -> None:
+        """End the doubt about a restored ledger that is proven to have every charge."""
+
+        def settled(ledger: Ledger) -> list[Account]:
+            # The outcome of an attempt that the backup shows as under way may have left since.
+            accounts = [replace(account, unsettled=()) for account in ledger.accounts.values() if account.unsettled]
+            for job in self.cycles_with_epsilon(dataset):
+                whole = JobId(job.id.partition(CYCLE)[0])
+                if self._is_open(job.id) and self._is_before_confirmation(whole, dataset):
+                    accounts.append(ledger.close(job))
+            return accounts
+
+        if self._confirmed.get(dataset) != self._stored_loss:
+            row = Put("meta", {"key": CONFIRMED_KEY + dataset, "value": self._stored_loss})
+            await self._change(dataset, settled, [row], notes_source=False)
+            self._confirmed[dataset] = self._stored_loss
+            self.before_merge.pop(dataset, None)
+            _log.info("the witnesses confirm that %s has spent epsilon %.2f", dataset, self._spent(dataset))
 
     @property
     def _loss(self) -> str:
@@ -210,6 +312,7 @@ class PrivacyLedgers:
             }
             if unanswered != old.unanswered:
                 self.successions[dataset] = new = replace(old, unanswered=unanswered)
+                self.on_change()
                 await self._store.commit([_succession_row(dataset, new)])
 
     async def declare_other_data(self, dataset: str) -> None:
@@ -218,6 +321,7 @@ class PrivacyLedgers:
             new = replace(self.successions[dataset].closed(), is_other_data=True)
             await self._store.commit([_succession_row(dataset, new)])
             self.successions[dataset] = new
+        self.on_change()
         _log.warning("the operator confirms that %s has other data than former sites", dataset)
 
     async def inherit(self, dataset: str, spendings: Spendings, *, is_for_person: bool = False) -> None:
@@ -305,7 +409,7 @@ class PrivacyLedgers:
 
         async def pay(plan: Plan) -> None:
             nonlocal is_paid
-            await self._change(job.dataset, lambda ledger: [ledger.charge_update(job, plan)])
+            await self._charge(job.dataset, lambda ledger: [ledger.charge_update(job, plan)])
             is_paid = True
 
         async def settle() -> None:
@@ -357,7 +461,7 @@ class PrivacyLedgers:
         if not metrics_noise(job):
             return False
         try:
-            await self._change(job.dataset, lambda ledger: [ledger.charge_evaluation(job)])
+            await self._charge(job.dataset, lambda ledger: [ledger.charge_evaluation(job)])
         except OverBudget as error:
             _log.warning("job %s: no metrics leave: %s", job.id, error)
             return False
@@ -376,7 +480,7 @@ class PrivacyLedgers:
         await self._look_for_predecessor(request.dataset)
         noise = noise_for(request.epsilon, self.ledger(request.dataset).floor.delta)
         noisy = await asyncio.to_thread(noisy_sums, sums, request, noise, self._rng)
-        await self._change(request.dataset, lambda one: [one.charge_statistics(gaussian(noise), request.group_column)])
+        await self._charge(request.dataset, lambda one: [one.charge_statistics(gaussian(noise), request.group_column)])
         return noisy
 
     async def confirm(self, dataset: str, spent: float, *, is_for_person: bool = False) -> None:
@@ -395,6 +499,7 @@ class PrivacyLedgers:
             await self._change(dataset, confirmed, [*rows, _succession_row(dataset, succession)])
             self.successions[dataset] = succession
         self._confirmed[dataset] = loss
+        self.before_merge.pop(dataset, None)
         if is_in_doubt:
             self._closed_s[dataset] = now_s
         _log.warning("the operator confirms that %s has spent epsilon %g", dataset, spent)
@@ -425,10 +530,25 @@ class PrivacyLedgers:
         except StoreFault as error:
             _log.warning("the ledger of %s lacks a release without noise: %s", dataset, error)
 
+    async def _charge(self, dataset: str, decide: Callable[[Ledger], list[Account]]) -> None:
+        """As ``_change``, for a charge that a witness may have to note before anything leaves."""
+        self.before_charge()
+        await self._change(dataset, decide)
+        if self.after_charge is not None:
+            await self.after_charge()
+
     async def _change(
-        self, dataset: str, decide: Callable[[Ledger], list[Account]], more: Sequence[Write] = ()
+        self,
+        dataset: str,
+        decide: Callable[[Ledger], list[Account]],
+        more: Sequence[Write] = (),
+        *,
+        notes_source: bool = True,
     ) -> None:
-        """Store the accounts that ``decide`` returns; the next decision waits for that."""
+        """Store the accounts that ``decide`` returns; the next decision waits for that.
+
+        ``notes_source``: the change concerns the data that the settings name now.
+        """
         async with self._changing:
             ledger, start = self.ledger(dataset), f"{ACCOUNT_KEY}{dataset} "
             changed = {one.name: one for one in decide(ledger)}
@@ -440,12 +560,25 @@ class PrivacyLedgers:
                 accounts[into.name] = changed[into.name] = into
                 writes.append(Delete("meta", (start + gone,)))
             writes += (Put("meta", {"key": start + name, "value": pack(one)}) for name, one in changed.items())
-            sources = {dataset: source} if (source := self._source(dataset)) else {}
+            sources = {dataset: source} if notes_source and (source := self._source(dataset)) else {}
             writes += (Put("meta", {"key": SOURCE_KEY + name, "value": value}) for name, value in sources.items())
             await self._store.commit(writes)
             self._accounts[dataset] = accounts
             self._sources |= sources
             self.changed.set()
+            self.on_change()
+
+
+def _raised(amounts: Mapping[str, float], spendings: Iterable[Spending]) -> dict[str, float]:
+    highest = dict(amounts)
+    for spending in spendings:
+        if spending.epsilon > highest.get(spending.key, 0):
+            highest[spending.key] = spending.epsilon
+    return highest
+
+
+def _listed(amounts: Mapping[str, float]) -> tuple[Spending, ...]:
+    return tuple(Spending(key, float(epsilon)) for key, epsilon in amounts.items())[-RELATED_MAX:]
 
 
 def _succession_row(dataset: str, succession: Succession) -> Put:

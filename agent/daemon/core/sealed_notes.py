@@ -14,9 +14,10 @@ from collections.abc import Awaitable, Callable, Iterable
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from hashlib import sha256
+from pathlib import Path
 from typing import Final
 
-from agent.daemon.core.note_state import AWAITED_KEY, STATE_KEY, NoteKey, NoteState
+from agent.daemon.core.note_state import AWAITED_KEY, STATE_KEY, NoteCopy, NoteKey, NoteState
 from agent.daemon.core.site_names import name_some
 from agent.daemon.core.startup_state_loading import token_seeds
 from agent.daemon.core.store_queries import read_meta
@@ -103,12 +104,13 @@ class _Search:
 class SealedNotes:
     """This site's note at its witnesses."""
 
-    def __init__(self, site: Site, store: Store, mesh: MeshClient, key: NoteKey) -> None:
+    def __init__(self, site: Site, store: Store, mesh: MeshClient, key: NoteKey, state_dir: Path) -> None:
         """Not for callers: use ``open``."""
         self._site = site
         self._store = store
         self._mesh = mesh
         self._key = key
+        self._copy = NoteCopy(state_dir, key)
         self._parts: list[NotePart] = []
         self._state = NoteState()
         self._search: _Search | None = None
@@ -130,9 +132,9 @@ class SealedNotes:
         """When this site last lost rows of its database, Unix time; 0: never."""
 
     @classmethod
-    async def open(cls, site: Site, store: Store, mesh: MeshClient, key: NoteKey) -> "SealedNotes":
+    async def open(cls, site: Site, store: Store, mesh: MeshClient, key: NoteKey, state_dir: Path) -> "SealedNotes":
         """Read the state, and whether the site must wait. Nothing is sent before ``run``."""
-        notes = cls(site, store, mesh, key)
+        notes = cls(site, store, mesh, key, state_dir)
         await notes._load()
         return notes
 
@@ -187,11 +189,13 @@ class SealedNotes:
     async def _send_until(self, is_done: Callable[[], bool], timeout_s: float) -> bool:
         self.changed()
         change = self._changes
-        if not self._choose():
-            return True
+
+        def is_finished() -> bool:
+            return self._changes_read >= change and (is_done() or not self._choose())
+
         with suppress(TimeoutError):
             async with asyncio.timeout(timeout_s), self._progress:
-                return await self._progress.wait_for(lambda: self._changes_read >= change and is_done())
+                return await self._progress.wait_for(is_finished)
         return False
 
     # --- for the operator ------------------------------------------------------------------------
@@ -303,6 +307,8 @@ class SealedNotes:
         search.is_proven = True
 
     async def _end_wait(self, search: _Search, *, is_witnessed: bool) -> None:
+        if (copy := await asyncio.to_thread(self._copy.read)) is not None:
+            await self._merge_parts(copy)
         for part in self._parts:
             if part.conclude is not None:
                 await part.conclude(is_witnessed)
@@ -318,10 +324,13 @@ class SealedNotes:
     async def _compose(self) -> None:
         """Make a new note if the parts or the witnesses have changed."""
         if (changes := self._changes) != self._changes_read:
-            self._content = await self._read_parts()
+            content = await self._read_parts()
+            if content != self._content:
+                await asyncio.to_thread(self._copy.write, Note(0, (), content))
+            self._content = content
             self._content_digest = sha256(b"".join(map(pack, self._content))).digest()
             self._changes_read = changes
-        if not (self._content or self._state.version or self.lost_s):
+        if not (self._content or self._note.version or self._state.version or self.lost_s):
             return  # most sites never have anything to keep
         witnesses = tuple(sorted({*self._choose(), *self._able(self._state.witnesses)}))
         is_same = (witnesses, self._content) == (self._note.witnesses, self._note.parts)
@@ -439,13 +448,16 @@ class SealedNotes:
                 search.damaged.add(witness)
             return
         async with self._progress:
-            for part in self._parts:
-                if content := note.part(part.name):
-                    await part.merge(content)
+            await self._merge_parts(note)
             self._version_seen = max(self._version_seen, note.version)
             if search is not None and note.version >= (search.newest or search.stored).version:
                 search.newest = note
             self.changed()
+
+    async def _merge_parts(self, note: Note) -> None:
+        for part in self._parts:
+            if content := note.part(part.name):
+                await part.merge(content)
 
     def _take_answer(self, witness: SiteId, reply: NoteKept) -> None:
         site, search = self._site, self._search

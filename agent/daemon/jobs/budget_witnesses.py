@@ -10,7 +10,6 @@ import asyncio
 import re
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import suppress
-from heapq import nsmallest
 from itertools import chain
 from typing import Any
 
@@ -20,10 +19,11 @@ from agent.config.sections.datasets import DATASETS_MAX
 from agent.daemon.api.json_bodies import Json
 from agent.daemon.api.many_sites import answer_within, ask_fleet
 from agent.daemon.core.findings import Finding, Reader, for_each
-from agent.daemon.core.privacy_ledgers import PrivacyLedgers, Spendings
+from agent.daemon.core.privacy_ledgers import PrivacyLedgers, Spendings, machine_of
 from agent.daemon.core.site_names import name_of
 from agent.daemon.core.site_questions import SiteQuestions
 from agent.daemon.core.store_queries import read_rows
+from agent.daemon.core.witness_choice import choose_witnesses
 from agent.drivers.database.store import Store
 from agent.drivers.system.clock import wall_s
 from agent.foundation.database_write_requests import Put
@@ -31,6 +31,7 @@ from agent.foundation.errors import NotFound, Refused, StoreFault, Unreachable, 
 from agent.foundation.ids import SiteId, short
 from agent.identity.claims import is_name
 from agent.site.site import Site
+from agent.training.budget.ledger import TOLERANCE
 from agent.wire.capability_levels import Capability, supports
 from agent.wire.catalog_documents import EPSILON_MAX
 from agent.wire.question_types import SettledSpending, SpendingNote
@@ -39,8 +40,6 @@ from agent.wire.questions import PRIVACY_SPENDING
 NOTE_KEY = "privacy_spending "
 """Start of the key of the ``meta`` row with a site's note, as JSON; the site's id follows."""
 SPENT_MAX = 100 * EPSILON_MAX
-WITNESSES = 3
-"""A note survives the loss of its site together with two others."""
 NAMES_MAX = 8
 """The latest names of a site that its note keeps."""
 SETTLED_MAX = 4096
@@ -118,7 +117,9 @@ class BudgetWitnesses:
         if not (spent or settled or about):
             return {}
         ledgers.has_joined_again |= site.trust.has_revoked(site.identity.claims.names)
-        state = spent, settled, site.identity.claims.name, site.trust.revoked()
+        # A witness that has started again may have been restored.
+        starts = [site.swim.members()[witness].record.boot_epoch for witness in self._witnesses()]
+        state = spent, settled, site.identity.claims.name, site.trust.revoked(), starts
         latest = dict([*settled.items()][-SETTLED_TOLD_MAX:])
         times = self._own_times(spent)
         message: SpendingNote = {
@@ -161,7 +162,7 @@ class BudgetWitnesses:
         ledgers = self._ledgers
         names = self._site.identity.claims.names
         settled = _highest([_settled(answer.get("settled")) for answer in answers])
-        present = {_machine(site) for site in self._site.swim.members() if self._is_present(site)}
+        present = {machine_of(site) for site in self._site.swim.members() if self._is_present(site)}
         continued = _spendings([answer.get("continued") for answer in answers])
         for dataset in datasets:
             found = _spendings([answer.get(f"before {dataset}") for answer in answers])
@@ -182,6 +183,23 @@ class BudgetWitnesses:
                 mend="start an issuer, or give the total with atoll dataset confirm NAME --spent EPSILON",
             )
         return _spendings([answer.get("about") for answer in answers.values()])
+
+    async def find_accounted(self, datasets: Sequence[str]) -> list[str]:
+        """Return the data sets whose ledgers include all that any machine of this site's name has told.
+
+        The sealed note lacks what was spent under an earlier release, or by a machine that had no backup.
+        """
+        answers = await self._tell(self._site.identity.claims.name, is_forced=True)
+        if not self._is_enough(answers):
+            return []
+        told = _spendings([answer.get(kind) for answer in answers.values() for kind in ("about", "own")])
+        known = _highest([succession.answered for succession in self._ledgers.successions.values()])
+        for summary in self._ledgers.summarize():
+            known[f"{machine_of(self._site.me)}/{summary.dataset}"] = summary.epsilon
+        lacking = {
+            key.partition("/")[2] for key, (_, epsilon) in told.items() if epsilon > known.get(key, 0) * TOLERANCE
+        }
+        return [dataset for dataset in datasets if dataset not in lacking]
 
     async def continue_ledger(self, dataset: str, former: str, *, is_for_person: bool = False) -> None:
         """Have a data set inherit the spending of ``former``, which is ``SITE`` or ``SITE/DATASET``."""
@@ -235,13 +253,10 @@ class BudgetWitnesses:
         return [*for_each("privacy-successors", "advice", texts, mend, readers=~Reader.STATUS)]
 
     def _witnesses(self) -> list[SiteId]:
-        """Issuers come first, because a new site knows them first. All sites choose alike."""
-        issuers = set(self._site.identities.issuer_sites())
+        """All sites choose alike, because each must find the notes of the others."""
         members = self._site.swim.members().values()
-        able = (
-            member.site for member in members if member.state == "alive" and supports(member.record, Capability.PERSONS)
-        )
-        return nsmallest(WITNESSES, able, key=lambda site: (site not in issuers, site))
+        able = (member for member in members if member.state == "alive" and supports(member.record, Capability.PERSONS))
+        return choose_witnesses(able, self._site.identities.issuer_sites())
 
     async def answer(self, arguments: Mapping[str, Any], by: str) -> Json:
         """Note what ``site`` has ``spent`` by data set, and what it has ``settled``; return its predecessors."""
@@ -263,11 +278,12 @@ class BudgetWitnesses:
         if note != old:
             await self._store.commit([Put("meta", {"key": NOTE_KEY + asker.hex(), "value": orjson.dumps(note)})])
             self._notes[asker] = note
-        found: Json = {"settled": self._settled_for(names), "about": {}}
+        found: Json = {"settled": self._settled_for(names), "about": {}, "own": {}}
+        named = {site for site, its in self._notes.items() if message.get("about") in (site.hex(), *its["names"])}
         for site, former, key, epsilon in self._entries():
             spending = self._notes[site]["names"][0], epsilon
-            if site != asker and message.get("about") in (site.hex(), *self._notes[site]["names"]):
-                found["about"][key] = spending
+            if site in named and not any(self._has_continued(heir, key, epsilon) for heir in named - {site, asker}):
+                found["own" if site == asker else "about"][key] = spending
             if key in note["settled"]:  # it may have spent more since the asker inherited from it
                 found.setdefault("continued", {})[key] = spending
             for dataset in spent:
@@ -275,11 +291,17 @@ class BudgetWitnesses:
                     found.setdefault(f"before {dataset}", {})[key] = spending
         return found
 
+    def _has_continued(self, heir: SiteId, key: str, epsilon: float) -> bool:
+        """Whether a spending is part of that of ``heir``, as after a recovery, and so must not be added to it."""
+        note = self._notes[heir]
+        amounts = note.get("settled", {}).get(key, 0), note["spent"].get(key.partition("/")[2], 0)
+        return all(epsilon <= amount * TOLERANCE < SPENT_MAX for amount in amounts)
+
     def _entries(self) -> Iterator[tuple[SiteId, str, str, float]]:
         """Yield the site, data set, key and epsilon of each known spending."""
         for site, note in self._notes.items():
             for dataset, epsilon in note["spent"].items():
-                yield site, dataset, f"{_machine(site)}/{dataset}", epsilon
+                yield site, dataset, f"{machine_of(site)}/{dataset}", epsilon
 
     def _settled_for(self, names: Sequence[str]) -> dict[str, float]:
         """What a site with these names need not answer for.
@@ -313,11 +335,6 @@ class BudgetWitnesses:
         if self._site.identities.is_gone(other):
             return is_later or not is_used
         return is_later and not is_used
-
-
-def _machine(site: SiteId) -> str:
-    """No two sites of a cluster share the first eight bytes of their ids."""
-    return site[:8].hex()
 
 
 def _times(told: object, known: Mapping[str, float], datasets: set[str]) -> dict[str, float]:

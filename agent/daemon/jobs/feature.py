@@ -17,6 +17,7 @@ from agent.daemon.core.feature_interface import Core, Feature
 from agent.daemon.core.findings import Finding, Reader, for_each, problem_if
 from agent.daemon.core.holdings import Finder
 from agent.daemon.jobs import result_routes
+from agent.daemon.jobs.budget_note import BudgetNote
 from agent.daemon.jobs.budget_witnesses import BudgetWitnesses
 from agent.daemon.jobs.code_approval import AdminCode
 from agent.daemon.jobs.code_note import code_part
@@ -77,6 +78,9 @@ async def wire_jobs(core: Core, audit: AuditLog) -> JobsFeature:
     results = AdminJobResults(driver, blobs, core.mesh, core.trainers, datasets)
     witnesses = BudgetWitnesses(site, store, core.effect_runner.ledgers, core.questions)
     await witnesses.load()
+    await BudgetNote(
+        site, store, core.effect_runner.ledgers, witnesses, core.notes, lambda: bool(core.settings.backups.recipients)
+    ).attach()
     privacy = AdminPrivacy(site, core.effect_runner.ledgers, core.questions, witnesses)
     jobs = AdminJobs(
         site, driver, store, blobs, core.mesh, results, core.obstacles, privacy, core.questions, row_trials.describe
@@ -92,6 +96,7 @@ async def wire_jobs(core: Core, audit: AuditLog) -> JobsFeature:
         datasets.clear()
         datasets.update(settings.datasets)
         core.effect_runner.ledgers.changed.set()  # so that a new budget is noted at once
+        core.notes.changed()
         limit_trainers(core.trainers, settings.training)
 
     async def status() -> Json:

@@ -87,7 +87,13 @@ class AdminPrivacy:
         delta = ledger.floor.delta
         unknown = [(one, _cost(one, delta)) for one in jobs if ledger.may_lack(one)]
         former = self._ledgers.predecessors(ledger.dataset) if ledger.is_in_doubt else []
-        inherited = sum(epsilon for _, epsilon in former)
+        succession = self._ledgers.successions[ledger.dataset]
+        counted = sum(succession.inherited.get(key, 0) for key in succession.unanswered)
+        inherited = max(0.0, sum(epsilon for _, epsilon in former) - counted)
+        # What came back from the witnesses includes the unknown jobs, as far as they had run.
+        with_unknown = epsilon_of(self._ledgers.before_merge.get(ledger.dataset, ledger.spent()), delta) + sum(
+            cost for _, cost in unknown
+        )
         return {
             **_budget(ledger),
             "predecessor": ", ".join(f"{who} has spent epsilon {epsilon:.2f}" for who, epsilon in former) or None,
@@ -95,7 +101,7 @@ class AdminPrivacy:
             "unknown_jobs": [
                 {"job": one.id, "protection": protection_of(one.privacy), "epsilon": _up(cost)} for one, cost in unknown
             ],
-            "spent_max": _up(epsilon_of(ledger.spent(), delta) + inherited + sum(cost for _, cost in unknown)),
+            "spent_max": _up(max(epsilon_of(ledger.spent(), delta), with_unknown) + inherited),
             "accounts": [_account(one, ledger) for one in accounts],
         }
 

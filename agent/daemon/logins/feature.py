@@ -2,8 +2,9 @@
 
 import logging
 from collections.abc import Iterator, Mapping
-from functools import partial
 from typing import TYPE_CHECKING, Any
+
+from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PublicKey
 
 from agent.audit.admin_commands import login_decision
 from agent.config.field_validators import is_nobodys, split_host_port
@@ -17,6 +18,7 @@ from agent.daemon.page.feature import PageFeature
 from agent.daemon.trust.feature import TrustFeature
 from agent.drivers.database.audit_log import AuditLog
 from agent.drivers.system.clock import wall_s
+from agent.serving.error_responses import witnesses_awaited
 from agent.wire.question_types import LoginAddress
 from agent.wire.questions import LOGIN_ADDRESS
 
@@ -71,7 +73,11 @@ async def _make_listener(
     def record(login: Login, action: str) -> None:
         audit.note(login_decision(action, login.title, core.site.me), int(wall_s() * 1000))
 
-    identify = partial(keys.identify, core)
+    def identify(key: Ed25519PublicKey) -> Login:
+        if core.notes.is_waiting:  # the key may have been removed since the backup
+            raise witnesses_awaited()
+        return keys.identify(core, key)
+
     gateway = Gateway.listening_at(models.http, models.applications.certificate)
     routes = [*core.routes(), *model_requests.routes(gateway, models.applications.for_page)]
     api = await LoginApi.start(routes, identify, record)

@@ -28,6 +28,7 @@ from agent.wire.messagepack_codec import AtMost, omitted
 
 STATISTICS, EXACT_STATISTICS = "(statistics)", "(exact statistics)"
 EARLIER, EARLIER_EXACT = "(earlier jobs)", "(earlier jobs without noise)"
+RECOVERED: Final = "(recovered from witnesses)"
 CORRECTION: Final = "(operator's correction)"
 """The names of accounts that belong to no job. They cannot collide with a job's id, which has no brackets."""
 CYCLE: Final = " cycle "
@@ -51,6 +52,18 @@ class OverBudget(AttemptFailed):
     def __init__(self, what: str) -> None:
         """The site's operator has to act."""
         super().__init__(what, summary=what, cause="site")
+
+
+class NotWitnessed(OverBudget):
+    """The loss of this site's disk would undo a charge, so what it pays for may not leave yet."""
+
+    is_final = False
+
+    def __init__(self) -> None:
+        """Another attempt succeeds once a witness is back."""
+        super().__init__(
+            "no witness has noted the privacy charge; start a site that atoll witnesses list names, or retire them"
+        )
 
 
 @dataclass(frozen=True, slots=True)
@@ -251,6 +264,12 @@ class Ledger:
             account = self._shared_account(CORRECTION, "not known", self.person if is_for_person else "")
             changed.append(self._paid(account, missing))
         return changed
+
+    def raise_to(self, spent: Curve, group_column: str) -> Account | None:
+        """Pay for what this ledger lacks of ``spent``, a total that it once had; None if it lacks nothing."""
+        pairs = zip(spent, self.spent(), strict=True)
+        missing = tuple(total - known if total > known * TOLERANCE else 0.0 for total, known in pairs)
+        return self._paid(self._shared_account(RECOVERED, "various", group_column), missing) if any(missing) else None
 
     def close(self, job: Job) -> Account:
         """Forbid further releases for a job whose account may lack some earlier releases."""

@@ -161,7 +161,7 @@ def test_a_restored_site_waits_for_its_operator(sites: list[Daemon]) -> None:
     assert ledger(rome)["spent_max"] >= true["spent"]
     assert "releases of patients may be missing" in _checked(rome)["evidence"]
     words = ("dataset", "confirm", "patients", "--spent")
-    assert "at least epsilon 1.00" in rome.cli(*words, "0.5", ok=False).stderr
+    assert f"at least epsilon {true['spent']:.2f}" in rome.cli(*words, "0.5", ok=False).stderr
     confirmed = rome.json(*words, str(true["spent"]))
     assert (confirmed["spent"], confirmed["is_in_doubt"]) == (true["spent"], False)
     assert _checked(rome)["ok"]

@@ -21,6 +21,7 @@ from agent.site.site_events_and_effects import (
     Reconfigured,
     ReviewsChanged,
     Submitted,
+    WitnessesHeard,
 )
 from agent.wire.catalog_documents import Rollout
 from agent.wire.documents.kinds import BODIES
@@ -124,6 +125,20 @@ def test_approved_code_of_a_model_serves_until_newer_code_is_approved_also_after
     world.feed(again, CodeDecided(2, newer.manifest, is_approved=True))
     world.run(2)
     assert (again.stage("1"), again.stage("2")) == ("", "ready")
+
+
+def test_approved_code_of_a_restored_site_waits_for_the_witnesses():
+    world = World()
+    site = world.add()
+    world.submit(site, replace(model("1"), manifest=CODE, is_code=True), deployment("1"))
+    stored = replace(remembered(site), approved_code={CODE: 1.0}, awaits_witnesses=True)
+    restored = world.add(stored=stored, again=site)
+    world.feed(restored, BlobStored(CODE))
+    world.feed(restored, BlobLoaded(CODE, BUNDLE))
+    assert restored.stage("1") == "refused"
+    world.feed(restored, WitnessesHeard())
+    world.run(2)
+    assert restored.stage("1") == "ready"
 
 
 # --- reviewers -----------------------------------------------------------------------------------

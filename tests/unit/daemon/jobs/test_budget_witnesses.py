@@ -21,7 +21,7 @@ COST = gaussian(noise_for(1.0, PrivacyFloor().delta))
 class Machine:
     def __init__(self, fleet, name, dataset="d"):
         self.fleet, self.dataset, self.me = fleet, dataset, bytes([len(fleet.machines)]) * 32
-        self.site, self.state, self.record = self.me, "alive", SimpleNamespace(level=OWN_LEVEL)
+        self.site, self.state, self.record = self.me, "alive", SimpleNamespace(level=OWN_LEVEL, boot_epoch=1)
         self.claims = SimpleNamespace(name=name, names=(name,))
         self.identity, self.swim, self.identities = self, self, fleet
         self.trust = SimpleNamespace(has_revoked=lambda _: False, revoked=frozenset)
