@@ -14,6 +14,7 @@ from collections.abc import Awaitable, Callable, Iterable
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from hashlib import sha256
+from math import inf
 from pathlib import Path
 from typing import Final
 
@@ -47,7 +48,7 @@ LOOK_S: Final = 3.0
 """How often a site looks for new or restarted witnesses, which sends nothing."""
 RETRY_S_MIN: Final = 0.5
 RETRY_S_MAX: Final = 300.0
-"""A witness that keeps declining must not use up a metered link."""
+"""Calls that keep failing must not use up a metered link."""
 SEARCHED_MAX: Final = 12
 """A restored site also asks this many of the likeliest sites, in case the witnesses that it knows are lost."""
 
@@ -82,7 +83,7 @@ class _Contact:
     version: int = 0
     """The version of the note that it has acknowledged."""
     is_called: bool = False
-    retry_at: float = 0.0
+    failed_at: float = -inf
     retry_s: float = RETRY_S_MIN
 
 
@@ -123,6 +124,8 @@ class SealedNotes:
         self._changes = 1
         self._changes_read = 0
         self._unkept_since: float | None = None
+        self._urged_at = -inf
+        """When somebody last began to wait for the witnesses, which ends the pause after a failed call."""
         self._fault = ""
         self._progress = asyncio.Condition()
         """Its lock keeps a merge from coming between reading the parts and sending them."""
@@ -188,6 +191,7 @@ class SealedNotes:
 
     async def _send_until(self, is_done: Callable[[], bool], timeout_s: float) -> bool:
         self.changed()
+        self._urged_at = monotonic_s()
         change = self._changes
 
         def is_finished() -> bool:
@@ -398,7 +402,9 @@ class SealedNotes:
                 contact = _Contact(member.record.boot_epoch, contact.merged[-1:], contact.merged_at)
                 self._contacts[member.site] = contact
             is_wanted = member.site in searched or (contact.version != self._note.version and not self._fault)
-            if is_wanted and not contact.is_called and monotonic_s() >= contact.retry_at:
+            has_new_reason = max(member.changed_at, self._urged_at) > contact.failed_at
+            may_call = has_new_reason or monotonic_s() >= contact.failed_at + contact.retry_s
+            if is_wanted and may_call and not contact.is_called:
                 due.append(member)
         return due
 
@@ -408,10 +414,10 @@ class SealedNotes:
             await self._exchange(member, contact)
         except (AtollError, OSError) as error:
             _log.info("witness %s is asked again: %s", short(member.site), error)
-            contact.retry_at = monotonic_s() + contact.retry_s
-            is_urgent = self.is_waiting or not isinstance(error, Refused)
-            contact.retry_s = min(2 * contact.retry_s, PATIENCE_S if is_urgent else RETRY_S_MAX)
+            contact.failed_at = monotonic_s()
+            contact.retry_s = min(2 * contact.retry_s, PATIENCE_S if self.is_waiting else RETRY_S_MAX)
         else:
+            contact.failed_at = -inf
             contact.retry_s = RETRY_S_MIN
         finally:
             contact.is_called = False

@@ -53,13 +53,14 @@ class Machine:
         self.identity = self.swim = self
         self.me = self.site = os.urandom(32)
         self.claims = SimpleNamespace(name=name, names=(name,), replaces=())
-        self.record = SimpleNamespace(level=OWN_LEVEL, boot_epoch=0, is_metered=False, endpoint=None)
+        self.record = SimpleNamespace(level=OWN_LEVEL, features=0, boot_epoch=0, is_metered=False, endpoint=None)
         self.catalog = SimpleNamespace(digest8=bytes(8))
         self.trust = SimpleNamespace(digest8=bytes(8), has_revoked=lambda _: False, revoked=frozenset)
         self.site_jobs = SimpleNamespace(is_barred_for_good=False)
         self.synced_with = set()
         self.key = NoteKey(os.urandom(32))
         self.state = "dead"
+        self.changed_at = 0.0
         self.is_reachable = True
         self.has_schedule = False
         self.calls = 0
