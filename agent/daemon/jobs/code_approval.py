@@ -58,6 +58,7 @@ class AdminCode:
     blobs: BlobStore
     mesh: MeshClient
     state_dir: Path
+    notes: SealedNotes | None = None
     _copying: asyncio.Lock = field(default_factory=asyncio.Lock)
 
     def code(self) -> list[Json]:
@@ -218,6 +219,15 @@ class AdminCode:
         self.driver.feed(BlobStored(digest))
 
     async def decide(self, digest: str, *, is_approved: bool) -> Json:
+        """As ``store_decision``, with a ``warning`` if too few witnesses have acknowledged a revocation."""
+        decided = await self.store_decision(digest, is_approved=is_approved)
+        if self.notes is not None:
+            self.notes.changed()
+            if not is_approved and (warning := await self.notes.publish()):
+                decided["warning"] = warning
+        return decided
+
+    async def store_decision(self, digest: str, *, is_approved: bool) -> Json:
         """Approve code for this site, or refuse it; durable when it returns.
 
         Returns:
@@ -262,7 +272,7 @@ class AdminCode:
         if not any(job.code == code and login.has_job(job.id) for job in jobs):
             raise Refused("this is not the code of one of your jobs", mend="ask an admin or a reviewer")
 
-    def routes(self, notes: SealedNotes) -> list[web.RouteDef]:
+    def routes(self) -> list[web.RouteDef]:
         """Routes of the admin API, for ``AdminServer.start``."""
 
         async def listed(_: web.Request) -> web.Response:
@@ -277,12 +287,7 @@ class AdminCode:
         async def decide(request: web.Request, *, is_approved: bool) -> web.Response:
             body = await read_object(request, {"digest"})
             digest = checked_digest(body.get("digest"))
-            decided = await self.decide(digest, is_approved=is_approved)
-            if is_approved:
-                notes.changed()
-            elif warning := await notes.publish():
-                decided["warning"] = warning
-            return answer(decided)
+            return answer(await self.decide(digest, is_approved=is_approved))
 
         return [
             LoginRoute(("reviewer", "submitter"), web.get("/1/code", listed)),

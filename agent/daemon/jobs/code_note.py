@@ -40,7 +40,7 @@ def code_part(code: AdminCode, store: Store) -> NotePart:
         for revocation in unpack(_Revocations, part).latest:
             digest = Digest(revocation.digest)
             if max(stored.get(digest, 0), permission.approved.get(digest, 0)) < revocation.revoked_at:
-                await code.decide(digest.hex(), is_approved=False)
+                await code.store_decision(digest.hex(), is_approved=False)
 
     async def conclude(_: bool) -> None:  # noqa: FBT001 - the signature of ``NotePart.conclude``
         code.driver.feed(WitnessesHeard())

@@ -68,7 +68,7 @@ async def wire_jobs(core: Core, audit: AuditLog) -> JobsFeature:
     """Also removes what trainers have left of jobs that are over."""
     site, driver, store, blobs = core.site, core.driver, core.store, core.blobs
     machines = site.site_jobs.machines
-    code = AdminCode(driver, core.effect_runner, blobs, core.mesh, core.settings.state_dir)
+    code = AdminCode(driver, core.effect_runner, blobs, core.mesh, core.settings.state_dir, core.notes)
     core.notes.add(code_part(code, store))
     row_trials = RowTrials(core, code)
     site.job_context.notice_refusal = row_trials.notice_refusal
@@ -119,7 +119,7 @@ async def wire_jobs(core: Core, audit: AuditLog) -> JobsFeature:
         routes=[
             *jobs.routes(),
             _contract_route(core),
-            *code.routes(core.notes),
+            *code.routes(),
             *row_trials.routes(),
             *reviews.routes(),
             *AdminCommittees(driver, audit, lambda machine: barred_members(site, core.mesh, machine)).routes(),
