@@ -86,7 +86,7 @@ def copy_own_state(workspace: Workspace) -> Source | None:
     """Rescue what the database on this machine has, without changing it. None if the disk is new."""
     settings = workspace.settings
     owner = find_owner(settings)
-    if owner is None and not settings.store_path.exists():
+    if not settings.store_path.exists() and not any(settings.identity_dir.glob("*.pem")):
         return None
     folder = Path(mkdtemp(dir=workspace.sources))
     for pattern in (StateFile.DATABASE.value, f"{StateFile.DATABASE}-wal", DAMAGED_DATABASES):

@@ -457,6 +457,11 @@ class CertificateRenewal:
     def issuer_checks(self) -> Iterator[Finding]:
         """Whether sites can go on joining and renewing their certificates."""
         for key, issuer in self._trust.holders().items():
+            if key in self._retired() and self._identities.is_gone(SiteId(issuer.site)):
+                evidence = f"the issuer key {short(key)} of a lost machine can still certify sites"
+                remedy = f"atoll issuer remove {short(key)}; it names the sites that still depend on that key"
+                yield Finding("lost-issuer", "advice", evidence, remedy, "cluster", title=f"lost issuer {short(key)}")
+                continue
             end = issuer_end(issuer.certificate, self.keys.root)
             left_s = (end - wall()).total_seconds()
             name = self._named(SiteId(issuer.site)) if issuer.site else short(SiteId(key))

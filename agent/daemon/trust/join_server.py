@@ -280,6 +280,7 @@ class JoinServer:
                 "and create the token there"
             )
         return (
+            "bring a lost hub back with atoll recover --root-key FILE --name NAME on its new machine; or "
             "let this site be called: [network] inbound = true, an open or forwarded mesh port, and [listen] announce"
         )
 

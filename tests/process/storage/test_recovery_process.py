@@ -10,6 +10,7 @@ from pathlib import Path
 
 import pytest
 from daemon_cluster import Daemon, found, running, scratch, token_for, wait_for
+from laptop import invited
 
 from agent.drivers.system import keystore
 from agent.identity.certificates import issue_site
@@ -51,7 +52,7 @@ def fleet():
         shutil.move(hub.identity_dir / "operator", folder / "safe")
         recipient = hub.json("backups", "key", str(folder / "safe/backup.key"))["recipient"]
         settings = f'[discovery]\nmdns = false\n[backups]\nrecipients = ["{recipient}"]\n'
-        hub.configure(settings, TOKENS)
+        hub.configure(f'{settings}[login]\nhost = "{hub.host}"\n', TOKENS)
         shop.configure(f"{settings}[network]\ninbound = false\n", TOKENS)
         with running(hub, shop):
             hub.start().wait_ready()
@@ -158,6 +159,7 @@ def test_the_root_key_does_not_replace_a_running_site(fleet):
 def test_the_only_hub_comes_back_from_its_shop_and_admits_sites_again(fleet):
     hub, shop = fleet.hub, fleet.shop
     office = create_token(hub, "office")
+    laptop = invited(hub, "team", "--models", "team-*")
     hub.cli("backups", "now")
     before = keystore.load(hub.identity_dir).identity
     lose_disk(hub)
@@ -170,6 +172,8 @@ def test_the_only_hub_comes_back_from_its_shop_and_admits_sites_again(fleet):
     assert [backup["from"] for backup in report["backups"]] == ["shop"]
     assert is_accepted(hub, office)
     hub.cli("status", "shop")
+    laptop.cli("model", "list")
+    assert f"atoll issuer remove {before.issuer.hex()[:8]}" in hub.cli("doctor", ok=False).stdout
     wait_for(lambda: hub.cli("issuer", "remove", before.issuer.hex()[:8], *fleet.root_key), 90, "renewed", [hub, shop])
     assert keystore.load(shop.identity_dir).identity.issuer == after.issuer
 

@@ -218,7 +218,7 @@ def test_a_join_that_fails_after_the_answer_goes_on_when_repeated(
     def full(*_: object, **__: object) -> None:
         raise OSError(28, "No space left on device")
 
-    for step in ("write_settings", "_keep_seeds", "complete_join"):
+    for step in ("write_settings", "keep_seeds", "complete_join"):
         with monkeypatch.context() as patch:
             patch.setattr(joining, step, full)
             assert join(token).code == 1

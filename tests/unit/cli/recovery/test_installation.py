@@ -1,0 +1,119 @@
+"""A recovered site is put together from real databases and identity folders."""
+
+import asyncio
+from dataclasses import replace
+from datetime import UTC, datetime
+
+import pytest
+
+from agent.cli.recovery import database
+from agent.cli.recovery.installation import install_site, restore_settings, stage_site
+from agent.cli.recovery.report import Report
+from agent.cli.recovery.sources import Source, copy_own_state
+from agent.cli.recovery.workspace import Workspace
+from agent.config.read import load
+from agent.config.settings import SiteSettings
+from agent.daemon.core.store_queries import read_rows
+from agent.drivers.database.store_schema import TABLES
+from agent.drivers.system import keystore
+from agent.foundation.database_write_requests import Put
+from agent.identity.certificates import issue_site
+from agent.site.code_permission import APPROVED_KEY, REFUSED_KEY
+
+CODE = "ab" * 32
+
+
+@pytest.fixture
+def workspace(tmp_path):
+    """A founding site, and the new keys of its recovery."""
+    settings = SiteSettings(site=replace(SiteSettings().site, state_dir=tmp_path / "state"))
+    now = datetime.now(UTC)
+    place = {"name": "hub", "region": "north", "tier": "core", "jurisdiction": "DE", "roles": ()}
+    old = keystore.found_cluster(settings.identity_dir, **place, passphrase="a long passphrase", now=now).keys
+    workspace = Workspace(settings)
+    workspace.prepare("test")
+    new = keystore.prepare_join(workspace.agent.identity_dir)
+    gossip_key = new.gossip_private.public_key().public_bytes_raw()
+    claims = replace(old.identity.claims, gossip_key=gossip_key, replaces=(old.site,))
+    chain = issue_site(old.issuer, new.site_private.public_key(), claims, now), old.issuer.certificate
+    keystore.complete_join(workspace.agent.identity_dir, chain=chain, root=old.root, trust=old.trust)
+    return workspace
+
+
+def commit_and_read(path, *writes, query="SELECT key FROM meta"):
+    async def run():
+        async with database.opened(path) as store:
+            await store.commit(writes)
+            return await read_rows(store, query)
+
+    return asyncio.run(run())
+
+
+def test_every_table_is_carried_over_or_left_behind_on_purpose():
+    listed = (*database.OF_THE_SITE, *database.OF_THE_FLEET, *database.OF_THE_MESH, *database.OF_THE_FORMER_MACHINE)
+    assert sorted(("meta", *listed)) == sorted(TABLES)
+
+
+def test_a_backup_adds_rows_but_undoes_no_revocation_and_brings_no_vote(workspace, tmp_path):
+    backup = Source(tmp_path / "backup", None, 0.0, "shop")
+    tokens = [Put("application_tokens", {"name": name}) for name in ("leaked", "till")]
+    approval = Put("meta", {"key": APPROVED_KEY + CODE, "value": 1.0})
+    commit_and_read(backup.database, *tokens, approval, Put("register", {"job": "fraud-01234567"}))
+    path = workspace.settings.store_path
+    revoked_token = Put("application_tokens", {"name": "leaked", "revoked_at": 2.0})
+    commit_and_read(path, revoked_token, Put("meta", {"key": REFUSED_KEY + CODE, "value": 2.0}))
+
+    stage_site(workspace, [copy_own_state(workspace), backup], is_issuer=False, has_fleet=True)
+    install_site(workspace, Report())
+
+    rows = commit_and_read(path, query="SELECT name, revoked_at FROM application_tokens")
+    assert {row["name"]: row["revoked_at"] for row in rows} == {"leaked": 2.0, "till": None}
+    assert [row["key"] for row in commit_and_read(path) if CODE in row["key"]] == [REFUSED_KEY + CODE]
+    assert not commit_and_read(path, query="SELECT job FROM register")
+
+
+@pytest.mark.parametrize("damaged", ["site.key", "gossip.key", "chain.pem", "trust.log", "admin.key"])
+def test_a_damaged_identity_file_does_not_cost_the_root_key(workspace, damaged):
+    folder = workspace.settings.identity_dir
+    root_key = (folder / "operator/root.key").read_bytes()
+    (folder / damaged).write_bytes(b"damaged")
+
+    stage_site(workspace, [copy_own_state(workspace)], is_issuer=False, has_fleet=True)
+    install_site(workspace, Report())
+
+    keys = keystore.load(folder)
+    assert (keys.issuer, keys.admin is None) == (None, damaged == "admin.key")
+    assert (folder / "operator/root.key").read_bytes() == root_key
+
+
+def test_an_installation_that_was_cut_off_before_the_keys_keeps_the_new_database(workspace):
+    settings = workspace.settings
+    commit_and_read(settings.store_path, Put("meta", {"key": "kept", "value": 1}))
+    keys = stage_site(workspace, [copy_own_state(workspace)], is_issuer=False, has_fleet=True)
+    install_site(workspace, Report())
+    settings.identity_dir.rename(workspace.staged / "identity")
+
+    install_site(workspace, Report())
+
+    assert keystore.load(settings.identity_dir).site == keys.site
+    assert {"key": "kept"} in commit_and_read(settings.store_path)
+
+
+def test_the_backups_settings_name_the_folder_that_the_site_was_recovered_into(tmp_path):
+    backup = Source(tmp_path, None, 0.0, "shop", '[site]\nstate_dir = "/dead/disk"\n[listen]\nhttp_port = 8100\n')
+
+    restore_settings(tmp_path / "atoll.toml", tmp_path / "state", [backup], Report())
+
+    settings = load(tmp_path / "atoll.toml")
+    assert (settings.state_dir, settings.listen.http_port) == (tmp_path / "state", 8100)
+
+
+def test_an_existing_settings_file_stays_and_its_differences_are_named(tmp_path):
+    config, report = tmp_path / "atoll.toml", Report()
+    config.write_text("[listen]\nhttp_port = 8100\n")
+    backup = Source(tmp_path, None, 0.0, "shop", '[listen]\nhttp_port = 8100\nhttp_tokens = "always"\n')
+
+    restore_settings(config, tmp_path, [backup], report)
+
+    assert config.read_text() == "[listen]\nhttp_port = 8100\n"
+    assert report.check[0].endswith("in listen.http_tokens")
