@@ -4,20 +4,20 @@ import asyncio
 import errno
 import os
 import socket
-import time
 from collections.abc import AsyncIterator
 from types import SimpleNamespace
 
 import pytest
 
 from agent.drivers.mesh.gossip_transport import GossipSocket
+from agent.drivers.system.clock import wall_s
 from agent.foundation.errors import ConfigError, Malformed, NotFound
 from agent.foundation.ids import SiteId
 from agent.foundation.token_bucket import SenderBuckets
 from agent.membership.gossip_paths import GossipPaths
 from agent.wire.gossip import Ack, GossipMessage, Ping
 from agent.wire.membership_records import Endpoint
-from tests.unit.virtual_time import until
+from tests.unit.virtual_time import block_until, until
 
 ONE, OTHER = SiteId(b"\1" * 32), SiteId(b"\2" * 32)
 MARK = b"sealed"
@@ -92,10 +92,12 @@ async def test_a_message_arrives_with_its_sender(ends: tuple[End, End]) -> None:
 async def test_a_busy_receiver_learns_how_long_a_packet_has_waited(ends: tuple[End, End]) -> None:
     one, other = ends
     async with asyncio.timeout(5):
-        while other.waited_s < 0.04:  # the kernel begins to note arrivals a moment after it was asked to
+        for _ in range(10):  # the kernel begins to note arrivals a moment after it was asked to
             one.socket.send(OTHER, other.where, Ping(7, ()))
-            time.sleep(0.05)  # noqa: ASYNC251 - the loop is to be busy
+            sent_at = wall_s()
+            block_until(lambda sent_at=sent_at: wall_s() > sent_at + 0.05)
             await other.heard.get()
+    assert other.waited_s > 0.04
 
 
 async def test_what_does_not_open_or_decode_is_counted_and_dropped(ends: tuple[End, End]) -> None:
