@@ -60,10 +60,11 @@ class LinkMeasurement:
 
     def round_trip_s(self, peer: Peer, now: float) -> float:
         """Return the round trip for which time limits with this member must allow."""
-        measured_s = min(peer.link_samples[-LIMIT_SAMPLES:], default=0.0)
-        if now < peer.link_measured_at + FRESH_S:
-            return measured_s
-        return max(measured_s, self._announced_s + peer.record.link_ms / 1000)
+        announced_s = self._announced_s + peer.record.link_ms / 1000
+        if len(peer.link_samples) < LIMIT_SAMPLES:
+            return announced_s
+        measured_s = min(peer.link_samples[-LIMIT_SAMPLES:])
+        return measured_s if now < peer.link_measured_at + FRESH_S else max(measured_s, announced_s)
 
     def ping_sent(self, site: SiteId, number: int, now: float) -> None:
         """Remember a ping until its ack comes."""
@@ -90,8 +91,12 @@ class LinkMeasurement:
         elif sample_s <= self.round_trip_s(peer, now):
             # It may answer the first ping, so it is only a lower bound. The ack of the second one is still awaited.
             return None
-        peer.link_samples = (*peer.link_samples, sample_s)[-SAMPLES:]
-        peer.link_measured_at = now
+        if ping.sent_at < peer.link_measured_at:
+            # One stall of the member or of a home delays all pings that are under way, so they count as one sample.
+            peer.link_samples = (*peer.link_samples[:-1], sample_s)
+        else:
+            peer.link_samples = (*peer.link_samples, sample_s)[-SAMPLES:]
+            peer.link_measured_at = now
         if self._settings.distant_probe_interval_s:
             has_enough = len(peer.link_samples) >= (LARGE_FLEET_SAMPLES if self._roster.is_large else SAMPLES)
             self._roster.set_distant(peer, is_distant=has_enough and _fastest_s(peer) >= DISTANT_S)

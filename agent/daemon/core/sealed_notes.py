@@ -18,6 +18,7 @@ from math import inf
 from pathlib import Path
 from typing import Final
 
+from agent.daemon.api.many_sites import GROWN_WAIT_S_MAX
 from agent.daemon.core.note_state import AWAITED_KEY, STATE_KEY, NoteCopy, NoteKey, NoteState
 from agent.daemon.core.site_names import name_some
 from agent.daemon.core.startup_state_loading import token_seeds
@@ -26,9 +27,11 @@ from agent.daemon.core.witness_choice import WITNESSES, WitnessSet, choose_witne
 from agent.drivers.database.store import Store
 from agent.drivers.mesh.client import MeshClient
 from agent.drivers.system.clock import monotonic_s, wall_s
+from agent.drivers.system.link_timeouts import link_timeout
 from agent.foundation.database_write_requests import Delete, Put
 from agent.foundation.errors import AtollError, Malformed, Refused
 from agent.foundation.ids import SiteId, short
+from agent.foundation.link_limits import link_limit_s
 from agent.membership.member import REACHABLE, Member
 from agent.site.mesh.state_sync import digest8
 from agent.site.restored_state import LOST_AT_KEY
@@ -197,8 +200,9 @@ class SealedNotes:
         def is_finished() -> bool:
             return self._changes_read >= change and (is_done() or not self._choose())
 
+        link_s = max(map(self._site.swim.link_s, self._choose()), default=0.0)
         with suppress(TimeoutError):
-            async with asyncio.timeout(timeout_s), self._progress:
+            async with link_timeout(timeout_s, link_s, grown_s_max=GROWN_WAIT_S_MAX), self._progress:
                 return await self._progress.wait_for(is_finished)
         return False
 
@@ -287,7 +291,7 @@ class SealedNotes:
     async def _judge(self, search: _Search) -> None:
         expected = self._expected(search)
         if self.is_waiting:
-            is_patient = monotonic_s() < search.patient_until
+            is_patient = monotonic_s() < search.patient_until + link_limit_s(0.0, self._site.swim.slowest_link_s())
             # The backup may be from before the other sites were upgraded, or the damage may have taken the peer book.
             has_fleet = search.has_seeds or self._site.swim.members()
             if is_patient and has_fleet and not (self._site.synced_with or search.answers):

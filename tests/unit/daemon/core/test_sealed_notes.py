@@ -51,6 +51,7 @@ class Machine:
     def __init__(self, fleet, name):
         self.fleet = self.identities = fleet
         self.identity = self.swim = self
+        self.link_s = self.slowest_link_s = lambda *_: 0.0
         self.me = self.site = os.urandom(32)
         self.claims = SimpleNamespace(name=name, names=(name,), replaces=())
         self.record = SimpleNamespace(level=OWN_LEVEL, features=0, boot_epoch=0, is_metered=False, endpoint=None)
