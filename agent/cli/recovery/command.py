@@ -17,7 +17,13 @@ from dataclasses import asdict, replace
 from agent.cli.recovery.backup_search import BackupSearch
 from agent.cli.recovery.database import add_mesh, opened
 from agent.cli.recovery.installation import install_site, restore_settings, restore_stores, stage_site
-from agent.cli.recovery.losses import describe_database, describe_lost_disk, list_lost_models
+from agent.cli.recovery.losses import (
+    describe_budgets,
+    describe_database,
+    describe_lost_disk,
+    list_lost_models,
+    read_recovered_settings,
+)
 from agent.cli.recovery.report import Report, listed
 from agent.cli.recovery.root_admission import SPREAD_S, RootAdmission, require_fleet
 from agent.cli.recovery.root_signing import find_former_issuers, replace_admin_key, take_over_issuer
@@ -256,8 +262,10 @@ class Recovery:
         restore_stores(workspace.settings, backups, report)
         restore_settings(config, workspace.settings.state_dir, backups, report)
         report.check += add_settings(config, workspace.found_settings)
+        settings = read_recovered_settings(config, workspace)
+        describe_budgets(settings, report)
         if sources == backups:
-            describe_lost_disk(config, workspace, backups, report)
+            describe_lost_disk(config, settings, backups, report)
         replace_file(workspace.report, json.dumps(asdict(report)).encode())
 
     def _leave_out_unwitnessed(self) -> list[Source]:

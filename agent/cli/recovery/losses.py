@@ -65,12 +65,24 @@ def describe_database(sources: Sequence[Source], report: Report, *, has_fleet: b
         report.check.append(f"no other site knows of revocations, erasures and catalog changes{since}: repeat them")
 
 
-def describe_lost_disk(config: Path, workspace: Workspace, backups: Sequence[Source], report: Report) -> None:
+def read_recovered_settings(config: Path, workspace: Workspace) -> SiteSettings:
+    """Return the settings with which the staged site will start, those of the fleet included."""
+    stored = read_state(SiteSettings(site=replace(workspace.settings.site, state_dir=workspace.staged)))
+    return protected(read_own(config), stored.in_effect(), stored).settings
+
+
+def describe_budgets(settings: SiteSettings, report: Report) -> None:
+    """Only the agent can tell whether its witnesses know all that was spent."""
+    if budgets := [name for name, dataset in settings.datasets.items() if dataset.privacy.epsilon_total]:
+        report.check.append(
+            f"once the agent runs, atoll doctor says if the budgets of {listed(budgets)} need confirming"
+        )
+
+
+def describe_lost_disk(config: Path, settings: SiteSettings, backups: Sequence[Source], report: Report) -> None:
     """Name what a site with the recovered settings has had on its disk only."""
     if not backups:
         report.lost.append("all samples, labels, totals of streams and drawn lines that it had, as there is no backup")
-    stored = read_state(SiteSettings(site=replace(workspace.settings.site, state_dir=workspace.staged)))
-    settings = protected(read_own(config), stored.in_effect(), stored).settings
     collecting = [name for name, dataset in settings.datasets.items() if dataset.collect]
     if backups and (lacking := sorted(set(collecting).difference(datasets_in(settings.samples_dir)))):
         report.lost.append(f"all samples and labels of {listed(lacking)}, which the backup does not have")
