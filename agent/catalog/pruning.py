@@ -4,7 +4,6 @@ A file with a name leaves a record of its entries in the catalog, so every admin
 is pruned only if it is in that record, still has the content that the file gave it, and no other file lists it.
 """
 
-import hashlib
 from collections.abc import Mapping
 from dataclasses import dataclass, field, replace
 from pathlib import PurePosixPath
@@ -12,7 +11,7 @@ from pathlib import PurePosixPath
 from agent.catalog.document_lifetime import is_withdrawn, withdrawn
 from agent.catalog.toml_format import write
 from agent.wire.catalog_documents import Body, Deployment, FleetSettings, Key
-from agent.wire.documents.applied_file import FILE, HASH_BYTES, AppliedEntry, AppliedFile
+from agent.wire.documents.applied_file import FILE, HASH_BYTES, AppliedEntry, AppliedFile, key_hash, text_hash
 from agent.wire.documents.kinds import key_of
 from agent.wire.documents.stream import Stream
 
@@ -131,13 +130,4 @@ def _records(present: Entries) -> list[AppliedFile]:
 
 def _entry(body: Body) -> AppliedEntry:
     # The file's form lacks what commands add without changing the entry, such as the number of an attempt.
-    return AppliedEntry(key_hash(key_of(body)), _hash(write(body)))
-
-
-def key_hash(key: Key) -> bytes:
-    """Return how a record names an entry."""
-    return _hash(f"{key.kind} {key.name}")
-
-
-def _hash(text: str) -> bytes:
-    return hashlib.sha256(text.encode()).digest()[:HASH_BYTES]
+    return AppliedEntry(key_hash(key_of(body)), text_hash(write(body)))

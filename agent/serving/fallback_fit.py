@@ -1,6 +1,5 @@
 """Says whether one model's answers can take the place of another's."""
 
-import hashlib
 import re
 from typing import Final
 
@@ -9,16 +8,10 @@ from agent.serving.language.tasks import EMBED
 from agent.serving.model_signature import FREE, LANGUAGE, Signature, TensorSpec
 from agent.serving.python_function_signature import kinds_of
 from agent.serving.tensor_meaning import read_meaning
-from agent.wire.catalog_documents import ModelVersion
 
 OTHER_SPACE: Final = "the embeddings of two different models cannot be compared"
 OTHER_KIND: Final = "only one of them is a language model"
 _VECTORS: Final = re.compile(r"embed|hidden_state|pooler_output|feature-extraction")
-
-
-def identify_weights(version: ModelVersion) -> bytes:
-    """Return a hash that two models share if they have the same files, or the same name at their upstreams."""
-    return hashlib.sha256(version.name_at_upstream.encode() or b"".join(version.blobs)).digest()[:8]
 
 
 def find_misfit(first: Signature, fallback: Signature, *, has_same_weights: bool) -> str:

@@ -8,12 +8,11 @@ from agent.foundation.link_limits import DISTANT_S
 from agent.hardware.load_shedding import ALL
 from agent.identity.publishers import find_holder, holders_in, may_use_model
 from agent.membership.member_addresses import has_one_port, is_hidden
-from agent.serving.fallback_fit import identify_weights
 from agent.site.mesh.inbound_reachability import closed_reason, unreachable_reason
 from agent.site.models.demand_placement import Loadable
 from agent.site.site import Site
 from agent.wire.catalog_documents import ModelVersion, Policy
-from agent.wire.documents.fallback import Fallback
+from agent.wire.documents.fallback import Fallback, identify_weights
 from agent.wire.documents.kinds import key_of
 from agent.wire.documents.publisher import Publisher
 from agent.wire.gateway_control_messages import (

@@ -12,7 +12,6 @@ from typing import Final
 from agent.catalog.catalog import Catalog
 from agent.catalog.document_lifetime import is_in_use
 from agent.catalog.hybrid_clock import AHEAD_MS_MAX
-from agent.catalog.pruning import key_hash
 from agent.foundation.errors import Refused
 from agent.identity.publisher_scope import (
     MODEL_KINDS,
@@ -27,7 +26,7 @@ from agent.identity.publishers import KeyHolder, find_holder, holders_in, may_us
 from agent.identity.reviews import id_of
 from agent.identity.submitters import is_own, key_of_submitter
 from agent.wire.catalog_documents import Body, Deployment, Document, Job, Key, ModelVersion, Submitter
-from agent.wire.documents.applied_file import AppliedFile
+from agent.wire.documents.applied_file import AppliedFile, key_hash
 from agent.wire.documents.kinds import key_of
 from agent.wire.documents.publisher import KeyClaim
 from agent.wire.limits import DOCUMENTS_IN_USE_MAX, DOCUMENTS_MAX

@@ -19,7 +19,6 @@ from agent.daemon.audit.routes import Period
 from agent.daemon.audit.witnessing import AuditWitnessing
 from agent.daemon.core.site_names import name_of
 from agent.drivers.database.audit_log import AuditLog
-from agent.drivers.database.former_audit_logs import read_pages
 from agent.drivers.system.clock import monotonic_s, wall_s
 from agent.drivers.system.keystore import SiteKeys
 from agent.foundation.database_write_requests import Scalar
@@ -122,6 +121,8 @@ class AdminEgressAudit:
 
     async def report(self, period: Period, jurisdiction: str) -> Json:
         """See ``AuditOperations.report``."""
+        from agent.drivers.database.former_audit_logs import read_pages  # noqa: PLC0415 - loaded on first use
+
         report = EgressReport(jurisdiction)
         former_pages = read_pages(self._keys().directory)
         while page := await asyncio.to_thread(next, former_pages, None):

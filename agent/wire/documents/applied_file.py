@@ -1,9 +1,10 @@
 """The document that records which entries of the catalog have come from one named file."""
 
+import hashlib
 from dataclasses import dataclass
 from typing import Annotated, Final, Literal
 
-from agent.wire.catalog_documents import Body
+from agent.wire.catalog_documents import Body, Key
 from agent.wire.membership_records import Name
 from agent.wire.messagepack_codec import AtMost, Length, omitted
 
@@ -35,3 +36,13 @@ class AppliedFile(Body):
     entries: Annotated[tuple[AppliedEntry, ...], AtMost(FILE_ENTRIES_MAX)] = ()
     repository: Annotated[bytes, AtMost(HASH_BYTES)] = omitted(b"")
     """A hash of the last two parts of its checkout's remote, such as ``team/fleet``; empty if that is not known."""
+
+
+def key_hash(key: Key) -> bytes:
+    """Return how a record names an entry."""
+    return text_hash(f"{key.kind} {key.name}")
+
+
+def text_hash(text: str) -> bytes:
+    """Return the short hash that a record keeps of a text."""
+    return hashlib.sha256(text.encode()).digest()[:HASH_BYTES]

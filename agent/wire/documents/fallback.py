@@ -8,7 +8,7 @@ from dataclasses import dataclass
 from typing import Annotated, Final, Literal
 
 from agent.foundation.toml_reading import Between
-from agent.wire.catalog_documents import Body
+from agent.wire.catalog_documents import Body, ModelVersion
 from agent.wire.documents.file_tables import IS_MODEL
 from agent.wire.membership_records import Name
 from agent.wire.messagepack_codec import Range
@@ -52,3 +52,8 @@ def name_fallback(requested: str) -> str:
     if requested == requested.lower():
         return requested
     return f"{requested.lower()[:55]}.{hashlib.sha256(requested.encode()).hexdigest()[:8]}"
+
+
+def identify_weights(version: ModelVersion) -> bytes:
+    """Return a hash that two models share if they have the same files, or the same name at their upstreams."""
+    return hashlib.sha256(version.name_at_upstream.encode() or b"".join(version.blobs)).digest()[:8]

@@ -5,7 +5,6 @@ from itertools import permutations
 
 import pytest
 
-from agent.catalog.pruning import key_hash
 from agent.daemon.trust import removed_key_checks
 from agent.identity.document_signing import sign_document
 from agent.identity.publishers import claim, holder_of
@@ -17,7 +16,7 @@ from agent.site.mesh.state_sync import DOCUMENTS_PER_MESSAGE_MAX
 from agent.site.restored_state import StoredState
 from agent.site.site_events_and_effects import Submitted
 from agent.wire.catalog_documents import Key, ModelVersion, Policy, Stamp
-from agent.wire.documents.applied_file import AppliedEntry, AppliedFile
+from agent.wire.documents.applied_file import AppliedEntry, AppliedFile, key_hash
 from agent.wire.documents.fallback import Fallback
 from agent.wire.documents.kinds import key_of
 from agent.wire.mesh_calls import SyncReply
