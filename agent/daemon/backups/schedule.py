@@ -60,6 +60,7 @@ class BackupSchedule:
         """When each site has last failed to take a backup. Others are asked first."""
         self._labels: set[tuple[str, ...]] = set()
         self._circumstances: object = None
+        self._started_at = monotonic_s()
         self._next_at = 0.0
         self._retry_s = RETRY_S_MIN
         self._reread_at = -math.inf
@@ -70,7 +71,7 @@ class BackupSchedule:
         every_s = self._core.settings.backups.every_hours * 3600
         if site.transfers.text:
             every_s = max(every_s, 86_400)
-        return judge(self._last, self._memory.began_at, every_s, wall_s())
+        return judge(self._last, self._memory.began_at, every_s, wall_s(), monotonic_s() - self._started_at)
 
     async def keep_running(self) -> None:
         """Run rounds while the setting is on, until cancelled."""
@@ -79,6 +80,7 @@ class BackupSchedule:
             async with self._one_at_a_time:
                 if not self._core.settings.backups.recipients:
                     self._last = self._circumstances = None
+                    self._started_at = monotonic_s()
                 elif monotonic_s() >= self._next_at or self._circumstances != self._observe():
                     await self._run_round(is_ordered=False)
 
@@ -98,9 +100,9 @@ class BackupSchedule:
         """Return the things whose change calls for a round."""
         site = self._core.site
         members = site.swim.members()
-        last = self._last
-        # Only a site that lacks holders cares who else is there.
-        watched = members if last is None or last.lacks_holders else self._memory.holders
+        watched = [*self._memory.holders]
+        if self._last is not None and self._last.lacks_holders:
+            watched += [holder.site for holder in self._rank_members()]
         living = {other for other in watched if other in members and members[other].state not in LOST}
         is_closed = site.transfers.closed_for_s(monotonic_s()) > 0
         return self._core.settings, site.identity.claims, self._find_period(wall_s()), is_closed, living
@@ -147,7 +149,7 @@ class BackupSchedule:
             outcome.held[folder] = await folder.list_backups(reread)
             destinations = [folder]
         else:
-            holders = self._choose_holders(outcome, labels)
+            holders = self._choose_holders(outcome)
 
         if not (is_ordered or settings.folder) and core.site.transfers.closed_for_s(monotonic_s()):
             outcome.waiting = f"this site {core.site.transfers.why_waiting()}"
@@ -184,8 +186,8 @@ class BackupSchedule:
             outcome.warnings.append(f"{path} is on this machine's own disk, and is lost with it; mount another there")
         return folder
 
-    def _choose_holders(self, outcome: Round, labels: set[tuple[str, ...]]) -> list[Holder]:
-        """Return the sites that may hold a backup, those that run first; raises ``Refused`` if none does."""
+    def _rank_members(self) -> list[Holder]:
+        """Return the sites that may hold a backup, those that run first."""
         site, settings = self._core.site, self._core.settings.backups
         allowed = []
         for member in site.swim.members().values():
@@ -206,12 +208,15 @@ class BackupSchedule:
                 )
                 allowed.append(holder)
         own = site.identity.claims
-        holders = rank_holders(
-            allowed, own.name, own.jurisdiction, self._memory.holders, only_named=bool(settings.sites)
-        )
+        return rank_holders(allowed, own.name, own.jurisdiction, self._memory.holders, only_named=bool(settings.sites))
+
+    def _choose_holders(self, outcome: Round) -> list[Holder]:
+        """As ``_rank_members``, but raise ``Refused`` if none of them runs."""
+        settings = self._core.settings.backups
+        holders = self._rank_members()
         outcome.lacks_holders = sum(holder.is_alive for holder in holders) < settings.copies
         if not any(holder.is_alive for holder in holders):
-            within = "".join(f", be within {' or '.join(label)}" for label in sorted(labels))
+            within = "".join(f", be within {' or '.join(label)}" for label in sorted(self._labels))
             raise Refused(
                 "no running site may hold this site's backups",
                 why=f"it must have this release{within}, and be "

@@ -12,6 +12,10 @@ State = Literal["off", "waiting", "good", "at risk", "overdue", "none"]
 
 GRACE_S: Final = 600.0
 """Time to write and send a backup, which matters only for a short ``every_hours``."""
+MEETING_S: Final = 120.0
+"""After a start, sites behind NAT need some time to call again."""
+FIRST_ROUND_S_MAX: Final = 6 * 3600.0
+"""More than writing a backup may take."""
 _SEVERITIES: Final[dict[State, Severity]] = {
     "off": "not_measured",
     "waiting": "not_measured",
@@ -67,8 +71,10 @@ class Standing:
         )
 
 
-def judge(last: Round | None, began_at: float, every_s: float, now: float) -> Standing:
+def judge(last: Round | None, began_at: float, every_s: float, now: float, running_s: float) -> Standing:
     """Only a backup of the present history counts: that of another has none of the site's present data."""
+    if last is None and running_s > FIRST_ROUND_S_MAX:
+        return Standing("none", "the first check since the start does not end; a disk may hang")
     if last is None:
         return Standing("waiting", "the first check since the start is under way")
     notes = [*last.failures, *last.warnings]
@@ -77,6 +83,8 @@ def judge(last: Round | None, began_at: float, every_s: float, now: float) -> St
     if not held:
         if last.waiting and now - began_at <= age_s_max:
             return Standing("waiting", last.waiting)
+        if last.silent and running_s < MEETING_S:
+            return Standing("waiting", "its holders have not answered since the start")
         if last.silent:
             notes.append(f"no answer from {', '.join(last.silent)}, which had its backups")
         return Standing("none", "; ".join(notes) or last.waiting)

@@ -8,7 +8,9 @@ import tarfile
 import time
 from pathlib import Path
 
+import aiohttp
 import pytest
+from chromium import Chromium
 from daemon_cluster import admit, found, running, scratch, start_together, token_for, wait_for
 
 from agent.cli.site.backup_file import read_backup, read_backup_key
@@ -127,6 +129,20 @@ def test_backups_stay_within_the_residency_of_the_data(fleet):
     assert held(fleet.hub, "lyon") == held(fleet.bonn, "lyon") == []
 
 
+async def test_the_doctor_and_the_web_ui_show_the_last_good_backup(fleet, tmp_path):
+    assert "UTC, held at bonn" in fleet.hub.cli("doctor", "--json", ok=False).stdout
+    async with aiohttp.ClientSession() as http:
+        browser = await Chromium.start(http, tmp_path)
+        try:
+            await browser.go(fleet.hub.json("ui", "--read-only")["url"])
+            await browser.until("document.querySelector('nav').textContent.includes('Backups')")
+            await browser.run("location.hash = '#/backups'")
+            states = "[...document.querySelectorAll('.backups .badge')].map((badge) => badge.textContent).join()"
+            assert await browser.until(states) == "none,off,good"
+        finally:
+            await browser.close()
+
+
 def test_samples_go_only_if_the_file_allows_it_and_only_where_they_may_be(fleet):
     bonn = fleet.bonn
     SampleStore(bonn.state_dir / "samples/former").close()  # no setting says that these may leave the country
@@ -161,6 +177,16 @@ def test_a_missing_full_or_unmounted_folder_does_not_count(fleet):
         subprocess.run(["umount", "--lazy", disk], check=True)
     assert "is not mounted" in lyon.cli("backups", "now", ok=False).stderr
     assert standing(lyon)["state"] == "none"
+
+
+def test_backups_repeat_without_a_command(fleet):
+    lyon, folder = fleet.lyon, fleet.folder / "often"
+    folder.mkdir()
+    lyon.configure(
+        fleet.hidden + fleet.setting.replace("every_hours = 744", f'every_hours = 0.001\nfolder = "{folder}"')
+    )
+    lyon.cli("reload")
+    wait_for(lambda: len(find_backups(folder, fleet.root, "lyon")) == 2, 60, "two backups", [lyon])
 
 
 def test_a_metered_site_waits_for_its_hours_and_holds_nothing_unasked(fleet):
