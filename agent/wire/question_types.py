@@ -33,6 +33,12 @@ class LoginAddress(TypedDict):
     port: int
 
 
+class AbsentSites(TypedDict):
+    """Names of sites that cannot be asked themselves."""
+
+    absent: NotRequired[list[str]]
+
+
 class LastBackup(TypedDict):
     """A site's last scheduled backup that a destination has confirmed."""
 
@@ -40,6 +46,8 @@ class LastBackup(TypedDict):
     made_at: float | None
     held_at: list[str]
     note: str
+    holds: dict[str, float]
+    """When the newest backup that it holds of each absent site was made."""
 
 
 class Checks(TypedDict):

@@ -50,7 +50,7 @@ HISTORY = Question("history", types.HistoryWanted, types.History, "members", "it
 SITE_MOVE = Question("move", types.MoveWanted, types.MoveEffects, "members", "itemized", _SINCE_0_3)
 HOLDINGS = Question("holdings", types.HoldingsWanted, types.SiteHoldings, "members", "itemized", _SINCE_0_4)
 LAST_BACKUP = Question(
-    "last-backup", types.Nothing, types.LastBackup, "members", "open to members", Capability.RECOVERY
+    "last-backup", types.AbsentSites, types.LastBackup, "members", "open to members", Capability.RECOVERY
 )
 
 # Settings

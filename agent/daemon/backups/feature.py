@@ -1,38 +1,35 @@
 """Wires scheduled backups."""
 
 import asyncio
-from collections.abc import Callable, Mapping
-from typing import TYPE_CHECKING, Any, Final
+from collections.abc import Callable
+from functools import partial
+from typing import TYPE_CHECKING, Final
 
 from aiohttp import web
 
 from agent.config.settings import SiteSettings
 from agent.daemon.api.derived import answer_with, open_to_members
 from agent.daemon.api.json_bodies import Json, read_hex, read_object
-from agent.daemon.api.many_sites import ask_fleet
 from agent.daemon.api.response_keepalive import answer_slowly
 from agent.daemon.api.roles import PageRoute, View
+from agent.daemon.backups.fleet_report import list_last_backups, tell_last_backup
 from agent.daemon.backups.holding import HeldBackups
 from agent.daemon.backups.memory import BackupMemory, load_memory
 from agent.daemon.backups.search import fetch_backup, search_backups
 from agent.daemon.backups.standing import Standing
 from agent.daemon.core.feature_interface import Core, Feature
-from agent.daemon.core.site_names import living_names
 from agent.drivers.database.audit_log import AuditLog
 from agent.drivers.system.disk_errors import as_store_fault
 from agent.drivers.system.keystore import SiteKeys
 from agent.foundation.errors import NotFound, Refused
 from agent.foundation.ids import ID_BYTES
 from agent.wire.messagepack_codec import pack
-from agent.wire.question_types import LastBackup
-from agent.wire.questions import LAST_BACKUP, NOTHING
+from agent.wire.questions import LAST_BACKUP
 
 if TYPE_CHECKING:
     from agent.daemon.backups.schedule import BackupSchedule
 
 VIEWS: Final = [View("backups", "Backups", "backups.js", "viewer", position=82)]
-FLEET_WAIT_S: Final = 20.0
-"""Enough to ask some thousand sites."""
 
 
 async def wire_backups(core: Core, audit: AuditLog, keys: Callable[[], SiteKeys]) -> Feature:
@@ -44,7 +41,7 @@ async def wire_backups(core: Core, audit: AuditLog, keys: Callable[[], SiteKeys]
     return Feature(
         routes=own.routes(),
         views=VIEWS,
-        questions=[answer_with(LAST_BACKUP, own.tell_last)],
+        questions=[answer_with(LAST_BACKUP, partial(tell_last_backup, own.standing, held))],
         calls=[held.wrap],
         slow_checks=[open_to_members(lambda: [own.standing().finding()])],
         tasks=[own.keep_running, held.keep_expiring],
@@ -85,25 +82,6 @@ class AdminBackups:
             return Standing("off")
         return self._schedule.standing()
 
-    async def tell_last(self, _arguments: Mapping[str, Any], _by: str) -> LastBackup:
-        """Answer ``LAST_BACKUP``. The size stays here, because it tells how many samples there are."""
-        standing = self.standing()
-        return LastBackup(
-            state=standing.state, made_at=standing.made_at, held_at=[*standing.held_at], note=standing.note
-        )
-
-    async def _list_fleet(self) -> Json:
-        core = self._core
-        found = await ask_fleet(
-            [core.site.identity.claims.name, *living_names(core.site)],
-            lambda name: core.questions.ask(name, LAST_BACKUP, NOTHING),
-            offline=core.questions.list_offline(),
-            wait_s=FLEET_WAIT_S,
-            sites_max=None,
-        )
-        sites = [{**answer, "name": name} for name, answer in sorted(found.answers.items())]
-        return {"sites": sites, "unanswered": found.list_unanswered()}
-
     async def _list_own(self) -> Json:
         found, unanswered = await search_backups(self._core)
         if self._schedule is not None:
@@ -140,7 +118,7 @@ class AdminBackups:
             return await answer_slowly(request, self._list_own())
 
         async def list_fleet(request: web.Request) -> web.StreamResponse:
-            return await answer_slowly(request, self._list_fleet())
+            return await answer_slowly(request, list_last_backups(self._core))
 
         async def back_up_now(request: web.Request) -> web.StreamResponse:
             return await answer_slowly(request, self._back_up_now())

@@ -3,7 +3,7 @@
 import asyncio
 import logging
 import shutil
-from collections.abc import Callable
+from collections.abc import Callable, Collection
 from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 from typing import Final, TypeVar
@@ -157,6 +157,20 @@ class HeldBackups:
             if stored.is_intact(rereads=stored.backup.digest == reread)
         ]
         return BackupsHeld(tuple(intact[:BACKUPS_MAX]))
+
+    async def find_newest(self, names: Collection[str]) -> dict[str, float]:
+        """Return the time of the newest intact backup of each of these sites, if there is one."""
+
+        def read_times() -> dict[str, float]:
+            times = {}
+            for name in {folder.stem for folder in self._folder.path.glob("*/")}.intersection(names):
+                intact = (stored for stored in self._folder.list_for(name, ()) if stored.is_intact(rereads=False))
+                if newest := next(intact, None):
+                    times[name] = newest.backup.description.made_at
+            return times
+
+        with as_store_fault("the backups of other sites cannot be read"):
+            return await asyncio.to_thread(read_times)
 
     def _read_piece(self, caller: Identity, wanted: BackupPieceWanted) -> BackupPiece:
         for stored in self._list_for(caller):

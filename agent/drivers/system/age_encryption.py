@@ -87,12 +87,7 @@ class DecryptedReader:
         # By lines and not by ``seek``, so that the file may be a pipe.
         lines = (file.readline(_LINE_BYTES_MAX) for _ in range(_HEADER_LINES))
         beginning = b"".join(lines)
-        if beginning.startswith(_VERSION + b"-> X25519 "):
-            raise UsageError(
-                f"{file.name} is encrypted to a key, and no passphrase opens it",
-                why="it may be a scheduled backup, which lacks the site's keys",
-                mend="bring the site back with `atoll recover --backup-key KEY --from FILE`",
-            )
+        refuse_encrypted_to_key(file, beginning)
         header = _HEADER.fullmatch(beginning)
         if header is None or int(header[3]) > WORK_MAX:
             raise UsageError(
@@ -136,6 +131,16 @@ class DecryptedReader:
 
     def _damaged(self, why: str) -> Corruption:
         return Corruption(f"{self._file.name} is damaged", why=why, mend="use another copy of it")
+
+
+def refuse_encrypted_to_key(file: BinaryIO, beginning: bytes) -> None:
+    """Raise ``UsageError`` if the first bytes of ``file`` show that no passphrase opens it."""
+    if beginning.startswith(_VERSION + b"-> X25519 "):
+        raise UsageError(
+            f"{file.name} is encrypted to a key, and no passphrase opens it",
+            why="it may be a scheduled backup, which lacks the site's keys",
+            mend="bring the site back with `atoll recover --backup-key KEY --from FILE`",
+        )
 
 
 def _wrap_key(passphrase: str, salt: bytes, work: int) -> bytes:

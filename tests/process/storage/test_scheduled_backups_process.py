@@ -55,8 +55,8 @@ def fleet():
                 assert "Traceback" not in site.log(), site.log()
 
 
-def standing(site):
-    return next(row for row in site.get("/1/backups/fleet")["sites"] if row["name"] == site.name)
+def standing(site, asked=None):
+    return next(row for row in (asked or site).get("/1/backups/fleet")["sites"] if row["name"] == site.name)
 
 
 def listed(site):
@@ -107,6 +107,7 @@ def test_a_damaged_copy_does_not_count_and_is_replaced(fleet):
     wait_for(lambda: listed(fleet.hub) and copy.read_bytes() == intact, 30, "it is repaired", [fleet.hub])
 
 
+@pytest.mark.prove
 def test_a_holder_without_room_is_reported(fleet):
     fleet.bonn.configure(fleet.hidden + "[backups]\nhold_mib = 1\n")
     fleet.bonn.cli("reload")
@@ -218,6 +219,7 @@ def test_neither_a_damaged_database_nor_an_empty_successor_displaces_good_backup
         assert good | later <= {*listed(bonn)}
 
     bonn.stop()
+    wait_for(lambda: standing(bonn, asked=hub)["state"] == "offline", 30, "its holder answers for it", [hub])
     with (bonn.state_dir / "atoll.db").open("r+b") as database:
         database.write(bytes(4096))
     start_and_back_up()

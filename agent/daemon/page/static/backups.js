@@ -3,7 +3,7 @@
 import { badge, element, explanation, instant, plural, setText, table } from "./elements.js";
 
 // The worst come first.
-const BADGES = { none: "bad", overdue: "bad", "at risk": "warning", unknown: "unknown", waiting: "unknown", off: "off", good: "good" };
+const BADGES = { none: "bad", overdue: "bad", "at risk": "warning", unknown: "unknown", offline: "unknown", waiting: "unknown", off: "off", good: "good" };
 const STATES = Object.keys(BADGES);
 
 function summaryText(rows) {
@@ -35,7 +35,8 @@ export function mount(root, site) {
     try {
       const { sites, unanswered } = await site.get("/1/backups/fleet");
       const silent = unanswered.flatMap((group) => group.sites.map((name) => ({ name, state: "unknown", held_at: [], note: group.why })));
-      const rows = [...sites, ...silent];
+      const listed = new Set(sites.map((row) => row.name));
+      const rows = [...sites, ...silent.filter((row) => !listed.has(row.name))];
       list.update(rows, true);
       setText(summary, summaryText(rows));
       setText(problem, "");
