@@ -27,7 +27,7 @@ for head, _ in parser._commands():
 NEED_LINUX = {
     *("init", "join", "run", "demo", "reload", "restart", "renew", "drain", "undrain", "leave", "stop"),
     *("backup", "restore", "doctor", "support-bundle", "job try", "source try", "stream try"),
-    *("backups now", "backups fetch"),
+    *("backups now", "backups fetch", "recover"),
 }
 STARTERS = ("cli/models", "cli/jobs/detector_recipe.py", "drivers/processes/converter_process.py")
 """Where commands name the modules that they run as processes."""

@@ -33,6 +33,7 @@ from agent.drivers.database.store import Store
 from agent.drivers.database.store_downgrade import copy_for, replace_newer
 from agent.drivers.database.store_schema import SCHEMA_VERSION
 from agent.drivers.system import keystore
+from agent.drivers.system.age_encryption import refuse_encrypted_to_key
 from agent.drivers.system.clock import wall
 from agent.drivers.system.directory_fsync_and_listing import synced
 from agent.drivers.system.keystore import SiteKeys
@@ -61,6 +62,7 @@ def restore(args: argparse.Namespace) -> int:
         # A backup may come through a pipe: no ``seek``.
         if file.peek(len(SQLITE)).startswith(SQLITE):
             return _use_copy(args, found)
+        refuse_encrypted_to_key(file, file.peek())
         passphrase = normalized(known_passphrase(args.passphrase_file, BACKUP))
         parts = read_backup(file, passphrase)
         about = read_about(next(parts)[1], SCHEMA_VERSION)

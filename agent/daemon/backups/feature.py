@@ -15,7 +15,6 @@ from agent.daemon.api.roles import PageRoute, View
 from agent.daemon.backups.fleet_report import list_last_backups, tell_last_backup
 from agent.daemon.backups.holding import HeldBackups
 from agent.daemon.backups.memory import BackupMemory, load_memory
-from agent.daemon.backups.search import fetch_backup, search_backups
 from agent.daemon.backups.standing import Standing
 from agent.daemon.core.feature_interface import Core, Feature
 from agent.drivers.database.audit_log import AuditLog
@@ -83,6 +82,8 @@ class AdminBackups:
         return self._schedule.standing()
 
     async def _list_own(self) -> Json:
+        from agent.daemon.backups.search import search_backups  # noqa: PLC0415 - loaded on first use
+
         found, unanswered = await search_backups(self._core)
         if self._schedule is not None:
             self._schedule.check_soon()  # the doctor must not go on naming a copy that this list lacks
@@ -100,6 +101,8 @@ class AdminBackups:
         return {**backup.row(), "state": standing.state, "held_at": standing.held_at, "note": standing.note}
 
     async def _fetch(self, digest: bytes) -> Json:
+        from agent.daemon.backups.search import fetch_backup, search_backups  # noqa: PLC0415 - loaded on first use
+
         found, _ = await search_backups(self._core)
         entry = next((entry for entry in found if entry.backup.digest == digest), None)
         if entry is None:
