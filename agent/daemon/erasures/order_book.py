@@ -11,6 +11,7 @@ from typing import Final, TypeVar
 from agent.daemon.core.feature_interface import Core
 from agent.drivers.database.erasure_order_store import FORMAT, OrderStore, order_store_path
 from agent.drivers.database.sqlite_files import damaged_path, set_aside
+from agent.drivers.system.state_files import replace_file
 from agent.foundation.errors import Busy, Malformed, Refused, StoreFault
 from agent.identity.erasure_orders import (
     find_position,
@@ -111,7 +112,7 @@ class OrderBook:
             self._store.close()
         self._store = None
         set_aside(self._path, FORMAT)
-        damaged_path(self._path).write_bytes(b"")  # its secrets would never expire; the name tells the doctor
+        replace_file(damaged_path(self._path), b"")  # its secrets would never expire; the name tells the doctor
 
     async def close(self) -> None:
         """Close the store."""
