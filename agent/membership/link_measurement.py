@@ -60,6 +60,9 @@ class LinkMeasurement:
 
     def round_trip_s(self, peer: Peer, now: float) -> float:
         """Return the round trip for which time limits with this member must allow."""
+        return 0.0 if self._settings.has_fixed_timeouts else self._estimate_s(peer, now)
+
+    def _estimate_s(self, peer: Peer, now: float) -> float:
         announced_s = self._announced_s + peer.record.link_ms / 1000
         if len(peer.link_samples) < LIMIT_SAMPLES:
             return announced_s
@@ -88,7 +91,7 @@ class LinkMeasurement:
         sample_s = min(max(now - ping.sent_at - waited_s - ack.waited_ms / 1000, 0.0), ROUND_TRIP_S_MAX)
         if not ping.is_repeated:
             del self._pings[peer.site, ack.number]
-        elif sample_s <= self.round_trip_s(peer, now):
+        elif sample_s <= self._estimate_s(peer, now):
             # It may answer the first ping, so it is only a lower bound. The ack of the second one is still awaited.
             return None
         if ping.sent_at < peer.link_measured_at:
@@ -104,7 +107,7 @@ class LinkMeasurement:
 
     def _follow_own_link(self, measured: Peer, sample_s: float, now: float) -> Peer | None:
         nearest = self._nearest = self._find_nearest(measured)
-        if nearest is None:
+        if nearest is None or self._settings.has_fixed_timeouts:
             return None
         link_s = _fastest_s(nearest)
         if len(nearest.link_samples) == SAMPLES and self._contradicts_record(link_s):

@@ -1,7 +1,7 @@
 """All parameters of membership, derived from the kind of link and the number of sites.
 
 The values start from memberlist's LAN and WAN profiles; the docstrings give the reason for each
-difference. All durations are in seconds. Timeouts grow with the measured round trips (``link_limit_s``).
+difference. All durations are in seconds. Except with ``lan``, timeouts grow with the measured round trips.
 """
 
 import math
@@ -54,6 +54,9 @@ class Settings:
 
     distant_probe_interval_s: float = field(default=0.0, kw_only=True)
     """The protocol period for distant members; 0: no member counts as distant."""
+
+    has_fixed_timeouts: bool = field(default=False, kw_only=True)
+    """The operator has said that this is a LAN, so round trips are only shown, and late answers count as failures."""
 
     is_metered: bool = False
     """Traffic of this site costs money: other sites contact it only when they must."""
@@ -154,7 +157,7 @@ class Settings:
     def auto(cls) -> Self:
         """As ``lan`` among near members, and sparing with those that are measured to be distant."""
         # Through a home, a site's own probe and one by another cost it about 900 B, so this takes 0.3 GB a month.
-        return replace(cls.lan(), distant_probe_interval_s=8.0)
+        return replace(cls.lan(), distant_probe_interval_s=8.0, has_fixed_timeouts=False)
 
     @classmethod
     def lan(cls) -> Self:
@@ -170,6 +173,7 @@ class Settings:
             isolation_s=4.0,
             silence_s=2.0,
             sync_interval_s=15.0,
+            has_fixed_timeouts=True,
         )
 
     @classmethod

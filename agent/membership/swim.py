@@ -277,7 +277,10 @@ class Swim:
 
     def ack_delay_s(self) -> float:
         """How much longer than in a LAN this site may go without an ack although all is well."""
-        return link_limit_s(self._probe_pause_s(), self.own_link_s or 0.0, 1)
+        return link_limit_s(self._probe_pause_s(), self._allowed_link_s(), 1)
+
+    def _allowed_link_s(self) -> float:
+        return 0.0 if self._settings.has_fixed_timeouts else self.own_link_s or 0.0
 
     def _probe_pause_s(self) -> float:
         is_alone_in_lan = self._roster.has_distant and not self._roster.near()
@@ -571,7 +574,7 @@ class Swim:
 
     def _answer_received(self, now: float) -> None:
         was_silent, was_isolated = self._isolation.is_silent(now), self._isolation.is_isolated
-        self._isolation.heard(now, self._probe_pause_s(), self.own_link_s or 0.0)
+        self._isolation.heard(now, self._probe_pause_s(), self._allowed_link_s())
         if was_isolated:
             self._packets.is_isolated = False
             self._out.append(IsolationChanged(is_isolated=False))

@@ -62,9 +62,15 @@ def test_idle_shop_takes_little_traffic_and_is_not_suspected(hubs, shops, round_
     assert not fleet.swim(fleet.shops[0]).is_metered
 
 
-@pytest.mark.parametrize("settings", [Settings.lan(), Settings.wan()])
-def test_a_setting_keeps_its_pace_but_allows_for_a_slow_link(settings):
-    fleet = Fleet(2, 2, 2.0, settings)
+def test_lan_setting_shows_the_round_trip_but_keeps_its_timeouts():
+    fleet = Fleet(1, 1, 0.3, Settings.lan())
+    swim = fleet.swim(fleet.shops[0])
+    assert swim.own_link_s == pytest.approx(0.3, abs=0.005)
+    assert swim.slowest_link_s() == swim.ack_delay_s() == 0
+
+
+def test_wan_setting_keeps_its_pace_but_allows_for_a_slow_link():
+    fleet = Fleet(2, 2, 2.0, Settings.wan())
     assert fleet.bytes_per_s(fleet.shops[0]) > GOSSIP_BYTES_PER_S_MAX
     assert not fleet.alarms
 

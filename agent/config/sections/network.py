@@ -183,7 +183,7 @@ class MembershipPart:
     """`auto`: this site measures its round trips, and probes sites outside its LAN less often; `lan`: it probes all at
     the pace of a LAN; `wan`: nearly as often, with longer timeouts; `metered`: this site pays for its traffic, so it
     exchanges little while it idles, and others notice within a minute that it is gone. Time limits grow on a slow link
-    with each of them."""
+    except with `lan`."""
 
     transfers: Annotated[str, daily_hours] = setting("22:00-06:00", ANY_ADMIN)
     """If `link` is `metered`: the hours, in local time, in which this site trains and fetches models and upgrades.

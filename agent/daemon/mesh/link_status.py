@@ -24,7 +24,7 @@ def link_checks(swim: Swim, setting: str) -> list[Finding]:
         return [Finding("link", "not_measured", "no round trip to a living site is measured yet")]
     evidence = f"a round trip to the nearest site takes {1000 * link_s:.1f} ms"
     if setting == "lan" and link_s >= DISTANT_S:
-        evidence += ', but link = "lan" keeps the pace of a LAN, which takes gigabytes a month'
+        evidence += ', but link = "lan" keeps the timeouts and the pace of a LAN, which takes gigabytes a month'
         return [Finding("link", "advice", evidence, "remove link from [membership]", readers=Reader.DOCTOR)]
     if distant := _count_distant(swim):
         evidence += f"; sites outside this LAN, which are probed less often: {distant}"
