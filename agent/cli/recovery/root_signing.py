@@ -8,9 +8,10 @@ from agent.foundation.errors import Refused
 from agent.foundation.ids import SiteId, short
 from agent.identity.certificates import RootKey, key_id
 from agent.identity.document_signing import sign_document
-from agent.identity.trust_log_entries import Action, AddAdmin, AddIssuer, Genesis
+from agent.identity.trust_log_entries import Action, AddAdmin, AddIssuer, Genesis, RevokeSite
 from agent.identity.trust_log_signing import sign_entry
 from agent.site.site_events_and_effects import Submitted, TrustSubmitted
+from agent.wire.capability_levels import Capability, supports
 from agent.wire.documents.retired_issuer import ID_DIGITS, RETIREMENT, RetiredIssuer
 
 
@@ -40,7 +41,18 @@ async def take_over_issuer(core: Core, root: RootKey) -> bool:
         token, future = core.effect_runner.expect()
         core.driver.feed(Submitted(token, (document,)))
         _require_taken(*await future)
+    await _revoke_for_older_sites(core, root)
     return True
+
+
+async def _revoke_for_older_sites(core: Core, root: RootKey) -> None:
+    """A hidden site of 0.4 calls only for the lost hub's key, until its next renewal brings it this revocation."""
+    site = core.site
+    if all(supports(member.record, Capability.RECOVERY) for member in site.swim.members().values()):
+        return
+    for former in site.identity.claims.replaces:
+        if former not in site.trust.revoked():
+            await append_entry(core, root, RevokeSite(former, "its machine was lost", site.identity.claims.name))
 
 
 async def replace_admin_key(core: Core, root: RootKey) -> list[bytes]:

@@ -491,7 +491,9 @@ class SiteMembership:
             elif not error:
                 error = reply.reason if isinstance(reply, Declined) else "no answer"
             self._syncing.discard(address)
-            self.discovery.attempt_ended(endpoint, error, who, at, cause=ended.cause, is_me=who == self.me)
+            self.discovery.attempt_ended(
+                endpoint, error, who, at, cause=ended.cause, is_me=who == self.me, is_for_one_site=site is not None
+            )
             if site is None:
                 self.inbound.members_changed(at)  # a member may be known at a public address now
                 self.contact_candidates(at)  # a slot is free for the next address

@@ -269,13 +269,19 @@ class Discovery:
         *,
         cause: UnreachableReason = UnreachableReason.OTHER,
         is_me: bool = False,
+        is_for_one_site: bool = False,
     ) -> None:
-        """An attempt has ended; with an empty ``error``, ``site`` answered."""
+        """An attempt has ended; with an empty ``error``, ``site`` answered.
+
+        ``is_for_one_site``: only a certain member was accepted there. Such calls to a lost member are frequent, and
+        must not put off the attempt that would find its successor.
+        """
         self._wake_at = None
         hint = self._hints.get((endpoint.host, endpoint.mesh_port))
         if hint is None:
             return
-        hint.is_being_tried = False
+        if not is_for_one_site:
+            hint.is_being_tried = False
         hint.failures = hint.failures + 1 if error else 0
         hint.cause = cause if error else UnreachableReason.MYSELF if is_me else UnreachableReason.ANSWERED
         hint.detail = error
@@ -287,7 +293,8 @@ class Discovery:
             hint.site, hint.has_answered, hint.answered_by = site, True, site
             self._limit_answered()
         wait_s = min(RETRY_MIN_S * 2.0 ** min(hint.failures, 10), RETRY_MAX_S)
-        hint.next_at = now + (wait_s if error else RETRY_MAX_S) * self._rng.uniform(0.7, 1.0)
+        next_at = now + (wait_s if error else RETRY_MAX_S) * self._rng.uniform(0.7, 1.0)
+        hint.next_at = min(next_at, hint.next_at) if error and is_for_one_site else next_at
 
     def retry_soon(self, now: float, *, is_alone: bool = False) -> None:
         """Retry failed addresses at once, because the network changed.

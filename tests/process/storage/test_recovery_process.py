@@ -2,6 +2,7 @@
 
 import json
 import shutil
+import time
 from contextlib import closing
 from dataclasses import dataclass, replace
 from datetime import UTC, datetime, timedelta
@@ -163,6 +164,8 @@ def test_the_only_hub_comes_back_from_its_shop_and_admits_sites_again(fleet):
     hub.cli("backups", "now")
     before = keystore.load(hub.identity_dir).identity
     lose_disk(hub)
+    wait_for(lambda: shop.get("/1/status")["state"] == "isolated", 60, "isolated", [shop])
+    time.sleep(30)  # until the shop's pauses between its calls have grown
 
     report = recover(hub, "--name", "hub", *fleet.root_key, *fleet.backup_key)
     fleet.start(hub)

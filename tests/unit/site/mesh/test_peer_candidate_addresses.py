@@ -262,3 +262,14 @@ def test_a_seed_that_was_too_slow_gets_more_time() -> None:
     first_s = hint.timeout_s
     hints.attempt_ended(endpoint(), "late", None, first_s, cause=UnreachableReason.TIMED_OUT)
     assert hint.timeout_s >= 3 * first_s
+
+
+def test_failing_calls_to_a_lost_member_do_not_put_off_the_search_for_its_successor() -> None:
+    hints, tried_at = discovery(), []
+    hints.learn(endpoint(), "token", None, 0.0)
+    for now in range(300):
+        hints.attempt_ended(endpoint(), "another site answers", None, now, is_for_one_site=True)
+        if hints.take_due(now, set()):
+            tried_at.append(now)
+            hints.attempt_ended(endpoint(), "refused", None, now)
+    assert len(tried_at) >= 300 / RETRY_MAX_S
