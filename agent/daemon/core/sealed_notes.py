@@ -52,6 +52,8 @@ LOOK_S: Final = 3.0
 RETRY_S_MIN: Final = 0.5
 RETRY_S_MAX: Final = 300.0
 """Calls that keep failing must not use up a metered link."""
+CANDIDATES_MAX: Final = 32
+"""Only these are tested for a way to them, since that is repeated at every look."""
 SEARCHED_MAX: Final = 12
 """A restored site also asks this many of the likeliest sites, in case the witnesses that it knows are lost."""
 
@@ -236,7 +238,8 @@ class SealedNotes:
     # --- who the witnesses are -------------------------------------------------------------------
     def _able(self, sites: Iterable[SiteId]) -> list[SiteId]:
         members = self._site.swim.members()
-        return [site for site in sites if site in members and supports(members[site].record, Capability.RECOVERY)]
+        new_enough = (site for site in sites if site in members and supports(members[site].record, Capability.RECOVERY))
+        return [site for site in new_enough if not self._site.planner.is_cut_off_by_residency(site)]
 
     def _living(self, sites: Iterable[SiteId]) -> list[Member]:
         members = self._site.swim.members()
@@ -244,8 +247,9 @@ class SealedNotes:
 
     def _choose(self, count: int = WITNESSES) -> list[SiteId]:
         members = self._site.swim.members()
-        able = (members[site] for site in self._able(members))
-        return choose_witnesses(able, self._site.identities.issuer_sites(), self._key.address, count)
+        new_enough = (member for member in members.values() if supports(member.record, Capability.RECOVERY))
+        ranked = choose_witnesses(new_enough, self._site.identities.issuer_sites(), self._key.address, CANDIDATES_MAX)
+        return self._able(ranked)[:count]
 
     def _witness_set(self, sites: Iterable[SiteId]) -> WitnessSet:
         return WitnessSet(frozenset(sites), frozenset(self._site.identities.issuer_sites()))

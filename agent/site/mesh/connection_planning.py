@@ -255,6 +255,14 @@ class ConnectionPlanner:
         refusals = [self.refusal(one, own.site, site) for one in relays_in_reach]
         return refusals[0] if refusals and not self._relays(site, list(record.homes)) else ""
 
+    def is_cut_off_by_residency(self, site: SiteId) -> bool:
+        """Whether both sites are hidden and none of their homes may relay. It ignores which sites run just now."""
+        own, record = self.own(), self.record(site)
+        if record is None or not (is_hidden(own) and is_hidden(record)):
+            return False
+        homes = [home for home in {*record.homes, *own.homes} if self.jurisdiction(home)]
+        return bool(homes) and all(self.refusal(home, own.site, site) for home in homes)
+
     # --- what has worked -------------------------------------------------------------------------
     def way_in_use(self, site: SiteId) -> Way | None:
         """How the last connection to a member was made; None if there was none, or it failed."""

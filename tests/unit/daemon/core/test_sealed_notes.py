@@ -59,6 +59,8 @@ class Machine:
         self.trust = SimpleNamespace(digest8=bytes(8), has_revoked=lambda _: False, revoked=frozenset)
         self.site_jobs = SimpleNamespace(is_barred_for_good=False)
         self.synced_with = set()
+        self.cut_off = set()
+        self.planner = SimpleNamespace(is_cut_off_by_residency=self.cut_off.__contains__)
         self.key = NoteKey(os.urandom(32))
         self.state = "dead"
         self.changed_at = 0.0
@@ -409,3 +411,10 @@ async def test_a_budget_waits_for_what_a_machine_without_a_backup_has_spent(flee
     await shop.restore(backup, has_new_keys=True)
     await shop.settle()
     assert shop.ledgers.unconfirmed() == ["d"]
+
+
+async def test_a_site_that_no_relay_may_connect_is_no_witness(fleet):
+    shop, abroad, _ = fleet.shops
+    shop.cut_off.add(abroad.me)
+    await shop.lose_a_revocation()
+    assert shop.notes.witnesses().keys() == shop.members().keys() - {abroad.me}
