@@ -260,7 +260,7 @@ class Recovery:
         stage_site(workspace, sources, is_issuer=self._is_issuer, has_fleet=self._has_fleet)
         describe_database(sources, report, has_fleet=self._has_fleet)
         restore_stores(workspace.settings, backups, report)
-        restore_settings(config, workspace.settings.state_dir, backups, report)
+        restore_settings(config, workspace.settings.state_dir, backups, report, is_new_disk=sources == backups)
         report.check += add_settings(config, workspace.found_settings)
         settings = read_recovered_settings(config, workspace)
         describe_budgets(settings, report)

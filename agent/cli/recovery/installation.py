@@ -4,7 +4,8 @@ import asyncio
 import re
 import shutil
 import sqlite3
-from collections.abc import Sequence
+import tomllib
+from collections.abc import Mapping, Sequence
 from contextlib import closing, suppress
 from pathlib import Path
 from typing import Final
@@ -32,11 +33,12 @@ from agent.drivers.system import keystore
 from agent.drivers.system.clock import wall_s
 from agent.drivers.system.directory_fsync_and_listing import synced
 from agent.drivers.system.former_keys import keep_former_key
-from agent.drivers.system.state_files import replace_file, sync_path
+from agent.drivers.system.state_files import read_owner, replace_file, sync_path
 from agent.drivers.system.tensor_memory import restore_memories
 from agent.foundation.errors import ConfigError
 from agent.foundation.state_entries import StateFile, StateFolder
 
+CONNECTION_SECTIONS: Final = frozenset({"site", "listen", "network", "discovery", "membership"})
 ISSUER_FILES: Final = ("issuer.key", "issuer.new.key", "issuer.pem")
 
 
@@ -126,8 +128,10 @@ def _is_sound(path: Path) -> bool:
     return not is_empty(path)
 
 
-def restore_settings(config: Path, state_dir: Path, backups: Sequence[Source], report: Report) -> None:
-    """Write the newest backup's settings file, unless the machine has one."""
+def restore_settings(
+    config: Path, state_dir: Path, backups: Sequence[Source], report: Report, *, is_new_disk: bool = False
+) -> None:
+    """Write the newest backup's settings file. On a new disk, it completes a file that only says how to connect."""
     if not backups:
         if write_new_settings(config, render({"site.name": report.name, "site.state_dir": state_dir})):
             report.lost.append(f"the site's own settings: {config} has the defaults")
@@ -136,17 +140,44 @@ def restore_settings(config: Path, state_dir: Path, backups: Sequence[Source], r
     if not config.exists():
         write_new_settings(config, _with_state_dir(text, state_dir, report))
         report.restored.append(f"the settings in {config}")
+    elif is_new_disk and (completed := _complete_settings(read_text(config, FILE_BYTES_MAX), text, state_dir)):
+        replace_file(config.resolve(), completed.encode(), mode=config.stat().st_mode & 0o777, owner=read_owner(config))
+        report.restored.append(f"the settings in {config}, beside those that you have written there")
     elif changed := list_changed_settings(text, read_text(config, FILE_BYTES_MAX)):
         beside = config.with_name(f"{config.name}.restored")
         replace_file(beside, text.encode())
         report.check.append(f"{config} is unchanged, and differs from the backup's {beside} in {listed(changed)}")
 
 
+def _complete_settings(present: str, former: str, state_dir: Path) -> str | None:
+    """Return the former file with the present one's values; None if the present one has settings of its own."""
+    sections = tomllib.loads(present)
+    if not sections.keys() <= CONNECTION_SECTIONS or not list_changed_settings(former, present):
+        return None
+    values = {f"{section}.{key}": value for section, keys in sections.items() for key, value in keys.items()}
+    return _override(former, values | {"site.state_dir": str(state_dir)})
+
+
+def _override(text: str, values: Mapping[str, object]) -> str | None:
+    """Set keys in a file, and keep its comments; None if its layout does not allow that, or the result is invalid."""
+    sections = tomllib.loads(text)
+    for dotted, value in values.items():
+        section, key = dotted.split(".")
+        if sections.get(section, {}).get(key, value) != value:
+            lines_before = rf"(^[ \t]*\[{section}\].*\n(?:(?![ \t]*\[).*\n)*?)"
+            text = re.sub(rf"{lines_before}[ \t]*{key}[ \t]*=.*\n?", r"\1", text, count=1, flags=re.MULTILINE)
+    with suppress(tomllib.TOMLDecodeError, ConfigError):
+        if (changed := with_values(text, values)) is not None:
+            parse(changed, "the backup's settings")
+            return changed
+    return None
+
+
 def _with_state_dir(text: str, state_dir: Path, report: Report) -> str:
     former = parse(text, "the backup's settings").state_dir
     if former == state_dir:
         return text
-    changed = with_values(re.sub(r"(?m)^[ \t]*state_dir[ \t]*=.*\n?", "", text), {"site.state_dir": state_dir})
+    changed = _override(text, {"site.state_dir": str(state_dir)})
     if changed is None:
         raise ConfigError(f"the backup's settings name the state folder {former}", mend=f"add --state-dir {former}")
     report.check.append(f"the state folder is now {state_dir}; it was {former}")

@@ -63,8 +63,7 @@ def restore(args: argparse.Namespace) -> int:
         if file.peek(len(SQLITE)).startswith(SQLITE):
             return _use_copy(args, found)
         refuse_encrypted_to_key(file, file.peek())
-        passphrase = normalized(known_passphrase(args.passphrase_file, BACKUP))
-        parts = read_backup(file, passphrase)
+        parts = read_backup(file, normalized(known_passphrase(args.passphrase_file, BACKUP)))
         about = read_about(next(parts)[1], SCHEMA_VERSION)
         text = next(parts)[1].text(FILE_BYTES_MAX)
         if found is None:

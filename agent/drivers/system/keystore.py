@@ -407,7 +407,7 @@ def load(directory: Path) -> SiteKeys:
             why="chain.pem is missing: this site has neither founded nor joined a cluster",
             mend=(
                 "run atoll init, or atoll join with a token; if it was a member, bring it back from its backup: "
-                "atoll restore FILE"
+                "atoll recover, or atoll restore FILE"
             ),
         )
     site = _load_ed25519(directory / "site.key")

@@ -117,3 +117,15 @@ def test_an_existing_settings_file_stays_and_its_differences_are_named(tmp_path)
 
     assert config.read_text() == "[listen]\nhttp_port = 8100\n"
     assert report.check[0].endswith("in listen.http_tokens")
+
+
+def test_a_file_that_only_says_where_a_new_machine_listens_is_completed_from_the_backup(tmp_path):
+    config = tmp_path / "atoll.toml"
+    config.write_text('[listen]\nmesh_host = "127.0.0.2"\n')
+    former = '[listen]\nhttp_tokens = "always"\nmesh_host = "127.0.0.1"\n[erasure]\nadmins = true\n'
+
+    restore_settings(config, tmp_path, [Source(tmp_path, None, 0.0, "shop", former)], Report(), is_new_disk=True)
+
+    settings = load(config)
+    assert (settings.listen.mesh_host, settings.listen.http_tokens) == ("127.0.0.2", "always")
+    assert settings.erasure.admins
