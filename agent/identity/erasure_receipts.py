@@ -44,6 +44,8 @@ class Proof:
     statements: tuple[SignedStatement, ...]
     excused: tuple[tuple[Name, str], ...] = ()
     """The sites that cannot take part whatever they would say, each with the issuing site's reason."""
+    replaced: tuple[bytes, ...] = ()
+    """Ids of lost machines. Their statements prove no erasure, since a backup may have brought the person back."""
 
 
 def issue_receipt(proof: Proof, sign: Callable[[bytes], bytes]) -> dict[str, Any]:
@@ -98,22 +100,26 @@ def _summarize(proof: Proof) -> dict[str, Any]:
 
 def _list_sites(proof: Proof) -> list[dict[str, Any]]:
     stated: dict[tuple[str, bytes], list[Statement]] = {site: [] for site in proof.roster.sites}
+    found_at = set()
     for signed in proof.statements:
         identity, statement = read_statement(signed, proof.root)
         if statement.order != order_id(proof.order):
             raise Refused(f"the statement of {identity.claims.name} is about another erasure")
         position = find_position(proof.roster, identity)
         site = (identity.claims.name, b"") if position is None else proof.roster.sites[position]
-        stated.setdefault(site, []).append(statement)
+        if identity.site not in proof.replaced:
+            stated.setdefault(site, []).append(statement)
+        if statement.was_found:
+            found_at.add(site[0])
 
     excused = dict(proof.excused)
     rows = []
     for (name, _), statements in sorted(stated.items()):
-        row = {"site": name, "state": WAITING, "at": None, "was_found": False, "reason": "it has not answered yet"}
+        row: dict[str, Any] = {"site": name, "state": WAITING, "at": None, "was_found": name in found_at}
+        row["reason"] = "it has not answered yet"
         if statements:
             counted = max(statements, key=rank_statement)
             row |= {"state": _SHOWN_STATES[counted.state], "at": int(counted.at), "reason": counted.reason}
-            row["was_found"] = any(statement.was_found for statement in statements)
         elif name in excused:
             row |= {"state": NOT_TAKING_PART, "reason": excused[name]}
         rows.append(row)

@@ -95,8 +95,9 @@ class OrderBook:
     async def _run_in_turn(self, work: Callable[[OrderStore], T]) -> T | StoreFault:
         async with self._turn:
             try:
-                self._store = self._store or await asyncio.to_thread(OrderStore, self._path)
-                return await asyncio.to_thread(work, self._store)
+                store: OrderStore = self._store or await asyncio.to_thread(OrderStore, self._path)
+                self._store = store
+                return await asyncio.to_thread(work, store)
             except (sqlite3.Error, OSError, UnicodeDecodeError, Malformed, Refused) as error:
                 if isinstance(error, Malformed | Refused) or FORMAT.is_damage(error):
                     with suppress(OSError):  # the next use tries again

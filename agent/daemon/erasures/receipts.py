@@ -71,8 +71,8 @@ class ErasureDesk:
         officer = _from_hex(body.get("officer"))
         self._require_officer(officer)
         dataset = str(body.get("dataset"))
-        column, labels = await asyncio.to_thread(self._read_key_terms, dataset, body.get("residency") or ())
         sites = sorted([site.identity, *self._exchange.list_sites()], key=lambda identity: identity.site)
+        column, labels = await asyncio.to_thread(self._read_key_terms, dataset, body.get("residency") or (), sites)
         roster = Roster(tuple((identity.claims.name, identity.site[:SITE_PREFIX_BYTES]) for identity in sites))
         keepers = (site.identity, *self._exchange.list_callable()[:KEEPERS])
         order = Order(
@@ -92,7 +92,9 @@ class ErasureDesk:
         recipients = [identity.claims.gossip_key.hex() if identity.site in allowed else "" for identity in sites]
         return answer({"order": pack(order).hex(), "roster": pack(roster).hex(), "recipients": recipients})
 
-    def _read_key_terms(self, dataset: str, chosen: Sequence[str]) -> tuple[str, set[tuple[str, ...]]]:
+    def _read_key_terms(
+        self, dataset: str, chosen: Sequence[str], sites: Sequence[Identity]
+    ) -> tuple[str, set[tuple[str, ...]]]:
         """Return the column of the key, and the labels that bind it. Blocks."""
         settings = self._core.settings
         columns = {name: part.person for name, part in settings.datasets.items()}
@@ -110,7 +112,17 @@ class ErasureDesk:
         # A misspelt name must not lift a residency, and the person may be in any data set with this column.
         column = column_name(columns.get(dataset, ""))
         meant = [name for name in columns if name == dataset or _may_share_keys(column, column_name(columns[name]))]
+        if not (meant or chosen):
+            self._require_one_jurisdiction(dataset, sites)
         return column, {tuple(chosen)} if chosen else {label for name in meant for label in labels[name] if label}
+
+    def _require_one_jurisdiction(self, dataset: str, sites: Sequence[Identity]) -> None:
+        if len(places := sorted({identity.claims.jurisdiction for identity in sites})) > 1:
+            raise UsageError(
+                "it is not known where the person's key may go",
+                why=f"this site has no data set {dataset!r:.80}, whose residency would say that",
+                mend=f"name the jurisdictions, such as --residency {','.join(places)}",
+            )
 
     def _require_officer(self, officer: bytes) -> None:
         if not (officer in self._core.settings.erasure.officers_by_key or self._participation.find_admin(officer)):
@@ -170,6 +182,7 @@ class ErasureDesk:
             roster=message.roster,
             statements=tuple(dict.fromkeys(statements.values())),
             excused=self._list_excused(book.orders[erasure], message.roster),
+            replaced=tuple(sorted(self._core.identities.retired())),
         )
         return answer(await asyncio.to_thread(issue_receipt, proof, self._core.signer.sign))
 

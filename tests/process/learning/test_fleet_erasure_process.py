@@ -100,6 +100,11 @@ def test_a_site_waits_while_another_spelling_or_its_own_table_has_the_person(fle
     assert fetch_receipt(hub, receipt)["done"] == ["kiel"]
 
 
+def test_a_site_without_the_data_set_asks_where_the_key_may_go(fleet):
+    refused = fleet[0].cli("dataset", "forget", "visits", "--person", "Ursula", "--fleet", ok=False)
+    assert "--residency DE,US" in refused.stderr
+
+
 def test_a_site_obeys_only_the_officers_that_it_names(fleet, tmp_path):
     hub, kiel, _ = fleet
     key = str(tmp_path / "dpo.key")
@@ -151,15 +156,18 @@ def test_a_site_that_is_recovered_with_new_keys_does_not_bring_a_person_back(fle
     kiel.cli("reload")
     kiel.cli("backups", "now")
     kiel.cli("dataset", "forget", "visits", "--person", "Tamara")
+    _, earlier = erase(hub, "Nobody")
     kiel.kill()
     shutil.rmtree(kiel.state_dir)
     _, receipt = erase(hub, "Simon")
 
     token = hub.json("token", "create", "--name", "kiel", "--recover")["token"]
     kiel.cli("recover", token, "--backup-key", key, timeout_s=200)
+    assert "NOT COMPLETE" in hub.cli("erasure", "receipt", earlier["erasure"], "--wait", "1s", ok=False).stdout
     kiel.start().wait_ready(120)
     wait_for(lambda: "labelled" in has(kiel, "Bystander"), 90, "the samples are unlocked", [kiel])
     assert has(kiel, "Tamara") == has(kiel, "Simon") == set()
+    assert fetch_receipt(hub, earlier)["done"] == ["kiel"]
     assert fetch_receipt(hub, receipt)["done"] == ["kiel"]
 
 

@@ -92,3 +92,11 @@ def test_the_issuing_site_cannot_speak_for_another_or_leave_it_out():
         make_receipt(ordered, KIEL.state(make_order(), "done"))
     with pytest.raises(Refused, match="other sites"):
         make_receipt(ordered, roster=Roster(ordered.roster.sites[:1]))
+
+
+def test_a_recovered_site_waits_until_its_new_keys_have_signed():
+    ordered = make_order()
+    statements = [KIEL.state(ordered, "done")]
+    assert make_receipt(ordered, *statements, replaced=(KIEL.id,))["done"] == []
+    statements.append(Signer("kiel", replaces=(KIEL.id,)).state(ordered, "done"))
+    assert make_receipt(ordered, *statements, replaced=(KIEL.id,))["done"] == ["kiel"]
