@@ -105,7 +105,8 @@ class BackupSchedule:
             watched += [holder.site for holder in self._rank_members()]
         living = {other for other in watched if other in members and members[other].state not in LOST}
         is_closed = site.transfers.closed_for_s(monotonic_s()) > 0
-        return self._core.settings, site.identity.claims, self._find_period(wall_s()), is_closed, living
+        starts = {other: members[other].record.boot_epoch for other in living}  # a holder may have been recovered
+        return self._core.settings, site.identity.claims, self._find_period(wall_s()), is_closed, starts
 
     def _find_period(self, at: float) -> int:
         return find_period(self._core.site.identity.claims.name, self._core.settings.backups.every_hours * 3600, at)
