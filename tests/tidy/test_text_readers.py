@@ -73,7 +73,7 @@ MACHINES = {
     "cli/site/backup.py": {"_copy_running_database", "_copy_usage", "_database", "_open_in_turn", "write_site"},
     "cli/recovery/command.py": {"Recovery.run"},
     "cli/recovery/sources.py": {"Source.read_secret", "unpack_backup"},
-    "cli/recovery/workspace.py": {"Workspace.prepare"},
+    "cli/recovery/workspace.py": {"Workspace.list_own_datasets", "Workspace.prepare"},
     "daemon/core/note_state.py": {"_read_secret"},
     "drivers/database/former_audit_logs.py": {"_count_entries"},
     "drivers/system/former_keys.py": {"read_former_keys"},

@@ -108,7 +108,7 @@ def _verify_file(args: argparse.Namespace) -> int:
             raise UsageError(
                 "the cluster of the log is not known",
                 why="this machine is not a site, so it has no cluster id to check the log against",
-                mend="give the id with --cluster; atoll status shows it at any site",
+                mend="give the id with --cluster; atoll status --json shows it at any site",
             ) from None
     try:
         with open_text(args.file) as file:

@@ -74,7 +74,7 @@ def verify(args: argparse.Namespace) -> int:
         raise UsageError(
             "the cluster of the receipt is not known",
             why="this machine is not a site, so it has no cluster id to check the receipt against",
-            mend="give the id with --cluster; atoll status shows it at any site",
+            mend="give the id with --cluster; atoll status --json shows it at any site",
         ) from None
     try:
         receipt: Any = json.loads(read_text(args.file, RECEIPT_BYTES_MAX))

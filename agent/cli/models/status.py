@@ -71,7 +71,7 @@ def status(args: argparse.Namespace) -> int:
 
 def _read_files(client: AdminClient, model: str) -> list[Json]:
     try:
-        return list(client.get("/1/model-files", model=model)["files"])
+        return list(client.get("/1/model-files", model=model).get("files", ()))
     except NotFound:  # the agent here is older
         return []
 

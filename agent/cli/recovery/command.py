@@ -67,7 +67,7 @@ def recover(args: argparse.Namespace) -> int:
     settings, config = recovery.workspace.settings, config_path(args)
     require_stopped(settings)
     if is_packaged(config):
-        stop_service()  # an agent without keys fails and restarts every second
+        stop_service(waits=True)  # an agent without keys fails and restarts every second
     make_state_dir(settings)
     with _locked(settings):
         try:
@@ -259,7 +259,7 @@ class Recovery:
         report.backups = [{"made_at": backup.made_at, "from": backup.origin} for backup in backups]
         stage_site(workspace, sources, is_issuer=self._is_issuer, has_fleet=self._has_fleet)
         describe_database(sources, report, has_fleet=self._has_fleet)
-        restore_stores(workspace.settings, backups, report)
+        restore_stores(workspace, backups, report)
         restore_settings(config, workspace.settings.state_dir, backups, report, is_new_disk=sources == backups)
         report.check += add_settings(config, workspace.found_settings)
         settings = read_recovered_settings(config, workspace)

@@ -23,7 +23,6 @@ from agent.cli.site.restored_totals import restore_totals
 from agent.cli.site.restored_usage import restore_usage
 from agent.config.initial_config_file import render, with_values
 from agent.config.read import FILE_BYTES_MAX, parse
-from agent.config.settings import SiteSettings
 from agent.daemon.core.note_state import SECRET_FILE
 from agent.daemon.core.startup_state_loading import mark_restored
 from agent.drivers.database import sample_store
@@ -98,9 +97,11 @@ async def _stage_database(
     await keep_restrictions(path, workspace.settings, keys)
 
 
-def restore_stores(settings: SiteSettings, backups: Sequence[Source], report: Report) -> None:
+def restore_stores(workspace: Workspace, backups: Sequence[Source], report: Report) -> None:
     """Add the backups' samples, totals, usage and meanings of tensors to those on this machine."""
-    for name in datasets_in(settings.samples_dir):
+    settings = workspace.settings
+    own = [name for name in workspace.list_own_datasets() if name in datasets_in(settings.samples_dir)]
+    for name in own:
         if _is_sound(settings.samples_dir / name / sample_store.FILE_NAME):
             report.kept.append(f"the samples of {name}")
         elif any(name in datasets_in(backup.folder / StateFolder.SAMPLES) for backup in backups):
@@ -109,9 +110,12 @@ def restore_stores(settings: SiteSettings, backups: Sequence[Source], report: Re
         else:
             report.lost.append(f"the samples of {name}: they are damaged, and in no backup (docs/operate/damage.md)")
     for backup in backups:
-        for name in restore_samples(backup.folder / StateFolder.SAMPLES, settings.samples_dir):
+        samples = backup.folder / StateFolder.SAMPLES
+        lacked = set(datasets_in(samples)).difference(own)
+        for name in sorted(lacked.union(restore_samples(samples, settings.samples_dir))):
+            own.append(name)
             report.restored.append(f"the samples of {name}; the agent repeats later erasures before they are used")
-            report.lost.append(f"samples and labels of {name} from after {utc(backup.made_at)}")
+            report.lost.append(f"samples and labels of {name} from {utc(backup.made_at)} until the loss")
         if totals := restore_totals(backup.folder / StateFile.TOTALS, settings.totals_path):
             report.restored.append(f"totals of streams: {totals}")
         if usage := restore_usage(backup.folder / StateFile.USAGE, settings.usage_path):

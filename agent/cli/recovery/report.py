@@ -42,7 +42,7 @@ class Report:
             "check": self.check,
         }
         for title, lines in sections.items():
-            for line in lines:
+            for line in dict.fromkeys(lines):  # several backups may say the same
                 print(f"{title:<10} {clean(line)}")
 
 

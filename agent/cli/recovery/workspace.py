@@ -4,9 +4,12 @@ import shutil
 from dataclasses import dataclass, field, replace
 from pathlib import Path
 
+from agent.cli.site.backup_samples import datasets_in
 from agent.config.settings import SiteSettings
 from agent.drivers.system.state_files import replace_file
 from agent.foundation.state_entries import StateFolder
+
+_OWN_DATASETS = "own-datasets"
 
 
 @dataclass(frozen=True, slots=True)
@@ -60,7 +63,13 @@ class Workspace:
         self.remove_copies()
         for folder in (self.folder, self.agent.state_dir, self.sources, self.staged):
             folder.mkdir(0o700, exist_ok=True)
+        if not marker.exists():
+            replace_file(self.folder / _OWN_DATASETS, " ".join(datasets_in(self.settings.samples_dir)).encode())
         replace_file(marker, purpose.encode())
+
+    def list_own_datasets(self) -> list[str]:
+        """Return the data sets that had samples here before the first attempt, which may have restored others."""
+        return (self.folder / _OWN_DATASETS).read_text().split()
 
     def remove_copies(self) -> None:
         """Delete the decrypted data, which no erasure would reach."""

@@ -248,7 +248,9 @@ def moment(text: str) -> datetime:
 def cluster(text: str) -> bytes:
     """A cluster's id."""
     if not re.fullmatch("[0-9a-f]{64}", text):
-        raise argparse.ArgumentTypeError(f"{text!r} is not a cluster id: 64 hexadecimal digits")
+        raise argparse.ArgumentTypeError(
+            f"{text!r} is not a cluster id: 64 hexadecimal digits, as in atoll status --json"
+        )
     return bytes.fromhex(text)
 
 

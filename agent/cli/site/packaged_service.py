@@ -29,9 +29,10 @@ def is_packaged(config: Path) -> bool:
     )
 
 
-def stop_service() -> None:
+def stop_service(*, waits: bool = False) -> None:
     """Stop the unit of a machine that is no site yet: if it has settings, its agent fails and restarts every second."""
-    run_process(["systemctl", "stop", "--no-block", UNIT], SYSTEMCTL_S_MAX)
+    options = [] if waits else ["--no-block"]
+    run_process(["systemctl", "stop", *options, UNIT], SYSTEMCTL_S_MAX)
 
 
 def start_service() -> None:

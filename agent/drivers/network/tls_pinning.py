@@ -32,5 +32,5 @@ def require_site(connection: Connection | None, verify: Verify, site: SiteId | N
         if (identity := peer_identity(connection, verify)) is None:
             raise Refused("the peer shows no certificate")
     except AtollError as error:
-        raise ssl.SSLCertVerificationError(str(error)) from error
+        raise ssl.SSLCertVerificationError(None, str(error)) from error  # with one argument, it prints a tuple
     return identity

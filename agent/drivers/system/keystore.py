@@ -493,6 +493,8 @@ def load_root(path: Path, passphrase: str) -> RootKey:
     Raises:
         ConfigError: missing, damaged, readable by others, or the passphrase is wrong.
     """
+    if not path.with_name("root.pem").exists():
+        raise ConfigError(f"there is no root.pem beside {path}", mend="copy identity/root.pem of any site there")
     certificate = _load_certificates(path.with_name("root.pem"))[0]
     data = plain_pem(_read(path, is_private=True))
     try:

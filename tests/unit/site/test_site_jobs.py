@@ -129,7 +129,7 @@ def test_a_site_with_a_paid_link_trains_at_night():
     world, hour = World(), [12]
     one = world.add()
     machine = with_parameters(world, one)
-    one.site._transfers = TransferHours("22:00-06:00", lambda _: hour[0] * 3600)
+    one.site.transfers = TransferHours("22:00-06:00", lambda _: hour[0] * 3600)
     world.feed(one, WallClock(0.0))
     assert "waits for 22:00-06:00" in one.site.site_jobs.refusal(machine.job)
     assert any(isinstance(effect, job.ReleaseTrainer) for effect in one.others)

@@ -7,13 +7,14 @@ from datetime import UTC, datetime
 import pytest
 
 from agent.cli.recovery import database
-from agent.cli.recovery.installation import install_site, restore_settings, stage_site
+from agent.cli.recovery.installation import install_site, restore_settings, restore_stores, stage_site
 from agent.cli.recovery.report import Report
 from agent.cli.recovery.sources import Source, copy_own_state
 from agent.cli.recovery.workspace import Workspace
 from agent.config.read import load
 from agent.config.settings import SiteSettings
 from agent.daemon.core.store_queries import read_rows
+from agent.drivers.database.sample_store import SampleStore
 from agent.drivers.database.store_schema import TABLES
 from agent.drivers.system import keystore
 from agent.foundation.database_write_requests import Put
@@ -129,3 +130,14 @@ def test_a_file_that_only_says_where_a_new_machine_listens_is_completed_from_the
     settings = load(config)
     assert (settings.listen.mesh_host, settings.listen.http_tokens) == ("127.0.0.2", "always")
     assert settings.erasure.admins
+
+
+def test_a_repeated_recovery_does_not_take_the_backups_samples_for_the_machines_own(workspace):
+    for _ in range(2):
+        workspace.prepare("test")
+        backup, report = Source(workspace.sources, None, 0.0, "shop"), Report()
+        SampleStore(backup.folder / "samples/visits").close()
+
+        restore_stores(workspace, [backup], report)
+
+        assert (report.kept, len(report.lost)) == ([], 1)
