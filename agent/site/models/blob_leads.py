@@ -28,11 +28,14 @@ class BlobLeads:
         self._catalog, self._swim, self._identities = catalog, swim, identities
         self._site_jobs, self._versions = site_jobs, versions
 
-    def of_model(self, version: ModelVersion) -> Leads:
-        """For the files of a model. Sites fetch in the order of a rollout, so that each has earlier waves in front."""
+    def of_model(self, version: ModelVersion, *, is_alone: bool = False) -> Leads:
+        """For the files of a model. Sites fetch in the order of a rollout, so that each has earlier waves in front.
+
+        ``is_alone``: this site does not take its place in that order.
+        """
         job = self._publisher(version)
         origins = (*_named(version.origin), *(() if job is None else self._keepers(job)))
-        fetchers = in_order(f"{version.name}:{version.version}", self._wanting(version, job))
+        fetchers = [] if is_alone else in_order(f"{version.name}:{version.version}", self._wanting(version, job))
         holders = partial(self._serving, model_key(version.name, version.version))
         return Leads(version.residency, origins, holders, fetchers, partial(self._guesses, version))
 

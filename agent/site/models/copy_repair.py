@@ -39,7 +39,7 @@ SERVERS_ENOUGH: Final = 3
 LIKELY_MAX: Final = 6
 """Sites of each kind that are asked whether they have the files, before a copy is ordered."""
 SEARCHES_MAX: Final = 32
-RANKED_MAX: Final = 4000
+RANKED_MAX: Final = 2000
 """Searches that one look begins, and the members that they rank together; that takes some tens of milliseconds."""
 CALLS_MAX: Final = 32
 """With so many open calls, further searches wait."""

@@ -1,6 +1,7 @@
 """Which sites are likely to have the files of a model version, and which may keep a spare copy."""
 
 from collections.abc import Iterator
+from functools import cache, partial
 from typing import Final
 
 from agent.catalog.deployment_site_matching import SiteProperties, place_of, selects
@@ -53,7 +54,7 @@ class FilePlaces:
 
     def list_likely_holders(self, version: ModelVersion) -> list[SiteId]:
         """Return the running sites that serve a version or had it first, metered ones last."""
-        leads = self._leads.of_model(version)
+        leads = self._leads.of_model(version, is_alone=True)
         sites = dict.fromkeys((*leads.origins, *leads.holders()))
         records = [record for site in sites if (record := self.living_record(site)) is not None]
         return [record.site for record in sorted(records, key=lambda record: record.is_metered)]
@@ -81,7 +82,7 @@ class FilePlaces:
 
     def may_keep_here(self, version: ModelVersion) -> bool:
         """Whether this site is among ``list_keepers``."""
-        return self._may_keep(version, self._swim.record, self._own_place)
+        return _takes_spares(self._swim.record) and self._allows(version, self._own_place.jurisdiction)
 
     def find_left_to_this_site(self, versions: dict[bytes, ModelVersion]) -> Iterator[bytes]:
         """Yield the keys of the versions that an older site has, and that this site looks after in its place."""
@@ -98,14 +99,17 @@ class FilePlaces:
     def _keepers(self, version: ModelVersion) -> Iterator[tuple[SiteRecord, SiteProperties]]:
         if self.may_keep_here(version):
             yield self._swim.record, self._own_place
+        allows = cache(partial(self._allows, version))
         for site, candidate in self._versions.shortlists.candidates().items():
             record = self.living_record(site)
-            if record is not None and is_reachable(record) and self._may_keep(version, record, candidate.place):
+            if record and is_reachable(record) and _takes_spares(record) and allows(candidate.place.jurisdiction):
                 yield record, candidate.place
 
-    def _may_keep(self, version: ModelVersion, record: SiteRecord, place: SiteProperties) -> bool:
-        if record.is_metered or not supports(record, Capability.RECOVERY):
-            return False
+    def _allows(self, version: ModelVersion, jurisdiction: str) -> bool:
         deployment = self._deployed.deployment(version.name)
         labels = version.residency, deployment.jurisdictions if deployment else ()
-        return all(is_within(place.jurisdiction, label, self._identities.groups) for label in labels)
+        return all(is_within(jurisdiction, label, self._identities.groups) for label in labels)
+
+
+def _takes_spares(record: SiteRecord) -> bool:
+    return not record.is_metered and supports(record, Capability.RECOVERY)

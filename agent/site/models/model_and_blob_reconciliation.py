@@ -609,8 +609,8 @@ class SiteBlobs:
                 self.search.find(digest, leads, BLOB_BYTES_MAX, partial(self.site_models.must_pause, digest))
 
     def _fetch_spare(self, version: ModelVersion, holder: SiteId) -> None:
-        leads = self.leads.of_model(version)
-        leads = replace(leads, origins=(holder, *leads.origins), fetchers=())
+        leads = self.leads.of_model(version, is_alone=True)
+        leads = replace(leads, origins=(holder, *leads.origins))
         missing = set(version.blobs) - self.held
         self._label_models(missing)
         self._offer_model(version)

@@ -1,0 +1,34 @@
+"""Real sites behind NAT keep a second copy of the model that only their hub serves, also if the hub runs 0.4."""
+
+import pytest
+from daemon_cluster import wait_for
+from nat_networks import NEEDS_ROUTERS, internet
+from released_sites import ReleasedSite, released_program
+from serving_site import times_model
+
+pytestmark = NEEDS_ROUTERS
+
+
+@pytest.mark.parametrize("release", ["", pytest.param("68b4605d", marks=pytest.mark.prove)])
+def test_a_shop_keeps_the_model_of_the_hub_and_warns_when_its_copy_is_the_last(release):
+    with internet() as net:
+        hub = net.site("hub", net.server("hub"), kind=ReleasedSite)
+        if release:
+            hub.program = released_program(net.folder / "released", release)
+        hub.found()
+        shop = net.site("shop", net.shop("shop")).join(hub)
+        hub.cli("model", "push", str(times_model(hub.folder, 2)), "--name", "double", "--sites", "hub")
+        copy = shop.state_dir / "blobs/data" / hub.model("double", "1")["digest"]
+
+        def shop_says(text, *words):
+            wait_for(lambda: text in shop.cli(*words, ok=False).stdout, 60, text, [hub, shop])
+
+        shop_says("the files of double:1 are at hub, shop", "model", "status", "double")
+        shop.stop()
+        shop.start().wait_ready()
+        shop_says("a spare copy", "blobs", "list")
+        copy.unlink()
+        wait_for(copy.exists, 60, "the deleted copy is back", [hub, shop])
+        hub.stop()
+        shop_says("shop has the last copy of double:1", "model", "status")
+        shop_says("shop has the last copy of double:1", "doctor")
