@@ -46,14 +46,14 @@ def _compiled(commit: str) -> Path:
 class ReleasedSite(NetworkSite):
     """Its agent and its commands are those of ``program``, while that is set."""
 
-    def cli(self, *arguments, ok=True, text=""):
+    def cli(self, *arguments, ok=True, text="", timeout_s=CLI_S_MAX):
         if not self.program:
-            return super().cli(*arguments, ok=ok, text=text)
+            return super().cli(*arguments, ok=ok, text=text, timeout_s=timeout_s)
         done = subprocess.run(
             [*self.within, *self.program, *arguments, "--config", str(self.config)],
             capture_output=True,
             text=True,
-            timeout=CLI_S_MAX,
+            timeout=timeout_s,
             input=text,
             check=False,
         )

@@ -11,9 +11,10 @@ import pytest
 import year_actions
 import year_checks as checks
 import year_faults
+import year_losses
 from year_machines import DAY_S, Clock, Disk, isolated
 from year_observations import lasting_files
-from year_plan import FAULTS, ROUTINE, SPARED, STEPS_MIN, plan
+from year_plan import FAULTS, LOSSES, ROUTINE, SPARED, STEPS_MIN, one_hub_plan, plan
 from year_violations import Violations
 
 from agent.drivers.database.outbox import Outbox
@@ -34,6 +35,10 @@ def finding(check, *, ok=False):
     return {"check": check, "ok": ok, "evidence": ""}
 
 
+def budget(spent, *, is_in_doubt=False):
+    return {"patients": {"spent": spent, "is_in_doubt": is_in_doubt}}
+
+
 A, B = event(1, 5), event(2, 6)
 ENDED = "gateway ended (killed by SIGKILL); it is started again in 0.1 s\n"
 CASES = {
@@ -50,6 +55,19 @@ CASES = {
     "a refund": (checks.lost_charges, [{"epsilon": 2}], {"epsilon": 3}, {"epsilon": 1.9}),
     "a forgotten account": (checks.lost_charges, [{"job": 1}], {"job": 1}, {}),
     "a token that works again": (checks.differences, [{"anna": 401}], {"anna": 401}, {"anna": 200}),
+    "a lost label": (checks.lost_items, [{"anna": "low"}], {"anna": "low", "ben": "high"}, {"ben": "high"}),
+    "a changed label": (checks.lost_items, [{"anna": "low"}], {"anna": "low"}, {"anna": "high"}),
+    "a lost token": (checks.lost_items, [{"till": 200}], {"till": 200}, {"till": 401}),
+    "a lost model": (checks.lost_items, [{"central": [5, 10]}], {"central": [5, 10]}, {}),
+    "a lost former audit log": (checks.lost_former_entries, [[{"entry": "a"}]], [{"entry": "a"}], [{"entry": "b"}]),
+    "a revoked token that is answered": (checks.accepted_token, ["anna"], 401, 200),
+    "a revoked token that only lacks its model": (checks.accepted_token, ["anna"], 503, 404),
+    "an erased person in an export": (checks.returned_persons, [{"anna"}], {"ben": "low"}, {"anna": "low"}),
+    "an erased person in a file": (checks.returned_persons, [{"anna"}], "\0ben\0", "\0anna\0"),
+    "a budget as it was at the backup": (checks.grown_budgets, [budget(2)], budget(2), budget(1)),
+    "a budget that does not wait": (checks.grown_budgets, [budget(2)], budget(1, is_in_doubt=True), budget(1)),
+    "a budget that is gone": (checks.grown_budgets, [budget(2)], budget(3), {}),
+    "backups that pile up": (checks.surplus_backups, [2], [{"began_at": 1}] * 2, [{"began_at": 1}] * 3),
     "a further document": (checks.differences, [{}], {}, {"policy": "1"}),
     "a problem": (checks.complaints, [], [finding("clock", ok=True)], [finding("clock")]),
     "another problem than the excused": (checks.complaints, [[finding("clock")]], ["clock"], ["disk"]),
@@ -102,6 +120,27 @@ def test_each_plan_has_every_action_and_fault(length):
         assert {name for one in steps for name in one.actions} == set(ROUTINE) <= vars(year_actions).keys()
         assert {name for one in steps for name in one.faults.values()} == set(FAULTS) <= vars(year_faults).keys()
         assert not any(SPARED in (one.restarted, *one.faults) for one in steps)
+
+
+def test_each_plan_for_one_hub_destroys_its_disk_and_spends_before_each_loss():
+    for seed in range(20):
+        steps = one_hub_plan(seed, 29)
+        first = dict(steps[0].losses)
+        assert first.pop("hub") == "dead_disk"
+        assert set(first.values()) == set(LOSSES) <= vars(year_losses).keys()
+        assert all("train_privately" in step.actions and SPARED not in step.losses for step in steps if step.losses)
+        assert [step.losses for step in steps] != [step.losses for step in one_hub_plan(seed + 1, 29)]
+
+
+@pytest.mark.root
+def test_a_replaced_disk_is_empty(tmp_path):
+    disk = Disk(tmp_path / "disk")
+    try:
+        (disk.folder / "state").mkdir()
+        disk.replace()
+        assert [path.name for path in disk.folder.iterdir()] == ["lost+found"]
+    finally:
+        disk.unmount()
 
 
 @pytest.mark.root

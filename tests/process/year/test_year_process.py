@@ -1,7 +1,8 @@
 """A year in an hour: eight real sites behind NAT use everything at once, through faults, while their clocks jump.
 
 ``year_plan`` turns a seed into steps of ``year_actions`` and ``year_faults``. ``year_run`` carries them out under
-``year_traffic``, and gives ``year_observations`` to ``year_checks``. See docs/contribute.md for seeds and lengths.
+``year_traffic``, and gives ``year_observations`` to ``year_checks``. A smaller fleet also suffers ``year_losses``,
+and must keep its ``year_stakes``. See docs/contribute.md for seeds and lengths.
 """
 
 import json
@@ -44,12 +45,12 @@ def test_each_action_and_fault_once(tmp_path):
 
 
 @pytest.mark.timeout(1200)
-def test_a_fleet_with_one_hub_outlives_its_restoration(tmp_path):
+def test_a_fleet_with_one_hub_recovers_from_dead_disks_and_a_damaged_database(tmp_path):
     check_run(tmp_path, 0, 1, hubs=1)
 
 
 @pytest.mark.prove
-@pytest.mark.timeout(STEPS * 600)
+@pytest.mark.timeout(600 + STEPS * 600)
 @pytest.mark.parametrize("seed", SEEDS)
 @pytest.mark.parametrize("hubs", [2, 1])
 def test_a_whole_year(tmp_path, seed, hubs):

@@ -76,6 +76,7 @@ def found_fleet(fleet: Fleet) -> None:
     _append_rows(fleet, "patients", 1000)
     add_rows(fleet)
     hub = fleet.hub.found()
+    shutil.copytree(hub.identity_dir / "operator", fleet.root_key_file.parent)
     shops = [fleet.sites[name] for name in FOUNDERS[1:] if name in fleet.sites]
     for shop in shops:
         shop.cli("join", token_for(hub, shop.name))
@@ -83,6 +84,9 @@ def found_fleet(fleet: Fleet) -> None:
     _add_admin(fleet)
     fleet.token = _create_token(fleet, "till")
     _push(fleet, "far", 7, 7, "--sites", "shop-1,shop-3")
+    if fleet.has_backups:
+        _push(fleet, "central", 5, 5, "--sites", "hub")
+        _push(fleet, "triage", 1, 1, "--everywhere")
     roll_out(fleet, "--everywhere")
     fleet.as_admin("apply", "-", "--yes", text=CATALOG)
     wait_for(lambda: hub.alive() == fleet.sites.keys() & FOUNDERS, START_S_MAX, "the shops have started")

@@ -65,6 +65,44 @@ def lost_charges(before: dict[str, float], now: dict[str, float]):
             yield f"{name} is {now.get(name, 0)}, but should be at least {amount}"
 
 
+def lost_items(backed_up: dict, found: dict):
+    """The site may have more than its backup had."""
+    return differences(backed_up, {key: found.get(key) for key in backed_up})
+
+
+def lost_former_entries(backed_up: list[dict], found: list[dict]):
+    if lost := {row["entry"] for row in backed_up} - {row["entry"] for row in found}:
+        yield f"{len(lost)} of {len(backed_up)} audit entries from before the backup are lost"
+
+
+def accepted_token(name: str, status: int):
+    """A site that does not know yet whether the token is revoked may also say that it is unavailable."""
+    if status not in (401, 503):
+        yield f"the revoked token {name} gets {status}"
+
+
+def returned_persons(erased: set[str], found):
+    """``found``: the keys of samples, or the text of a file."""
+    for person in sorted(erased):
+        if person in found:
+            yield f"the erased {person} is back"
+
+
+def grown_budgets(before: dict[str, dict], now: dict[str, dict]):
+    """A budget that is in doubt releases nothing, whatever it shows."""
+    for dataset, former in before.items():
+        budget = now.get(dataset, {"spent": 0, "is_in_doubt": False})
+        if budget["spent"] < former["spent"] and not budget["is_in_doubt"]:
+            yield f"{dataset} had spent epsilon {former['spent']}, and goes on from {budget['spent']}"
+
+
+def surplus_backups(kept: int, backups: list[dict]):
+    """A damaged database begins another series, which must not displace the good one."""
+    for count in Counter(backup["began_at"] for backup in backups).values():
+        if count > kept:
+            yield f"{count} backups are kept, not {kept}"
+
+
 def differences(wanted: dict, found: dict):
     for key in sorted(wanted.keys() | found.keys()):
         if wanted.get(key) != found.get(key):

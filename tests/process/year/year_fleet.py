@@ -48,6 +48,23 @@ url = "{source}"
 [sinks.out]
 url = "{sink}"
 """
+BACKUPS_KEPT = 2
+BACKUPS = """
+[backups]
+recipients = ["{recipient}"]
+samples = true
+keep = {kept}
+"""
+CLASSES = ["low", "high"]
+SAMPLES = f"""
+[datasets.triage]
+collect = "triage"
+person = "patient"
+classes = {json.dumps(CLASSES)}
+samples_per_day = 1000000
+[erasure]
+admins = true
+"""
 START_S_MAX = 180
 
 
@@ -101,6 +118,13 @@ class Fleet:
         for name in self.sites.keys() & RELEASED:
             self.sites[name].program = released_program(net.folder / "released", PREVIOUS_RELEASE)
 
+        self.backup_key = net.folder / "backup.key"
+        self.root_key_file = net.folder / "safe/root.key"
+        self.root_key = "--root-key", str(self.root_key_file), "--passphrase-file", str(self.hub.folder / "passphrase")
+        self.has_backups = has_one_hub
+        if self.has_backups:
+            self._schedule_backups()
+
         self.done: Counter[str] = Counter()
         """How often each thing has happened."""
         self.token = ""
@@ -123,6 +147,13 @@ class Fleet:
             settings += DATA.format(folder=site.folder, source=site.broker.url("pump"), sink=site.broker.url("events"))
         site.configure(settings, f'http_tokens = "always"\n{listen}')
 
+    def _schedule_backups(self) -> None:
+        recipient = self.hub.json("backups", "key", str(self.backup_key))["recipient"]
+        for site in self.sites.values():
+            with site.config.open("a") as settings:
+                settings.write(BACKUPS.format(recipient=recipient, kept=BACKUPS_KEPT))
+                settings.write(SAMPLES if site in self.with_data else "")
+
     def running(self) -> list[YearSite]:
         return [site for site in self.sites.values() if site.process]
 
@@ -134,4 +165,4 @@ class Fleet:
         return self.hub.cli(*words, "--admin-key", self.admins[-1]["file"], text=text).stdout
 
     def with_root_key(self, *words: str) -> None:
-        self.hub.cli(*words, "--passphrase-file", str(self.hub.folder / "passphrase"))
+        self.hub.cli(*words, *self.root_key)

@@ -58,6 +58,9 @@ class Disk:
     def __init__(self, folder: Path) -> None:
         self.folder, self._image = folder, folder.with_suffix(".image")
         folder.mkdir()
+        self._format()
+
+    def _format(self) -> None:
         with self._image.open("wb") as file:
             file.truncate(DISK_BYTES)
         subprocess.run([tool("mkfs.ext4"), "-qF", "-m0", "-J", "size=4", self._image], check=True)
@@ -68,6 +71,12 @@ class Disk:
 
     def unmount(self) -> None:
         subprocess.run(["umount", "-l", self.folder], check=True)
+
+    def replace(self) -> None:
+        """Put an empty disk in its place."""
+        self.unmount()
+        self._image.unlink()
+        self._format()
 
     def lose_power(self) -> None:
         """Drop all that was not synced."""

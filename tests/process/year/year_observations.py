@@ -1,6 +1,7 @@
 """Reads from a running site what the checks compare."""
 
 import base64
+import json
 from collections import Counter
 from contextlib import suppress
 from pathlib import Path
@@ -15,6 +16,8 @@ from agent.wire.messagepack_codec import unpack
 
 AUDIT_ENTRY_BYTES, EVENT_BYTES = 500, 400
 """The audit log and the outbox grow by design, up to limits that no run reaches."""
+GROWING_FOLDERS = {"backups", "former-audit-logs"}
+"""These have copies of audit logs. The number of backups has a check of its own."""
 WAL_BYTES = {"atoll.db-wal": 4 << 20, "outbox.db-wal": 1 << 20}
 """SQLite's logs start empty and fill up to their checkpoint, over many steps. Only more than that is growth."""
 LASTING_STEPS = 3
@@ -63,6 +66,16 @@ def charges(site: YearSite) -> dict[str, float]:
     return found
 
 
+def budgets(site: YearSite) -> dict[str, dict]:
+    return {ledger["dataset"]: ledger for ledger in site.get("/1/privacy")["datasets"] if ledger["epsilon_total"]}
+
+
+def last_backup_at(site: YearSite) -> float:
+    """When the newest backup was made that another site holds."""
+    held = (backup for backup in site.get("/1/backups")["backups"] if set(backup["holders"]) - {site.name})
+    return max((backup["made_at"] for backup in held), default=0.0)
+
+
 def counted_updates(job: dict, site: YearSite) -> dict[str, int]:
     """What the job's committee says that the site has given, in the form of ``charges``."""
     counted = Counter(one["name"] for row in job["rounds_done"] for one in row["counted"])
@@ -74,6 +87,12 @@ def audit_entries(site: YearSite) -> list[dict]:
     while rows := site.get("/1/audit/entries", after=str(found[-1]["sequence"] if found else 0))["rows"]:
         found += rows
     return found
+
+
+def former_audit_entries(site: YearSite) -> list[dict]:
+    """The entries that the site has signed with the keys from before its recoveries."""
+    exports = site.identity_dir.glob("former-audit-logs/*.jsonl")
+    return [json.loads(line) for export in exports for line in export.read_text().splitlines()[1:]]
 
 
 def audited_requests(entries: list[dict]) -> set[str]:
@@ -97,7 +116,9 @@ def resources(site: YearSite, entries: int, events: int, file_ages: dict[str, di
     found = Counter({("disk", site.name): -entries * AUDIT_ENTRY_BYTES - events * EVENT_BYTES})
     # A site may hold any number of the versions that the admin keeps, but has to delete the retired ones.
     kept = {one["digest"] for one in site.get("/1/models")["models"] if not one["is_retired"]}
-    for path in (one for one in site.state_dir.rglob("*") if one.name not in kept):
+    for path in site.state_dir.rglob("*"):
+        if path.name in kept or GROWING_FOLDERS.intersection(path.relative_to(site.state_dir).parts):
+            continue
         with suppress(FileNotFoundError):
             found["disk", site.name] += max(path.stat().st_blocks * 512 - WAL_BYTES.get(path.name, 0), 0)
     names = {row["pid"]: row["name"] for row in site.get("/1/status")["processes"]}

@@ -1,6 +1,6 @@
 """What happens in each step of a year. A seed fixes the plan, but not the timing of the real processes."""
 
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from random import Random
 
 FOUNDERS = ("hub", "shop-1", "shop-2", "shop-3", "shop-4", "shop-5")
@@ -17,6 +17,7 @@ SEASONAL = "shop-5"
 JOINS = {"add_second_hub": "hub-2", "enrol_shop": "shop-6", "reopen_shop": SEASONAL}
 ROUTINE = ("roll_out", "roll_out_wrong_version", "change_settings", "add_rows", "train_privately", "replace_admin")
 FAULTS = ("power_cut", "full_disk", "kill", "cut_link", "kill_worker", "new_address")
+LOSSES = ("dead_disk", "damaged_database")
 STEPS_MIN = 3
 """With fewer, not every action and fault has its turn."""
 ONE_HUB = ("hub", *WITH_DATA)
@@ -36,6 +37,8 @@ class Step:
     fault_s: float
     restarted: str
     """The site that shows afterwards that a restart changes nothing."""
+    losses: dict[str, str] = field(default_factory=dict)
+    """Functions of ``year_losses``, by site. They follow the faults, and each site is recovered before the next."""
 
 
 def plan(seed: int, steps: int) -> list[Step]:
@@ -66,18 +69,29 @@ def plan(seed: int, steps: int) -> list[Step]:
 
 
 def one_hub_plan(seed: int, steps: int) -> list[Step]:
-    """Every fourth step, from the first on, restores the hub, and disturbs the models of two shops with sensors."""
+    """Every fourth step, from the first on, disturbs the models of two shops with sensors.
+
+    The first step destroys the disks of the hub and of a shop, and damages another shop's database. After that, every
+    second step brings one such loss at random, and every fourth restores the hub from a backup that is made by hand.
+    """
     rng = Random(seed)
     actions, faults, planned = _pairs(ROUTINE, rng), _pairs(FAULTS, rng), []
     targets = sorted(set(ONE_HUB) - {SPARED})
     for at in range(steps):
+        losses = {}
+        if at == 0:
+            losses = dict(rng.sample([("hub", "dead_disk"), *zip(targets[1:], rng.sample(LOSSES, 2), strict=True)], 3))
+        elif at % 2:
+            losses = {rng.choice(targets): rng.choices(LOSSES, weights=(2, 1))[0]}
         if at % 4:
-            routine = tuple(sorted(next(actions), key=lambda name: name == "roll_out"))
+            spending = ["train_privately"] if losses else []
+            routine = tuple(sorted(dict.fromkeys([*next(actions), *spending]), key=lambda name: name == "roll_out"))
             hits = dict(zip(rng.sample(targets, 2), next(faults), strict=True))
-            planned.append(Step((), routine, rng.randint(0, 6), hits, rng.randint(2, 15), rng.choice(targets)))
+            planned.append(Step((), routine, rng.randint(0, 6), hits, rng.randint(2, 15), rng.choice(targets), losses))
         else:
             hits = dict(zip(rng.sample(targets[1:], 2), ("drain", "slow_download"), strict=True))
-            planned.append(Step(("restore_hub",), ("add_rows", "train_privately"), 0, hits, 12, "hub"))
+            milestones = ("restore_hub",) if at else ()
+            planned.append(Step(milestones, ("add_rows", "train_privately"), 0, hits, 12, "hub", losses))
     return planned
 
 

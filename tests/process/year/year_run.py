@@ -13,12 +13,14 @@ from pathlib import Path
 import year_actions
 import year_checks as checks
 import year_faults
+import year_losses
 import year_observations as observed
 from daemon_cluster import WITH_TRAINERS, Daemon, patient
 from nat_networks import internet
-from year_fleet import Fleet, YearSite
+from year_fleet import BACKUPS_KEPT, Fleet, YearSite
 from year_machines import DAY_S, Clock
 from year_plan import SPARED, Step, one_hub_plan, plan
+from year_stakes import Stakes
 from year_traffic import Applications, infer
 from year_violations import Violations, with_errors
 
@@ -49,6 +51,11 @@ class Year:
         self.events_checked = defaultdict(int)
         self.samples, self.file_ages = defaultdict(list), defaultdict(dict)
         self.jobs = {}
+        self.stakes = {name: Stakes(fleet, site) for name, site in fleet.sites.items()}
+        self.events_lost = defaultdict(int)
+        """By site, how many of the events that its reader has got were on a disk that has died."""
+        self.jobs_before_loss = defaultdict(int)
+        """By site. Of these private jobs, it may know only the sum of their charges."""
         self.hastened_at = 0.0
         self.awaited = None
         """The question of ``unsettled`` that has failed last. While it fails, a poll need not ask the others."""
@@ -63,9 +70,13 @@ class Year:
             self.charges[site] = observed.charges(site) | counted
         for self.violations.step, step in enumerate(steps, 1):
             self.violations.note(str(step))
+            self.raise_stakes(step)
             self.clock.advance(self.step_days)
             time.sleep(NOTICE_S)
             self.eventually("the jump of the clocks", self.unheard_clocks)
+            if self.fleet.has_backups:
+                self.eventually("the scheduled backups", self.missing_backups)
+            backed_up_by = wall_s()
             for name in (*step.milestones, *step.actions):
                 with self.violations.collecting(name):
                     getattr(year_actions, name)(self.fleet)
@@ -75,6 +86,9 @@ class Year:
             for site in self.fleet.running():
                 with self.violations.collecting(f"the records of {site.name}"):
                     self.check_records(site)
+            for name, loss in step.losses.items():
+                with self.violations.collecting(f"{loss} at {name}"):
+                    self.lose_and_recover(self.fleet.sites[name], loss, backed_up_by)
             with self.violations.collecting(f"the restart of {step.restarted}"):
                 self.check_restart(self.fleet.sites[step.restarted])
             (folder / "resources.txt").write_text("".join(f"{key}: {one}\n" for key, one in self.samples.items()))
@@ -90,6 +104,51 @@ class Year:
                     self.check_charges(site)
                     faults.enter_context(getattr(year_faults, fault)(self.fleet, site))
             time.sleep(step.fault_s)
+
+    def raise_stakes(self, step: Step) -> None:
+        """The next jump of the clocks makes a backup due."""
+        if step.losses:
+            self.eventually("before the backups", partial(self.unsettled, KILLED_WORKER))
+        for name in step.losses:
+            with self.violations.collecting(f"the tokens and labels of {name}"):
+                self.stakes[name].add_before_backup()
+
+    def missing_backups(self):
+        for site in self.fleet.running():
+            if observed.last_backup_at(site) < wall_s() - DAY_S:
+                yield f"{site.name} has none of today"
+
+    def lose_and_recover(self, site: YearSite, loss: str, backed_up_by: float) -> None:
+        fleet, stakes, check = self.fleet, self.stakes[site.name], f"the recovery of {site.name}"
+        stakes.revoke_and_erase()
+        self.eventually(f"the revocations at {site.name}", stakes.list_accepted)
+        spent = observed.charges(site).get("epsilon", 0.0)
+        if observed.last_backup_at(site) <= backed_up_by:  # the site's hour for backups may have come meanwhile
+            fleet.count("losses after revocations")
+            fleet.done["losses after erasures and spending"] += spent > stakes.spent_at_backup
+        self.violations.note(f"{loss} at {site.name}")
+        with stakes.watched(self.violations):
+            getattr(year_losses, loss)(fleet, site)
+            self.violations.note(year_losses.recover(fleet, site))
+            self.write_off(site, spent, has_outbox=loss != "dead_disk")
+            site.start()
+            self.eventually(check, partial(self.unsettled, KILLED_WORKER))
+            self.eventually(f"the backup of {site.name}", stakes.list_lost)
+        self.violations.add(check, stakes.list_returned())
+        self.check_charges(site)
+        for former in site.state_dir.glob("replaced-*"):  # the damaged database is left to the operator
+            shutil.rmtree(former)
+
+    def write_off(self, site: YearSite, spent: float, *, has_outbox: bool) -> None:
+        """Stop expecting what no backup has. ``Stakes`` checks the audit entries from before the backup."""
+        applications = self.applications[site]
+        self.audit[site] = []
+        applications.forwarded.clear()
+        self.charges[site] = {"epsilon": spent}
+        self.jobs_before_loss[site] = len(self.fleet.private_jobs)
+        self.samples.pop(("disk", site.name), None)
+        if not has_outbox:
+            self.events_lost[site] = len(applications.heard)
 
     def eventually(self, check: str, ask) -> None:
         def current():
@@ -154,7 +213,7 @@ class Year:
                 is_done = job["state"] in ("finished", "failed")  # a site that loses an update runs out of budget
             if not is_done:
                 yield f"{job['id']} is {job['state']} in round {job['round']}: {job['reason']}"
-        heard = self.applications[site].heard
+        heard = self.applications[site].heard[self.events_lost[site] :]
         if not heard or heard[-1]["at"] < wall_s() - 10:
             yield "its stream is silent"
 
@@ -197,7 +256,7 @@ class Year:
         self.check_audit(site)
         if site in self.fleet.with_data:
             self.check_events(site)
-            for job in self.fleet.private_jobs[-1:]:
+            for job in self.fleet.private_jobs[self.jobs_before_loss[site] :][-1:]:
                 self.jobs[job] = self.fleet.hub.get(f"/1/jobs/{job}")
                 counted = observed.counted_updates(self.jobs[job], site)
                 self.violations.add(f"the ledger of {site.name}", checks.lost_charges(counted, observed.charges(site)))
@@ -233,8 +292,9 @@ class Year:
         applications, checked = self.applications[site], self.events_checked[site]
         heard = applications.heard[max(checked - 1, 0) :]
         self.events_checked[site] = max(checked - 1, 0) + len(heard)
-        first, last = heard[0]["id"], heard[-1]["id"]
         self.violations.add(f"the stream of {site.name}", checks.wrong_events(heard))
+        heard = applications.heard[max(checked - 1, self.events_lost[site]) : self.events_checked[site]]
+        first, last = heard[0]["id"], heard[-1]["id"]
         stored = applications.stored_events(first - 1, last)
         self.violations.add(f"the outbox of {site.name}", checks.lost_events(heard, stored))
         self.eventually(f"the sink of {site.name}", lambda: checks.lost_events(heard, applications.sink.events()))
@@ -247,6 +307,11 @@ class Year:
             doctor = json.loads(site.cli("doctor", "--json", ok=False).stdout)["checks"]
             self.violations.add(site.name, checks.complaints(doctor, [DROPPED_EVENTS] * site.had_full_disk))
             site.cli("audit", "verify")
+        if self.fleet.has_backups:
+            self.eventually(
+                f"the backups of {site.name}",
+                lambda: checks.surplus_backups(BACKUPS_KEPT, site.get("/1/backups")["backups"]),
+            )
 
     def check_year(self) -> None:
         for site in self.fleet.running():
@@ -267,6 +332,11 @@ class Year:
                 for (resource, user), samples in self.samples.items()
             ),
         }
+        if self.fleet.has_backups:
+            for name in ("losses after revocations", "losses after erasures and spending"):
+                totals[name] = self.fleet.done[name]
+            for name in ("tries of revoked tokens", "readings of budgets", "exports of samples"):
+                totals[name] = sum(stakes.looks[name] for stakes in self.stakes.values())
         failures = [job["reason"] for job in self.jobs.values() if job["state"] == "failed"]
         self.violations.note(f"{len(failures)} of {len(self.jobs)} private jobs failed: {failures}")
         self.violations.note(f"checked: {totals}")
