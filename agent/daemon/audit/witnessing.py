@@ -167,9 +167,16 @@ class AuditWitnessing:
 
     # --- what is known ----------------------------------------------------------------------------
     def reasons(self) -> list[str]:
-        """Return problems that the operator should know, each as a sentence."""
+        """Return problems that the operator should know, each as a sentence.
+
+        The recovery of a site answers the alarm about its former keys, whose name now belongs to the new ones.
+        """
+        alarms = self._witness.alarms
+        replaced = self._site.identities.retired() if alarms else ()
         found = [
-            f"audit log of {name_of(self._site, site)}: {alarm.text}" for site, alarm in self._witness.alarms.items()
+            f"audit log of {name_of(self._site, site)}: {alarm.text}"
+            for site, alarm in alarms.items()
+            if site not in replaced
         ]
         if self._audit.fault:
             found.append(

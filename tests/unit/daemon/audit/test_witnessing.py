@@ -112,3 +112,16 @@ async def test_a_witness_has_each_new_end_after_30_seconds():
         await asyncio.sleep(30.1)
         assert site._receipts[WITNESS].testimony.head.sequence == sequence
     running.cancel()
+
+
+async def test_the_alarm_about_a_site_is_no_problem_once_new_keys_have_replaced_it() -> None:
+    mesh, replaced = Mesh(), set()
+    witness = mesh.witness = made(WITNESS, RESTORED, mesh, SimpleNamespace(fault=""))
+    witness._site.identities.retired = lambda: replaced
+    for at_ms, sequence in enumerate((10, 4), 1):
+        head = sign_head(RESTORED, sequence, b"x" * 32, at_ms, Notary(RESTORED))
+        await mesh.call(WITNESS, None, mesh_calls.Testify(head), 1.0)
+    assert witness.reasons()
+    replaced.add(RESTORED)
+    assert not witness.reasons()
+    assert witness.alarm_of(RESTORED), "the evidence stays"
