@@ -20,6 +20,7 @@ from agent.daemon.backups.destinations import Destination, OperatorFolder, Other
 from agent.daemon.backups.making import HOLDERS_TRIED_MAX, BackupMaker
 from agent.daemon.backups.memory import BackupMemory, save_memory
 from agent.daemon.backups.residency import list_labels
+from agent.daemon.backups.search import search_backups
 from agent.daemon.backups.standing import Round, Standing, judge
 from agent.daemon.core.feature_interface import Core
 from agent.distribution.backup_plan import Holder, find_period, rank_holders, select_surplus
@@ -132,7 +133,8 @@ class BackupSchedule:
 
     async def _reconcile(self, outcome: Round, *, is_ordered: bool) -> None:
         core, settings = self._core, self._core.settings.backups
-        await self._remember(replace(self._memory, began_at=self._memory.began_at or wall_s()))
+        began_at = self._memory.began_at or wall_s()
+        await self._remember(replace(self._memory, began_at=began_at, holders=self._list_holders()))
         rereads = monotonic_s() - self._reread_at >= REREAD_S
         if rereads:
             self._reread_at = monotonic_s()
@@ -155,6 +157,8 @@ class BackupSchedule:
         if not (is_ordered or settings.folder) and core.site.transfers.closed_for_s(monotonic_s()):
             outcome.waiting = f"this site {core.site.transfers.why_waiting()}"
             return
+        if newest is None and holders and core.site.identity.claims.replaces:
+            await self._find_former_holders(outcome)
         terms = self._compute_terms(labels)
         if newest is None or is_ordered or self._is_due(newest.backup, terms, holders):
             newest = await self._maker.make(self._memory.began_at, terms, holders, has_residency=bool(labels))
@@ -303,12 +307,27 @@ class BackupSchedule:
                 with suppress(AtollError):  # the next round finds them again
                     await destination.drop(digests)
 
+    def _list_holders(self) -> tuple[SiteId, ...]:
+        """Return the remembered holders. One that was recovered on its old disk has the backups under its new id."""
+        site = self._core.site
+        identities = filter(None, map(site.identities.known, site.swim.members()))
+        successors = {former: identity.site for identity in identities for former in identity.claims.replaces}
+        return tuple(dict.fromkeys(successors.get(holder, holder) for holder in self._memory.holders))
+
+    async def _find_former_holders(self, outcome: Round) -> None:
+        """A recovered site remembers only the holders from before its backup was made."""
+        found, _ = await search_backups(self._core)
+        forgotten = {holder for entry in found for holder in entry.holders if holder not in outcome.held}
+        for holder in forgotten:
+            await self._ask_holder(outcome, holder.site, None)
+            await self._remember_holders(outcome, holder)
+
     async def _remember_holders(self, outcome: Round, new: Destination | None = None) -> None:
         """Keep the sites that have backups or have not answered, so that their old backups are dropped one day."""
         core = self._core
         holders = [
             site
-            for site in self._memory.holders
+            for site in self._list_holders()
             if outcome.held.get(OtherSite(core, site)) != [] and not core.site.identities.is_gone(site)
         ]
         if isinstance(new, OtherSite):
