@@ -39,6 +39,10 @@ def budget(spent, *, is_in_doubt=False):
     return {"patients": {"spent": spent, "is_in_doubt": is_in_doubt}}
 
 
+def backups(*sites):
+    return [{"site": site, "began_at": 1, "holders": ["hub"]} for site in sites]
+
+
 A, B = event(1, 5), event(2, 6)
 ENDED = "gateway ended (killed by SIGKILL); it is started again in 0.1 s\n"
 CASES = {
@@ -67,7 +71,8 @@ CASES = {
     "a budget as it was at the backup": (checks.grown_budgets, [budget(2)], budget(2), budget(1)),
     "a budget that does not wait": (checks.grown_budgets, [budget(2)], budget(1, is_in_doubt=True), budget(1)),
     "a budget that is gone": (checks.grown_budgets, [budget(2)], budget(3), {}),
-    "backups that pile up": (checks.surplus_backups, [2], [{"began_at": 1}] * 2, [{"began_at": 1}] * 3),
+    "backups that pile up": (checks.surplus_backups, [2], backups("new", "new"), backups("new", "new", "new")),
+    "a forgotten backup": (checks.surplus_backups, [2], backups("new", "new", "old"), backups("new", "old", "old")),
     "a further document": (checks.differences, [{}], {}, {"policy": "1"}),
     "a problem": (checks.complaints, [], [finding("clock", ok=True)], [finding("clock")]),
     "another problem than the excused": (checks.complaints, [[finding("clock")]], ["clock"], ["disk"]),

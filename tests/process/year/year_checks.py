@@ -97,10 +97,18 @@ def grown_budgets(before: dict[str, dict], now: dict[str, dict]):
 
 
 def surplus_backups(kept: int, backups: list[dict]):
-    """A damaged database begins another series, which must not displace the good one."""
-    for count in Counter(backup["began_at"] for backup in backups).values():
-        if count > kept:
-            yield f"{count} backups are kept, not {kept}"
+    """``backups``: newest first. A holder also keeps the last one of each replaced machine.
+
+    A damaged database begins another series, which must not displace the good one.
+    """
+    counts, seen = Counter(), set()
+    for backup in backups:
+        counts[backup["began_at"]] += 1
+        copies = {(backup["site"], holder) for holder in backup["holders"]}
+        is_last_of_replaced = backup["site"] != backups[0]["site"] and seen.isdisjoint(copies)
+        seen |= copies
+        if counts[backup["began_at"]] > kept and not is_last_of_replaced:
+            yield f"{backup['holders']} still hold a backup although there are {kept} newer ones"
 
 
 def differences(wanted: dict, found: dict):
