@@ -167,7 +167,7 @@ class GossipSocket:
                 self._drain_errors(bound)
                 continue
             self.received_bytes += udp_packet_bytes(data, source[0])
-            self._take(data, Address(*source[:2]), bound)
+            self._take(data, Address(*source[:2]), lambda: _waited_s(bound))
             if not self._sockets:  # closed by a callback
                 return
         self._fell_behind(bound, since)
@@ -181,11 +181,11 @@ class GossipSocket:
             bound.recv(1, socket.MSG_PEEK)
             self._behind_since[bound] = now if since is None else since
 
-    def take_from_link(self, site: SiteId, data: bytes) -> None:
-        """Take a packet that has come on the connection with a home or a guest."""
-        self._take(data, site)
+    def take_from_link(self, site: SiteId, data: bytes, waited_s: float) -> None:
+        """Take a packet that has come on the connection with a home or a guest, ``waited_s`` ago."""
+        self._take(data, site, lambda: waited_s)
 
-    def _take(self, data: bytes, source: Address | SiteId, bound: socket.socket | None = None) -> None:
+    def _take(self, data: bytes, source: Address | SiteId, read_waited_s: Callable[[], float]) -> None:
         """Decrypt, decode and deliver a packet, or forward it; drop invalid ones."""
         self.received += 1
         now, by = monotonic_s(), None
@@ -206,7 +206,7 @@ class GossipSocket:
             return
         hop = Hop(by or sender, source) if isinstance(source, Address) else Hop(source, None)
         self._paths.heard(sender, hop, message, now)
-        self._heard(sender, message, 0.0 if bound is None else _waited_s(bound))
+        self._heard(sender, message, read_waited_s())
 
     def _forward(self, forwarded: Forwarded, now: float) -> None:
         hop = self._paths.forward_to(forwarded.by, forwarded.target, now)

@@ -12,6 +12,7 @@ from typing import Final
 import aiohttp
 from aiohttp import web
 
+from agent.drivers.system.link_timeouts import kernel_silence_s
 from agent.foundation.errors import Busy, Malformed
 from agent.foundation.ids import SiteId
 from agent.wire.home_messages import HOME_MESSAGES, MESSAGE_MARK, CallBack
@@ -38,7 +39,8 @@ class HomeConnections:
         self.homes: dict[SiteId, _Outbox] = {}
         self.guest_hosts: dict[SiteId, str] = {}
         """Where each guest connects from."""
-        self.on_packet: Callable[[SiteId, bytes], None] = lambda *_: None
+        self.on_packet: Callable[[SiteId, bytes, float], None] = lambda *_: None
+        """Also gets the seconds for which the packet has at least waited to be read."""
         self.on_call_back: Callable[[SiteId, CallBack], None] = lambda *_: None
         self.on_change: Callable[[], None] = lambda: None
 
@@ -84,7 +86,7 @@ class HomeConnections:
         try:
             async for message in connection:
                 if message.type is aiohttp.WSMsgType.BINARY:
-                    self._received(site, message.data)
+                    self._received(site, message.data, kernel_silence_s(connection.get_extra_info("socket")))
         finally:
             writing.cancel()
             if outboxes.get(site) is outbox:
@@ -98,9 +100,9 @@ class HomeConnections:
             self._links.discard(site)
         self.on_change()
 
-    def _received(self, site: SiteId, data: bytes) -> None:
+    def _received(self, site: SiteId, data: bytes, waited_s: float) -> None:
         if not data.startswith(MESSAGE_MARK):
-            self.on_packet(site, data)
+            self.on_packet(site, data, waited_s)
         elif site in self.homes:
             with contextlib.suppress(Malformed):  # a message of a later release
                 self.on_call_back(site, HOME_MESSAGES.unpack(data[1:], MESSAGE_BYTES_MAX))

@@ -10,7 +10,6 @@ stays open without answering, and calls on it would wait for their time-outs. So
 import asyncio
 import socket
 import ssl
-import struct
 from collections.abc import Awaitable, Callable, Iterable, Iterator
 from contextvars import ContextVar
 from dataclasses import dataclass
@@ -24,7 +23,7 @@ from agent.drivers.network import tcp_connect
 from agent.drivers.network.dial_queue import DialQueue
 from agent.drivers.network.tls import Verify, peer_identity
 from agent.drivers.network.tls_pinning import require_site, server_name
-from agent.drivers.system.link_timeouts import kernel_round_trip_s, link_timeout
+from agent.drivers.system.link_timeouts import kernel_round_trip_s, kernel_silence_s, link_timeout
 from agent.foundation.errors import Malformed, Refused
 from agent.foundation.ids import SiteId
 from agent.foundation.link_limits import DIRECT_ROUND_TRIPS, link_limit_s
@@ -35,9 +34,6 @@ if TYPE_CHECKING:
     from aiohttp.client_reqrep import ClientRequest
     from aiohttp.connector import Connection
     from aiohttp.tracing import Trace
-
-_LAST_DATA_RECEIVED: Final = struct.Struct("=52xI")
-"""``tcpi_last_data_recv`` of struct tcp_info (linux/tcp.h), milliseconds."""
 
 
 class Target(NamedTuple):
@@ -289,14 +285,7 @@ class SitePool(aiohttp.BaseConnector):
 
 def _silence_s(transport: asyncio.Transport | None) -> float:
     """Time since data last came; 0 if the connection passes an older relay, and so is no TCP socket."""
-    connection = None if transport is None else transport.get_extra_info("socket")
-    if connection is None:
-        return 0.0
-    try:
-        info = connection.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, _LAST_DATA_RECEIVED.size)
-    except OSError:
-        return 0.0
-    return float(_LAST_DATA_RECEIVED.unpack(info)[0]) / 1000
+    return kernel_silence_s(None if transport is None else transport.get_extra_info("socket"))
 
 
 def _without_zone(host: str) -> str:

@@ -18,6 +18,8 @@ from agent.foundation.link_limits import CALL_ROUND_TRIPS, link_limit_s
 
 _SMOOTHED_ROUND_TRIP: Final = struct.Struct("=68xI")
 """``tcpi_rtt`` of struct tcp_info (linux/tcp.h), microseconds."""
+_LAST_DATA_RECEIVED: Final = struct.Struct("=52xI")
+"""``tcpi_last_data_recv`` of the same, milliseconds."""
 
 
 @dataclass(slots=True)
@@ -68,10 +70,19 @@ def note_round_trip(round_trip_s: float) -> None:
 
 def kernel_round_trip_s(connection: socket.socket | None) -> float:
     """Return the round trip that TCP has measured to the other end, which may be a relay or a proxy; 0 if unknown."""
+    return _read_tcp_info(connection, _SMOOTHED_ROUND_TRIP) / 1e6
+
+
+def kernel_silence_s(connection: socket.socket | None) -> float:
+    """Return how long ago the kernel last received data on a TCP connection; 0 if unknown."""
+    return _read_tcp_info(connection, _LAST_DATA_RECEIVED) / 1000
+
+
+def _read_tcp_info(connection: socket.socket | None, field: struct.Struct) -> int:
     if connection is None:
-        return 0.0
+        return 0
     try:
-        info = connection.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, _SMOOTHED_ROUND_TRIP.size)
+        info = connection.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, field.size)
     except OSError:  # closed, or no TCP socket
-        return 0.0
-    return float(_SMOOTHED_ROUND_TRIP.unpack(info)[0]) / 1e6
+        return 0
+    return int(field.unpack(info)[0])
