@@ -69,7 +69,8 @@ def main() -> int:
         ),
         "changes": changes,
         "idle": lambda: idle(asked.minutes),
-        "fleets": simulated_fleets,
+        "fleets": partial(simulated_fleets, "an idle shop in a simulated fleet", [(31, 1), (10, 140)], 0.06),
+        "slow-fleet": partial(simulated_fleets, "an idle shop in a simulated fleet at 2 s", [(8, 32)], SLOW_S),
         "lan": lan,
     }
     parser = harness.argument_parser(__doc__)
@@ -219,10 +220,10 @@ def idle(minutes: float) -> Tables:
     return {"an idle shop": rows}
 
 
-def simulated_fleets() -> Tables:
-    """Count the traffic of each shop in large fleets."""
+def simulated_fleets(title: str, sizes: Sequence[tuple[int, int]], round_trip_s: float) -> Tables:
+    """Count the traffic of each shop in large fleets; ``sizes`` are their numbers of hubs and of shops."""
     rows = []
-    for hubs, shop_count, round_trip_s in ((31, 1, 0.06), (10, 140, 0.06), (8, 32, SLOW_S)):
+    for hubs, shop_count in sizes:
         sites = hubs + shop_count
         plan = FleetScenario(sites, link="auto", hidden_share=shop_count / sites, rtt_s=(0.0005, 0.001), loss=0.005)
         plan.router_rtt_s = round_trip_s
@@ -235,7 +236,7 @@ def simulated_fleets() -> Tables:
         what = f"{hubs} hubs, and shops at {round_trip_s:g} s: {len(before)}"
         rows.append(row(what, [rate * GB_A_MONTH for rate in rates], "GB a month", 1.0))
         rows.append(row(f"{what}; wrongly declared dead", len(fleet.wrong_deaths), "", 0))
-    return {"an idle shop in a simulated fleet": rows}
+    return {title: rows}
 
 
 def _dead_after_s(lost: NetworkSite, others: Sequence[NetworkSite]) -> float:

@@ -60,7 +60,13 @@ class LinkMeasurement:
 
     def round_trip_s(self, peer: Peer, now: float) -> float:
         """Return the round trip for which time limits with this member must allow."""
-        return 0.0 if self._settings.has_fixed_timeouts else self._estimate_s(peer, now)
+        if self._settings.has_fixed_timeouts:
+            return 0.0
+        if len(peer.link_samples) >= LIMIT_SAMPLES:
+            return self._estimate_s(peer, now)
+        # A slow link takes many seconds to be announced, and a LAN's limits would declare members dead meanwhile.
+        # A member that is not measured yet is at least as far away as the nearest one.
+        return max(self._estimate_s(peer, now), self.own_link_s or 0.0)
 
     def _estimate_s(self, peer: Peer, now: float) -> float:
         announced_s = self._announced_s + peer.record.link_ms / 1000

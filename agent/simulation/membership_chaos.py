@@ -38,13 +38,14 @@ AUDIT_EVERY_S = 1.0
 
 @dataclass(frozen=True, slots=True)
 class MembershipUnderTest:
-    """The tested classes; tests replace them by mutants."""
+    """The tested classes and their settings; tests replace the classes by mutants."""
 
     machine: Callable[..., Swim] = Swim
     sealer: Callable[..., Sealer] = LinkedSealer
     signer: Callable[[SealedWorld, MembershipSite], RevokingNotary] = RevokingNotary
     world: type[SealedWorld] = SealedWorld
     is_epoch_synced: bool = True
+    settings: Settings = field(default_factory=Settings.lan)
 
 
 @dataclass(slots=True)
@@ -81,7 +82,7 @@ class Chaos:
         self.sites, self.seconds = sites, seconds
         self.world = parts.world(
             seed=seed,
-            settings=Settings.lan(),
+            settings=parts.settings,
             faults=replace(LAN),
             machine=parts.machine,
             sealer=parts.sealer,

@@ -140,8 +140,13 @@ class NatChaos(Chaos):
 
 
 def live_behind_nat(
-    seed: int, *, sites: int = 10, seconds: float = TROUBLE_S, world: type[NatWorld] = NatWorld
+    seed: int,
+    *,
+    sites: int = 10,
+    seconds: float = TROUBLE_S,
+    world: type[NatWorld] = NatWorld,
+    settings: Settings | None = None,
 ) -> MembershipSeedResult:
     """As ``membership_chaos.live``."""
-    parts = MembershipUnderTest(world=world)
+    parts = MembershipUnderTest(world=world, settings=settings or Settings.lan())
     return NatChaos(seed, sites=sites, seconds=seconds, parts=parts).live()

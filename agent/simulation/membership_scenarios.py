@@ -9,7 +9,7 @@ from statistics import median
 from agent.foundation.ids import SiteId
 from agent.membership.settings import Settings
 from agent.membership.swim import Swim
-from agent.simulation.membership_chaos import LAN, TROUBLE_S, live
+from agent.simulation.membership_chaos import LAN, TROUBLE_S, MembershipUnderTest, live
 from agent.simulation.membership_nat_chaos import live_behind_nat
 from agent.simulation.membership_world import MembershipWorld
 from agent.simulation.network import Faults
@@ -101,6 +101,7 @@ def add_arguments(parser: ArgumentParser) -> None:
     parser.add_argument("--seed", type=int, default=1, help="first seed")
     parser.add_argument("--seeds", type=int, default=1, help="how many, from the first on")
     parser.add_argument("--seconds", type=float, default=TROUBLE_S, help="virtual time of trouble")
+    parser.add_argument("--link", choices=("lan", "auto"), default="lan", help="the setting of the sites in chaos")
     kind = parser.add_mutually_exclusive_group()
     kind.add_argument("--nat", action="store_true", help="nine of ten sites are behind routers")
     kind.add_argument(
@@ -112,9 +113,13 @@ def run(args: Namespace) -> int:
     """Run and print the result; return 0 if every rule held (and the tour was in time)."""
     if args.tour:
         return _report(tour(args.sites, args.seed, args.seconds))
+    settings = Settings.auto() if args.link == "auto" else Settings.lan()
     bad = 0
     for seed in range(args.seed, args.seed + args.seeds):
-        ending = (live_behind_nat if args.nat else live)(seed, sites=args.sites, seconds=args.seconds)
+        if args.nat:
+            ending = live_behind_nat(seed, sites=args.sites, seconds=args.seconds, settings=settings)
+        else:
+            ending = live(seed, sites=args.sites, seconds=args.seconds, parts=MembershipUnderTest(settings=settings))
         bad += bool(ending.broken)
         if args.seeds == 1:
             sys.stdout.write("\n".join(("virtual s  what happened", *ending.account)) + "\n\n")
@@ -125,7 +130,7 @@ def run(args: Namespace) -> int:
             f"{ending.rumors_waiting} rumors waited at most; trace {ending.trace[:12]}\n"
         )
         if ending.broken:
-            options = f"--seed {seed} --sites {args.sites} --seconds {args.seconds:g}"
+            options = f"--seed {seed} --sites {args.sites} --seconds {args.seconds:g} --link {args.link}"
             options += " --nat" * args.nat
             sys.stdout.write(f"  replay: python -m agent.simulation membership {options}\n")
     return 1 if bad else 0

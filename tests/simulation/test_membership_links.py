@@ -6,6 +6,12 @@ import pytest
 
 from agent.membership.events import PERIODIC, Heard, IsolationChanged, MemberChanged
 from agent.membership.settings import Settings
+from agent.simulation.fleet import phases
+from agent.simulation.fleet.scenario import FleetScenario
+from agent.simulation.fleet.world import Fleet as WholeSites
+from agent.simulation.membership_chaos import MembershipUnderTest
+from agent.simulation.membership_nat_chaos import NatChaos
+from agent.simulation.membership_nat_world import NatWorld
 from agent.simulation.membership_world import MembershipWorld, site_id
 from agent.simulation.network import Faults
 
@@ -127,3 +133,28 @@ def test_busy_processors_do_not_make_a_lan_look_slow():
     swim = fleet.swim(fleet.hubs[0])
     assert all(member.rtt_s > 0.15 and not member.is_distant for member in swim.members().values())
     assert swim.slowest_link_s() < 0.005
+
+
+def test_slow_shops_that_start_together_declare_nobody_dead_before_their_links_are_announced():
+    plan = FleetScenario(12, seed=3, link="auto", hidden_share=10 / 12, rtt_s=(0.0005, 0.001), loss=0.005)
+    plan.router_rtt_s = 2.0
+    fleet = WholeSites(plan)
+    phases.start(fleet)
+    fleet.run(25)
+    assert not fleet.wrong_deaths
+
+
+class ChaosThatCountsDistantMembers(NatChaos):
+    distant = 0
+
+    def _end(self):
+        swims = map(self.world.swim, self.world.running())
+        self.distant = sum(member.is_distant for swim in swims for member in swim.members().values())
+        super()._end()
+
+
+def test_distant_sites_behind_nat_keep_every_rule_under_random_faults():
+    parts = MembershipUnderTest(world=NatWorld, settings=Settings.auto())
+    chaos = ChaosThatCountsDistantMembers(9, sites=10, seconds=70, parts=parts)
+    assert not chaos.live().broken
+    assert chaos.distant
