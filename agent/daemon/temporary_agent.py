@@ -111,6 +111,7 @@ async def meet_fleet(core: Core, timeout_s: float, lost_name: str) -> Attendance
 
 
 def _list_names(core: Core) -> set[str]:
-    members = (core.identities.get(site) for site in core.site.swim.members())
+    reachable = (site for site in core.site.swim.members() if not core.site.planner.is_cut_off_by_residency(site))
+    members = map(core.identities.get, reachable)
     expired = (identity for identity, _ in core.away())
     return {identity.claims.name for identity in (*members, *expired) if identity is not None}

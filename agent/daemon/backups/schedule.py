@@ -200,7 +200,9 @@ class BackupSchedule:
             if identity is None or not supports(record, Capability.RECOVERY):
                 continue
             claims = identity.claims
-            if not self._is_outside(member.site):
+            is_named = bool(settings.sites) and claims.is_among(settings.sites)
+            is_reachable = is_named or not site.planner.is_cut_off_by_residency(member.site)
+            if is_reachable and not self._is_outside(member.site):
                 holder = Holder(
                     member.site,
                     claims.name,
@@ -208,7 +210,7 @@ class BackupSchedule:
                     is_alive=member.state not in LOST,
                     is_hidden=bool(record.closed or record.homes),
                     is_metered=record.is_metered,
-                    is_named=bool(settings.sites) and claims.is_among(settings.sites),
+                    is_named=is_named,
                     declined_at=self._declined.get(member.site, 0.0),
                 )
                 allowed.append(holder)
