@@ -8,6 +8,7 @@ from typing import Any, Final
 from agent.cli.recovery.sources import Source, choose_secret
 from agent.daemon.backups.memory import KEY as BACKUPS_KEY
 from agent.daemon.core.note_state import STATE_KEY as NOTE_STATE
+from agent.daemon.core.privacy_ledgers import ACCOUNT_KEY
 from agent.daemon.core.startup_state_loading import BOOT_EPOCH, JOIN_SEEDS, USAGE_EPOCH
 from agent.daemon.core.store_queries import read_meta, read_rows
 from agent.daemon.page.on_demand_server import KEY as PAGE_SESSIONS
@@ -25,6 +26,7 @@ from agent.identity.trust_log import TrustLog
 from agent.site.code_permission import APPROVED_KEY, REFUSED_KEY
 from agent.site.mesh.state_sync import TRUST_DOUBTED
 from agent.site.upgrade import MEMORY_KEY as UPGRADE_KEY
+from agent.training.budget.ledger import CORRECTION, RECOVERED
 from agent.wire.catalog_documents import Document, ModelVersion
 from agent.wire.documents.kinds import BODIES
 from agent.wire.messagepack_codec import unpack
@@ -76,7 +78,9 @@ async def add_state(store: Store, sources: Sequence[Source], *, has_fleet: bool)
             for table in OF_THE_SITE if is_outdated else (*OF_THE_SITE, *OF_THE_FLEET):
                 if table != "overrides" or source is sources[0]:  # a row that only a backup has was deleted
                     await store.commit(await _find_missing(store, former, table))
-            rows = [row for row in await _read(former, "meta") if _subject(row["key"]) not in decided]
+            rows = await _read(former, "meta")
+        summed_up = _list_summed_up(await _read(store, "meta"), rows)
+        rows = [row for row in rows if _subject(row["key"]) not in decided and not row["key"].startswith(summed_up)]
         if source.read_secret() != choose_secret(sources):
             rows = [row for row in rows if row["key"] != NOTE_STATE]
         # Further backups continue those of the oldest database, since this one has its rows again.
@@ -89,6 +93,16 @@ async def read_versions(source: Source) -> list[ModelVersion]:
     async with opened(source.database) as store:
         rows = await read_rows(store, "SELECT document FROM documents WHERE kind = 'model'")
     return [BODIES.unpack(unpack(Document, row["document"]).body) for row in rows]
+
+
+def _list_summed_up(later: Sequence[Row], earlier: Sequence[Row]) -> tuple[str, ...]:
+    """Return how the keys begin of those ledgers whose earlier accounts a later database has got back as one sum."""
+    return tuple(
+        row["key"].removesuffix(account)
+        for row in later
+        for account in (RECOVERED, CORRECTION)
+        if row["key"].startswith(ACCOUNT_KEY) and row["key"].endswith(account) and row not in earlier
+    )
 
 
 def _subject(key: str) -> str:

@@ -37,7 +37,7 @@ from agent.drivers.system.tensor_memory import restore_memories
 from agent.foundation.errors import ConfigError
 from agent.foundation.state_entries import StateFile, StateFolder
 
-CONNECTION_SECTIONS: Final = frozenset({"site", "listen", "network", "discovery", "membership"})
+CONNECTION_SECTIONS: Final = frozenset({"site", "listen", "network", "discovery", "membership", "page", "login"})
 ISSUER_FILES: Final = ("issuer.key", "issuer.new.key", "issuer.pem")
 
 

@@ -13,6 +13,7 @@ from agent.cli.recovery.sources import Source, copy_own_state
 from agent.cli.recovery.workspace import Workspace
 from agent.config.read import load
 from agent.config.settings import SiteSettings
+from agent.daemon.core.privacy_ledgers import ACCOUNT_KEY
 from agent.daemon.core.store_queries import read_rows
 from agent.drivers.database.sample_store import SampleStore
 from agent.drivers.database.store_schema import TABLES
@@ -20,6 +21,7 @@ from agent.drivers.system import keystore
 from agent.foundation.database_write_requests import Put
 from agent.identity.certificates import issue_site
 from agent.site.code_permission import APPROVED_KEY, REFUSED_KEY
+from agent.training.budget.ledger import RECOVERED
 
 CODE = "ab" * 32
 
@@ -141,3 +143,15 @@ def test_a_repeated_recovery_does_not_take_the_backups_samples_for_the_machines_
         restore_stores(workspace, [backup], report)
 
         assert (report.kept, len(report.lost)) == ([], 1)
+
+
+def test_spending_that_witnesses_have_returned_is_not_added_again_from_the_backup(workspace, tmp_path):
+    backup, path = Source(tmp_path / "backup", None, 0.0, "shop"), workspace.settings.store_path
+    summed_up, other, recovered = (ACCOUNT_KEY + name for name in ("visits a", "wards a", f"visits {RECOVERED}"))
+    commit_and_read(backup.database, *(Put("meta", {"key": key, "value": b""}) for key in (summed_up, other)))
+    commit_and_read(path, Put("meta", {"key": recovered, "value": b""}))
+
+    stage_site(workspace, [copy_own_state(workspace), backup], is_issuer=False, has_fleet=True)
+    install_site(workspace, Report())
+
+    assert {row["key"] for row in commit_and_read(path) if ACCOUNT_KEY in row["key"]} == {recovered, other}
