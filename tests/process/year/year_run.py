@@ -131,6 +131,8 @@ class Year:
             getattr(year_losses, loss)(fleet, site)
             self.violations.note(year_losses.recover(fleet, site))
             self.write_off(site, spent, has_outbox=loss != "dead_disk")
+            if site in fleet.with_data:  # the standing job needs this site for its next cycle
+                year_actions.add_rows(fleet)
             site.start()
             self.eventually(check, partial(self.unsettled, KILLED_WORKER))
             self.eventually(f"the backup of {site.name}", stakes.list_lost)
