@@ -145,7 +145,7 @@ class BackupSearch:
         return self._opened[found.backup.digest]
 
     def _open(self, found: FoundBackup, path: Path) -> Source:
-        origin = str(found.file or " and ".join(sorted(holder.name for holder in found.holders)))
+        origin = str(found.file or ", ".join(sorted(holder.name for holder in found.holders)))
         source = unpack_backup(self._workspace, path, self._require_key(found), origin)
         self._opened[found.backup.digest] = source
         return source

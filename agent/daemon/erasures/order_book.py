@@ -92,12 +92,15 @@ class OrderBook:
             raise outcome
         return outcome
 
+    def _open_store(self) -> OrderStore:
+        if self._store is None:
+            self._store = OrderStore(self._path)
+        return self._store
+
     async def _run_in_turn(self, work: Callable[[OrderStore], T]) -> T | StoreFault:
         async with self._turn:
             try:
-                store: OrderStore = self._store or await asyncio.to_thread(OrderStore, self._path)
-                self._store = store
-                return await asyncio.to_thread(work, store)
+                return await asyncio.to_thread(lambda: work(self._open_store()))
             except (sqlite3.Error, OSError, UnicodeDecodeError, Malformed, Refused) as error:
                 if isinstance(error, Malformed | Refused) or FORMAT.is_damage(error):
                     with suppress(OSError):  # the next use tries again
