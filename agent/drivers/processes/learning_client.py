@@ -24,6 +24,7 @@ class LearningClient:
         self._path, self._worker, self._start_s = path, worker, start_s
         self._session: aiohttp.ClientSession | None = None
         self._gives_up_at: float | None = None
+        self._is_closed = False
 
     async def call(self, method: str, path: str, value: Any = None) -> Any:
         """As ``exchange``, with JSON in both directions."""
@@ -36,6 +37,7 @@ class LearningClient:
         Raises:
             AtollError: the worker's own error, or ``Unreachable``.
         """
+        self._require_open()
         if self._session is None:
             connector = aiohttp.UnixConnector(str(self._path))
             self._session = aiohttp.ClientSession(connector=connector, timeout=aiohttp.ClientTimeout(TIMEOUT_S))
@@ -61,11 +63,18 @@ class LearningClient:
                 if monotonic_s() >= self._gives_up_at:
                     raise
                 await asyncio.sleep(RETRY_S)
+                self._require_open()
             else:
                 self._gives_up_at = None
                 return response
 
+    def _require_open(self) -> None:
+        """Tasks outlive this client for a moment, and any other error of theirs would cancel a restart."""
+        if self._is_closed:
+            raise Unreachable(f"the {self._worker} does not answer", why="the site is stopping", mend="try again")
+
     async def close(self) -> None:
-        """Close the connections."""
+        """Close the connections for good."""
+        self._is_closed = True
         if self._session is not None:
             await self._session.close()

@@ -31,3 +31,12 @@ async def test_only_the_first_call_waits_for_a_worker_that_stays_away(tmp_path):
             await client.call("GET", "/")
     assert time.monotonic() - begun == pytest.approx(START_S, abs=1)
     await client.close()
+
+
+async def test_a_call_that_waits_for_the_worker_ends_as_unreachable_when_the_site_stops(tmp_path):
+    client = LearningClient(tmp_path / "socket")
+    call = asyncio.create_task(client.call("POST", "/"))
+    await asyncio.sleep(START_S / 3)
+    await client.close()
+    with pytest.raises(Unreachable, match="stopping"):
+        await call
