@@ -121,6 +121,8 @@ def _print_forgotten(args: argparse.Namespace, done: Mapping[str, Any], *, has_m
     elif has_matched:
         total = count + done["left"]
         print(f"{verb} {count} of {total} samples of {args.dataset}, {done['labelled']} with a label.")
+    elif done.get("was_repeated"):
+        print(f"The site has already erased this person from the restored samples of {args.dataset}.")
     elif not done.get("own_data", {}).get("is_all_data"):
         print(f"Nothing matched: no sample or waiting request of {args.dataset} meets the conditions.")
     waiting = done.get("waiting") or done.get("in_memory")

@@ -14,7 +14,7 @@ from agent.daemon.api.json_bodies import Json
 from agent.drivers.database.open_erasures import OpenErasure, OpenErasures
 from agent.learning.persons import compared_key
 
-_MATCHES = ("forgotten", "waiting", "in_memory", "forgotten_elsewhere", "events")
+_MATCHES = ("forgotten", "waiting", "in_memory", "forgotten_elsewhere", "events", "was_repeated")
 
 
 class ErasureProgress:

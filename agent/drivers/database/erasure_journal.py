@@ -122,6 +122,11 @@ class Journal:
         """Whether it has all erasures since these backups, each given by its era and its newest sample's time."""
         return bool(backups) and all(era in self.eras and at > self.complete_since for era, at in backups)
 
+    def list_times(self, keys: Iterable[str]) -> set[float]:
+        """Return the times of the entries that name one of these persons."""
+        persons = set(map(hash_person, keys))
+        return {entry.at for entry in self.entries if not persons.isdisjoint(entry.persons)}
+
     def find_erased(
         self, samples: Iterable["Sample"], dataset: str, person_column: str, excepted: Collection[str] = ()
     ) -> list["Sample"]:

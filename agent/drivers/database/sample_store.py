@@ -95,6 +95,8 @@ TERMS: Final = "terms"
 """The fact with the data set's last settings, which go on applying after it has left them."""
 ERA: Final = "era"
 """The fact that names the era of the site's journal of erasures."""
+REPEATED: Final = "repeated erasures"
+"""The fact with the times of the journal's entries whose persons a backup had brought back."""
 BACKUPS: Final = "backups"
 """A fact of locked samples: the era of each backup that they are from, and the time of its newest sample."""
 _CALL_NUMBERS: Final = re.compile(r"(\.\d+)+$")

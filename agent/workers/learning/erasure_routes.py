@@ -12,7 +12,7 @@ from aiohttp import web
 from agent.bundles.column_kinds import column_name
 from agent.daemon.api.json_bodies import answer, read_object
 from agent.drivers.database.erasure_journal import Journal
-from agent.drivers.database.sample_store import BACKUPS, datasets_in
+from agent.drivers.database.sample_store import BACKUPS, REPEATED, datasets_in
 from agent.drivers.system.clock import wall_s
 from agent.wire.erasure_messages import SearchTerms
 from agent.wire.internal.learning_messages import LearningSettings
@@ -79,6 +79,9 @@ class ErasureRoutes:
                     continue
                 store = collector.store
                 gone = journal.find_erased(store.samples(), name, column_name(collector.terms.person), body["excepted"])
+                keys = (key for sample in gone for key in sample.all_keys([collector.terms.person]))
+                if times := journal.list_times(keys):
+                    store.set_fact(REPEATED, sorted(times.union(store.fact(REPEATED) or ())))
                 # The stored request of a batch may have a person whose row was never a sample.
                 if gone or any(entry.persons or entry.cells for entry in journal.entries):
                     collector.forget(gone, is_by_cell=True)

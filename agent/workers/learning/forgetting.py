@@ -6,16 +6,17 @@ Other conditions may only tidy one data set, so copies in the others are counted
 
 import asyncio
 from collections.abc import Callable, Collection, Iterable, Mapping
+from contextlib import suppress
 from dataclasses import dataclass, field
 from functools import partial
 from typing import Any, Final
 
 from agent.bundles.cell_values import ClassNumbers
 from agent.bundles.column_kinds import column_name
-from agent.drivers.database.erasure_journal import Entry, Journal, hash_cell, hash_text, make_addition
-from agent.drivers.database.sample_store import Sample
+from agent.drivers.database.erasure_journal import Entry, Journal, hash_cell, hash_text, make_addition, read_journal
+from agent.drivers.database.sample_store import REPEATED, Sample
 from agent.drivers.system.clock import wall_s
-from agent.foundation.errors import UsageError
+from agent.foundation.errors import Corruption, UsageError
 from agent.learning.persons import compared_key, loose_forms
 from agent.wire.messagepack_codec import pack
 from agent.workers.learning.collector import Collector
@@ -97,12 +98,24 @@ class Forgetting:
         report["affects_jobs"] = {}
         if similar := self._similar - {place_of(row) for found in to_forget.values() for row in found.rows}:
             report["similar"] = len(similar)
+        if self._was_repeated():
+            report["was_repeated"] = True
         report["searched"] = [collector.name for collector in to_forget if self._is_related(collector)]
         if is_trial:
             report["journal"] = pack(self._make_addition(to_forget)).hex()
         else:
             report["affects_jobs"] = await self._forget(to_forget)
         return report
+
+    def _was_repeated(self) -> bool:
+        """Whether the site has erased the person from a restored backup. An operator who does so too has not failed."""
+        store = self._collector.store
+        if self._persons and (times := store.fact(REPEATED)):
+            _dataset_dir, _samples_dir, state_dir, *_ = store.pictures.parents
+            with suppress(Corruption):
+                journal = read_journal(state_dir) or Journal()
+                return not journal.list_times(set.intersection(*self._persons)).isdisjoint(times)
+        return False
 
     @property
     def _is_for_all_datasets(self) -> bool:
