@@ -128,7 +128,8 @@ class Participation:
             if self._is_in_state(erasure, "done") or not is_concerned:
                 continue
             if erasure in done_at:  # on a disk that is lost
-                statements.append(Statement(erasure, wall_s(), "done"))
+                limits = SiteSearch(self._core, self._supervisor, (), order.terms).describe_limits()
+                statements.append(Statement(erasure, wall_s(), "done", reason=limits[:REASON_CHARS_MAX]))
             elif refusal := self.refusal(order):
                 statements.append(Statement(erasure, wall_s(), "declined", reason=refusal))
                 self._applied.discard(erasure)
