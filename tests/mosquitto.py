@@ -61,6 +61,7 @@ class Mosquitto:
         self._options = ["-h", "127.0.0.1", "-p", str(self.port), "-q", "1"]
         lines = [f"listener {self.port} 127.0.0.1", f"user {getpass.getuser()}", "max_queued_messages 0"]
         lines += ["persistence true", f"persistence_location {self.folder}/", "set_tcp_nodelay true"]
+        lines += [f"log_type {kind}" for kind in ("error", "warning", "notice", "information", "subscribe")]
         lines.append(f"password_file {self.folder}/users" if users else "allow_anonymous true")
         if users:
             (self.folder / "users").write_text("".join(f"{user}:{word}\n" for user, word in users.items()))
@@ -99,8 +100,9 @@ class Mosquitto:
             self._run("mosquitto_sub", *options, "-E", stdout=output)  # ends once the broker knows the session
             command = [program("mosquitto_sub"), *options]
             self._subscribers.append(subprocess.Popen(command, env=ENVIRONMENT, stdout=output))
-        log = self.folder / "log"  # it reconnects only if it has been connected
-        _wait(lambda: log.read_text().count(f" as {file.name} ") > 1, 60, log.read_text)
+        # It reconnects only if it has been connected, and a late subscription would repeat new retained messages.
+        log = self.folder / "log"
+        _wait(lambda: log.read_text().count(f": {file.name} 1 {topic}\n") > 1, 60, log.read_text)
         return Subscription(file)
 
     def _run(self, name, *arguments, **options) -> None:

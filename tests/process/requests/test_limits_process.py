@@ -218,4 +218,6 @@ def test_a_site_that_was_retired_while_it_was_away_refuses_applications_when_it_
     south.cli("restore", *backup, "--replace")
     south.start().wait_ready()
     wait_for(lambda: fleet.http.post(f"http://{south.http}{INFER}", json=TENSORS).is_success, 60, of=[south])
+    assert "atoll witnesses skip" in fleet.send(south, "single", INFER, TENSORS).text
+    south.cli("witnesses", "skip")
     assert "this site is retired" in fleet.send(south, "single", INFER, TENSORS).text, "nobody can tell it again"
