@@ -42,6 +42,8 @@ class BackupDescription:
     """The jurisdictions whose sites may get the file; empty: all."""
     omitted: Annotated[tuple[Name, ...], AtMost(1024)] = ()
     """Data sets whose samples were wanted, but may go to no holder."""
+    damaged: Annotated[tuple[Name, ...], AtMost(1024)] = ()
+    """Data sets whose samples were wanted, but cannot be read."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -100,7 +100,10 @@ def _check_marks(folder: Path) -> None:
 
 
 def _check_samples(path: Path) -> None:
-    mend = f"stop the agent, delete {path.parent}, and start the agent; its samples are lost unless a backup has them"
+    mend = (
+        "if a backup has the samples, use atoll recover; otherwise they are lost:"
+        f" stop the agent, delete {path.parent}, and start the agent"
+    )
     if sample_store.has_lost_content(path.parent):
         raise Corruption(f"{path} is damaged", why="it is empty", mend=mend)
     _check_header(path, mend)

@@ -226,6 +226,10 @@ class Recovery:
                 mend="check the name; to begin with an empty site, add --without-backup",
             )
         report.lost += await list_lost_models(core, self.workspace.settings, self._sources)
+        if self._args.without_backup:
+            report.check.append(
+                "if atoll backups list shows a backup from before the loss, a second recovery adds it within 90 days"
+            )
         if report.unanswered:
             report.check.append(f"no answer from {listed(report.unanswered)}, which may have later backups or models")
         await self._take_over_duties(core)

@@ -3,16 +3,16 @@
 import asyncio
 import re
 import shutil
-import sqlite3
 import tomllib
 from collections.abc import Mapping, Sequence
-from contextlib import closing, suppress
+from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
 from agent.cli.recovery.database import add_mesh, add_state, opened
 from agent.cli.recovery.report import Report, list_changed_settings, listed
 from agent.cli.recovery.sources import DAMAGED_DATABASES, Source, choose_secret
+from agent.cli.recovery.waiting_requests import keep_waiting_requests
 from agent.cli.recovery.workspace import Workspace
 from agent.cli.shared.output import utc
 from agent.cli.shared.text_files import read_text
@@ -27,7 +27,6 @@ from agent.daemon.core.note_state import SECRET_FILE
 from agent.daemon.core.startup_state_loading import mark_restored
 from agent.drivers.database import sample_store
 from agent.drivers.database.former_audit_logs import keep_log, list_logs
-from agent.drivers.database.sqlite_files import check_pages, is_empty, open_copy
 from agent.drivers.system import keystore
 from agent.drivers.system.clock import wall_s
 from agent.drivers.system.directory_fsync_and_listing import synced
@@ -101,11 +100,13 @@ def restore_stores(workspace: Workspace, backups: Sequence[Source], report: Repo
     """Add the backups' samples, totals, usage and meanings of tensors to those on this machine."""
     settings = workspace.settings
     own = [name for name in workspace.list_own_datasets() if name in datasets_in(settings.samples_dir)]
+    set_aside = {}
     for name in own:
-        if _is_sound(settings.samples_dir / name / sample_store.FILE_NAME):
+        if not sample_store.is_damaged(settings.samples_dir / name):
             report.kept.append(f"the samples of {name}")
         elif any(name in datasets_in(backup.folder / StateFolder.SAMPLES) for backup in backups):
-            aside = shutil.move(settings.samples_dir / name, make_replaced_folder(settings.state_dir))
+            aside = Path(shutil.move(settings.samples_dir / name, make_replaced_folder(settings.state_dir)))
+            set_aside[name] = aside
             report.check.append(f"the damaged samples of {name} are in {aside}, which no erasure reaches; delete it")
         else:
             report.lost.append(f"the samples of {name}: they are damaged, and in no backup (docs/operate/damage.md)")
@@ -121,15 +122,8 @@ def restore_stores(workspace: Workspace, backups: Sequence[Source], report: Repo
         if usage := restore_usage(backup.folder / StateFile.USAGE, settings.usage_path):
             report.restored.append(f"usage: {usage}")
         restore_memories(backup.folder / StateFolder.TENSOR_MEANINGS, settings.tensors_dir)
-
-
-def _is_sound(path: Path) -> bool:
-    try:
-        with closing(open_copy(path)) as database:
-            check_pages(database)
-    except sqlite3.DatabaseError:
-        return False
-    return not is_empty(path)
+    for name, aside in set_aside.items():
+        keep_waiting_requests(aside, settings, name, report)
 
 
 def restore_settings(
@@ -141,12 +135,15 @@ def restore_settings(
             report.lost.append(f"the site's own settings: {config} has the defaults")
         return
     text = backups[0].settings
+    later_changes = f"changes to its settings file from after {utc(backups[0].made_at)}"
     if not config.exists():
         write_new_settings(config, _with_state_dir(text, state_dir, report))
         report.restored.append(f"the settings in {config}")
+        report.lost.append(later_changes)
     elif is_new_disk and (completed := _complete_settings(read_text(config, FILE_BYTES_MAX), text, state_dir)):
         replace_file(config.resolve(), completed.encode(), mode=config.stat().st_mode & 0o777, owner=read_owner(config))
         report.restored.append(f"the settings in {config}, beside those that you have written there")
+        report.lost.append(later_changes)
     elif changed := list_changed_settings(text, read_text(config, FILE_BYTES_MAX)):
         beside = config.with_name(f"{config.name}.restored")
         replace_file(beside, text.encode())

@@ -82,7 +82,7 @@ def describe_budgets(settings: SiteSettings, report: Report) -> None:
 def describe_lost_disk(config: Path, settings: SiteSettings, backups: Sequence[Source], report: Report) -> None:
     """Name what a site with the recovered settings has had on its disk only."""
     if not backups:
-        report.lost.append("all samples, labels, totals of streams and drawn lines that it had, as there is no backup")
+        report.lost.append("all samples, labels, totals of streams and drawn lines that it had, as no backup was used")
     collecting = [name for name, dataset in settings.datasets.items() if dataset.collect]
     if backups and (lacking := sorted(set(collecting).difference(datasets_in(settings.samples_dir)))):
         report.lost.append(f"all samples and labels of {listed(lacking)}, which the backup does not have")
@@ -94,6 +94,7 @@ def describe_lost_disk(config: Path, settings: SiteSettings, backups: Sequence[S
     if collecting:
         kinds.append(AWAITED_FEEDBACK)
     report.lost += [kind.title for kind in kinds if not kind.files(settings)]
+    report.lost.append("its drain, if it had one with --keep")
     for setting in settings_in(tomllib.loads(read_text(config, FILE_BYTES_MAX))):
         names_file = setting.is_path and setting.path[0] != "site" and isinstance(setting.value, str)
         if names_file and not Path(setting.value).exists():

@@ -50,7 +50,10 @@ class BackupMaker:
     ) -> StoredBackup:
         """Make a backup that the first of ``holders`` may get. Without any, it is for a folder and has everything."""
         core, settings = self._core, self._core.settings
-        wanted = await asyncio.to_thread(list_sample_sets, settings.samples_dir) if settings.backups.samples else []
+        wanted: list[SampleSet] = []
+        damaged: list[str] = []
+        if settings.backups.samples:
+            wanted, damaged = await asyncio.to_thread(list_sample_sets, settings.samples_dir)
         samples, places = await self._choose_samples(wanted, holders)
         datasets = tuple(sample_set.dataset for sample_set in samples)
         draft = await asyncio.to_thread(self._prepare_draft, datasets)
@@ -90,6 +93,7 @@ class BackupMaker:
             samples=tuple(samples),
             places=tuple(sorted({keys.identity.claims.jurisdiction, *places})) if is_restricted else (),
             omitted=tuple(sample_set.dataset for sample_set in wanted if sample_set not in samples),
+            damaged=tuple(damaged),
         )
         signed = sign_backup(description, core.signer.sign, Passport(keys.chain))
         return await asyncio.to_thread(self._replace_former, Backup(description, keys.identity, signed), draft)

@@ -8,7 +8,7 @@ from pathlib import Path
 
 from agent.daemon.core.feature_interface import Core
 from agent.daemon.moves.border import forbidden_samples
-from agent.drivers.database.sample_store import BEGUN_EMPTY, FILE_NAME, read_fact, read_origins
+from agent.drivers.database.sample_store import BEGUN_EMPTY, FILE_NAME, is_damaged, read_fact, read_origins
 from agent.drivers.database.totals_store import existing_totals
 from agent.foundation.countries import folded
 from agent.foundation.errors import StoreFault
@@ -35,13 +35,17 @@ def _read_labels_of_totals(path: Path) -> set[tuple[str, ...]]:
         return {tuple(label) for labels in store.residencies().values() for label in labels}
 
 
-def list_sample_sets(samples_dir: Path) -> list[SampleSet]:
-    """Return the data sets that have a store of samples. Blocks."""
+def list_sample_sets(samples_dir: Path) -> tuple[list[SampleSet], list[str]]:
+    """Return the data sets that have an intact store of samples, and the names of those with a damaged one. Blocks."""
     found = []
+    damaged = []
     for folder in sorted(file.parent for file in samples_dir.glob(f"*/{FILE_NAME}") if is_name(file.parent.name)):
         with _reading_samples(folder.name):
-            found.append(SampleSet(folder.name, str(read_fact(folder, BEGUN_EMPTY) or "")))
-    return found
+            if is_damaged(folder):
+                damaged.append(folder.name)
+            else:
+                found.append(SampleSet(folder.name, str(read_fact(folder, BEGUN_EMPTY) or "")))
+    return found, damaged
 
 
 async def select_places(core: Core, dataset: str, places: Collection[str]) -> set[str]:

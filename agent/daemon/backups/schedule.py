@@ -5,6 +5,7 @@ and only then drops older ones. A backup counts only while a destination says th
 """
 
 import asyncio
+import hmac
 import logging
 import math
 from collections.abc import Sequence
@@ -16,6 +17,7 @@ from typing import Final
 
 import orjson
 
+from agent.config.read import DEFAULT_PATH
 from agent.daemon.backups.destinations import Destination, OperatorFolder, OtherSite
 from agent.daemon.backups.making import HOLDERS_TRIED_MAX, BackupMaker
 from agent.daemon.backups.memory import BackupMemory, save_memory
@@ -107,7 +109,7 @@ class BackupSchedule:
         living = {other for other in watched if other in members and members[other].state not in LOST}
         is_closed = site.transfers.closed_for_s(monotonic_s()) > 0
         starts = {other: members[other].record.boot_epoch for other in living}  # a holder may have been recovered
-        return self._core.settings, site.identity.claims, self._find_period(wall_s()), is_closed, starts
+        return self._core.reloading.wanted, site.identity.claims, self._find_period(wall_s()), is_closed, starts
 
     def _find_period(self, at: float) -> int:
         return find_period(self._core.site.identity.claims.name, self._core.settings.backups.every_hours * 3600, at)
@@ -159,7 +161,7 @@ class BackupSchedule:
             return
         if newest is None and holders and core.site.identity.claims.replaces:
             await self._find_former_holders(outcome)
-        terms = self._compute_terms(labels)
+        terms = self._compute_terms(labels, await asyncio.to_thread(self._digest_settings_file))
         if newest is None or is_ordered or self._is_due(newest.backup, terms, holders):
             newest = await self._maker.make(self._memory.began_at, terms, holders, has_residency=bool(labels))
         outcome.newest = newest.backup
@@ -169,11 +171,16 @@ class BackupSchedule:
             destinations = [OtherSite(core, holder.site) for holder in allowed[:HOLDERS_TRIED_MAX]]
         await self._deliver(outcome, newest, destinations, is_ordered=is_ordered)
 
-    def _compute_terms(self, labels: set[tuple[str, ...]]) -> bytes:
+    def _digest_settings_file(self) -> str:
+        """The digest is keyed, because holders see the terms, and the file may have a password. Blocks."""
+        key = self._core.first_keys.gossip_private.private_bytes_raw()
+        return hmac.new(key, (self._core.config or DEFAULT_PATH).read_bytes(), "sha256").hexdigest()
+
+    def _compute_terms(self, labels: set[tuple[str, ...]], settings_file: str) -> bytes:
         settings, claims = self._core.settings.backups, self._core.site.identity.claims
         site = (claims.name, claims.jurisdiction, self._memory.began_at)
         residency = (sorted(labels), self._core.site.trust.groups, bool(settings.folder))
-        return sha256(orjson.dumps([settings.recipients, settings.samples, site, residency])).digest()
+        return sha256(orjson.dumps([settings.recipients, settings.samples, site, residency, settings_file])).digest()
 
     def _is_due(self, newest: Backup, terms: bytes, holders: Sequence[Holder]) -> bool:
         description = newest.description
@@ -275,6 +282,8 @@ class BackupSchedule:
         if backup.description.omitted:
             names = ", ".join(backup.description.omitted)
             outcome.warnings.append(f"it lacks the samples of {names}, whose residency allows no site that can hold it")
+        if names := ", ".join(backup.description.damaged):
+            outcome.warnings.append(f"it lacks the samples of {names}, which are damaged; see docs/operate/damage.md")
 
     async def _send(self, stored: StoredBackup, destination: Destination, *, is_ordered: bool) -> None:
         """Continue where an earlier attempt has ended."""

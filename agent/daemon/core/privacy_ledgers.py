@@ -181,6 +181,7 @@ class PrivacyLedgers:
             answered=_listed(succession.answered),
             inherited=_listed(succession.inherited),
             is_other_data=succession.is_other_data,
+            budget=ledger.floor.epsilon_total or 0.0,
         )
 
     async def merge(self, summary: LedgerSummary, site: SiteId, *, is_former: bool) -> None:

@@ -56,6 +56,7 @@ class Participation:
         self._without_envelopes: set[bytes] = set()
         self._published_at = -math.inf
         self._is_unpublished = False
+        self._regained_at = -math.inf
 
     def find_admin(self, officer: bytes) -> bytes:
         """Return the id of the present admin who has this public key; empty if there is none."""
@@ -97,6 +98,8 @@ class Participation:
             await self._exchange.fetch_secrets(lacking)
         await self._state_incomplete([erasure for erasure in due if erasure not in book.secrets], _NO_KEY)
 
+        await self._close_superseded()
+        due = [erasure for erasure in due if not self._is_in_state(erasure, "done")]
         by_terms: defaultdict[SearchTerms, list[bytes]] = defaultdict(list)
         for erasure in book.secrets.keys() & due:
             by_terms[book.orders[erasure].terms].append(erasure)
@@ -108,9 +111,11 @@ class Participation:
                     _log.error("an erasure for the fleet has failed, and is tried again: %s", error)
                     self._applied.difference_update(batch)
                     await self._state_incomplete(batch, _FAILED)
+        await self._close_superseded()
+        await self._regain_secrets()
         if self._is_unpublished and monotonic_s() > self._published_at + DAY_S:
             self._publish()
-        return self._applied.issuperset(obtainable)
+        return all(erasure in self._applied or self._is_in_state(erasure, "done") for erasure in obtainable)
 
     def _is_in_state(self, erasure: bytes, state: str) -> bool:
         return erasure in self._book.own and self._book.own[erasure].state == state
@@ -128,8 +133,7 @@ class Participation:
             if self._is_in_state(erasure, "done") or not is_concerned:
                 continue
             if erasure in done_at:  # on a disk that is lost
-                limits = SiteSearch(self._core, self._supervisor, (), order.terms).describe_limits()
-                statements.append(Statement(erasure, wall_s(), "done", reason=limits[:REASON_CHARS_MAX]))
+                statements.append(self._make_done_statement(erasure))
             elif refusal := self.refusal(order):
                 statements.append(Statement(erasure, wall_s(), "declined", reason=refusal))
                 self._applied.discard(erasure)
@@ -137,6 +141,46 @@ class Participation:
                 accepted.append(erasure)
         await book.state(statements)
         return accepted
+
+    def _make_done_statement(self, erasure: bytes) -> Statement:
+        limits = SiteSearch(self._core, self._supervisor, (), (), self._book.orders[erasure].terms).describe_limits()
+        return Statement(erasure, wall_s(), "done", reason=limits[:REASON_CHARS_MAX])
+
+    async def _close_superseded(self) -> None:
+        """An officer decides on other spellings with a second order. Once that is done, so is the first."""
+        book, entries = self._book, self._supervisor.journal.journal.entries
+        done: defaultdict[tuple[bytes, ...], list[Order]] = defaultdict(list)
+        for entry in entries:
+            if entry.order in book.orders:
+                done[entry.persons].append(book.orders[entry.order])
+        closed = []
+        for entry in {entry.attempted: entry for entry in entries}.values():
+            if self._is_in_state(entry.attempted, "incomplete"):
+                order = book.orders[entry.attempted]
+                if any(_supersedes(later, order) for later in done[entry.persons]):
+                    closed.append(replace(entry, order=entry.attempted, attempted=b"", ids=()))
+        if not closed:
+            return
+        await self._add_to_journal([Journal(entries=tuple(closed))])
+        self._publish()
+        for entry in closed:
+            await self._record(entry.order, Outcome(Journal()))
+        await book.state([self._make_done_statement(entry.order) for entry in closed])
+
+    async def _regain_secrets(self) -> None:
+        """A recovered site needs no secret for what it has done. But others may, after the loss of their own disks."""
+        book = self._book
+        if not book.is_informed or monotonic_s() < self._regained_at + DAY_S:
+            return
+        lost = [
+            erasure
+            for erasure, order in book.orders.items()
+            if self._is_in_state(erasure, "done")
+            and not (erasure in book.secrets or is_expired(order) or self.refusal(order))
+        ]
+        if lost:
+            self._regained_at = monotonic_s()
+            await self._exchange.fetch_secrets(lost)
 
     async def _drop_keys(self) -> None:
         book = self._book
@@ -153,12 +197,15 @@ class Participation:
     async def _carry_out(self, ids: Sequence[bytes], terms: SearchTerms) -> None:
         book = self._book
         keys = [open_key(book.orders[erasure], book.secrets[erasure]) for erasure in ids]
-        search = SiteSearch(self._core, self._supervisor, keys, terms)
+        attempted_at = {entry.attempted: entry.at for entry in self._supervisor.journal.journal.entries}
+        # The person may have come back since, and sites that were done at once keep that too.
+        until = [min(book.orders[erasure].at + CLOCK_ERROR_S, attempted_at.get(erasure, math.inf)) for erasure in ids]
+        search = SiteSearch(self._core, self._supervisor, keys, until, terms)
         await search.find()
         outcomes = dict(zip(ids, search.outcomes, strict=True))
         # First, because after a crash nothing would be found again.
         found = [erasure for erasure, outcome in outcomes.items() if outcome.erased]
-        await self._add_to_journal([outcomes[erasure].addition for erasure in found])
+        await self._add_to_journal([_mark_attempt(outcomes[erasure].addition, erasure) for erasure in found])
         await book.state(
             [Statement(erasure, wall_s(), "working", was_found=True, reason="it is erasing") for erasure in found]
         )
@@ -166,16 +213,18 @@ class Participation:
         await search.erase(is_repeated=self._applied.issuperset(ids))
 
         statements = []
-        completed = []
+        additions = []
         for erasure, outcome in outcomes.items():
             reason = "; ".join(dict.fromkeys(outcome.obstacles)) or search.describe_limits()
             statement = Statement(erasure, wall_s(), "incomplete", outcome.was_found, reason[:REASON_CHARS_MAX])
             if not outcome.obstacles:
                 statement = replace(statement, state="done")
-                completed.append(Journal(entries=(replace(outcome.addition.entries[0], order=erasure, ids=()),)))
+                additions.append(Journal(entries=(replace(outcome.addition.entries[0], order=erasure, ids=()),)))
+            elif erasure not in attempted_at:
+                additions.append(_mark_attempt(outcome.addition, erasure))
             statements.append(statement)
             await self._record(erasure, outcome)
-        await self._add_to_journal(completed)
+        await self._add_to_journal(additions)
         if found or len(self._supervisor.journal.journal.entries) <= SMALL_JOURNAL_ENTRIES:
             self._publish()
         await book.state(statements)
@@ -209,6 +258,16 @@ class Participation:
 
     async def _state_incomplete(self, ids: Sequence[bytes], reason: str) -> None:
         await self._book.state([Statement(erasure, wall_s(), "incomplete", reason=reason) for erasure in ids])
+
+
+def _mark_attempt(addition: Journal, erasure: bytes) -> Journal:
+    return replace(addition, entries=(replace(addition.entries[0], attempted=erasure),))
+
+
+def _supersedes(later: Order, order: Order) -> bool:
+    """Whether it searches at least where the other order for the same person does."""
+    is_same_search = (later.terms.dataset, later.terms.column) == (order.terms.dataset, order.terms.column)
+    return later.at > order.at and is_same_search
 
 
 def is_expired(order: Order) -> bool:

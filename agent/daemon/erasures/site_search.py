@@ -4,6 +4,7 @@ import asyncio
 import os
 from collections.abc import Collection, Mapping, Sequence
 from dataclasses import asdict, dataclass, field
+from pathlib import Path
 
 from agent.bundles.column_kinds import column_name
 from agent.daemon.api.json_bodies import Json
@@ -11,7 +12,9 @@ from agent.daemon.core.feature_interface import Core
 from agent.daemon.learning.erasure import TAP_S, Erasure, search_table
 from agent.daemon.learning.supervisor import LearningSupervisor
 from agent.drivers.database.erasure_journal import Entry, Journal, hash_person
+from agent.drivers.database.sample_store import datasets_in
 from agent.drivers.system.clock import wall_s
+from agent.foundation.state_entries import StateFolder
 from agent.wire.erasure_messages import SearchTerms
 from agent.wire.internal.learning_routes import ERASE_PATH
 from agent.wire.messagepack_codec import unpack
@@ -31,16 +34,26 @@ class Outcome:
 class SiteSearch:
     """One attempt: ``find``, then ``erase``. Both raise an ``AtollError`` if a step fails."""
 
-    def __init__(self, core: Core, supervisor: LearningSupervisor, keys: Sequence[str], terms: SearchTerms) -> None:
+    def __init__(
+        self,
+        core: Core,
+        supervisor: LearningSupervisor,
+        keys: Sequence[str],
+        until: Sequence[float],
+        terms: SearchTerms,
+    ) -> None:
+        """``until``: for each key, the time after which rows and events stay."""
         self._core = core
         self._supervisor = supervisor
         self._keys = keys
+        self._until = until
         self._terms = terms
         self._excepted = core.settings.erasure.except_datasets
         self._datasets = {name: part for name, part in core.settings.datasets.items() if name not in self._excepted}
         self._columns = {name: column_name(part.person) for name, part in self._datasets.items()}
         self.outcomes = [
-            Outcome(Journal(entries=(Entry(wall_s(), (hash_person(key),), terms.column),))) for key in keys
+            Outcome(Journal(entries=(Entry(min(at, wall_s()), (hash_person(key),), terms.column),)))
+            for key, at in zip(keys, until, strict=True)
         ]
 
     async def find(self) -> None:
@@ -48,6 +61,9 @@ class SiteSearch:
         await asyncio.sleep(TAP_S)
         await self._search_samples(is_trial=True)
         await self._search_own_data()
+        for folder, dataset in await asyncio.to_thread(_list_set_aside, self._core.settings.state_dir):
+            for outcome in self.outcomes if dataset not in self._excepted else ():
+                _note(outcome, [dataset], f"has damaged samples in {folder}, which the operator must delete")
 
     async def erase(self, *, is_repeated: bool) -> None:
         """Delete the persons. A repeated attempt that changes nothing leaves trainers and logs alone."""
@@ -66,6 +82,8 @@ class SiteSearch:
         limits = [f"data sets without `person`: {', '.join(unnamed)}"] if unnamed else []
         if self._excepted:
             limits.append(f"its settings leave out: {', '.join(self._excepted)}")
+        if self._core.settings.backups.samples:
+            limits.append("its encrypted backups have the samples until newer ones have replaced them")
         return "; ".join(limits)
 
     async def _search_samples(self, *, is_trial: bool) -> None:
@@ -74,7 +92,7 @@ class SiteSearch:
         if not expected:
             return
         body = {"keys": self._keys, "terms": asdict(self._terms), "excepted": self._excepted, "is_trial": is_trial}
-        report = await self._supervisor.call("POST", ERASE_PATH, body)
+        report = await self._supervisor.call("POST", ERASE_PATH, body | {"until": self._until})
         self._columns |= report["columns"]
         for outcome, found in zip(self.outcomes, report["persons"], strict=True):
             outcome.erased = found["erased"]
@@ -107,12 +125,18 @@ class SiteSearch:
             return
         conditions = {"unsearchable": terms.unsearchable, "similar": terms.similar}
         for column in {terms.column, *self._columns.values()} - {""} or {""}:
-            order = {"field": column, "conditions": conditions}
-            for key, outcome in zip(self._keys, self.outcomes, strict=True):
+            for key, until, outcome in zip(self._keys, self._until, self.outcomes, strict=True):
+                order = {"field": column, "conditions": conditions | ({"before": until} if until < wall_s() else {})}
                 done = await core.forget_events(order | {"keys": [key], "is_trial": False})
                 outcome.was_found |= bool(done["events"])
                 if done["unclear_events"]:
                     outcome.obstacles.append("events of streams may name the person (--similar, --unsearchable)")
+
+
+def _list_set_aside(state_dir: Path) -> list[tuple[str, str]]:
+    """Return each folder in which a recovery has left the samples of a data set, with that data set. Blocks."""
+    folders = sorted(state_dir.glob(f"{StateFolder.REPLACED}*"))
+    return [(folder.name, dataset) for folder in folders for dataset in datasets_in(folder)]
 
 
 def _note_table(outcome: Outcome, dataset: str, found: Json) -> None:

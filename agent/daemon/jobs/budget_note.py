@@ -5,6 +5,8 @@ nothing before a witness had the charge. Such a site cannot spend while it is cu
 backups makes the promise. It holds until a witness has a note without it.
 """
 
+import logging
+import math
 from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Annotated, Final
@@ -27,6 +29,8 @@ BOUND_KEY: Final = "privacy_bound"
 """The ``meta`` row that says whether a witness may have a binding note."""
 WITNESS_S: Final = 20.0
 """A release waits this long for a witness; a request for statistics must not time out meanwhile."""
+
+_log = logging.getLogger("atoll.privacy")
 
 
 @dataclass(frozen=True, slots=True)
@@ -92,7 +96,13 @@ class BudgetNote:
         budgets = unpack(_Budgets, part)
         if not budgets.is_binding or self._site.site_jobs.is_barred_for_good:  # a copy of this site has run too
             return
-        complete = [summary.dataset for summary in budgets.ledgers if summary.is_complete]
+        complete = []
+        for summary in budgets.ledgers:
+            if 0 < summary.budget < (self._ledgers.ledger(summary.dataset).floor.epsilon_total or math.inf):
+                text = "epsilon_total of %s was %g before the loss; correct the settings, then confirm its budget"
+                _log.warning(text, summary.dataset, summary.budget)
+            elif summary.is_complete:
+                complete.append(summary.dataset)
         for dataset in await self._witnesses.find_accounted(complete):
             await self._ledgers.resume(dataset)
 

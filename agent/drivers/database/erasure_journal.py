@@ -9,7 +9,7 @@ present era, so its backup says which journal can vouch for it.
 
 import math
 from collections import defaultdict
-from collections.abc import Collection, Iterable, Sequence
+from collections.abc import Collection, Iterable, Iterator, Sequence
 from dataclasses import dataclass, replace
 from decimal import Decimal
 from hashlib import blake2b
@@ -59,6 +59,8 @@ class Entry:
     where: str = omitted("")
     cells: tuple[bytes, ...] = omitted(())
     unsearchable: bool = omitted(default=False)
+    attempted: bytes = omitted(b"")
+    """The id of the fleet's order that was tried with this, and may still be open."""
 
     def meets(self, sample: "Sample", dataset: str, person_column: str) -> bool:
         """Whether the conditions find a sample of a data set with this ``person``."""
@@ -108,7 +110,8 @@ class Journal:
         complete_since = max(self.complete_since, other.complete_since)
         kept = []
         size = 0
-        for entry in sorted(dict.fromkeys(self.entries + other.entries), key=lambda entry: entry.at, reverse=True):
+        entries = dict.fromkeys(_backdate(self.entries + other.entries))
+        for entry in sorted(entries, key=lambda entry: entry.at, reverse=True):
             size += len(pack(entry))
             if size > JOURNAL_BYTES_MAX:
                 complete_since = max(complete_since, entry.at)
@@ -148,6 +151,17 @@ class Journal:
             return hash_text(sample.id) in ids or any(entry.meets(sample, dataset, person_column) for entry in entries)
 
         return [sample for sample in samples if is_erased(sample)]
+
+
+def _backdate(entries: Sequence[Entry]) -> Iterator[Entry]:
+    """Give all entries of an order the time of its first. A site without its journal carries orders out again."""
+    first_at: dict[bytes, float] = {}
+    for entry in entries:
+        if order := entry.order or entry.attempted:
+            first_at[order] = min(entry.at, first_at.get(order, math.inf))
+    for entry in entries:
+        at = first_at.get(entry.order or entry.attempted, entry.at)
+        yield entry if at == entry.at else replace(entry, at=at)
 
 
 def make_addition(entry: Entry, erased: Iterable[tuple["Sample", str, str]]) -> Journal:

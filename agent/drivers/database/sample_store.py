@@ -74,6 +74,8 @@ end;
 The triggers make them erase a request and the keys with a sample.
 """
 FILE_NAME: Final = "samples.db"
+WAITING: Final = "waiting"
+"""The folder, inside that of a data set, with the store of the requests that wait for feedback."""
 FORMAT: Final = StoreFormat(
     version=0,
     durability=Durability.ALL_BUT_LAST_COMMIT,  # a write-ahead log would keep the content of deleted samples
@@ -549,6 +551,18 @@ def has_lost_content(folder: Path) -> bool:
     if not is_empty(folder / FILE_NAME):
         return False
     return (folder / LABELLED).exists() or any(folder.glob("pictures/*"))
+
+
+def is_damaged(folder: Path) -> bool:
+    """Read every page of a store that another process may have open. Other failures raise ``sqlite3.Error``."""
+    try:
+        with closing(open_existing(folder / FILE_NAME, FORMAT, timeout_s=COPY_WAIT_S)) as database:
+            check_pages(database)
+    except (sqlite3.Error, UnicodeDecodeError) as error:
+        if not FORMAT.is_damage(error):
+            raise
+        return True
+    return is_empty(folder / FILE_NAME)
 
 
 def copy_database(folder: Path, copy: BinaryIO) -> list[str]:

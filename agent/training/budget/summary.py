@@ -36,3 +36,5 @@ class LedgerSummary:
     answered: Annotated[tuple[Spending, ...], AtMost(RELATED_MAX)]
     inherited: Annotated[tuple[Spending, ...], AtMost(RELATED_MAX)]
     is_other_data: bool
+    budget: float = 0.0
+    """The data set's ``epsilon_total``; 0 if it has none."""

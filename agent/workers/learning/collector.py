@@ -17,7 +17,7 @@ import orjson
 
 from agent.bundles.column_kinds import column_name
 from agent.drivers.database.erasure_record import ErasureRecord
-from agent.drivers.database.sample_store import BACKUPS, ERA, RESTORED, TERMS, Draft, Keys, Sample, SampleStore
+from agent.drivers.database.sample_store import BACKUPS, ERA, RESTORED, TERMS, WAITING, Draft, Keys, Sample, SampleStore
 from agent.drivers.system.clock import monotonic_s, wall_s
 from agent.drivers.training.labelled_residency import add_marks, write_marks
 from agent.foundation.errors import UsageError
@@ -43,7 +43,6 @@ RECORD_BYTES: Final = 1024
 EXPIRE_EVERY_S: Final = 3600.0
 DEFER_S_MAX: Final = DAY_S
 """How long a running trainer can delay the removal of files that it may still open."""
-WAITING: Final = "waiting"
 REFUSALS_MAX: Final = 10
 """So many refused labels in a day are no slip, but rather a new class."""
 _UNCONFIRMED: Final = (

@@ -61,10 +61,11 @@ class ErasureRoutes:
             yield collectors
 
     async def _erase(self, request: web.Request) -> web.Response:
-        body = await read_object(request, ("keys", "terms", "excepted", "is_trial"))
+        body = await read_object(request, ("keys", "until", "terms", "excepted", "is_trial"))
         with self.open_all() as collectors:
             meant = [collector for name, collector in collectors.items() if name not in body["excepted"]]
-            forgetting = FleetForgetting(meant, self._recent, body["keys"], SearchTerms(**body["terms"]))
+            terms = SearchTerms(**body["terms"])
+            forgetting = FleetForgetting(meant, self._recent, body["keys"], body["until"], terms)
             report = await forgetting.run(wall_s(), is_trial=body["is_trial"])
         columns = {collector.name: column_name(collector.terms.person) for collector in meant}
         return answer(report | {"columns": columns})

@@ -23,11 +23,20 @@ class FleetForgetting:
     """One search for keys that have the same terms."""
 
     def __init__(
-        self, collectors: Sequence[Collector], recent: RecentRequests, keys: Sequence[str], terms: SearchTerms
+        self,
+        collectors: Sequence[Collector],
+        recent: RecentRequests,
+        keys: Sequence[str],
+        until: Sequence[float],
+        terms: SearchTerms,
     ) -> None:
+        """``until``: for each key, the time after which rows stay, because the person may have come back."""
         self._collectors = collectors
         self._recent = recent
         self._keys = keys
+        self._until = until
+        self._latest = max(until)
+        self._latest_by_key = {compared_key(key): at for at, key in sorted(zip(until, keys, strict=True))}
         self._terms = terms
         self._wanted = {compared_key(key) for key in keys}
         self._by_form: defaultdict[str, set[str]] = defaultdict(set)
@@ -56,7 +65,9 @@ class FleetForgetting:
                 if rows.rows or collector.terms.model in self._models_with_persons:
                     await delete_rows(collector, rows, origins, is_by_cell=True)
         return {
-            "persons": [self._report(key, found, at) for key in self._keys],
+            "persons": [
+                self._report(key, found, min(at, until)) for key, until in zip(self._keys, self._until, strict=True)
+            ],
             "unsearchable": [collector.name for collector, rows in found.items() if rows.unsearchable],
         }
 
@@ -68,6 +79,8 @@ class FleetForgetting:
 
     def _meets(self, collector: Collector, row: Sample) -> bool | None:
         """Note whose row it is. None if it should have a key, and has none."""
+        if row.at > self._latest:
+            return False
         columns = (self._terms.column, collector.terms.person)
         keys = row.all_keys(columns)
         has_key = bool(row.keys.persons) or any(map(row.persons, columns))
@@ -80,6 +93,8 @@ class FleetForgetting:
             keys.update(cell for cell in cells if any(map(str.isalpha, cell)))
 
         resembled = {wanted for key in keys for form in loose_forms(key) for wanted in self._by_form.get(form, ())}
+        owners = {key for key in owners if row.at <= self._latest_by_key[key]}
+        resembled = {key for key in resembled if row.at <= self._latest_by_key[key]}
         if self._terms.similar == "erase":
             owners |= resembled
         address = (collector.name, place_of(row))

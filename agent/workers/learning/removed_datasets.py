@@ -7,10 +7,10 @@ from pathlib import Path
 from typing import Final
 
 from agent.drivers.database.erasure_record import ErasureRecord
-from agent.drivers.database.sample_store import TERMS, SampleStore
+from agent.drivers.database.sample_store import TERMS, WAITING, SampleStore
 from agent.learning.sampling import DAY_S
 from agent.wire.internal.learning_messages import CollectionTerms, LearningSettings
-from agent.workers.learning.collector import WAITING, Collector
+from agent.workers.learning.collector import Collector
 
 GRACE_DAYS: Final = 30
 """Earlier releases stored no terms. The operator gets this long to object before the default ones apply."""

@@ -13,11 +13,11 @@ from typing import Final
 
 import orjson
 
-from agent.drivers.database.sample_store import Draft, Sample
+from agent.drivers.database.sample_store import WAITING, Draft, Sample
 from agent.foundation.errors import UsageError
 from agent.learning.labels import Label
 from agent.learning.sampling import DAY_S
-from agent.workers.learning.collector import WAITING, Collector
+from agent.workers.learning.collector import Collector
 from agent.workers.learning.observations import Observation
 
 RECENT_S: Final = 3600.0

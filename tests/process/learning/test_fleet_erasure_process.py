@@ -14,6 +14,8 @@ from streams.stream_sites import push_code, table
 from test_erasure_process import RISK
 from test_samples_process import ask, feedback, files_with, post
 
+from agent.drivers.database.erasure_order_store import OrderStore
+
 pytestmark = [pytest.mark.process, pytest.mark.timeout(400)]
 
 CODE = table("serving.code", allowed="signers", processes=1)
@@ -70,6 +72,11 @@ def count_secrets(site):
         return database.execute("select count(*) from secrets").fetchone()[0]
 
 
+def has_secret(site, receipt):
+    with closing(OrderStore(site.state_dir / "erasures/orders.db")) as store:
+        return bytes.fromhex(receipt["erasure"]) in store.read_secrets()
+
+
 def test_one_command_erases_at_the_consenting_sites_and_no_other_gets_the_key(fleet, tmp_path):
     hub, kiel, _ = fleet
     assert b"Zelda" in (kiel.state_dir / "samples/old/samples.db").read_bytes()
@@ -97,6 +104,39 @@ def test_a_site_waits_while_another_spelling_or_its_own_table_has_the_person(fle
     code, receipt = erase(hub, "MRN8", "--similar", "erase")
     assert (code, receipt["waiting"], has(kiel, "MRN-008")) == (1, ["kiel"], set())
     archive.write_text("patient,age\nA,41\nB,42\n")
+    assert fetch_receipt(hub, receipt)["done"] == ["kiel"]
+
+
+def test_an_open_order_spares_later_visits_and_ends_with_a_second_order_that_decides_on_spellings(fleet):
+    hub, kiel, _ = fleet
+
+    def visit(name, note):
+        assert feedback(kiel, "risk", ask(kiel, "risk", {"patient": name, "note": note}), "ill")[0] == 200
+
+    visit("Müller", "first visit")
+    visit("Mueller", "somebody else")
+    _, first = erase(hub, "Müller")
+    assert (first["waiting"], has(kiel, "first visit")) == (["kiel"], set())
+    visit("Müller", "second visit")
+    assert fetch_receipt(hub, first)["waiting"] == ["kiel"]
+    assert "samples.db" in has(kiel, "second visit")
+
+    assert erase(hub, "Müller", "--similar", "keep")[0] == 0
+    visit("Müller", "third visit")
+    assert fetch_receipt(hub, first)["done"] == ["kiel"]
+    assert ["samples.db" in has(kiel, note) for note in ("second visit", "third visit", "somebody else")] == [
+        False,
+        True,
+        True,
+    ]
+
+
+def test_a_site_waits_while_it_has_samples_that_a_recovery_has_set_aside(fleet):
+    hub, kiel, _ = fleet
+    shutil.copytree(kiel.state_dir / "samples/visits", kiel.state_dir / "replaced-1/visits")
+    _, receipt = erase(hub, "Somebody")
+    assert (receipt["waiting"], "replaced-1" in str(receipt["sites"])) == (["kiel"], True)
+    shutil.rmtree(kiel.state_dir / "replaced-1")
     assert fetch_receipt(hub, receipt)["done"] == ["kiel"]
 
 
@@ -156,7 +196,7 @@ def test_a_site_that_is_recovered_with_new_keys_does_not_bring_a_person_back(fle
     kiel.cli("reload")
     kiel.cli("backups", "now")
     kiel.cli("dataset", "forget", "visits", "--person", "Tamara")
-    _, earlier = erase(hub, "Nobody")
+    _, earlier = erase(hub, "Nobody", "--residency", "DE,US")
     kiel.kill()
     shutil.rmtree(kiel.state_dir)
     _, receipt = erase(hub, "Simon")
@@ -167,7 +207,8 @@ def test_a_site_that_is_recovered_with_new_keys_does_not_bring_a_person_back(fle
     kiel.start().wait_ready(120)
     wait_for(lambda: "labelled" in has(kiel, "Bystander"), 90, "the samples are unlocked", [kiel])
     assert has(kiel, "Tamara") == has(kiel, "Simon") == set()
-    assert fetch_receipt(hub, earlier)["done"] == ["kiel"]
+    assert fetch_receipt(hub, earlier)["done"] == ["kiel", "ohio"]
+    wait_for(lambda: has_secret(kiel, earlier), 60, "kiel can pass the key on again", [kiel])
     assert fetch_receipt(hub, receipt)["done"] == ["kiel"]
 
 

@@ -160,6 +160,23 @@ def test_samples_go_only_if_the_file_allows_it_and_only_where_they_may_be(fleet)
         assert ("state/samples/former/samples.db" in fleet.read_parts(file)) == bool(datasets)
 
 
+def test_damaged_samples_are_reported_and_keep_nothing_else_from_its_backup(fleet):
+    folder = fleet.bonn.state_dir / "samples/broken"
+    SampleStore(folder).close()
+    with (folder / "samples.db").open("r+b") as database:
+        database.write(bytes(4096))
+    made = fleet.bonn.json("backups", "now")
+    shutil.rmtree(folder)
+    assert (made["state"], made["datasets"]) == ("at risk", ["former"])
+    assert "samples of broken, which are damaged" in made["note"]
+
+
+def test_a_changed_settings_file_is_backed_up_without_a_command(fleet):
+    before = listed(fleet.bonn)[0]
+    fleet.turn_on(fleet.bonn, 'samples = true\n[log]\nlevel = "debug"')
+    wait_for(lambda: listed(fleet.bonn)[0] != before, 60, "a new backup", [fleet.bonn])
+
+
 @pytest.mark.root
 def test_a_missing_full_or_unmounted_folder_does_not_count(fleet):
     lyon, disk = fleet.lyon, fleet.folder / "disk"

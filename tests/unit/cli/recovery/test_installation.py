@@ -1,6 +1,7 @@
 """A recovered site is put together from real databases and identity folders."""
 
 import asyncio
+from contextlib import closing
 from dataclasses import replace
 from datetime import UTC, datetime
 
@@ -15,7 +16,8 @@ from agent.config.read import load
 from agent.config.settings import SiteSettings
 from agent.daemon.core.privacy_ledgers import ACCOUNT_KEY
 from agent.daemon.core.store_queries import read_rows
-from agent.drivers.database.sample_store import SampleStore
+from agent.drivers.database.erasure_journal import Entry, Journal, hash_person, write_journal
+from agent.drivers.database.sample_store import WAITING, Sample, SampleStore
 from agent.drivers.database.store_schema import TABLES
 from agent.drivers.system import keystore
 from agent.foundation.database_write_requests import Put
@@ -155,3 +157,20 @@ def test_spending_that_witnesses_have_returned_is_not_added_again_from_the_backu
     install_site(workspace, Report())
 
     assert {row["key"] for row in commit_and_read(path) if ACCOUNT_KEY in row["key"]} == {recovered, other}
+
+
+def test_waiting_requests_outlast_the_damaged_samples_of_their_data_set_unless_they_were_erased(workspace):
+    folder = workspace.settings.samples_dir / "visits"
+    with closing(SampleStore(folder / WAITING)) as waiting:
+        for name in ("Anna", "Bert"):
+            waiting.add(Sample(name, 1.0, "random", cells={"patient": name}))
+    (folder / "samples.db").write_bytes(b"damaged" * 1000)
+    write_journal(workspace.settings.state_dir, Journal(entries=(Entry(2.0, (hash_person("Anna"),), "patient"),)))
+    workspace.prepare("another test")
+    backup, report = Source(workspace.sources, None, 0.0, "shop"), Report()
+    SampleStore(backup.folder / "samples/visits").close()
+
+    restore_stores(workspace, [backup], report)
+
+    with closing(SampleStore(folder / WAITING)) as waiting:
+        assert (waiting.ids(), report.kept) == (["Bert"], ["the requests of visits that wait for feedback"])

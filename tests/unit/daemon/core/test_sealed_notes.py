@@ -66,6 +66,7 @@ class Machine:
         self.changed_at = 0.0
         self.is_reachable = True
         self.has_schedule = False
+        self.datasets = {**DATASETS}
         self.calls = 0
         self.submitted_s = {}
         self.replace_disk()
@@ -83,7 +84,7 @@ class Machine:
         self.tokens.tell = lambda: asyncio.sleep(0, result=True)
         self.tokens.keep_revocations_in(notes)
         self.ledgers = played_ledgers(
-            DATASETS, store, (), self.submitted_s, has_joined_again=bool(self.claims.replaces)
+            self.datasets, store, (), self.submitted_s, has_joined_again=bool(self.claims.replaces)
         )
         await self.ledgers.load()
         self.public = BudgetWitnesses(self, store, self.ledgers, self)
@@ -351,6 +352,21 @@ async def test_a_budget_with_scheduled_backups_continues_with_its_exact_total(fl
     assert (fleet.hub.ledgers.unconfirmed(), fleet.hub.public.check()) == ([], [])
     await fleet.hub.public.continue_ledger("d", "kiel")
     assert fleet.hub.spent == pytest.approx(spent, abs=0.011)
+
+
+@pytest.mark.parametrize(("restored", "unconfirmed"), [(30.0, ["d"]), (20.0, []), (10.0, [])])
+async def test_a_budget_waits_if_the_restored_settings_allow_more_than_the_last_ones(fleet, restored, unconfirmed):
+    shop = fleet.shops[0]
+    shop.has_schedule = True
+    await shop.spend("first")
+    backup = await shop.back_up()
+    await shop.stop()
+    shop.datasets["d"] = DatasetPart(Path("/d"), privacy=PrivacyFloor(epsilon_total=restored))
+    await shop.restore(backup)
+    await shop.public.refresh()
+    await shop.notes.wait_until_merged()
+    await asyncio.sleep(3 * sealed_notes.PATIENCE_S)
+    assert shop.ledgers.unconfirmed() == unconfirmed
 
 
 async def test_a_budget_waits_for_the_only_witness_that_has_its_last_charge(fleet):

@@ -6,7 +6,15 @@ from dataclasses import replace
 import pytest
 
 from agent.drivers.database import erasure_journal
-from agent.drivers.database.erasure_journal import Entry, Journal, journal_path, read_journal, write_journal
+from agent.drivers.database.erasure_journal import (
+    Entry,
+    Journal,
+    hash_person,
+    journal_path,
+    read_journal,
+    write_journal,
+)
+from agent.drivers.database.sample_store import Sample
 from agent.foundation.errors import Corruption
 from agent.wire.messagepack_codec import pack, unpack
 from agent.workers.learning.forgetting import Forgetting
@@ -81,3 +89,11 @@ async def test_a_second_backup_adds_the_samples_and_labels_that_the_first_lacked
     (tmp_path / "backup/d/samples.db").write_bytes(newer)
     assert restore_beside(tmp_path) == {"d": None}
     assert started(tmp_path).store.counts()["labelled"] == 4
+
+
+def test_an_order_that_was_carried_out_again_on_an_empty_disk_spares_the_samples_since_its_first_time():
+    first = Entry(100.0, (hash_person("Anna"),), order=b"order")
+    again = Journal(entries=(replace(first, at=300.0), replace(first, at=300.0, order=b"", attempted=b"order")))
+    samples = [Sample(str(at), at, "random", cells={"patient": "Anna"}) for at in (50.0, 200.0)]
+    assert again.find_erased(samples, "visits", "patient") == samples
+    assert again.merge(Journal(entries=(first,))).find_erased(samples, "visits", "patient") == samples[:1]

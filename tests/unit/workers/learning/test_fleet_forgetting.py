@@ -1,5 +1,7 @@
 """One search serves several orders, and every store treats other spellings alike."""
 
+import math
+
 import pytest
 
 from agent.drivers.system.clock import wall_s
@@ -10,10 +12,21 @@ from tests.unit.workers.learning.test_forgetting import forget, visit
 from tests.unit.workers.learning.test_waiting import Site
 
 
-def erase(site, *keys, **terms):
-    return FleetForgetting([site.collector], site.recent, keys, SearchTerms("visits", **terms)).run(
-        wall_s(), is_trial=False
-    )
+def erase(site, *keys, until=None, **terms):
+    until = until or [math.inf] * len(keys)
+    forgetting = FleetForgetting([site.collector], site.recent, keys, until, SearchTerms("visits", **terms))
+    return forgetting.run(wall_s(), is_trial=False)
+
+
+async def test_rows_from_after_the_time_of_a_key_stay_and_are_no_obstacle(tmp_path):
+    site = Site(tmp_path, person="patient", samples_per_day=1_000_000)
+    await visit(site, "batch", *({"patient": name, "age": 1} for name in ("Müller", "Mueller", "Bert")))
+    await visit(site, "keyless", {"age": 2})
+    before = min(sample.at for sample in site.store.samples()) - 1
+    report = await erase(site, "Müller", until=[before])
+    assert (report["unsearchable"], report["persons"][0]["similar"], site.store.count) == ([], [], 4)
+    report = await erase(site, "Müller", "Bert", until=[before, math.inf], similar="erase")
+    assert ([person["erased"].total() for person in report["persons"]], site.store.count) == ([0, 1], 3)
 
 
 async def test_each_key_gets_its_own_count_and_rows_without_a_key_are_reported(tmp_path):
