@@ -77,6 +77,8 @@ class BackupsWanted:
 
     reread: Identifier | None = None
     """The digest of a backup that the holder is to read in full first."""
+    wants_damaged: bool = False
+    """Asks for the damaged ones instead of the intact ones."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -63,7 +63,9 @@ def forget(args: argparse.Namespace) -> int:
 
         if body.keys() - {"person", "similar", "unsearchable"}:
             mend = "give only --person, --similar and --unsearchable, or run it without --fleet"
-            raise UsageError("--fleet erases all of one person, and has no dry run", mend=mend)
+            raise UsageError(
+                "--fleet erases all of one person, so it takes no other condition and no --dry-run", mend=mend
+            )
         return order_erasure(args)
     if args.receipt or args.residency or args.admin_key:
         raise UsageError("--receipt, --residency and --admin-key need --fleet")

@@ -4,6 +4,7 @@ import argparse
 import asyncio
 import sys
 from collections.abc import Collection, Sequence
+from contextlib import suppress
 from pathlib import Path
 
 from agent.cli.recovery.report import Report, listed
@@ -17,7 +18,7 @@ from agent.daemon.backups.search import FoundBackup, fetch_backup, search_backup
 from agent.daemon.core.feature_interface import Core
 from agent.drivers.blobs.backup_folder import BackupFolder, StoredBackup, read_stored_backup
 from agent.drivers.system.age_keys import BackupKey
-from agent.foundation.errors import Corruption, NotFound, Unreachable, UsageError
+from agent.foundation.errors import AtollError, Corruption, NotFound, Unreachable, UsageError
 from agent.foundation.ids import SiteId
 from agent.identity.passphrase_normalization import normalized
 
@@ -96,7 +97,20 @@ class BackupSearch:
         wanted = [entry for entry in found if self._is_wanted(entry)]
         if not wanted and (self.is_asked_for or self._workspace.settings.backups.recipients):
             raise self._explain_absence(found)
+        if wanted and not self._args.backup:
+            await self._report_damaged(wanted)
         return wanted
+
+    async def _report_damaged(self, found: Sequence[FoundBackup]) -> None:
+        """Name the newer backups that their holders have, but cannot read. Those disks may be failing."""
+        for holder in {holder for entry in found for holder in entry.holders}:
+            with suppress(AtollError):
+                for backup in await holder.list_damaged():
+                    if backup.description.made_at > found[0].backup.description.made_at:
+                        newer = _describe(FoundBackup(backup, is_revoked=False))
+                        self._report.check.append(
+                            f"the newer backup {newer} is damaged at {holder.name}; check its disk"
+                        )
 
     def _explain_absence(self, found: Sequence[FoundBackup]) -> NotFound:
         name = self._report.name

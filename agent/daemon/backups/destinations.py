@@ -52,6 +52,11 @@ class OtherSite:
         reply = await self._call(BackupsWanted(reread), BackupsHeld, PIECE_TIMEOUT_S if reread else LIST_TIMEOUT_S)
         return await asyncio.to_thread(self._verify, reply)
 
+    async def list_damaged(self) -> list[Backup]:
+        """Return those whose files it can no longer read as they were."""
+        reply = await self._call(BackupsWanted(wants_damaged=True), BackupsHeld, LIST_TIMEOUT_S)
+        return await asyncio.to_thread(self._verify, reply)
+
     def _verify(self, reply: BackupsHeld) -> list[Backup]:
         backups = []
         for signed in reply.backups:

@@ -85,7 +85,7 @@ class HeldBackups:
                 self._check_offer(caller, backup)
                 return BackupProgress(await self._write(partial(self._receive, backup, message.offset, message.piece)))
             case BackupsWanted():
-                return await asyncio.to_thread(self._list_intact, caller, message.reread)
+                return await asyncio.to_thread(self._list_wanted, caller, message)
             case BackupPieceWanted():
                 return await asyncio.to_thread(self._read_piece, caller, message)
             case DropBackups():
@@ -150,13 +150,13 @@ class HeldBackups:
             return []
         return self._folder.list_for(caller.claims.name, (caller.site, *caller.claims.replaces), present_name)
 
-    def _list_intact(self, caller: Identity, reread: bytes | None) -> BackupsHeld:
-        intact = [
+    def _list_wanted(self, caller: Identity, wanted: BackupsWanted) -> BackupsHeld:
+        backups = [
             stored.backup.signed
             for stored in self._list_for(caller)
-            if stored.is_intact(rereads=stored.backup.digest == reread)
+            if stored.is_intact(rereads=stored.backup.digest == wanted.reread) != wanted.wants_damaged
         ]
-        return BackupsHeld(tuple(intact[:BACKUPS_MAX]))
+        return BackupsHeld(tuple(backups[:BACKUPS_MAX]))
 
     async def find_newest(self, names: Collection[str]) -> dict[str, float]:
         """Return the time of the newest intact backup of each of these sites, if there is one."""

@@ -105,7 +105,7 @@ class Upkeep:
         ]
         if incomplete:
             first = incomplete[0]
-            evidence = f"{len(incomplete)} erasures of the fleet are not complete here: {book.own[first].reason}"
+            evidence = f"erasures of the fleet that are not complete here: {len(incomplete)}; {book.own[first].reason}"
             yield Finding(
                 "open-erasures", "advice", evidence, f"correct that, then: atoll erasure receipt {first.hex()}"
             )

@@ -106,11 +106,13 @@ def test_a_shop_gets_its_backup_from_the_hub_and_the_old_machine_is_shut_out(fle
     hub.cli("undrain", "shop")
     commands = shop.json("audit", "report")["commands"]
     shop.cli("backups", "now")
+    damaged = shop.json("backups", "now")["id"][:8]
     shop.cli("app", "token", "revoke", "leaked")
     before = shop.get("/1/status")
     shop.crash()
     old = Daemon(shop.folder.parent, "old-shop", "[network]\ninbound = false\n")
     shutil.move(shop.state_dir, old.state_dir)
+    next(hub.state_dir.glob(f"backups/held/shop.*/*{damaged}*.backup")).write_bytes(b"damaged")
 
     token = fleet.token()
     assert "--backup-key FILE" in refusal(shop, token)
@@ -120,6 +122,7 @@ def test_a_shop_gets_its_backup_from_the_hub_and_the_old_machine_is_shut_out(fle
 
     assert report["replaces"] == [before["site"]]
     assert [backup["from"] for backup in report["backups"]] == ["hub"]
+    assert any(damaged in line and "is damaged at hub" in line for line in report["check"])
     assert (is_accepted(shop, till), is_accepted(shop, leaked)) == (True, False)
     assert shop.json("audit", "report")["commands"] == commands
     (former_log,) = shop.identity_dir.glob("former-audit-logs/*")
