@@ -132,6 +132,11 @@ async def serve(channel: Channel, settings: GatewaySettings) -> None:  # noqa: C
         if count:
             _log.info("closed %d sessions of revoked sites", count)
 
+    def close_relayed() -> None:
+        peers.close_relayed()
+        if data:
+            data.close_relayed()
+
     def use_renewed_certificate() -> None:
         renewed = keystore.reload_chain(keys)
         tls.reload_certificate(context, renewed)
@@ -148,6 +153,7 @@ async def serve(channel: Channel, settings: GatewaySettings) -> None:  # noqa: C
 
     data: Listener | None = None
     control.on_settings = configure
+    control.on_close_relayed = close_relayed
     control.on_view, control.on_renewed = follow, use_renewed_certificate
     control.answer_call = ModelCallServer(state, inference, server_metadata).answer
     certificate = None

@@ -86,6 +86,7 @@ class LocalChanged:
     settings: bytes | None = None
     is_restarting: bool = False
     link_ms: int | None = None
+    relay_in: tuple[str, ...] | None = None
 
 
 @dataclass(frozen=True, slots=True)

@@ -61,6 +61,7 @@ class OwnRecord:
             homes=wanted.homes if change.homes is None else change.homes,
             settings=wanted.settings if change.settings is None else change.settings,
             link_ms=wanted.link_ms if change.link_ms is None else change.link_ms,
+            relay_in=wanted.relay_in if change.relay_in is None else change.relay_in,
             is_restarting=wanted.is_restarting or change.is_restarting,
         )
         if change.sends_alerts is not None:
@@ -181,6 +182,7 @@ class OwnRecord:
             or now.addresses != wanted.addresses
             or now.link_ms != wanted.link_ms
             or now.homes != wanted.homes
+            or now.relay_in != wanted.relay_in
             or now.sends_alerts != wanted.sends_alerts
             or now.settings != wanted.settings
             or _models(self.serving) != _models(self._serving)

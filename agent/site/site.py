@@ -903,7 +903,9 @@ class Site:
         self.upgrade.allow(settings.only_upgrade, now)
         self._reviews_changed(now)
         self.blob_retention.keep_unnamed_for(settings.unnamed_s)
-        self._members.step(swim_events.LocalChanged(sends_alerts=settings.sends_alerts), now)
+        self._members.step(
+            swim_events.LocalChanged(sends_alerts=settings.sends_alerts, relay_in=settings.relay_in), now
+        )
         self.site_models.check_hours_again(now)
         self.site_blobs.reconfigured(settings.abilities.upstreams, now)
         for one, had in zip(whole, before, strict=True):

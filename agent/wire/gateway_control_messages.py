@@ -382,6 +382,11 @@ class CertificateRenewed:
 
 
 @dataclass(frozen=True, slots=True)
+class CloseRelayed:
+    """The site allows fewer relays now: end all its connections through relays."""
+
+
+@dataclass(frozen=True, slots=True)
 class StopServing:
     """Finish requests in progress, refuse new ones, and exit."""
 
@@ -748,6 +753,7 @@ TO_GATEWAY = Tagged(
         17: RelayStarted,
         18: GatewaySettings,
         19: MovableModels,
+        20: CloseRelayed,
         40: UsageWanted,
         41: UsageReportMade,
         42: UsageShutOut,

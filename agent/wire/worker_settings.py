@@ -71,7 +71,7 @@ class OnnxSettings:
     batch_rows_max: int = 64
     batch_delay_s: float = 0.0
     batch_preferred: tuple[int, ...] = ()
-    batch_models: tuple[str, ...] = ()
+    batch_models: tuple[str, ...] = live(default=())
     """Models that are batched in any case."""
     engines: str = ""
     """Folder that keeps TensorRT's engines; empty: none."""

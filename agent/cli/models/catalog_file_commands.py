@@ -126,7 +126,7 @@ def apply_file(options: ApplyOptions, caller: Caller) -> CatalogChanges:
             signer = caller.signer
             plans = confirm_losses(client, caller.confirmation, bodies)
             confirm_pruning(caller.confirmation, pruning.pruned, plans)
-            caller.confirmation.warn(list_restart_warnings(bodies, present.values()))
+            caller.confirmation.warn(list_restart_warnings(client, bodies, present.values()))
             # The records come last, so that a command that was interrupted prunes the rest when it is repeated.
             submit_bodies(client, signer, [*bodies, *pruning.records])
         unchanged = (body for key, body in wanted.items() if key not in differing)
@@ -151,7 +151,7 @@ def diff_file(options: ApplyOptions, caller: Caller) -> CatalogChanges:
         differing = [body for key, body in wanted.items() if present.get(key) != body]
         warn_of_unknown_places(client, differing)
         warn_of_refusals(caller, wanted | pruning.pruned, present)
-        for warning in list_restart_warnings([*differing, *pruning.pruned.values()], present.values()):
+        for warning in list_restart_warnings(client, [*differing, *pruning.pruned.values()], present.values()):
             note(f"atoll: WARNING: {warning}")
     return CatalogChanges(name, tuple(list_entries(wanted, present, pruning)))
 
@@ -267,7 +267,7 @@ def _check_restored_terms(client: AdminClient, body: Body) -> None:
 def _warn_of_restarts(client: AdminClient, args: argparse.Namespace, body: Body, present: Body) -> None:
     if isinstance(body, FleetSettings):
         others = (other for row, other in _documents(client, kind=SETTINGS) if row["name"] != body.name)
-        confirmation_of(args).warn(list_restart_warnings([body], [present, *others]))
+        confirmation_of(args).warn(list_restart_warnings(client, [body], [present, *others]))
 
 
 def _previous(documents: list[tuple[dict[str, Any], Body]], site: str) -> tuple[dict[str, Any], Body]:

@@ -7,28 +7,33 @@ from typing import Any
 
 from agent.catalog.settings_documents import precedence, values_of
 from agent.catalog.toml_format import dotted_items
-from agent.config.declarations import ANY, entries
+from agent.cli.shared.client import AdminClient
+from agent.cli.shared.output import abridged
+from agent.config.declarations import entries
 from agent.config.live_settings import is_live
 from agent.config.sections.strictness import fewer_places
 from agent.config.settings import SiteSettings
-from agent.foundation.errors import Malformed
+from agent.foundation.errors import AtollError, Malformed
 from agent.wire.catalog_documents import Body, FleetSettings
 
 ALL_PERCENT = 100.0
+NAMES_SHOWN_MAX = 5
+OLDER_SITES_RESTART_FOR = ("network.relay_in", "serving.batch_models")
+"""Up to release 0.4, these protections needed a restart."""
 
 
-def list_restart_warnings(changed: Iterable[Body], present: Iterable[Body]) -> list[str]:
+def list_restart_warnings(client: AdminClient, changed: Iterable[Body], present: Iterable[Body]) -> list[str]:
     """Return a warning for each such change. A site's own file may spare it the restart, which is not known here."""
     documents = {body.name: body for body in present if isinstance(body, FleetSettings)}
     warnings = []
     for body in changed:
         if not isinstance(body, FleetSettings):
             continue
-        if keys := ", ".join(_list_tightened(body, documents)):
+        if (keys := ", ".join(_list_tightened(body, documents))) and (older := _name_older_sites(client)):
             warnings.append(
-                f"settings.{body.name} tightens {keys}, which waits for no wave and no maintenance window: all sites"
-                " where the value changes restart at the same time. To restart only a few, select them in a separate"
-                " document"
+                f"settings.{body.name} tightens {keys}, which waits for no wave and no maintenance window. Sites of 0.4"
+                f" or earlier ({older}) restart at the same time for that; upgrade them first, or select a few in a"
+                " separate document"
             )
         elif keys := ", ".join(_list_urgent(body, documents.get(body.name))):
             warnings.append(
@@ -43,8 +48,15 @@ def list_restart_warnings(changed: Iterable[Body], present: Iterable[Body]) -> l
     return warnings
 
 
+def _name_older_sites(client: AdminClient) -> str:
+    try:
+        return abridged(client.get("/1/applications/sites")["older"], NAMES_SHOWN_MAX)
+    except AtollError:  # a viewer may run diff, but may not ask this
+        return "if there are any"
+
+
 def _list_tightened(body: FleetSettings, documents: Mapping[str, FleetSettings]) -> Iterator[str]:
-    """Yield the protections that need a restart, and may become stricter at some site."""
+    """Yield the protections for which older sites restart, and that may become stricter at some site."""
     former = documents.get(body.name)
     before, after = _values(former), _values(body)
     has_same_sites = former is not None and _selection(former) == _selection(body)
@@ -52,7 +64,7 @@ def _list_tightened(body: FleetSettings, documents: Mapping[str, FleetSettings])
     displaced = [before, *(_values(other) for other in documents.values() if _may_displace(body, other))]
     for entry in entries():
         key, is_stricter = entry.name, entry.declared.stricter
-        if is_stricter is None or entry.part or ANY in key or is_live(key):
+        if is_stricter is None or key not in OLDER_SITES_RESTART_FOR:
             continue
         changes = []
         if key in before and (key not in after or may_lose_sites):

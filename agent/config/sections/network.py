@@ -136,7 +136,7 @@ class NetworkPart:
 
     relay_in: Annotated[
         tuple[str, ...], LengthLimit(RELAY_PLACES_MAX), Each(IS_JURISDICTION), Each(LengthLimit(RELAY_PLACE_CHARS_MAX))
-    ] = setting((), DELEGATED, stricter=allows_fewer)
+    ] = setting((), DELEGATED, is_live=True, stricter=allows_fewer)
     """Jurisdictions or groups, besides this site's own, whose relays may carry its encrypted traffic. Both sites of a
     connection must allow it, unless the relay is in the jurisdiction of one of them."""
 

@@ -132,7 +132,7 @@ class ServingPart:
 
     # Needs delegation because a batch may mix the requests of several callers.
     batch_models: Annotated[tuple[str, ...], LengthLimit(256), Each(IS_MODEL_OR_STAR)] = setting(
-        (), DELEGATED, stricter=allows_fewer
+        (), DELEGATED, is_live=True, stricter=allows_fewer
     )
     """Models whose requests may be batched although their graph does not prove that the answers stay the same. You have
     to check that yourself; see docs/publish/speed.md. `*`: every model."""

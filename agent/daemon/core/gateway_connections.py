@@ -12,7 +12,7 @@ from agent.drivers.mesh.dialer import Dialer
 from agent.drivers.network.connection_pool import Target
 from agent.foundation.ids import SiteId
 from agent.site.mesh.connection_planning import ConnectionPlanner
-from agent.wire.gateway_control_messages import Adopt, DialAsked, DialEnded, RelayEnded, RelayStarted
+from agent.wire.gateway_control_messages import Adopt, CloseRelayed, DialAsked, DialEnded, RelayEnded, RelayStarted
 from agent.wire.membership_records import Address
 
 REASON_CHARS_MAX: Final = 1000
@@ -55,6 +55,10 @@ class GatewayConnections:
         """Have the gateway serve a connection; it is closed if there is no gateway."""
         with connection:
             self.post(Adopt(is_member, relay), (connection.fileno(),))
+
+    def close_relayed(self) -> None:
+        """Have the gateway end its own connections through relays."""
+        self.post(CloseRelayed(), ())
 
     async def copy(self, caller: SiteId, site: SiteId, near: socket.socket, far: socket.socket) -> None:
         """See ``relay_server.Copy``; afterwards the audit log has the pair and its bytes."""

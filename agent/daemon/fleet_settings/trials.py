@@ -67,7 +67,6 @@ class SettingsTrials:
         self._needs_restart = False
         self._protecting = stored.state
         """The state whose protected settings are currently applied."""
-        self._restarts_to_protect = False
         self._woken = asyncio.Event()
         self.trouble = ""
         """Why a decision cannot be carried out."""
@@ -87,10 +86,8 @@ class SettingsTrials:
         state, reloading = self.machine.state, self._core.reloading
         if (state.newest, state.with_orphans) == (self._protecting.newest, self._protecting.with_orphans):
             return
-        before, self._protecting = self.layers().settings, state
-        after = self.layers().settings
-        waiting = reloading.apply(after).needs_restart
-        self._restarts_to_protect |= not {*changed_keys(before, after)}.isdisjoint(waiting)
+        self._protecting = state
+        reloading.apply(self.layers().settings)
 
     def read(self) -> SiteSettings:
         """See ``Reloading.read``."""
@@ -173,8 +170,7 @@ class SettingsTrials:
         # A change that is not on disk could not be taken back after a crash; going back needs no disk.
         if not self._is_applied(state) and not (self.trouble and state.trial):
             await self._apply(state.in_effect())
-        # A protection that is not on disk would be gone after the restart.
-        if self._needs_restart or (self._restarts_to_protect and self._stored.has(machine.state)):
+        if self._needs_restart:
             await self._restart()
 
     def _is_applied(self, state: SettingsState) -> bool:

@@ -3,6 +3,7 @@
 import asyncio
 import contextlib
 import logging
+import math
 import resource
 import socket
 from collections.abc import Callable, Collection, Coroutine
@@ -40,6 +41,8 @@ OLDER_AGAIN_S: Final = 10.0
 """Delay before an older site's relay that refused this site is tried again."""
 RELAYED_MAX: Final = 8192
 """Relayed connections at a time: 16 for each of 500 guests. Fewer if they would take over half of the open files."""
+CONNECTING_S_MAX: Final = 45.0
+"""By then, a relayed connection that was being made is open, also over two slow links."""
 
 _log = logging.getLogger("atoll.mesh")
 
@@ -68,6 +71,9 @@ class MeshNetwork:
         self._older_stays: dict[SiteId, asyncio.Task[None]] = {}
         self._older_relays: tuple[SiteId, ...] = ()
         self._older_relays_until = 0.0
+        self._server: MeshServer | None = None
+        self._relay_in = site.swim.record.relay_in
+        self._close_again_at = math.inf
         self._changed = asyncio.Event()
         self.homes.on_change = self.changed
         self.home_failures: dict[SiteId, str] = {}
@@ -97,6 +103,7 @@ class MeshNetwork:
         await server.start(host, port, self.gateway.adopt)
         assert server.gate is not None, "started"
         self.dialer.adopt = server.gate.adopt
+        self._server = server
 
     async def run(self, feed: Callable[[SiteEvent], None], watch: Callable[[Callable[[], None]], object]) -> None:
         """Keep the homes connected, until cancelled; ``watch`` registers a callback for changes of members."""
@@ -141,6 +148,18 @@ class MeshNetwork:
         _keep_running(self._older_stays, older, self._wait_for_older)
         self.client.close_relayed(site.planner.has_relay_failed)
         self.client.retire_relayed(site.planner.is_unrelayed)
+        self._follow_relay_in(record.relay_in, now)
+
+    def _follow_relay_in(self, relay_in: tuple[str, ...], now: float) -> None:
+        """When a place is no longer allowed, end all relayed connections. Those that may go on are made anew."""
+        is_narrower = not set(self._relay_in).issubset(relay_in)
+        self._relay_in = relay_in
+        if is_narrower or now >= self._close_again_at:
+            self._close_again_at = now + CONNECTING_S_MAX if is_narrower else math.inf
+            self.client.close_relayed(lambda _: True)
+            self.gateway.close_relayed()
+            if self._server is not None:
+                self._server.close_relayed()
 
     def _relays_for_older(self, now: float) -> tuple[SiteId, ...]:
         site, members = self._site, self._site.swim.members()

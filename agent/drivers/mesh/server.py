@@ -51,6 +51,12 @@ MemberHandler = Callable[[web.Request, SiteId], Awaitable[web.StreamResponse]]
 _STATUSES = {Malformed: 400, Refused: 403, NotFound: 404, OSError: 502, Busy: 503}
 
 
+class _Connection(web.RequestHandler):
+    """The gate notes its relay under a weak reference."""
+
+    __slots__ = ("__weakref__",)
+
+
 class _Rejected(asyncio.Protocol):
     """Closes connections above the limit."""
 
@@ -104,16 +110,18 @@ class MeshServer:
             app.router.add_post(ENROL_PATH, partial(self._enrolled, self._enrol))
         for path, handler in self._relay.items():
             app.router.add_get(path, partial(self._for_member, handler), allow_head=False)
-        runner = self._runner = web.AppRunner(
-            app, access_log=None, keepalive_timeout=IDLE_S, lingering_time=1.0, max_headers=32, shutdown_timeout=0.5
-        )
+        runner = self._runner = web.AppRunner(app, shutdown_timeout=0.5)
         await runner.setup()
         protocols = runner.server
         assert protocols is not None, "set up just now"
 
         def accept() -> asyncio.Protocol:
-            is_full = len(protocols.connections) >= CONNECTIONS_MAX
-            return _Rejected() if is_full else protocols()
+            if len(protocols.connections) >= CONNECTIONS_MAX:
+                return _Rejected()
+            loop = asyncio.get_running_loop()
+            return _Connection(
+                protocols, loop=loop, access_log=None, keepalive_timeout=IDLE_S, lingering_time=1.0, max_headers=32
+            )
 
         self.gate = HandshakeGate(accept, self._context, self._member_addresses)
         self.gate.divert = divert
@@ -138,6 +146,11 @@ class MeshServer:
             return 0
         open_now = (one.transport for one in self._runner.server.connections)
         return close_refused(open_now, self._verify)
+
+    def close_relayed(self) -> None:
+        """Abort the connections that callers have made through a relay."""
+        if self.gate is not None and self._runner is not None and self._runner.server is not None:
+            self.gate.close_relayed(self._runner.server.connections)
 
     async def stop(self) -> None:
         """Close the listener and all connections."""

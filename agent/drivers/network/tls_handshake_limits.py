@@ -21,9 +21,9 @@ import logging
 import socket
 import ssl
 from collections import Counter, OrderedDict, deque
-from collections.abc import Callable, Collection
+from collections.abc import Callable, Collection, Iterable
 from dataclasses import dataclass, field
-from typing import Protocol
+from typing import TYPE_CHECKING, Protocol
 from weakref import WeakKeyDictionary
 
 from agent.drivers.network.tcp_connect import fit_to_link, set_link_options
@@ -33,6 +33,9 @@ from agent.drivers.system.link_timeouts import kernel_round_trip_s
 from agent.foundation.ids import SiteId
 from agent.foundation.link_limits import DIRECT_ROUND_TRIPS, link_limit_s
 from agent.foundation.token_bucket import TokenBucket
+
+if TYPE_CHECKING:
+    from aiohttp.web import RequestHandler
 
 HANDSHAKE_TIMEOUT_S = 5.0
 """Time limit of a handshake, and of the silence before it."""
@@ -148,6 +151,12 @@ class HandshakeGate:
     def relay_of(self, protocol: asyncio.BaseProtocol) -> SiteId | None:
         """The relay of an adopted connection."""
         return self._relays.get(protocol)
+
+    def close_relayed(self, connections: Iterable["RequestHandler"]) -> None:
+        """Abort those of a server's connections that have a relay."""
+        for connection in connections:
+            if connection in self._relays and connection.transport is not None:
+                connection.transport.abort()
 
     def adopt(self, connection: socket.socket, relay: SiteId | None = None, *, is_member: bool = True) -> None:
         """Serve a connection that was not accepted here, such as one that this site has made for a caller."""
@@ -364,7 +373,7 @@ class HandshakeGate:
 
         def factory() -> asyncio.Protocol:
             protocol = self._factory()
-            if pending.relay is not None and self.divert is None:
+            if pending.relay is not None:
                 self._relays[protocol] = pending.relay
             return protocol
 

@@ -51,6 +51,7 @@ from agent.wire.gateway_control_messages import (
     CertificateRenewed,
     Chained,
     ClaimKey,
+    CloseRelayed,
     ControlMetrics,
     Counted,
     DetachWorker,
@@ -155,6 +156,7 @@ class ControlChannel:
         self.on_settings: Callable[[GatewaySettings], None] = lambda _: None
         """Called with settings that are sent again."""
         self.on_renewed: Callable[[], None] = lambda: None
+        self.on_close_relayed: Callable[[], None] = lambda: None
         """Called when the identity folder has a renewed certificate."""
         self._dials: dict[int, asyncio.Future[Dialed]] = {}
         self.on_adopt: Callable[[socket.socket, Adopt], None] = lambda one, _: one.close()
@@ -264,6 +266,8 @@ class ControlChannel:
                         await self._channel.send(FROM_GATEWAY.pack(Pong()))
                 case CertificateRenewed():
                     self.on_renewed()
+                case CloseRelayed():
+                    self.on_close_relayed()
                 case GatewaySettings():
                     self.on_settings(message)
                 case StopServing():

@@ -229,6 +229,11 @@ class PeerClient:
         """Close connections to sites that have been revoked; return how many."""
         return sum(pool.close_refused() for pool in (self._pool, self._long_pool))
 
+    def close_relayed(self) -> None:
+        """Abort all connections through relays; their requests are repeated if they may be."""
+        for pool in (self._pool, self._long_pool):
+            pool.close_relayed(lambda *_: True)
+
     def follow(self, sites: Mapping[SiteId, RemoteSite], change: ViewChange) -> None:
         """Close connections to former addresses and through failed relays; their requests are repeated if they may be.
 

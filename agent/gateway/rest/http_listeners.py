@@ -94,6 +94,12 @@ class Listener(Port):
         assert handlers is not None, "set up when the port was opened"
         return close_refused((one.transport for one in handlers.connections), verify)
 
+    def close_relayed(self) -> None:
+        """Abort the connections that other sites have made through a relay."""
+        assert isinstance(self._listening, HandshakeGate), "the listener for members"
+        assert self._runner.server is not None, "set up when the port was opened"
+        self._listening.close_relayed(self._runner.server.connections)
+
     def adopt(self, connection: socket.socket, message: Adopt) -> None:
         """Serve another site's connection that has not come to this port."""
         assert isinstance(self._listening, HandshakeGate), "the listener for members"

@@ -20,6 +20,11 @@ NOISE_MAX = 1e-2
 change the last bits, of which 16-bit floats have few."""
 
 
+def is_trusted(name: str, trusted: Collection[str]) -> bool:
+    """Whether the operator wants a model batched; ``trusted`` as in ``why_not_batched``."""
+    return "*" in trusted or name in trusted
+
+
 def why_not_batched(session: ModelSession, content: bytes, trusted: Collection[str]) -> str:
     """Return why a model's requests must run alone; empty if they may be batched.
 
@@ -28,7 +33,7 @@ def why_not_batched(session: ModelSession, content: bytes, trusted: Collection[s
         content: the ONNX file.
         trusted: names of models that the operator wants batched; ``*``: all.
     """
-    if session.signature.takes_rows and ("*" in trusted or session.name in trusted):
+    if session.signature.takes_rows and is_trusted(session.name, trusted):
         return ""
     return why_rows_depend(content, session.signature) or _compare_batch(session)
 

@@ -149,6 +149,7 @@ def main() -> None:
 
     def configure(settings: OnnxSettings) -> None:
         models.budget_bytes = _budget_bytes(settings)
+        models.call_soon(partial(models.trust, settings.batch_models))
 
     control.follow(given, configure)
     begin_gpu_duties(control, given.device)

@@ -25,7 +25,7 @@ from agent.hardware.sysfs_facts import memory_cgroup
 from agent.serving.batch_selection import ROWS_MAX, BatchSizes
 from agent.serving.onnx.map_and_sequence_rewriting import with_tensors_only
 from agent.wire.membership_records import Device
-from agent.workers.onnx.batch_safety import why_not_batched
+from agent.workers.onnx.batch_safety import is_trusted, why_not_batched
 from agent.workers.onnx.scheduler import Runner, ScheduledModel
 from agent.workers.onnx.session_opening import SessionOpener
 from agent.workers.runtime.gpu_duties import DUTIES
@@ -204,6 +204,20 @@ class ModelLoader:
             if known.waiting:
                 self._runner.put(known.waiting)  # they fail with "model is not loaded"
         self._runner.trim_soon()
+
+    def trust(self, trusted: Collection[str]) -> None:
+        """Decide anew on batches for each model that joins or leaves these names. Call it in the loader's thread."""
+        former, self._trusted = self._trusted, trusted
+        for key, known in tuple(self._known.items()):
+            if is_trusted(known.source.name, former) == is_trusted(known.source.name, trusted):
+                continue
+            known.may_batch = False
+            if (loaded := self._runner.models.get(key)) is not None:
+                loaded.sizes = BatchSizes(1, is_on_gpu=loaded.is_on_gpu)
+            with contextlib.suppress(AtollError, MemoryError, OSError):  # its requests then run alone
+                opened = self._open(known.source, is_new=True)
+                known.may_batch = not opened.alone
+                self._start_serving(key, known, opened)
 
     def reload(self, works: list[Work]) -> bool:
         """Hold requests for an evicted model and reload it; False if it is unknown."""

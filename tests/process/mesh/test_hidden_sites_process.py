@@ -108,11 +108,9 @@ def test_a_german_hub_does_not_relay_between_french_shops_unasked(sites):
 def test_with_relay_in_the_shops_exchange_models_and_requests(sites):
     hub, lyon, paris = sites
     for shop in (lyon, paris):
-        shop.stop()
         configure(shop, hub, 'relay_in = ["DE"]')
-        shop.start()
+        assert "restart" not in shop.cli("reload").stdout
     for shop, other in ((lyon, paris), (paris, lyon)):
-        shop.wait_ready()
         wait_for(lambda: members(shop)[other.name]["via"] == "hub", 40, "the way is known", sites)  # noqa: B023
     for at, holder in ((lyon, paris), (paris, lyon)):
         push(at, holder, hub, "--residency", "FR")  # so the hub cannot keep a copy to pass on
@@ -155,6 +153,22 @@ def test_an_application_keeps_its_identity_through_the_relay(sites):
     rows = lyon.json("usage", "--application", "acme", "--by", "site,served_by")["rows"]
     completed = {(row["site"], row["served_by"]): row["requests"] for row in rows if row["outcome"] == "completed"}
     assert completed == {(site.name, "paris"): 1 for site in sites}
+
+
+def test_withdrawing_relay_in_at_one_shop_ends_the_open_connections_in_both_directions(sites):
+    hub, lyon, paris = sites
+    pairs = ((lyon, "lyon-to-paris", paris), (paris, "paris-to-lyon", lyon))
+    for pair in pairs:
+        wait_until_served(*pair, sites)
+    configure(lyon, hub)
+    lyon.cli("reload")
+    wait_for(lambda: checks(hub)["relay"]["evidence"].endswith("now: 0"), 20, "the hub carries nothing", sites)
+    assert [infer(asker, model)[0] for asker, model, _ in pairs] == [503, 503]
+
+    configure(lyon, hub, 'relay_in = ["DE"]')
+    lyon.cli("reload")
+    for pair in pairs:
+        wait_until_served(*pair, sites)
 
 
 def test_a_shop_has_no_socket_for_other_sites(sites):

@@ -187,12 +187,12 @@ def requests_between_shops(sites):
 
 
 @pytest.mark.prove
-def test_no_request_fails_while_only_servers_restart_together_for_a_protection(sites):
+def test_no_site_restarts_and_no_request_fails_for_a_tighter_protection(sites):
     with requests_between_shops(sites):
-        wanted = [starts(sites[name]) + 1 for name in "ab"]
+        before = [starts(sites[name]) for name in "ab"]
         apply(sites, "relays", 'sites = ["a", "b"]\nnetwork.relay_in = ["FR"]')
-        wait_for(lambda: [starts(sites[name]) for name in "ab"] == wanted, 90, "both restart")
         wait_until(sites, "relays", a="ended", b="ended")
+        assert [starts(sites[name]) for name in "ab"] == before
 
 
 def test_a_shop_restarts_outside_its_maintenance_window_only_if_the_operator_says_so(sites):

@@ -74,6 +74,7 @@ class CannedSite:
         self.asked: list[object] = []
         self.bodies: list[Body] = []
         self.known: list[Body] = []
+        self.older_sites: list[str] = []
         """Content of the catalog."""
         self.author = ""
         self.author_key = None
@@ -335,6 +336,9 @@ class CannedSite:
     def rollouts(self, model: str) -> list[Json]:
         return [row for row in self.rollout_rows if model in ("", row["model"])]
 
+    async def show_older_sites(self, _):
+        return web.json_response({"older": self.older_sites})
+
     async def show_settings(self, _):
         return web.json_response({"documents": self.settings_rows})
 
@@ -521,6 +525,7 @@ def socket_path(canned: CannedSite, loop_thread: LoopThread, tmp_path: Path) -> 
         *AdminCatalog.routes(canned),
         *AdminRollouts.routes(canned),
         web.get("/1/settings/rollouts", canned.show_settings),
+        web.get("/1/applications/sites", canned.show_older_sites),
         *AdminUpgrade.routes(canned),
         *basic_routes(canned),
         *AdminCommittees.routes(canned),

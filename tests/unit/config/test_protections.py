@@ -3,6 +3,7 @@
 import pytest
 
 from agent.config.layers import layered, parse_own
+from agent.config.live_settings import running_after
 from agent.config.origins import with_origins
 from agent.config.protections import protected, strictness_rules
 from agent.upgrades.settings_state import SettingsState
@@ -70,6 +71,7 @@ def test_a_tighter_value_applies_at_once_and_a_looser_one_waits(rule):
     assert alone(loose) != alone(tight)
     assert running(loose, f"{tight}\nserving.slots = 2").settings == alone(tight)
     assert running(tight, loose).settings == alone(tight)
+    assert running_after(alone(loose), alone(tight)) == alone(tight), "all sites would restart for it at the same time"
 
 
 def test_a_query_applies_at_once_unless_it_is_for_another_file():

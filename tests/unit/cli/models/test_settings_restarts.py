@@ -9,6 +9,7 @@ BATCHED = 'serving.batch_models = ["a", "b"]'
 def atoll(atoll, admin_of, canned, founded):
     """The command line with an admin's key, at a site that keeps what is signed."""
     admin_of(founded)
+    canned.older_sites = ["ulm"]
 
     def run(*words):
         canned.known = [*{body.name: body for body in canned.bodies}.values()]
@@ -40,10 +41,16 @@ def apply(atoll, tmp_path, text, name="speed", command="apply"):
         ("training.enabled = true", "training.enabled = false", False),
     ],
 )
-def test_diff_and_apply_warn_if_a_tighter_value_restarts_all_sites(atoll, tmp_path, before, after, is_at_once):
+def test_diff_and_apply_warn_if_a_tighter_value_restarts_older_sites(atoll, tmp_path, before, after, is_at_once):
     assert "restart" not in apply(atoll, tmp_path, before)
     for command in ("diff", "apply"):
         assert ("restart at the same time" in apply(atoll, tmp_path, after, command=command)) == is_at_once
+
+
+def test_a_tighter_value_needs_no_warning_without_older_sites(atoll, canned, tmp_path):
+    canned.older_sites = []
+    apply(atoll, tmp_path, BATCHED)
+    assert "restart" not in apply(atoll, tmp_path, 'serving.batch_models = ["a"]')
 
 
 @pytest.mark.parametrize(

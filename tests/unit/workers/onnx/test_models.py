@@ -274,6 +274,14 @@ def test_requests_are_joined_only_where_rows_stay_apart(models: ModelLoader, tap
     assert "Softmax" in mixing.alone
 
 
+def test_a_loaded_model_follows_a_change_of_the_trusted_names(models, tape, tmp_path):
+    models.add(b"a", source(tmp_path, "a"))
+    models.add(b"b", source(tmp_path, "b", "y = Softmax<axis = 0>(x)"))
+    for trusted, joined in ((["*"], [True, True]), ([], [True, False])):
+        models.trust(trusted)
+        assert [tape.models[key].sizes.may_join for key in (b"a", b"b")] == joined
+
+
 def test_memory_is_read_from_the_kernel() -> None:
     memory = MemoryReader()
     assert 1 << 20 < memory.held_bytes() < 1 << 40
