@@ -9,8 +9,9 @@ from collections.abc import Collection, Iterator, Mapping
 from functools import partial
 from itertools import chain
 from statistics import median
-from typing import Final, Literal, TypedDict
+from typing import Final, Literal, NotRequired, TypedDict
 
+from agent.bundles.cell_values import class_key
 from agent.learning.changes import REFERENCE_MAX, SURPRISE_MIN, SURPRISE_TO_STAY, Tally, change_in, pooled
 from agent.learning.labels import Label
 from agent.learning.metrics import Totals, added, by_class, is_error, totals_of, value
@@ -27,6 +28,7 @@ COLLAPSED: Final = 0.6
 """Replaces them until a week has shown what nights and weekends do."""
 ODDS_FACTOR: Final = 1.5
 """A share matters when it moves this much: from 2 % to 3 %, or from 50 % to 60 %."""
+MEANS_OF_CLASSES: Final = ("balanced_accuracy", "f1")
 COMPLETE: Final = 0.8
 """A period with this share of the usual number of labels does not wait for more."""
 
@@ -39,6 +41,21 @@ class Alert(TypedDict):
     since_s: int
     before: float
     now: float
+    metric: NotRequired[str]
+    """What ``before`` and ``now`` are, if one of the two times has no value of the data set's metric."""
+
+
+def shown_value(metric: str, totals: Totals, normal: str = "") -> float | None:
+    """Return the metric, or None if the labels have no failure, so that a model which finds none would get 1.
+
+    ``normal`` is the data set's ``silence``. Without it, any single class may be the normal one, and has no F1.
+    """
+    classes = [*by_class(totals)]
+    if metric in MEANS_OF_CLASSES and "pictures" not in totals and len(classes) == 1:
+        has_no_failure = class_key(classes[0]) == class_key(normal) if normal else metric == "f1"
+        if has_no_failure:
+            return None
+    return value(metric, totals)
 
 
 def quality_of(answer: Label | None, label: Label, weight: float = 1.0) -> Totals:
@@ -67,15 +84,21 @@ def settled(periods: Mapping[int, Totals], due_s: float) -> dict[int, Totals]:
     return {at: periods[at] for at in times}
 
 
-def falls(metric: str, periods: Mapping[int, Totals], raised: Collection[str] = ()) -> Iterator[Alert]:
-    """Yield what has fallen. ``periods`` are in order, by their Unix times; ``raised`` names the last test's alerts."""
+def falls(
+    metric: str, periods: Mapping[int, Totals], raised: Collection[str] = (), normal: str = ""
+) -> Iterator[Alert]:
+    """Yield what has fallen.
+
+    ``periods`` are in order, by their Unix times. ``raised`` names the last test's alerts, and ``normal`` is as for
+    ``shown_value``.
+    """
     series = _tally_periods(metric, periods)
     for name, by_time in series.items():
         times = list(by_time)
         tallies = list(by_time.values())
         is_much_worse = partial(_is_much_worse, metric, name, times)
         # A mean over classes can fall far while the hits fall little, so its size is judged afterwards.
-        is_mean = not name and metric in {"balanced_accuracy", "f1"}
+        is_mean = not name and metric in MEANS_OF_CLASSES
         matters = _is_lower if is_mean else is_much_worse
         starts = range(max(1, len(times) - FALL_PERIODS_MAX), len(times))
         start = change_in(tallies, starts, matters, _limit(name, series, raised))
@@ -83,17 +106,20 @@ def falls(metric: str, periods: Mapping[int, Totals], raised: Collection[str] = 
             continue
 
         reference = slice(max(0, start - REFERENCE_MAX), start)
-        kind: Literal["metric", "recall"]
         if name:
-            kind = "recall"
             before = pooled(tallies[reference]).mean
             now = pooled(tallies[start:]).mean
+            alert = Alert(kind="recall", name=name, since_s=times[start], before=before, now=now)
         else:
-            kind = "metric"
-            before = _measure(metric, periods, times[reference])
-            now = _measure(metric, periods, times[start:])
+            sides = [added(periods[at] for at in part) for part in (times[reference], times[start:])]
+            # False alarms matter in a time without failures too, and accuracy shows them.
+            lacks_value = is_mean and any(shown_value(metric, side, normal) is None for side in sides)
+            before, now = (value("accuracy" if lacks_value else metric, side) or 0.0 for side in sides)
+            alert = Alert(kind="metric", name=name, since_s=times[start], before=before, now=now)
+            if lacks_value:
+                alert["metric"] = "accuracy"
         if is_much_worse(start, before, now):
-            yield Alert(kind=kind, name=name, since_s=times[start], before=before, now=now)
+            yield alert
 
 
 def _tally_periods(metric: str, periods: Mapping[int, Totals]) -> dict[str, dict[int, Tally]]:
@@ -107,11 +133,6 @@ def _tally_periods(metric: str, periods: Mapping[int, Totals]) -> dict[str, dict
         for name, labels in by_class(totals).items():
             series[name][at] = Tally(labels, totals.get(f"hits:{name}", 0))
     return series
-
-
-def _measure(metric: str, periods: Mapping[int, Totals], times: list[int]) -> float:
-    totals = added(periods[at] for at in times)
-    return value(metric, totals) or 0.0
 
 
 def _is_lower(_start: int, before: float, now: float, /) -> bool:

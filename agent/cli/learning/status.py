@@ -118,7 +118,8 @@ def _notes(row: Json) -> Iterator[str]:
     if row.get("waiting"):
         yield f"rows that wait for feedback: {row['waiting']}"
     for alert in (row.get("quality") or {}).get("alerts", ()):
-        what = row["quality"]["metric"] if alert["kind"] == "metric" else f"the {alert['kind']} of {alert['name']}"
+        metric = alert.get("metric", row["quality"]["metric"])
+        what = metric if alert["kind"] == "metric" else f"the {alert['kind']} of {alert['name']}"
         change = f"from {_figure(alert['before'])} to {_figure(alert['now'])}"
         yield f"{what} went {change} since {utc(alert['since_s'])}{_source(alert)}"
 

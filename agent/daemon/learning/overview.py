@@ -210,7 +210,7 @@ def _troubles(name: str, status: Json) -> Iterator[tuple[str, str, str]]:
         yield "label-bias", f"data set {name}: {status['bias']}", "see docs/train/learning.md"
     alerts = status.get("quality", {}).get("alerts", ())
     if fall := next((alert for alert in alerts if alert["kind"] != "share"), None):
-        what = status["quality"]["metric"] if fall["kind"] == "metric" else "the recall of a class"
+        what = fall.get("metric", status["quality"]["metric"]) if fall["kind"] == "metric" else "the recall of a class"
         change = f"{what} went from {fall['before']:.3g} to {fall['now']:.3g}"
         evidence = f"{model} has become worse on data set {name}: {change}"
         yield "quality", evidence + " (model-labelled)" * fall["is_model_labelled"], f"{look}; retrain or roll back"

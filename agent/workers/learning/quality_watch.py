@@ -14,8 +14,18 @@ from typing import Any, Final, NamedTuple
 from agent.drivers.database.sample_store import Sample
 from agent.learning.changes import pooled
 from agent.learning.labels import label_of
-from agent.learning.metrics import METRICS, Totals, metric_for, recalls, value
-from agent.learning.quality_alerts import WEEK, Alert, falls, moves, quality_of, settled, share_keys, shares
+from agent.learning.metrics import METRICS, Totals, metric_for, recalls
+from agent.learning.quality_alerts import (
+    WEEK,
+    Alert,
+    falls,
+    moves,
+    quality_of,
+    settled,
+    share_keys,
+    shares,
+    shown_value,
+)
 from agent.learning.sampling import DAY_S
 from agent.wire.internal.learning_messages import Watched
 from agent.workers.learning.collector import Collector
@@ -179,7 +189,7 @@ class QualityWatch:
             delay_s = _usual_delay(sample for sample in samples if (sample.labeller == "model") == by_model)
             periods = settled(periods, complete_until - delay_s)
             raised = {alert["name"] for alert in alerts}
-            alerts[:] = falls(metric, periods, raised)
+            alerts[:] = falls(metric, periods, raised, self._collector.terms.silence)
 
     def _summarize_versions(
         self, metric: str, cells: dict[_Cell, Totals], samples: list[Sample]
@@ -193,7 +203,7 @@ class QualityWatch:
         newest_first = sorted(totals, key=lambda key: -last_at[key])
         rows = []
         for version, by_model in newest_first[:VERSIONS_SHOWN]:
-            figures = _figures(metric, totals[version, by_model], by_model)
+            figures = self._figures(metric, totals[version, by_model], is_model_labelled=by_model)
             rows.append({"version": version, "until_s": int(last_at[version, by_model]), **figures})
         return rows
 
@@ -210,9 +220,17 @@ class QualityWatch:
         points = _grouped(((_start(cell.at, step_s), cell.is_model_labelled), part) for cell, part in cells.items())
         history = []
         for at, by_model in sorted(points):
-            figures = _figures(metric, points[at, by_model], by_model)
+            figures = self._figures(metric, points[at, by_model], is_model_labelled=by_model)
             history.append({"at": at, **figures})
         return _with_classes(history[-2 * POINTS_SHOWN :], self._classes[:CLASSES_SHOWN])
+
+    def _figures(self, metric: str, totals: Totals, *, is_model_labelled: bool) -> dict[str, Any]:
+        return {
+            "labels": int(totals["samples"]),
+            "value": shown_value(metric, totals, self._collector.terms.silence),
+            "recalls": recalls(totals),
+            "is_model_labelled": is_model_labelled,
+        }
 
     def _cells(self, counted: Iterable[tuple[Sample, float]], period_s: int) -> Iterator[tuple[_Cell, Totals]]:
         for sample, weight in counted:
@@ -288,11 +306,6 @@ def _grouped(parts: Iterable[tuple[Any, Totals]]) -> dict[Any, Totals]:
     for key, totals in parts:
         _add(groups[key], totals)
     return groups
-
-
-def _figures(metric: str, totals: Totals, is_model_labelled: bool) -> dict[str, Any]:  # noqa: FBT001 - part of a key
-    found = {"labels": int(totals["samples"]), "value": value(metric, totals), "recalls": recalls(totals)}
-    return found | {"is_model_labelled": is_model_labelled}
 
 
 def _with_classes(rows: list[dict[str, Any]], names: list[str]) -> list[dict[str, Any]]:

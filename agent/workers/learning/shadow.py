@@ -21,7 +21,8 @@ from agent.learning.class_veto import ROWS_ENOUGH
 from agent.learning.decision import FEEDBACK_MIN, ROWS_MIN, Decision, decide
 from agent.learning.disputes import THUMBNAIL_SIDE, Picks, Repeats, gain
 from agent.learning.evidence import Case, Evidence, case_of
-from agent.learning.metrics import METRICS, metric_for, value
+from agent.learning.metrics import METRICS, metric_for
+from agent.learning.quality_alerts import shown_value
 from agent.learning.sampling import DAY_S, Pause
 from agent.wire.internal.learning_messages import Candidate, TappedRequest
 from agent.wire.membership_records import Comparison
@@ -248,7 +249,10 @@ class Shadow:
         if self._decision.verdict is not before.verdict:
             self._decided_s = now_s
         old, new = (
-            value(metric, side) if evidence.assumed_share <= ASSUMED_SHARE_MAX else None for side in evidence.known
+            shown_value(metric, side, self._collector.terms.silence)
+            if evidence.assumed_share <= ASSUMED_SHARE_MAX
+            else None
+            for side in evidence.known
         )
         counts = {"wins": gains[1], "losses": gains[-1], "ties": gains[0], "labels": len(labelled)}
         values = {"metric": metric, "served_value": old, "candidate_value": new, "model_labelled": by_model}

@@ -5,7 +5,7 @@ from collections import Counter
 import pytest
 
 from agent.learning.metrics import added
-from agent.learning.quality_alerts import falls, moves, quality_of, settled, share_keys
+from agent.learning.quality_alerts import falls, moves, quality_of, settled, share_keys, shown_value
 from agent.learning.sampling import DAY_S
 
 BOX = {"label": "dog", "box": [0, 0, 9, 9]}
@@ -50,6 +50,29 @@ def test_an_alert_lasts_until_the_recovery_and_comes_again():
 def test_the_users_metric_decides_whether_a_trade_is_a_fall():
     days = [payments(10, 10)] * 14 + [payments(20, 0, 900, 100)] * 3
     assert [fallen(days, metric) for metric in ("balanced_accuracy", "accuracy", "f1")] == [set(), {"accuracy"}, {"f1"}]
+
+
+@pytest.mark.parametrize("metric", ["f1", "balanced_accuracy"])
+def test_labels_without_a_failure_have_no_mean_of_classes(metric):
+    assert shown_value(metric, payments(0, 0), "OK") is None
+    assert shown_value(metric, payments(0, 0, 990, 10), "ok") is None
+    assert shown_value(metric, payments(5, 0, honest=0), "ok") == 1
+    assert shown_value(metric, payments(5, 0), "ok") == 1
+
+
+def test_without_a_normal_class_only_f1_needs_two_classes():
+    metrics = ("f1", "balanced_accuracy", "accuracy")
+    assert [shown_value(metric, payments(0, 0)) for metric in metrics] == [None, 1, 1]
+    assert shown_value("f1", quality_of([BOX], [BOX])) == 1
+
+
+def test_the_first_failures_are_no_fall_from_a_perfect_f1():
+    assert not fallen([payments(0, 0)] * 14 + [payments(10, 10)] * 3, "f1")
+
+
+def test_false_alarms_in_a_time_without_failures_alert_by_accuracy():
+    (alert,) = falls("f1", dated([payments(0, 0)] * 14 + [payments(0, 0, 900, 100)] * 3), normal="ok")
+    assert (alert["metric"], alert["before"], alert["now"]) == ("accuracy", 1, 0.9)
 
 
 def test_hard_weekends_raise_no_alert_however_many_labels_show_them():

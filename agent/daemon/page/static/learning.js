@@ -44,15 +44,15 @@ function qualityBadge({ quality, bias, problems }) {
 }
 
 function alertText(alert, metric) {
-  const [what, show] = alert.kind === "metric" ? [metricName(metric), number] : [`${alert.kind} of ${alert.name}`, percent];
+  const [what, show] = alert.kind === "metric" ? [metricName(alert.metric ?? metric), number] : [`${alert.kind} of ${alert.name}`, percent];
   return `The ${what} went from ${show(alert.before)} to ${show(alert.now)} since ${instant(alert.since_s)}${source(alert)}.`;
 }
 
-/** A line for each source of labels that has figures. */
+/** A line for each source of labels that has figures. A period without one is a gap. */
 function lines(history, name, value) {
   return [false, true]
-    .map((byModel) => history.filter((figures) => figures.is_model_labelled === byModel && (value(figures) ?? null) !== null))
-    .filter((periods) => periods.length)
+    .map((byModel) => history.filter((figures) => figures.is_model_labelled === byModel))
+    .filter((periods) => periods.some((figures) => value(figures) !== null))
     .map((periods) => ({ name: name + source(periods[0]), points: periods.map((figures) => [figures.at, value(figures)]) }));
 }
 
@@ -97,6 +97,7 @@ function qualityPanel() {
     shares.update(answers.map((name) => ({ name, points: quality.shares[name].map(([at, share]) => [at, 100 * share]) })));
     const notes = [
       quality.classes > LINES_MAX && `The weakest of ${number(quality.classes)} classes are shown. At that site, atoll learning status --json has all.`,
+      history.some((figures) => figures.value === null) && `A period whose labels have no failure has no ${metricName(quality.metric)}.`,
       quality.share_days_lacking && `The shares are watched after ${plural(quality.share_days_lacking, "more day")} with answers.`,
     ];
     setText(note, notes.filter(Boolean).join(" "));

@@ -60,6 +60,14 @@ def kinds(quality):
     return {(alert["kind"], alert["name"]) for alert in quality["alerts"]}
 
 
+def test_a_day_and_a_version_without_failures_have_no_f1(rig):
+    rig.add(0, [("ok", "ok")] * 9, "1")
+    rig.add(3, [("ok", "ok")] * 8 + [("failing", "failing")], "2")
+    found = rig.look(4, metric="f1")
+    assert [(row["version"], row["value"]) for row in found["versions"]] == [("2", 1), ("1", None)]
+    assert [(row["value"], row["recalls"]["ok"]) for row in found["history"]] == [(None, 1), (1, 1)]
+
+
 def test_a_fall_across_daily_versions_alerts_also_after_a_restart(rig):
     found = rig.collapse()
     assert kinds(found) == {("metric", ""), ("recall", "fraud"), ("share", "fraud"), ("share", "ok")}
