@@ -98,8 +98,8 @@ def bindings(signature: Signature, keys: Collection[str], fields: Sequence[str])
     keys = fields or keys
     inputs = _inputs(signature)
     required = [binding for binding in inputs if not binding.is_optional]
-    matched = {binding.name: key for binding in inputs if (key := _key_for(binding.name, keys))}
-    if (names := names_of(signature)) and names.argument and (key := _key_for(names.argument, keys)):
+    matched = {binding.name: key for binding in inputs if (key := key_for(binding.name, keys))}
+    if (names := names_of(signature)) and names.argument and (key := key_for(names.argument, keys)):
         matched.setdefault(inputs[0].name, key)  # its name in the version that the model has replaced
     is_named = all(binding.name in matched for binding in required) and (matched or not inputs)
     if not is_named and len(required) <= 1:
@@ -149,7 +149,7 @@ def _read_number(text: str, column: Column) -> float | str:
     return text if number is None else number
 
 
-def _key_for(name: str, keys: Collection[str]) -> str | None:
+def key_for(name: str, keys: Collection[str]) -> str | None:
     """Return the key of this name, or the only one that ends in it, as ``ENERGY.Power`` does in ``power``."""
     if name in keys:
         return name

@@ -24,6 +24,10 @@ class DeviceTable(Generic[T]):
         self._entries: dict[str, tuple[T, int]] = {}
         self._bytes = 0
 
+    def __len__(self) -> int:
+        """Return the number of devices."""
+        return len(self._entries)
+
     def get(self, key: str) -> T | None:
         """Return a device's value."""
         return self._entries[key][0] if key in self._entries else None

@@ -4,7 +4,8 @@ python tests/process/page_pictures.py [--minutes 60] [--folder DIR]
 
 The sites serve three models to a client for so long, and train once. A folder keeps them and their histories for the
 next run. The upgrade is one of eight further sites, to a package that has the same code under another number.
-``shops.webp`` is not made here: it is the first screen during ``examples/shops``.
+``shops.webp`` is not made here: it is the first screen during ``examples/shops``. Nor are ``attention.webp`` and
+``device.webp``: they show ``examples/factory`` after its third week, with one more failing reading at each plant.
 """
 
 import argparse

@@ -156,8 +156,8 @@ class RemoteAccessPart:
     `residency` must allow their jurisdiction too."""
 
     sources: _Names = setting((), FILE_ONLY, is_live=True)
-    """The sources whose pictures, events and snapshots admins see there, and on which they draw lines and zones.
-    `["*"]`: all."""
+    """The sources whose pictures or latest readings, events and snapshots admins see there, and on which they draw
+    lines and zones. `["*"]`: all."""
 
     datasets: _Names = setting((), FILE_ONLY, is_live=True)
     """The data sets whose samples admins and labellers see and label there. `["*"]`: all without a privacy floor."""

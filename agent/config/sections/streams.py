@@ -216,6 +216,10 @@ class SourcePart:
     )
     """The devices whose silence is reported, by key or topic. Empty: all that have sent."""
 
+    normal_answers: Annotated[tuple[str, ...], LengthLimit(64), Each(LengthLimit(200))] = setting((), DELEGATED)
+    """The classes that mean a device is well, such as `["ok"]`. The web UI shows any other class as an alarm. Empty:
+    the `silence` of the data set that collects the stream's model."""
+
     file_time: Literal["auto", "metadata", "changed"] = setting("auto", DELEGATED)
     """What tells when a file in a watched folder was recorded. `auto` tries its name, its `metadata`, and then the
     time when it was last `changed`; the others begin further down that list."""

@@ -150,6 +150,8 @@ class Core:
         """Where the collected samples have come from; set by the feature ``learning``."""
         self.forget_events: Callable[[Json], Awaitable[Json]] | None = None
         """Erases a person's events from the outbox; set by the feature ``streams``."""
+        self.forget_readings: Callable[[], Awaitable[None]] | None = None
+        """Drops the readings that streams remember for the web UI; set by the feature ``streams``."""
         self._restrictions = RecentRestrictions()
         self.questions = SiteQuestions(
             self.site, self.mesh, lambda: (identity.claims.name for identity, _ in self.away())

@@ -100,6 +100,8 @@ class Erasure:
     async def forget_events(self, name: str, conditions: Mapping[str, Any], *, is_trial: bool) -> Json:
         """Erase the events that name the person, and return their counts; nothing if no person is named."""
         core = self._core
+        if core.forget_readings and not is_trial:  # a device's page would go on showing the forgotten rows
+            await core.forget_readings()
         keys = self._keys(name, conditions)
         is_about_events = keys and len(conditions.keys() - _OF_EVENTS) == 1
         if not (is_about_events and core.forget_events and core.settings.streams_dir.exists()):

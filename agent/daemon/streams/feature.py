@@ -28,6 +28,7 @@ def wire_streams(core: Core, audit: AuditLog) -> Feature:
     shapes = DrawnShapes(core.settings.identity_dir)
     supervisor = StreamSupervisor(core, audit, status, shapes)
     worker, core.forget_events = supervisor.worker, supervisor.forget_events
+    core.forget_readings = supervisor.forget_readings
     page = PageStreams(core, shapes, AccessLog(core.site, audit), worker.follow)
     expiry = SnapshotExpiry(core)
     counts = SiteCounts(core, shapes)

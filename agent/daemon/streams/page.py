@@ -4,8 +4,10 @@
 GET        /1/streams/fleet            {streams}; ``?site=S``: of one site, with history
 GET        /1/streams/totals           {totals}: the answer of each site to ``counts``, whose arguments it takes
 GET        /1/streams/latest           ``?site=S&stream=N&source=N``: {latest}, events without what the model said
-POST       /1/sources/{name}/frame     {stream}: {jpeg: base64 or null, boxes, events, shapes}
-POST       /1/sources/{name}/events    {stream, event}: the {events} before that id
+POST       /1/sources/{name}/frame     {stream, find}: {jpeg: base64 or null, boxes, events, shapes}, and as the next
+POST       /1/sources/{name}/devices   {stream, find}: {devices, matching, normal, now}, the most urgent first
+POST       /1/sources/{name}/device    {stream, device, hours}: {state, curves, alarms, failures, events}
+POST       /1/sources/{name}/events    {stream, event, device}: the {events} before that id
 POST       /1/sources/{name}/snapshot  {stream, event}: {jpeg}
 GET, POST  /1/sources/{name}/shapes    {lines, zones, inside}; the answer has those of the settings as ``configured``
 =========  ==========================  ============================================================================
@@ -97,6 +99,8 @@ class PageStreams:
             PageRoute("admin", web.get("/1/sources/{name}/shapes", self._show_shapes), logins=()),
             PageRoute("admin", web.post("/1/sources/{name}/shapes", partial(self._act, "shapes")), logins=()),
             PageRoute("admin", web.post("/1/sources/{name}/frame", partial(self._act, "frame")), logins=()),
+            PageRoute("admin", web.post("/1/sources/{name}/devices", partial(self._act, "devices")), logins=()),
+            PageRoute("admin", web.post("/1/sources/{name}/device", partial(self._act, "device")), logins=()),
             PageRoute("admin", web.post("/1/sources/{name}/events", partial(self._act, "events")), logins=()),
             PageRoute("admin", web.post("/1/sources/{name}/snapshot", partial(self._act, "snapshot")), logins=()),
         ]
@@ -194,7 +198,7 @@ class PageStreams:
         if action == "shapes":
             arguments["shapes"] = await read_object(request, ("lines", "zones", "inside"))
         elif request.body_exists:
-            arguments.update(await read_object(request, ("stream", "event")))
+            arguments.update(await read_object(request, ("stream", "event", "device", "find", "hours")))
         if not site:
             return answer(await self._sources.act(requester, name, arguments))
         arguments["is_metered"] = self._is_metered(site)

@@ -1,7 +1,7 @@
-"""Gives admins a source's picture, events and snapshots, and saves their drawings, here or at another site."""
+"""Gives admins a source's picture, devices, events and snapshots, and saves their drawings, here or at another site."""
 
 import asyncio
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from typing import Any, Final
 from zoneinfo import ZoneInfo
 
@@ -15,9 +15,11 @@ from agent.daemon.api.json_bodies import Json
 from agent.daemon.api.requester import Requester
 from agent.daemon.audit.access_log import AccessLog
 from agent.daemon.core.feature_interface import Core
+from agent.daemon.streams.device_page import DevicePage
 from agent.drivers.system.clock import wall_s
 from agent.foundation.errors import NotFound, UsageError
 from agent.streams.line_sides import inside_of, shape_warnings
+from agent.streams.liveness import NAME_CHARS_MAX
 from agent.streams.total_periods import local
 from agent.wire.origin import Origin
 from agent.wire.question_types import LatestEvents
@@ -26,7 +28,7 @@ WORKER_S: Final = 5.0
 """Less than other sites wait for the answer."""
 _FIGURES: Final = ("id", "at", "event", "line", "zone", "way", "seconds")
 """The parts of an event that repeat nothing of what the source or the model has said."""
-_FOR_ADMINS: Final = (*_FIGURES, "class", "answer", "device", "topic", "box", "has_snapshot")
+_FOR_ADMINS: Final = (*_FIGURES, "class", "answer", "device", "topic", "box", "has_snapshot", "json")
 
 
 class SourceAccess:
@@ -44,27 +46,47 @@ class SourceAccess:
         name = str(arguments.get("source", ""))
         requester = self._access.admit(self._core.settings, "sources", name)
         self._access.require_within(requester, origins := [self._origin(name)])
-        content = await self.act(requester, name, arguments)
-        if content.get("jpeg") or content.get("events") or content.get("devices"):
+        content, sample_origins = await self._act(requester, name, arguments)
+        if "curves" in content:
+            await self._access.record_sending(requester, f"readings of {name}", [*origins, *sample_origins], content)
+        elif content.get("jpeg") or content.get("events") or content.get("devices"):
             await self._access.record_sending(requester, f"pictures and events of {name}", origins, content)
         return content
 
     async def act(self, requester: Requester, name: str, arguments: Mapping[str, Any]) -> Json:
         """Carry out an action on a source of this site, on record."""
+        content, _ = await self._act(requester, name, arguments)
+        return content
+
+    async def _act(
+        self, requester: Requester, name: str, arguments: Mapping[str, Any]
+    ) -> tuple[Json, Sequence[Origin]]:
+        """Also return the origins of the samples in the answer."""
         self._origin(name)
+        sample_origins: Sequence[Origin] = ()
         match arguments:
             case {"action": "shapes", "shapes": dict(shapes)}:
-                return await self._save(requester, name, shapes)
+                return await self._save(requester, name, shapes), ()
             case {"action": "frame"}:
                 content = await self._current(name, arguments)
+            case {"action": "devices"}:
+                content = {"devices": [], **await self._ask_worker("devices", name, arguments), "now": wall_s()}
+            case {"action": "device", "device": str(device)} if device:
+                remembered = await self._ask_worker("device", name, arguments)
+                page = DevicePage(self._core, self._access)
+                content, sample_origins = await page.content(requester, name, arguments, remembered)
+                content["events"] = await self._events(name, arguments, _FOR_ADMINS)
             case {"action": "events"}:
                 content = {"events": await self._events(name, arguments, _FOR_ADMINS)}
             case {"action": "snapshot", "event": event} if event:
                 content = {"jpeg": None} | await self._ask_worker("snapshot", name, arguments)
             case _:
-                raise UsageError("expected the action frame, events, snapshot with an event's id, or shapes")
+                raise UsageError(
+                    "expected the action frame, devices, device with its name, events, snapshot with an event's id,"
+                    " or shapes"
+                )
         await self._access.record_read(requester, f"source {name}", "viewed")
-        return content
+        return content, sample_origins
 
     async def event_figures(self, arguments: Mapping[str, Any]) -> LatestEvents:
         """Return when the latest events were, and of which kind."""
@@ -139,6 +161,7 @@ class SourceAccess:
         stream = str(arguments.get("stream") or "")
         is_small = bool(arguments.get("is_metered"))
         order = {"source": source, "stream": stream, "event": event or None, "is_small": is_small}
+        order |= {key: str(arguments.get(key) or "")[:NAME_CHARS_MAX] for key in ("device", "find")}
         socket = UnixConnector(str(self._core.settings.streams_socket))
         try:
             async with (

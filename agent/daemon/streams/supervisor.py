@@ -12,6 +12,7 @@ from agent.config.settings import SiteSettings
 from agent.daemon.api.json_bodies import Json
 from agent.daemon.core.feature_interface import Core
 from agent.daemon.core.on_demand_worker import Demand, OnDemandWorker
+from agent.daemon.streams.normal_answers import normal_answers
 from agent.daemon.streams.plan import RATE_SHARES, plan_runs
 from agent.daemon.streams.status import StreamStatus
 from agent.drivers.database.audit_log import AuditLog
@@ -54,11 +55,20 @@ class StreamSupervisor:
 
     async def forget_events(self, order: Json) -> Json:
         """Have the worker erase a person's events. It is started if need be, because events outlast their streams."""
+        return await self._erase("/forget", order)
+
+    async def forget_readings(self) -> None:
+        """Have the worker drop the readings that it remembers of devices."""
+        sources = self._core.settings.sources.values()
+        if self.worker.process and any(part.url_file or part.url.lower().startswith("mqtt") for part in sources):
+            await self._erase("/forget-readings", {})
+
+    async def _erase(self, path: str, order: Json) -> Json:
         client = LearningClient(self._core.settings.streams_socket, "stream worker", START_S_MAX)
         self._erasures += 1
         self.worker.follow()
         try:
-            return dict(await client.call("POST", "/forget", order))
+            return dict(await client.call("POST", path, order))
         finally:
             self._erasures -= 1  # the next look at the demand stops the worker
             await client.close()
@@ -73,7 +83,8 @@ class StreamSupervisor:
             return Demand(None, FOLLOW_EVERY_S if plan else None)
         name, share = core.site.identity.claims.name, RATE_SHARES[core.site.throttled.step]
         collected = tuple(part.collect for part in core.settings.datasets.values() if part.collect)
-        settings = StreamWorkerSettings(name, _sections(core.settings, self._shapes), runs, share, collected)
+        normal = tuple(normal_answers(core.settings, *run) for run in runs)
+        settings = StreamWorkerSettings(name, _sections(core.settings, self._shapes), runs, share, collected, normal)
         return Demand(TO_STREAM_WORKER.pack(settings), FOLLOW_EVERY_S)
 
     def _clean_up(self) -> None:

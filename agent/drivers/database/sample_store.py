@@ -462,6 +462,14 @@ class SampleStore:
         """Return the samples of the requests with this id, and with this body if one is given."""
         return [*self._select("(request = ? or body_id = ?) and ? in ('', digest)", request_id, request_id, digest)]
 
+    def of_device(self, source: str, device: str, since: float, count: int) -> list[Sample]:
+        """Return a device's readings from this time on, the newest first; of a window, only the last row."""
+        condition = (
+            "at >= ? and source = ? and row + 1 = rows and json_extract(keys, '$.device') = ?"
+            " and json_extract(keys, '$.measured_at') >= ? order by at desc limit ?"
+        )
+        return [*self._select(condition, since, source, device, since, count)]
+
     def with_digest(self, digest: str, row: int, request_id: str = "") -> list[Sample]:
         """Return up to two samples of this row of requests with the same body, first those with this id."""
         return [*self._select("digest = ? and row = ? order by request != ? limit 2", digest, row, request_id)]

@@ -25,6 +25,8 @@ class StreamWorkerSettings:
     """The share of their frame rates that heat and power allow; 0 pauses all streams."""
     collected: tuple[str, ...] = ()
     """The models whose inputs a data set keeps."""
+    normal_answers: tuple[tuple[str, ...], ...] = ()
+    """For each of ``runs``, the answers that mean a device is well."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -43,6 +45,20 @@ class StreamProblem:
     """An error that may repeat data. Only the site's own operator sees it, in place of the remedy."""
     is_advice: bool = False
     """The stream may be right all the same, so it counts as running."""
+
+
+@dataclass(frozen=True, slots=True)
+class DeviceCounts:
+    """The devices of a run by their states. Each counts once, in the first state that applies."""
+
+    alarm: int = 0
+    silent: int = 0
+    sensor_fault: int = 0
+    unknown: int = 0
+    """The model has not judged them, or cannot now."""
+    normal: int = 0
+    revision: int = 0
+    """Grows whenever the first three change, so that a page knows when to ask for their names."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -68,6 +84,7 @@ class RunStatus:
     events: int = 0
     devices: int = 0
     silent_devices: int = 0
+    device_states: DeviceCounts | None = None
 
 
 @dataclass(frozen=True, slots=True)

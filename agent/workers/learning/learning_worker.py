@@ -35,6 +35,7 @@ from agent.wire.internal.learning_messages import (
 from agent.wire.internal.learning_routes import DRIFT_PATH, FEEDBACK_PATH, REQUESTS_PATH
 from agent.wire.messagepack_codec import unpack
 from agent.workers.learning.collector import Collector
+from agent.workers.learning.device_readings import device_route
 from agent.workers.learning.erasure_routes import ErasureRoutes
 from agent.workers.learning.feedback import take_feedback
 from agent.workers.learning.local_models import LocalModels
@@ -103,6 +104,7 @@ class LearningWorker:
             web.post(REQUESTS_PATH, self._requests),
             web.post(FEEDBACK_PATH, self._feedback),
             web.get(DRIFT_PATH, self._drift),
+            device_route(self.collectors),
             *SampleRoutes(self.collectors, self._recent, erasures.open_all).routes(),
             *erasures.routes(),
         ]

@@ -17,6 +17,7 @@ from agent.drivers.system.clock import wall_s
 from agent.drivers.system.disk_errors import as_store_fault
 from agent.streams.answers import SCORE_MIN, Result, scaled
 from agent.streams.events import Event
+from agent.streams.liveness import NAME_CHARS_MAX
 from agent.streams.previews import SMALL, PreviewSize, preview
 from agent.wire.documents.stream import Stream
 from agent.workers.streams.sinks.delivery import Delivery
@@ -26,6 +27,8 @@ EVENTS_SHOWN: Final = 12
 """As many as fit beside the picture."""
 TEXT_CHARS_MAX: Final = 120
 """Of an answer or a name in that list."""
+JSON_CHARS_MAX: Final = 4096
+"""Of a whole event in that list: enough for an answer with 50 boxes."""
 STALE_S: Final = 15.0
 """If the model is further behind, the camera's newest frame is shown without boxes."""
 _TEXTS: Final = ("class", "answer", "device", "topic")
@@ -73,10 +76,12 @@ class Pictures:
             with as_store_fault("a snapshot cannot be deleted"):
                 path.unlink(missing_ok=True)
 
-    async def latest_events(self, stream: str, source: str, before: int | None) -> list[Event]:
-        """Return the newest events below an id, with their answers as short texts."""
-        events = await self._events(stream, source, before, EVENTS_SHOWN)
+    async def latest_events(self, stream: str, source: str, before: int | None, device: str = "") -> list[Event]:
+        """Return the newest events below an id, with their answers as short texts, and each as ``json``."""
+        events = await self._events(stream, source, before, EVENTS_SHOWN, device)
         for event in events:
+            event.pop("file", None)  # only the site's operator may see the names of files
+            event["json"] = orjson.dumps(event).decode()[:JSON_CHARS_MAX]
             event["has_snapshot"] = self._kept(event) is not None
             for key in event.keys() & _TEXTS:
                 text = event[key] if isinstance(event[key], str) else orjson.dumps(event[key]).decode()
@@ -95,12 +100,14 @@ class Pictures:
         path = snapshot_path(self.settings, event)
         return path if path and is_kept(self.settings, path, wall_s()) else None
 
-    async def _events(self, stream: str, source: str, before: int | None, count: int) -> list[Event]:
+    async def _events(self, stream: str, source: str, before: int | None, count: int, device: str = "") -> list[Event]:
         if (part := self.settings.sources.get(source)) is None:
             return []
 
         def is_wanted(body: bytes) -> bool:
             event = orjson.loads(body)
+            if device and event.get("device", event.get("topic", ""))[:NAME_CHARS_MAX] != device:
+                return False
             return event.get("source") == source and event.get("event") != "status" and is_notable(event, part)
 
         # Events from the time of another residency are left out, because the present one decides who gets the list.

@@ -1,7 +1,7 @@
 """Gathers the readings of a stream into windows that its model can take, and says what it has left out."""
 
 import math
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from typing import Any, Final, NamedTuple
 
 from agent.foundation.errors import UsageError
@@ -32,6 +32,7 @@ class _Fault(NamedTuple):
     what: str
     why: str
     times: int = 1
+    fields: tuple[str, ...] = ()
 
 
 class SensorWindows:
@@ -61,11 +62,11 @@ class SensorWindows:
         self._faults.pop(key)
         self._faults.pop(_ANY_DEVICE)
         if stale := self.gaps.stale_fields(reading.values, key, reading.happened_at):
-            self._note(key, now, _HAS_LOST, f"{key} no longer sends {', '.join(stale)}")
+            self._note(key, now, _HAS_LOST, f"{key} no longer sends {', '.join(stale)}", stale)
         elif reading.clock_problem:
             self._note(key, now, "uses the time of arrival for readings", f"{key}: {reading.clock_problem}")
         elif empty := self.gaps.empty_fields(key):
-            self._note(key, now, _NEVER_HAD, f"{key} sends no {', '.join(empty)}; check the sensor and `fields`")
+            self._note(key, now, _NEVER_HAD, f"{key} sends no {', '.join(empty)}; check the sensor and `fields`", empty)
         lost = self.windows.lost
         rows = self.windows.add(row, key)
         if self.windows.lost > lost:
@@ -86,6 +87,11 @@ class SensorWindows:
     def failing_devices(self, now: float) -> set[str]:
         """Return the devices that send, but get no answers or have lost a sensor."""
         return {fault.device for fault in self._recent_faults(now) if fault.what in (_FAILS, _HAS_LOST)}
+
+    def sensor_faults(self, now: float) -> dict[str, tuple[str, ...]]:
+        """Return the fields that each faulty device has no values for; none if its readings cannot be used at all."""
+        kinds = (_FAILS, _HAS_LOST, _NEVER_HAD)
+        return {fault.device: fault.fields for fault in self._recent_faults(now) if fault.what in kinds}
 
     def is_behind(self, now: float) -> bool:
         """Whether readings have lately been skipped or have waited long for the model."""
@@ -110,5 +116,5 @@ class SensorWindows:
             evidence = f"stream {stream} drops readings of {source}: its windows exceed their limit"
             yield StreamProblem("stream-limit", evidence, "lower window, set fields, or narrow the topic")
 
-    def _note(self, key: str, now: float, what: str, why: str) -> None:
-        self._faults.put(key, _Fault(key, now, what, why[:ERROR_CHARS_MAX]), ERROR_CHARS_MAX)
+    def _note(self, key: str, now: float, what: str, why: str, fields: Sequence[str] = ()) -> None:
+        self._faults.put(key, _Fault(key, now, what, why[:ERROR_CHARS_MAX], fields=tuple(fields)), ERROR_CHARS_MAX)

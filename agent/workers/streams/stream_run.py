@@ -21,6 +21,7 @@ from agent.foundation.errors import AtollError, NotFound, Refused
 from agent.serving.fair_queue import APPLICATION_CHARS_MAX
 from agent.serving.model_signature import Signature
 from agent.streams.answers import Result
+from agent.streams.device_watch import DeviceWatch
 from agent.streams.events import Changes, Event, EventMachine, Tracks, event_machine
 from agent.streams.liveness import Devices
 from agent.streams.model_fit import Misfit
@@ -73,6 +74,7 @@ class StreamRun:
         self.pictures: Pictures | None = None
         self.totals: TotalsWriter | None = None
         self.devices = Devices(spec.silent_after_s, spec.expected_devices, monotonic_s())
+        self.watch = DeviceWatch(stream)
         self._still_before = 0
         self._checks, self._seams, self._stays = RunChecks(), Seams(), RepeatedStays()
         self._tracks_seen_at: dict[int, float] = {}
@@ -132,6 +134,11 @@ class StreamRun:
             del heard_at[device]
 
     @property
+    def sensors(self) -> SensorWindows:
+        """The windows and the faults of the devices."""
+        return self._sensors
+
+    @property
     def can_count(self) -> bool:
         """Whether something that passes now would be counted."""
         is_blind = self._checks.is_too_slow or self._checks.picture_fault
@@ -186,6 +193,7 @@ class StreamRun:
             lag_s=round(median(lags), 4) if lags else 0.0,
             devices=len(devices),
             silent_devices=len(devices) - sum(devices.values()),
+            device_states=None,  # the worker adds them
             **{key: counts[key] for key in ("analysed", "still", "skipped", "damaged", "failed", "events")},
         )
 
@@ -231,6 +239,7 @@ class StreamRun:
 
     async def _window_with(self, reading: Reading) -> list[dict[str, Any]] | None:
         """Return the window that is now due. A wrong reading stays out, because it would spoil many windows."""
+        self.watch.read(reading.device or reading.topic, reading.happened_at, reading.values)
         while await self._may_run.wait():
             try:
                 signature = await self._model.signature(self._caller())
@@ -264,6 +273,7 @@ class StreamRun:
         }
         if isinstance(item, Reading):
             self._sensors.answered(item)
+            self.watch.answered(item.device or item.topic, item.happened_at, result, monotonic_s())
             about["topic"] = item.topic
             if item.device not in ("", item.topic):
                 about["device"] = item.device

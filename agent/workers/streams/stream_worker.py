@@ -41,6 +41,7 @@ from agent.wire.internal.stream_messages import (
     StreamWorkerSettings,
 )
 from agent.wire.messagepack_codec import pack
+from agent.workers.streams.device_states import DeviceStates
 from agent.workers.streams.known_devices import KnownDevices
 from agent.workers.streams.pictures import Pictures, current_picture
 from agent.workers.streams.sinks.delivery import Delivery
@@ -51,8 +52,6 @@ THREADS_MAX = 1024
 """Several for each source, so that folders on a hanging mount hold up no other. They start on demand."""
 ANNOUNCE_EVERY_S = 2.0
 """Also limits the messages about a source that comes and goes."""
-DEVICES_SHOWN = 50
-"""On a stream's page, which asks every few seconds. The faulty ones come first."""
 KEPT_FREE_BYTES = 32 << 20
 """Freed memory that the heap keeps, enough for the largest frame. Otherwise each frame's pages are fetched anew."""
 
@@ -69,6 +68,7 @@ class StreamWorker:
         self._devices = KnownDevices(settings.devices_path)
         self._tasks = asyncio.TaskGroup()
         self._runs: dict[tuple[str, str], tuple[StreamRun, asyncio.Task[None]]] = {}
+        self._device_states: dict[tuple[str, str], DeviceStates] = {}
         self._numbers = itertools.count()
         self._audits: dict[int, asyncio.Future[AuditReply]] = {}
 
@@ -77,9 +77,12 @@ class StreamWorker:
         return [
             web.get("/streams/{name}/events", self._events),
             web.post("/frame", self._frame),
+            web.post("/devices", self._list_devices),
+            web.post("/device", self._show_device),
             web.post("/latest", self._latest),
             web.post("/snapshot", self._snapshot),
             web.post("/forget", self._forget),
+            web.post("/forget-readings", self._forget_readings),
         ]
 
     async def run(self, first: StreamWorkerSettings) -> None:
@@ -121,8 +124,8 @@ class StreamWorker:
         for key, (run, task) in list(self._runs.items()):
             if run.spec != specs.get(key):
                 task.cancel()
-                del self._runs[key]
-        for stream, source in wanted.runs:
+                del self._runs[key], self._device_states[key]
+        for (stream, source), normal in zip(wanted.runs, wanted.normal_answers, strict=True):
             key, part = (stream.name, source), settings.sources[source]
             self._delivery.adopt(stream.name, stream.sink, part.residency)  # the plan has allowed this label there
             if key not in self._runs:
@@ -131,11 +134,15 @@ class StreamWorker:
                 run.totals = self._totals
                 run.devices = devices[source]
                 self._runs[key] = run, self._tasks.create_task(run.run())
+                self._device_states[key] = DeviceStates(run, self._delivery)
+                self._tasks.create_task(self._device_states[key].restore())
+            self._device_states[key].configure(stream, part, normal)
             self._runs[key][0].is_collected = stream.model.partition(":")[0] in wanted.collected
             self._runs[key][0].configure(stream, part, wanted.rate_share)
 
     def _report(self) -> None:
-        runs = tuple(run.status() for run, _ in self._runs.values())
+        states = self._device_states
+        runs = tuple(replace(run.status(), device_states=states[key].counts()) for key, (run, _) in self._runs.items())
         with suppress(Unreachable):  # the control process has died, and the next read ends the worker
             self._channel.post(FROM_STREAM_WORKER.pack(StreamReport(runs, orjson.dumps(self._delivery.status()))))
 
@@ -175,10 +182,31 @@ class StreamWorker:
         except StoreFault as error:
             told = {"what": error.what, "why": error.why, "mend": error.mend}
             return web.json_response({"error": told}, status=status_of(error))
+        finally:  # last, because a run that has just begun may have read the events
+            for run, _ in () if order["is_trial"] else self._runs.values():
+                run.watch.forget(search.names_person)
+
+    async def _forget_readings(self, _: web.Request) -> web.Response:
+        for run, _task in self._runs.values():
+            run.watch.forget_readings()
+        return web.json_response({})
+
+    async def _list_devices(self, request: web.Request) -> web.Response:
+        order = await request.json()
+        return web.json_response(self._states_of(order).listing(order["find"]))
+
+    async def _show_device(self, request: web.Request) -> web.Response:
+        order = await request.json()
+        return web.json_response(self._states_of(order).details(order["device"]))
+
+    def _states_of(self, order: Mapping[str, Any]) -> DeviceStates:
+        if (states := self._device_states.get((order["stream"], order["source"]))) is None:
+            raise web.HTTPNotFound(text="this stream does not read this source; see atoll stream list")
+        return states
 
     async def _latest(self, request: web.Request) -> web.Response:
         order = await request.json()
-        events = await self._pictures.latest_events(order["stream"], order["source"], order["event"])
+        events = await self._pictures.latest_events(order["stream"], order["source"], order["event"], order["device"])
         return web.json_response({"events": events})
 
     async def _snapshot(self, request: web.Request) -> web.Response:
@@ -192,8 +220,8 @@ class StreamWorker:
         for (stream, source), (run, _) in self._runs.items():
             if source != order["source"] or order["stream"] not in ("", stream):
                 continue
-            if devices := run.source_status().content.get("devices"):
-                return web.json_response({"devices": devices[:DEVICES_SHOWN]})
+            if listing := self._device_states[stream, source].listing(order["find"]):
+                return web.json_response(listing)
             if run.source and run.source.newest:
                 picture = await current_picture(run.source.newest, run.analysed, SMALL if order["is_small"] else LARGE)
                 return web.Response(body=orjson.dumps(picture), content_type="application/json")

@@ -16,8 +16,8 @@ import aiohttp
 import pytest
 from chromium import Chromium
 from daemon_cluster import that_met, wait_for
+from page_checks import AXE, check_layout, shows
 from streams.stream_sites import push_code, table
-from streams.test_streams_page_process import AXE, check_layout, shows
 
 from agent.drivers.database.sample_store import SampleStore
 from agent.learning.drift import WINDOW_S, Drift

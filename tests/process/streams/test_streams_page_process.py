@@ -3,7 +3,6 @@
 import csv
 import getpass
 import json
-import runpy
 import tomllib
 from contextlib import closing
 from datetime import datetime, time, timedelta
@@ -13,6 +12,7 @@ import aiohttp
 import pytest
 from chromium import Chromium
 from daemon_cluster import ROOT, that_met, wait_for
+from page_checks import AXE, accesses, check_layout, shows, status_of, texts
 
 from agent.config.sections.site import SitePart
 from agent.config.settings import SiteSettings
@@ -22,7 +22,6 @@ from agent.streams.totals import Quarter, Series, Totals
 from tests.cameras import clip
 
 pytestmark = pytest.mark.process
-AXE = runpy.run_path(str(ROOT / "packaging/fetch_axe.py"))
 MANUALS_EVENT = json.loads((ROOT / "docs/streams/sinks.md").read_text().split("```")[1].removeprefix("text"))
 SHAPES = "/1/sources/door/shapes"
 ZONES = {"shop": "Europe/Berlin", "boston": "America/New_York"}
@@ -101,25 +100,6 @@ async def browser(tmp_path):
             await browser.close()
 
 
-async def status_of(browser, path, body=None):
-    post = {"method": "POST", "headers": {"Content-Type": "application/json"}, "body": json.dumps(body)}
-    return await browser.run(f"fetch('{path}', {json.dumps({} if body is None else post)}).then((got) => got.status)")
-
-
-async def texts(browser, selector):
-    return await browser.run(
-        f"[...document.querySelectorAll({json.dumps(selector)})].map((found) => found.textContent)"
-    )
-
-
-def accesses(site):
-    return {(row["action"], row["dataset"]): row for row in site.json("audit", "report")["access"]}
-
-
-async def shows(browser, text):
-    await browser.until(f"document.body.innerText.includes({json.dumps(text)})")
-
-
 async def draw(browser, name, points):
     box = await browser.run(
         "{ const one = document.querySelector('.source-picture img'); one.scrollIntoView({block: 'center'});"
@@ -130,15 +110,6 @@ async def draw(browser, name, points):
             await browser.mouse(kind, box["x"] + x * box["width"], box["y"] + y * box["height"])
     await browser.run("document.querySelector('#shape-name').select()")
     await browser.press(name, "Enter")
-
-
-async def check_layout(browser, file):
-    await browser.run("document.querySelector('#messages').replaceChildren()")
-    await browser.picture(file)
-    if not await browser.run("'axe' in window"):
-        await browser.run(f"{AXE['OUT'].read_text()}; 0")
-    assert await browser.run("axe.run({resultTypes: ['violations']}).then((found) => found.violations)") == []
-    assert await browser.run("document.documentElement.scrollWidth <= document.documentElement.clientWidth")
 
 
 async def test_an_admin_at_the_hub_draws_on_a_shops_picture_once_it_consents(sites, browser, tmp_path):
@@ -177,14 +148,14 @@ async def test_an_admin_at_the_hub_draws_on_a_shops_picture_once_it_consents(sit
     await browser.click(".shapes .choice button:last-child")
     await draw(browser, "hall", zone)
     await shows(browser, "Remove zone hall")
-    await shows(browser, "hall · person")
+    await shows(browser, "A person entered the zone hall.")
     await check_layout(browser, tmp_path / "phone.png")
     await browser.show(1280, 1400)
     await browser.until("document.querySelector('.today .choice button:last-child')?.textContent === 'zone hall'")
     await browser.click(".today .choice button:last-child")
     await browser.until("document.querySelector('.today dd').textContent > 0")
     await check_layout(browser, tmp_path / "one.png")
-    await browser.click(".stream-events button")
+    await browser.click(".stream-events button[value]")
     await browser.until("document.querySelector('dialog img')?.naturalWidth > 400")
     await browser.picture(tmp_path / "snapshot.png")
 

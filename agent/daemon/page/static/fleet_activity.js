@@ -1,6 +1,7 @@
 // What the fleet is doing, below the map: its models, its streams with today's totals, and its jobs. Trouble comes first.
 
 import { grouped, total } from "./count_charts.js";
+import { hasSensorFault } from "./device_states.js";
 import { badge, byName, element, explanation, inPlace, number, plural, setChildren, setText } from "./elements.js";
 import { ENDED, KINDS as JOB_KINDS, measured } from "./training.js";
 
@@ -43,10 +44,15 @@ function today(rows) {
   return sum.in === null ? "not counted today" : `today ${number(sum.in)} in, ${number(sum.out)} out${sum.blind_s ? ", with gaps" : ""}`;
 }
 
+function streamState(run) {
+  if (hasSensorFault(run)) return "with a sensor fault";
+  return run.state === "running" && run.delivery?.problem ? "not delivering" : run.state;
+}
+
 function streamItems(streams, totals) {
   const counted = grouped(totals.flatMap((site) => site.rows), (row) => row.stream);
   return [...grouped(streams, (row) => row.stream)].map(([name, runs]) => {
-    const states = grouped(runs, (run) => (run.state === "running" && run.delivery?.problem ? "not delivering" : run.state));
+    const states = grouped(runs, streamState);
     const isTroubled = runs.some((run) => run.problem || run.delivery?.problem);
     const kind = states.get("failing")?.length === runs.length ? "bad" : isTroubled ? "warning" : states.has("running") ? "good" : "off";
     const figures = counted.has(name) ? today(counted.get(name)) : runs.some((run) => run.events !== null) && plural(runs.reduce((sum, run) => sum + run.events, 0), "event");
@@ -75,7 +81,7 @@ export function fleetActivity(site, onFailing) {
   site.follow("/1/streams/fleet", (answer, error) => {
     if (!answer?.streams) return streams.fail(error);
     fleet = answer;
-    onFailing(grouped(fleet.streams.filter((run) => run.state === "failing"), (run) => run.site));
+    onFailing(grouped(fleet.streams.filter((run) => streamState(run) === "failing"), (run) => run.site));
     if (!counts && fleet.streams.length) {
       counts = {};
       site.follow("/1/streams/totals?by=day&since=today", (found) => ((counts = found ?? {}), showStreams()));

@@ -33,14 +33,33 @@ function timeTicks(low, high, count) {
   return found;
 }
 
+const BAND = { widthMin: 3, bar: 5 }; // a short time stays visible in a long one
+let hatchings = 0; // numbers the patterns, whose ids must differ
+
+/** Marks the time `{kind, since, until}`: an alarm is shaded below a bar, a failure is a bar on the axis, and a gap is hatched. */
+function bandFigures({ kind, since, until }, toX, axis, hatching) {
+  const across = { x: toX(since), width: Math.max(toX(until) - toX(since), BAND.widthMin) };
+  const whole = { ...across, class: `time-band ${kind}`, y: MARGIN.top, height: axis - MARGIN.top };
+  if (kind === "gap") return [svg("rect", { ...whole, fill: `url(#${hatching})` })];
+  if (kind === "failure") return [svg("rect", { ...whole, y: axis, height: BAND.bar })];
+  return [svg("rect", whole), svg("rect", { ...across, class: "time-band-cap", y: MARGIN.top - BAND.bar, height: BAND.bar })];
+}
+
+const hatchingPattern = (id) =>
+  svg("pattern", { id, width: 6, height: 6, patternUnits: "userSpaceOnUse", patternTransform: "rotate(45)" }, svg("line", { class: "hatching", x1: 3, x2: 3, y2: 6 }));
+
 /**
  * Lines over a common x axis. `update([{name, points: [[x, y], ...]}])` draws them; y may be null for a gap.
  * Options: title, x and y (names of the axes, with units), low and high (fixed limits of y), height, isTime (x is Unix time),
- * empty (shown without figures).
+ * isExact (six digits instead of three), empty (shown without figures).
+ * A second argument of `update` may fix the `range` of x as [left, right], and give `bands`.
  */
-export function lineChart({ title, x, y, low, high, height = HEIGHT, isTime = false, empty = "No figures yet" }) {
+export function lineChart({ title, x, y, low, high, height = HEIGHT, isTime = false, isExact = false, empty = "No figures yet" }) {
   const showX = isTime ? (at) => `${day(at).slice(0, -5)} ${clock(at)}` : number;
+  const showY = (value) => (isExact && Number.isFinite(value) ? TICK.format(value) : number(value));
   let series = [];
+  let [range, bands] = [[], []];
+  const hatching = `hatching-${(hatchings += 1)}`;
   let width = 0;
   const picture = svg("svg", { role: "img", "aria-label": title, height });
   const legend = element("ul", { class: "legend" });
@@ -71,8 +90,8 @@ export function lineChart({ title, x, y, low, high, height = HEIGHT, isTime = fa
     const yTicks = ticks(low ?? Math.min(...ys), high ?? Math.max(...ys));
     if (yTicks.length > 1 && yTicks.at(-1) < Math.max(...ys)) yTicks.push(2 * yTicks.at(-1) - yTicks.at(-2));
     const limits = {
-      left: Math.min(...xs),
-      right: Math.max(...xs),
+      left: range[0] ?? Math.min(...xs),
+      right: Math.max(range[1] ?? -Infinity, ...xs),
       low: Math.min(low ?? Infinity, yTicks[0], ...ys),
       high: Math.max(high ?? -Infinity, yTicks.at(-1), ...ys),
     };
@@ -87,7 +106,9 @@ export function lineChart({ title, x, y, low, high, height = HEIGHT, isTime = fa
       : ticks(limits.left, limits.right, Math.max(5, Math.floor(width / 110)))
           .filter((at) => at <= limits.right && (Number.isInteger(at) || !xs.every(Number.isInteger)))
           .map((at) => [at, TICK.format(at)]);
+    const marked = bands.filter((band) => band.until >= limits.left).map((band) => ({ ...band, since: Math.max(band.since, limits.left) }));
     picture.replaceChildren(
+      ...(marked.length ? [hatchingPattern(hatching), ...marked.flatMap((band) => bandFigures(band, toX, axis, hatching))] : []),
       svg(
         "g",
         { class: "grid" },
@@ -118,7 +139,7 @@ export function lineChart({ title, x, y, low, high, height = HEIGHT, isTime = fa
     const values = series
       .map((one) => [one.name, one.points.find(([where]) => where === nearest)?.[1]])
       .filter(([, value]) => value !== null && value !== undefined);
-    setText(note, `${isTime ? "" : `${x} `}${showX(nearest)}: ${values.slice(0, 8).map(([name, value]) => `${name} ${number(value)}`).join(", ")}`);
+    setText(note, `${isTime ? "" : `${x} `}${showX(nearest)}: ${values.slice(0, 8).map(([name, value]) => `${name} ${showY(value)}`).join(", ")}`);
   }
 
   picture.addEventListener("pointermove", read);
@@ -135,7 +156,7 @@ export function lineChart({ title, x, y, low, high, height = HEIGHT, isTime = fa
     const names = series.map((one) => one.name);
     if (shown?.names.join("\n") !== names.join("\n")) {
       shown?.table.element.remove();
-      const columns = [x, ...names].map((name, index) => ({ title: name, numeric: true, value: (row) => row[index], show: (row) => (index ? number : showX)(row[index]) }));
+      const columns = [x, ...names].map((name, index) => ({ title: name, numeric: true, value: (row) => row[index], show: (row) => (index ? showY : showX)(row[index]) }));
       shown = { names, table: table({ caption: `${title}, ${y}`, key: ([at]) => at, columns }) };
       figures.append(shown.table.element);
     }
@@ -153,8 +174,9 @@ export function lineChart({ title, x, y, low, high, height = HEIGHT, isTime = fa
 
   return {
     element: figure,
-    update(given) {
+    update(given, more = {}) {
       series = given;
+      [range, bands] = [more.range ?? [], more.bands ?? []];
       setChildren(legend, series.length > 1 || isTime ? series.map((one, index) => element("li", { class: `s${index % COLOURS}` }, one.name)) : []);
       draw();
       fillTable();

@@ -4,6 +4,7 @@ import { actionButton } from "./actions.js";
 import { badge, bytes, day, duration, element, explanation, instant, number, percent, plural, setChildren, setFacts, setText, withQuery } from "./elements.js";
 import { move, remove, rename, renew, restart } from "./site_actions.js";
 import { openLog } from "./site_log.js";
+import { hasSensorFault } from "./device_states.js";
 import { FLEET, KINDS, key } from "./streams.js";
 import { upgradeSite } from "./upgrade_changes.js";
 
@@ -102,8 +103,8 @@ export function siteDetails(aside, name, site, near) {
 /** The names of devices need the site's consent and leave a record, so they are on the linked page. */
 function sourceItem(run) {
   const silent = run.silent_devices ? `, ${run.silent_devices} silent` : "";
-  const about = [`${run.stream}: ${run.state}`, run.devices ? plural(run.devices, "device") + silent : run.fps && number(run.fps, "/s")];
-  const link = element("a", { href: `#/streams/${key(run)}` }, badge(KINDS[run.state] ?? "off", run.source));
+  const about = [`${run.stream}: ${hasSensorFault(run) ? "sensor fault" : run.state}`, run.devices ? plural(run.devices, "device") + silent : run.fps && number(run.fps, "/s")];
+  const link = element("a", { href: `#/streams/${key(run)}` }, badge(hasSensorFault(run) ? "sensor" : (KINDS[run.state] ?? "off"), run.source));
   return element("li", {}, link, " ", element("span", { class: "hint" }, about.filter(Boolean).join(", ")));
 }
 

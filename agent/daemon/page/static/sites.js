@@ -1,6 +1,8 @@
-// All sites: on a map, by latency, and as a table; beside them those in trouble, or the one that is chosen.
+// The first screen. Below the devices that need attention are all sites: on a map, by latency, and as a table;
+// beside them those in trouble, or the one that is chosen.
 // Of a large fleet the site sends sums by region and one page of sites, and does the searching.
 
+import { deviceAttention } from "./device_attention.js";
 import { badge, choice, element, explanation, number, percent, plural, searchField, setAttribute, setText, someNames, svg, table, withQuery } from "./elements.js";
 import { fleetActivity } from "./fleet_activity.js";
 import { drawRings, farthestOf, neighbours, placeByLatency } from "./latency.js";
@@ -93,7 +95,8 @@ export function mount(root, site) {
   const pictures = choice("Picture", PICTURES, picture, showPicture);
   const fleetText = element("span");
   const fleet = element("div", { class: "bar fleet-problems", role: "status", hidden: true }, badge("warning", "Fleet"), fleetText, element("a", { href: "#/models" }, "See the models"));
-  root.append(fleet, element("div", { class: "bar" }, filters, search, pictures), pages, parts, fleetActivity(site, showFailing));
+  const attention = deviceAttention(site);
+  root.append(attention.element, fleet, element("div", { class: "bar" }, filters, search, pictures), pages, parts, fleetActivity(site, showFailing));
 
   function showFailing(bySite) {
     failing = bySite;
@@ -347,6 +350,7 @@ export function mount(root, site) {
   showSite(site.item);
   return () => {
     wish = null;
+    attention.stop();
     shown?.close();
     details?.close();
   };

@@ -1,34 +1,21 @@
-// What a stream sees now: its latest events, and for admins its picture and the snapshots of the events.
+// What a stream sees now: its latest events, and for admins its picture or its devices, and the snapshots of the events.
 
-import { badge, element, explanation, plural, setChildren, setText, svg, withQuery } from "./elements.js";
+import { element, explanation, number, plural, searchField, setChildren, setText, svg, withQuery } from "./elements.js";
 import { timeSpan } from "./count_charts.js";
+import { NO_NORMAL_ANSWERS, deviceItem } from "./device_states.js";
+import { eventItem, eventWords } from "./event_sentences.js";
 import { boxFigure, button, jpegImage, shapeEditor } from "./stream_shapes.js";
 
 const LOOK_MS = 4_000;
 const LOOKS_MAX = 30; // then it pauses: a forgotten tab would fill the link and the audit log
 const STALE_S = 30;
 
-function words({ event, way, line, zone, seconds, answer, device, topic, class: kind }) {
-  const after = seconds === undefined ? "" : ` after ${timeSpan(seconds)}`;
-  const [tone, title, place] = {
-    crossed: [way === "in" ? "good" : "off", { in: "In", out: "Out" }[way] ?? "Crossed", line],
-    entered: ["good", "Entered", zone ?? "the picture"],
-    left: ["off", "Left", (zone ?? "the picture") + after],
-    overstayed: ["warning", "Stayed too long", zone + after],
-  }[event] ?? ["off", event, zone];
-  return [badge(tone, title), " ", [place, device || topic, answer ?? kind].filter(Boolean).join(" · ")];
-}
-
-function deviceItem({ device, alive, failing }) {
-  const state = !alive ? badge("warning", "Silent") : failing ? badge("warning", "Failing") : badge("good", "Alive");
-  return element("li", {}, element("span", {}, device), element("span", {}, state));
-}
-
 /** Returns {element, stop()}. */
 export function livePanels(site, stream, at, source) {
   const ask = (action, body) => site.post(`1/sources/${encodeURIComponent(`${source}@${at}`)}/${action}`, body);
   let [timer, looksLeft, isEnded, stopFigures, oldest] = [0, LOOKS_MAX, false, null, null];
   let isBrowsing = false; // earlier events are shown, and stay
+  let find = ""; // a part of the devices' names
   let offsetS = 0; // of the site's local time
   const instant = (seconds) => new Date(1000 * (seconds + offsetS)).toISOString().slice(0, 19).replace("T", " ");
   const time = (seconds) => instant(seconds).replace(instant(Date.now() / 1000).slice(0, 11), "");
@@ -41,17 +28,29 @@ export function livePanels(site, stream, at, source) {
   const again = button("Refresh", renew, { id: "picture-refresh" });
   const earlier = button("Earlier", () => site.attempt(showEarlier), { id: "events-earlier", hidden: true });
   const label = element("a", { href: at === site.name ? "#/label" : `#/label/@${at}` }, "Label frames");
-  const [heading, devices] = [element("h2", {}, "Camera"), element("ul", { class: "stream-events", hidden: true })];
-  const camera = element("section", { class: "panel stack shapes for-admins" }, element("div", { class: "bar" }, heading, state, again, label), refusal, devices, editor.element);
+  const [heading, devices] = [element("h2", {}, "Camera"), element("ul", { class: "devices", hidden: true })];
+  const deviceNote = element("p", { class: "hint", hidden: true });
+  const search = searchField("Find a device", "Find a device", (text) => ((find = text), renew()));
+  search.hidden = true;
+  const camera = element("section", { class: "panel stack shapes for-admins" }, element("div", { class: "bar" }, heading, state, search, again, label), refusal, devices, deviceNote, editor.element);
   const newest = button("Newest", renew, { hidden: true });
   const events = element("section", { class: "panel stack" }, element("div", { class: "bar" }, element("h2", {}, "Latest events"), earlier, newest), list, kept);
 
   function showEvents(found, nothing = "No events yet.") {
     const open = (event) => button("Snapshot", () => site.attempt(() => showSnapshot(event)), { class: "link", value: event.id });
-    const items = found.map((event) => element("li", {}, element("time", {}, time(event.at)), element("span", {}, words(event)), event.has_snapshot && open(event)));
+    const items = found.map((event) => eventItem(site, event, time(event.at), event.has_snapshot && open(event)));
     setChildren(list, items.length ? items : [element("li", { class: "empty" }, nothing)]);
     oldest = found.at(-1)?.id;
     [earlier.hidden, newest.hidden] = [!oldest || Boolean(stopFigures), !isBrowsing];
+  }
+
+  /** Sites of 0.4 send neither `matching` nor `normal`. */
+  function showDevices({ devices: rows, matching, normal, now }) {
+    setChildren(devices, (rows ?? []).map((row) => deviceItem({ stream, site: at, source }, row, now)));
+    const notes = [rows?.length === 0 && "No device matches.", matching > rows?.length && `These are the most urgent of ${number(matching)} devices.`, normal?.length === 0 && NO_NORMAL_ANSWERS];
+    setText(deviceNote, notes.filter(Boolean).join(" "));
+    deviceNote.hidden = !deviceNote.textContent;
+    if (matching > rows?.length) search.hidden = false;
   }
 
   async function showEarlier() {
@@ -63,7 +62,7 @@ export function livePanels(site, stream, at, source) {
     const { jpeg } = await ask("snapshot", { stream, event: event.id });
     if (!jpeg) throw new Error("This snapshot has expired or was deleted");
     const picture = element("span", { class: "source-picture" }, jpegImage(jpeg, "The snapshot"), svg("svg", { "aria-hidden": "true" }, event.box && boxFigure(event)));
-    site.explain(instant(event.at), words(event), picture).classList.add("snapshot");
+    site.explain(instant(event.at), eventWords(event), picture).classList.add("snapshot");
   }
 
   /** Without the right to pictures, events show only their time and kind. */
@@ -78,12 +77,12 @@ export function livePanels(site, stream, at, source) {
   async function look() {
     clearTimeout(timer);
     if (document.hidden) return void (timer = setTimeout(look, LOOK_MS));
-    const [saves, found] = [editor.saves(), await ask("frame", { stream }).catch((error) => ({ error }))];
+    const [saves, found] = [editor.saves(), await ask("frame", { stream, find }).catch((error) => ({ error }))];
     if (isEnded) return;
     [refusal.hidden, editor.element.hidden] = [Boolean(found.jpeg || found.devices), !found.jpeg];
     [label.hidden, devices.hidden] = [Boolean(found.devices), !found.devices];
     setText(heading, found.devices ? "Devices" : "Camera");
-    setChildren(devices, (found.devices ?? []).map(deviceItem));
+    showDevices(found);
     setText(refusal, explanation(found.error) || "No picture: this source is a sensor, or sends no frames now.");
     if (found.error) return void (setText(state, ""), followFigures());
     stopFigures?.();

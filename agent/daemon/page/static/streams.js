@@ -1,6 +1,8 @@
-// Streams: each one at each site, and for one of them today's counts, its picture, its events and its curves.
+// Streams: each one at each site, and for one of them today's counts, its picture or devices, its events and its curves.
 
 import { HOURS, METERED, countChart, gapsText, grouped, tiles, timeSpan, total } from "./count_charts.js";
+import { showDevice } from "./device.js";
+import { hasSensorFault } from "./device_states.js";
 import { badge, choice, element, explanation, mountItems, number, plural, setChildren, setFacts, setText, someNames, table, unansweredText, withQuery } from "./elements.js";
 import { lineChart, sparkline } from "./plots.js";
 import { livePanels } from "./stream_live.js";
@@ -17,10 +19,14 @@ export const mount = (root, site) => mountItems(root, site, showAll, showOne);
 
 export const key = (row) => [row.stream, row.site, row.source].join(":");
 const problemOf = (row) => [row.problem, row.delivery?.problem && `sink ${row.sink}: ${row.delivery.problem}`].filter(Boolean).join(". ");
-const state = (row) => (row.state === "running" && problemOf(row) ? badge("warning", "not delivering") : badge(KINDS[row.state] ?? "off", row.state));
 const isWithheld = (row) => row.state === "withheld";
 const WITHHELD = "A source with a residency shows its state and figures only at sites within it.";
 const recent = (row) => row.history.reduce((sum, point) => sum + point[3], 0);
+
+function state(row) {
+  if (hasSensorFault(row)) return badge("sensor", "sensor fault");
+  return row.state === "running" && problemOf(row) ? badge("warning", "not delivering") : badge(KINDS[row.state] ?? "off", row.state);
+}
 
 function summary({ streams, unanswered, metered, asked, site_count: count }) {
   const distinct = (part) => new Set(streams.map((row) => row[part])).size;
@@ -93,7 +99,8 @@ function todayPanel(site, stream, at, source) {
 }
 
 function showOne(place, site, item) {
-  const [stream, at, source] = item.split(":");
+  const [stream, at, source, ...device] = item.split(":"); // a device's name may have colons
+  if (device.length) return showDevice(place, site, { stream, at, source, device: device.join(":") });
   const problem = element("p", { class: "problem", role: "alert" });
   const facts = element("dl", { class: "facts" });
   const plots = CURVES.map(({ title, y }) => lineChart({ title: `${title}, ${y}`, x: "Time", y, low: 0, height: 150, isTime: true }));

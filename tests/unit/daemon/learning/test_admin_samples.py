@@ -29,7 +29,7 @@ def found():
 
 def served(folder, answers, writes=None):
     settings = SiteSettings(site=SitePart(state_dir=folder), datasets={"door": DatasetPart(collect="people")})
-    core = MagicMock(settings=settings, trainers=AsyncMock(), notes=NOTES)
+    core = MagicMock(settings=settings, trainers=AsyncMock(), forget_readings=AsyncMock(), notes=NOTES)
     worker = Mock(
         abandoned=(),
         journal=AsyncMock(),
@@ -81,7 +81,7 @@ async def served_with_rows(folder):
     await visit(site, "visit-of-Secret", {"patient": "Secret", "age": 61}, is_labelled=False)
     settings = SiteSettings(site=SitePart(state_dir=folder), datasets={"d": DatasetPart(collect="m", person="patient")})
     core, inner, outer = (
-        MagicMock(settings=settings, trainers=AsyncMock(), notes=NOTES),
+        MagicMock(settings=settings, trainers=AsyncMock(), forget_readings=AsyncMock(), notes=NOTES),
         web.Application(),
         web.Application(),
     )

@@ -2,6 +2,7 @@
 
 import asyncio
 import io
+import json
 import os
 from base64 import b64decode
 from dataclasses import replace
@@ -70,6 +71,13 @@ async def test_only_listed_events_of_sources_with_consent_keep_their_frame(shop)
     for event in await shop.events():
         shop.pictures.forget(event)
     assert shop.files() == []
+
+
+async def test_the_json_of_an_event_has_its_whole_answer_but_no_name_of_a_file(shop):
+    await shop.see(10, line="entrance", file="ada.mp4", answer=[*range(100)])
+    (event,) = await shop.events()
+    assert json.loads(event["json"])["answer"] == [*range(100)]
+    assert "ada" not in str(event)
 
 
 @pytest.mark.parametrize(("age_s", "is_kept"), [(3000, True), (3700, False), (-3000, False)])

@@ -1,0 +1,58 @@
+// A device's state in words. An alarm is about the machine, and silence or a missing value is about its sensor, so each
+// has its own word, symbol and border.
+
+import { badge, clock, day, element } from "./elements.js";
+import { listed, quoted } from "./event_sentences.js";
+
+export const TROUBLES = ["alarm", "silent", "sensor_fault"]; // the most urgent first
+const BADGES = {
+  alarm: ["alarm", "Alarm"],
+  silent: ["sensor", "Silent"],
+  sensor_fault: ["sensor", "Sensor fault"],
+  unknown: ["off", "Not judged"],
+  normal: ["good", "Normal"],
+};
+export const NO_NORMAL_ANSWERS = "No answer is shown as an alarm until you list the source's normal_answers in the settings.";
+
+export const stateBadge = (state) => badge(...(BADGES[state] ?? BADGES.unknown));
+export const stateKind = (state) => (BADGES[state] ?? BADGES.unknown)[0];
+
+/** Unix seconds as the browser's local time, to the minute. */
+export const minute = (seconds) => `${day(seconds).slice(0, -5)} ${clock(seconds)}`.replaceAll(" ", "\u00a0");
+
+/** A stream is `failing` as soon as one sensor is dead. That must not look like a failing machine while it judges the others. */
+export const hasSensorFault = ({ state, device_states: counts }) => state === "failing" && counts?.normal > 0 && counts.silent + counts.sensor_fault > 0;
+
+export const deviceAddress = ({ stream, site, source }, device) => `#/streams/${encodeURIComponent([stream, site, source, device].join(":"))}`;
+
+/** All states of a device; a failing machine may have a dead sensor too. Sites of 0.4 send only `alive` and `failing`. */
+function statesOf({ state, alive, failing }) {
+  const troubles = [state === "alarm" && "alarm", !alive ? "silent" : failing && "sensor_fault"].filter(Boolean);
+  return troubles.length ? troubles : [state ?? "unknown"];
+}
+
+function sentence(state, { answer, since, alive, silent_s: silentS, missing }, now) {
+  const says = answer ? `${quoted(answer)} since ${minute(since)}` : "";
+  switch (state) {
+    case "alarm":
+      return alive ? `The model has said ${says}. Check the machine.` : `The model's last answer was ${quoted(answer)}. Check the machine.`;
+    case "silent":
+      return `It has sent nothing${silentS ? ` since ${minute(now - silentS)}` : ""}. Check its power and its connection.`;
+    case "sensor_fault":
+      return missing?.length ? `It sends no value for ${listed(missing)}. Check ${missing.length > 1 ? "these sensors" : "that sensor"}.` : "The model cannot use its readings. Check its sensors.";
+    case "normal":
+      return says && `The model has said ${says}.`;
+    default:
+      return answer ? `The model's last answer was ${quoted(answer)}.` : "The model has given no class for it.";
+  }
+}
+
+/** A line for each state of a device. `now` is the site's Unix time of the answer. */
+export const stateLines = (row, now) => statesOf(row).map((state) => element("p", { class: "device-state" }, stateBadge(state), " ", sentence(state, row, now)));
+
+/** An item of a `.devices` list. `run` is {stream, site, source}; `place` follows the name. */
+export function deviceItem(run, row, now, place = "") {
+  const name = row.state ? element("a", { href: deviceAddress(run, row.device) }, row.device) : row.device;
+  const heading = element("p", {}, element("strong", {}, name), place && element("span", { class: "hint" }, ` ${place}`));
+  return element("li", { class: `is-${stateKind(statesOf(row)[0])}` }, heading, stateLines(row, now));
+}

@@ -1,0 +1,95 @@
+"""The states of devices, with a run whose source and answers the test supplies."""
+
+from dataclasses import replace
+
+import pytest
+
+from agent.config.sections.streams import SourcePart
+from agent.drivers.system.clock import monotonic_s
+from agent.foundation.errors import UsageError
+from agent.serving.python_function_signature import read_signature
+from agent.streams.answers import Result
+from agent.wire.documents.stream import Stream
+from agent.workers.streams.device_states import DEVICES_SHOWN, DeviceStates
+from agent.workers.streams.sources.source import Reading, Source
+from agent.workers.streams.stream_run import StreamRun
+
+STREAM = Stream("stream", "s", "rooms", "m")
+
+
+class Rooms:
+    def __init__(self, normal=("ok",), **keys):
+        self.part = SourcePart(**keys)
+        self.run = StreamRun(STREAM, self.part, self.part.spec("rooms"), None, None)
+        self.run.source = Source(self.run.spec)
+        self.run.source.is_queued = True
+        self.run.configure(STREAM, self.part, 1.0)
+        self.states = DeviceStates(self.run, None)
+        self.states.configure(STREAM, self.part, normal)
+
+    def answer(self, device, label, ago_s=0):
+        self.run.devices.heard(device, monotonic_s() - ago_s)
+        self.run.watch.answered(device, 0, Result(label=label), monotonic_s() - ago_s)
+
+    def listed(self, find=""):
+        return [(row["device"], row["state"]) for row in self.states.listing(find)["devices"]]
+
+
+def test_a_silent_device_is_not_normal_and_keeps_its_alarm():
+    rooms = Rooms()
+    for device, label, ago_s in (("a", "ok", 0), ("b", "ok", 700), ("c", "hot", 700)):
+        rooms.answer(device, label, ago_s)
+    assert rooms.listed() == [("c", "alarm"), ("b", "silent"), ("a", "normal")]
+
+
+@pytest.mark.parametrize(("normal", "rate_share"), [((), 1.0), (("ok",), 0.0)])
+def test_no_device_is_normal_without_normal_answers_or_while_the_stream_pauses(normal, rate_share):
+    rooms = Rooms(normal)
+    rooms.answer("a", "ok")
+    rooms.run.configure(STREAM, rooms.part, rate_share)
+    assert rooms.listed() == [("a", "unknown")]
+
+
+def test_no_device_stays_normal_when_no_reading_fits_the_model():
+    def answer(air: float, amps: float) -> str: ...
+
+    rooms = Rooms()
+    rooms.answer("a", "ok")
+    reading = Reading({"x": 1}, "a", 0, monotonic_s())
+    with pytest.raises(UsageError):
+        rooms.run.sensors.add(read_signature(answer, "m", "1").signature, reading, reading.arrived_at)
+    assert rooms.listed() == [("a", "unknown")]
+
+
+def test_a_device_that_is_not_expected_can_raise_an_alarm():
+    rooms = Rooms(expected_devices=("a",))
+    rooms.answer("b", "hot")
+    assert rooms.listed() == [("b", "alarm"), ("a", "unknown")]
+
+
+def test_the_revision_tells_when_another_device_has_the_alarm():
+    rooms = Rooms()
+    rooms.answer("a", "hot")
+    rooms.answer("b", "ok")
+    before = rooms.states.counts()
+    assert rooms.states.counts() == before
+    rooms.answer("a", "ok")
+    rooms.answer("b", "hot")
+    assert rooms.states.counts() == replace(before, revision=before.revision + 1)
+
+
+def test_a_search_finds_a_device_beyond_the_list():
+    rooms = Rooms()
+    for number in range(100, 200):
+        rooms.answer(f"Room-{number}", "ok")
+    assert (len(rooms.listed()), rooms.states.listing()["matching"]) == (DEVICES_SHOWN, 100)
+    assert rooms.listed("room-199") == [("Room-199", "normal")]
+
+
+def test_another_residency_empties_the_memory():
+    rooms = Rooms(residency=("DE",))
+    rooms.run.watch.read("a", 0, {"air": 3})
+    rooms.answer("a", "hot")
+    rooms.states.configure(STREAM, SourcePart(), ("ok",))
+    details = rooms.states.details("a")
+    assert (details["recent"], details["changes"]) == ([], [])
