@@ -125,8 +125,9 @@ class DevicePage:
         readings = kept.readings
         if part.answer_field != stream.answer_field:  # they are about another part of the model's answer
             readings = [row._replace(answer=None) for row in readings]
-        # Recent readings are the same rows as the samples, so the data set's residency and floor hold for them too.
-        may_get_rows = self._access.may_get(requester, [dataset_origin(settings, dataset)])
+        # Recent readings are the same rows as the samples, so each data set's residency and floor hold for them too.
+        collecting = [name for name, other in settings.datasets.items() if other.collect == part.collect]
+        may_get_rows = self._access.may_get(requester, [dataset_origin(settings, name) for name in collecting])
         person = column_name(part.person)
         recent = [
             (at, {name: value for name, value in values.items() if column_name(name) != person})

@@ -43,7 +43,7 @@ def readings(device):
 
 
 def configure(plant, broker, more=""):
-    rooms = {"device": "topic[1]", "time": "time", "silent_after_s": 10_800, "residency": ["DE"]}
+    rooms = {"device": "topic[1]", "time": "time", "silent_after_s": 12 * 3600, "residency": ["DE"]}
     doors = {"device": "topic[1]", "silent_after_s": 2, "expected_devices": ["door-1"]}
     dataset = {"feedback_days": 30, "silence": "ok", "residency": ["DE"], "person": "tenant"}
     plant.configure(
