@@ -101,6 +101,8 @@ class TokenRow:
     """Lifetime of the site's certificates; 0: the longest."""
     replaces: Annotated[tuple[Site, ...], AtMost(REPLACES_MAX)] = omitted(())
     """The sites that had the name when the token was created."""
+    is_for_recovery: bool = omitted(default=False)
+    """It ends when one of those is revoked. Other tokens do not, because scripts revoke a site that they replace."""
 
 
 @dataclass(frozen=True, slots=True)

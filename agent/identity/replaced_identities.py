@@ -69,8 +69,8 @@ class Retirements:
                 f"{identity.claims.name} ({short(identity.site)}) is retired",
                 why=f"a new site joined under its name: {short(other.site)},"
                 f" on {other.begins_at:%Y-%m-%d %H:%M} UTC or before",
-                mend="if this machine is the right one, join again with an empty state folder and a"
-                " new token; and revoke the other",
+                mend="if this machine is the right one, stop its agent and run atoll recover with a new token;"
+                " that keeps its data, and shuts out the other",
             )
 
 

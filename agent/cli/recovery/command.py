@@ -210,6 +210,12 @@ class Recovery:
 
     async def _fetch(self, core: Core, timeout_s: float) -> None:
         report, identity = self._report, core.site.identity
+        if identity.claims.replaces:
+            print(
+                f"the fleet now refuses the former keys of {report.name}, also if a later step fails;"
+                " the old machine can come back only with atoll recover and a new token",
+                file=sys.stderr,
+            )
         print(f"asking the fleet what it has of {report.name}", file=sys.stderr)
         attendance = await meet_fleet(core, timeout_s, report.name)
         require_fleet(core, attendance, is_forced=self._args.force)

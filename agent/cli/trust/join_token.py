@@ -29,6 +29,8 @@ def create_token(args: argparse.Namespace) -> int:
     client = admin_client(args)
     living = [row["site"][:8] for row in _living(client) if row["name"] == args.name]
     site = {one: vars(args)[one] for one in ("name", *PLACE, "roles")}
+    if args.recover:
+        site["is_for_recovery"] = True
     answer = client.post("/1/tokens", site | _times(args))
     if warning := answer.get("warning"):
         print(f"warning: {clean(warning)}", file=sys.stderr)

@@ -146,6 +146,9 @@ class BackupSchedule:
         if not settings.folder or rereads or is_ordered:
             await asyncio.gather(*(self._ask_holder(outcome, site, reread) for site in self._memory.holders))
 
+        collecting = ", ".join(name for name, dataset in core.settings.datasets.items() if dataset.collect)
+        if collecting and not settings.samples:
+            outcome.remark = f"without the samples and labels of {collecting}; backups.samples adds them"
         labels = self._labels = await list_labels(core)
         holders: list[Holder] = []
         destinations: list[Destination] = []

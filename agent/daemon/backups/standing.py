@@ -40,6 +40,8 @@ class Round:
     failures: list[str] = field(default_factory=list)
     """The round is repeated soon because of these."""
     warnings: list[str] = field(default_factory=list)
+    remark: str = ""
+    """What the operator should know, although it is as the settings say."""
 
     def find_holders(self, backup: Backup) -> list[Destination]:
         """Return the destinations that have confirmed this backup."""
@@ -94,5 +96,6 @@ def judge(last: Round | None, began_at: float, every_s: float, now: float, runni
     if now - good.description.made_at > age_s_max:
         state = "overdue"
         notes.insert(0, "the next one is overdue")
+    notes += filter(None, [last.remark])
     names = sorted(destination.name for destination in last.find_holders(good))
     return Standing(state, "; ".join(notes), good.description.made_at, tuple(names))

@@ -74,6 +74,7 @@ class TokenRequest:
     """Seconds from now, 60 to 604,800."""
     life_s: int = 0
     """How long the site's certificates live, seconds, at most 14 days; 0: 14 days."""
+    is_for_recovery: bool = False
 
 
 class JoinServer:
@@ -155,7 +156,7 @@ class JoinServer:
                 mend="choose another name; or make the token at another issuer",
             )
         zones = zones_of(self._trust.jurisdictions, self._trust.groups)
-        return create_token(
+        text, row = create_token(
             cluster=self._keys.cluster,
             issuer=self._keys.site,
             name=request.name,
@@ -170,6 +171,7 @@ class JoinServer:
             vocabulary=self._trust.jurisdictions,
             life_s=request.life_s,
         )
+        return text, replace(row, is_for_recovery=request.is_for_recovery)
 
     async def join(self, body: bytes) -> bytes:
         """The packed reply to a packed request.
@@ -186,6 +188,7 @@ class JoinServer:
             changed, outcome = redeem(row, request, wall(), refused)
             if row is not None and not isinstance(outcome, Refused):
                 self._require_no_new_owner(row, joiner_of(request))
+                self._require_no_later_revocation(row)
             if changed is not None and changed != row:
                 await self._save(changed)
         if isinstance(outcome, Refused):
@@ -201,6 +204,14 @@ class JoinServer:
                     why=f"site {short(one.site)} got it after this token was created",
                     mend="create a token for another name; or a new one for this name, to replace that site",
                 )
+
+    def _require_no_later_revocation(self, row: TokenRow) -> None:
+        """Whoever has the revoked machine may have the token too."""
+        if row.is_for_recovery and row.state == "open" and not self._trust.revoked().isdisjoint(row.replaces):
+            raise Refused(
+                f"{row.name} was revoked after this token was created",
+                mend=f"if it is to come back, create another: atoll token create --name {row.name} --recover",
+            )
 
     def credentials(self, request: KeyToCertify, claims: Claims, unseen: Sequence[SiteId] = ()) -> JoinReply:
         """Certify a new site's key. It replaces all known sites of its name, and those in ``unseen``.
@@ -383,7 +394,7 @@ def living_records(site: Site) -> dict[SiteId, SiteRecord]:
 
 
 def _token_request(body: Mapping[str, Any]) -> TokenRequest:
-    known = ("name", "region", "tier", "jurisdiction", "roles", "ttl_s", "life_s")
+    known = ("name", "region", "tier", "jurisdiction", "roles", "ttl_s", "life_s", "is_for_recovery")
     if unknown := [key for key in body if key not in known]:
         raise UsageError(f"unknown key {unknown[0]!r}", why="known: " + ", ".join(known))
     for key in ("name", "region", "tier", "jurisdiction"):
@@ -415,6 +426,7 @@ def _token_request(body: Mapping[str, Any]) -> TokenRequest:
         roles=roles,
         ttl_s=float(ttl_s),
         life_s=life_s,
+        is_for_recovery=body.get("is_for_recovery") is True,
     )
 
 

@@ -138,7 +138,8 @@ class AdminTrust:
         if trouble := self.issuing.trouble:
             yield Finding("issuer-key", "problem", trouble, "mend the identity folder", readers=~Reader.STATUS)
         if site.me in log.revoked():
-            why, remedy = log.reasons().get(site.me, ""), "join again with an empty state folder and a new token"
+            why = log.reasons().get(site.me, "")
+            remedy = "to bring it back with its data, stop its agent and run atoll recover with a new token"
             reasons = [f"this site is revoked{f': {why}' if why else ''}"]
             yield Finding("revoked", "problem", "it is revoked", remedy, title="this site", reasons=reasons)
         elif site.identity.issuer in log.revoked():

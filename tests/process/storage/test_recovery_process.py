@@ -115,7 +115,8 @@ def test_a_shop_gets_its_backup_from_the_hub_and_the_old_machine_is_shut_out(fle
     next(hub.state_dir.glob(f"backups/held/shop.*/*{damaged}*.backup")).write_bytes(b"damaged")
 
     token = fleet.token()
-    assert "--backup-key FILE" in refusal(shop, token)
+    said = refusal(shop, token)
+    assert ("--backup-key FILE" in said, "refuses the former keys" in said) == (True, True)
     assert not shop.identity_dir.exists()
     report = recover(shop, token, *fleet.backup_key)
     fleet.start(shop)
@@ -188,9 +189,11 @@ def test_a_revoked_site_needs_a_token_and_then_keeps_its_data(fleet):
     hub, shop = fleet.hub, fleet.shop
     scanner = create_token(shop, "scanner")
     shop.stop()
+    earlier_token = fleet.token()
     hub.cli("site", "revoke", "shop", "--yes")
     expire_certificate(shop, hub)
 
+    assert "revoked after this token was created" in refusal(shop, earlier_token)
     assert "either a token or the root key" in refusal(shop, *fleet.backup_key)
     report = recover(shop, fleet.token())
     fleet.start(shop)

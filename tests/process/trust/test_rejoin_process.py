@@ -66,7 +66,7 @@ def reinstalled_twice(hub: Daemon, paris: Daemon, rome: Daemon) -> None:
         wait_for(lambda: "is retired" in "; ".join(old.get("/1/status")["reasons"]), 30, "told", [old])
         said = "; ".join(old.get("/1/status")["reasons"])
         assert "a new site joined under its name" in said
-        assert "join again with an empty state folder and a new token" in said
+        assert "run atoll recover with a new token" in said
         assert {row[2] for row in rows(hub)}.isdisjoint(former[:2])
         assert {row[2] for row in rows(rome)}.isdisjoint(former[:2])
     for site in (hub, paris, rome, old):

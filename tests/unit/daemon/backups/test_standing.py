@@ -21,6 +21,11 @@ def test_a_held_backup_is_good_until_it_is_overdue():
     assert finding(Round(HELD, failures=["the disk is full"])).severity == "advice"
 
 
+def test_a_remark_is_shown_but_raises_no_alert():
+    remarked = finding(Round(HELD, remark="without the samples of visits"))
+    assert (remarked.severity, remarked.evidence.endswith("; without the samples of visits")) == ("ok", True)
+
+
 def test_a_backup_that_nobody_confirms_or_of_another_history_does_not_count():
     assert finding(Round(newest=BACKUP, silent=["hub"])).severity == "problem"
     assert finding(Round(HELD), began_at=2.0).severity == "problem"
