@@ -258,7 +258,9 @@ def _follow(options: PushOptions, caller: Caller, model: PreparedModel, publishe
         caller.reporter.step("the first request loads it")
         return result
 
-    patience = Patience(options.timeout, options.allow_paused, "--no-wait skips this wait")
+    patience = Patience(
+        options.timeout, options.allow_paused, "--no-wait skips this wait", may_return_files=plan.is_repeated
+    )
     served = wait_until_served(caller, patience, published.expected, deployment, version)
     result = replace(result, served=served)
     if failure := served.failure:

@@ -23,6 +23,10 @@ POLL_S = 0.2
 """Loading takes seconds; a person waits."""
 POLL_RATIO = 10
 """Pause for each second that an answer took, so that a list of thousands of sites does not keep the agent busy."""
+FETCH_AGAIN_S = 60.0
+"""A site tries a failed fetch again within half of this."""
+FETCH_FAILURES = ("cannot be fetched", "no other site can send it")
+"""In the reason of such a site (``site/models/lifecycle.py``)."""
 APPROVES = "atoll code approve"
 """In the reason of a site whose operator has not approved a model's code (``site/code_permission.py``)."""
 REMOVES = "; atoll model remove"
@@ -40,6 +44,8 @@ class Patience:
     """What the user can do about a timeout."""
     skips_lost_sites: bool = False
     """A site that dies meanwhile is no failure, unless it is the last."""
+    may_return_files: bool = False
+    """The version was published before, so a site may still report that it has missed files that are back now."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -144,7 +150,8 @@ def wait_until_served(
             expected, seen = _present_names(client, site_ids), seen | new_names
         state = _readiness(places, expected, deployment, version)
         took_s = time.monotonic() - before
-        if state.is_settled:
+        may_recover = patience.may_return_files and took_s < min(FETCH_AGAIN_S, patience.timeout_s)
+        if state.is_settled and not (may_recover and _has_failed_fetch(client, state, version)):
             break
         progress.update(is_last=took_s > patience.timeout_s)
         late = progress.paused_beyond(0 if patience.allows_paused else patience.timeout_s - took_s) & {*expected}
@@ -168,6 +175,13 @@ def wait_until_served(
     except AtollError as error:
         return replace(served, failure=error)
     return served
+
+
+def _has_failed_fetch(client: AdminClient, state: Readiness, version: ModelVersion) -> bool:
+    if not state.refused:
+        return False
+    reason = _refusal(client, state.refused[0], f"{version.name}:{version.version}").why
+    return any(words in reason for words in FETCH_FAILURES)
 
 
 def _without_lost_sites(client: AdminClient, expected: tuple[str, ...]) -> tuple[str, ...]:

@@ -1,12 +1,31 @@
 """Real sites behind NAT keep a second copy of the model that only their hub serves, also if the hub runs 0.4."""
 
+import shutil
+
 import pytest
-from daemon_cluster import wait_for
+from daemon_cluster import that_met, wait_for
 from nat_networks import NEEDS_ROUTERS, internet
 from released_sites import ReleasedSite, released_program
 from serving_site import times_model
 
 pytestmark = NEEDS_ROUTERS
+
+
+def test_pushing_a_lost_model_again_waits_for_the_sites_that_have_missed_it():
+    with that_met({"hub": "DE", "shop": "DE"}) as sites:
+        hub = sites[0]
+        push = ("model", "push", str(times_model(hub.folder, 2)), "--name", "double", "--version", "1")
+        hub.cli(*push, "--sites", "shop")
+        for site in sites:
+            site.stop()
+            shutil.rmtree(site.state_dir / "blobs")
+        for site in sites:
+            site.start().wait_ready()
+        wait_for(lambda: "keeps failing" in hub.cli("model", "status", "double").stdout, 90, of=sites)
+
+        hub.cli(*push, "--sites", "shop")
+
+        assert [place["state"] for place in hub.model("double", "1")["sites"]] == ["ready"]
 
 
 @pytest.mark.parametrize("release", ["", pytest.param("68b4605d", marks=pytest.mark.prove)])
