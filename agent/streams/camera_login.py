@@ -29,6 +29,7 @@ class CameraLogin:
         self._client_nonce = client_nonce
         self._uses = 0
         self._challenge: dict[str, str] = {}
+        self._refused: set[str] = set()
         self.offered: set[str] = set()
         """The digest algorithms and other schemes that the camera has named, in lower case."""
 
@@ -48,11 +49,23 @@ class CameraLogin:
         self.offered = set(by_kind)
         if not challenges or not (self._user or self._password):
             return False
-        if (kind := next((kind for kind in _STRONGEST_FIRST if kind in by_kind), None)) is None:
+        if not (known := [kind for kind in _STRONGEST_FIRST if kind in by_kind]):
             raise SourceError(UNKNOWN_LOGIN)
+        kind = next((kind for kind in known if kind in _HASHES and kind not in self._refused), known[0])
         self._challenge = by_kind[kind]
         self._uses = 0
         return True
+
+    def fall_back(self) -> bool:
+        """Note that the camera has refused a fresh login; return whether it has offered a digest that is left to try.
+
+        Some cameras offer SHA-256, but know the password only for MD5. Basic would show the password to the network.
+        """
+        self._refused.add(_kind(self._challenge))
+        if (self.offered & _HASHES.keys()) - self._refused:
+            return True
+        self._refused.clear()
+        return False
 
     def headers(self, method: str, target: str) -> dict[str, str]:
         """Return the header that logs a request in; none before the camera has asked."""

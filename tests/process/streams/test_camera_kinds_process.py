@@ -62,6 +62,26 @@ async def http_camera(answer, context=None, host="127.0.0.2"):
         await runner.cleanup()
 
 
+async def test_a_camera_that_offers_md5_too_gets_the_digest_that_it_accepts(tmp_path):
+    refused = []
+
+    async def answer(request):
+        header = request.headers.get("Authorization", "")
+        if "algorithm=MD5" in header:
+            return web.Response(body=jpeg(100))
+        refused.append(header)
+        offers = [("WWW-Authenticate", challenge("n").replace("SHA-256", digest)) for digest in ("SHA-256", "MD5")]
+        return web.Response(status=401, headers=offers)
+
+    (password := tmp_path / "password").write_text("secret")
+    async with (
+        http_camera(answer) as url,
+        open_source(SourceSpec("door", url, "viewer", str(password), is_gated=False)) as source,
+    ):
+        await take(source, 3)
+    assert ["SHA-256" in header for header in refused] == [False, True]
+
+
 async def test_snapshots_are_requested_with_a_pinned_certificate_and_expiring_nonces(tmp_path, factory):
     sent = []
 

@@ -27,6 +27,15 @@ def test_the_strongest_known_digest_is_answered(login, offered, response):
     assert 'opaque="FQhe", nc=00000002' in login.headers("GET", "/")["Authorization"]
 
 
+def test_a_refused_digest_is_followed_by_a_weaker_one_but_never_by_basic(login):
+    offered = [*map(CHALLENGE.format, ["MD5", "SHA-256"]), 'Basic realm="other"']
+    tried = []
+    for _ in range(3):
+        login.challenge(offered)
+        tried.append((login.headers("GET", "/")["Authorization"].split("algorithm=")[1][:3], login.fall_back()))
+    assert tried == [("SHA", True), ("MD5", False), ("SHA", True)]
+
+
 def test_an_unknown_kind_of_login_is_not_blamed_on_the_password(login):
     with pytest.raises(SourceError, match="unknown kind of login"):
         login.challenge(["Negotiate", CHALLENGE.format("SM3")])

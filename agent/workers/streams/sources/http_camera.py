@@ -73,10 +73,11 @@ class HttpCamera:
                 has_logged_in = False
                 if address.scheme not in ("http", "https"):
                     raise SourceError(faults.NO_VIDEO)
-            elif not has_logged_in and self._access.login.challenge(response.headers.get_all("WWW-Authenticate", [])):
-                has_logged_in = True
-            else:
+                continue
+            login, challenges = self._access.login, response.headers.get_all("WWW-Authenticate", [])
+            if (has_logged_in and not login.fall_back()) or not login.challenge(challenges):
                 break
+            has_logged_in = True
         other = Fault("unreachable", f"the camera answers with HTTP status {status}", "check url and its log")
         raise SourceError(_FAULTS.get(status, other))
 
