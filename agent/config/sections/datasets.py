@@ -113,6 +113,10 @@ class DatasetPart:
     """Days for which the requests of applications wait on disk for feedback, in up to half of `disk_mib`. 0: they wait
     for an hour, in memory. `samples_per_day` readings of each device wait too, for `atoll dataset import-log`."""
 
+    delete_waiting: bool = setting(False, FILE_ONLY)
+    """Confirms that a lowered or removed `feedback_days` and a lowered `disk_mib` delete requests that already wait.
+    Without it, those keep the limits under which they came."""
+
     silence: Annotated[str, LengthLimit(200)] = setting("", FILE_ONLY)
     """The label of a request that has had no feedback after `feedback_days`: a class, a number such as `"0"`, or `"[]"`
     for no boxes. Empty: it gets none. If it is no label of the model, requests wait until you correct it, for up to

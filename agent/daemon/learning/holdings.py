@@ -27,6 +27,7 @@ def learning_holdings(core: Core, supervisor: LearningSupervisor) -> dict[Holdin
         ]
 
     def awaiting(*_: object) -> Found:
-        return [name for name, dataset in core.settings.datasets.items() if dataset.feedback_days]
+        stored = {file.parents[1].name for file in AWAITED_FEEDBACK.files(core.settings)}  # also under former settings
+        return [name for name, dataset in core.settings.datasets.items() if dataset.feedback_days or name in stored]
 
     return {LABELS: figures_of(core.sample_origins, labels), TEACHERS: teachers, AWAITED_FEEDBACK: awaiting}

@@ -448,9 +448,9 @@ class SampleStore:
         """Return the ids of all samples."""
         return [sample_id for (sample_id,) in self._db.execute("select id from samples")]
 
-    def oldest(self, before: float, count: int) -> list[Sample]:
+    def oldest(self, before: float, count: int, since: float = 0.0) -> list[Sample]:
         """Return the oldest samples from before this time."""
-        return [*self._select("at < ? order by at, id limit ?", before, count)]
+        return [*self._select("at >= ? and at < ? order by at, id limit ?", since, before, count)]
 
     def page(self, after: int, count: int) -> tuple[list[Sample], int | None]:
         """Return the next samples, and ``after`` for the page that follows; None at the end."""

@@ -87,6 +87,7 @@ class CollectionTerms:
     person: str = ""
     residency: tuple[str, ...] = ()
     train_on_samples: bool = True
+    delete_waiting: bool = False
 
 
 @dataclass(frozen=True, slots=True)

@@ -32,6 +32,7 @@ from agent.streams.windows import DeviceTable
 from agent.wire.internal.learning_messages import LABELLED, CollectionTerms
 from agent.wire.origin import Origin
 from agent.wire.residency_matching import Group, stays_within
+from agent.workers.learning.former_limits import FORMER_LIMITS, FormerLimits
 from agent.workers.learning.labelled_data import write_labelled
 from agent.workers.learning.observations import Input, Observation
 from agent.workers.learning.pictures import Picture
@@ -87,6 +88,10 @@ class Collector:
         """When the model last answered with a class that no label can have."""
         self._waiting: SampleStore | None = None
         self._waiting_steps: DeviceTable[float] = DeviceTable()
+        self.former_limits = [FormerLimits(*limits) for limits in self.store.fact(FORMER_LIMITS) or ()]
+        """Oldest first."""
+        if stored := self.store.fact(TERMS):
+            self._keep_limits(stored.get("feedback_days", 0.0), stored["disk_mib"])
         self.thinned_until: float = self.store.fact("thinned_until") or 0.0
         """Up to this time, usual readings have given way and failures have stayed, so they are no fair sample."""
         self._counts = FeedbackCounts(self.task, periods := self.store.periods())
@@ -123,7 +128,7 @@ class Collector:
     @property
     def waiting(self) -> SampleStore | None:
         """The rows that wait on disk for feedback, if the operator allows that."""
-        if not self.terms.feedback_days:
+        if not (self.terms.feedback_days or self.former_limits):
             self._waiting = None
         elif self._waiting is None:
             self._waiting = SampleStore(self.store.folder / WAITING)
@@ -142,17 +147,29 @@ class Collector:
     def configure(self, terms: CollectionTerms, sources: tuple[Origin, ...], groups: tuple[Group, ...]) -> None:
         """Apply new terms. What jobs may no longer read goes at once, even while they train."""
         before = self.terms.residency, self.terms.person, self.terms.train_on_samples, self._sources, self._groups
-        self.terms = terms
+        former, self.terms = self.terms, terms
+        self._keep_limits(former.feedback_days, former.disk_mib)
         if before != (terms.residency, terms.person, terms.train_on_samples, sources, groups):
             self._sources, self._groups = sources, groups
             self.store.follow_sources(sources)
             self._write(may_remove=True)
 
+    def _keep_limits(self, feedback_days: float, disk_mib: int) -> None:
+        limits = FormerLimits(wall_s(), feedback_days, disk_mib)
+        if limits.exceed(self.terms.feedback_days, self.terms.disk_mib):
+            self.former_limits.append(limits)
+
     def note_terms(self, era: str) -> None:
         """Store what a backup needs to know, and what applies once the data set has left the settings."""
+        self.note_former_limits()
         for name, value in ((TERMS, orjson.loads(orjson.dumps(self.terms))), (ERA, era)):
             if self.store.fact(name) != value:
                 self.store.set_fact(name, value)
+
+    def note_former_limits(self) -> None:
+        """Store them, if they have changed."""
+        if (self.store.fact(FORMER_LIMITS) or []) != (rows := [[*limits] for limits in self.former_limits]):
+            self.store.set_fact(FORMER_LIMITS, rows)
 
     def close(self) -> None:
         """Close the stores."""
@@ -222,7 +239,7 @@ class Collector:
         if not (terms.feedback_days and request.source):
             return seen if terms.feedback_days else ()
         device, step = f"{request.source} {request.device}", request.measured_at * terms.samples_per_day // DAY_S
-        if not (request.device and terms.samples_per_day) or self._waiting_steps.get(device) == step:
+        if not (request.measured_at and terms.samples_per_day) or self._waiting_steps.get(device) == step:
             return ()
         self._waiting_steps.put(device, step, 0)
         self._counts.answered([label_of(seen[-1].result, self.classes)], seen[-1].at)

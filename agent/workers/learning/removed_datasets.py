@@ -34,7 +34,8 @@ def expire(collector: Collector, unix_s: float) -> None:
         return
     collector.tidy(unix_s)
     if waiting:
-        waiting.remove(waiting.expired(unix_s - DAY_S * terms.feedback_days, unix_s - DAY_S * terms.labelled_days))
+        days = max([terms.feedback_days, *(limits.feedback_days for limits in collector.former_limits)])
+        waiting.remove(waiting.expired(unix_s - DAY_S * days, unix_s - DAY_S * terms.labelled_days))
     if not (store.count or (waiting and waiting.count)):
         shutil.rmtree(store.folder)
 

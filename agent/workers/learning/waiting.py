@@ -4,20 +4,23 @@ With ``silence``, a report stays beside its waiting request until the time is up
 become samples together, so the samples never have more than their share of reports.
 """
 
+import math
 import shutil
 from collections import OrderedDict
 from collections.abc import Collection, Iterator, Sequence
 from contextlib import suppress
 from dataclasses import replace
+from itertools import islice
 from typing import Final
 
 import orjson
 
-from agent.drivers.database.sample_store import Draft, Sample
+from agent.drivers.database.sample_store import Draft, Sample, SampleStore
 from agent.foundation.errors import UsageError
 from agent.learning.labels import Label
 from agent.learning.sampling import DAY_S
 from agent.workers.learning.collector import WAITING, Collector
+from agent.workers.learning.former_limits import FORMER_LIMITS, FormerLimits
 from agent.workers.learning.observations import Observation
 
 RECENT_S: Final = 3600.0
@@ -94,7 +97,8 @@ def wait_on_disk(collector: Collector, drafts: Sequence[Draft]) -> None:
     with waiting.transaction():
         for draft in drafts:
             waiting.add(*draft)
-        waiting.remove(gone := waiting.surplus(waiting.by_lot(), waiting.count, (collector.terms.disk_mib << 20) // 2))
+        disk_mib = max([collector.terms.disk_mib, *(limits.disk_mib for limits in collector.former_limits)])
+        waiting.remove(gone := waiting.surplus(waiting.by_lot(), waiting.count, (disk_mib << 20) // 2))
         collector.dropped += len(gone)
 
 
@@ -103,11 +107,12 @@ def settle(collector: Collector, unix_s: float) -> bool:
     terms = collector.terms
     due = []
     collector.problems.pop("silence", None)
+    _end_former_limits(collector)
     if (waiting := collector.waiting) is None:
         with suppress(FileNotFoundError):
             shutil.rmtree(collector.store.folder / WAITING)
         return False
-    wait_on_disk(collector, [])  # the limit may have been lowered
+    wait_on_disk(collector, [])  # a former limit may have ended
     silence = None
     size = 0
     days = terms.feedback_days
@@ -120,12 +125,47 @@ def settle(collector: Collector, unix_s: float) -> bool:
             f"the waiting requests of data set {terms.name} get no labels, because `silence` is no label of its model;"
             ' set it to one of its classes, a number, or "[]" for no boxes'
         )
-    for row in waiting.oldest(unix_s - days * DAY_S, SETTLED_ROWS_MAX):
+    # With silence, an earlier end of the wait deletes nothing, as long as there is room for all as samples.
+    has_room = (
+        collector.store.count + waiting.count <= terms.samples_max
+        and collector.store.bytes + waiting.bytes <= terms.disk_mib << 20
+    )
+    former_limits = [] if silence is not None and has_room else collector.former_limits
+    for row in islice(_due_rows(waiting, former_limits, days, unix_s), SETTLED_ROWS_MAX):
         due.append(row)
         if (size := size + row.bytes) > SETTLED_BYTES_MAX:
             break
     end_wait(collector, due, silence)
-    return len(due) == SETTLED_ROWS_MAX or size > SETTLED_BYTES_MAX
+    has_more = len(due) == SETTLED_ROWS_MAX or size > SETTLED_BYTES_MAX
+    is_beyond_limits = waiting.oldest(unix_s - days * DAY_S, 1) or waiting.bytes > (terms.disk_mib << 20) // 2
+    if collector.former_limits and is_beyond_limits and not has_more:
+        collector.problems[FORMER_LIMITS] = (
+            f"data set {terms.name} keeps waiting requests that its lowered `feedback_days` or `disk_mib` would delete,"
+            " until their former time is up; undo the change, or confirm it with `delete_waiting = true`"
+        )
+    return has_more
+
+
+def _due_rows(
+    waiting: SampleStore, former_limits: Sequence[FormerLimits], days: float, unix_s: float
+) -> Iterator[Sample]:
+    since = 0.0
+    for until, former_days, _ in (*former_limits, (math.inf, days, 0)):
+        yield from waiting.oldest(min(until, unix_s - max(days, former_days) * DAY_S), SETTLED_ROWS_MAX, since)
+        since = until
+
+
+def _end_former_limits(collector: Collector) -> None:
+    """Keep only those under which requests still wait, unless the operator has confirmed the lower ones."""
+    collector.problems.pop(FORMER_LIMITS, None)
+    terms, waiting, kept = collector.terms, collector.waiting, []
+    since = 0.0
+    for limits in () if terms.delete_waiting else collector.former_limits:
+        if waiting and limits.exceed(terms.feedback_days, terms.disk_mib) and waiting.oldest(limits.until, 1, since):
+            kept.append(limits)
+        since = limits.until
+    collector.former_limits = kept
+    collector.note_former_limits()
 
 
 def silent_label(collector: Collector, row: Sample) -> Label:

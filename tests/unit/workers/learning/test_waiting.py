@@ -26,6 +26,7 @@ from tests.unit.workers.learning.test_collector import TENSORS, picture, rows, w
 class Site:
     def __init__(self, folder, **terms):
         self.collector = Collector(CollectionTerms("d", "m", **{"samples_per_day": 0} | terms), folder)
+        self.collector.note_terms("")
         self.store, self.recent = self.collector.store, RecentRequests()
 
     async def ask(self, name, *numbers, day=0):
@@ -74,6 +75,42 @@ async def test_a_request_waits_through_a_restart_until_its_time_is_up(tmp_path):
         await site.report("a", None, "no")
 
 
+@pytest.mark.parametrize("lowered", [{"feedback_days": 0}, {"feedback_days": 3}, {"disk_mib": 1}])
+@pytest.mark.parametrize("is_restarted", [False, True])
+async def test_lowered_limits_delete_no_waiting_request_until_its_former_time_is_up(tmp_path, lowered, is_restarted):
+    site = Site(tmp_path, feedback_days=30)
+    await site.ask("a", *range(1000), day=-10)
+    if not is_restarted:
+        site.collector.configure(replace(site.collector.terms, **lowered), (), ())
+        site.labels()
+    site = Site(tmp_path, **{"feedback_days": 30} | lowered)
+    site.labels(19)
+    assert (site.collector.waiting.count, [*site.collector.problems]) == (1000, ["former limits"])
+    assert await site.report("a", "no", *[None] * 999) == 1
+    site.labels(21)
+    site.labels(21)
+    assert (site.collector.waiting or site.store).count == (0 if site.collector.terms.feedback_days else 1)
+    assert "former limits" not in site.collector.problems
+
+
+async def test_requests_after_a_change_get_the_lower_limit_and_a_confirmation_applies_it_to_all(tmp_path):
+    await Site(tmp_path, feedback_days=30).ask("before", 1, day=-1)
+    site = Site(tmp_path, feedback_days=3)
+    await site.ask("after", 2, day=1)
+    site.labels(5)
+    assert [row.request for row in site.collector.waiting.samples()] == ["before"]
+    site = Site(tmp_path, feedback_days=3, delete_waiting=True)
+    site.labels(5)
+    assert (site.collector.waiting.count, site.collector.problems) == (0, {})
+
+
+@pytest.mark.parametrize(("samples_max", "settled"), [(10, 4), (3, 0)])
+async def test_with_silence_a_shorter_wait_applies_at_once_only_if_all_fit_as_samples(tmp_path, samples_max, settled):
+    await Site(tmp_path, feedback_days=30, silence="yes").ask("a", 1, 2, 3, 4, day=-10)
+    site = Site(tmp_path, feedback_days=3, silence="yes", samples_max=samples_max)
+    assert (len(site.labels()), site.collector.waiting.count) == (settled, 4 - settled)
+
+
 async def test_a_check_finds_a_request_of_its_own_application_and_labels_nothing(tmp_path):
     site = Site(tmp_path, feedback_days=7)
     await site.ask("a", 1)
@@ -99,11 +136,11 @@ async def test_reports_count_only_together_with_the_silent_requests_of_their_tim
     assert site.labels(32)[2] == "no"
 
 
-async def test_a_misspelt_silence_is_reported_at_once_and_withdrawn_consent_deletes_the_requests(tmp_path):
+async def test_a_misspelt_silence_is_reported_at_once_and_a_confirmed_withdrawal_deletes_the_requests(tmp_path):
     site = Site(tmp_path, feedback_days=30, silence="yess")
     await site.ask("a", 7_000_001)
     assert (site.labels(1), [*site.collector.problems], site.has(b"7000001")) == ({}, ["silence"], True)
-    Site(tmp_path).labels()
+    Site(tmp_path, delete_waiting=True).labels()
     assert not site.has(b"7000001")
 
 
@@ -244,11 +281,12 @@ async def test_traffic_without_labels_does_not_make_upkeep_read_them(tmp_path):
 
 async def test_each_devices_newest_rows_wait_evenly_spread_by_their_own_time(tmp_path):
     site = Site(tmp_path, feedback_days=7, silence="no", samples_per_day=24, person="wearer")
+    await site.read("ann", 0.0, -1, -1)  # its time is unknown
     for minute in range(0, 120, 20):
         for device in ("ann", "ben"):
-            await site.read(device, 60 * minute, -1, minute)
+            await site.read(device, 3600 + 60 * minute, -1, minute)
     waiting = [(row.keys.device, row.keys.measured_at, row.cells["x_0"]) for row in site.collector.waiting.samples()]
-    assert waiting == [("ann", 0, 0), ("ben", 0, 0), ("ann", 3600, 60), ("ben", 3600, 60)]
+    assert waiting == [("ann", 3600, 0), ("ben", 3600, 0), ("ann", 7200, 60), ("ben", 7200, 60)]
     await site.forget(person="ann")
     assert {row.keys.device for row in site.collector.waiting.samples()} == {"ben"}
 
@@ -257,9 +295,9 @@ async def test_reported_readings_outlast_the_usual_ones_in_a_quarter_of_a_full_d
     site = Site(tmp_path, feedback_days=7, silence="no", samples_per_day=24, samples_max=8)
     site.collector.configure(site.collector.terms, (Origin("source", "pumps", ()),), ())
     for hour in range(14):
-        await site.read("pump", 3600 * hour, hour)
+        await site.read("pump", at := 3600 * (hour + 1), hour)
         if hour < 3:
-            await site.report(f"pump-{3600 * hour}", "yes")
+            await site.report(f"pump-{at}", "yes")
         labels = site.labels(8)
     assert labels == {1: "yes", 2: "yes"} | dict.fromkeys(range(8, 14), "no")
     assert [row.label for row in site.store.samples() if row.at <= site.collector.thinned_until] == ["yes"] * 2
