@@ -47,7 +47,7 @@ class Subscription:
 class Mosquitto:
     """A broker that keeps its port and its subscribers' sessions when it is stopped and started."""
 
-    def __init__(self, folder: Path, *, users: dict[str, str] | None = None, tls=False, more=()) -> None:
+    def __init__(self, folder: Path, *, users: dict[str, str] | None = None, tls=False, more=(), queued_max=0) -> None:
         """``more``: further lines of its configuration. The clients log in as the first of ``users``."""
         # Bound without listening, so that no other test gets the port while the broker is stopped.
         self._reserved = socket.socket()
@@ -59,7 +59,7 @@ class Mosquitto:
         self.process = self.ca_file = self.key_file = None
         self._subscribers = []
         self._options = ["-h", "127.0.0.1", "-p", str(self.port), "-q", "1"]
-        lines = [f"listener {self.port} 127.0.0.1", f"user {getpass.getuser()}", "max_queued_messages 0"]
+        lines = [f"listener {self.port} 127.0.0.1", f"user {getpass.getuser()}", f"max_queued_messages {queued_max}"]
         lines += ["persistence true", f"persistence_location {self.folder}/", "set_tcp_nodelay true"]
         lines.append(f"password_file {self.folder}/users" if users else "allow_anonymous true")
         if users:
@@ -87,10 +87,10 @@ class Mosquitto:
             self.process.terminate()
             self.process.wait(60)
 
-    def publish(self, topic: str, *payloads: str | bytes) -> None:
-        """Send each payload, which must be one line."""
+    def publish(self, topic: str, *payloads: str | bytes, options=()) -> None:
+        """Send each payload, which must be one line. ``options`` are further ones of ``mosquitto_pub``."""
         lines = b"".join((one.encode() if isinstance(one, str) else one) + b"\n" for one in payloads)
-        self._run("mosquitto_pub", *self._options, "-t", topic, "-l", input=lines)
+        self._run("mosquitto_pub", *self._options, *options, "-t", topic, "-l", input=lines)
 
     def subscribe(self, topic: str) -> Subscription:
         file = self.folder / f"subscriber{len(self._subscribers)}"

@@ -141,6 +141,11 @@ class SiteSettings:
         return self.streams_dir / "snapshots"
 
     @property
+    def inbox_path(self) -> Path:
+        """The readings that wait for their streams, and the sessions of MQTT sources."""
+        return self.streams_dir / "inbox.db"
+
+    @property
     def devices_path(self) -> Path:
         """The list of the devices that have sent readings."""
         return self.streams_dir / "devices.json"

@@ -111,6 +111,8 @@ class Outcome:
     skipped: int = 0
     """Readings that were repeated or overtaken, or name no device."""
     has_shared_values: bool = False
+    senders: set[tuple[str, ...]] = field(default_factory=set)
+    """The device of each part that was used, and the source's fields that it has."""
 
 
 def wildcard_levels(pattern: str, topic: str) -> list[str] | None:
@@ -195,7 +197,9 @@ class RowMapper:
             checksum = hash(orjson.dumps(message)) if part.own_time else 0
             if part.device == _UNKNOWN or self._is_outdated(part, checksum):
                 outcome.skipped += not is_retained
-            elif is_retained:  # the broker repeats it at each subscription, however old it is
+                continue
+            outcome.senders.add((part.device, *(part.values if self._fields else ())))
+            if is_retained:  # the broker repeats it at each subscription, however old it is
                 part.arrived_at -= wall_s - part.own_time
                 self._remember(part, checksum)
             elif part.device == _SHARED:

@@ -1,7 +1,7 @@
 """Gathers a sensor's readings into sliding windows."""
 
 from collections import Counter, deque
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from typing import Any, Final, Generic, TypeVar
 
 import orjson
@@ -32,6 +32,10 @@ class DeviceTable(Generic[T]):
         """Yield all values, the newest last."""
         return (value for value, _ in self._entries.values())
 
+    def items(self) -> list[tuple[str, T]]:
+        """Return all devices with their values."""
+        return [(key, value) for key, (value, _) in self._entries.items()]
+
     def pop(self, key: str) -> None:
         """Forget a device, if it is known."""
         if key in self._entries:
@@ -58,14 +62,24 @@ class Windows:
         self.lost = 0
         """Windows that were dropped before they were full."""
 
-    def add(self, row: dict[str, Any], key: str = "") -> list[dict[str, Any]] | None:
-        """Return the window of sensor ``key`` when it is first full, and then after ``every`` readings."""
+    def add(self, row: dict[str, Any], key: str = "", *, is_repeated: bool = False) -> list[dict[str, Any]] | None:
+        """Return the window of sensor ``key`` when it is first full, and then after ``every`` readings.
+
+        A repeated reading is one from before a restart. It fills the window, which is due with the next new one.
+        """
         rows, missing, size = self._sensors.get(key) or (deque(), self._size, 0)
+        missing += is_repeated and missing == 1
         rows.append(row)
         size += _bytes_of(row) - (_bytes_of(rows.popleft()) if len(rows) > self._size else 0)
         for dropped, _, _ in self._sensors.put(key, (rows, missing - 1 or self._every, size), size):
             self.lost += len(dropped) < self._size
         return list(rows) if missing == 1 else None
+
+    def forget(self, meets: Callable[[str, list[dict[str, Any]]], object]) -> None:
+        """Drop the windows for whose sensor and rows this is true."""
+        for key, (rows, _, _) in self._sensors.items():
+            if meets(key, [*rows]):
+                self._sensors.pop(key)
 
     def drop_gaps(self, key: str) -> None:
         """Remove the readings that lack a value which most others have, because the model has failed on them."""

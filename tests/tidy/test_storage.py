@@ -66,11 +66,12 @@ OTHER_OVERWRITES = {
 }
 TABLES = {
     "drivers/database/history_file.py": "points",
+    "drivers/database/inbox_store.py": "inbox_entries",
     "drivers/database/outbox.py": "events",
     "drivers/database/sample_store.py": "samples|disputes|facts|periods|origins|requests|provenance",
     "drivers/database/totals_store.py": "series|labels|quarters|seen|recordings",
     "drivers/database/usage_store.py": "usage_ledgers|usage_rows",
-    "workers/streams/sources/folder.py": "finished|progress",
+    "workers/streams/sources/folder.py": "finished|progress|failed_files",
 }
 """``atoll.db`` is not listed: features read their own rows of it through ``Store``."""
 

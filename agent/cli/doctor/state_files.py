@@ -85,7 +85,7 @@ def _list_readers(settings: SiteSettings) -> Iterator[Callable[[], object]]:
         yield partial(read_memory, file)
     yield partial(_check_store, settings.totals_path, totals_store.FORMAT)
     yield partial(_check_store, settings.usage_path, usage_store.FORMAT)
-    for path in (settings.history_path, settings.streams_dir / outbox.FILE_NAME):
+    for path in (settings.history_path, settings.inbox_path, settings.streams_dir / outbox.FILE_NAME):
         yield partial(_check_store, path)
     for folder in sorted(settings.samples_dir.glob("*/")):
         yield ErasureRecord(settings.samples_dir, folder.name).check

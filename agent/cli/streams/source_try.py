@@ -43,7 +43,8 @@ def try_source(args: argparse.Namespace) -> int:
     spec = part.spec(args.name, site, is_gated=False)
     access = {"socket": str(settings.calls_socket), "residency": part.residency}
     streams = [asdict(stream) | access for stream in _applied_streams(args) if stream.reads(args.name)]
-    if streams and spec.client_id:  # the broker would disconnect them
+    # The broker would disconnect the streams, and drop the readings that it keeps for them.
+    if spec.client_id and (streams or _may_have_session(settings.inbox_path)):
         spec = replace(spec, client_id=f"{spec.client_id}-try")
         print(f"note: a stream uses the source's client id, so this connects as {spec.client_id}", file=sys.stderr)
     asked = json.dumps(
@@ -77,6 +78,13 @@ def try_source(args: argparse.Namespace) -> int:
         print(f"topic    {clean(found['topic'])}")
         _print_readings(found)
     return 0
+
+
+def _may_have_session(inbox: Path) -> bool:
+    try:
+        return inbox.exists()
+    except PermissionError:
+        return True
 
 
 def _applied_streams(args: argparse.Namespace) -> list[Stream]:

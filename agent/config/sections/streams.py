@@ -221,7 +221,7 @@ class SourcePart:
     time when it was last `changed`; the others begin further down that list."""
 
     client_id: Annotated[str, LengthLimit(128), _client_id] = setting("", DELEGATED)
-    """Client id at the broker, which may hold `{site}`. Empty: a random one."""
+    """Client id at the broker, which may hold `{site}`. Empty: a random one, which the source keeps."""
 
     certificate_file: Annotated[Path | None, absolute_path] = setting(None, DELEGATED, example="/etc/atoll/pumps.pem")
     """PEM file with a client certificate, if the broker asks for one."""
@@ -295,6 +295,10 @@ class SinkPart:
 
     client_id: Annotated[str, LengthLimit(128), _client_id] = setting("", DELEGATED)
     """Client id at the broker, which may hold `{site}`. Empty: a random one."""
+
+    in_flight_max: Annotated[int, Between(1, 100)] = setting(1, DELEGATED)
+    """Events that may be on their way to an MQTT broker at once. More are faster over a long distance, but a broker
+    that limits the rate may then take them out of order."""
 
     status_topic: Annotated[str | None, LengthLimit(256), _status_topic] = setting(
         None, DELEGATED, example="shops/{site}/status"

@@ -199,7 +199,7 @@ class Erasure:
             yield f"{path}, which was set aside: delete it"
         if settings.streams_dir.exists():
             yield "the files of sources, and their names in the list that keeps a stream from reading them twice"
-            yield "events in sinks, and for up to 7 days events here that no person's key finds"
+            yield "events in sinks, and for up to 7 days events and readings here that no person's key finds"
         if settings.snapshots.sources:
             yield (
                 f"for up to {settings.snapshots.keep_hours:g} hours, snapshots of events that no person's key finds:"

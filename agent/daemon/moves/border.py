@@ -144,10 +144,14 @@ def _forbidden_records(core: Core, place: str) -> Iterator[tuple[str, list[Path]
         yield f"any events of streams whose residency excludes {place}, also those that wait for a sink", []
     if core.settings.snapshots.sources or core.settings.snapshots_dir.exists():
         yield "any snapshots of events", [core.settings.snapshots_dir]
-    if core.settings.totals_path.exists():
-        yield f"any totals of lines and zones whose source's residency excludes {place}", []
-    if core.settings.usage_path.exists():
-        yield f"any usage of applications whose residency excludes {place}; copies at other sites remain", []
+    labelled = {
+        core.settings.inbox_path: f"any waiting readings whose source's residency excludes {place}",
+        core.settings.totals_path: f"any totals of lines and zones whose source's residency excludes {place}",
+        core.settings.usage_path: (
+            f"any usage of applications whose residency excludes {place}; copies at other sites remain"
+        ),
+    }
+    yield from ((text, []) for path, text in labelled.items() if path.exists())
     if core.settings.backups_dir.exists():
         text = "the scheduled backups in its state folder; other sites send their newest again where that is allowed"
         yield text, [core.settings.backups_dir]

@@ -64,6 +64,7 @@ async def clean_up_after_move(settings: SiteSettings, place: str, groups: Sequen
                 await blobs.remove(digest)
             await asyncio.to_thread(_delete_all, [settings.state_dir / path for path in cleanup.paths])
             await asyncio.to_thread(_delete_events, settings.streams_dir, place, groups)
+            await asyncio.to_thread(_delete_readings, settings.inbox_path, place, groups)
             await asyncio.to_thread(_delete_totals, settings.totals_path, place, groups)
             await asyncio.to_thread(_delete_usage, settings.usage_path, place, groups)
             if any(Path(path).parent.name == settings.samples_dir.name for path in cleanup.paths):
@@ -128,6 +129,12 @@ def _delete_usage(path: Path, place: str, groups: Sequence[Group]) -> None:
         except DamagedUsage:
             store.set_aside()
     _delete_all([damaged_path(path)])
+
+
+def _delete_readings(path: Path, place: str, groups: Sequence[Group]) -> None:
+    from agent.drivers.database.inbox_store import keep_only_readings  # noqa: PLC0415 - few sites move
+
+    keep_only_readings(path, lambda residency: is_within(place, residency, groups))
 
 
 def _delete_events(folder: Path, place: str, groups: Sequence[Group]) -> None:

@@ -1,6 +1,7 @@
-"""Runs the stream worker while a stream matches a source of this site, or events wait for a sink."""
+"""Runs the stream worker while a stream matches a source of this site, or something is owed to a sink or a broker."""
 
 import json
+import os
 from contextlib import suppress
 from dataclasses import asdict
 from typing import Any
@@ -69,7 +70,9 @@ class StreamSupervisor:
         self._status.follow(plan)
         runs = tuple((run.stream, run.source) for run in plan if run.may_run)
         self._may_have_events |= bool(runs)
-        if not (runs or self._erasures or (core.settings.sinks and self._may_have_events)):
+        # The worker deletes the inbox once it has ended the sessions of former sources.
+        is_owing = (core.settings.sinks and self._may_have_events) or os.path.exists(core.settings.inbox_path)  # noqa: PTH110 - never raises
+        if not (runs or self._erasures or is_owing):
             return Demand(None, FOLLOW_EVERY_S if plan else None)
         name, share = core.site.identity.claims.name, RATE_SHARES[core.site.throttled.step]
         collected = tuple(part.collect for part in core.settings.datasets.values() if part.collect)

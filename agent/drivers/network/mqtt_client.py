@@ -3,13 +3,16 @@
 A session never reconnects and keeps no messages: its owner opens a new one, and knows what to subscribe to or send
 again. MQTT 5 is tried first, because a broker that speaks 3.1.1 also acknowledges messages that its rules forbid.
 
-Sources: OASIS MQTT 5.0, sections 3.2 (CONNACK), 4.6 (ordering) and 4.9 (flow control); MQTT 3.1.1, section 3.3.5.
+Sources: OASIS MQTT 5.0, sections 3.2 (CONNACK), 4.1 (session state), 4.6 (ordering) and 4.9 (flow control);
+MQTT 3.1.1, section 3.3.5.
 """
 
+import math
 import secrets
 import socket
 import ssl
 import struct
+import time
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
@@ -18,8 +21,10 @@ from typing import Any, Final
 from urllib.parse import urlsplit
 
 from paho.mqtt import MQTTException
-from paho.mqtt.client import Client, MQTTMessage
-from paho.mqtt.enums import CallbackAPIVersion, MQTTProtocolVersion
+from paho.mqtt.client import Client, ConnectFlags, MQTTMessage
+from paho.mqtt.enums import CallbackAPIVersion, MQTTErrorCode, MQTTProtocolVersion
+from paho.mqtt.packettypes import PacketTypes
+from paho.mqtt.properties import Properties
 from paho.mqtt.reasoncodes import ReasonCode
 
 from agent.drivers.network.gateway_certificate import as_files, read_pem
@@ -32,7 +37,16 @@ KEEPALIVE_S: Final = 30
 """The shortest that AWS IoT takes. The owner must poll more often."""
 IN_FLIGHT_MAX: Final = 20
 """Unacknowledged messages, unless the broker asks for fewer; mosquitto's default."""
+RECEIVED_MAX: Final = 1000
+"""Messages that a broker may send to a persistent session before it gets an acknowledgement."""
+SESSION_S: Final = 7 * 86_400
+"""How long a broker keeps a persistent session without a connection. MQTT 3.1.1 leaves that to the broker."""
+QUOTA_PAUSE_S: Final = 0.1
+"""Before a message is sent again that has exceeded the broker's rate."""
+_PUBLISH_BYTES: Final = 10
+"""The most that a packet has beside its topic and payload."""
 _BAD_LOGIN: Final = (134, 135)
+_QUOTA_EXCEEDED: Final = 151
 _NAME: Final = "the broker"
 
 
@@ -50,6 +64,8 @@ class Broker:
     """Empty: a random one."""
     will: tuple[str, bytes] | None = None
     """Topic and payload that the broker publishes and retains when the connection ends, unless ``close`` cancels it."""
+    is_persistent: bool = False
+    """The broker keeps the subscriptions and their messages between connections, until ``acknowledge``."""
 
 
 def tls_context(ca_file: Path | None, certificate_file: Path | None, key_file: Path | None) -> ssl.SSLContext:
@@ -95,9 +111,27 @@ def _dial(host: str, port: int) -> socket.socket:
     return socket.create_connection((host, port), TIMEOUT_S)
 
 
+def _persistence() -> dict[str, Any]:
+    """Return the arguments with which MQTT 5 resumes a session, or begins one that outlasts the connection."""
+    properties = Properties(PacketTypes.CONNECT)  # type: ignore[no-untyped-call]
+    properties.SessionExpiryInterval = SESSION_S
+    properties.ReceiveMaximum = RECEIVED_MAX
+    return {"clean_start": False, "properties": properties}
+
+
 class _Client(Client):
     dial: Callable[[str, int], socket.socket]
     tls: ssl.SSLContext | None = None
+    on_ping_answered: Callable[[], None] | None = None
+
+    def ping(self) -> None:
+        self._send_pingreq()  # paho offers pings only for its own keepalive
+
+    def _handle_pingresp(self) -> MQTTErrorCode:
+        if on_answered := self.on_ping_answered:
+            self.on_ping_answered = None
+            on_answered()
+        return super()._handle_pingresp()
 
     def _create_socket_connection(self) -> socket.socket:
         # paho has no public way to pass a socket. It would use the environment's proxy, and leak a failed TLS socket.
@@ -106,7 +140,11 @@ class _Client(Client):
         return self.tls.wrap_socket(connection, server_hostname=self.host) if self.tls else connection
 
 
-class _Closed(Unreachable):
+class TooLargeForBroker(Refused):
+    """The broker will never take this message."""
+
+
+class Closed(Unreachable):
     """The broker has ended the connection, as old ones do when they are addressed in MQTT 5."""
 
 
@@ -123,19 +161,36 @@ class MqttSession:
         self._broker, self._on_message, self._dial = broker, on_message, dial
         self._answers: list[ReasonCode] = []
         self._in_flight_max = IN_FLIGHT_MAX
+        self._packet_bytes_max = math.inf
+        self._qos = 1
+        self._is_logged_in = False
+        self.is_resumed = False
+        """The broker has kept a session of this client id."""
+        self.accepted = 0
+        """How many messages of the latest ``publish`` the broker has taken, counted from the first."""
         try:
             self._connect(MQTTProtocolVersion.MQTTv5)
-        except _Closed:
+        except Closed:
             self._connect(MQTTProtocolVersion.MQTTv311)
 
     def _connect(self, version: MQTTProtocolVersion) -> None:
         broker, url = self._broker, urlsplit(self._broker.url)
         name = broker.client_id or f"atoll{secrets.token_hex(8)}"
-        client = self._client = _Client(CallbackAPIVersion.VERSION2, name, protocol=version, reconnect_on_failure=False)
+        is_v5 = version == MQTTProtocolVersion.MQTTv5
+        client = self._client = _Client(
+            CallbackAPIVersion.VERSION2,
+            name,
+            clean_session=None if is_v5 else not broker.is_persistent,
+            protocol=version,
+            reconnect_on_failure=False,
+            manual_ack=broker.is_persistent,
+        )
         client.dial = self._dial
         client.on_connect = self._connected
+        client.on_unsubscribe = lambda *_: self._answers.append(ReasonCode(PacketTypes.UNSUBACK))
         client.on_publish = lambda _client, _data, _id, code, _properties: self._answers.append(code)
         client.on_subscribe = lambda _client, _data, _id, codes, _properties: self._answers.extend(codes)
+        client.max_inflight_messages_set(0)  # ``publish`` sets the limit
         if on_message := self._on_message:
             client.on_message = lambda _client, _data, message: on_message(message)
         if broker.will:
@@ -144,8 +199,9 @@ class MqttSession:
             client.username_pw_set(broker.user, broker.password or None)
         if is_tls := url.scheme == "mqtts":
             client.tls = tls_context(broker.ca_file, broker.certificate_file, broker.key_file)
+        options = _persistence() if is_v5 and broker.is_persistent else {}
         try:
-            client.connect(url.hostname or "", url.port or (8883 if is_tls else 1883), KEEPALIVE_S)
+            client.connect(url.hostname or "", url.port or (8883 if is_tls else 1883), KEEPALIVE_S, **options)
         except (OSError, UnicodeError) as error:
             raise unreachable(_NAME, error) from None
         try:
@@ -158,10 +214,14 @@ class MqttSession:
             if code.value in _BAD_LOGIN:
                 mend = "check user and password_file, and whether it needs a certain client_id"
                 raise Refused(f"{_NAME} refuses the user or password", mend=mend)
-            raise _Closed(f"{_NAME} refuses the connection: {code}", mend="look at its log")
+            raise Closed(f"{_NAME} refuses the connection: {code}", mend="look at its log")
+        self._is_logged_in = True
 
-    def _connected(self, _client: Client, _data: Any, _flags: Any, code: ReasonCode, properties: Any) -> None:
-        self._in_flight_max = min(getattr(properties, "ReceiveMaximum", IN_FLIGHT_MAX), IN_FLIGHT_MAX)
+    def _connected(self, _client: Client, _data: Any, flags: ConnectFlags, code: ReasonCode, properties: Any) -> None:
+        self._in_flight_max = getattr(properties, "ReceiveMaximum", IN_FLIGHT_MAX)
+        self._packet_bytes_max = getattr(properties, "MaximumPacketSize", math.inf)
+        self._qos = min(getattr(properties, "MaximumQoS", 1), 1)
+        self.is_resumed = flags.session_present
         self._answers.append(code)
 
     def subscribe(self, topic: str) -> None:
@@ -170,14 +230,63 @@ class MqttSession:
         if (code := self._refusal(1)) is not None:
             raise Refused(f"{_NAME} refuses the subscription: {code}", mend="let this user read the topic")
 
-    def publish(self, messages: Sequence[tuple[str, bytes]], *, retain: bool = False) -> None:
-        """Send topics with their payloads in order, with QoS 1; return when the broker has accepted all."""
-        for start in range(0, len(messages), self._in_flight_max):
-            window = messages[start : start + self._in_flight_max]
-            for topic, payload in window:
-                self._client.publish(topic, payload, qos=1, retain=retain)
-            if (code := self._refusal(len(window))) is not None:
+    def unsubscribe(self, topic: str) -> None:
+        """End a subscription, if the session has it."""
+        self._client.unsubscribe(topic)
+        self._refusal(1)
+
+    def acknowledge(self, message: MQTTMessage) -> None:
+        """Let the broker of a persistent session forget a message. Call it in the order of arrival."""
+        self._client.ack(message.mid, message.qos)
+
+    def ping(self) -> None:
+        """Return when the broker has read all that was sent to it."""
+        self._client.on_ping_answered = lambda: self._answers.append(ReasonCode(PacketTypes.PUBACK))
+        self._client.ping()
+        self._refusal(1)
+
+    def publish(
+        self, messages: Sequence[tuple[str, bytes]], *, retain: bool = False, in_flight_max: int = IN_FLIGHT_MAX
+    ) -> None:
+        """Send topics with their payloads, with QoS 1 if the broker has it; return when it has accepted all.
+
+        A broker may refuse one message and take the next, so only ``in_flight_max = 1`` ensures their order.
+
+        Raises:
+            TooLargeForBroker: about the first message that is not ``accepted``. The session may be used further.
+        """
+        self.accepted = 0
+        ends_at = monotonic_s() + TIMEOUT_S
+        while window := messages[self.accepted : self.accepted + min(in_flight_max, self._in_flight_max)]:
+            before = self.accepted
+            code = self._publish_window(window, retain=retain)
+            if self.accepted > before:
+                ends_at = monotonic_s() + TIMEOUT_S
+            if code is None:
+                continue
+            if code.value != _QUOTA_EXCEEDED:
                 raise Refused(f"{_NAME} refuses a message: {code}", mend="let this user write to the topic")
+            if monotonic_s() > ends_at:
+                raise Refused(f"{_NAME} refuses a message: {code}", mend="raise this user's quota at the broker")
+            time.sleep(QUOTA_PAUSE_S)
+
+    def _publish_window(self, window: Sequence[tuple[str, bytes]], *, retain: bool) -> ReasonCode | None:
+        """Send the messages before the first that is too large; return the first refusal."""
+        sent = 0
+        for topic, payload in window:
+            if len(topic.encode()) + len(payload) + _PUBLISH_BYTES > self._packet_bytes_max:
+                break
+            self._client.publish(topic, payload, qos=self._qos, retain=retain)
+            sent += 1
+        if not sent:
+            what = f"{_NAME} takes no message of more than {self._packet_bytes_max:,} bytes"
+            raise TooLargeForBroker(what, mend="raise its limit for the size of packets")
+        codes = self._wait_for_answers(sent)
+        if not self._qos:  # paho has answered these itself
+            self.ping()
+        refused = next((place for place, code in enumerate(codes) if code.is_failure), None)
+        self.accepted += sent if refused is None else refused
+        return None if refused is None else codes[refused]
 
     def poll(self, timeout_s: float) -> None:
         """Handle what arrives within this time, and keep the connection alive."""
@@ -187,16 +296,22 @@ class MqttSession:
             raise unreachable(_NAME, error) from None
         if failure:
             mend = "check that it runs, and whether this port needs mqtts:// or a client certificate"
+            if self._is_logged_in:
+                mend = "check that it runs, and whether its log names a limit or a rule that a message has broken"
             mend += "; no other client may use the same client_id" if self._broker.client_id else ""
-            raise _Closed(f"the connection to {_NAME} has ended", mend=mend)
+            raise Closed(f"the connection to {_NAME} has ended", mend=mend)
 
     def _refusal(self, count: int) -> ReasonCode | None:
         """Wait for so many answers; return the first that is a failure."""
+        return next((code for code in self._wait_for_answers(count) if code.is_failure), None)
+
+    def _wait_for_answers(self, count: int) -> list[ReasonCode]:
+        """Return so many answers; fewer if the broker has hung up after a refusal."""
         ends_at = monotonic_s() + TIMEOUT_S
         while (before := len(self._answers)) < count:
             try:
                 self.poll(1.0)
-            except _Closed:
+            except Closed:
                 if not any(one.is_failure for one in self._answers):
                     raise
                 break
@@ -205,7 +320,7 @@ class MqttSession:
             elif monotonic_s() > ends_at:
                 raise unreachable(_NAME, TimeoutError())
         answers, self._answers = self._answers, []
-        return next((one for one in answers if one.is_failure), None)
+        return answers
 
     def close(self, *, cancels_will: bool = False) -> None:
         """Disconnect."""

@@ -18,7 +18,7 @@ from agent.streams.model_fit import CLASSES_SHOWN, SeenClasses, check_fit, liste
 from agent.streams.source_spec import LOOK_EVERY_S
 from agent.wire.documents.stream import Stream
 from agent.wire.internal.stream_messages import RunStatus, StreamProblem
-from agent.workers.streams.sources.source import Frame, Reading
+from agent.workers.streams.sources.source import Frame, Reading, Source
 
 DEVICES_SHOWN: Final = 8
 DEVICES_BYTES_MAX: Final = 48 << 10
@@ -163,6 +163,19 @@ class RunChecks:
             seen = ", ".join(sorted(self._classes.names)[:CLASSES_SHOWN]) or "answers without a class"
             evidence = f"the model has given none of the classes of stream {stream.name} for {source}"
             yield StreamProblem("stream-classes", evidence, remedy, f"it has given {seen}; {remedy}", is_advice=True)
+
+
+def input_problems(stream: str, source: Source, unix_s: float) -> Iterator[StreamProblem]:
+    """Yield the input that a stream has lately missed for good, and that which waits for another try."""
+    name = source.spec.name
+    for subject, losses in ((f"source {name}", source.shared_losses), (f"stream {stream} on {name}", source.losses)):
+        for loss in losses.recent(unix_s):
+            evidence = f"{subject} {'has' if loss.inputs else 'may have'} missed inputs: {loss.why}"
+            yield StreamProblem("stream-gap", evidence, loss.remedy, f"{loss.extent}; {loss.remedy}")
+    if source.retries:
+        evidence = f"stream {stream} keeps inputs from {name} on which its model has failed"
+        remedy = "they are tried again when the model is repaired"
+        yield StreamProblem("stream-retry", evidence, remedy, f"{len(source.retries):,} wait; {remedy}", is_advice=True)
 
 
 def _look_alike(sample: NDArray[np.int16], other: NDArray[np.int16]) -> bool:

@@ -2,6 +2,8 @@
 
 import math
 from collections.abc import Iterator
+from contextlib import suppress
+from functools import partial
 from typing import Any, Final, NamedTuple
 
 from agent.foundation.errors import UsageError
@@ -45,14 +47,20 @@ class SensorWindows:
         self._faults: DeviceTable[_Fault] = DeviceTable()
         self._rejections: DeviceTable[_Fault] = DeviceTable()
         self._lost_at = self._behind_at = -math.inf
+        self._fitting: Signature | None = None
+        """Of the version that has last taken a reading."""
 
     def add(self, signature: Signature, reading: Reading, now: float) -> list[dict[str, Any]] | None:
         """Return the window that is now due; raises ``UsageError`` if the reading is left out."""
         key = reading.device or reading.topic
-        if reading.follows_loss or now - reading.arrived_at > BEHIND_S:
+        if reading.is_repeated:
+            with suppress(UsageError):
+                self.windows.add(self._row(signature, reading, key), key, is_repeated=True)
+            return None
+        if now - reading.arrived_at > BEHIND_S:
             self._behind_at = now
         try:
-            row = self.gaps.row(signature, reading.values, key, reading.happened_at, is_early=reading.is_early)
+            row = self._row(signature, reading, key)
         except UsageError as error:
             is_gap = isinstance(error, LeftOut) and self.gaps.has_seen_fields
             if not is_gap or self.gaps.keeps_failing(key):
@@ -72,6 +80,20 @@ class SensorWindows:
             self._lost_at = now
         return rows
 
+    def _row(self, signature: Signature, reading: Reading, key: str) -> dict[str, Any]:
+        """A reading that only a new version cannot take is not left out. It fails there, and so waits for a repair."""
+        row_for = partial(
+            self.gaps.row, reading=reading.values, key=key, at=reading.happened_at, is_early=reading.is_early
+        )
+        try:
+            row = row_for(signature)
+        except UsageError:
+            if self._fitting is None or self._fitting == signature:
+                raise
+            return row_for(self._fitting)
+        self._fitting = signature
+        return row
+
     def rejected(self, reading: Reading, why: str, now: float) -> None:
         """Note that the model has failed on the window that ends with this reading."""
         key = reading.device or reading.topic
@@ -88,7 +110,7 @@ class SensorWindows:
         return {fault.device for fault in self._recent_faults(now) if fault.what in (_FAILS, _HAS_LOST)}
 
     def is_behind(self, now: float) -> bool:
-        """Whether readings have lately been skipped or have waited long for the model."""
+        """Whether readings have lately waited long for the model."""
         return now - self._behind_at < BEHIND_S
 
     def _recent_faults(self, now: float) -> list[_Fault]:
@@ -104,7 +126,7 @@ class SensorWindows:
             evidence = f"stream {stream} {what} from {source}"
             yield StreamProblem("stream-input", evidence, SEE_LIST, private=why, is_advice=what == _NEVER_HAD)
         if self.is_behind(now):
-            evidence = f"stream {stream} has fallen behind the readings of {source}, so events are late or missing"
+            evidence = f"stream {stream} has fallen behind the readings of {source}, so events are late"
             yield StreamProblem("stream-rate", evidence, "if this lasts, raise its `every` or use a faster model")
         if now - self._lost_at < LOSS_SHOWN_S:
             evidence = f"stream {stream} drops readings of {source}: its windows exceed their limit"

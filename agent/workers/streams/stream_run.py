@@ -7,6 +7,7 @@ files and readings wait for it, and a camera's frames are dropped.
 import asyncio
 from collections import Counter, deque
 from collections.abc import Callable
+from contextlib import suppress
 from dataclasses import asdict, replace
 from functools import partial
 from statistics import median
@@ -15,7 +16,7 @@ from typing import Any, Final
 from agent.config.sections.streams import SourcePart
 from agent.config.settings import SiteSettings
 from agent.drivers.processes.gateway_client import GatewayClient
-from agent.drivers.system.clock import monotonic_s
+from agent.drivers.system.clock import monotonic_s, wall_s
 from agent.drivers.system.extras import site_advice
 from agent.foundation.errors import AtollError, NotFound, Refused
 from agent.serving.fair_queue import APPLICATION_CHARS_MAX
@@ -34,17 +35,23 @@ from agent.wire.documents.stream import Stream
 from agent.wire.internal.calls import Caller
 from agent.wire.internal.stream_messages import RunState, RunStatus, StreamProblem
 from agent.wire.messagepack_codec import STRING_CHARS_MAX
+from agent.workers.streams.late_answers import LateAnswers
 from agent.workers.streams.pictures import Pictures
-from agent.workers.streams.run_checks import RunChecks, status_for_receivers
+from agent.workers.streams.run_checks import RunChecks, input_problems, status_for_receivers
 from agent.workers.streams.sensor_windows import ERROR_CHARS_MAX, SEE_LIST, SensorWindows
 from agent.workers.streams.sinks.delivery import Delivery
 from agent.workers.streams.sinks.mqtt_status import SourceStatus
+from agent.workers.streams.sources.intake import IntakeOf
 from agent.workers.streams.sources.opening import open_source
-from agent.workers.streams.sources.source import Frame, Reading, Source
+from agent.workers.streams.sources.source import Frame, Outcome, Reading, Source
 from agent.workers.streams.stream_model import UNAVAILABLE, InputRejected, StreamModel
 from agent.workers.streams.totals_writer import TotalsWriter
 
 RETRY_S: Final = 0.5
+VERSION_EVERY_S: Final = 2.0
+"""While failed inputs wait, the model is asked this often whether it has a new version."""
+UNSURE_S_MAX: Final = 60.0
+"""If a reading's time is less certain, no maintenance log may label it."""
 RECENT_S: Final = 20.0
 """The time over which rate and lag are measured: two looks at a still scene."""
 RECENT_MAX: Final = 50
@@ -72,6 +79,10 @@ class StreamRun:
         """The last frame that the model has answered, for the web UI."""
         self.pictures: Pictures | None = None
         self.totals: TotalsWriter | None = None
+        self.intake_of: IntakeOf | None = None
+        self._late_answers = LateAnswers()
+        self._input: Frame | Reading | None = None
+        """The one that is being analysed, which may wait long for the model. None if it was erased meanwhile."""
         self.devices = Devices(spec.silent_after_s, spec.expected_devices, monotonic_s())
         self._still_before = 0
         self._checks, self._seams, self._stays = RunChecks(), Seams(), RepeatedStays()
@@ -95,6 +106,7 @@ class StreamRun:
             self._machine.redraw(part.lines, part.zones, part.inside, part.stay_s_max)
         elif _event_terms(stream, part) != _event_terms(self._stream, self._part):
             self._machine, self._stays = _machine(stream, part), RepeatedStays()
+            self._late_answers = LateAnswers()
         if _event_terms(stream, part) != _event_terms(self._stream, self._part):
             self._seams = Seams()
         if any(getattr(stream, key) != getattr(self._stream, key) for key in ("window", "every", "fields")):
@@ -112,21 +124,50 @@ class StreamRun:
 
     async def run(self) -> None:
         """Run until cancelled. A pause closes a camera, because decoding heats the machine too."""
+        async with asyncio.TaskGroup() as tasks:
+            tasks.create_task(self._follow_model())
+            await self._read_source()
+
+    async def _follow_model(self) -> None:
+        """Have failed inputs tried again with each new version, also while the source sends nothing."""
         while True:
-            async with open_source(replace(self.spec, fps=self._fps, is_gated=self._stream.motion)) as source:
+            await asyncio.sleep(VERSION_EVERY_S)
+            if (source := self.source) and source.retries:
+                model = self._model
+                model.forget_signature()
+                with suppress(AtollError):
+                    version = (await model.signature(self._caller())).version
+                    source.retries.follow((model.name, version, model.field, self._stream.fields))
+
+    async def _read_source(self) -> None:
+        while True:
+            spec = replace(self.spec, fps=self._fps, is_gated=self._stream.motion)
+            async with open_source(spec, self.intake_of) as source:
                 self.source, source.devices, source.after_file = source, self.devices, self._end_file
                 await self._await_model()
                 while (item := await source.next()) is not None and (source.is_queued or self._may_run.is_set()):
                     await self._take(item, must_wait=source.is_queued)
-                    await asyncio.sleep(0)  # a backlog of readings that fill no window must not hold up other streams
+                    if not source.retries.is_in_round:
+                        await self._report_overtaken()
             self.source = None
             self._counts.update(asdict(source.counts))
             await self._may_run.wait()
 
     def forget(self, meets: Callable[[Event], bool | None]) -> None:
-        """Keep these answers out of later events."""
+        """Keep these answers out of later events, and these readings out of later windows."""
         if isinstance(self._machine, Changes):
             self._machine.forget(meets)
+
+        def is_meant(reading: Reading) -> bool | None:
+            rows = reading.failed_window or reading.values
+            return meets({"topic": reading.topic, "device": reading.device, "answer": rows})
+
+        if self.source:
+            self.source.forget(is_meant)
+        if isinstance(self._input, Reading) and is_meant(self._input):
+            self._input = None
+        self._late_answers = LateAnswers()
+        self._sensors.windows.forget(lambda device, rows: meets({"device": device, "answer": rows}))
         heard_at = self.devices.heard_at
         for device in [device for device in heard_at if meets({"topic": device, "device": device})]:
             del heard_at[device]
@@ -163,6 +204,7 @@ class StreamRun:
         if source is not None and (warning := source.file_warning):
             evidence = f"the latest file of source {self.spec.name} {warning[0]}"
             problems.append(StreamProblem("stream-file", evidence, warning[1], is_advice=True))
+        problems += input_problems(self._stream.name, source, wall_s()) if source else []
         problems += self.totals.problems((self._stream.name, self.spec.name)) if self.totals else []
         told = {problem.evidence for problem in problems}
         problems += [problem for problem in self._sensors.problems(now) if problem.evidence not in told]
@@ -203,22 +245,26 @@ class StreamRun:
                 return
 
     async def _take(self, item: Frame | Reading, *, must_wait: bool) -> None:
+        self._input, rows = item, None
         if isinstance(item, Frame):
             request_for = partial(frame_request, pixels=item.pixels, fitted=item.fitted)
-        elif (rows := await self._window_with(item)) is not None:
+        elif (rows := item.failed_window or await self._window_with(item)) is not None:
             request_for = partial(window_request, rows=rows, fields=self._sensors.gaps.fields)
         else:
             return
-        while await self._may_run.wait():
+        problem_before = self._problem
+        while await self._may_go_on():
             try:
                 await self._analyse(item, request_for)
             except Exception as error:  # noqa: BLE001 - no input or answer may stop the other streams
                 # Any reading may be wrong. Pictures are all alike, so only the model itself can reject one.
                 lasting = (*UNAVAILABLE, Misfit) if isinstance(item, Reading) else (AtollError, ImportError)
                 if isinstance(error, InputRejected) or not isinstance(error, lasting):
-                    self._problem = self._input_problem(error)
-                    if isinstance(item, Reading):
-                        self._sensors.rejected(item, self._problem.private, monotonic_s())
+                    if self._is_retried(item):  # it has been counted and reported
+                        self._problem = problem_before
+                    else:
+                        self._problem = self._input_problem(error)
+                    self._note_failure(item, rows)
                     break
                 self._problem = self._model_problem(error, may_quote=isinstance(error, UNAVAILABLE))
                 await asyncio.sleep(RETRY_S)
@@ -227,11 +273,39 @@ class StreamRun:
             else:
                 self._problem = None
                 return
-        self._counts["failed"] += 1
+        self._counts["failed"] += not self._is_retried(item)
+
+    async def _may_go_on(self) -> bool:
+        """Wait for the end of a pause; False if the present input has been erased."""
+        await self._may_run.wait()
+        return self._input is not None
+
+    def _is_retried(self, item: Frame | Reading) -> bool:
+        if isinstance(item, Reading):
+            return item.failed_window is not None
+        return bool(self.source and self.source.playback and self.source.playback.is_retried)
+
+    def _note_failure(self, item: Frame | Reading, rows: list[dict[str, Any]] | None) -> None:
+        """Tell the source, which offers the input again later."""
+        if (source := self.source) is None:
+            return
+        if isinstance(item, Frame):
+            if source.playback:
+                source.playback.failed(item)
+        elif self._problem and not self._is_retried(item):
+            self._sensors.rejected(item, self._problem.private, monotonic_s())
+            source.outcome = Outcome(failure=replace(item, failed_window=rows))
+
+    async def _report_overtaken(self) -> None:
+        """See ``LateAnswers``."""
+        for device, about, result in self._late_answers.take_overtaken():
+            events = [about | event for event in self._machine.step(result, monotonic_s(), key=device)]
+            await self._delivery.add(self._stream.name, self._stream.sink, events, self._part.residency)
+            self._counts.update(events=len(events))
 
     async def _window_with(self, reading: Reading) -> list[dict[str, Any]] | None:
         """Return the window that is now due. A wrong reading stays out, because it would spoil many windows."""
-        while await self._may_run.wait():
+        while await self._may_go_on():
             try:
                 signature = await self._model.signature(self._caller())
             except AtollError:
@@ -262,12 +336,9 @@ class StreamRun:
             "model": model.name.partition(":")[0],
             "version": answer.version,
         }
+        about |= {"retried": True} if self._is_retried(item) else {}
         if isinstance(item, Reading):
-            self._sensors.answered(item)
-            about["topic"] = item.topic
-            if item.device not in ("", item.topic):
-                about["device"] = item.device
-            events = self._machine.step(result, item.at, key=item.device or item.topic)
+            events = self._events_of_reading(item, about, result)
         else:
             if item.file:
                 about["file"], self._machine.frames_min = item.file, 1
@@ -291,7 +362,22 @@ class StreamRun:
             await self.pictures.keep_snapshots(self._stream.name, item, [about | event for event in events])
         self._version, self._served_by, now = answer.version, answer.served_by, monotonic_s()
         self._counts.update(analysed=1, events=len(events))
+        if self.source:
+            self.source.outcome = Outcome(is_answered=True, has_events=bool(events))
         self._recent.append((now, now - item.arrived_at))
+
+    def _events_of_reading(self, reading: Reading, about: Event, result: Result) -> list[Event]:
+        """Also add the reading's origin to ``about``."""
+        device = reading.device or reading.topic
+        self._sensors.answered(reading)
+        about["topic"] = reading.topic
+        if device != reading.topic:
+            about["device"] = device
+        if reading.earliest_at:
+            about["earliest_at"] = round(reading.earliest_at, 3)
+        if isinstance(self._machine, Changes) and self.source and self.source.retries:
+            self._late_answers.note(device, about, result)
+        return self._machine.step(result, reading.at, key=device)
 
     async def _end_file(self, file: str) -> None:
         """Count a video's last seconds as seen, if the motion gate has held them back."""
@@ -365,7 +451,8 @@ class StreamRun:
         )
         if isinstance(item, Reading):
             device = (item.device or item.topic)[:STRING_CHARS_MAX]
-            return replace(caller, device=device, measured_at=float(item.happened_at))
+            is_unsure = item.earliest_at and item.happened_at - item.earliest_at > UNSURE_S_MAX
+            return replace(caller, device=device, measured_at=0.0 if is_unsure else float(item.happened_at))
         return caller
 
     def _model_problem(self, error: Exception, *, may_quote: bool = False) -> StreamProblem:

@@ -1,4 +1,4 @@
-"""The process that runs all streams of a site, and the only one that opens the outbox.
+"""The process that runs all streams of a site, and the only one that opens the inbox and the outbox.
 
 It decodes no video and runs no model. Its channel brings the settings; its Unix socket serves events and frames.
 """
@@ -8,10 +8,11 @@ import itertools
 import logging
 import os
 import signal
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from dataclasses import replace
+from functools import partial
 from typing import Any
 
 import orjson
@@ -41,6 +42,7 @@ from agent.wire.internal.stream_messages import (
     StreamWorkerSettings,
 )
 from agent.wire.messagepack_codec import pack
+from agent.workers.streams.inboxes import Inboxes, Readers
 from agent.workers.streams.known_devices import KnownDevices
 from agent.workers.streams.pictures import Pictures, current_picture
 from agent.workers.streams.sinks.delivery import Delivery
@@ -55,6 +57,7 @@ DEVICES_SHOWN = 50
 """On a stream's page, which asks every few seconds. The faulty ones come first."""
 KEPT_FREE_BYTES = 32 << 20
 """Freed memory that the heap keeps, enough for the largest frame. Otherwise each frame's pages are fetched anew."""
+Condition = Callable[[Mapping[str, Any]], bool | None]
 
 
 class StreamWorker:
@@ -67,6 +70,7 @@ class StreamWorker:
         self._pictures = Pictures(settings, self._delivery)
         self._totals = TotalsWriter(settings.totals_path)
         self._devices = KnownDevices(settings.devices_path)
+        self._inboxes = Inboxes(settings.inbox_path)
         self._tasks = asyncio.TaskGroup()
         self._runs: dict[tuple[str, str], tuple[StreamRun, asyncio.Task[None]]] = {}
         self._numbers = itertools.count()
@@ -89,7 +93,9 @@ class StreamWorker:
             delivering = self._tasks.create_task(self._delivery.run())
             saving = self._tasks.create_task(self._totals.run())
             announcing = self._tasks.create_task(self._announce())
+            await self._inboxes.load()
             self._configure(first)
+            receiving = self._tasks.create_task(self._inboxes.run())
             remembering = self._tasks.create_task(self._devices.run())
             self._report()
             while (frame := await self._channel.receive()) is not None:
@@ -102,6 +108,7 @@ class StreamWorker:
                     waiting.set_result(message)
             for _, task in self._runs.values():
                 task.cancel()
+            receiving.cancel()
             announcing.cancel()
             remembering.cancel()
             delivering.cancel()
@@ -122,6 +129,11 @@ class StreamWorker:
             if run.spec != specs.get(key):
                 task.cancel()
                 del self._runs[key]
+        readers: dict[str, Readers] = {}
+        for stream, source in wanted.runs:
+            windows = {other.name: other.window for other, name in wanted.runs if name == source}
+            readers[source] = Readers(specs[stream.name, source], settings.sources[source].residency, windows)
+        self._inboxes.follow(readers)
         for stream, source in wanted.runs:
             key, part = (stream.name, source), settings.sources[source]
             self._delivery.adopt(stream.name, stream.sink, part.residency)  # the plan has allowed this label there
@@ -130,14 +142,17 @@ class StreamWorker:
                 run.pictures = self._pictures
                 run.totals = self._totals
                 run.devices = devices[source]
+                run.intake_of = partial(self._inboxes.intake_of, source, stream.name)
                 self._runs[key] = run, self._tasks.create_task(run.run())
             self._runs[key][0].is_collected = stream.model.partition(":")[0] in wanted.collected
             self._runs[key][0].configure(stream, part, wanted.rate_share)
 
     def _report(self) -> None:
         runs = tuple(run.status() for run, _ in self._runs.values())
+        delivery = self._delivery.status()
+        delivery["problems"] += self._inboxes.problems()
         with suppress(Unreachable):  # the control process has died, and the next read ends the worker
-            self._channel.post(FROM_STREAM_WORKER.pack(StreamReport(runs, orjson.dumps(self._delivery.status()))))
+            self._channel.post(FROM_STREAM_WORKER.pack(StreamReport(runs, orjson.dumps(delivery))))
 
     async def _audit(self, decision: Decision) -> None:
         number = next(self._numbers)
@@ -160,8 +175,6 @@ class StreamWorker:
 
         order = orjson.loads(await request.read())
         search = PersonSearch(order["keys"], order["field"], order["conditions"])
-        for run, _ in () if order["is_trial"] else self._runs.values():
-            run.forget(search.names_person)
 
         def meets(event: Mapping[str, Any]) -> bool | None:
             if (verdict := search.meets(event)) and not order["is_trial"]:
@@ -169,12 +182,21 @@ class StreamWorker:
             return verdict
 
         try:
+            if not order["is_trial"]:  # first, or a waiting reading could become an event behind the search
+                await self._forget_readings(search.meets, search.names_person)
             counts = await self._delivery.forget(meets, is_trial=order["is_trial"])
             await self._devices.save()
             return web.json_response(counts)
         except StoreFault as error:
             told = {"what": error.what, "why": error.why, "mend": error.mend}
             return web.json_response({"error": told}, status=status_of(error))
+
+    async def _forget_readings(self, meets: Condition, names_person: Condition) -> None:
+        try:
+            await self._inboxes.forget(meets)
+        finally:
+            for run, _ in self._runs.values():
+                run.forget(names_person)
 
     async def _latest(self, request: web.Request) -> web.Response:
         order = await request.json()

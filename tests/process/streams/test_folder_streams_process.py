@@ -2,6 +2,7 @@
 
 import asyncio
 import contextlib
+import itertools
 import os
 from datetime import UTC, datetime
 
@@ -25,6 +26,7 @@ from agent.wire.documents.stream import Stream
 from agent.wire.internal.stream_messages import StreamWorkerSettings
 from agent.workers.streams import stream_run
 from agent.workers.streams.sources import folder
+from agent.workers.streams.stream_model import InputRejected
 from agent.workers.streams.stream_worker import _site_settings
 from agent.workers.streams.totals_writer import TotalsWriter
 from tests.unit.virtual_time import until
@@ -120,6 +122,41 @@ async def test_a_video_that_grows_across_a_restart_and_is_moved_and_touched_coun
         await shop.finished(path)
     assert shop.seconds("crossed") == pytest.approx([3, 15, 27], abs=0.5)
     assert len(shop.seconds("entered")) == len(shop.seconds("left")) == 3
+
+
+def fail_on(monkeypatch, is_failing):
+    """Let the model fail on the frames whose number, counted over all calls, meets a condition."""
+    ask, numbers = Model.ask, itertools.count()
+
+    async def ask_or_fail(model, caller, request_for):
+        if is_failing(next(numbers)):
+            raise InputRejected("division by zero")
+        return await ask(model, caller, request_for)
+
+    monkeypatch.setattr(Model, "ask", ask_or_fail)
+
+
+async def test_files_on_which_the_model_has_failed_are_read_again_after_a_repair_and_a_restart(shop, monkeypatch):
+    video = film(shop.uploads / "door-20240501T120000Z.mp4", [*WALK] * 2)
+    with monkeypatch.context() as patch:
+        fail_on(patch, lambda _: shop.seconds("left"))
+        async with shop.running() as run:
+            await shop.finished(video)
+            assert {problem.code for problem in run.status().problems} == {"stream-input", "stream-retry"}
+    video.rename(shop.uploads / "moved.mp4")
+    async with shop.running() as run:
+        await until(lambda: len(shop.seconds("crossed")) > 1 and not run.source.retries, limit_s=120)
+        assert run.status().state == "running"
+    assert shop.seconds("crossed") == pytest.approx([3, 15], abs=0.5)
+
+
+async def test_failures_in_the_middle_of_a_video_are_a_gap(shop, monkeypatch):
+    fail_on(monkeypatch, lambda number: 5 <= number < 10)
+    async with shop.running() as run:
+        await shop.finished(film(shop.uploads / "door.mp4", WALK))
+        assert [(problem.code, problem.private[:9]) for problem in run.status().problems] == [
+            ("stream-gap", "5 between")
+        ]
 
 
 async def test_the_rest_of_a_stalled_upload_is_not_dated_into_the_future(shop):

@@ -259,6 +259,42 @@ def test_a_thousand_events_arrive_in_order_after_an_outage_and_a_kill(plant, sen
     send_until(plant, sensors, "kept", lambda _: len(arrived()) > 1000)
 
 
+@pytest.mark.usefixtures("configure")
+def test_readings_outlast_a_kill_a_reload_and_a_broken_version_of_their_model(plant, sensors, broker):
+    received, code = broker.subscribe("cold"), "def answer(value: float) -> float:\n    return value / {}\n"
+
+    def answers():
+        return {event["answer"] for event in received.events()}
+
+    push_code(plant, "warmth", code.format(1), "--version", "1")
+    apply_stream(plant, "cold", source="pump", model="warmth", events="all", sink="out")
+    send_until(plant, sensors, "cold", lambda row: row["events"])
+    sensors.publish("pump", *map(str, range(1, 200)))
+    plant.crash()
+    sensors.publish("pump", *map(str, range(200, 300)))
+    plant.start().wait_ready(60)
+    plant.config.write_text(plant.config.read_text().replace("[sources.pump]", "[sources.pump]\nsilent_after_s = 900"))
+    plant.cli("reload")
+    wait_for(lambda: answers() == {*range(300)}, 90, "an answer to each reading", [plant])
+    assert row_of(plant, "cold", "pump")["problem"] == ""
+
+    push_code(plant, "warmth", code.format("(value != 300)"), "--version", "2")
+    send_until(plant, sensors, "cold", lambda row: row["version"] == "2")
+    sensors.publish("pump", "300")
+    wait_for_reason(plant, "on which its model has failed")
+    push_code(plant, "warmth", code.format(1), "--version", "3")
+    wait_for(lambda: 300 in answers(), 90, "the answer to the failed reading", [plant])
+
+    plant.stop()
+    sensors.stop()
+    (sensors.folder / "mosquitto.db").unlink()
+    sensors.start()
+    plant.start().wait_ready(60)
+    wait_for_reason(plant, "the broker had no session")
+    stop_stream(plant, "cold")
+    wait_for(lambda: not (plant.state_dir / "streams/inbox.db").exists(), 60, "the end of the session", [plant])
+
+
 @pytest.mark.prove
 @pytest.mark.usefixtures("configure")
 def test_events_of_a_withdrawn_stream_are_still_delivered_after_a_restart(plant, sensors, broker):

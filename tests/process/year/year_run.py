@@ -34,8 +34,8 @@ KILLED_WORKER = r".*running; it ended \d+ s ago \(killed by SIGKILL\)"
 """``doctor`` reports it for a minute. Only the end of the run waits for that."""
 STALE_IN_RELEASE = "clock:|inbound calls: its clock|outbound calls: .*TCP port 7411|history: the history is not written"
 """The previous release reports these long after their cause has ended."""
-DROPPED_EVENTS = "outbox disk:"
-"""Events that a full disk has refused are reported for an hour of running time, so that somebody sees it."""
+DROPPED_EVENTS = "outbox disk:|stream gap:"
+"""Events and readings that a full disk has refused are reported for an hour, so that somebody sees it."""
 
 
 class Year:

@@ -24,7 +24,14 @@ import orjson
 from agent.config.sections.streams import SinkPart
 from agent.drivers.network.http_proxy import Proxy
 from agent.drivers.network.model_server_client import is_near
-from agent.drivers.network.mqtt_client import TIMEOUT_S, Broker, MqttSession, tls_context, unreachable
+from agent.drivers.network.mqtt_client import (
+    TIMEOUT_S,
+    Broker,
+    MqttSession,
+    TooLargeForBroker,
+    tls_context,
+    unreachable,
+)
 from agent.drivers.system.clock import monotonic_s
 from agent.foundation.errors import AtollError, Busy, ConfigError, Refused
 from agent.foundation.text_file_encoding import decode_text, first_line
@@ -49,6 +56,10 @@ class MqttSink:
     def __init__(self, url: str, part: SinkPart, proxy: Proxy | None, site: str, former_name: str = "") -> None:
         self.host, self._topic = urlsplit(url).hostname or "", topic_of(url)
         self._part, self._proxy, self._is_reached = part, proxy, False
+        self.sent = 0
+        """How many events of the latest batch need not be sent again, counted from the first."""
+        self.too_large: list[TooLargeForBroker] = []
+        """One for each of them that was left out."""
         self.status: StatusTopics | None = None
         self.status_problem, self.renew_at = "", math.inf
         password, client_id = first_line(_secret(part.password_file)), part.client_id.replace("{site}", site)
@@ -110,13 +121,23 @@ class MqttSink:
             self._suspend_status(error)
 
     def send(self, bodies: Sequence[bytes]) -> None:
-        """Return when the broker has all events; without any, keep the connection alive."""
+        """Return when the broker has all events that it can take; without any, keep the connection alive."""
+        self.sent = 0
+        self.too_large = []
         for _ in range(LEFT_OVER_MAX):  # a poll reads one message, and unread ones would hold up the answer to a ping
             before = self.status.received if self.status else 0
             self._session.poll(0)
             if not self.status or self.status.received == before:
                 break
-        self._session.publish([(self._topic_for(body), body) for body in bodies])
+        messages = [(self._topic_for(body), body) for body in bodies]
+        while self.sent < len(messages):
+            try:
+                self._session.publish(messages[self.sent :], in_flight_max=self._part.in_flight_max)
+            except TooLargeForBroker as error:  # it must not hold up all later ones
+                self.too_large.append(error)
+                self.sent += 1
+            finally:
+                self.sent += self._session.accepted
 
     def _topic_for(self, body: bytes) -> str:
         event = orjson.loads(body)

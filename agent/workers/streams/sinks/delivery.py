@@ -323,17 +323,32 @@ class Delivery:
         has_more = 0 < len(events) < self._outbox.waiting[name]
         if events and sender.part.public:
             await self._write_audit(name, sender, connection.host, events)
-        await run(sender.thread, connection.send, [one.body for one in events])
-        if events:
-            with suppress(StoreFault):  # at worst, they are sent again after a restart
-                await self._stored(self._outbox.acknowledge, name, events[-1].id)
-            sender.delivered += len(events)
-            sender.audited.clear()
+        try:
+            await run(sender.thread, connection.send, [one.body for one in events])
+        except AtollError:
+            if isinstance(connection, MqttSink):  # a broker that limits the rate may never take a whole batch
+                await self._note_sent(name, sender, connection, events[: connection.sent])
+            raise
+        await self._note_sent(name, sender, connection, events)
+        sender.audited.clear()
         if isinstance(connection, MqttSink):
             await self._send_status(name, sender, connection)
         if not (self._has_streams or sender.is_withdrawn):
             await run(sender.thread, sender.withdraw)
         return has_more
+
+    async def _note_sent(
+        self, name: str, sender: _Sender, connection: MqttSink | WebhookSink, events: Sequence[Event]
+    ) -> None:
+        if not events:
+            return
+        with suppress(StoreFault):  # at worst, they are sent again after a restart
+            await self._stored(self._outbox.acknowledge, name, events[-1].id)
+        too_large = connection.too_large if isinstance(connection, MqttSink) else []
+        sender.delivered += len(events) - len(too_large)
+        self._unstored += len(too_large)
+        for error in too_large:
+            self._lose("event-size", f"events for the sink {name} were dropped: {error.what}", error.mend)
 
     async def _send_status(self, name: str, sender: _Sender, connection: MqttSink) -> None:
         if topics := connection.status:

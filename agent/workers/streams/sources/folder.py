@@ -25,6 +25,7 @@ from agent.drivers.database.sqlite_files import (
 )
 from agent.drivers.system.clock import monotonic_s, wall_s
 from agent.streams.file_times import AHEAD_S_MAX, SEAM_S, has_stamp, possible_starts
+from agent.streams.retries import Retries
 from agent.streams.source_spec import Fault, SourceError, SourceSpec
 from agent.streams.totals import Recording
 from agent.workers.streams.sources import faults
@@ -43,6 +44,8 @@ FORGET_AFTER_S: Final = 86_400.0
 """How long a finished file is remembered after it has gone; a network drive looks empty while it is not mounted."""
 UPLOAD_S_MAX: Final = 1800.0
 """A file that was written later than this does not tell which of two hours with the same name it shows."""
+RETRY_TURN_S: Final = 10.0
+"""New files do not wait longer for those that are tried again, apart from the last video."""
 _UNREADABLE: Final = "cannot be decoded", "the site's log names it; check the recorder and its uploads"
 _MISDATED: Final = (
     "has an impossible time in its name, so its last change dates it",
@@ -55,6 +58,7 @@ _DOUBLED_HOUR: Final = (
 _SCHEMA: Final = """
 CREATE TABLE IF NOT EXISTS finished (changed_ns, name PRIMARY KEY, size) WITHOUT ROWID;
 CREATE TABLE IF NOT EXISTS progress (name PRIMARY KEY, inode, sample_start, sample_bytes, digest, began_at, done_s);
+CREATE TABLE IF NOT EXISTS failed_files (changed_ns, name PRIMARY KEY, size, failed_at) WITHOUT ROWID;
 CREATE INDEX IF NOT EXISTS by_inode ON progress (inode);
 """
 FORMAT: Final = StoreFormat(
@@ -101,6 +105,22 @@ class _Finished:
     def add(self, *files: _File) -> None:
         self._execute("INSERT OR REPLACE INTO finished VALUES (?, ?, ?)", [*files])
         self.seen_at.update(dict.fromkeys(files, monotonic_s()))
+
+    def failed(self) -> dict[_File, float]:
+        """Return the finished files on which the model has failed, with the Unix time of that, oldest first."""
+        rows = self._execute("SELECT * FROM failed_files ORDER BY failed_at", [()])
+        return {_File._make(row[:3]): row[3] for row in rows}
+
+    def add_failed(self, file: _File, at: float) -> None:
+        self._execute("INSERT OR REPLACE INTO failed_files VALUES (?, ?, ?, ?)", [(*file, at)])
+
+    def remove_failed(self, files: list[_File]) -> None:
+        self._execute("DELETE FROM failed_files WHERE changed_ns = ? AND name = ? AND size = ?", [*files])
+
+    def present_name(self, file: _File) -> _File:
+        """Return the finished file as the folder has last listed it, because it may have been moved."""
+        same = (other for other in self.seen_at if other.changed_ns == file.changed_ns and other.mark == file.mark)
+        return max(same, key=self.seen_at.__getitem__, default=file)
 
     def progress(self, file: _File, inode: str, descriptor: int) -> Progress:
         """Return how far this video has been analysed, also under an earlier name."""
@@ -162,6 +182,10 @@ async def read_folder(source: Source, folder: Path) -> None:
     try:
         finished = await asyncio.to_thread(_Finished, source.spec.state_file)
         found_at: dict[_File, float] = {}
+        removed: list[_File] = []
+        source.retries.on_removed = removed.append
+        for file, failed_at in (await asyncio.to_thread(finished.failed)).items():
+            source.retries.add(file, failed_at)
         async with started_decoder(source) as decoder:
             while True:
                 began_at = monotonic_s()
@@ -170,14 +194,39 @@ async def read_folder(source: Source, folder: Path) -> None:
                 for file, at in found_at.items():
                     if now - at > (VIDEO_SETTLE_S if _suffix(file.name) in VIDEOS else 0):
                         fault = await _read(source, decoder, finished, folder, file) or fault
-                source.set_fault(fault)
+                source.set_fault(await _retry(source, decoder, finished, folder, removed) or fault)
                 await asyncio.sleep(max(POLL_S, 20 * (now - began_at)))  # polling takes at most 5 % of a core
     except sqlite3.Error as error:
         evidence = f"the list of finished files cannot be kept: {error}"
         raise SourceError(Fault("unreadable", evidence, "check the disk of the site's state folder")) from None
 
 
-async def _read(source: Source, decoder: Decoder, finished: _Finished, folder: Path, file: _File) -> Fault | None:
+async def _retry(
+    source: Source, decoder: Decoder, finished: _Finished, folder: Path, removed: list[_File]
+) -> Fault | None:
+    """Read the failed files that are due."""
+    fault, ends_at = None, monotonic_s() + RETRY_TURN_S
+    while not fault and monotonic_s() < ends_at and (failed := source.retries.take_due(wall_s())) is not None:
+        file = await asyncio.to_thread(finished.present_name, failed)
+        if file in finished.seen_at:
+            fault = await _read(source, decoder, finished, folder, file, failed)
+        else:  # it has been gone for a day
+            source.retries.give_up(failed, wall_s())
+        await _store_removals(finished, removed)  # at once, or a crash would repeat its events
+    await _store_removals(finished, removed)
+    return fault
+
+
+async def _store_removals(finished: _Finished, removed: list[_File]) -> None:
+    if removed:
+        await asyncio.to_thread(finished.remove_failed, [*removed])
+        removed.clear()
+
+
+async def _read(
+    source: Source, decoder: Decoder, finished: _Finished, folder: Path, file: _File, failed: _File | None = None
+) -> Fault | None:
+    """``failed`` is the file as the source's retries have it."""
     name = file.name.decode(errors="replace")
     try:
         flags = os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK
@@ -189,13 +238,13 @@ async def _read(source: Source, decoder: Decoder, finished: _Finished, folder: P
         if (status.st_mtime_ns, status.st_size) != (file.changed_ns, file.size):
             return None
         try:
-            fault = await _play(source, decoder, finished, file, descriptor)
+            fault = await _play(source, decoder, finished, file, descriptor, failed)
         except SourceError:
             # A decoder of its own shows whether this file is to blame; if so, it must not hold up the others.
             async with started_decoder(source) as fresh:
                 os.lseek(descriptor, 0, os.SEEK_SET)
                 try:
-                    await _play(source, fresh, finished, file, descriptor)
+                    await _play(source, fresh, finished, file, descriptor, failed)
                 except SourceError:
                     source.counts.damaged += 1
             await asyncio.to_thread(finished.add, file)
@@ -210,7 +259,9 @@ async def _read(source: Source, decoder: Decoder, finished: _Finished, folder: P
     return None
 
 
-async def _play(source: Source, decoder: Decoder, finished: _Finished, file: _File, descriptor: int) -> Fault | None:
+async def _play(
+    source: Source, decoder: Decoder, finished: _Finished, file: _File, descriptor: int, failed: _File | None
+) -> Fault | None:
     name, inode = file.name.decode(errors="replace"), str(os.fstat(descriptor).st_ino)
     is_picture = _suffix(file.name) in PICTURES
     decoder.child.send(ProbeFile(is_picture), descriptor)
@@ -234,15 +285,34 @@ async def _play(source: Source, decoder: Decoder, finished: _Finished, file: _Fi
     key = progress.key(with_time=is_picture or stated is not None)
     is_dated = not (is_picture or is_unsure) and progress.began_at in file.starts(source.spec)
     recording = Recording(key, progress.began_at, facts.duration_s, is_dated)
-    source.playback = playback = Playback(progress, recording, source.newest, save)
+    source.playback = playback = Playback(progress, recording, source.newest, save, source.losses)
+    playback.is_retried = failed is not None
     try:
         fault = await decoder.play(descriptor, name, is_in_folder=True)
         if source.after_file:
             await source.after_file(name)
-        return fault
     finally:
         source.playback = None
         await playback.save()
+    await _note_outcome(source.retries, finished, file, playback, failed)
+    return fault
+
+
+async def _note_outcome(
+    retries: Retries[_File], finished: _Finished, file: _File, playback: Playback, failed: _File | None
+) -> None:
+    if failed is not None:
+        if not playback.failures:
+            retries.note_repaired(failed)
+        return
+    for earlier in retries:  # this reading has taken the place of another try
+        if earlier.name == file.name and (earlier != file or not playback.failures):
+            retries.remove(earlier)
+    if playback.failures:
+        retries.add(file, failed_at := wall_s())
+        await asyncio.to_thread(finished.add_failed, file, failed_at)
+    elif playback.is_answered:
+        retries.note_answer()
 
 
 def _suffix(name: bytes) -> str:

@@ -16,7 +16,8 @@ from agent.workers.streams.sources.camera import read_camera
 from agent.workers.streams.sources.children import started_decoder
 from agent.workers.streams.sources.credentials import address_of
 from agent.workers.streams.sources.folder import read_folder
-from agent.workers.streams.sources.sensors import read_sensors
+from agent.workers.streams.sources.intake import IntakeOf
+from agent.workers.streams.sources.sensors import Sensors
 from agent.workers.streams.sources.sharing import SharedCamera, share, stop
 from agent.workers.streams.sources.source import Source
 
@@ -26,22 +27,30 @@ RETRY_S_MAX: Final = 15.0
 
 
 @contextlib.asynccontextmanager
-async def open_source(spec: SourceSpec) -> AsyncIterator[Source]:
-    """Read a source until the block ends. This neither waits for the source nor raises its faults."""
+async def open_source(spec: SourceSpec, intake_of: IntakeOf | None = None) -> AsyncIterator[Source]:
+    """Read a source until the block ends. This neither waits for the source nor raises its faults.
+
+    Without ``intake_of``, an MQTT source has a connection of its own, and gets only what is published meanwhile.
+    """
     source = Source(spec)
-    task = asyncio.create_task(_keep_reading(source))
+    sensors = Sensors(source, intake_of)
+    task = asyncio.create_task(_keep_reading(source, sensors))
     try:
         yield source
     finally:
-        await stop(task)
+        try:
+            await stop(task)
+        finally:
+            await sensors.close()
 
 
-async def _keep_reading(source: Source) -> None:
+async def _keep_reading(source: Source, sensors: Sensors | None = None) -> None:
+    """A shared camera has no ``sensors``."""
     pause_s = RETRY_S_MIN
     while True:
         began_at, fault = monotonic_s(), None
         try:
-            await _read(source)
+            await _read(source, sensors)
         except SourceError as error:
             fault = error.fault
         except ConfigError as error:
@@ -54,22 +63,25 @@ async def _keep_reading(source: Source) -> None:
         if fault is None or not source.spec.is_live:
             source.end()
             return
-        # Readings are lost while a broker is not subscribed to, and connecting to it is cheap.
+        # Readings wait or are lost while a broker is not connected, and connecting to it is cheap.
         if fault.cause == "unreachable" or monotonic_s() - began_at > RETRY_S_MAX:
             pause_s = RETRY_S_MIN
         await asyncio.sleep(pause_s)
         pause_s = min(2 * pause_s, RETRY_S_MAX)
 
 
-async def _read(source: Source) -> None:
+async def _read(source: Source, sensors: Sensors | None) -> None:
     url = address_of(source.spec)
     kind, is_shared = source_kind(url), isinstance(source, SharedCamera)
     is_folder = kind == "path" and stat.S_ISDIR((await asyncio.to_thread(Path(url).stat)).st_mode)
     if is_shared and (is_folder or kind == "mqtt"):
         return
-    if kind == "mqtt":
-        await read_sensors(source, url)
-    elif is_folder:  # each stream has its own list of finished files
+    if sensors and kind == "mqtt":
+        await sensors.read(url)
+        return
+    if sensors:
+        await sensors.close()  # url_file may have named a broker before
+    if is_folder:  # each stream has its own list of finished files
         await read_folder(source, Path(url))
     elif source.spec.is_live and not is_shared:
         await share(source, _keep_reading)

@@ -8,8 +8,10 @@ from collections.abc import Callable
 from dataclasses import replace
 from typing import Final, NamedTuple
 
-from agent.drivers.system.clock import monotonic_s
+from agent.drivers.system.clock import monotonic_s, wall_s
 from agent.streams.file_times import pause_s
+from agent.streams.losses import Losses
+from agent.streams.retries import FAILURES_OF_OUTAGE
 from agent.streams.totals import Recording
 from agent.workers.streams.sources.source import Frame
 
@@ -54,10 +56,22 @@ class Playback:
     """One reading of one file; ``previous`` is the source's last frame, and ``save`` blocks."""
 
     def __init__(
-        self, progress: Progress, recording: Recording, previous: Frame | None, save: Callable[[Progress], None] | None
+        self,
+        progress: Progress,
+        recording: Recording,
+        previous: Frame | None,
+        save: Callable[[Progress], None] | None,
+        losses: Losses,
     ) -> None:
         self._progress = self._saved = progress
         self._recording = recording
+        self._losses = losses
+        self.is_retried = False
+        self.is_answered = False
+        """The model has answered a frame that was new."""
+        self.failures = 0
+        """The frames on which the model has failed since its last answer. Another reading would begin with them."""
+        self._failed_at = 0.0
         duration_s = recording.duration_s
         self._save = save
         self._saved_at = monotonic_s()
@@ -82,9 +96,18 @@ class Playback:
         is_repeated = second <= self._counted_s + _ROUNDING_S
         return replace(frame, happened_at=began_at + second, is_repeated=is_repeated, recording=self._recording)
 
+    def failed(self, frame: Frame) -> None:
+        """Note that the model has failed on the frame."""
+        if not frame.is_repeated:
+            self._failed_at = self._failed_at if self.failures else frame.happened_at
+            self.failures += 1
+
     async def analysed(self, frame: Frame, *, has_events: bool) -> None:
         """Note that the frame's events are stored."""
         if not frame.is_repeated:
+            if self.failures >= FAILURES_OF_OUTAGE:  # a track survives fewer
+                self._losses.note("frames", self._failed_at, frame.happened_at, wall_s(), self.failures)
+            self.is_answered, self.failures = True, 0
             self._progress = self._progress._replace(done_s=frame.at - self.start_at)
             if has_events or monotonic_s() - self._saved_at > SAVE_EVERY_S:
                 await self.save()

@@ -13,12 +13,12 @@ from numpy.typing import NDArray
 
 from agent.drivers.system.clock import monotonic_s, wall_s
 from agent.streams.liveness import Devices
+from agent.streams.losses import Losses
 from agent.streams.picture_size import Fit
+from agent.streams.retries import Retries
 from agent.streams.source_spec import Fault, SourceError, SourceSpec
 from agent.streams.totals import Recording
 
-QUEUE_ITEMS_MAX, QUEUE_BYTES_MAX = 10_000, 8 << 20
-"""Readings that wait for a slow model, and their size as JSON. Beyond either, the oldest are skipped."""
 JPEG_QUALITY: Final = 85
 
 
@@ -66,8 +66,22 @@ class Reading:
     """Why the device's own time is not used."""
     is_early: bool = False
     """It lacks fields that may not have been sent since the subscription."""
-    follows_loss: bool = False
-    """Readings before it were skipped, because too many waited."""
+    earliest_at: float = 0.0
+    """It has waited at the broker, so it is from between this Unix time and ``happened_at``."""
+    is_repeated: bool = False
+    """It was analysed before the stream started again, and only restores its window."""
+    failed_window: list[dict[str, Any]] | None = None
+    """The model has failed on this window, which ends with it, and is asked again."""
+
+
+@dataclass(frozen=True, slots=True)
+class Outcome:
+    """What has become of a reading. By default, it has completed no window."""
+
+    is_answered: bool = False
+    has_events: bool = False
+    failure: Reading | None = None
+    """The reading with its ``failed_window``."""
 
 
 @dataclass(slots=True)
@@ -86,6 +100,10 @@ class FilePlayback(Protocol):
     """The file of a watched folder that is being read; see ``playback.py``."""
 
     start_at: float
+    is_retried: bool
+
+    def failed(self, frame: Frame) -> None:
+        """Note that the model has failed on the frame."""
 
     def place(self, frame: Frame) -> Frame | None:
         """Give a frame its time, or drop it."""
@@ -112,13 +130,19 @@ class Source:
         self.last_message = b""
         """Of a sensor, as it has arrived."""
         self.is_queued = not spec.is_live
-        """Whether everything waits for the consumer; otherwise only the newest frame does."""
+        """Whether the producer awaits ``drained`` after each item; otherwise only the newest frame waits."""
         self.is_subscribing = False
-        """The broker has yet to confirm the subscription, so what sensors publish now is lost."""
-        self._waiting: deque[tuple[Frame | Reading, int]] = deque()
-        self._waiting_bytes = 0
+        """The broker has yet to confirm the subscription."""
+        self.outcome = Outcome()
+        """The consumer sets it before it asks for the next reading."""
+        self.losses = Losses()
+        self.shared_losses = Losses()
+        """Those that all streams of the source have."""
+        self.retries: Retries[Any] = Retries(self.losses)
+        """The readings or files on which the model has failed."""
+        self._waiting: deque[Frame | Reading] = deque()
         self._has_news, self._is_idle = asyncio.Event(), asyncio.Event()
-        self._has_ended = self._has_skipped = False
+        self._has_ended = False
         self._fault: Fault | None = None
         self._fault_at = math.inf
 
@@ -154,11 +178,10 @@ class Source:
             self._is_idle.set()
             self._has_news.clear()
             await self._has_news.wait()
-        item, has_skipped, self._has_skipped = self._take(), self._has_skipped, False
-        return replace(item, follows_loss=True) if has_skipped and isinstance(item, Reading) else item
+        return self._waiting.popleft()
 
-    def put(self, item: Frame | Reading, size: int = 0) -> None:
-        """Offer an item to the consumer; ``size``: bytes of a reading."""
+    def put(self, item: Frame | Reading) -> None:
+        """Offer an item to the consumer."""
         if self.playback and isinstance(item, Frame):
             if (placed := self.playback.place(item)) is None:
                 return
@@ -167,14 +190,16 @@ class Source:
             item = replace(item, happened_at=wall_s() - (monotonic_s() - item.arrived_at))
         if isinstance(item, Frame):
             self.newest = item
-        self._waiting.append((item, size))
-        self._waiting_bytes += size
-        while len(self._waiting) > (QUEUE_ITEMS_MAX if self.is_queued else 1) or self._waiting_bytes > QUEUE_BYTES_MAX:
-            self._take()
+        if self._waiting and not self.is_queued:
+            self._waiting.clear()
             self.counts.skipped += 1
-            self._has_skipped = True
+        self._waiting.append(item)
         self._is_idle.clear()
         self._has_news.set()
+
+    def forget(self, meets: Callable[[Reading], object]) -> None:
+        """Take back the readings that meet a condition and that the consumer has not got yet."""
+        self._waiting = deque(item for item in self._waiting if not (isinstance(item, Reading) and meets(item)))
 
     async def drained(self) -> None:
         """Wait until the consumer is done with every item."""
@@ -192,8 +217,3 @@ class Source:
         """Tell the consumer that nothing more will come."""
         self._has_ended = True
         self._has_news.set()
-
-    def _take(self) -> Frame | Reading:
-        item, size = self._waiting.popleft()
-        self._waiting_bytes -= size
-        return item

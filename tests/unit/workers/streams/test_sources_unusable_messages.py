@@ -1,21 +1,20 @@
 """Messages that make no rows do not go unnoticed."""
 
-from types import SimpleNamespace
-
 import pytest
 
 from agent.config.sections.streams import SourcePart
-from agent.drivers.system.clock import monotonic_s
+from agent.drivers.system.clock import monotonic_s, wall_s
+from agent.streams.inbox import Message
 from agent.streams.sensor_rows import RowMapper
-from agent.workers.streams.sources.sensors import _Reader
+from agent.workers.streams.sources.sensors import _Watcher
 from agent.workers.streams.sources.source import Source
 
 
 def source_after(messages, **settings):
     source = Source(SourcePart(**settings).spec("pumps"))
-    reader = _Reader(source, RowMapper("pumps", "+", source.spec.mapping))
+    watcher = _Watcher(source, RowMapper("pumps", "+", source.spec.mapping))
     for topic, payload in messages:
-        reader.take(SimpleNamespace(topic=topic, payload=payload, retain=False))
+        watcher.take(Message(topic, payload, monotonic_s(), wall_s()))
     return source
 
 

@@ -33,16 +33,16 @@ class Model(stream_run.StreamModel):
 
 @pytest.fixture
 def status_after(tmp_path, monkeypatch):
-    async def status(readings, size=0, tell=stream_run.StreamRun.status, **keys):
+    async def status(readings, tell=stream_run.StreamRun.status, **keys):
         stream, part = Stream("stream", "s", "pumps", "m", **keys), SourcePart()
         source, delivery = Source(part.spec("pumps")), Delivery(tmp_path, "site", None)
         source.is_queued = True
-        monkeypatch.setattr(stream_run, "open_source", lambda _: contextlib.nullcontext(source))
+        monkeypatch.setattr(stream_run, "open_source", lambda *_: contextlib.nullcontext(source))
         monkeypatch.setattr(stream_run, "StreamModel", Model)
         run = stream_run.StreamRun(stream, part, source.spec, None, delivery)
         run.configure(stream, part, 1.0)
         for topic, values in readings:
-            source.put(Reading(values, topic, 0, monotonic_s()), size)
+            source.put(Reading(values, topic, 0, monotonic_s()))
         async with asyncio.TaskGroup() as group:
             tasks = group.create_task(run.run()), group.create_task(delivery.run())
             await source.drained()
@@ -88,8 +88,3 @@ async def test_healthy_devices_do_not_hide_one_on_which_the_model_keeps_failing(
     assert (told["state"], told["counting"]) == ("failing", False)
     assert told["devices"] == [{"device": "b", "alive": True, "failing": True}, {"device": "a", "alive": True}]
     assert (await status_after([*readings, ("b", {"bar": 4})])).state == "running"
-
-
-async def test_readings_that_a_slow_model_loses_are_reported(status_after):
-    status = await status_after([("a", {"bar": 4})] * 3, size=4 << 20)
-    assert (status.skipped, [problem.code for problem in status.problems]) == (1, ["stream-rate"])

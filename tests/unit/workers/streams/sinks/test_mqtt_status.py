@@ -7,9 +7,11 @@ from contextlib import closing
 import pytest
 
 from agent.config.sections.streams import SinkPart, SourcePart
+from agent.streams.inbox import Inbox
 from agent.workers.streams.sinks.connections import connect
 from agent.workers.streams.sinks.delivery import Delivery
 from agent.workers.streams.sinks.mqtt_status import SourceStatus
+from agent.workers.streams.sources.intake import Intake
 from agent.workers.streams.sources.opening import open_source
 from tests.mosquitto import Mosquitto
 from tests.unit.virtual_time import until
@@ -78,12 +80,17 @@ async def test_a_sink_and_two_streams_of_a_source_log_in_by_id_and_certificate(t
         log, url = broker.folder / "log", broker.url("pumps")
         files = {"ca_file": broker.ca_file, "certificate_file": broker.ca_file, "key_file": broker.key_file}
         spec = SourcePart(url, client_id="{site}-in", **files).spec("pumps", "berlin")
-        async with open_source(spec) as first, open_source(spec) as second:
+        intake = Intake(Inbox(0.0))
+        async with (
+            open_source(spec, lambda: (intake, "first")) as first,
+            open_source(spec, lambda: (intake, "second")) as second,
+        ):
             await until(lambda: "SUBACK to berlin-in" in log.read_text())
             sink = connect(SinkPart(url, client_id="{site}-out", **files), None, "berlin")
             sink.send([b'{"bar": 4}'])
             sink.close()
             assert [(await source.next()).values for source in (first, second)] == [{"bar": 4}] * 2
+        await intake.close()
         assert [log.read_text().count(f" as berlin-{way} ") for way in ("in", "out")] == [1, 1]
 
 

@@ -2,10 +2,11 @@
 
 import asyncio
 import hmac
+import itertools
 import json
 import socket
 import ssl
-from contextlib import asynccontextmanager, suppress
+from contextlib import asynccontextmanager, closing, suppress
 
 import pytest
 from aiohttp import web
@@ -39,6 +40,55 @@ async def running(folder, sinks, audit=None, proxy=None):
 
 def problems(delivery):
     return {one["code"]: one["evidence"] for one in delivery.status()["problems"]}
+
+
+async def test_an_event_that_is_too_large_for_the_broker_is_reported_and_holds_up_no_other(tmp_path):
+    with Mosquitto(tmp_path, more=["max_packet_size 1000"]) as broker:
+        got = broker.subscribe("events")
+        async with running(tmp_path, {"shop": SinkPart(broker.url("events"))}) as delivery:
+            await delivery.add("visitors", "shop", [{"n": 0}, {"n": 1, "answer": "x" * 2000}, {"n": 2}])
+            await until(lambda: len(got.events()) == 2 and delivery.status()["dropped"], limit_s=60)
+            assert "more than 1,000 bytes" in problems(delivery)["event-size"]
+            assert delivery.status()["sinks"]["shop"] == {"waiting": 0, "delivered": 2, "problem": ""}
+        assert [event["n"] for event in got.events()] == [0, 2]
+
+
+async def test_a_broker_without_qos_1_gets_the_events(tmp_path):
+    with Mosquitto(tmp_path, more=["max_qos 0"]) as broker:
+        got = broker.subscribe("events")
+        async with running(tmp_path, {"shop": SinkPart(broker.url("events"))}) as delivery:
+            await until(lambda: (broker.folder / "log").read_text().count(" as atoll"), limit_s=60)
+            await delivery.add("visitors", "shop", [{"n": number} for number in range(30)])
+            await until(lambda: len(got.events()) == 30, limit_s=60)
+        assert [event["n"] for event in got.events()] == [*range(30)]
+
+
+@pytest.mark.parametrize("hangs_up", [False, True])
+async def test_a_broker_that_limits_the_rate_gets_each_event_first_in_order(tmp_path, hangs_up):
+    """Mosquitto has no such limit, so a server stands in that refuses every tenth message."""
+    taken, offered = [], itertools.count(1)
+
+    async def serve(reader, writer):
+        with suppress(asyncio.IncompleteReadError, ConnectionError), closing(writer):
+            while True:
+                kind, size = await reader.readexactly(2)
+                body = await reader.readexactly(size)
+                if kind >> 4 == 1:
+                    writer.write(b"\x20\x03\0\0\0")  # CONNACK
+                elif kind >> 4 == 3:
+                    packet_id, payload = body[3:5], body[6:]
+                    if is_taken := next(offered) % 10:
+                        taken.append(json.loads(payload)["n"])
+                    elif hangs_up:
+                        return
+                    writer.write(b"\x40\x03" + packet_id + (b"\0" if is_taken else b"\x97"))  # PUBACK
+
+    async with await asyncio.start_server(serve, "127.0.0.1", 0) as server:
+        part = SinkPart(f"mqtt://127.0.0.1:{server.sockets[0].getsockname()[1]}/e", status_topic="")
+        async with running(tmp_path, {"shop": part}) as delivery:
+            await delivery.add("visitors", "shop", [{"n": number} for number in range(25)])
+            await until(lambda: delivery.status()["sinks"]["shop"]["delivered"] == 25, limit_s=60)
+    assert taken == [*range(25)]
 
 
 async def test_a_wrong_password_and_an_outage_are_reported_and_lose_nothing(tmp_path):

@@ -1,0 +1,83 @@
+"""Input that a stream has missed for good, or may have. Each cause is reported for a while after it last occurred."""
+
+from collections.abc import Iterator
+from datetime import UTC, datetime
+from typing import Final, Literal, NamedTuple
+
+SHOWN_S: Final = 3600.0
+"""Long enough that an alert is sent and somebody sees it."""
+Cause = Literal["session", "qos", "dropped", "queue", "overflow", "damage", "retries", "frames"]
+_TEXTS: Final[dict[Cause, tuple[str, str]]] = {
+    "session": (
+        "the broker had no session for the source when it connected again",
+        "let the broker store persistent sessions, and give no other client the source's client_id",
+    ),
+    "qos": (
+        "devices publish with QoS 0, which the broker need not keep while the site is not connected",
+        "let them publish with QoS 1",
+    ),
+    "dropped": ("the broker has dropped messages", "raise the broker's limit for queued messages"),
+    "queue": (
+        "the broker's backlog had the size at which brokers usually drop messages",
+        "raise the broker's limit for queued messages",
+    ),
+    "overflow": ("too many have waited for the model, or for too long", "repair the model, or use a faster one"),
+    "damage": ("the inbox was damaged or unreadable", "check the disk of state_dir"),
+    "retries": ("the model has failed on them, and they are no longer kept for another try", "repair the model"),
+    "frames": ("the model has failed in the middle of a video", "check the model's log"),
+}
+
+
+class Loss(NamedTuple):
+    """What one cause has cost. The times are Unix times."""
+
+    cause: Cause
+    since: float
+    """0 if it is unknown."""
+    until: float
+    inputs: int
+    """0 if their number is unknown."""
+    noted_at: float
+
+    @property
+    def why(self) -> str:
+        """The cause in words."""
+        return _TEXTS[self.cause][0]
+
+    @property
+    def remedy(self) -> str:
+        """What prevents the next one."""
+        return _TEXTS[self.cause][1]
+
+    @property
+    def extent(self) -> str:
+        """The number and the times in words."""
+        span = f"between {_written(self.since)} and" if self.since else "before"
+        return f"{f'{self.inputs:,}' if self.inputs else 'an unknown number'} {span} {_written(self.until)} UTC"
+
+
+class Losses:
+    """The recent losses of one source or stream."""
+
+    def __init__(self, *earlier: Loss) -> None:
+        self._by_cause = {loss.cause: loss for loss in earlier}
+
+    def note(self, cause: Cause, since: float, until: float, now: float, inputs: int = 0) -> None:
+        """Add a loss to the one of the same cause that is still shown."""
+        if (before := self._by_cause.get(cause)) and abs(now - before.noted_at) < SHOWN_S:
+            since = min(since, before.since)
+            until = max(until, before.until)
+            inputs += before.inputs
+        self._by_cause[cause] = Loss(cause, since, until, inputs, now)
+
+    def recent(self, now: float) -> Iterator[Loss]:
+        """Yield the losses that are shown."""
+        return (loss for loss in self._by_cause.values() if abs(now - loss.noted_at) < SHOWN_S)
+
+    def as_rows(self) -> list[list[object]]:
+        """Return the fields of each ``Loss``, for JSON."""
+        return [[*loss] for loss in self._by_cause.values()]
+
+
+def _written(unix_s: float) -> str:
+    return f"{datetime.fromtimestamp(unix_s, UTC):%Y-%m-%d %H:%M:%S}"

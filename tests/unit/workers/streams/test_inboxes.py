@@ -1,0 +1,400 @@
+"""Streams of readings across restarts and failures, with Debian's mosquitto and a model that the test controls."""
+
+import asyncio
+import contextlib
+import json
+import shutil
+from functools import cache, partial
+
+import pytest
+from paho.mqtt.enums import MQTTProtocolVersion
+
+from agent.config.sections.streams import SourcePart
+from agent.drivers.database.inbox_store import InboxStore, keep_only_readings
+from agent.drivers.network.mqtt_client import Broker, Closed, MqttSession
+from agent.drivers.processes.gateway_client import Answer
+from agent.drivers.system.clock import wall_s
+from agent.foundation.errors import NotFound, StoreFault
+from agent.serving.python_function_signature import read_signature
+from agent.streams import inbox, retries
+from agent.streams.answers import Result
+from agent.wire.documents.stream import Stream
+from agent.workers.streams import inboxes, stream_run
+from agent.workers.streams.inboxes import Inboxes, Readers
+from agent.workers.streams.person_search import PersonSearch
+from agent.workers.streams.sources import inbox_reader, subscription
+from agent.workers.streams.stream_model import InputRejected
+from tests.mosquitto import Mosquitto
+from tests.unit import virtual_time
+
+pytestmark = pytest.mark.process
+until = partial(virtual_time.until, limit_s=120)
+
+
+@cache
+def signature(name, version):
+    def answer(readings: list) -> int: ...
+
+    def misfit(readings: list, unit: str) -> int: ...
+
+    return read_signature(misfit if version == "misfit" else answer, name, version).signature
+
+
+class Plant:
+    """A site's streams. Each model answers with the values of its window, unless it is missing or fails."""
+
+    def __init__(self, folder, broker):
+        self.path, self.broker = folder / "inbox.db", broker
+        self.events, self.runs, self.inboxes = [], {}, None
+        self.missing, self.version, self.fails = set(), "1", lambda _: False
+
+    async def add(self, stream, _sink, events, _label):
+        self.events += [event | {"stream": stream} for event in events]
+
+    def answers(self, stream="s"):
+        return [event["answer"] for event in self.events if event["stream"] == stream]
+
+    def problems(self, stream="s"):
+        return {
+            problem.code: f"{problem.evidence}; {problem.private}" for problem in self.runs[stream].status().problems
+        }
+
+    async def publish(self, *values, topic="pumps/1", options=()):
+        await asyncio.to_thread(self.broker.publish, topic, *map(json.dumps, values), options=options)
+
+    async def answered(self, count, stream="s"):
+        await until(lambda: len(self.answers(stream)) >= count)
+        return self.answers(stream)
+
+    def has_session(self, client_id):
+        with contextlib.closing(
+            MqttSession(Broker(self.broker.url(""), client_id=client_id, is_persistent=True))
+        ) as probe:
+            return probe.is_resumed
+
+    @contextlib.asynccontextmanager
+    async def running(self, streams=("s",), *, source="pumps", topic="pumps/+", part=None, is_awaited=True, **keys):
+        part = SourcePart(self.broker.url(topic), **part or {})
+        self.inboxes = Inboxes(self.path)
+        await self.inboxes.load()
+        windows = dict.fromkeys(streams, keys.get("window", 1))
+        self.inboxes.follow({source: Readers(part.spec(source), part.residency, windows)} if streams else {})
+        tasks = [asyncio.create_task(self.inboxes.run())]
+        for name in streams:
+            stream = Stream("stream", name, source, name, **{"events": "all"} | keys)
+            run = self.runs[name] = stream_run.StreamRun(stream, part, part.spec(source), self, self)
+            run.intake_of = partial(self.inboxes.intake_of, source, name)
+            run.configure(stream, part, 1.0)
+            tasks.append(asyncio.create_task(run.run()))
+        try:
+            if streams and is_awaited:
+                await until(lambda: self.inboxes.intake_of(source, "")[0]._is_subscribed)
+            yield
+        finally:
+            for task in reversed(tasks):
+                task.cancel()
+                await asyncio.wait([task])
+            for intake in self.inboxes._intakes.values():
+                await intake.close()
+
+
+class Model(stream_run.StreamModel):
+    async def signature(self, _caller):
+        if self.name in self._client.missing:
+            raise NotFound("it is not loaded yet")
+        return signature(self.name, self._client.version)
+
+    async def ask(self, caller, request_for):
+        rows = json.loads(request_for(await self.signature(caller)).parts[0][4:])  # behind its length
+        values = [value for row in rows for value in row.values()]
+        if self._client.fails(values):
+            raise InputRejected("division by zero")
+        return Result(value=values if values[1:] else values[0]), Answer(b"", None, self._client.version, "", "", 0)
+
+
+@pytest.fixture
+def plant(tmp_path, monkeypatch, request):
+    monkeypatch.setattr(stream_run, "StreamModel", Model)
+    monkeypatch.setattr(stream_run, "VERSION_EVERY_S", 0.05)
+    monkeypatch.setattr(stream_run, "RETRY_S", 0.05)
+    monkeypatch.setattr(inbox_reader, "RETRIES_EVERY_S", 0.05)
+    monkeypatch.setattr(inboxes, "SAVE_EVERY_S", 0.3)
+    monkeypatch.setattr(subscription, "BACKLOG_S_MIN", 0.0)
+    with Mosquitto(tmp_path, **getattr(request, "param", {})) as broker:
+        yield Plant(tmp_path, broker)
+
+
+@pytest.fixture(params=["5", "3.1.1"])
+def protocol(request, monkeypatch):
+    connect = MqttSession._connect
+
+    def refuse_5(session, version):
+        if version == MQTTProtocolVersion.MQTTv5:
+            raise Closed("the broker is old")
+        connect(session, version)
+
+    if request.param != "5":
+        monkeypatch.setattr(MqttSession, "_connect", refuse_5)
+
+
+@pytest.mark.usefixtures("protocol")
+async def test_two_streams_get_what_was_published_during_a_restart_although_one_model_is_not_loaded(plant):
+    async with plant.running(["s", "late"]):
+        await plant.publish(0)
+        await plant.answered(1)
+        await plant.answered(1, "late")
+    stopped_at = wall_s()
+    await plant.publish(*range(1, 200))
+    plant.missing = {"late"}
+    async with plant.running(["s", "late"]):
+        await plant.publish(200)
+        assert await plant.answered(201) == [*range(201)]
+        assert (plant.runs["s"].status().state, plant.problems()) == ("running", {})
+    plant.missing = set()
+    plant.broker.stop()
+    async with plant.running(["s", "late"], is_awaited=False):
+        assert await plant.answered(201, "late") == [*range(201)]
+    for stream in ("s", "late"):
+        first, *waited, last = (event for event in plant.events if event["stream"] == stream)
+        assert ("earliest_at" in first, "earliest_at" in last) == (False, False)
+        assert all(event["earliest_at"] <= stopped_at < event["at"] for event in waited)
+
+
+async def test_no_reading_of_a_large_backlog_is_skipped(plant):
+    async with plant.running(every=4000):
+        pass
+    await plant.publish(*range(12_001))
+    async with plant.running(every=4000):
+        assert await plant.answered(4) == [0, 4000, 8000, 12_000]
+        assert "stream-gap" not in plant.problems()
+
+
+async def test_a_backlog_keeps_its_devices_times_its_windows_and_a_value_that_is_sent_on_change(plant):
+    fields = {"bar": "bar", "on": {"topic": "switch/+", "on_change": True}}
+    settings = {"part": {"fields": fields, "time": "at", "device": "topic[1]"}, "window": 2}
+    async with plant.running(**settings):
+        await plant.publish(7, topic="switch/1")
+        await plant.publish(*({"bar": bar, "at": 1.7e9 + 60 * bar} for bar in (1, 2)))
+        await until(lambda: plant.answers()[-1:] == [[1, 7, 2, 7]])
+    plant.events.clear()
+    await plant.publish({"bar": 3, "at": 1.7e9 + 180})
+    await plant.publish({"bar": 4, "at": 1.7e9 + 240}, options=["--retain"])
+    async with plant.running(**settings):
+        assert await plant.answered(2) == [[2, 7, 3, 7], [3, 7, 4, 7]]
+    assert [(event["at"] - 1.7e9, "earliest_at" in event) for event in plant.events] == [(180, False), (240, False)]
+
+
+@pytest.mark.usefixtures("protocol")
+async def test_messages_that_were_stored_but_not_acknowledged_count_once(plant, monkeypatch):
+    with monkeypatch.context() as patch:
+        patch.setattr(MqttSession, "acknowledge", lambda *_: None)
+        async with plant.running():
+            await plant.publish(5, 5, 5)
+            await plant.answered(3)
+    async with plant.running():
+        await plant.publish(5, 6)
+        await until(lambda: 6 in plant.answers())
+        assert (plant.answers(), plant.problems()) == ([5, 5, 5, 5, 6], {})
+
+
+async def test_a_message_is_on_disk_before_it_is_acknowledged(plant, monkeypatch, tmp_path):
+    acknowledge, copies = MqttSession.acknowledge, []
+
+    def copy_first(session, message):
+        for file in tmp_path.glob("inbox.db*"):
+            shutil.copy(file, file.with_name(f"killed-{file.name}"))
+        copies.append(message)
+        acknowledge(session, message)
+
+    monkeypatch.setattr(MqttSession, "acknowledge", copy_first)
+    monkeypatch.setattr(inboxes, "SAVE_EVERY_S", 1000)
+    plant.missing = {"s"}
+    async with plant.running():
+        await plant.publish(1)
+        await until(lambda: copies)
+    plant.path, plant.missing = tmp_path / "killed-inbox.db", set()
+    plant.broker.stop()
+    async with plant.running(is_awaited=False):
+        assert await plant.answered(1) == [1]
+
+
+async def test_a_session_that_the_broker_has_lost_is_a_gap_also_after_another_restart(plant):
+    async with plant.running():
+        pass
+    plant.broker.stop()
+    (plant.broker.folder / "mosquitto.db").unlink()
+    plant.broker.start()
+    for _ in range(2):
+        async with plant.running():
+            assert "had no session" in plant.problems()["stream-gap"]
+            assert plant.runs["s"].status().state == "failing"
+
+
+@pytest.mark.parametrize(("later_qos", "has_gap"), [("0", True), ("1", False)])
+async def test_a_restart_is_a_gap_while_a_device_publishes_with_qos_0(plant, later_qos, has_gap):
+    async with plant.running():
+        await plant.publish(1, options=["-q", "0"])
+        await plant.publish(2, options=["-q", later_qos])
+        await plant.answered(2)
+        assert plant.problems() == {}
+    async with plant.running():
+        assert ("QoS 0" in str(plant.problems())) == has_gap
+
+
+@pytest.mark.parametrize("plant", [{"queued_max": 30}], indirect=True)
+@pytest.mark.usefixtures("protocol")
+async def test_messages_that_overflow_the_brokers_queue_are_counted(plant):
+    async with plant.running():
+        pass
+    await plant.publish(*range(100))
+    async with plant.running():
+        await plant.publish(100)
+        await until(lambda: 100 in plant.answers())
+        assert f"dropped messages; {101 - len(plant.answers())} between" in plant.problems()["stream-gap"]
+
+
+@pytest.mark.parametrize("plant", [{"queued_max": 1000}], indirect=True)
+async def test_a_full_queue_of_the_usual_size_is_reported_before_another_message_comes(plant):
+    async with plant.running():
+        pass
+    await plant.publish(*range(1200))
+    async with plant.running():
+        assert "may have missed" in plant.problems()["stream-gap"]
+
+
+async def test_a_stream_without_its_model_loses_the_oldest_readings_and_holds_up_no_other(plant, monkeypatch):
+    monkeypatch.setattr(inbox, "WAITING_MAX", 3)
+    plant.missing = {"late"}
+    async with plant.running(["s", "late"]):
+        for number in range(8):
+            await plant.publish(number)
+            await plant.answered(number + 1)
+        skipped = plant.runs["late"].status().skipped
+        assert (plant.problems(), "too many have waited" in plant.problems("late")["stream-gap"]) == ({}, True)
+        plant.missing = set()
+        await until(lambda: 7 in plant.answers("late"))
+        assert (plant.answers("late")[-3:], len(plant.answers("late")) + skipped) == ([5, 6, 7], 8)
+
+
+@pytest.mark.parametrize("part", [{}, {"client_id": "plant"}])
+async def test_a_renamed_source_keeps_its_session_and_a_removed_one_leaves_nothing(plant, part):
+    async with plant.running(part=part):
+        client_id = plant.inboxes.intake_of("pumps", "")[0].inbox.session.login["client_id"]
+    await plant.publish(1)
+    async with plant.running(source="renamed", part=part):
+        assert (await plant.answered(1), plant.problems()) == ([1], {})
+    async with plant.running(streams=()):
+        await until(lambda: not plant.path.exists())
+    assert not plant.has_session(client_id)
+
+
+async def test_a_changed_topic_ends_the_former_subscription_and_a_changed_id_the_former_session(plant):
+    async with plant.running(part={"client_id": "first"}):
+        pass
+    async with plant.running(part={"client_id": "first"}, topic="fans/+"):
+        await plant.publish(1)
+        await plant.publish(2, topic="fans/1")
+        assert (await plant.answered(1), plant.problems()) == ([2], {})
+    async with plant.running(part={"client_id": "second"}, topic="fans/+"):
+        await until(lambda: not plant.inboxes._ended)
+        assert "stream-gap" in plant.problems()
+    assert (plant.has_session("first"), plant.has_session("second")) == (False, True)
+
+
+async def test_a_damaged_inbox_is_a_gap(plant):
+    async with plant.running():
+        pass
+    plant.path.write_bytes(b"x" * 5000)
+    async with plant.running():
+        await plant.publish(1)
+        assert (await plant.answered(1), "was damaged" in plant.problems()["stream-gap"]) == ([1], True)
+
+
+async def test_readings_go_on_while_the_disk_refuses_and_are_stored_afterwards(plant, monkeypatch):
+    def refuse(*_, **__):
+        raise StoreFault("the inbox cannot be used", why="the disk is full")
+
+    monkeypatch.setattr(inboxes, "REWRITE_EVERY_S", 0.0)
+    plant.missing = {"late"}
+    async with plant.running(["s", "late"]):
+        with monkeypatch.context() as patch:
+            patch.setattr(InboxStore, "write", refuse)
+            await plant.publish(1, 2)
+            await plant.answered(2)
+            await until(lambda: [problem["code"] for problem in plant.inboxes.problems()] == ["inbox-disk"])
+        await until(lambda: not [*plant.inboxes.problems()])
+    plant.missing = set()
+    async with plant.running(["s", "late"]):
+        assert (await plant.answered(2, "late"), plant.answers()) == ([1, 2], [1, 2])
+
+
+async def test_failed_windows_outlast_a_restart_and_are_answered_by_a_new_version(plant):
+    plant.fails = lambda _: plant.version == "1"
+    async with plant.running(window=2):
+        await plant.publish(1, 2, 3)
+        await until(lambda: "2 wait" in plant.problems().get("stream-retry", ""))
+    failed_at = wall_s()
+    async with plant.running(window=2):
+        plant.version = "2"
+        assert await plant.answered(2) == [[1, 2], [2, 3]]
+        await until(lambda: not plant.problems())
+    assert all(event["retried"] and event["at"] < failed_at for event in plant.events)
+
+
+async def test_readings_that_do_not_fit_a_new_version_wait_for_the_next(plant):
+    async with plant.running():
+        await plant.publish(1)
+        await plant.answered(1)
+        plant.version = "misfit"
+        await plant.publish(2, 3)
+        await until(lambda: "2 wait" in plant.problems().get("stream-retry", ""))
+        assert "has no field" in plant.problems()["stream-input"]
+        plant.version = "3"
+        assert sorted(await plant.answered(3)) == [1, 2, 3]
+
+
+async def test_a_repair_without_a_new_version_is_found_by_a_probe(plant, monkeypatch):
+    monkeypatch.setattr(retries, "PAUSE_S_MIN", 0.05)
+    monkeypatch.setattr(stream_run, "VERSION_EVERY_S", 1000)
+    plant.fails = lambda _: True
+    async with plant.running():
+        await plant.publish(1, 2)
+        await until(lambda: "2 wait" in plant.problems().get("stream-retry", ""))
+        plant.fails = lambda _: False
+        assert (sorted(await plant.answered(2)), plant.runs["s"].status().failed) == ([1, 2], 2)
+
+
+async def test_a_late_alarm_is_followed_by_the_devices_present_state(plant):
+    plant.fails = lambda values: values == ["warm"] and plant.version == "1"
+    async with plant.running(events="changes"):
+        await plant.publish("cold", "warm", "cold")
+        await until(lambda: plant.runs["s"].status().analysed == 2)
+        plant.version = "2"
+        assert await plant.answered(3) == ["cold", "warm", "cold"]
+    assert ["retried" in event for event in plant.events] == [False, True, False]
+
+
+async def test_an_erasure_reaches_waiting_and_failed_readings(plant, tmp_path):
+    plant.missing, plant.fails = {"late"}, lambda _: True
+    async with plant.running(["s", "late"]):
+        await plant.publish({"who": "Lovelace"}, {"who": "Babbage"})
+        await until(lambda: "2 wait" in plant.problems().get("stream-retry", ""))
+        await plant.inboxes.forget((search := PersonSearch(["Lovelace"], "who", {})).meets)
+        for run in plant.runs.values():
+            run.forget(search.names_person)
+        stored = b"".join(file.read_bytes() for file in tmp_path.glob("inbox.db*"))
+        assert (b"Lovelace" in stored, b"Babbage" in stored) == (False, True)
+        plant.missing, plant.fails, plant.version = set(), lambda _: False, "2"
+        assert (await plant.answered(1), await plant.answered(1, "late")) == (["Babbage"], ["Babbage"])
+
+
+@pytest.mark.parametrize("place", ["DE", "US"])
+async def test_a_move_erases_the_readings_that_may_not_be_in_the_new_place(plant, place):
+    plant.fails = lambda _: True
+    async with plant.running(part={"residency": ("DE",)}):
+        await plant.publish({"who": "Lovelace"})
+        await until(lambda: "stream-retry" in plant.problems())
+    keep_only_readings(plant.path, lambda residency: place in residency)
+    assert (b"Lovelace" in plant.path.read_bytes()) == (place == "DE")
+    async with plant.running(part={"residency": ("DE",)}):
+        assert ("stream-retry" in plant.problems()) == (place == "DE")
