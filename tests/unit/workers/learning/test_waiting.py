@@ -26,7 +26,8 @@ from tests.unit.workers.learning.test_collector import TENSORS, picture, rows, w
 class Site:
     def __init__(self, folder, **terms):
         self.collector = Collector(CollectionTerms("d", "m", **{"samples_per_day": 0} | terms), folder)
-        self.collector.note_terms("")
+        if self.collector.terms.feedback_days:  # the next start finds the former limits there
+            self.collector.note_terms("")
         self.store, self.recent = self.collector.store, RecentRequests()
 
     async def ask(self, name, *numbers, day=0):
