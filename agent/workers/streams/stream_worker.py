@@ -1,4 +1,4 @@
-"""The process that runs all streams of a site, and the only one that opens the outbox.
+"""The process that runs all streams of a site, and the only one that opens the inbox and the outbox.
 
 It decodes no video and runs no model. Its channel brings the settings; its Unix socket serves events and frames.
 """
@@ -8,10 +8,11 @@ import itertools
 import logging
 import os
 import signal
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from dataclasses import replace
+from functools import partial
 from typing import Any
 
 import orjson
@@ -42,6 +43,7 @@ from agent.wire.internal.stream_messages import (
 )
 from agent.wire.messagepack_codec import pack
 from agent.workers.streams.device_states import DeviceStates
+from agent.workers.streams.inboxes import Inboxes, Readers
 from agent.workers.streams.known_devices import KnownDevices
 from agent.workers.streams.pictures import Pictures, current_picture
 from agent.workers.streams.sinks.delivery import Delivery
@@ -54,6 +56,7 @@ ANNOUNCE_EVERY_S = 2.0
 """Also limits the messages about a source that comes and goes."""
 KEPT_FREE_BYTES = 32 << 20
 """Freed memory that the heap keeps, enough for the largest frame. Otherwise each frame's pages are fetched anew."""
+Condition = Callable[[Mapping[str, Any]], bool | None]
 
 
 class StreamWorker:
@@ -66,6 +69,7 @@ class StreamWorker:
         self._pictures = Pictures(settings, self._delivery)
         self._totals = TotalsWriter(settings.totals_path)
         self._devices = KnownDevices(settings.devices_path)
+        self._inboxes = Inboxes(settings.inbox_path)
         self._tasks = asyncio.TaskGroup()
         self._runs: dict[tuple[str, str], tuple[StreamRun, asyncio.Task[None]]] = {}
         self._device_states: dict[tuple[str, str], DeviceStates] = {}
@@ -92,7 +96,9 @@ class StreamWorker:
             delivering = self._tasks.create_task(self._delivery.run())
             saving = self._tasks.create_task(self._totals.run())
             announcing = self._tasks.create_task(self._announce())
+            await self._inboxes.load()
             self._configure(first)
+            receiving = self._tasks.create_task(self._inboxes.run())
             remembering = self._tasks.create_task(self._devices.run())
             self._report()
             while (frame := await self._channel.receive()) is not None:
@@ -105,6 +111,7 @@ class StreamWorker:
                     waiting.set_result(message)
             for _, task in self._runs.values():
                 task.cancel()
+            receiving.cancel()
             announcing.cancel()
             remembering.cancel()
             delivering.cancel()
@@ -125,6 +132,11 @@ class StreamWorker:
             if run.spec != specs.get(key):
                 task.cancel()
                 del self._runs[key], self._device_states[key]
+        readers: dict[str, Readers] = {}
+        for stream, source in wanted.runs:
+            windows = {other.name: other.window for other, name in wanted.runs if name == source}
+            readers[source] = Readers(specs[stream.name, source], settings.sources[source].residency, windows)
+        self._inboxes.follow(readers)
         for (stream, source), normal in zip(wanted.runs, wanted.normal_answers, strict=True):
             key, part = (stream.name, source), settings.sources[source]
             self._delivery.adopt(stream.name, stream.sink, part.residency)  # the plan has allowed this label there
@@ -133,6 +145,7 @@ class StreamWorker:
                 run.pictures = self._pictures
                 run.totals = self._totals
                 run.devices = devices[source]
+                run.intake_of = partial(self._inboxes.intake_of, source, stream.name)
                 self._runs[key] = run, self._tasks.create_task(run.run())
                 self._device_states[key] = DeviceStates(run, self._delivery)
                 self._tasks.create_task(self._device_states[key].restore())
@@ -143,8 +156,10 @@ class StreamWorker:
     def _report(self) -> None:
         states = self._device_states
         runs = tuple(replace(run.status(), device_states=states[key].counts()) for key, (run, _) in self._runs.items())
+        delivery = self._delivery.status()
+        delivery["problems"] += self._inboxes.problems()
         with suppress(Unreachable):  # the control process has died, and the next read ends the worker
-            self._channel.post(FROM_STREAM_WORKER.pack(StreamReport(runs, orjson.dumps(self._delivery.status()))))
+            self._channel.post(FROM_STREAM_WORKER.pack(StreamReport(runs, orjson.dumps(delivery))))
 
     async def _audit(self, decision: Decision) -> None:
         number = next(self._numbers)
@@ -167,8 +182,6 @@ class StreamWorker:
 
         order = orjson.loads(await request.read())
         search = PersonSearch(order["keys"], order["field"], order["conditions"])
-        for run, _ in () if order["is_trial"] else self._runs.values():
-            run.forget(search.names_person)
 
         def meets(event: Mapping[str, Any]) -> bool | None:
             if (verdict := search.meets(event)) and not order["is_trial"]:
@@ -176,6 +189,8 @@ class StreamWorker:
             return verdict
 
         try:
+            if not order["is_trial"]:  # first, or a waiting reading could become an event behind the search
+                await self._erase_waiting(search.meets, search.names_person)
             counts = await self._delivery.forget(meets, is_trial=order["is_trial"])
             await self._devices.save()
             return web.json_response(counts)
@@ -203,6 +218,13 @@ class StreamWorker:
         if (states := self._device_states.get((order["stream"], order["source"]))) is None:
             raise web.HTTPNotFound(text="this stream does not read this source; see atoll stream list")
         return states
+
+    async def _erase_waiting(self, meets: Condition, names_person: Condition) -> None:
+        try:
+            await self._inboxes.forget(meets)
+        finally:
+            for run, _ in self._runs.values():
+                run.forget(names_person)
 
     async def _latest(self, request: web.Request) -> web.Response:
         order = await request.json()
