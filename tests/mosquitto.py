@@ -2,6 +2,7 @@
 
 import getpass
 import json
+import re
 import socket
 import subprocess
 import time
@@ -102,7 +103,8 @@ class Mosquitto:
             self._subscribers.append(subprocess.Popen(command, env=ENVIRONMENT, stdout=output))
         # It reconnects only if it has been connected, and a late subscription would repeat new retained messages.
         log = self.folder / "log"
-        _wait(lambda: log.read_text().count(f": {file.name} 1 {topic}\n") > 1, 60, log.read_text)
+        subscribed = re.compile(rf": {file.name} \d {re.escape(topic)}\n")
+        _wait(lambda: len(subscribed.findall(log.read_text())) > 1, 60, log.read_text)
         return Subscription(file)
 
     def _run(self, name, *arguments, **options) -> None:

@@ -300,9 +300,9 @@ class SinkPart:
     client_id: Annotated[str, LengthLimit(128), _client_id] = setting("", DELEGATED)
     """Client id at the broker, which may hold `{site}`. Empty: a random one."""
 
-    in_flight_max: Annotated[int, Between(1, 100)] = setting(1, DELEGATED)
+    in_flight_max: Annotated[int | None, Between(1, 100)] = setting(None, DELEGATED, example=20)
     """Events that may be on their way to an MQTT broker at once. More are faster over a long distance, but a broker
-    that limits the rate may then take them out of order."""
+    that limits the rate may then take them out of order. Unset: one, or as many as give 80 events a second."""
 
     status_topic: Annotated[str | None, LengthLimit(256), _status_topic] = setting(
         None, DELEGATED, example="shops/{site}/status"

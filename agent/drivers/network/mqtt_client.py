@@ -37,6 +37,8 @@ KEEPALIVE_S: Final = 30
 """The shortest that AWS IoT takes. The owner must poll more often."""
 IN_FLIGHT_MAX: Final = 20
 """Unacknowledged messages, unless the broker asks for fewer; mosquitto's default."""
+SAFE_PER_S: Final = 80
+"""Below the 100 messages a second that AWS IoT takes on a connection."""
 RECEIVED_MAX: Final = 1000
 """Messages that a broker may send to a persistent session before it gets an acknowledgement."""
 SESSION_S: Final = 7 * 86_400
@@ -163,6 +165,9 @@ class MqttSession:
         self._in_flight_max = IN_FLIGHT_MAX
         self._packet_bytes_max = math.inf
         self._qos = 1
+        self._round_trip_s = math.inf
+        """The shortest that a ``publish`` has seen."""
+        self._is_rate_limited = False
         self._is_logged_in = False
         self.is_resumed = False
         """The broker has kept a session of this client id."""
@@ -246,29 +251,40 @@ class MqttSession:
         self._refusal(1)
 
     def publish(
-        self, messages: Sequence[tuple[str, bytes]], *, retain: bool = False, in_flight_max: int = IN_FLIGHT_MAX
+        self, messages: Sequence[tuple[str, bytes]], *, retain: bool = False, in_flight_max: int | None = IN_FLIGHT_MAX
     ) -> None:
         """Send topics with their payloads, with QoS 1 if the broker has it; return when it has accepted all.
 
-        A broker may refuse one message and take the next, so only ``in_flight_max = 1`` ensures their order.
+        A broker may refuse one message and take the next, so only ``in_flight_max = 1`` ensures their order. With
+        None, several are on their way only where the distance keeps them below ``SAFE_PER_S``.
 
         Raises:
             TooLargeForBroker: about the first message that is not ``accepted``. The session may be used further.
         """
         self.accepted = 0
         ends_at = monotonic_s() + TIMEOUT_S
-        while window := messages[self.accepted : self.accepted + min(in_flight_max, self._in_flight_max)]:
+        while window := messages[self.accepted : self.accepted + self._choose_window(in_flight_max)]:
             before = self.accepted
+            sent_at = monotonic_s()
             code = self._publish_window(window, retain=retain)
+            self._round_trip_s = min(self._round_trip_s, monotonic_s() - sent_at)
             if self.accepted > before:
                 ends_at = monotonic_s() + TIMEOUT_S
             if code is None:
                 continue
             if code.value != _QUOTA_EXCEEDED:
                 raise Refused(f"{_NAME} refuses a message: {code}", mend="let this user write to the topic")
+            self._is_rate_limited = True
             if monotonic_s() > ends_at:
                 raise Refused(f"{_NAME} refuses a message: {code}", mend="raise this user's quota at the broker")
             time.sleep(QUOTA_PAUSE_S)
+
+    def _choose_window(self, wanted: int | None) -> int:
+        if wanted is not None:
+            return min(wanted, self._in_flight_max)
+        if self._is_rate_limited or self._round_trip_s == math.inf:
+            return 1
+        return max(1, min(int(self._round_trip_s * SAFE_PER_S), IN_FLIGHT_MAX, self._in_flight_max))
 
     def _publish_window(self, window: Sequence[tuple[str, bytes]], *, retain: bool) -> ReasonCode | None:
         """Send the messages before the first that is too large; return the first refusal."""

@@ -171,7 +171,10 @@ def input_problems(stream: str, source: Source, unix_s: float) -> Iterator[Strea
     for subject, losses in ((f"source {name}", source.shared_losses), (f"stream {stream} on {name}", source.losses)):
         for loss in losses.recent(unix_s):
             evidence = f"{subject} {'has' if loss.inputs else 'may have'} missed inputs: {loss.why}"
-            yield StreamProblem("stream-gap", evidence, loss.remedy, f"{loss.extent}; {loss.remedy}")
+            is_advice = loss.cause == "qos"  # such devices would make a stream fail after each restart
+            yield StreamProblem(
+                "stream-gap", evidence, loss.remedy, f"{loss.extent}; {loss.remedy}", is_advice=is_advice
+            )
     if source.retries:
         evidence = f"stream {stream} keeps inputs from {name} on which its model has failed"
         remedy = "they are tried again when the model is repaired"

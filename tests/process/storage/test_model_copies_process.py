@@ -25,7 +25,7 @@ def test_pushing_a_lost_model_again_waits_for_the_sites_that_have_missed_it():
 
         hub.cli(*push, "--sites", "shop")
 
-        assert [place["state"] for place in hub.model("double", "1")["sites"]] == ["ready"]
+        assert sites[1].model("double", "1")["state"] == "ready"
 
 
 @pytest.mark.parametrize("release", ["", pytest.param("68b4605d", marks=pytest.mark.prove)])

@@ -239,6 +239,7 @@ async def test_a_restart_is_a_gap_while_a_device_publishes_with_qos_0(plant, lat
         assert plant.problems() == {}
     async with plant.running():
         assert ("QoS 0" in str(plant.problems())) == has_gap
+        assert plant.runs["s"].status().state != "failing"
 
 
 @pytest.mark.parametrize("plant", [{"queued_max": 30}], indirect=True)

@@ -91,6 +91,34 @@ async def test_a_broker_that_limits_the_rate_gets_each_event_first_in_order(tmp_
     assert taken == [*range(25)]
 
 
+async def test_a_distant_broker_gets_several_events_at_once(tmp_path):
+    unconfirmed, at_once = [], []
+
+    async def serve(reader, writer):
+        def confirm():
+            at_once.append(len(unconfirmed))
+            writer.write(b"".join(b"\x40\x02" + packet_id for packet_id in unconfirmed))  # PUBACK
+            unconfirmed.clear()
+
+        with suppress(asyncio.IncompleteReadError, ConnectionError), closing(writer):
+            while True:
+                kind, size = await reader.readexactly(2)
+                body = await reader.readexactly(size)
+                if kind >> 4 == 1:
+                    writer.write(b"\x20\x03\0\0\0")  # CONNACK
+                elif kind >> 4 == 3:
+                    if not unconfirmed:
+                        asyncio.get_running_loop().call_later(0.3, confirm)
+                    unconfirmed.append(body[3:5])
+
+    async with await asyncio.start_server(serve, "127.0.0.1", 0) as server:
+        part = SinkPart(f"mqtt://127.0.0.1:{server.sockets[0].getsockname()[1]}/e", status_topic="")
+        async with running(tmp_path, {"shop": part}) as delivery:
+            await delivery.add("visitors", "shop", [{"n": number} for number in range(41)])
+            await until(lambda: delivery.status()["sinks"]["shop"]["delivered"] == 41, limit_s=60)
+    assert (at_once[0], 1 < max(at_once) <= 20) == (1, True)
+
+
 async def test_a_wrong_password_and_an_outage_are_reported_and_lose_nothing(tmp_path):
     (file := tmp_path / "password").write_text("wrong\n")
     with Mosquitto(tmp_path, users={"shop": "p@ss#w0rd^!"}) as broker:
