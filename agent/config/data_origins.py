@@ -1,5 +1,6 @@
 """The origins that a site's settings define."""
 
+from agent.bundles.column_kinds import column_name
 from agent.config.settings import SiteSettings
 from agent.wire.origin import Origin
 
@@ -20,3 +21,8 @@ def live_origins(settings: SiteSettings) -> list[Origin]:
     """Return the sources and the data sets that collect. A count of the site's requests tells when their data came."""
     collecting = (dataset_origin(settings, name) for name, dataset in settings.datasets.items() if dataset.collect)
     return [*source_origins(settings), *collecting]
+
+
+def person_fields(settings: SiteSettings) -> tuple[str, ...]:
+    """Return the fields that say whose data a request is, for the data sets that collect."""
+    return tuple(sorted({column_name(part.person) for part in settings.datasets.values() if part.collect} - {""}))

@@ -3,7 +3,7 @@
 import socket
 from collections.abc import Mapping
 
-from agent.bundles.column_kinds import column_name
+from agent.config.data_origins import person_fields
 from agent.config.settings import SiteSettings
 from agent.daemon.core.kept_listener import GRPC, HTTP
 from agent.foundation.public_urls import host_of_public_url
@@ -58,9 +58,7 @@ def gateway_settings(
         streams_socket=str(settings.streams_socket),
         learning_socket=str(settings.learning_socket),
         collected=tuple(one.collect for one in settings.datasets.values() if one.collect),
-        person_fields=tuple(
-            sorted({column_name(part.person) for part in settings.datasets.values() if part.collect} - {""})
-        ),
+        person_fields=person_fields(settings),
         recent_log=str(settings.recent_log),
         collector=settings.tracing.collector or "",
         trace_share=settings.tracing.share,

@@ -8,6 +8,7 @@ from typing import Any
 
 from agent.audit.hash_chain import Decision
 from agent.audit.sink_batches import permitted
+from agent.config.data_origins import person_fields
 from agent.config.drawn_shapes import DrawnShapes
 from agent.config.settings import SiteSettings
 from agent.daemon.api.json_bodies import Json
@@ -87,7 +88,8 @@ class StreamSupervisor:
         name, share = core.site.identity.claims.name, RATE_SHARES[core.site.throttled.step]
         collected = tuple(part.collect for part in core.settings.datasets.values() if part.collect)
         normal = tuple(normal_answers(core.settings, *run) for run in runs)
-        settings = StreamWorkerSettings(name, _sections(core.settings, self._shapes), runs, share, collected, normal)
+        sections = _sections(core.settings, self._shapes)
+        settings = StreamWorkerSettings(name, sections, runs, share, collected, normal, person_fields(core.settings))
         return Demand(TO_STREAM_WORKER.pack(settings), FOLLOW_EVERY_S)
 
     def _clean_up(self) -> None:

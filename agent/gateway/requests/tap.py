@@ -115,7 +115,7 @@ class Tap:
         headers = first.headers or {}
         # The site replaces an id with unusual characters, but the application knows only its own.
         ids = [first.id, written_key(headers.get(ID_HEADER))]
-        persons = [("", written_key(headers.get(PERSON_HEADER)))]
+        persons = [("", written_key(headers.get(PERSON_HEADER))), *(first.caller.persons if first.caller else ())]
         if request.cause:
             body, content_type = first.original[:2] if first.original else (bytes(first.body), None)
             header_bytes = None if first.header is None else int(first.header)

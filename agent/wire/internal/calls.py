@@ -36,6 +36,8 @@ class Caller:
     """Unix time of the newest reading."""
     recorded_at: float = 0.0
     """Unix time of a frame from a watched folder, whose videos are read much faster than they play; else 0."""
+    persons: tuple[tuple[str, str], ...] = ()
+    """Each field of a reading that is a data set's ``person``, with its key. The model may not get that field."""
 
     def require_allowed(self, model: str) -> None:
         """Raise ``Refused`` if the model is barred."""

@@ -27,6 +27,8 @@ class StreamWorkerSettings:
     """The models whose inputs a data set keeps."""
     normal_answers: tuple[tuple[str, ...], ...] = ()
     """For each of ``runs``, the answers that mean a device is well."""
+    person_fields: tuple[str, ...] = ()
+    """The ``person`` of each data set that collects."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -13,12 +13,14 @@ from functools import partial
 from statistics import median
 from typing import Any, Final
 
+from agent.bundles.column_kinds import column_name
 from agent.config.sections.streams import SourcePart
 from agent.config.settings import SiteSettings
 from agent.drivers.processes.gateway_client import GatewayClient
 from agent.drivers.system.clock import monotonic_s, wall_s
 from agent.drivers.system.extras import site_advice
 from agent.foundation.errors import AtollError, NotFound, Refused
+from agent.learning.persons import written_key
 from agent.serving.fair_queue import APPLICATION_CHARS_MAX
 from agent.serving.model_signature import Signature
 from agent.streams.answers import Result
@@ -81,6 +83,7 @@ class StreamRun:
         self.pictures: Pictures | None = None
         self.totals: TotalsWriter | None = None
         self.intake_of: IntakeOf | None = None
+        self.person_fields: tuple[str, ...] = ()
         self._late_answers = LateAnswers()
         self._input: Frame | Reading | None = None
         """The one that is being analysed, which may wait long for the model. None if it was erased meanwhile."""
@@ -463,8 +466,16 @@ class StreamRun:
         if isinstance(item, Reading):
             device = (item.device or item.topic)[:STRING_CHARS_MAX]
             is_unsure = item.earliest_at and item.happened_at - item.earliest_at > UNSURE_S_MAX
-            return replace(caller, device=device, measured_at=0.0 if is_unsure else float(item.happened_at))
+            measured_at = 0.0 if is_unsure else float(item.happened_at)
+            return replace(caller, device=device, measured_at=measured_at, persons=self._persons_of(item))
         return caller
+
+    def _persons_of(self, reading: Reading) -> tuple[tuple[str, str], ...]:
+        """The other rows of a longer window may be about other persons, so such a request names none."""
+        if not self.person_fields or self._stream.window > 1:
+            return ()
+        cells = {column_name(name): value for name, value in reading.values.items()}
+        return tuple((field, written_key(cells[field])) for field in self.person_fields if field in cells)
 
     def _model_problem(self, error: Exception, *, may_quote: bool = False) -> StreamProblem:
         why, remedy = str(error), ""

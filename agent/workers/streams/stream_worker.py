@@ -151,6 +151,7 @@ class StreamWorker:
                 self._tasks.create_task(self._device_states[key].restore())
             self._device_states[key].configure(stream, part, normal)
             self._runs[key][0].is_collected = stream.model.partition(":")[0] in wanted.collected
+            self._runs[key][0].person_fields = wanted.person_fields
             self._runs[key][0].configure(stream, part, wanted.rate_share)
 
     def _report(self) -> None:

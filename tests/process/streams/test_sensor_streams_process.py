@@ -313,6 +313,23 @@ def test_events_of_a_withdrawn_stream_are_still_delivered_after_a_restart(plant,
 
 @pytest.mark.prove
 @pytest.mark.usefixtures("configure")
+def test_a_collected_reading_keeps_its_person_although_the_model_does_not_get_that_field(plant, sensors, configure):
+    dataset = table("datasets.stays", collect="double", person="holder", samples_per_day=1_000_000)
+    plant.config.write_text(plant.config.read_text() + dataset)
+    plant.cli("reload")
+    start(plant, "stays", "double")
+
+    def is_found():
+        sensors.publish("pump", json.dumps({"value": 1, "Holder": "Anna"}))
+        done = plant.cli("dataset", "forget", "stays", "--person", "anna", "--dry-run", "--json", ok=False)
+        found = json.loads(done.stdout)
+        return found["forgotten"] and not found["unsearchable"]
+
+    wait_for(is_found, 90, "a sample names her", [plant])
+    configure()
+    plant.cli("dataset", "forget", "stays", "--all")
+
+
 def test_a_source_from_fleet_settings_runs_and_a_missing_sink_is_reported(sites, sensors):
     plant, office = sites
     document = table("settings.pumps", sites=["office"], **{"sources.pump.url": sensors.url("pump")})
