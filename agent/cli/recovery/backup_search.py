@@ -8,7 +8,7 @@ from contextlib import suppress
 from pathlib import Path
 
 from agent.cli.recovery.report import Report, listed
-from agent.cli.recovery.sources import Source, unpack_backup
+from agent.cli.recovery.sources import Source, keep_only_samples, unpack_backup
 from agent.cli.recovery.workspace import Workspace
 from agent.cli.shared.output import size, utc
 from agent.cli.shared.passphrase import known_passphrase
@@ -21,6 +21,7 @@ from agent.drivers.system.age_keys import BackupKey
 from agent.foundation.errors import AtollError, Corruption, NotFound, Unreachable, UsageError
 from agent.foundation.ids import SiteId
 from agent.identity.passphrase_normalization import normalized
+from agent.wire.backup_messages import SampleSet
 
 _OR_WITHOUT = "--without-backup goes on without one"
 
@@ -44,7 +45,9 @@ class BackupSearch:
         self.is_single_file = self._place is not None and not self._place.is_dir()
         is_scheduled = Path(f"{self._place}.signed").exists()
         if self.is_single_file and not is_scheduled and (self._key is None or args.backup_passphrase_file):
-            self._passphrase = normalized(known_passphrase(args.backup_passphrase_file, BACKUP))
+            self._passphrase = normalized(
+                known_passphrase(args.backup_passphrase_file, BACKUP, "--backup-passphrase-file")
+            )
 
     def open_given(self) -> None:
         """Open a file from ``atoll backup``, if that is what ``--from`` names."""
@@ -64,25 +67,33 @@ class BackupSearch:
     async def open_best(self, core: Core) -> list[Source]:
         """Open the newest intact backup of each of the site's databases, the newest first.
 
-        A site that begins a new database after damage goes on making backups, and those lack what it has lost.
+        A site that begins a new database after damage goes on making backups, and those lack what it has lost. So
+        do those of a site whose samples were damaged or lost, so older backups follow that have only these samples.
         """
         if self._args.without_backup:
             return []
         if self._given is not None:
             return [self._given]
         sources: dict[float, Source] = {}
+        sample_sources = []
+        samples: set[SampleSet] = set()
         failures = []
         for found in await self._find(core):
             description = found.backup.description
-            if description.began_at not in sources:
-                try:
+            lacked = {sample_set.dataset for sample_set in description.samples if sample_set not in samples}
+            try:
+                if description.began_at not in sources:
                     sources[description.began_at] = await self._fetch(core, found)
-                except (Corruption, Unreachable) as error:
-                    failures.append(f"the backup {_describe(found)} cannot be used: {error.why or error.what}")
+                elif lacked:
+                    backup = await self._fetch(core, found)
+                    sample_sources.append(await asyncio.to_thread(keep_only_samples, backup, lacked))
+                samples.update(description.samples)
+            except (Corruption, Unreachable) as error:
+                failures.append(f"the backup {_describe(found)} cannot be used: {error.why or error.what}")
         if failures and not sources:
             raise Unreachable("no backup can be used", why=failures[0], mend=f"try again; {_OR_WITHOUT}")
         self._report.check += failures
-        return list(sources.values())
+        return [*sources.values(), *sample_sources]
 
     async def _find(self, core: Core) -> list[FoundBackup]:
         identity, revoked = core.site.identity, core.site.trust.revoked()

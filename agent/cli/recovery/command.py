@@ -264,13 +264,15 @@ class Recovery:
 
     def _stage(self) -> None:
         workspace, report, config = self.workspace, self._report, config_path(self._args)
-        sources = self._leave_out_unwitnessed()
+        usable = self._leave_out_unwitnessed()
+        all_backups = [source for source in usable if source.origin]
+        report.backups = [{"made_at": backup.made_at, "from": backup.origin} for backup in all_backups]
+        sources = [source for source in usable if not source.has_only_samples]
         backups = [source for source in sources if source.origin]
-        report.backups = [{"made_at": backup.made_at, "from": backup.origin} for backup in backups]
         stage_site(workspace, sources, is_issuer=self._is_issuer, has_fleet=self._has_fleet)
         describe_database(sources, report, has_fleet=self._has_fleet)
-        restore_stores(workspace, backups, report)
-        restore_settings(config, workspace.settings.state_dir, backups, report, is_new_disk=sources == backups)
+        restore_stores(workspace, all_backups, report)
+        restore_settings(config, workspace.settings.state_dir, backups, report, is_new_disk=_is_new_disk(sources))
         report.check += add_settings(config, workspace.found_settings)
         settings = read_recovered_settings(config, workspace)
         describe_budgets(settings, report)
@@ -292,6 +294,15 @@ class Recovery:
                     " a second recovery adds it"
                 )
         return usable
+
+
+def _is_new_disk(sources: Sequence[Source]) -> bool:
+    """Whether the machine has no site, or one that a recovery has begun after the newest backup."""
+    own = next((source for source in sources if not source.origin), None)
+    backup = next((source for source in sources if source.origin), None)
+    if own is None or own.owner is None or backup is None or backup.owner is None:
+        return own is None
+    return backup.owner.identity.site in own.owner.identity.claims.replaces
 
 
 def _require_same_site(identity: Identity, sources: Sequence[Source], *, is_chosen_file: bool) -> None:

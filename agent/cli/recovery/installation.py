@@ -115,8 +115,10 @@ def restore_stores(workspace: Workspace, backups: Sequence[Source], report: Repo
         lacked = set(datasets_in(samples)).difference(own)
         for name in sorted(lacked.union(restore_samples(samples, settings.samples_dir))):
             own.append(name)
-            report.restored.append(f"the samples of {name}; the agent repeats later erasures before they are used")
+            report.restored.append(f"the samples of {name}; they stay locked until later erasures are repeated")
             report.lost.append(f"samples and labels of {name} from {utc(backup.made_at)} until the loss")
+        if backup.has_only_samples:
+            continue
         if totals := restore_totals(backup.folder / StateFile.TOTALS, settings.totals_path):
             report.restored.append(f"totals of streams: {totals}")
         if usage := restore_usage(backup.folder / StateFile.USAGE, settings.usage_path):
@@ -133,6 +135,8 @@ def restore_settings(
     if not backups:
         if write_new_settings(config, render({"site.name": report.name, "site.state_dir": state_dir})):
             report.lost.append(f"the site's own settings: {config} has the defaults")
+        elif is_new_disk:
+            report.lost.append(f"the site's own settings, beyond those in {config}")
         return
     text = backups[0].settings
     later_changes = f"changes to its settings file from after {utc(backups[0].made_at)}"

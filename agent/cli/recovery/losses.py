@@ -61,6 +61,11 @@ def describe_database(sources: Sequence[Source], report: Report, *, has_fleet: b
         report.lost.append(f"application tokens{since} that are older than the damage, and the damaged rows")
     else:
         report.lost.append(f"the site's own {_DATABASE}{since}")
+    if backups and has_fleet and backups[0].is_before_witnesses:
+        report.check.append(
+            f"the backup is from 0.4 or earlier, so no witness may know the revocations and erasures{since}:"
+            " see atoll app token list and atoll code list, and repeat them"
+        )
     if backups and not has_fleet:
         report.check.append(f"no other site knows of revocations, erasures and catalog changes{since}: repeat them")
 
@@ -89,9 +94,9 @@ def describe_lost_disk(config: Path, settings: SiteSettings, backups: Sequence[S
     if backups and settings.sources:
         report.lost.append(f"totals of streams and drawn lines from after {utc(backups[0].made_at)}")
     kinds = [HISTORY]
-    if settings.sources:
+    if settings.sources or not backups:  # without a backup, its former settings are not known
         kinds += [EVENTS, SNAPSHOTS]
-    if collecting:
+    if collecting or not backups:
         kinds.append(AWAITED_FEEDBACK)
     report.lost += [kind.title for kind in kinds if not kind.files(settings)]
     report.lost.append("its drain, if it had one with --keep")

@@ -2,9 +2,9 @@
 
 import asyncio
 import shutil
-from collections.abc import Sequence
+from collections.abc import Collection, Sequence
 from contextlib import suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from pathlib import Path
 from tempfile import mkdtemp
 
@@ -39,6 +39,10 @@ class Source:
     settings: str = ""
     is_damaged: bool = False
     """Whether the database has lost rows, now or at an earlier start."""
+    is_before_witnesses: bool = False
+    """A backup of 0.4 or earlier, whose site has told nobody of its later revocations."""
+    has_only_samples: bool = False
+    """An older backup, which adds the samples that a newer one lacks."""
 
     @property
     def database(self) -> Path:
@@ -116,8 +120,19 @@ def unpack_backup(workspace: Workspace, path: Path, secret: str | BackupKey, ori
     asyncio.run(_examine(folder / StateFile.DATABASE))
     if any(folder.glob(DAMAGED_DATABASES)):
         raise Corruption(f"the database in the backup from {origin} is damaged", mend="choose an earlier backup")
-    ensure_note_secret(folder / StateFolder.IDENTITY)
-    return Source(folder, keystore.load_certificates(folder / StateFolder.IDENTITY), about["made_at"], origin, settings)
+    identity_dir = folder / StateFolder.IDENTITY
+    is_before_witnesses = not (identity_dir / SECRET_FILE).exists()
+    ensure_note_secret(identity_dir)
+    owner = keystore.load_certificates(identity_dir)
+    return Source(folder, owner, about["made_at"], origin, settings, is_before_witnesses=is_before_witnesses)
+
+
+def keep_only_samples(backup: Source, datasets: Collection[str]) -> Source:
+    """Return a backup that adds nothing but the samples of these data sets. Blocks."""
+    for folder in (backup.folder / StateFolder.SAMPLES).glob("*/"):
+        if folder.name not in datasets:
+            shutil.rmtree(folder)
+    return replace(backup, has_only_samples=True)
 
 
 async def _examine(database: Path) -> None:

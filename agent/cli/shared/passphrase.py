@@ -10,19 +10,20 @@ from agent.foundation.errors import UsageError
 from agent.identity.passphrase_normalization import PASSPHRASE_CHARS_MIN, normalized
 
 ROOT_KEY = "the cluster's root key"
+OPTION = "--passphrase-file"
 FILE_BYTES_MAX = 1 << 16
 """Far above any passphrase; refuses a device or another file given by mistake."""
 
 
-def known_passphrase(source: Path | None, of: str = ROOT_KEY) -> str:
-    """The passphrase that opens ``of``: the first line of ``source``, else asked for.
+def known_passphrase(source: Path | None, of: str = ROOT_KEY, option: str = OPTION) -> str:
+    """The passphrase that opens ``of``: the first line of ``source``, which ``option`` names, else asked for.
 
     Raises:
         UsageError: there is no terminal to ask on, or the file cannot be read.
     """
     if source is not None:
         return read_line(source, FILE_BYTES_MAX)
-    return _asked(f"Passphrase of {of}: ", of)
+    return _asked(f"Passphrase of {of}: ", of, option)
 
 
 def new_passphrase(source: Path | None, of: str = ROOT_KEY) -> str:
@@ -55,10 +56,10 @@ def new_passphrase(source: Path | None, of: str = ROOT_KEY) -> str:
     return text
 
 
-def _asked(question: str, of: str) -> str:
+def _asked(question: str, of: str, option: str = OPTION) -> str:
     if not sys.stdin.isatty():
         raise UsageError(
-            f"{of} needs a passphrase", why="there is no terminal to prompt for it", mend="give --passphrase-file FILE"
+            f"{of} needs a passphrase", why="there is no terminal to prompt for it", mend=f"give {option} FILE"
         )
     text = getpass.getpass(question)
     try:
@@ -67,6 +68,6 @@ def _asked(question: str, of: str) -> str:
         raise UsageError(
             "the passphrase has a character that cannot be read",
             why="this terminal does not send UTF-8",
-            mend="set the terminal to UTF-8, or give --passphrase-file FILE",
+            mend=f"set the terminal to UTF-8, or give {option} FILE",
         ) from None
     return text

@@ -46,6 +46,8 @@ def budget_lines(ledger: Json) -> Iterator[str]:
         yield "NOT COVERED: something has also left it without noise, and no epsilon bounds that"
     if ledger.get("person") and ledger["spent"] and ledger["spent_unit"] != "person":
         yield f"NOT FOR A PERSON: some releases protect single rows, and not all rows of one {clean(ledger['person'])}"
+    if former := ledger.get("former_epsilon_total"):
+        yield f"CHECK THE SETTINGS: epsilon_total was {former:g} before this site was restored"
     if ledger["is_in_doubt"]:
         yield (
             "NOT CONFIRMED: this site was restored, copied or damaged, or these data may have had another ledger, "

@@ -57,6 +57,8 @@ def retire(args: argparse.Namespace) -> int:
     holdings = holdings_of(client, "retire", site=site.hex())
     result: Json = {"site": site.hex(), "name": name, "is_revoked": False, **as_json(holdings), "warnings": []}
     result |= plan_hand_over(client, who) if issuer else {}
+    held_backups = _warn_of_held_backups(client, name)
+    result["warnings"] = [*result["warnings"], *held_backups]
     is_running = any(row["id"] == site.hex() and not row.get("is_away") for row in known.sites)
     if is_running and not args.force:
         _require_dispensable(who, holdings)
@@ -81,10 +83,25 @@ def retire(args: argparse.Namespace) -> int:
             client, known, lambda now: sign_revocation(now.log, site, args.reason, signer, wall(), name)
         )
     is_clear = not any(holding["action"] in ("refuse", "unknown") for holding in holdings)
-    is_clear &= USAGE_LEFT not in result["usage_warnings"]
+    is_clear &= not held_backups and USAGE_LEFT not in result["usage_warnings"]
     advice = "you can switch its machine off" if is_clear else "keep its disk until you have dealt with the warnings"
     text = f"{who} is revoked{', and its issuer key removed' if issuer else ''}; {advice}"
     return print_result(args, known, text, result | {"is_revoked": True})
+
+
+def _warn_of_held_backups(client: AdminClient, name: str) -> list[str]:
+    """The sites send their newest backup elsewhere by themselves, unless their settings allow no other holder."""
+    try:
+        rows = client.get("/1/backups/fleet")["sites"]
+    except AtollError:  # a site of 0.4 does not know, and a retirement must not depend on it
+        return []
+    owners = [clean(row["name"]) for row in rows if row["held_at"] == [name]]
+    if not owners:
+        return []
+    return [
+        f"only {clean(name)} holds the last backup of {abridged(owners, NAMES_SHOWN_MAX)}; keep its disk until"
+        " atoll backups list --all shows another holder, and take it out of their backups.sites"
+    ]
 
 
 def _successor(args: argparse.Namespace, known: VerifiedTrustLog, retired: bytes) -> str | None:

@@ -67,6 +67,7 @@ class BackupSchedule:
         self._next_at = 0.0
         self._retry_s = RETRY_S_MIN
         self._reread_at = -math.inf
+        self._has_searched = False
 
     def standing(self) -> Standing:
         """Judge the last round. It reads only memory."""
@@ -159,12 +160,16 @@ class BackupSchedule:
         else:
             holders = self._choose_holders(outcome)
 
-        if not (is_ordered or settings.folder) and core.site.transfers.closed_for_s(monotonic_s()):
-            outcome.waiting = f"this site {core.site.transfers.why_waiting()}"
-            return
-        if newest is None and holders and core.site.identity.claims.replaces:
+        is_closed = not (is_ordered or settings.folder) and core.site.transfers.closed_for_s(monotonic_s()) > 0
+        is_new_machine = newest is None and holders and core.site.identity.claims.replaces
+        if is_new_machine and not (is_closed and self._has_searched):  # a metered site pays for each search
             await self._find_former_holders(outcome)
         terms = self._compute_terms(labels, await asyncio.to_thread(self._digest_settings_file))
+        if is_closed:
+            outcome.waiting = f"this site {core.site.transfers.why_waiting()}"
+            if newest is not None and newest.backup.description.terms != terms:
+                outcome.warnings.append(f"the settings have changed since, and {outcome.waiting}")
+            return
         if newest is None or is_ordered or self._is_due(newest.backup, terms, holders):
             newest = await self._maker.make(self._memory.began_at, terms, holders, has_residency=bool(labels))
         outcome.newest = newest.backup
@@ -330,7 +335,8 @@ class BackupSchedule:
 
     async def _find_former_holders(self, outcome: Round) -> None:
         """A recovered site remembers only the holders from before its backup was made."""
-        found, _ = await search_backups(self._core)
+        found, unanswered = await search_backups(self._core)
+        self._has_searched = bool(found) or not unanswered
         forgotten = {holder for entry in found for holder in entry.holders if holder not in outcome.held}
         for holder in forgotten:
             await self._ask_holder(outcome, holder.site, None)

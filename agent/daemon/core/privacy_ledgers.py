@@ -10,7 +10,7 @@ from collections import defaultdict
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
-from math import ceil
+from math import ceil, inf
 from random import Random
 from typing import Any
 
@@ -50,6 +50,8 @@ SUCCESSION_KEY = "privacy_succession "
 """Start of the key of the row with a ``Succession``, as JSON; the data set follows."""
 SOURCE_KEY = "privacy_source "
 """Start of the key of the row with the path and the query that a ledger was last charged for; the data set follows."""
+LOWER_BUDGET_KEY = "privacy_lower_budget "
+"""Start of the key of the row with the ``epsilon_total`` that restored settings have exceeded; the data set follows."""
 FORMER_KEY = "privacy_former"
 """The row with the identity whose ledgers a recovered site has taken over, until its first start has noted that."""
 
@@ -123,6 +125,7 @@ class PrivacyLedgers:
         self.lacks_witness = False
         """No witness has answered when a budget was to be used for the first time."""
         self._sources: dict[str, str] = {}
+        self._lower_budgets: dict[str, float] = {}
         self.before_merge: dict[str, Curve] = {}
         """The total of each ledger before its notes raised it, while it waits for a confirmation."""
         self.changed = asyncio.Event()
@@ -149,6 +152,7 @@ class PrivacyLedgers:
         self._confirmed = dict(await self._rows(CONFIRMED_KEY))
         self._closed_s = {name: float(at) for name, at in await self._rows(CLOSED_KEY)}
         self._sources = dict(await self._rows(SOURCE_KEY))
+        self._lower_budgets = {name: float(budget) for name, budget in await self._rows(LOWER_BUDGET_KEY)}
         for name, value in await self._rows(SUCCESSION_KEY):
             with suppress(ValueError, TypeError):  # the witnesses raise the question again
                 self.successions[name] = Succession(**orjson.loads(value))
@@ -221,6 +225,20 @@ class PrivacyLedgers:
                 self._closed_s[dataset] = closed_s
             if summary.source:
                 self._sources.setdefault(dataset, summary.source)
+
+    async def note_former_budget(self, dataset: str, budget: float) -> None:
+        """Remember the ``epsilon_total`` from before a loss, if the restored settings allow more."""
+        if budget and self._exceeds(dataset, budget):
+            await self._store.commit([Put("meta", {"key": LOWER_BUDGET_KEY + dataset, "value": str(budget)})])
+            self._lower_budgets[dataset] = budget
+
+    def former_budget(self, dataset: str) -> float | None:
+        """Return that, while the settings exceed it and the operator has not confirmed the ledger."""
+        budget = self._lower_budgets.get(dataset)
+        return budget if budget and dataset in self._datasets and self._exceeds(dataset, budget) else None
+
+    def _exceeds(self, dataset: str, budget: float) -> bool:
+        return (self.ledger(dataset).floor.epsilon_total or inf) > budget
 
     async def resume(self, dataset: str) -> None:
         """End the doubt about a restored ledger that is proven to have every charge."""
@@ -492,7 +510,8 @@ class PrivacyLedgers:
             known = self.cycles_with_epsilon(dataset) if is_in_doubt else []
             return ledger.confirm(spent, [one for one in known if self._is_open(one.id)], is_for_person=is_for_person)
 
-        rows = [Put("meta", {"key": CONFIRMED_KEY + dataset, "value": loss})]
+        rows: list[Write] = [Put("meta", {"key": CONFIRMED_KEY + dataset, "value": loss})]
+        rows.append(Delete("meta", (LOWER_BUDGET_KEY + dataset,)))
         if is_in_doubt:
             rows.append(Put("meta", {"key": CLOSED_KEY + dataset, "value": str(now_s)}))
         async with self._answering:
@@ -500,6 +519,7 @@ class PrivacyLedgers:
             await self._change(dataset, confirmed, [*rows, _succession_row(dataset, succession)])
             self.successions[dataset] = succession
         self._confirmed[dataset] = loss
+        self._lower_budgets.pop(dataset, None)
         self.before_merge.pop(dataset, None)
         if is_in_doubt:
             self._closed_s[dataset] = now_s

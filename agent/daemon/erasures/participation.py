@@ -18,7 +18,7 @@ from agent.daemon.erasures.exchange import Exchange, batches
 from agent.daemon.erasures.order_book import OrderBook
 from agent.daemon.erasures.site_search import Outcome, SiteSearch
 from agent.daemon.learning.supervisor import LearningSupervisor
-from agent.drivers.database.erasure_journal import Journal
+from agent.drivers.database.erasure_journal import Entry, Journal
 from agent.drivers.database.sample_store import read_oldest_time
 from agent.drivers.system.clock import monotonic_s, wall_s
 from agent.foundation.errors import AtollError
@@ -216,7 +216,8 @@ class Participation:
         additions = []
         for erasure, outcome in outcomes.items():
             reason = "; ".join(dict.fromkeys(outcome.obstacles)) or search.describe_limits()
-            statement = Statement(erasure, wall_s(), "incomplete", outcome.was_found, reason[:REASON_CHARS_MAX])
+            was_found = outcome.was_found or self._was_found_by_open_order(erasure, outcome.addition.entries[0])
+            statement = Statement(erasure, wall_s(), "incomplete", was_found, reason[:REASON_CHARS_MAX])
             if not outcome.obstacles:
                 statement = replace(statement, state="done")
                 additions.append(Journal(entries=(replace(outcome.addition.entries[0], order=erasure, ids=()),)))
@@ -229,6 +230,17 @@ class Participation:
             self._publish()
         await book.state(statements)
         self._applied.update(ids)
+
+    def _was_found_by_open_order(self, erasure: bytes, entry: Entry) -> bool:
+        """An order that only completes another finds nothing itself, but its key is not mistyped."""
+        book = self._book
+        return any(
+            earlier.persons == entry.persons
+            and self._is_in_state(earlier.attempted, "incomplete")
+            and book.own[earlier.attempted].was_found
+            and _supersedes(book.orders[erasure], book.orders[earlier.attempted])
+            for earlier in self._supervisor.journal.journal.entries
+        )
 
     async def _add_to_journal(self, additions: Sequence[Journal]) -> None:
         if additions:

@@ -5,8 +5,6 @@ nothing before a witness had the charge. Such a site cannot spend while it is cu
 backups makes the promise. It holds until a witness has a note without it.
 """
 
-import logging
-import math
 from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Annotated, Final
@@ -29,8 +27,6 @@ BOUND_KEY: Final = "privacy_bound"
 """The ``meta`` row that says whether a witness may have a binding note."""
 WITNESS_S: Final = 20.0
 """A release waits this long for a witness; a request for statistics must not time out meanwhile."""
-
-_log = logging.getLogger("atoll.privacy")
 
 
 @dataclass(frozen=True, slots=True)
@@ -98,10 +94,8 @@ class BudgetNote:
             return
         complete = []
         for summary in budgets.ledgers:
-            if 0 < summary.budget < (self._ledgers.ledger(summary.dataset).floor.epsilon_total or math.inf):
-                text = "epsilon_total of %s was %g before the loss; correct the settings, then confirm its budget"
-                _log.warning(text, summary.dataset, summary.budget)
-            elif summary.is_complete:
+            await self._ledgers.note_former_budget(summary.dataset, summary.budget)
+            if summary.is_complete and not self._ledgers.former_budget(summary.dataset):
                 complete.append(summary.dataset)
         for dataset in await self._witnesses.find_accounted(complete):
             await self._ledgers.resume(dataset)

@@ -77,7 +77,8 @@ class AdminPrivacy:
         (``spent`` and all of these), accounts [{name, protection, updates, evaluations, answers, epsilon (None: no
         noise), unit, first_at, last_at}], person (the data set's column; None: it names none), budget_unit (what the
         floor demands), spent_unit (what ``spent`` holds for), predecessor (while in doubt: who may have spent of the
-        same data, in words; ``spent_max`` includes it), waits_for_witness. A unit is ``record`` or ``person``.
+        same data, in words; ``spent_max`` includes it), waits_for_witness, and former_epsilon_total if restored
+        settings allow more than the site last did. A unit is ``record`` or ``person``.
         """
         return [self._describe_ledger(self._ledgers.ledger(one)) for one in self._ledgers.names()]
 
@@ -96,6 +97,7 @@ class AdminPrivacy:
         )
         return {
             **_budget(ledger),
+            **({"former_epsilon_total": total} if (total := self._ledgers.former_budget(ledger.dataset)) else {}),
             "predecessor": ", ".join(f"{who} has spent epsilon {epsilon:.2f}" for who, epsilon in former) or None,
             "waits_for_witness": ledger.is_in_doubt and self._ledgers.waits_for_witness(ledger.dataset),
             "unknown_jobs": [
@@ -107,6 +109,15 @@ class AdminPrivacy:
 
     def check(self) -> Finding:
         """Whether a budget waits for a confirmation."""
+        for name in self._ledgers.names():
+            if total := self._ledgers.former_budget(name):
+                evidence = (
+                    f"epsilon_total of {name} was {total:g} before the loss, and the restored settings allow more"
+                )
+                mend = (
+                    f"correct the settings and run atoll reload; then run atoll dataset confirm {name} --spent EPSILON"
+                )
+                return Finding("privacy-ledgers", "problem", evidence, mend, readers=~Reader.STATUS)
         if names := self._ledgers.unconfirmed():
             evidence = (
                 f"releases of {', '.join(names)} may be missing, so nothing leaves until you confirm what was spent"

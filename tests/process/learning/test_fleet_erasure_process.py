@@ -131,6 +131,13 @@ def test_an_open_order_spares_later_visits_and_ends_with_a_second_order_that_dec
     ]
 
 
+def test_a_second_order_that_only_decides_on_spellings_is_no_mistyped_key(fleet):
+    hub, kiel, _ = fleet
+    for name in ("Jörg", "Joerg"):
+        assert feedback(kiel, "risk", ask(kiel, "risk", {"patient": name, "note": "coughs"}), "ill")[0] == 200
+    assert [erase(hub, "Jörg", *options)[0] for options in ((), ("--similar", "keep"))] == [1, 0]
+
+
 def test_a_site_waits_while_it_has_samples_that_a_recovery_has_set_aside(fleet):
     hub, kiel, _ = fleet
     shutil.copytree(kiel.state_dir / "samples/visits", kiel.state_dir / "replaced-1/visits")

@@ -13,7 +13,9 @@ import pytest
 from daemon_cluster import Daemon, found, running, scratch, token_for, wait_for
 from laptop import invited
 
+from agent.drivers.database.sample_store import Sample, SampleStore
 from agent.drivers.system import keystore
+from agent.drivers.system.clock import wall_s
 from agent.identity.certificates import issue_site
 
 pytestmark = [pytest.mark.process, pytest.mark.timeout(400)]
@@ -151,6 +153,44 @@ def test_a_damaged_database_gets_its_tokens_back_and_keeps_those_made_since(flee
 
     assert (is_accepted(shop, earlier), is_accepted(shop, later)) == (True, True)
     assert not list(shop.state_dir.glob("atoll.db.damaged*"))
+
+
+def test_damaged_samples_come_from_the_last_backup_that_has_them(fleet):
+    shop = fleet.shop
+    settings = shop.config.read_text()
+    folder = shop.state_dir / "samples/visits"
+    with closing(SampleStore(folder)) as store:
+        store.add(Sample("kept", wall_s(), "random", cells={"age": 1}))
+    shop.config.write_text(settings.replace("[backups]\n", "[backups]\nsamples = true\n"))
+    shop.cli("reload")
+    assert shop.json("backups", "now")["datasets"] == ["visits"]
+    with (folder / "samples.db").open("r+b") as database:
+        database.write(bytes(4096))
+    assert shop.json("backups", "now")["datasets"] == []
+    shop.stop()
+
+    recover(shop, fleet.token(), *fleet.backup_key)
+
+    with closing(SampleStore(folder)) as store:
+        assert store.ids() == ["kept"]
+    shutil.rmtree(folder)
+    shop.config.write_text(settings)
+    fleet.start(shop)
+
+
+def test_a_second_recovery_adds_the_backup_and_its_settings_to_a_site_that_began_without_them(fleet):
+    shop = fleet.shop
+    kiosk = create_token(shop, "kiosk")
+    shop.cli("backups", "now")
+    shop.crash()
+    shutil.rmtree(shop.state_dir)
+    shop.configure("[network]\ninbound = false\n")
+    assert any("own settings" in line for line in recover(shop, fleet.token(), "--without-backup")["lost"])
+
+    recover(shop, fleet.token(), *fleet.backup_key)
+    fleet.start(shop)
+
+    assert (is_accepted(shop, kiosk), "[backups]" in shop.config.read_text()) == (True, True)
 
 
 def test_the_root_key_does_not_replace_a_running_site(fleet):

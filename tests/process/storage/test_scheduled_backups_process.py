@@ -217,6 +217,9 @@ def test_a_metered_site_waits_for_its_hours_and_holds_nothing_unasked(fleet):
     wait_for(lambda: "hours for transfers" in standing(lyon)["note"], 60, "it waits", [lyon])
     assert not held(hub, "lyon")
     assert "hub" in lyon.json("backups", "now")["held_at"]
+    lyon.configure(fleet.hidden + fleet.setting + link + '[log]\nlevel = "debug"\n')
+    lyon.cli("reload")
+    wait_for(lambda: "settings have changed since" in standing(lyon)["note"], 60, "it says what is missing", [lyon])
 
     fleet.turn_on(hub, 'sites = ["lyon"]')
     assert "hours for transfers" in hub.cli("backups", "now", ok=False).stderr
@@ -247,3 +250,11 @@ def test_neither_a_damaged_database_nor_an_empty_successor_displaces_good_backup
     bonn.cli("join", token_for(hub, "bonn"))
     start_and_back_up()
     assert bonn.admin.post("/1/backups/fetch", {"id": min(good)})["is_revoked"]
+
+
+def test_a_retirement_warns_of_the_backups_that_only_that_site_holds(fleet):
+    fleet.turn_on(fleet.hub, 'sites = ["bonn"]')
+    assert fleet.hub.json("backups", "now")["held_at"] == ["bonn"]
+    done = fleet.hub.cli("site", "retire", "bonn", "--yes", "--grace", "1s")
+    assert "only bonn holds the last backup of hub" in done.stderr
+    assert "switch its machine off" not in done.stdout

@@ -367,6 +367,11 @@ async def test_a_budget_waits_if_the_restored_settings_allow_more_than_the_last_
     await shop.notes.wait_until_merged()
     await asyncio.sleep(3 * sealed_notes.PATIENCE_S)
     assert shop.ledgers.unconfirmed() == unconfirmed
+    await shop.stop()
+    await shop.start()
+    assert shop.ledgers.former_budget("d") == (20.0 if unconfirmed else None)
+    await shop.ledgers.confirm("d", 7.0)
+    assert shop.ledgers.former_budget("d") is None
 
 
 async def test_a_budget_waits_for_the_only_witness_that_has_its_last_charge(fleet):
