@@ -9,6 +9,13 @@ requests. Requests are independent, and most sites have no earlier samples, whic
 for 400 to 20,000 requests. It is looked at whenever they have grown by a fifth and by 25, which is less often than at a
 site. One-sided labels cannot show that a candidate is better, so it should not be accepted then.
 
+**Failures.** Devices report every four hours, and a complete log arrives each week, for eight weeks. A failure lasts 8
+to 48 hours and a false alarm 4 to 24, and a version sees all of it or nothing. Atoll's own code groups the readings,
+decides after each log, and probes the alarms; there are 200 seeds. With a new candidate each week, the run takes 16
+weeks, and counts if any of them is accepted. All 16 are equally good, and know the earlier readings by heart. Where
+the labels lack a kind, it makes up half of all failures, and one sensor shows it. *Each reading as a case* is the rule
+of earlier releases. `python benchmarks/bench_learning.py --failures` measures only these tables.
+
 The tables *Labels*, *Comparison* and *Drift* simulate sites on Fashion-MNIST (Zalando Research, MIT licence), whose
 labels stand in for a person. Atoll's own code chooses the samples, decides and watches for drift. Training is FedAvg of
 a small network in numpy, not an Atoll job.
@@ -25,6 +32,7 @@ among up to 10,000 later images. Accuracy is measured on 10,000 others. Five see
 classes changes by the hour, and the light follows the day. There are no seasons, and no weather.
 """
 
+import argparse
 import copy
 import gzip
 import subprocess
@@ -36,6 +44,7 @@ from statistics import fmean
 
 import harness  # noqa: F401 - makes the tests' helpers importable
 import numpy as np
+from learning_failures import failure_situations
 from learning_situations import by_person, situations
 from PIL import Image
 from report import Row, publish, row
@@ -218,6 +227,12 @@ def drift_alarms(train, test) -> list[Row]:
 
 
 def main() -> None:
+    parser = argparse.ArgumentParser()
+    parser.add_argument("--failures", action="store_true", help="only the situations with failures of devices")
+    is_only_failures = parser.parse_args().failures
+    publish("learning", failure_situations())
+    if is_only_failures:
+        return
     train, test = fashion("train"), fashion("t10k")
     with threadpool_limits(1):
         publish("learning", situations() | retraining(train, test) | {"Drift": drift_alarms(train, test)})

@@ -11,7 +11,9 @@ from agent.audit.admin_commands import command_decision, command_in
 from agent.audit.hash_chain import AuditEntry, Decision
 from agent.foundation.ids import SiteId
 
-Action: TypeAlias = Literal["viewed", "searched", "labelled", "exported", "backed up", "forgot", "released", "drew"]
+Action: TypeAlias = Literal[
+    "viewed", "searched", "labelled", "exported", "backed up", "forgot", "released", "drew", "accepted", "declined"
+]
 
 TEXT_BYTES_MAX: Final = 180
 """Fits into a text of an entry, with its prefix."""
@@ -37,7 +39,7 @@ def access_decision(dataset: str, action: Action, by: str, site: SiteId, detail:
 
 
 class AccessReport:
-    """Has a row for each erasure, and one for all other entries of the same day, person, action and data set."""
+    """Has a row for each erasure and verdict, and one for all other entries of a day, person, action and data set."""
 
     def __init__(self) -> None:
         self.rows: dict[object, dict[str, Any]] = {}
@@ -53,7 +55,8 @@ class AccessReport:
         dataset, action, detail = subject.groups("")
 
         day = entry.at_ms // _DAY_MS
-        key = entry.sequence if action == "forgot" else (day, command["by"], action, dataset)
+        is_alone = action in ("forgot", "accepted", "declined")
+        key = entry.sequence if is_alone else (day, command["by"], action, dataset)
         new_row = {"at": command["at"], "by": command["by"], "action": action, "dataset": dataset, "entries": 0}
         row = self.rows.setdefault(key, new_row)
         row["entries"] += 1

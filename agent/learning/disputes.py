@@ -26,6 +26,8 @@ THUMBNAILS_MAX = 256
 DISPUTES_PER_AGREED = 2
 FRAMES_REMEMBERED = 5
 """After so many other disputes at a camera, an object in the same place counts as a new one."""
+OUTCOMES = {1: "win", -1: "loss", 0: "tie"}
+"""What a person is told for each result of ``gain``."""
 
 
 def error(answer: Label | None, label: Label) -> float:

@@ -60,6 +60,10 @@ class Story:
         self.linz.atoll("stream", "list")
         step("With the next logs, each plant compares both versions on failures that neither has seen")
         self.import_logs(week)
+        self.until_all("has compared them", partial(self.has_scored, week))
+        step("Ten failures prove nothing, so each plant's manager looks at the disputed ones, and decides")
+        for name in PLANTS:
+            self.review(name)
         self.until_all("serves the new version", self.has_switched)
         self.linz.atoll("learning", "status", "--fleet")
 
@@ -93,6 +97,21 @@ class Story:
             machines.maintenance_log(readings).to_csv(log := site.path("/srv/repairs.csv"), index=False)
             say(log.read_text())
             site.atoll("dataset", "import-log", "machines", log, *options)
+
+    def has_scored(self, week, name):
+        """Whether the plant has run both versions on the week's readings, and has added the other plant's cases."""
+        comparison = self.learning(name)["comparisons"][0]
+        return comparison["labels"] == sum(week.plant == name) and "2 sites" in comparison["failures"]["summary"][-1]
+
+    def review(self, name):
+        """Play the manager, who accepts a candidate that has won some cases, has lost none, and keeps the alarms."""
+        site = self.fleet.site(name)
+        until(f"{name} has checked the alarms", lambda: not site.json("learning", "review", "machines")["is_checking"])
+        site.atoll("learning", "review", "machines")
+        review = site.json("learning", "review", "machines")
+        if {dispute["outcome"] for dispute in review["disputes"]} != {"win"} or review["lost_alarms"]:
+            raise Failed(f"the manager of {name} would not accept the new version")
+        site.atoll("learning", "accept", "machines", review["comparison"]["version"])
 
     def has_switched(self, name):
         learning = self.learning(name)

@@ -165,7 +165,8 @@ def import_log(args: argparse.Namespace) -> int:
     labels = log.joined(readings, dataset["task"])
     count, unknown = _send_feedback(client, path, labels), sorted(log.lines - {line for *_, line, _ in labels})
     due = [sample_id for _, at, sample_id, *_ in readings if sample_id and at < complete_until]
-    settled = sum(client.post(f"{path}/settle", {"ids": ids})["settled"] for ids in _batches(due) if ids)
+    bodies = [{"ids": ids, "until": complete_until} for ids in _batches(due)] if args.complete_until else []
+    settled = sum(client.post(f"{path}/settle", body)["settled"] for body in bodies)
     if args.json:
         print_json({"labelled": count, "unknown": len(unknown), "settled": settled, "renamed": renamed})
         return int(not (count or settled))

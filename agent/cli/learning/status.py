@@ -64,6 +64,8 @@ def status(args: argparse.Namespace) -> int:
     notes = [(row["site"], f"{row['dataset']}: {note}") for row in rows for note in _notes(row)]
     notes += [(site, group["why"]) for group in incomplete for site in group["sites"]]
     for site, comparison in compared:
+        summary = (comparison.get("failures") or {}).get("summary", ())
+        notes += [(site, f"{comparison['model']}: {sentence}") for sentence in summary]
         if why := comparison.get("reason") or comparison["obstacle"]:
             notes.append((site, f"{comparison['model']}:{comparison['version']}: {why}"))
     for site, note in (*notes, *found.describe_failures().items()):

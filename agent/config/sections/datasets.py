@@ -122,6 +122,12 @@ class DatasetPart:
     """Declares that whether a request gets feedback depends neither on its answer nor on its label. The site then uses
     feedback even if it looks one-sided."""
 
+    required_cases: Annotated[Path, absolute_path] = setting(
+        NO_PATH, FILE_ONLY, example="/srv/failures.csv", is_private=True
+    )
+    """A CSV file with rows that every candidate must give the right class: the model's columns, and `label`. The site
+    declines a candidate that gets one wrong; see docs/publish/comparison.md."""
+
     train_on_samples: bool = setting(True, FILE_ONLY)
     """Whether jobs and statistics get the labelled samples. With `false`, these only measure and compare models."""
 

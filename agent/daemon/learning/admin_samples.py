@@ -17,6 +17,7 @@ from aiohttp import web
 from agent.bundles.column_kinds import column_name
 from agent.config.data_origins import source_origins
 from agent.config.sections.people import is_listed
+from agent.config.settings import SiteSettings
 from agent.daemon.api.json_bodies import Json, answer, read_object
 from agent.daemon.api.requester import Requester, requester_of
 from agent.daemon.api.roles import PageRoute, View
@@ -73,7 +74,7 @@ class AdminSamples:
         access = self._access
         name = str(arguments["dataset"])
         requester = access.admit(settings, "datasets", name)
-        self._require_collecting(name)
+        require_collecting(self._core.settings, name)
         if name not in status["datasets"]:  # the origins of its samples are not known yet
             raise Busy("the data set is not open", mend="try again")
         origins = [*sample_origins(self._core, status, name)]
@@ -206,20 +207,20 @@ class AdminSamples:
         if action not in ("exported", "backed up"):
             raise UsageError("action: expected 'exported' or 'backed up'")
         if (name := request.match_info["name"]) not in self._supervisor.abandoned:
-            self._require_collecting(name)
+            require_collecting(self._core.settings, name)
         await self._access.record(await requester_of(request), name, action)
         return answer({})
 
     async def _settle(self, request: web.Request) -> web.Response:
         name, requester = await self._admit(request)
-        body = await read_object(request, ("ids",))
+        body = await read_object(request, ("ids", "until"))
         await self._access.record(requester, name, "labelled", f"{len(body.get('ids', ()))} readings by a complete log")
         return answer(await self._supervisor.call("POST", request.raw_path, body))
 
     async def _release(self, request: web.Request) -> web.Response:
         name, requester = request.match_info["name"], await self._requester(request)
         if name not in self._supervisor.abandoned:
-            self._require_collecting(name)
+            require_collecting(self._core.settings, name)
         await self._access.record(requester, name, "released")
         await self._supervisor.repeat_erasures()
         return answer(await self._supervisor.call("POST", request.raw_path, {}))
@@ -232,7 +233,7 @@ class AdminSamples:
 
     async def _admit(self, request: web.Request) -> tuple[str, Requester]:
         name, requester = request.match_info["name"], await self._requester(request)
-        self._require_collecting(name)
+        require_collecting(self._core.settings, name)
         return name, requester
 
     async def _forget(self, request: web.Request) -> web.Response:
@@ -243,7 +244,7 @@ class AdminSamples:
         requester, is_trial = await requester_of(request), conditions.pop("is_trial", False)
         erasure = Erasure(self._core, self._supervisor)
         if name not in self._supervisor.abandoned and not erasure.has_only_logs(name, conditions):
-            self._require_collecting(name)
+            require_collecting(self._core.settings, name)
         progress = await asyncio.to_thread(ErasureProgress, self._core.settings.state_dir, name, conditions)
         is_erasing_person = "person" in conditions and not is_trial
         async with self._record_failure(requester, name, progress.fail, (Busy,) if is_erasing_person else ()):
@@ -291,10 +292,12 @@ class AdminSamples:
                 await self._access.record(requester, name, "forgot", await fail())
             raise
 
-    def _require_collecting(self, name: str) -> None:
-        if name not in (known := [key for key, one in self._core.settings.datasets.items() if one.collect]):
-            raise NotFound(
-                f"no data set {name!r:.80} collects at this site",
-                why=f"these do: {', '.join(known)}" if known else "",
-                mend="use the site that has the samples; see docs/train/learning.md",
-            )
+
+def require_collecting(settings: SiteSettings, name: str) -> None:
+    """Raise ``NotFound`` unless this data set collects."""
+    if name not in (known := [key for key, dataset in settings.datasets.items() if dataset.collect]):
+        raise NotFound(
+            f"no data set {name!r:.80} collects at this site",
+            why=f"these do: {', '.join(known)}" if known else "",
+            mend="use the site that has the samples; see docs/train/learning.md",
+        )

@@ -1,17 +1,19 @@
 """Tells the learning worker which candidates to compare, and the site's machine what has come of it."""
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from dataclasses import replace
 from fnmatch import fnmatchcase
+from types import MappingProxyType
 
 from agent.catalog.own_versions import DECIDED, OwnVersion
 from agent.config.data_origins import dataset_origin
+from agent.config.sections.datasets import NO_PATH
 from agent.daemon.api.json_bodies import Json
 from agent.daemon.core.feature_interface import Core
 from agent.site.site_events_and_effects import Compared, LookedBack
 from agent.training.origin_policy import ANYONE
 from agent.wire.catalog_documents import ModelVersion, Rollout
-from agent.wire.internal.learning_messages import Candidate, Watched
+from agent.wire.internal.learning_messages import Candidate, CaseCounts, Watched
 from agent.wire.membership_records import Comparison
 from agent.wire.origin import Origin
 
@@ -25,8 +27,13 @@ _REASONS = {
 }
 
 
-def follow_comparisons(core: Core, status: Json) -> tuple[Watched, ...]:
-    """Pass on the verdicts in the worker's ``status``, and return what it is to watch now."""
+def follow_comparisons(
+    core: Core, status: Json, elsewhere: Mapping[str, tuple[CaseCounts, ...]] = MappingProxyType({})
+) -> tuple[Watched, ...]:
+    """Pass on the verdicts in the worker's ``status``, and return what it is to watch now.
+
+    ``elsewhere`` has the evidence of other sites, by ``Candidate.holder``.
+    """
     candidates: dict[str, Candidate] = {}
     previous: dict[str, Candidate] = {}
     for terms, own in compared_here(core):  # first, because a return changes what a candidate has to beat
@@ -39,7 +46,8 @@ def follow_comparisons(core: Core, status: Json) -> tuple[Watched, ...]:
         if not reason and dataset in candidates:  # a sample is held for one candidate
             reason = f"data set {dataset!r} is first used to compare {candidates[dataset].model}"
         if not reason:
-            candidate = candidates[dataset] = _candidate(core, terms, own.candidate, own.served, own.rollout)
+            candidate = _candidate(core, terms, own.candidate, own.served, own.rollout)
+            candidates[dataset] = replace(candidate, elsewhere=elsewhere.get(candidate.holder, ()))
             comparison, details = _verdict(status, dataset, candidate)
             reason = _REASONS[comparison] if candidate.is_ready or comparison in DECIDED else _NOT_LOADED
             if (
@@ -52,8 +60,11 @@ def follow_comparisons(core: Core, status: Json) -> tuple[Watched, ...]:
                 reason = "atoll learning status at that site says why"
         if (comparison, reason) != (own.comparison, own.reason):
             core.driver.feed(Compared(own.candidate.name, own.rollout, comparison, reason))
+    switching = {terms.better_on for terms, own in compared_here(core) if _is_switching(own)}
     return tuple(
-        Watched(name, " ".join(versions), candidates.get(name), _metric(core, name), previous.get(name))
+        Watched(
+            name, " ".join(versions), candidates.get(name), _metric(core, name), previous.get(name), name in switching
+        )
         for name, versions in serving(core).items()
     )
 
@@ -75,7 +86,7 @@ def is_verdict_public(core: Core, status: Json, dataset: str) -> bool:
 def may_look_back(core: Core) -> bool:
     """Whether a previous version is kept loaded, or soon will be; only ``follow_comparisons`` ends that."""
     entries = core.site.site_blobs.rollouts.own.by_model.values()
-    return any(own.switch or (own.comparison is Comparison.BETTER and not own.has_passed) for own in entries)
+    return any(own.switch or _is_switching(own) for own in entries)
 
 
 def compared_here(core: Core) -> Iterator[tuple[Rollout, OwnVersion]]:
@@ -95,6 +106,10 @@ def serving(core: Core) -> dict[str, list[str]]:
     return {name: [f"{one}:{versions[one]}" for one in sorted(some & versions.keys())] for name, some in models.items()}
 
 
+def _is_switching(own: OwnVersion) -> bool:
+    return own.comparison is Comparison.BETTER and not own.has_passed
+
+
 def _look_back(core: Core, status: Json, terms: Rollout, own: OwnVersion) -> Candidate | None:
     """Return the previous version while it is compared, or pass on the verdict. A return waits until it is loaded."""
     assert own.switch is not None
@@ -112,7 +127,17 @@ def _candidate(core: Core, terms: Rollout, version: ModelVersion, served: ModelV
     """Another metric makes another comparison."""
     holder = f"{version.name}:{version.version} {served.version} {rollout.hex()} {terms.metric}".rstrip()
     is_ready = core.site.site_models.can_answer(version.name, version.version)
-    return Candidate(version.name, version.version, served.version, holder, is_ready, terms.metric)
+    dataset = core.settings.datasets.get(terms.better_on)
+    return Candidate(
+        version.name,
+        version.version,
+        served.version,
+        holder,
+        is_ready,
+        terms.metric,
+        is_from_job=version.source.startswith("job "),
+        required_cases=str(dataset.required_cases) if dataset and dataset.required_cases != NO_PATH else "",
+    )
 
 
 def _verdict(status: Json, dataset: str, candidate: Candidate) -> tuple[Comparison, str]:

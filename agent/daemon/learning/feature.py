@@ -9,6 +9,7 @@ from agent.daemon.api.derived import answer_with, figures_of, itemized, no_data
 from agent.daemon.audit.access_log import AccessLog
 from agent.daemon.core.feature_interface import Core, Feature
 from agent.daemon.core.findings import Finding, for_each
+from agent.daemon.learning.admin_reviews import AdminReviews
 from agent.daemon.learning.admin_samples import LABEL_VIEW, AdminSamples
 from agent.daemon.learning.comparisons import is_verdict_public
 from agent.daemon.learning.dataset_sites import dataset_sites_route, list_person_datasets
@@ -34,13 +35,14 @@ async def wire_learning(core: Core, audit: AuditLog) -> Learning:
     supervisor = LearningSupervisor(core, journal)
     core.lifecycle.close_later(supervisor.close)
     overview = LearningOverview(core, supervisor)
-    samples = AdminSamples(core, supervisor, AccessLog(core.site, audit))
+    access = AccessLog(core.site, audit)
+    samples, reviews = AdminSamples(core, supervisor, access), AdminReviews(core, supervisor, access)
     core.sample_origins = overview.origins
     core.site.site_blobs.rollouts.is_verdict_public = lambda name: is_verdict_public(core, supervisor.status, name)
 
     return Learning(
         supervisor=supervisor,
-        routes=[*samples.routes(), *overview.routes(), dataset_sites_route(core)],
+        routes=[*samples.routes(), *reviews.routes(), *overview.routes(), dataset_sites_route(core)],
         holdings=learning_holdings(core, supervisor),
         views=[VIEW, LABEL_VIEW],
         questions=[
@@ -56,7 +58,7 @@ async def wire_learning(core: Core, audit: AuditLog) -> Learning:
             figures_of(overview.origins, overview.checks),
         ],
         processes=supervisor.worker.processes,
-        tasks=[supervisor.worker.run, supervisor.keep_tidy],
+        tasks=[supervisor.worker.run, supervisor.keep_tidy, supervisor.pooled.run],
         reconfigure=[supervisor.reconfigure],
     )
 

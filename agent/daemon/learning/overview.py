@@ -125,6 +125,7 @@ class LearningOverview:
                 row["quality"] = Derived(shown_quality(quality, is_here=True), origins, numbered, "samples")
             if problems := row["problems"]:  # the reason of a problem may repeat a part of a request
                 row["problems"] = [Derived(text, origins, text.partition(": ")[0], "samples") for text in problems]
+            row["residencies"] = sorted({origin.residency for origin in origins if origin.residency})
             names = {"dataset": name, "serving": versions.get(name, [])}
             bare = names | shown(status, has_figures=False)
             # A site looks back at its previous version only after the verdict "better".
@@ -174,7 +175,7 @@ def shown(status: Json, *, has_figures: bool) -> Json:
             {key: one[key] for key in ("model", "version", "served", "begun_s")}
             | {"verdict": _VERDICTS.get(one["verdict"], "undecided"), "is_previous": bool(one.get("is_previous"))}
             | figures(one, "wins", "losses", "unlabelled", "obstacle", "reason")
-            | figures(one, "metric", "labels", "model_labelled", "served_value", "candidate_value")
+            | figures(one, "metric", "labels", "model_labelled", "served_value", "candidate_value", "failures")
             # Scripts and older sites take the first for the latest candidate.
             for one in sorted(status.get("comparisons", ()), key=lambda result: bool(result.get("is_previous")))
         ],

@@ -12,6 +12,7 @@ from agent.daemon.core.feature_interface import Core
 from agent.daemon.core.on_demand_worker import Demand, OnDemandWorker
 from agent.daemon.learning.comparisons import follow_comparisons, may_look_back
 from agent.daemon.learning.journal_keeping import JournalKeeper
+from agent.daemon.learning.pooled_evidence import PooledEvidence
 from agent.drivers.processes.child_process import Callbacks
 from agent.drivers.processes.learning_client import LearningClient
 from agent.drivers.system.clock import monotonic_s
@@ -49,6 +50,7 @@ class LearningSupervisor(LearningClient):
         self._reconfigured = asyncio.Event()
         self.status: Json = {"datasets": {}, "problems": []}
         """The worker's last report."""
+        self.pooled = PooledEvidence(core, lambda: self.status)
         self.abandoned: list[str] = []
         """Data sets that have samples and no longer collect."""
         callbacks = Callbacks(self._received, lambda _: None, ping=STATUS_REQUEST)
@@ -130,7 +132,7 @@ class LearningSupervisor(LearningClient):
             settings.storage.blob_reserve_bytes + RESERVE_BYTES,
             tuple(one.collection_terms(name) for name, one in settings.datasets.items() if one.collect),
             tuple(sorted({*self.training().values()})),
-            watched=follow_comparisons(self._core, self.status),
+            watched=follow_comparisons(self._core, self.status, self.pooled.by_holder),
             sources=tuple(Origin("source", name, source.residency) for name, source in settings.sources.items()),
             groups=self._core.site.trust.groups,
             outside=tuple(sorted({version.name for version in versions if version.upstream in public})),

@@ -69,6 +69,10 @@ create index if not exists by_derives_from on provenance (derives_from);
 create trigger if not exists forget_provenance after delete on samples begin
     delete from provenance where owner = old.id;
 end;
+create table if not exists scores (sample text primary key, answer text) without rowid;
+create trigger if not exists forget_score after delete on samples begin
+    delete from scores where sample = old.id;
+end;
 """
 """Earlier releases open the same file, and only they fill ``disputes``.
 The triggers make them erase a request and the keys with a sample.
@@ -400,6 +404,25 @@ class SampleStore:
             (_dumped(label), labeller, at, reserved_below, RESERVE, sample_id, labeller != "model"),
         )
 
+    def scores(self) -> dict[str, str]:
+        """Return what ``set_scores`` has stored."""
+        return dict(self._db.execute("select sample, answer from scores"))
+
+    def set_scores(self, answers: Mapping[str, str]) -> None:
+        """Store the classes that a candidate has given to samples, by their ids."""
+        with self.transaction():
+            query = "replace into scores select id, ? from samples where id = ?"
+            self._db.executemany(query, [(answer, sample_id) for sample_id, answer in answers.items()])
+
+    def clear_scores(self) -> None:
+        """Delete the answers of all candidates."""
+        self._db.execute("delete from scores")
+
+    def has_readings(self) -> bool:
+        """Whether any sample is the reading of a device."""
+        query = "select 1 from provenance where keys glob ? limit 1"
+        return bool(self._db.execute(query, ('*"device":"[^"]*',)).fetchall())
+
     def set_teacher(self, sample_id: str, teacher: str) -> None:
         """Note that a teacher has been asked about a sample."""
         self._db.execute("update samples set teacher = ? where id = ?", (teacher, sample_id))
@@ -469,6 +492,10 @@ class SampleStore:
     def labelled(self) -> Iterator[Sample]:
         """Yield the samples with a label, in the order of labelling."""
         return self._select("label is not null order by labelled_at, rowid")
+
+    def newest_label_time(self) -> float:
+        """Return when the last sample got its first label; 0 if none has one."""
+        return float(self._db.execute("select coalesce(max(labelled_at), 0) from samples").fetchone()[0])
 
     def queue(self, labeller: Labeller | None, count: int, *, skipped: int = 0) -> list[Sample]:
         """Return samples that have this labeller, or no label: the disputed first, then the newest."""

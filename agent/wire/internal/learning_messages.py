@@ -6,7 +6,7 @@ from hashlib import sha256
 from typing import Annotated
 
 from agent.wire.membership_records import Counter
-from agent.wire.messagepack_codec import AtMost
+from agent.wire.messagepack_codec import AtMost, Range
 from agent.wire.origin import Origin
 from agent.wire.residency_matching import Group
 
@@ -96,6 +96,38 @@ class TappedRequests:
     requests: tuple[TappedRequest, ...]
 
 
+_Cases = Annotated[int, Range(0, 10**9)]
+_Lead = Annotated[int, Range(-(10**9), 10**9)]
+
+
+@dataclass(frozen=True, slots=True)
+class CaseCounts:
+    """One site's failures and false alarms in a comparison. Those of several sites can be added up."""
+
+    both_found: _Cases = 0
+    only_served_found: _Cases = 0
+    only_candidate_found: _Cases = 0
+    neither_found: _Cases = 0
+    both_false: _Cases = 0
+    only_served_false: _Cases = 0
+    only_candidate_false: _Cases = 0
+    quiet: _Cases = 0
+    """Readings outside of failures and false alarms."""
+    fresh_failures: _Cases = 0
+    """Those on which the candidate cannot have been trained."""
+    fresh_lead_in_failures: _Lead = 0
+    """Its wins less its losses on these."""
+    fresh_lead: _Lead = 0
+    """The same with false alarms."""
+    gain_by_readings: Annotated[float, Range(-1, 1)] = 0.0
+    """In the metric, if every reading counts."""
+
+    @property
+    def failures(self) -> int:
+        """All that were labelled."""
+        return self.both_found + self.only_served_found + self.only_candidate_found + self.neither_found
+
+
 @dataclass(frozen=True, slots=True)
 class Candidate:
     """A version to compare with the served one. Its model is the collected one, or one which that calls."""
@@ -110,6 +142,11 @@ class Candidate:
     """As the rollout names it; empty: the default for the kind of labels."""
     is_previous: bool = False
     """The site has switched from this version to ``served``, and returns to it if it proves better."""
+    is_from_job: bool = False
+    required_cases: str = ""
+    """The file that the data set's setting names."""
+    elsewhere: tuple[CaseCounts, ...] = ()
+    """Of each other site that compares the same two versions."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -124,6 +161,8 @@ class Watched:
     """As in ``Candidate``, also between comparisons."""
     previous: Candidate | None = None
     """The version before the last switch. It is compared beside ``candidate``, so that neither has to wait."""
+    is_switching: bool = False
+    """A candidate is accepted, and has not passed the rollout's other checks yet."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -9,6 +9,8 @@ FEEDBACK_PATH: Final = "/feedback"
 """The gateway posts an application's labels here."""
 DRIFT_PATH: Final = "/drift/{name}"
 """The control process gets the histories of a data set's drift and quality here."""
+REVIEW_PATH: Final = "/review/{name}"
+"""The control process gets a comparison's disputed cases here, and posts a person's verdict."""
 ERASE_PATH: Final = "/erase"
 """The control process posts the keys of the fleet's erasures here."""
 REPEAT_PATH: Final = "/repeat"
@@ -39,7 +41,7 @@ class SampleRoute(Enum):
     READINGS = "GET", "/readings", None
     """``?after=NEXT``: what a log may label, as ``[DEVICE, TIME, ID, *ADDRESS]``; only waiting readings have an id."""
     SETTLE = "POST", "/settle", None
-    """``{"ids": [ID]}``: these get no more reports, and become samples now."""
+    """``{"ids": [ID], "until": TIME}``: the log is complete up to that time, so these become samples now."""
     FORGET = "POST", "/forget", "admin"
     """Takes the conditions of ``atoll dataset forget``."""
     RELEASE = "POST", "/release", None

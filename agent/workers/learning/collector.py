@@ -89,6 +89,11 @@ class Collector:
         self._waiting_steps: DeviceTable[float] = DeviceTable()
         self.thinned_until: float = self.store.fact("thinned_until") or 0.0
         """Up to this time, usual readings have given way and failures have stayed, so they are no fair sample."""
+        self._complete_until: float = self.store.fact("complete_until") or 0.0
+        """A log has all failures up to this time of the readings."""
+        self._has_readings = self.store.has_readings()
+        self.scored_until: float = self.store.fact("scored_until") or math.inf
+        """Jobs get the labels that came up to this time. Later ones wait until a candidate is scored on them."""
         self._counts = FeedbackCounts(self.task, periods := self.store.periods())
         for sample in () if periods else self.store.oldest(math.inf, self.store.count):
             # An earlier release has not counted the traffic, so its random samples stand in for it.
@@ -109,6 +114,11 @@ class Collector:
         """The kind of its labels."""
         found: Task = self._model.get("task", "class")
         return "class" if found == "value" and (self.classes or self._model.get("has_pictures")) else found
+
+    @property
+    def normal_class(self) -> str:
+        """The class of a healthy device; empty unless the samples are readings, and ``silence`` names it."""
+        return self._silent_class() if self._has_readings else ""
 
     @property
     def is_disk_full(self) -> bool:
@@ -175,7 +185,8 @@ class Collector:
 
     def weight(self, sample: Sample) -> float:
         """Return how much a sample's label counts: 1 on average, and 0 if it has none or that is one-sided."""
-        is_judged = sample.labeller == "application" and not self.terms.random_feedback
+        is_trusted = self.terms.random_feedback or self._is_in_complete_log(sample)
+        is_judged = sample.labeller == "application" and not is_trusted
         is_biased = self._counts.is_unconfirmed_at if sample.is_settled else self._counts.bias_at
         return 0.0 if sample.label is None or (is_judged and is_biased(sample.at)) else sample.weight
 
@@ -183,6 +194,25 @@ class Collector:
         """Yield the samples whose labels count, with their weights, in the order of labelling."""
         labelled = () if self.awaits_release else self.store.labelled()
         return ((sample, weight) for sample in labelled if (weight := self.weight(sample)))
+
+    def declare_complete(self, until: float) -> None:
+        """Trust silence for the readings up to this time, even if that makes all of the model's alarms false."""
+        if until <= self._complete_until:
+            return
+        with self.store.transaction():
+            for sample in self.store.labelled():
+                if sample.keys.device and sample.keys.measured_at < until:
+                    self._count_outcome(sample, -1)
+            self.store.set_periods(self._counts.unsaved())
+            self.store.set_fact("complete_until", until)
+        self._complete_until = until
+        self.store.revision += 1
+
+    def set_scored_until(self, at: float) -> None:
+        """Keep later labels from jobs, also after a restart; infinite: none."""
+        if at != self.scored_until:
+            self.store.set_fact("scored_until", at if math.isfinite(at) else None)
+            self.scored_until = at
 
     async def observe(self, seen: Sequence[Observation], signature: Signature) -> None:
         """Keep those rows of a request that the sampler chooses.
@@ -304,6 +334,7 @@ class Collector:
                         self.dropped += 1
                         continue
                     store.add(sample := replace(new, label=None, labeller=None, labelled_at=None), file, request)
+                    self._has_readings |= bool(sample.keys.device)
                 if new.label is not None:
                     sample = self._label(sample, new, new.label)
                 elif new.held_for:
@@ -354,6 +385,7 @@ class Collector:
 
     def forget_counts(self) -> None:
         """Begin anew to judge the feedback."""
+        self._has_readings = self.store.has_readings()
         self._counts.expire(math.inf)
         self.store.set_periods(self._counts.unsaved())
 
@@ -409,8 +441,12 @@ class Collector:
         silence = self.terms.silence if self.task == "class" else ""
         return silence and (declared_class(silence, self.classes) or silence)
 
+    def _is_in_complete_log(self, sample: Sample) -> bool:
+        return sample.is_settled and bool(sample.keys.device) and sample.keys.measured_at < self._complete_until
+
     def _count_outcome(self, sample: Sample, count: int) -> None:
-        if sample.is_settled and sample.labeller == "application" and (silence := self._silent_class()):
+        is_judged = sample.is_settled and sample.labeller == "application" and not self._is_in_complete_log(sample)
+        if is_judged and (silence := self._silent_class()):
             self._counts.settled(outcome_of(sample.answer, sample.label, silence), sample.at, count)
 
     def _count_feedback(self, sample: Sample, sign: int) -> None:
@@ -433,11 +469,11 @@ class Collector:
 
     def _fingerprint_copy(self) -> object:
         """Return what changes when the copy for jobs is outdated, or a table in it was cut or overwritten."""
-        copy = self.store.folder / LABELLED
+        copy, content = self.store.folder / LABELLED, (self.revision, self.label_column, self.scored_until)
         if not copy.is_file():
-            return self.revision, self.label_column, copy.exists()
+            return content, copy.exists()
         status = copy.stat()
-        return self.revision, self.label_column, status.st_size, status.st_mtime_ns
+        return content, status.st_size, status.st_mtime_ns
 
     def _for_jobs(self) -> Iterator[Sample]:
         """Jobs and statistics are checked against the data set's terms, so they get only samples that these protect."""
@@ -464,7 +500,7 @@ class Collector:
                 self.problems["person"] = (
                     f"{begin}, which do not name one person; send `{terms.person}` or the header Atoll-Person"
                 )
-            elif not sample.held_for:
+            elif not sample.held_for and (sample.labelled_at or 0) <= self.scored_until:
                 yield sample
 
     def _evict(self) -> set[str]:

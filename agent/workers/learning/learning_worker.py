@@ -40,6 +40,7 @@ from agent.workers.learning.feedback import take_feedback
 from agent.workers.learning.local_models import LocalModels
 from agent.workers.learning.monitor import Monitor
 from agent.workers.learning.observations import Observation, read_observations
+from agent.workers.learning.review_routes import ReviewRoutes
 from agent.workers.learning.sample_routes import SampleRoutes
 from agent.workers.learning.teacher import Teacher
 from agent.workers.learning.waiting import RECENT_S, RecentRequests, settle, wait_on_disk
@@ -105,6 +106,7 @@ class LearningWorker:
             web.get(DRIFT_PATH, self._drift),
             *SampleRoutes(self.collectors, self._recent, erasures.open_all).routes(),
             *erasures.routes(),
+            *ReviewRoutes(self._monitors).routes(),
         ]
         return [_in_turn(route, self._turn) for route in routes]
 

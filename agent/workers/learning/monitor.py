@@ -1,20 +1,22 @@
 """Watches the model of one collecting data set: its drift, and the comparisons with its candidates."""
 
+import math
 from collections.abc import Sequence
 from dataclasses import asdict
 from itertools import takewhile
 from typing import Any, Final
 
 from agent.drivers.database.sample_store import RESERVE
+from agent.foundation.errors import UsageError
 from agent.learning.drift import Drift
-from agent.wire.internal.learning_messages import Watched
+from agent.wire.internal.learning_messages import Candidate, Watched
 from agent.wire.membership_records import Comparison
 from agent.workers.learning.collector import Collector
 from agent.workers.learning.local_models import LocalModels
 from agent.workers.learning.observations import Observation
 from agent.workers.learning.quality_watch import QualityWatch
 from agent.workers.learning.reserve import Reserve
-from agent.workers.learning.shadow import Shadow
+from agent.workers.learning.shadow import WITHHELD_S_MAX, Shadow
 
 RESULTS_MAX: Final = 10
 """Earlier comparisons that are shown."""
@@ -34,6 +36,7 @@ class Monitor:
         self._reserve = Reserve(collector)
         self._watched: Watched | None = None
         self._saved: object = None
+        self._switching_since: float | None = None
         collector.on_forget.append(self._drop_requests)
 
     def observe(self, seen: Sequence[Observation]) -> None:
@@ -52,10 +55,12 @@ class Monitor:
             self._watched = watched
         for shadow in self._shadows.values():
             shadow.count(now_s)
-        others = [result for result in self._results if result["holder"] not in self._shadows]
-        self._keep_results([shadow.report for shadow in self._shadows.values()] + others)
+        self._keep_reports()
+        self._free_scored_labels(watched, now_s)
         verdicts = (result["verdict"] for result in self._results if not result.get("is_previous"))
         undecided = [*takewhile((Comparison.RUNNING, Comparison.NONE).__contains__, verdicts)].count(Comparison.NONE)
+        if self.collector.normal_class:  # a reserve would split failures, and their scores are inherited instead
+            undecided = 0
         self._reserve.follow(undecided, now_s, is_comparing=watched.candidate is not None)
         self.drift.advance(now_s)
         self.collector.is_boosted = bool(self.drift.since_s)
@@ -81,6 +86,59 @@ class Monitor:
             "quality": self.quality.status(),
         }
 
+    def review(self) -> dict[str, Any]:
+        """Return the running comparison of the candidate, with what a person needs to decide it."""
+        found: dict[str, Any] = {"comparison": None, "disputes": [], "disputes_total": 0, "lost_alarms": []}
+        if shadow := self._running():
+            found |= shadow.review()
+        return found | {"label_column": self.collector.label_column}
+
+    def decide(self, version: str, *, is_accepted: bool, is_trial: bool) -> dict[str, str]:
+        """Store a person's verdict, and return the two versions; raises ``UsageError`` if it cannot be taken."""
+        look = f"see atoll learning review {self.collector.name}"
+        if (shadow := self._running()) is None:
+            raise UsageError(
+                f"no candidate is being compared on {self.collector.name}", mend="see atoll learning status"
+            )
+        candidate = shadow.candidate
+        if version not in (candidate.version, f"{candidate.model}:{candidate.version}"):
+            raise UsageError(f"the candidate is version {candidate.version}, and not {version!r:.80}", mend=look)
+        if is_accepted and (why := shadow.veto()):
+            raise UsageError(f"version {candidate.version} cannot be accepted now", why=why, mend=look)
+        if not is_trial:
+            shadow.overrule(is_accepted=is_accepted)
+            self._keep_reports()
+        return {"model": candidate.model, "version": candidate.version, "served": candidate.served}
+
+    def _of_candidate(self) -> Shadow | None:
+        return next((shadow for shadow in self._shadows.values() if not shadow.candidate.is_previous), None)
+
+    def _running(self) -> Shadow | None:
+        shadow = self._of_candidate()
+        return shadow if shadow and shadow.is_running else None
+
+    def _keep_reports(self) -> None:
+        others = [result for result in self._results if result["holder"] not in self._shadows]
+        self._keep_results([shadow.report for shadow in self._shadows.values()] + others)
+
+    def _free_scored_labels(self, watched: Watched, now_s: float) -> None:
+        """The labels that have proved a candidate wait for its switch, which the next cycle's version would end."""
+        shadow = self._of_candidate()
+        if watched.is_switching or (shadow and shadow.report["verdict"] == Comparison.BETTER):
+            self._switching_since = self._switching_since or now_s
+            if now_s < self._switching_since + WITHHELD_S_MAX:
+                return
+        else:
+            self._switching_since = None
+        self.collector.set_scored_until(shadow.scored_until if shadow and shadow.is_running else math.inf)
+
+    def _pass_on_scores(self, candidate: Candidate) -> None:
+        """Keep the evidence of the last candidate for this one, unless it was against another version, or negative."""
+        last = next((result for result in self._results if not result.get("is_previous")), None)
+        is_same = last and (last["model"], last["served"]) == (candidate.model, candidate.served)
+        if not (last and is_same) or last["verdict"] == Comparison.NOT_BETTER or last["losses"] > last["wins"]:
+            self._store.clear_scores()
+
     def _drop_requests(self) -> None:
         for shadow in self._shadows.values():
             shadow.drop_requests()
@@ -95,6 +153,7 @@ class Monitor:
         earlier = {result["holder"]: result for result in self._results}
         if watched.candidate and watched.candidate.holder not in earlier:
             self._reserve.make_room()
+            self._pass_on_scores(watched.candidate)
         self._shadows = {
             holder: self._shadows.get(holder) or Shadow(version, self.collector, self._models, earlier.get(holder, {}))
             for holder, version in wanted.items()

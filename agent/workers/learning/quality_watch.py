@@ -15,6 +15,7 @@ from agent.drivers.database.sample_store import Sample
 from agent.learning.changes import pooled
 from agent.learning.labels import label_of
 from agent.learning.metrics import METRICS, Totals, metric_for, recalls, value
+from agent.learning.mistyped import find_mistyped
 from agent.learning.quality_alerts import WEEK, Alert, falls, moves, quality_of, settled, share_keys, shares
 from agent.learning.sampling import DAY_S
 from agent.wire.internal.learning_messages import Watched
@@ -36,6 +37,8 @@ SAMPLES_PER_S: Final = 200
 """The pause after counting is a second for so many samples, so that counting takes about 1 % of the time."""
 FRAME_EVERY_S: Final = 60
 """Neighbouring frames show the same objects."""
+NEIGHBOURS: Final = 200
+"""A label is judged among about so many of its time, because the usual error may have changed since."""
 
 
 class _Cell(NamedTuple):
@@ -63,6 +66,7 @@ class QualityWatch:
         self._frames: dict[str, float] = {}
         self._falls: dict[bool, list[Alert]] = {False: [], True: []}
         self._moves: list[Alert] = []
+        self._mistyped: set[str] = set()
         self._versions: list[dict[str, Any]] = []
         self._history: list[dict[str, Any]] = []
         self._classes: list[str] = []
@@ -163,7 +167,12 @@ class QualityWatch:
         kept_cells = _grouped(self._cells(weighted, period_s))
         cells = _grouped([*self._evicted.items(), *kept_cells.items()])
 
-        self._update_falls(metric, cells, samples, complete_until=now_s - period_s)
+        self._mistyped = _find_mistyped_samples(samples)
+        views = [cells]
+        if self._mistyped:
+            trusted = self._cells((pair for pair in weighted if pair[0].id not in self._mistyped), period_s)
+            views.append(_grouped([*self._evicted.items(), *trusted]))
+        self._update_falls(metric, views, samples, complete_until=now_s - period_s)
         self._open_until = last_at + period_s + _usual_delay(samples)
         self._versions = self._summarize_versions(metric, cells, samples)
         self._metric = metric
@@ -171,15 +180,24 @@ class QualityWatch:
         self._history = self._build_history(metric, cells, history_step_s)
 
     def _update_falls(
-        self, metric: str, cells: dict[_Cell, Totals], samples: list[Sample], complete_until: float
+        self, metric: str, views: list[dict[_Cell, Totals]], samples: list[Sample], complete_until: float
     ) -> None:
-        """Test a model's labels apart from all others. Periods that began by ``complete_until`` are over."""
+        """Test a model's labels apart from all others. Periods that began by ``complete_until`` are over.
+
+        ``views`` has the totals with and without the labels that look mistyped. A fall in either is an alert, so that
+        such a label hides none, and rare huge errors that are real still count.
+        """
         for by_model, alerts in self._falls.items():
-            periods = _grouped((cell.at, part) for cell, part in cells.items() if cell.is_model_labelled == by_model)
             delay_s = _usual_delay(sample for sample in samples if (sample.labeller == "model") == by_model)
-            periods = settled(periods, complete_until - delay_s)
             raised = {alert["name"] for alert in alerts}
-            alerts[:] = falls(metric, periods, raised)
+            found: dict[str, Alert] = {}
+            for cells in views:
+                periods = _grouped(
+                    (cell.at, part) for cell, part in cells.items() if cell.is_model_labelled == by_model
+                )
+                fallen = falls(metric, settled(periods, complete_until - delay_s), raised)
+                found |= {alert["name"]: alert for alert in fallen}
+            alerts[:] = found.values()
 
     def _summarize_versions(
         self, metric: str, cells: dict[_Cell, Totals], samples: list[Sample]
@@ -238,7 +256,8 @@ class QualityWatch:
         return sorted(names.intersection((self._store.fact("model") or {}).get("classes", ())))
 
     def _keep_totals(self, evicted: Sequence[Sample]) -> None:
-        for cell, totals in self._cells(((sample, self._collector.weight(sample)) for sample in evicted), DAY_S):
+        trusted = (sample for sample in evicted if sample.id not in self._mistyped)  # nobody could correct it any more
+        for cell, totals in self._cells(((sample, self._collector.weight(sample)) for sample in trusted), DAY_S):
             _add(self._evicted.setdefault(cell, {}), totals)
 
     def _forget(self) -> None:
@@ -270,6 +289,23 @@ def _choose_history_step_s(span_s: float) -> int:
         if span_s < step_s * POINTS_SHOWN:
             return step_s
     return PERIODS_S[-1]
+
+
+def _find_mistyped_samples(samples: Sequence[Sample]) -> set[str]:
+    """Return their ids."""
+    judged = [
+        (sample.id, sample.label, sample.answer)
+        for sample in sorted(samples, key=lambda sample: sample.at)
+        if sample.label is not None and sample.answer is not None
+    ]
+    has_classes = bool(judged) and isinstance(judged[0][1], str)  # a rare class is no slip if other times have it too
+    parts = 1 if has_classes else max(1, len(judged) // NEIGHBOURS)
+    found = set()
+    for number in range(parts):
+        part = judged[len(judged) * number // parts : len(judged) * (number + 1) // parts]
+        places = find_mistyped([label for _, label, _ in part], [[answer] for *_, answer in part])
+        found |= {part[place][0] for place in places}
+    return found
 
 
 def _usual_delay(samples: Iterable[Sample]) -> float:

@@ -59,3 +59,12 @@ async def replay(
                 raise BrokenContract("it gives no usable answer for a row that the served version answers")
             answers[row] = before, after
     return answers
+
+
+async def ask_version(
+    given: Input, candidate: Candidate, version: str, collector: Collector, models: LocalModels
+) -> Label | None:
+    """Return the answer of one of the two versions as a label; raises the ``AtollError`` of the request."""
+    terms = collector.terms
+    result = await models.ask(terms.model, given, (f"{candidate.model}:{version}",), terms.answer_field, terms.classes)
+    return label_of(result, collector.classes)

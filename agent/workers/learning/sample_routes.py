@@ -159,7 +159,10 @@ class SampleRoutes:
 
     async def _settle(self, request: web.Request) -> web.Response:
         collector, due = self._collector(request), list[Sample]()
-        for sample_id in (await read_object(request, ("ids",))).get("ids", ()):
+        body = await read_object(request, ("ids", "until"))
+        if isinstance(until := body.get("until"), int | float):
+            collector.declare_complete(min(until, wall_s()))  # no log knows the future
+        for sample_id in body.get("ids", ()):
             with suppress(NotFound):  # its time was up meanwhile
                 due += [collector.waiting.sample(sample_id)] if collector.waiting else []
         if due:

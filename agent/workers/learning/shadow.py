@@ -2,15 +2,17 @@
 
 A label counts only if no job could read it before the candidate existed, so neither version has trained on it. The
 answers are kept only in memory. After a restart they are computed again, so that a candidate gets no second chance.
+``failure_scoring`` has what differs for the readings of devices.
 """
 
 import asyncio
+import math
 from collections import Counter, defaultdict, deque
 from collections.abc import Sequence
 from contextlib import suppress
 from dataclasses import replace
 from random import Random
-from typing import Any, Final, TypeAlias
+from typing import Any, Final, NamedTuple, TypeAlias
 
 import orjson
 
@@ -19,13 +21,17 @@ from agent.drivers.system.clock import monotonic_s, wall_s
 from agent.foundation.errors import AtollError, NotFound
 from agent.learning.class_veto import ROWS_ENOUGH
 from agent.learning.decision import FEEDBACK_MIN, ROWS_MIN, Decision, decide
-from agent.learning.disputes import THUMBNAIL_SIDE, Picks, Repeats, gain
+from agent.learning.disputes import OUTCOMES, THUMBNAIL_SIDE, Picks, Repeats, gain
 from agent.learning.evidence import Case, Evidence, case_of
+from agent.learning.labels import Label
 from agent.learning.metrics import METRICS, metric_for, value
+from agent.learning.mistyped import find_mistyped
 from agent.learning.sampling import DAY_S, Pause
 from agent.wire.internal.learning_messages import Candidate, TappedRequest
 from agent.wire.membership_records import Comparison
+from agent.workers.learning.candidate_checks import CandidateChecks
 from agent.workers.learning.collector import BOOST, Collector
+from agent.workers.learning.failure_scoring import FailureScoring
 from agent.workers.learning.local_models import LocalModels
 from agent.workers.learning.observations import Input, Observation
 from agent.workers.learning.pictures import Picture
@@ -46,10 +52,26 @@ PREVIOUS_DAYS_MAX: Final = 14
 QUIET_S: Final = 2.0
 STANDING_S: Final = 60.0
 """Labels may come sorted. A verdict is final once they pause, or when it has stood for this time."""
+UNSCORED_SHARE_MAX: Final = 0.05
+"""Of the readings, at a verdict. With more gaps, a version would seem to miss failures that it finds."""
 ASSUMED_SHARE_MAX: Final = 0.1
 """The metric's values are not shown while more of the traffic is without labels of its kind."""
+WITHHELD_S_MAX: Final = 3600.0
+"""Jobs get a label after this time, even if the site is too busy to score the candidate on it."""
+DISPUTES_SHOWN: Final = 200
+"""More than a person reads. With so many, the site usually decides by itself."""
+_BUSY: Final = "this site is too busy to run both versions, or does not serve them itself"
 _Row: TypeAlias = tuple[str, str, int]
 """A request's id and digest, and a row's number."""
+
+
+class _Scored(NamedTuple):
+    """A label that counts, with both versions' answers."""
+
+    sample: Sample
+    label: Label
+    weight: float
+    case: Case
 
 
 class Shadow:
@@ -67,6 +89,12 @@ class Shadow:
         )
         self._begun_s: float = (self._store.fact(fact) or {}).get(candidate.holder, max([wall_s(), *newest_s]))
         self._store.set_fact(fact, {candidate.holder: self._begun_s})
+        self._unread_after_s = self._find_unread_after()
+        self.scored_until = min(collector.scored_until, max([self._begun_s, *newest_s]))
+        """The candidate has been scored on the labels that came up to this time."""
+        self._newest_label_s = self.scored_until
+        self._failures = FailureScoring(candidate, collector)
+        self._checks = CandidateChecks(candidate, collector, models)
         self._uptime = Uptime(self._store, f"{fact}, time off", candidate.holder, wall_s())
         self._trained = {identity for identity, sample in samples if not self._is_unread(sample)}
         picked = (self._store.fact("picked") or {}).get(candidate.holder, ())
@@ -124,20 +152,29 @@ class Shadow:
         """Replay nothing that is queued, because it may have been forgotten. ``count`` queues the samples again."""
         self._waiting.clear()
         self._backlog.clear()
+        self._failures.forget()
+        self._checks = CandidateChecks(self.candidate, self._collector, self._models)
+        self._revision = self._decided_by = None
 
     async def compare_next(self) -> bool:
-        """Replay one request; False if there is none, or the site is busy."""
-        if not (self.is_running and self.candidate.is_ready and (self._backlog or self._waiting)):
+        """Replay one request, or run one check; False if there is nothing to do, or the site is busy."""
+        if not (self.is_running and self.candidate.is_ready):
             return False
         try:
             if self._backlog:
                 await self._compare_stored(self._backlog.popleft())
-            else:
+            elif await self._checks.run_next(self.candidate):
+                self._obstacle = "" if self._obstacle == _BUSY else self._obstacle
+                if fault := self._checks.fault():
+                    self._end(Decision(Comparison.NOT_BETTER, fault))
+            elif self._waiting:
                 await self._compare_new(self._waiting.popleft())
+            else:
+                return False
         except BrokenContract as broken:
             self._end(Decision(Comparison.NOT_BETTER, str(broken)))
         except NOT_NOW:
-            self._obstacle = "this site is too busy to run both versions, or does not serve them itself"
+            self._obstacle = _BUSY
             return False
         return True
 
@@ -158,7 +195,12 @@ class Shadow:
                 f"the rollout's metric does not fit these labels; use {' or '.join(METRICS[collector.task])}"
             )
         elif (
-            state := (metric, self._revision, *map(len, (self._cases, self._live, self._is_new)))
+            state := (
+                metric,
+                self._revision,
+                self.candidate.elsewhere,
+                *map(len, (self._cases, self._live, self._is_new)),
+            )
         ) != self._decided_by:
             self._decide(metric, now_s)
             self._decided_by = state
@@ -167,14 +209,15 @@ class Shadow:
         verdict, doubt, picks_max = self._decision
         room = min(UNLABELLED_MAX - sum(not sample.teacher for sample in unlabelled), picks_max - len(self._picked))
         self._room = 0 if is_previous else max(0, room)
-        if verdict is Comparison.BETTER and not self._knows_contract:
-            doubt = "it waits for a new request, to check that the candidate takes it as it is"
-        elif verdict is Comparison.BETTER and stored:
-            doubt = f"it leads, and {len(stored)} more stored requests are replayed to look for rare faults"
+        lasting_doubt = self._checks.doubt()
+        doubt = lasting_doubt or (self._last_checks(len(stored)) if verdict is Comparison.BETTER else doubt)
+        self._note_scored(now_s, is_closing=verdict is Comparison.BETTER and self._knows_contract and not lasting_doubt)
         locked = f"the restored samples wait for `atoll dataset release {collector.name}`" * collector.awaits_release
         obstacle = locked or self._obstacle or collector.bias() or doubt
         self.report = self.report | {"unlabelled": len(unlabelled), "obstacle": obstacle}
-        is_settled = now_s >= self._decided_s + STANDING_S or (not labelled and now_s >= self._labelled_s + QUIET_S)
+        has_gaps = collector.normal_class and len(labelled) > UNSCORED_SHARE_MAX * len(self._labelled)
+        has_stood = now_s >= self._decided_s + STANDING_S and not has_gaps
+        is_settled = has_stood or (not labelled and now_s >= self._labelled_s + QUIET_S)
         days = (PREVIOUS_DAYS_MAX if is_previous else DAYS_MAX) + collector.terms.feedback_days
         is_accepted = verdict is Comparison.BETTER and not doubt
         if is_settled and (is_accepted or (verdict is Comparison.NOT_BETTER and not is_previous)):
@@ -183,6 +226,54 @@ class Shadow:
             self._time_out(days)
         elif verdict is Comparison.BETTER:  # labels that keep coming must not delay the last check
             self._backlog = deque(stored + labelled)
+
+    def review(self) -> dict[str, Any]:
+        """Return the report, the labelled cases on which the versions differ, and the results of the checks."""
+        disputes = self._failures.list_disputes() if self._collector.normal_class else self._list_disputes()
+        listed = {"disputes": disputes[:DISPUTES_SHOWN], "disputes_total": len(disputes)}
+        return {"comparison": self.report, **listed, **self._checks.details(self.candidate)}
+
+    def veto(self) -> str:
+        """Say why a person cannot accept the candidate now; empty if that is possible."""
+        if not (self.candidate.is_ready and self._knows_contract):
+            return "it has not answered a request of this site yet"
+        return self._checks.veto(self.candidate)
+
+    def overrule(self, *, is_accepted: bool) -> None:
+        """End the comparison with a person's verdict."""
+        verdict = Comparison.BETTER if is_accepted else Comparison.NOT_BETTER
+        self._end(Decision(verdict, f"a person has {'accepted' if is_accepted else 'declined'} it"))
+
+    def _last_checks(self, stored_requests: int) -> str:
+        """Say what a candidate that has proved better still waits for."""
+        if not self._knows_contract:
+            return "it waits for a new request, to check that the candidate takes it as it is"
+        if stored_requests:
+            return f"it leads, and {stored_requests} more stored requests are replayed to look for rare faults"
+        if self._checks.is_due(self.candidate):
+            return "it leads, and is checked on the required cases and the served version's alarms"
+        return ""
+
+    def _list_disputes(self) -> list[dict[str, Any]]:
+        kept = set(self._store.ids())  # some may have been forgotten since the labels were read
+        return [
+            {"sample": sample.id, "start_s": sample.at, "end_s": sample.at, "label": sample.label}
+            | {"served": case.served, "candidate": case.candidate}
+            | {"outcome": OUTCOMES[gain(case.served, case.candidate, label)]}
+            for sample, label, _, case in sorted(self._scored(), key=lambda scored: -scored.sample.at)
+            if case.is_disputed and sample.id in kept
+        ]
+
+    def _note_scored(self, now_s: float, *, is_closing: bool) -> None:
+        """While an acceptance is near, even scored labels wait: they could start a cycle that ends this comparison."""
+        oldest_s = max(self.scored_until, now_s - WITHHELD_S_MAX)
+        times = (
+            sample.labelled_at or 0.0
+            for row, (sample, _) in self._labelled.items()
+            if is_closing or row not in self._cases
+        )
+        waiting = [math.nextafter(at, 0) for at in times if at > oldest_s]
+        self.scored_until = min(waiting, default=max(self.scored_until, self._newest_label_s))
 
     def _time_out(self, days: float) -> None:
         reason = f"it has not proved better within {days:g} days"
@@ -195,17 +286,36 @@ class Shadow:
             self.report = self.report | {"verdict": decision.verdict, "reason": decision.reason, "obstacle": ""}
         self._waiting.clear()
 
+    def _find_unread_after(self) -> float:
+        """Readings have no reserve, but those that waited for the last candidate have not reached a job either."""
+        if self.candidate.is_previous or not self._collector.normal_class:
+            return self._begun_s
+        holder, before_s = self.candidate.holder, min(self._begun_s, self._collector.scored_until)
+        after_s: float = (self._store.fact("unread after") or {}).get(holder, before_s)
+        self._store.set_fact("unread after", {holder: after_s})
+        return after_s
+
     def _is_unread(self, sample: Sample) -> bool:
         is_reserved = sample.held_for == RESERVE and not self.candidate.is_previous
-        return sample.labelled_at is None or sample.labelled_at > self._begun_s or is_reserved
+        return sample.labelled_at is None or sample.labelled_at > self._unread_after_s or is_reserved
 
     def _read_labels(self, now_s: float) -> None:
         found: dict[int, tuple[Sample, float]] = {}
+        self._newest_label_s = self._store.newest_label_time()
         for sample, weight in self._collector.weigh_labelled():
             # What another pair of versions disputed says little about the disputes of this pair.
             is_fair = sample.reason != "disputed" or sample.id in self._picked or sample.labeller == "application"
             is_spared = sample.keys.device and sample.at <= self._collector.thinned_until
-            if is_fair and not is_spared and self._is_unread(sample):
+            is_unread = self._is_unread(sample)
+            if not is_unread:
+                self._failures.note_trained(sample)
+            if is_spared:
+                continue
+            if self._collector.normal_class and sample.keys.device:
+                # Readings with equal values all count, because a sensor may well repeat them in another failure.
+                if self._failures.was_scored(sample) or (is_fair and is_unread):
+                    found[hash(sample.id)] = _light(sample), weight
+            elif is_fair and is_unread:
                 found.setdefault(_identity(sample.cells, _row(sample)), (_light(sample), weight))
         counted = [pair for identity, pair in found.items() if identity not in self._trained][-LABELS_MAX:]
         if sum(sample.labeller == "application" for sample, _ in counted) < FEEDBACK_MIN:
@@ -229,30 +339,54 @@ class Shadow:
         return bool(sample.file) and (_row(sample) in self._labelled or sample.id in self._picked)
 
     def _decide(self, metric: str, now_s: float) -> None:
-        labelled, gains, by_model = [], Counter[int](), 0
-        fair = self._live | {
-            row for row, one in self._stored.items() if one.reason == "random" and self._is_unread(one)
-        }
-        for row, (sample, weight) in self._labelled.items():
-            if sample.reason in ("random", "feedback") and sample.id not in self._picked:
-                fair.add(row)
-            if (case := self._cases.get(row)) and sample.label is not None and self._is_new.get(row, not sample.file):
-                hour = (sample.keys.measured_at or sample.at) // 3600
-                group = sample.request if sample.rows > 1 and not sample.source else f"{sample.source} {hour}"
-                labelled.append(case_of(case.served, case.candidate, sample.label, weight, group))
-                gains[gain(case.served, case.candidate, sample.label)] += case.is_disputed
-                by_model += sample.labeller == "model"
-        parts = (filter(None, map(self._cases.get, rows)) for rows in (fair, self._cases.keys() - fair))
-        evidence = Evidence(labelled, *parts)
-        before, self._decision = self._decision, decide(metric, evidence, self._collector.classes)
-        if self._decision.verdict is not before.verdict:
+        scored = self._scored()
+        if self._collector.normal_class:
+            fresh = [(sample, case) for sample, _, _, case in scored if self._is_unread(sample)]
+            inherited = [(sample, case) for sample, _, _, case in scored if not self._is_unread(sample)]
+            (decision, evidence, *_), figures = self._failures.compare(metric, self.candidate, fresh, inherited)
+        else:
+            evidence, figures = self._weigh(scored)
+            decision = decide(metric, evidence, self._collector.classes)
+        if decision.verdict is not self._decision.verdict:
             self._decided_s = now_s
+        self._decision = decision
         old, new = (
             value(metric, side) if evidence.assumed_share <= ASSUMED_SHARE_MAX else None for side in evidence.known
         )
-        counts = {"wins": gains[1], "losses": gains[-1], "ties": gains[0], "labels": len(labelled)}
+        by_model = sum(sample.labeller == "model" for sample, *_ in scored)
         values = {"metric": metric, "served_value": old, "candidate_value": new, "model_labelled": by_model}
-        self.report = self.report | counts | values
+        self.report = self.report | figures | values
+
+    def _scored(self) -> list[_Scored]:
+        """Return the labels that count, as far as both versions have answered."""
+        scored = [
+            _Scored(sample, sample.label, weight, case)
+            for row, (sample, weight) in self._labelled.items()
+            if (case := self._cases.get(row)) and sample.label is not None and self._is_new.get(row, not sample.file)
+        ]
+        if self._collector.normal_class:  # a failure of one reading is no slip
+            return scored
+        answers = [(case.served, case.candidate) for *_, case in scored]
+        mistyped = find_mistyped([label for _, label, *_ in scored], answers)
+        return [entry for place, entry in enumerate(scored) if place not in mistyped]
+
+    def _weigh(self, scored: Sequence[_Scored]) -> tuple[Evidence, dict[str, Any]]:
+        """Return the evidence of independent requests, and its figures for the report."""
+        labelled, gains = [], Counter[int]()
+        fair = self._live | {
+            row for row, one in self._stored.items() if one.reason == "random" and self._is_unread(one)
+        }
+        for row, (sample, _) in self._labelled.items():
+            if sample.reason in ("random", "feedback") and sample.id not in self._picked:
+                fair.add(row)
+        for sample, label, weight, case in scored:
+            hour = (sample.keys.measured_at or sample.at) // 3600
+            group = sample.request if sample.rows > 1 and not sample.source else f"{sample.source} {hour}"
+            labelled.append(case_of(case.served, case.candidate, label, weight, group))
+            gains[gain(case.served, case.candidate, label)] += case.is_disputed
+        parts = (filter(None, map(self._cases.get, rows)) for rows in (fair, self._cases.keys() - fair))
+        counts = {"wins": gains[1], "losses": gains[-1], "ties": gains[0], "labels": len(labelled)}
+        return Evidence(labelled, *parts), counts
 
     async def _compare_stored(self, samples: Sequence[Sample]) -> None:
         answers = None

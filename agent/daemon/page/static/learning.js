@@ -1,6 +1,7 @@
 // Learning: for each model and site its version, samples, labels, quality, comparisons and drift.
 // Older sites send no quality, and no metric of a comparison.
 
+import { reviewPanel, sentence } from "./comparison_review.js";
 import { badge, byName, element, explanation, instant, mountItems, number, percent, plural, searchField, setChildren, setFacts, setText, table, unansweredText, withQuery } from "./elements.js";
 import { lineChart } from "./plots.js";
 
@@ -184,20 +185,30 @@ function showOne(place, site, item) {
       { title: "Verdict", value: (row) => row.verdict, show: verdict },
     ],
   });
+  const mayDecide = site.isAdmin() && name === site.name; // the cases stay at their site
+  const review = reviewPanel(site, dataset, () => (review.read(), reading.read()));
   place.append(
     element("p", {}, element("a", { href: "#/learning" }, "All sites")),
     element("div", { class: "bar" }, element("h2", { class: "item" }, `${dataset} at ${name}`)),
     element("section", { class: "panel" }, facts, alerts, note),
     quality.element,
     element("section", { class: "panel" }, element("h3", {}, "Comparisons"), list.element, reasons),
+    review.element,
     element("section", { class: "panel" }, chart.element),
   );
-  return reader(site, { site: name, history: dataset }, note, (rows) => {
+  const reading = reader(site, { site: name, history: dataset }, note, (rows) => {
     const row = rows.find((one) => one.dataset === dataset);
     if (!row) return setText(note, `${name} does not answer, or has no such data set.`);
     setText(note, row.samples === null ? WITHHELD : "");
     say(alerts, [...(row.problems ?? []), row.bias && `${dataset}: ${row.bias}`, ...(row.quality?.alerts ?? []).map((alert) => alertText(alert, row.quality.metric))]);
-    say(reasons, row.comparisons.map(({ model, version, reason, obstacle }) => (reason || obstacle) && `${model}:${version}: ${reason || obstacle}`));
+    const isComparing = row.comparisons.some((comparison) => comparison.verdict === "comparing" && !comparison.is_previous);
+    say(reasons, [
+      ...(row.comparisons[0]?.failures?.summary ?? []).map(sentence),
+      ...row.comparisons.map(({ model, version, reason, obstacle }) => (reason || obstacle) && `${model}:${version}: ${reason || obstacle}`),
+      isComparing && !mayDecide && `An admin can see the disputed cases, and decide, in the web UI of ${name}.`,
+    ]);
+    if (mayDecide && isComparing) review.read();
+    else review.element.hidden = true;
     quality.update(row.quality);
     setFacts(facts, [
       ["Serves", row.serving.join(", ")],
@@ -212,5 +223,6 @@ function showOne(place, site, item) {
     list.update(row.comparisons);
     const points = row.drift?.history ?? [];
     chart.update([{ name: "level", points }, { name: "alert", points: points.map(([at]) => [at, 1]) }]);
-  }).end;
+  });
+  return reading.end;
 }

@@ -263,3 +263,24 @@ def test_drift_raises_the_sampling_rate_until_another_version_serves(rig):
     assert rig.collector.is_boosted
     rig.monitor.follow(Watched("d", "m:100"), wall_s())
     assert not rig.collector.is_boosted
+
+
+async def test_a_mistyped_number_changes_no_verdict(rig, monkeypatch):
+    async def estimate(_, given, pins, *__):
+        return Result(value=given["x"] + (1 if pins == ("m:100",) else 5))
+
+    monkeypatch.setattr(rig, "ask", estimate)
+    rig.collector.terms, rig.collector._model = replace(rig.collector.terms, classes=()), {"task": "value"}
+    rig.follow(comparing(metric="rmse"))
+    samples = rig.collector.add([await rig.collector.prepared(seen(x), "feedback") for x in traffic(320)])
+    for number, sample in enumerate(samples):
+        rig.store.set_label(sample.id, sample.cells["x"] * (1 if number else 1000), "person", wall_s())
+    assert (await rig.send())["verdict"] == Comparison.BETTER
+
+
+async def test_a_person_sees_both_answers_to_each_labelled_dispute(rig):
+    await rig.send(1, 150)
+    rig.label()
+    await rig.send()
+    (dispute,) = rig.monitor.review()["disputes"]
+    assert dispute.items() >= {"served": "low", "candidate": "high", "label": "high", "outcome": "win"}.items()

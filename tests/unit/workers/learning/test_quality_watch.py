@@ -136,3 +136,21 @@ def test_the_status_stays_small_with_a_thousand_classes_and_has_the_weakest(rig)
     assert len(rig.look(1)["all_classes"][0]["recalls"]) == 1000
     assert rig.watch.status()["versions"][0]["recalls"]["class 999"] == 0
     assert len(orjson.dumps(rig.watch.status())) < 1000
+
+
+@pytest.mark.parametrize("metric", ["mae", "rmse"])
+@pytest.mark.parametrize("day", [3, 11])
+def test_a_mistyped_number_ends_no_alert(rig, metric, day):
+    rig.collector._model["task"] = "value"
+    for past in range(12):
+        rig.add(past, [(100.0, 100.0 + (1 + number % 3) * (1 if past < 9 else 4)) for number in range(60)])
+    assert kinds(rig.look(12, metric=metric)) == {("metric", "")}
+    rig.add(day, [(100.0, 102_000.0)])
+    assert kinds(rig.look(12.1, metric=metric)) == {("metric", "")}
+
+
+def test_a_misspelt_class_ends_no_alert(rig):
+    for day in range(12):
+        rig.add(day, [("ok", "ok")] * 40 + [("fraud", "fraud")] * 20 + [("fraud" if day < 9 else "ok", "fraud")] * 20)
+    rig.add(3, [("ok", "fruad")])
+    assert ("metric", "") in kinds(rig.look(12))

@@ -1,0 +1,137 @@
+"""The part of a comparison that is about the readings of devices: their failures, and what later candidates inherit."""
+
+from collections import Counter
+from collections.abc import Iterable, Mapping, Sequence
+from dataclasses import asdict
+from typing import Any
+
+from agent.drivers.database.sample_store import Sample
+from agent.learning.disputes import OUTCOMES
+from agent.learning.evidence import Case
+from agent.learning.failure_decision import (
+    CANDIDATE,
+    SERVED,
+    TOO_FEW,
+    FailureComparison,
+    add_counts,
+    compare_on_failures,
+    gain_in,
+    inherit,
+)
+from agent.learning.failures import Episode, Reading, score
+from agent.wire.internal.learning_messages import Candidate, CaseCounts
+from agent.workers.learning.collector import Collector
+
+
+class FailureScoring:
+    """Of one comparison. The answers of a candidate are stored, because the next one is trained on their labels."""
+
+    def __init__(self, candidate: Candidate, collector: Collector) -> None:
+        self._collector = collector
+        self._is_previous = candidate.is_previous
+        self._scores = {} if candidate.is_previous else collector.store.scores()
+        self._last_trained: dict[str, tuple[float, object]] = {}
+        self._episodes: list[Episode] = []
+
+    def was_scored(self, sample: Sample) -> bool:
+        """Whether a candidate has answered this reading before a job could read its label."""
+        return sample.id in self._scores
+
+    def note_trained(self, sample: Sample) -> None:
+        """Take a reading whose label a job could read before the candidate appeared."""
+        device, at = sample.keys.device, sample.keys.measured_at
+        if device and at >= self._last_trained.get(device, (at,))[0]:
+            self._last_trained[device] = at, sample.label
+
+    def compare(
+        self,
+        metric: str,
+        candidate: Candidate,
+        fresh: Sequence[tuple[Sample, Case]],
+        inherited: Sequence[tuple[Sample, Case]],
+    ) -> tuple[FailureComparison, dict[str, Any]]:
+        """Return the verdict so far, and the figures for the report. The cases have both versions' answers."""
+        normal = self._collector.normal_class
+        self._store_scores({sample.id: str(case.candidate) for sample, case in fresh})
+        new = self._without_known_failures(_reading(sample, case) for sample, case in fresh)
+        old = [inherit(_reading(sample, case), self._scores[sample.id]) for sample, case in inherited]
+        elsewhere = add_counts(candidate.elsewhere) if candidate.elsewhere else None
+        result = compare_on_failures(metric, normal, self._collector.classes, new, old, elsewhere)
+        self._episodes = result.episodes
+        if self._is_previous and result.decision.reason == TOO_FEW:  # nobody is asked to decide about a return
+            result = result._replace(decision=result.decision._replace(reason=""))
+        gains = Counter(gain_in(episode) for episode in result.episodes if _is_disputed(episode))
+        figures = {"wins": gains[1], "losses": gains[-1], "ties": gains[0], "labels": len(new) + len(old)}
+        failures = _summarize(candidate, [*old, *new], normal, result.counts) if new or old else None
+        return result, figures | {"failures": failures}
+
+    def list_disputes(self) -> list[dict[str, Any]]:
+        """Return the failures and false alarms on which the versions differ, the newest first."""
+        normal = self._collector.normal_class
+        return [
+            {
+                "device": episode.readings[0].device,
+                "start_s": episode.readings[0].at,
+                "end_s": episode.readings[-1].at,
+                "readings": len(episode.readings),
+                "label": episode.label,
+                "served": episode.answers[SERVED],
+                "candidate": episode.answers[CANDIDATE],
+                "served_alarms": sum(reading.answers[SERVED] != normal for reading in episode.readings),
+                "candidate_alarms": sum(reading.answers[CANDIDATE] != normal for reading in episode.readings),
+                "outcome": OUTCOMES[gain_in(episode)],
+            }
+            for episode in reversed(self._episodes)
+            if _is_disputed(episode)
+        ]
+
+    def forget(self) -> None:
+        """Drop all that names a device, until the labels have been read again."""
+        self._episodes = []
+        self._last_trained = {}
+
+    def _store_scores(self, answers: Mapping[str, str]) -> None:
+        changed = {sample: answer for sample, answer in answers.items() if self._scores.get(sample) != answer}
+        if changed and not self._is_previous:
+            self._collector.store.set_scores(changed)
+            self._scores |= changed
+
+    def _without_known_failures(self, readings: Iterable[Reading]) -> list[Reading]:
+        """Leave out the rest of a failure on whose beginning the candidate may have been trained."""
+        normal = self._collector.normal_class
+        unfinished = {device: at for device, (at, label) in self._last_trained.items() if label != normal}
+        kept = []
+        for reading in sorted(readings):
+            if reading.at > unfinished.get(reading.device, reading.at):
+                if reading.label != normal:
+                    continue
+                del unfinished[reading.device]
+            kept.append(reading)
+        return kept
+
+
+def _reading(sample: Sample, case: Case) -> Reading:
+    """An application's request is independent of the others, so it is a device of its own."""
+    answers = str(case.served), str(case.candidate)
+    return Reading(sample.keys.device or sample.id, sample.keys.measured_at or sample.at, str(sample.label), answers)
+
+
+def _is_disputed(episode: Episode) -> bool:
+    return episode.answers[SERVED] != episode.answers[CANDIDATE]
+
+
+def _summarize(candidate: Candidate, readings: Sequence[Reading], normal: str, counts: CaseCounts) -> dict[str, Any]:
+    """Other sites may get this, so it names neither a device nor a class."""
+    served, new = (score(readings, normal, version) for version in (SERVED, CANDIDATE))
+    summary = [f"version {candidate.version} {new.describe()}", f"version {candidate.served} {served.describe()}"]
+    if earlier := new.failures - counts.fresh_failures:
+        summary.append(f"{earlier} of these failures count as found only if the candidate of that time found them too")
+    if candidate.elsewhere:
+        total = add_counts([counts, *candidate.elsewhere])
+        summary.append(
+            f"at {len(candidate.elsewhere) + 1} sites together, version {candidate.version} found"
+            f" {total.both_found + total.only_candidate_found} of {total.failures} failures and raised"
+            f" {total.both_false + total.only_candidate_false} false alarms; version {candidate.served} found"
+            f" {total.both_found + total.only_served_found} and raised {total.both_false + total.only_served_false}"
+        )
+    return {"served": served._asdict(), "candidate": new._asdict(), "counts": asdict(counts), "summary": summary}

@@ -1,0 +1,279 @@
+"""Comparisons on the readings of a cold room, with a real store."""
+
+import math
+from dataclasses import replace
+from random import Random
+
+import pytest
+
+from agent.drivers.system.clock import wall_s
+from agent.foundation.errors import UsageError
+from agent.learning.sampling import DAY_S
+from agent.streams.answers import Result
+from agent.wire.internal.learning_messages import Candidate, CollectionTerms, TappedRequest, Watched
+from agent.wire.membership_records import Comparison
+from agent.workers.learning import candidate_checks
+from agent.workers.learning.collector import Collector
+from agent.workers.learning.monitor import Monitor
+from agent.workers.learning.observations import Observation
+from agent.workers.learning.shadow import QUIET_S, WITHHELD_S_MAX
+from tests.unit.workers.learning.test_collector import written
+
+TERMS = CollectionTerms("d", "m", classes=("ok", "failing"), feedback_days=30, silence="ok")
+KINDS = {"ok": {}, "ice": {"coil": -10}, "dead": {"air": 12, "amps": -12}, "defrost": {"air": 12}}
+VERSIONS = {
+    "supplier": lambda row: row["air"] > 6,
+    "both": lambda row: row["air"] > 6 or row["coil"] < -5,
+    "ice": lambda row: row["coil"] < -5,
+    "by-amps": lambda row: row["amps"] < -6 or row["coil"] < -5,
+    "blind": lambda _: False,
+}
+
+
+class Room:
+    def __init__(self, folder):
+        self.folder, self.random, self.hour, self.later_s, self.collector = folder, Random(0), 0, 0, None
+        self.watched = Watched("d", "m:supplier")
+        self.restart()
+
+    def restart(self):
+        if self.collector:
+            self.collector.close()
+        self.collector = Collector(TERMS, self.folder)
+        self.collector.store._db.execute("pragma synchronous = off")
+        self.monitor = Monitor(self.collector, self)
+
+    async def ask(self, _, cells, pins, *__):
+        if "air" not in cells:
+            raise UsageError("the column air is missing")
+        return Result(None, TERMS.classes[VERSIONS[pins[0].removeprefix("m:").partition(".")[0]](cells)])
+
+    def offer(self, version, **more):
+        candidate = Candidate("m", version, "supplier", version, metric="f1", **{"is_from_job": True} | more)
+        self.watched = replace(self.watched, candidate=candidate)
+        return self.follow()
+
+    async def log(self, *kinds, hours=2, rest=6, is_complete=True):
+        """Add the labelled readings of some failures, with usual ones before each."""
+        drafts = []
+        for kind in [step for failure in kinds for step in ["ok"] * rest + [failure] * hours]:
+            cells = {name: self.random.gauss(KINDS[kind].get(name, 0), 1) for name in ("air", "coil", "amps")}
+            self.hour += 1
+            name, at = str(self.hour), 3600.0 * self.hour
+            request = TappedRequest(
+                name, "s", "m", "1", name.encode(), b"", source="rooms", device="r1", measured_at=at
+            )
+            seen = Observation(request, 0, cells, await self.ask("m", cells, ("m:supplier",)), at=wall_s())
+            self.collector.choose_waiting([seen])
+            draft = await self.collector.prepared(seen, "feedback")
+            label = "ok" if kind in ("ok", "defrost") else "failing"
+            drafts.append(draft._replace(sample=replace(draft.sample, label=label, is_settled=True)))
+        if is_complete:
+            self.collector.declare_complete(3600.0 * self.hour + 1)
+        self.collector.add(drafts)
+
+    def follow(self, after_s=0):
+        self.later_s += after_s
+        self.monitor.follow(self.watched, wall_s() + self.later_s)
+        return next(iter(self.monitor.status()["comparisons"]), None)
+
+    async def compare(self):
+        self.follow()
+        while await self.monitor.compare_next():
+            pass
+        self.follow()
+        return self.follow(QUIET_S)
+
+    def for_jobs(self):
+        self.follow()
+        return len(written(self.collector) or ())
+
+
+@pytest.fixture
+def room(tmp_path, monkeypatch):
+    monkeypatch.setattr(candidate_checks, "SAMPLES_PER_S", math.inf)
+    made = Room(tmp_path / "d")
+    yield made
+    made.collector.close()
+
+
+async def test_each_failure_is_one_case_and_the_report_says_what_was_found(room):
+    room.offer("both")
+    await room.log("ice", "dead", "ice", "defrost", hours=30, rest=12)
+    report = await room.compare()
+    assert (report["verdict"], report["wins"], report["losses"], report["labels"]) == (Comparison.RUNNING, 2, 0, 168)
+    assert report["failures"]["summary"] == [
+        "version both found 3 of 3 failures, with 1 false alarm a week",
+        "version supplier found 1 of 3 failures, with 1 false alarm a week",
+    ]
+    newest, _ = room.monitor.review()["disputes"]
+    assert newest.items() >= {"device": "r1", "readings": 30, "served": "ok", "candidate_alarms": 30}.items()
+
+
+async def test_a_complete_log_counts_although_it_confirms_no_alarm(room):
+    room.offer("ice")
+    await room.log(*["defrost", "ice"] * 15, is_complete=False)
+    assert "one-sided" in (await room.compare())["obstacle"]
+    room.collector.declare_complete(3600.0 * room.hour + 1)
+    room.restart()
+    assert not room.collector.bias()
+    assert (await room.compare())["verdict"] == Comparison.BETTER
+
+
+async def test_jobs_get_labels_once_the_candidate_is_scored_on_them_also_after_a_restart(room):
+    await room.log("ice")
+    room.offer("both")
+    await room.log(*["ice"] * 7)
+    assert room.for_jobs() == 8
+    room.restart()
+    assert len(written(room.collector)) == 8
+    await room.compare()
+    assert room.for_jobs() == 64
+
+
+async def test_a_candidate_that_does_not_load_keeps_labels_from_jobs_only_for_a_while(room):
+    room.offer("both", is_ready=False)
+    await room.log(*["ice"] * 7)
+    assert room.for_jobs() == 0
+    room.follow(WITHHELD_S_MAX + 1)
+    assert room.for_jobs() == 56
+
+
+async def test_the_labels_that_prove_a_candidate_start_no_cycle_before_it_serves(room):
+    room.offer("both")
+    await room.log(*["ice"] * 20)
+    assert (await room.compare())["verdict"] == Comparison.BETTER
+    assert room.for_jobs() == 0
+    room.watched = Watched("d", "m:supplier", is_switching=True)
+    assert room.for_jobs() == 0
+    room.watched = Watched("d", "m:both")
+    assert room.for_jobs() == 160
+
+
+async def test_labels_that_no_job_has_read_count_for_the_next_candidate(room):
+    room.offer("both.1")
+    await room.log(*["ice"] * 20)
+    room.offer("both.2")
+    room.restart()
+    assert (await room.compare())["verdict"] == Comparison.BETTER
+
+
+@pytest.mark.parametrize(("last", "verdict"), [("both", Comparison.BETTER), ("supplier", Comparison.RUNNING)])
+async def test_evidence_adds_up_over_weekly_candidates_but_not_for_one_that_misses_the_failures(room, last, verdict):
+    for week, version in enumerate(("both", "both", last)):
+        room.offer(f"{version}.{week}")
+        room.restart()
+        await room.log(*["ice"] * 5, "ok", rest=10)
+        report = await room.compare()
+    assert (report["verdict"], report["failures"]["candidate"]["failures"]) == (verdict, 15)
+
+
+async def test_a_declined_candidate_passes_on_nothing(room):
+    room.offer("both.1")
+    await room.log(*["ice"] * 7)
+    await room.compare()
+    room.monitor.decide("both.1", is_accepted=False, is_trial=False)
+    room.offer("both.2")
+    assert (await room.compare())["labels"] == 0
+
+
+async def test_the_rest_of_a_failure_that_the_candidate_was_trained_on_does_not_count(room):
+    await room.log("ice")
+    room.offer("both")
+    await room.log("ice", rest=0)
+    await room.log("ice", rest=60)
+    assert (await room.compare())["wins"] == 1
+
+
+async def test_forgotten_readings_leave_no_scores_and_no_cases(room):
+    room.offer("both")
+    await room.log(*["ice"] * 7)
+    await room.compare()
+    room.collector.forget(room.collector.store.samples())
+    assert (room.collector.store.scores(), room.monitor.review()["disputes"]) == ({}, [])
+
+
+async def test_a_candidate_that_has_forgotten_an_alarm_is_not_accepted_however_often_it_wins(room):
+    room.offer("ice")
+    await room.log(*["ice"] * 25)
+    report = await room.compare()
+    assert (report["verdict"], report["wins"]) == (Comparison.RUNNING, 25)
+    assert "lacks alarms" in report["obstacle"]
+    (lost,) = room.monitor.review()["lost_alarms"]
+    assert lost["symptom"] == "air is high"
+    assert all(VERSIONS["supplier"](probe["cells"]) for probe in lost["probes"])
+    assert room.for_jobs() == 200
+    await room.log("defrost", hours=1)
+    assert (await room.compare())["verdict"] == Comparison.RUNNING, "one label refutes nothing"
+    await room.log("defrost")
+    assert (await room.compare())["verdict"] == Comparison.BETTER
+
+
+@pytest.mark.parametrize(
+    ("version", "is_from_job", "earlier", "verdict"),
+    [
+        pytest.param("by-amps", True, "dead", Comparison.BETTER, id="labels show that it finds them in another way"),
+        pytest.param("ice", True, "dead", Comparison.RUNNING, id="labels confirm the alarm that it lacks"),
+        pytest.param("by-amps", True, "ok", Comparison.RUNNING, id="nothing shows it"),
+        pytest.param("by-amps", False, "ok", Comparison.BETTER, id="a pushed version has alarms of its own"),
+        pytest.param("ice", False, "ok", Comparison.RUNNING, id="a pushed version knows only what the labels have"),
+    ],
+)
+async def test_a_candidate_may_find_a_failure_by_other_sensors(room, version, is_from_job, earlier, verdict):
+    await room.log(earlier, "ok", hours=4, rest=12)
+    room.offer(version, is_from_job=is_from_job)
+    await room.compare()
+    await room.log(*["ice"] * 25)
+    assert (await room.compare())["verdict"] == verdict
+
+
+async def test_a_candidate_that_gets_a_required_case_wrong_is_declined(room, tmp_path):
+    (file := tmp_path / "cases.csv").write_text("air;coil;amps;label\n0,5;0;0;ok\n12,5;0;-12;failing\n")
+    room.offer("ice", required_cases=str(file))
+    report = await room.compare()
+    assert (report["verdict"], report["reason"]) == (
+        Comparison.NOT_BETTER,
+        "it gets 1 of the 2 required cases wrong: line 3",
+    )
+
+
+@pytest.mark.parametrize(
+    ("text", "problem"),
+    [
+        (None, "is no file"),
+        ("air,coil,amps\n1,2,3\n", "has no column label"),
+        ("air,coil,amps,label\n1,2,3,borken\n", "line 2: unknown class"),
+        ("coil,amps,label\n2,3,ok\n", "does not take line 2"),
+    ],
+)
+async def test_nobody_accepts_a_candidate_until_the_required_cases_can_be_checked(room, tmp_path, text, problem):
+    file = tmp_path / "cases.csv"
+    if text:
+        file.write_text(text)
+    room.offer("both", required_cases=str(file))
+    await room.log(*["ice"] * 20)
+    assert "cannot be checked" in (await room.compare())["obstacle"]
+    assert problem in room.monitor.review()["problem"]
+    with pytest.raises(UsageError, match="cannot be accepted"):
+        room.monitor.decide("both", is_accepted=True, is_trial=False)
+    file.write_text("air,coil,amps,label\n12,0,-12,failing\n")
+    assert (await room.compare())["verdict"] == Comparison.BETTER
+
+
+@pytest.mark.parametrize(("is_accepted", "verdict"), [(True, Comparison.BETTER), (False, Comparison.NOT_BETTER)])
+async def test_a_persons_verdict_is_for_one_version_and_survives_a_restart(room, is_accepted, verdict):
+    room.offer("both")
+    with pytest.raises(UsageError, match="cannot be accepted"):
+        room.monitor.decide("both", is_accepted=True, is_trial=False)
+    await room.log(*["ice"] * 7)
+    await room.compare()
+    with pytest.raises(UsageError, match="the candidate is version both"):
+        room.monitor.decide("older", is_accepted=is_accepted, is_trial=False)
+    room.monitor.decide("both", is_accepted=is_accepted, is_trial=True)
+    assert room.follow()["verdict"] == Comparison.RUNNING
+    room.monitor.decide("m:both", is_accepted=is_accepted, is_trial=False)
+    room.restart()
+    report = room.follow(100 * DAY_S)
+    assert (report["verdict"], report["reason"][:12]) == (verdict, "a person has")
+    with pytest.raises(UsageError, match="no candidate"):
+        room.monitor.decide("both", is_accepted=not is_accepted, is_trial=False)
