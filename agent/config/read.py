@@ -217,7 +217,6 @@ def _problems_of_datasets(settings: SiteSettings) -> Iterator[Problem]:
             has_terms = part.collection_terms(name) != CollectionTerms(
                 name, "", person=part.person, residency=part.residency
             )
-            has_terms |= part.required_cases != NO_PATH
             told = "has settings for collecting, which do nothing without collect" if has_terms else ""
         elif part.query and part.path == settings.samples_dir / name / LABELLED:
             told = "has a query, which applies only to a path, and not to the samples that it collects"

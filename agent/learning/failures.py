@@ -6,7 +6,7 @@ once, however long it lasts, and so does a false alarm.
 
 from collections import Counter, defaultdict
 from collections.abc import Iterable, Iterator, Sequence
-from itertools import pairwise
+from itertools import compress, pairwise
 from typing import Final, NamedTuple
 
 from agent.learning.sampling import DAY_S
@@ -85,7 +85,7 @@ def _episodes_of_device(series: Sequence[Reading], normal: str) -> Iterator[Epis
     edges = [0, *(edge for failure in failures for edge in failure), len(series)]
     for first, last in zip(edges[::2], edges[1::2], strict=True):
         healthy = series[first:last]
-        has_alarm = [any(answer != normal for answer in reading.answers) for reading in healthy]
+        has_alarm = [reading.answers.count(normal) < len(reading.answers) for reading in healthy]
         for start, end in _runs(healthy, has_alarm, FALSE_ALARMS_APART_S):
             yield _episode(healthy[start:end], normal)
 
@@ -93,13 +93,11 @@ def _episodes_of_device(series: Sequence[Reading], normal: str) -> Iterator[Epis
 def _runs(series: Sequence[Reading], marks: Sequence[bool], apart_s: float) -> list[tuple[int, int]]:
     """Return the slices that begin and end with a marked reading, and have only short breaks."""
     runs: list[tuple[int, int]] = []
-    for place, reading in enumerate(series):
-        if not marks[place]:
-            continue
+    for place in compress(range(len(series)), marks):
         start = place
         if runs:
             end = runs[-1][1]
-            if place - end < READINGS_APART or reading.at - series[end - 1].at < apart_s:
+            if place - end < READINGS_APART or series[place].at - series[end - 1].at < apart_s:
                 start, _ = runs.pop()
         runs.append((start, place + 1))
     return runs

@@ -104,12 +104,12 @@ class Story:
         return comparison["labels"] == sum(week.plant == name) and "2 sites" in comparison["failures"]["summary"][-1]
 
     def review(self, name):
-        """Play the manager, who accepts a candidate that has won some cases, has lost none, and keeps the alarms."""
+        """Play the manager, who accepts a candidate that finds more failures, and misses none that was found."""
         site = self.fleet.site(name)
         until(f"{name} has checked the alarms", lambda: not site.json("learning", "review", "machines")["is_checking"])
         site.atoll("learning", "review", "machines")
         review = site.json("learning", "review", "machines")
-        if {dispute["outcome"] for dispute in review["disputes"]} != {"win"} or review["lost_alarms"]:
+        if {dispute["outcome"] for dispute in review["disputes"] if dispute["label"] == "failing"} != {"win"}:
             raise Failed(f"the manager of {name} would not accept the new version")
         site.atoll("learning", "accept", "machines", review["comparison"]["version"])
 

@@ -58,7 +58,7 @@ async def wire_learning(core: Core, audit: AuditLog) -> Learning:
             figures_of(overview.origins, overview.checks),
         ],
         processes=supervisor.worker.processes,
-        tasks=[supervisor.worker.run, supervisor.keep_tidy, supervisor.pooled.run],
+        tasks=[supervisor.worker.run, supervisor.keep_tidy, supervisor.pool_evidence],
         reconfigure=[supervisor.reconfigure],
     )
 

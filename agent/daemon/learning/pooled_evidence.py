@@ -36,10 +36,9 @@ _SAME: Final = ("model", "version", "served", "metric")
 class PooledEvidence:
     """Asks only while this site compares two versions on readings."""
 
-    def __init__(self, core: Core, status: Callable[[], Json]) -> None:
-        """``status`` returns the worker's last report."""
-        self._core, self._status = core, status
-        self.by_holder: dict[str, tuple[CaseCounts, ...]] = {}
+    def __init__(self, core: Core, status: Callable[[], Json], by_holder: dict[str, tuple[CaseCounts, ...]]) -> None:
+        """``status`` returns the worker's last report, and ``by_holder`` gets the counts for each comparison."""
+        self._core, self._status, self._by_holder = core, status, by_holder
 
     async def run(self) -> None:
         """Keep ``by_holder`` up to date, for ever."""
@@ -51,7 +50,7 @@ class PooledEvidence:
             if cases != (cases := [(own["holder"], own["wins"], own["losses"]) for own in running.values()]):
                 changed_at = asked_at = now
             if not running:
-                self.by_holder = {}
+                self._by_holder.clear()
             elif now - asked_at >= min(PAUSE_S_MAX, asked_at - changed_at):
                 asked_at = now
                 await self._ask(running)
@@ -72,7 +71,8 @@ class PooledEvidence:
             return await core.questions.ask(name, LEARNING, LEARNING.arguments())
 
         found = await ask_fleet(sort_for_sample(living_names(core.site)), ask, wait_s=WAIT_S, sites_max=SITES_MAX)
-        self.by_holder = {
+        self._by_holder.clear()
+        self._by_holder |= {
             own["holder"]: pick_counts(
                 found.answers.values(), name, own, sample_origins(core, self._status(), name), core.site.trust.groups
             )

@@ -12,7 +12,6 @@ from agent.daemon.core.feature_interface import Core
 from agent.daemon.core.on_demand_worker import Demand, OnDemandWorker
 from agent.daemon.learning.comparisons import follow_comparisons, may_look_back
 from agent.daemon.learning.journal_keeping import JournalKeeper
-from agent.daemon.learning.pooled_evidence import PooledEvidence
 from agent.drivers.processes.child_process import Callbacks
 from agent.drivers.processes.learning_client import LearningClient
 from agent.drivers.system.clock import monotonic_s
@@ -20,7 +19,7 @@ from agent.foundation.errors import AtollError
 from agent.foundation.ids import JobId
 from agent.identity.claims import is_name
 from agent.wire.catalog_documents import ModelVersion
-from agent.wire.internal.learning_messages import STATUS_REQUEST, LearningSettings
+from agent.wire.internal.learning_messages import STATUS_REQUEST, CaseCounts, LearningSettings
 from agent.wire.internal.learning_routes import EXPIRE_PATH, REPEAT_PATH
 from agent.wire.messagepack_codec import pack
 from agent.wire.origin import Origin
@@ -48,9 +47,10 @@ class LearningSupervisor(LearningClient):
         self._calls = 0
         self._needed_until = -math.inf
         self._reconfigured = asyncio.Event()
+        self._compares_failures = asyncio.Event()
+        self._elsewhere: dict[str, tuple[CaseCounts, ...]] = {}
         self.status: Json = {"datasets": {}, "problems": []}
         """The worker's last report."""
-        self.pooled = PooledEvidence(core, lambda: self.status)
         self.abandoned: list[str] = []
         """Data sets that have samples and no longer collect."""
         callbacks = Callbacks(self._received, lambda _: None, ping=STATUS_REQUEST)
@@ -106,6 +106,13 @@ class LearningSupervisor(LearningClient):
                 async with asyncio.timeout(EXPIRE_EVERY_S):
                     await self._reconfigured.wait()
 
+    async def pool_evidence(self) -> None:
+        """Get other sites' evidence, from the first comparison on failures on."""
+        await self._compares_failures.wait()
+        from agent.daemon.learning.pooled_evidence import PooledEvidence  # noqa: PLC0415 - loaded on first use
+
+        await PooledEvidence(self._core, lambda: self.status, self._elsewhere).run()
+
     async def close(self) -> None:
         """Stop the worker for good."""
         await self.worker.close()
@@ -132,7 +139,7 @@ class LearningSupervisor(LearningClient):
             settings.storage.blob_reserve_bytes + RESERVE_BYTES,
             tuple(one.collection_terms(name) for name, one in settings.datasets.items() if one.collect),
             tuple(sorted({*self.training().values()})),
-            watched=follow_comparisons(self._core, self.status, self.pooled.by_holder),
+            watched=follow_comparisons(self._core, self.status, self._elsewhere),
             sources=tuple(Origin("source", name, source.residency) for name, source in settings.sources.items()),
             groups=self._core.site.trust.groups,
             outside=tuple(sorted({version.name for version in versions if version.upstream in public})),
@@ -144,3 +151,6 @@ class LearningSupervisor(LearningClient):
 
     def _received(self, data: bytes) -> None:
         self.status = orjson.loads(data)
+        results = (result for dataset in self.status["datasets"].values() for result in dataset.get("comparisons", ()))
+        if any(result.get("failures") for result in results):
+            self._compares_failures.set()

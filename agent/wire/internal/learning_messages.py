@@ -1,4 +1,4 @@
-"""What the gateway and the control process send to the learning worker. None of it passes between sites."""
+"""What the gateway and the control process send to the learning worker. Only ``CaseCounts`` comes from other sites."""
 
 from dataclasses import dataclass, replace
 from functools import cached_property

@@ -75,7 +75,7 @@ class KeptAlarms:
             probes = usual.make_probes(symptom, sorted(STEPS * PROBES_PER_STEP), _seeded(symptom))
             alarms = [(probe, alarm) for probe in probes if (alarm := await self._alarm(self._candidate.served, probe))]
             kept = [await self._alarm(self._candidate.version, probe) == alarm for probe, alarm in alarms]
-            if sum(kept) < KEPT_SHARE * len(kept) and not await self._is_settled(_witnesses(usual, symptom, readings)):
+            if sum(kept) < KEPT_SHARE * len(kept) and not await self._is_settled(usual, symptom, readings):
                 lost.append(LostAlarm(symptom, alarms))
         return lost
 
@@ -93,8 +93,12 @@ class KeptAlarms:
         pairs = islice(pair_up([symptom for symptom in singles if symptom not in found]), SYMPTOMS_MAX)
         return found + [symptom for symptom in pairs if await alarms_at(symptom)]
 
-    async def _is_settled(self, witnesses: Sequence[Sample]) -> bool:
-        """Whether the candidate is right on real alarms with this symptom: they are false, or it raises them too."""
+    async def _is_settled(self, usual: UsualReading, symptom: Symptom, readings: Sequence[Sample]) -> bool:
+        """One of two columns is enough: boosted trees also alarm at many odd variants of a failure that they know."""
+        return any([await self._is_right(_witnesses(usual, (shift,), readings)) for shift in symptom])
+
+    async def _is_right(self, witnesses: Sequence[Sample]) -> bool:
+        """Whether the candidate is right on the real alarms among these: they are false, or it raises them too."""
         are_right = [
             await self._answer(self._candidate.version, sample.cells or {}) == sample.label
             for sample in witnesses

@@ -26,7 +26,7 @@ VERSIONS = {
     "both": lambda row: row["air"] > 6 or row["coil"] < -5,
     "ice": lambda row: row["coil"] < -5,
     "by-amps": lambda row: row["amps"] < -6 or row["coil"] < -5,
-    "blind": lambda _: False,
+    "pair": lambda row: row["air"] > 6 and row["amps"] < -6,
 }
 
 
@@ -48,8 +48,8 @@ class Room:
             raise UsageError("the column air is missing")
         return Result(None, TERMS.classes[VERSIONS[pins[0].removeprefix("m:").partition(".")[0]](cells)])
 
-    def offer(self, version, **more):
-        candidate = Candidate("m", version, "supplier", version, metric="f1", **{"is_from_job": True} | more)
+    def offer(self, version, served="supplier", **more):
+        candidate = Candidate("m", version, served, version, metric="f1", **{"is_from_job": True} | more)
         self.watched = replace(self.watched, candidate=candidate)
         return self.follow()
 
@@ -225,6 +225,13 @@ async def test_a_candidate_may_find_a_failure_by_other_sensors(room, version, is
     await room.compare()
     await room.log(*["ice"] * 25)
     assert (await room.compare())["verdict"] == verdict
+
+
+async def test_an_alarm_that_takes_two_sensors_is_missed_too(room):
+    room.offer("ice", served="pair")
+    await room.log(*["ice"] * 25)
+    await room.compare()
+    assert [lost["symptom"] for lost in room.monitor.review()["lost_alarms"]] == ["air is high and amps is low"]
 
 
 async def test_a_candidate_that_gets_a_required_case_wrong_is_declined(room, tmp_path):
