@@ -61,7 +61,7 @@ class Story:
         step("With the next logs, each plant compares both versions on failures that neither has seen")
         self.import_logs(week)
         self.until_all("has compared them", partial(self.has_scored, week))
-        step("Ten failures prove nothing, so each plant's manager looks at the disputed ones, and decides")
+        step("So few cases are seldom a proof. Where they are none, the plant's manager looks at them, and decides")
         for name in PLANTS:
             self.review(name)
         self.until_all("serves the new version", self.has_switched)
@@ -101,17 +101,23 @@ class Story:
     def has_scored(self, week, name):
         """Whether the plant has run both versions on the week's readings, and has added the other plant's cases."""
         comparison = self.learning(name)["comparisons"][0]
+        if comparison["verdict"] != "comparing":
+            return True
         return comparison["labels"] == sum(week.plant == name) and "2 sites" in comparison["failures"]["summary"][-1]
 
     def review(self, name):
         """Play the manager, who accepts a candidate that finds more failures, and misses none that was found."""
         site = self.fleet.site(name)
         until(f"{name} has checked the alarms", lambda: not site.json("learning", "review", "machines")["is_checking"])
-        site.atoll("learning", "review", "machines")
         review = site.json("learning", "review", "machines")
+        if not review["comparison"]:
+            say(f"{name} has decided by itself.")
+            return
+        site.atoll("learning", "review", "machines")
         if {dispute["outcome"] for dispute in review["disputes"] if dispute["label"] == "failing"} != {"win"}:
             raise Failed(f"the manager of {name} would not accept the new version")
-        site.atoll("learning", "accept", "machines", review["comparison"]["version"])
+        # The other plant's cases may complete the proof meanwhile, and then there is nothing left to accept.
+        site.atoll("learning", "accept", "machines", review["comparison"]["version"], check=False)
 
     def has_switched(self, name):
         learning = self.learning(name)

@@ -130,8 +130,8 @@ def _summarize(candidate: Candidate, readings: Sequence[Reading], normal: str, c
         total = add_counts([counts, *candidate.elsewhere])
         summary.append(
             f"at {len(candidate.elsewhere) + 1} sites together, version {candidate.version} found"
-            f" {total.both_found + total.only_candidate_found} of {total.failures} failures and raised"
-            f" {total.both_false + total.only_candidate_false} false alarms; version {candidate.served} found"
-            f" {total.both_found + total.only_served_found} and raised {total.both_false + total.only_served_false}"
+            f" {total.both_found + total.only_candidate_found} of {total.failures} failures and version"
+            f" {candidate.served} found {total.both_found + total.only_served_found}; false alarms:"
+            f" {total.both_false + total.only_candidate_false} against {total.both_false + total.only_served_false}"
         )
     return {"served": served._asdict(), "candidate": new._asdict(), "counts": asdict(counts), "summary": summary}

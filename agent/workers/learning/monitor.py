@@ -88,7 +88,8 @@ class Monitor:
 
     def review(self) -> dict[str, Any]:
         """Return the running comparison of the candidate, with what a person needs to decide it."""
-        found: dict[str, Any] = {"comparison": None, "disputes": [], "disputes_total": 0, "lost_alarms": []}
+        found: dict[str, Any] = {"comparison": None, "disputes": [], "disputes_total": 0}
+        found |= {"lost_alarms": [], "required_cases": 0, "problem": "", "is_checking": False}
         if shadow := self._running():
             found |= shadow.review()
         return found | {"label_column": self.collector.label_column}
