@@ -61,7 +61,7 @@ class Story:
         step("With the next logs, each plant compares both versions on failures that neither has seen")
         self.import_logs(week)
         self.until_all("has compared them", partial(self.has_scored, week))
-        step("So few cases are seldom a proof. Where they are none, the plant's manager looks at them, and decides")
+        step("Where these few cases prove nothing, the plant's manager looks at them, and decides")
         for name in PLANTS:
             self.review(name)
         self.until_all("serves the new version", self.has_switched)
