@@ -97,6 +97,8 @@ async def test_sites_add_up_their_failures_and_a_person_decides_where_they_do_no
     for site in stores.sites:
         row = stores.wait(site, lambda row: row["serving"] == ["m:2"], "the switch")
         assert row["comparisons"][0]["wins"] == 8
+        # A version that is pushed sooner would end the rollout, and be compared with version 1.
+        wait_for(lambda at=site: at.get("/1/rollouts")["rollouts"][0]["here"]["stage"] == "ended", 120, of=[site])
     assert "at 2 sites together, version 2 found" in north.cli("learning", "status").stdout
 
     stores.push("3", "abs(coil) > 5")
