@@ -98,10 +98,11 @@ def _warn_of_held_backups(client: AdminClient, name: str) -> list[str]:
     owners = [clean(row["name"]) for row in rows if row["held_at"] == [name]]
     if not owners:
         return []
-    return [
+    warning = (
         f"only {clean(name)} holds the last backup of {abridged(owners, NAMES_SHOWN_MAX)}; keep its disk until"
         " atoll backups list --all shows another holder, and take it out of their backups.sites"
-    ]
+    )
+    return [warning]
 
 
 def _successor(args: argparse.Namespace, known: VerifiedTrustLog, retired: bytes) -> str | None:
