@@ -118,9 +118,13 @@ class MeshServer:
         def accept() -> asyncio.Protocol:
             if len(protocols.connections) >= CONNECTIONS_MAX:
                 return _Rejected()
-            loop = asyncio.get_running_loop()
             return _Connection(
-                protocols, loop=loop, access_log=None, keepalive_timeout=IDLE_S, lingering_time=1.0, max_headers=32
+                protocols,
+                loop=asyncio.get_running_loop(),
+                access_log=None,  # type: ignore[arg-type]
+                keepalive_timeout=IDLE_S,
+                lingering_time=1.0,
+                max_headers=32,
             )
 
         self.gate = HandshakeGate(accept, self._context, self._member_addresses)
