@@ -2,8 +2,6 @@
 
 from collections.abc import Callable, Iterable
 
-from packaging.requirements import Requirement
-
 
 def lacking(needs: Iterable[str], version_of: Callable[[str], str | None]) -> str:
     """Name the packages that are missing or have another version; empty if all are there.
@@ -15,6 +13,8 @@ def lacking(needs: Iterable[str], version_of: Callable[[str], str | None]) -> st
 
 
 def _lacking(need: str, version_of: Callable[[str], str | None]) -> str:
+    from packaging.requirements import Requirement  # noqa: PLC0415 - 400 kB that a site without code does not need
+
     try:
         wanted = Requirement(need)
         if wanted.marker is not None and not wanted.marker.evaluate():

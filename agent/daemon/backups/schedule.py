@@ -168,7 +168,7 @@ class BackupSchedule:
         if is_closed:
             outcome.waiting = f"this site {core.site.transfers.why_waiting()}"
             if newest is not None and newest.backup.description.terms != terms:
-                outcome.warnings.append(f"the settings have changed since, and {outcome.waiting}")
+                outcome.warnings.append(f"its place or its settings have changed since, and {outcome.waiting}")
             return
         if newest is None or is_ordered or self._is_due(newest.backup, terms, holders):
             newest = await self._maker.make(self._memory.began_at, terms, holders, has_residency=bool(labels))
