@@ -1,6 +1,6 @@
 """Decides when a site backs itself up, which sites get the backup, and which older backups go."""
 
-from collections.abc import Collection, Iterable
+from collections.abc import Collection, Container, Iterable
 from dataclasses import dataclass
 from hashlib import sha256
 from typing import Final
@@ -58,12 +58,12 @@ def rank_holders(
 
 
 def select_surplus(
-    backups: Iterable[BackupDescription], newest: BackupDescription, keep: int, *, wants_samples: bool = True
+    backups: Iterable[BackupDescription], newest: BackupDescription, keep: int, wanted: Container[str] | None = None
 ) -> list[BackupDescription]:
     """Return the backups that may go once ``newest`` is safe, the oldest first.
 
     A backup only takes the place of those that it continues. So those of another history stay for ``LOSS_KEPT_S``, and
-    so does the last one with samples that the site has lost.
+    so does the last one with samples that the site has lost. ``wanted``: the data sets for which that holds, if not all.
     """
     now = newest.made_at
     # A backup from the future was made with a wrong clock, and must not stay the newest for ever.
@@ -76,7 +76,8 @@ def select_surplus(
             if now - max(backup.made_at, newest.began_at) > LOSS_KEPT_S:
                 surplus.append(backup)
             continue
-        has_lost_samples = wants_samples and not kept_samples.issuperset(backup.samples)
+        lost = (sample_set.dataset for sample_set in backup.samples if sample_set not in kept_samples)
+        has_lost_samples = any(wanted is None or dataset in wanted for dataset in lost)
         if kept_count < keep or (has_lost_samples and now - backup.made_at <= LOSS_KEPT_S):
             kept_count += 1
             kept_samples.update(backup.samples)

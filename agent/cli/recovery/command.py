@@ -291,7 +291,7 @@ class Recovery:
             else:
                 self._report.check.append(
                     f"the backup of {utc(source.made_at)} is from before the site joined anew, and was not used;"
-                    " a second recovery adds it"
+                    " if no earlier recovery has added it, a second one does"
                 )
         return usable
 

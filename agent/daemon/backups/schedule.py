@@ -312,7 +312,10 @@ class BackupSchedule:
     async def _drop_surplus(self, outcome: Round, newest: Backup, *, has_sent: bool) -> None:
         settings = self._core.settings.backups
         everywhere = (backup.description for backups in outcome.held.values() for backup in backups)
-        surplus = select_surplus(everywhere, newest.description, settings.keep, wants_samples=settings.samples)
+        # The samples of a removed data set are not lost when they have expired.
+        collecting = (name for name, dataset in self._core.settings.datasets.items() if dataset.collect)
+        wanted = {*collecting, *newest.description.omitted, *newest.description.damaged} if settings.samples else set()
+        surplus = select_surplus(everywhere, newest.description, settings.keep, wanted)
         for destination, backups in outcome.held.items():
             digests = [backup.digest for backup in backups if backup.description in surplus]
             if isinstance(destination, OtherSite) and self._is_outside(destination.site):  # the residency is new

@@ -25,10 +25,11 @@ def test_backups_from_before_a_loss_stay_for_90_days_after_the_site_began_anew()
     assert days(select_surplus(backups, made(291, began=200), keep=1)) == [1, 2, 200]
 
 
-def test_the_last_backup_with_lost_samples_stays_unless_samples_are_turned_off():
+def test_the_last_backup_with_lost_samples_stays_unless_these_are_no_longer_wanted():
     backups = [made(day, samples=(SampleSet("visits", "first"),)) for day in (1, 2)]
     assert days(select_surplus(backups, made(3, samples=(SampleSet("visits", "second"),)), keep=1)) == [1]
-    assert days(select_surplus(backups, made(3), keep=1, wants_samples=False)) == [1, 2]
+    assert days(select_surplus(backups, made(3), keep=1, wanted=())) == [1, 2]
+    assert [days(select_surplus(backups, made(3), 1, {name})) for name in ("visits", "other")] == [[1], [1, 2]]
     assert days(select_surplus(backups, made(93), keep=1)) == [1, 2]
 
 
