@@ -63,7 +63,7 @@ def select_surplus(
     """Return the backups that may go once ``newest`` is safe, the oldest first.
 
     A backup only takes the place of those that it continues. So those of another history stay for ``LOSS_KEPT_S``, and
-    so does the last one with samples that the site has lost. ``wanted``: the data sets for which that holds, if not all.
+    so does the last one with samples that the site has lost. With ``wanted``, only these data sets count.
     """
     now = newest.made_at
     # A backup from the future was made with a wrong clock, and must not stay the newest for ever.
