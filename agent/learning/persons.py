@@ -11,6 +11,8 @@ from agent.bundles.column_kinds import column_name
 KEY_CHARS_MAX: Final = 256
 """As long as an e-mail address can be."""
 _PADDING: Final = re.compile(r"^0+(?=\d)|(?<=\d)\.0+$")
+_LETTERS: Final = str.maketrans({"œ": "oe", "æ": "ae", "ø": "o", "ł": "l", "đ": "d", "\u0131": "i"})
+"""Unicode does not take these apart, but people type them in this way."""
 JOINED_CHARS_MIN: Final = 6
 """From this length on, digits in other groups count as a spelling of the same number. 1-23 and 12-3 do not."""
 
@@ -40,7 +42,7 @@ def without_accents(text: str) -> str:
     """Return a text in lower case, in which Müller, Mueller and Muller are equal."""
     text = column_name(plain(text))
     if not text.isascii():
-        text = re.sub(r"[\u0300-\u036f]", "", unicodedata.normalize("NFD", text))
+        text = re.sub(r"[\u0300-\u036f]", "", unicodedata.normalize("NFD", text)).translate(_LETTERS)
     return re.sub(r"(?<=[aou])e", "", text)
 
 

@@ -8,6 +8,7 @@ from typing import Any
 from agent.bundles.column_kinds import column_name
 from agent.drivers.database.erasure_journal import Entry, hash_person, make_addition
 from agent.drivers.database.sample_store import Sample
+from agent.drivers.system.clock import wall_s
 from agent.learning.persons import compared_key, loose_forms, written_key
 from agent.wire.erasure_messages import SearchTerms
 from agent.wire.messagepack_codec import pack
@@ -79,7 +80,7 @@ class FleetForgetting:
 
     def _meets(self, collector: Collector, row: Sample) -> bool | None:
         """Note whose row it is. None if it should have a key, and has none."""
-        if row.at > self._latest:
+        if _is_later(row, self._latest):
             return False
         columns = (self._terms.column, collector.terms.person)
         keys = row.all_keys(columns)
@@ -93,8 +94,8 @@ class FleetForgetting:
             keys.update(cell for cell in cells if any(map(str.isalpha, cell)))
 
         resembled = {wanted for key in keys for form in loose_forms(key) for wanted in self._by_form.get(form, ())}
-        owners = {key for key in owners if row.at <= self._latest_by_key[key]}
-        resembled = {key for key in resembled if row.at <= self._latest_by_key[key]}
+        owners = {key for key in owners if not _is_later(row, self._latest_by_key[key])}
+        resembled = {key for key in resembled if not _is_later(row, self._latest_by_key[key])}
         if self._terms.similar == "erase":
             owners |= resembled
         address = (collector.name, place_of(row))
@@ -124,3 +125,8 @@ class FleetForgetting:
             "similar": sorted({dataset for dataset, _ in similar}),
             "journal": pack(addition).hex(),
         }
+
+
+def _is_later(row: Sample, until: float) -> bool:
+    """A row from the future was kept while the clock was wrong, so it is no later visit."""
+    return until < row.at <= wall_s()

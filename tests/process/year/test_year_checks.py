@@ -50,6 +50,12 @@ CASES = {
     "another request's answer": (checks.wrong_answer, ["scale", 5], answer("3", 3, 15), answer("3", 3, 18)),
     "a wrong event": (checks.wrong_events, [], [A, B], [A, event(2, 6, -3)]),
     "a repeated reading": (checks.wrong_events, [], [A, B], [A, event(2, 5)]),
+    "more repetitions than crashes": (
+        lambda heard: checks.wrong_events(heard, crashes=1),
+        [],
+        [A, event(2, 5)],
+        [A, event(2, 5), event(3, 5)],
+    ),
     "an id that falls": (checks.wrong_events, [], [A, B], [B, event(1, 7)]),
     "a lost event": (checks.lost_events, [[A, B]], [A, A, B], [A]),
     "a reused id": (checks.lost_events, [[A]], [A, B], [A, event(1, 6)]),

@@ -25,8 +25,11 @@ def wrong_answer(model: str, number: int, answer: dict):
         yield f"{model} was asked for {number}: {answer}"
 
 
-def wrong_events(heard: list[dict]):
-    """Each reading is 1 and a number that grows, which the model multiplies by its version."""
+def wrong_events(heard: list[dict], crashes: int = 0):
+    """Each reading is 1 and a number that grows, which the model multiplies by its version.
+
+    After each crash, the site may answer its last readings again, as it may not have noted that it was done.
+    """
     readings = []
     for event in heard:
         ((factor, product),) = event["answer"]
@@ -35,7 +38,9 @@ def wrong_events(heard: list[dict]):
         else:
             readings.append((event["id"], product / factor))
     for earlier, later in pairwise(readings):
-        if later[0] <= earlier[0] or later[1] <= earlier[1]:
+        if later[1] <= earlier[1] and later[0] > earlier[0] and crashes:
+            crashes -= 1
+        elif later[0] <= earlier[0] or later[1] <= earlier[1]:
             yield f"id and reading {later} follow {earlier}"
 
 

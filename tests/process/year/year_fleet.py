@@ -79,6 +79,8 @@ class YearSite(ReleasedSite):
         self.broker: Mosquitto | None = None
         self.had_full_disk = False
         self.workers_killed = 0
+        self.crashes = 0
+        """The faults so far that may have kept it from noting which readings it had answered."""
         self.log_checked = 0
         """Characters."""
 

@@ -99,6 +99,7 @@ class Year:
         with ExitStack() as faults:
             for name, fault in step.faults.items():
                 site = self.fleet.sites[name]
+                site.crashes += fault in ("power_cut", "kill", "kill_worker", "full_disk")
                 faults.enter_context(self.violations.collecting(f"the end of {fault} at {name}"))
                 with self.violations.collecting(f"{fault} at {name}"):
                     self.check_charges(site)
@@ -294,7 +295,7 @@ class Year:
         applications, checked = self.applications[site], self.events_checked[site]
         heard = applications.heard[max(checked - 1, 0) :]
         self.events_checked[site] = max(checked - 1, 0) + len(heard)
-        self.violations.add(f"the stream of {site.name}", checks.wrong_events(heard))
+        self.violations.add(f"the stream of {site.name}", checks.wrong_events(heard, site.crashes))
         heard = applications.heard[max(checked - 1, self.events_lost[site]) : self.events_checked[site]]
         first, last = heard[0]["id"], heard[-1]["id"]
         stored = applications.stored_events(first - 1, last)

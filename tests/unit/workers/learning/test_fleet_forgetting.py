@@ -4,6 +4,7 @@ import math
 
 import pytest
 
+from agent.drivers.database.sample_store import Sample
 from agent.drivers.system.clock import wall_s
 from agent.wire.erasure_messages import SearchTerms
 from agent.workers.learning.fleet_forgetting import FleetForgetting
@@ -29,6 +30,13 @@ async def test_rows_from_after_the_time_of_a_key_stay_and_are_no_obstacle(tmp_pa
     assert ([person["erased"].total() for person in report["persons"]], site.store.count) == ([0, 1], 3)
 
 
+async def test_rows_that_a_wrong_clock_has_dated_ahead_are_erased(tmp_path):
+    site = Site(tmp_path, person="patient", samples_per_day=1_000_000)
+    site.store.add(Sample("ahead", wall_s() + 86_400, "random", cells={"patient": "Anna"}))
+    await erase(site, "Anna", until=[wall_s() + 3600])
+    assert site.store.count == 0
+
+
 async def test_each_key_gets_its_own_count_and_rows_without_a_key_are_reported(tmp_path):
     site = Site(tmp_path, person="patient", samples_per_day=1_000_000)
     await visit(site, "batch", *({"patient": name, "age": 1} for name in ("Anna", "Bert", "Anna", "Cleo")))
@@ -41,7 +49,14 @@ async def test_each_key_gets_its_own_count_and_rows_without_a_key_are_reported(t
 
 @pytest.mark.parametrize(
     ("key", "stored"),
-    [("MRN8", "MRN-008"), ("Mueller", "Müller"), ("Anna Roth", "Roth, Anna"), ("123456789", "123-45-6789")],
+    [
+        ("MRN8", "MRN-008"),
+        ("Mueller", "Müller"),
+        ("Cœur", "Coeur"),
+        ("Lukasz", "Łukasz"),
+        ("Anna Roth", "Roth, Anna"),
+        ("123456789", "123-45-6789"),
+    ],
 )
 async def test_another_spelling_is_reported_until_the_officer_decides(tmp_path, key, stored):
     site = Site(tmp_path, person="patient", samples_per_day=1_000_000)
