@@ -44,6 +44,8 @@ class Proof:
     statements: tuple[SignedStatement, ...]
     excused: tuple[tuple[Name, str], ...] = ()
     """The sites that cannot take part whatever they would say, each with the issuing site's reason."""
+    revoked: tuple[Name, ...] = ()
+    """The sites that were revoked, and have no successor. Those from before the order are not in its roster."""
     replaced: tuple[bytes, ...] = ()
     """Ids of lost machines. Their statements prove no erasure, since a backup may have brought the person back."""
 
@@ -112,7 +114,9 @@ def _list_sites(proof: Proof) -> list[dict[str, Any]]:
         if statement.was_found:
             found_at.add(site[0])
 
-    excused = dict(proof.excused)
+    for name in set(proof.revoked) - {name for name, _ in stated}:
+        stated[name, b""] = []
+    excused = dict.fromkeys(proof.revoked, "it is revoked; its disk and its backups may remain") | dict(proof.excused)
     rows = []
     for (name, _), statements in sorted(stated.items()):
         row: dict[str, Any] = {"site": name, "state": WAITING, "at": None, "was_found": name in found_at}

@@ -264,6 +264,11 @@ class TrustLog:
         """Whether a site with one of these names has been revoked."""
         return any(isinstance(node.action, RevokeSite) and node.action.name in names for node in self._tree.valid())
 
+    def revoked_names(self) -> set[str]:
+        """Return the names that revoked sites had. A later site may have one of them again."""
+        actions = (node.action for node in self._tree.valid())
+        return {action.name for action in actions if isinstance(action, RevokeSite) and action.name}
+
     def reasons(self) -> Mapping[bytes, str]:
         """The revoked ids with the reason given for each; may be empty text."""
         return self._conclusion.reasons

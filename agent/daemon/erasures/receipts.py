@@ -182,6 +182,7 @@ class ErasureDesk:
             roster=message.roster,
             statements=tuple(dict.fromkeys(statements.values())),
             excused=self._list_excused(book.orders[erasure], message.roster),
+            revoked=self._list_revoked(),
             replaced=tuple(sorted(self._core.identities.retired())),
         )
         return answer(await asyncio.to_thread(issue_receipt, proof, self._core.signer.sign))
@@ -213,6 +214,11 @@ class ErasureDesk:
     async def _read_states(self, erasure: bytes) -> dict[bytes, str]:
         statements = await self._book.run(lambda store: store.read_statements(erasure))
         return {site: unpack(Statement, signed.body).state for site, signed in statements.items()}
+
+    def _list_revoked(self) -> tuple[str, ...]:
+        site = self._core.site
+        present = (name for identity in (site.identity, *self._exchange.list_sites()) for name in identity.claims.names)
+        return tuple(sorted(site.trust.revoked_names().difference(present)))
 
     def _list_excused(self, order: Order, roster: Roster) -> tuple[tuple[str, str], ...]:
         too_old = self._exchange.list_too_old()

@@ -30,6 +30,7 @@ FOLLOW_EVERY_S = 1.0
 RESERVE_BYTES = 256 << 20
 """Samples leave this much more of the disk free than blobs do, so that models and events still find room."""
 EXPIRE_EVERY_S = 3600.0
+EXPIRE_AGAIN_S = 300.0
 """For data sets that have left the settings; as often as for the others."""
 LINGER_S = 3.0
 """A worker that runs only for a call stays this long, because an erasure makes several."""
@@ -95,15 +96,17 @@ class LearningSupervisor(LearningClient):
             self._reconfigured.clear()
             collecting = {name for name, part in self._core.settings.datasets.items() if part.collect}
             stored = await asyncio.to_thread(self.list_stored)
+            pause_s = EXPIRE_EVERY_S
             try:
                 if collecting or stored:
                     await self.journal.begin()
                 if stored - collecting:
                     await self.call("POST", EXPIRE_PATH)
             except AtollError as error:
-                _log.error("the upkeep of samples has failed, and is tried again in an hour: %s", error)
+                _log.warning("the upkeep of samples has failed, and is tried again in five minutes: %s", error)
+                pause_s = EXPIRE_AGAIN_S
             with suppress(TimeoutError):
-                async with asyncio.timeout(EXPIRE_EVERY_S):
+                async with asyncio.timeout(pause_s):
                     await self._reconfigured.wait()
 
     async def pool_evidence(self) -> None:

@@ -152,6 +152,16 @@ def test_a_site_without_the_data_set_asks_where_the_key_may_go(fleet):
     assert "--residency DE,US" in refused.stderr
 
 
+def test_the_doctor_names_a_misspelt_exception(fleet):
+    ohio = fleet[2]
+    ohio.configure(table("erasure", admins=True, except_datasets=["stafff"]))
+    ohio.cli("reload")
+    said = ohio.cli("doctor", "--json", ok=False).stdout
+    ohio.configure(CONSENT)
+    ohio.cli("reload")
+    assert "stafff" in said
+
+
 def test_a_site_obeys_only_the_officers_that_it_names(fleet, tmp_path):
     hub, kiel, _ = fleet
     key = str(tmp_path / "dpo.key")
@@ -229,3 +239,5 @@ def test_a_site_of_the_former_release_is_named_as_not_taking_part(fleet, tmp_pat
         code, receipt = erase(hub, "Bystander")
     assert (code, receipt["not_taking_part"]) == (0, ["hub", "ohio", "ulm"])
     assert "older release" in receipt["sites"][-1]["reason"]
+    hub.cli("site", "revoke", "ulm", "--yes")
+    assert "it is revoked" in erase(hub, "Ursula")[1]["sites"][-1]["reason"]

@@ -74,6 +74,13 @@ def test_a_silent_or_unfinished_site_waits_until_it_or_its_successor_is_done():
     assert (receipt["done"], receipt["not_taking_part"], receipt["is_complete"]) == (["hub", "kiel"], ["ulm"], True)
 
 
+def test_a_site_that_was_revoked_before_the_order_is_named_as_not_taking_part():
+    ordered = make_order(sites=[HUB])
+    receipt = make_receipt(ordered, HUB.state(ordered, "done"), revoked=("nancy",))
+    assert (receipt["not_taking_part"], receipt["is_complete"]) == (["nancy"], True)
+    verify_receipt(receipt, CLUSTER)
+
+
 def test_a_changed_or_foreign_receipt_is_refused():
     receipt = make_receipt(make_order())
     verify_receipt(receipt, CLUSTER)
