@@ -291,7 +291,7 @@ def check_standing(
     who = f"certificate of {identity.claims.name} ({short(identity.site)})"
     if identity.site in revoked:
         reason = revoked[identity.site] if isinstance(revoked, Mapping) else ""
-        mend = "join again with a new key and a new token"
+        mend = "bring it back with atoll recover and a new token"
         raise Refused(f"{who} is revoked", why=reason, mend=mend)
     if identity.issuer in revoked:
         raise Refused(

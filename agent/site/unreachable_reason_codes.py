@@ -75,7 +75,7 @@ _REMEDIES = {
     UnreachableReason.WE_EXPIRED: "compare the clocks of both machines; if they agree, let this site reach an"
     " issuer so that it renews its certificate",
     UnreachableReason.WE_NOT_YET_VALID: "set the clock of the machine at {host}: it is behind",
-    UnreachableReason.WE_REVOKED: "this site was revoked: join again with a new key and a new token",
+    UnreachableReason.WE_REVOKED: "this site was revoked: bring it back with atoll recover and a new token",
     UnreachableReason.TURNED_AWAY: "see the journal of the site at {host}",
     UnreachableReason.BROKEN_OFF: "the connection broke: see the journal of the site at {host}; if it breaks each"
     " time, compare the clocks of both machines, and see whether a middlebox cuts TLS 1.3",

@@ -15,7 +15,7 @@ CONNECTS = r"\bsqlite3\.(connect\b|Connection\()|from sqlite3 import|import sqli
 OTHER_RENAMES = {
     "cli/jobs/fine_tuned_folder.py": 2,  # from here on: folders
     "cli/recovery/installation.py": 2,
-    "cli/recovery/waiting_requests.py": 1,
+    "cli/recovery/waiting_requests.py": 2,
     "cli/site/backup_samples.py": 2,
     "cli/site/restore.py": 2,
     "daemon/enrolment/copied_state.py": 1,

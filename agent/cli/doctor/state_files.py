@@ -100,10 +100,11 @@ def _check_marks(folder: Path) -> None:
 
 
 def _check_samples(path: Path) -> None:
-    mend = (
-        "if a backup has the samples, use atoll recover; otherwise they are lost:"
-        f" stop the agent, delete {path.parent}, and start the agent"
-    )
+    mend = f"stop the agent, delete {path.parent}, and start the agent"
+    if path.parent.name == sample_store.WAITING:
+        mend += "; the requests that wait for feedback are lost"
+    else:
+        mend = f"if a backup has the samples, use atoll recover; otherwise they are lost: {mend}"
     if sample_store.has_lost_content(path.parent):
         raise Corruption(f"{path} is damaged", why="it is empty", mend=mend)
     _check_header(path, mend)

@@ -12,7 +12,7 @@ from typing import Final
 from agent.cli.recovery.database import add_mesh, add_state, opened
 from agent.cli.recovery.report import Report, list_changed_settings, listed
 from agent.cli.recovery.sources import DAMAGED_DATABASES, Source, choose_secret
-from agent.cli.recovery.waiting_requests import keep_waiting_requests
+from agent.cli.recovery.waiting_requests import keep_waiting_requests, set_aside_damaged_requests
 from agent.cli.recovery.workspace import Workspace
 from agent.cli.shared.output import utc
 from agent.cli.shared.text_files import read_text
@@ -104,12 +104,14 @@ def restore_stores(workspace: Workspace, backups: Sequence[Source], report: Repo
     for name in own:
         if not sample_store.is_damaged(settings.samples_dir / name):
             report.kept.append(f"the samples of {name}")
+            set_aside_damaged_requests(settings, name, report)
         elif any(name in datasets_in(backup.folder / StateFolder.SAMPLES) for backup in backups):
             aside = Path(shutil.move(settings.samples_dir / name, make_replaced_folder(settings.state_dir)))
             set_aside[name] = aside
             report.check.append(f"the damaged samples of {name} are in {aside}, which no erasure reaches; delete it")
         else:
-            report.lost.append(f"the samples of {name}: they are damaged, and in no backup (docs/operate/damage.md)")
+            where = "in no backup" if backups else "no backup was used; --backup-key searches for one"
+            report.lost.append(f"the samples of {name}: they are damaged, and {where} (docs/operate/damage.md)")
     for backup in backups:
         samples = backup.folder / StateFolder.SAMPLES
         lacked = set(datasets_in(samples)).difference(own)

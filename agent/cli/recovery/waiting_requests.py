@@ -1,4 +1,4 @@
-"""Saves the requests that wait for feedback when a backup replaces the damaged samples of their data set."""
+"""What a recovery does with the requests that wait for feedback, if they or the samples beside them are damaged."""
 
 import shutil
 import sqlite3
@@ -7,10 +7,20 @@ from pathlib import Path
 
 from agent.bundles.column_kinds import column_name
 from agent.cli.recovery.report import Report
+from agent.cli.site.restore import make_replaced_folder
 from agent.config.settings import SiteSettings
 from agent.drivers.database.erasure_journal import Journal, read_journal
 from agent.drivers.database.sample_store import FILE_NAME, WAITING, SampleStore, is_damaged
 from agent.foundation.errors import Corruption
+
+
+def set_aside_damaged_requests(settings: SiteSettings, dataset: str, report: Report) -> None:
+    """The data set takes no feedback while they are there."""
+    folder = settings.samples_dir / dataset / WAITING
+    if (folder / FILE_NAME).exists() and is_damaged(folder):
+        aside = shutil.move(folder, make_replaced_folder(settings.state_dir) / dataset)
+        report.lost.append(f"the requests of {dataset} that wait for feedback: they are damaged")
+        report.check.append(f"those requests are in {aside}, which no erasure reaches; delete it")
 
 
 def keep_waiting_requests(aside: Path, settings: SiteSettings, dataset: str, report: Report) -> None:

@@ -341,7 +341,7 @@ FAULTS: dict[str, tuple[Callable[[Bench], object], str, str]] = {
     ),
     "model server down": (model_server, "127.0.0.1", "start"),
     "copied state folder": (copied_folder, "duplicate identity", "atoll enrol list"),
-    "revoked site": (revoked, "it is revoked", "join again"),
+    "revoked site": (revoked, "it is revoked", "atoll recover"),
     "no memory left": (no_memory, "40.0 MiB of", "stop other programs"),
     "read-only file system": (read_only, "read-only", "dmesg"),
     "few open files": (

@@ -174,3 +174,18 @@ def test_waiting_requests_outlast_the_damaged_samples_of_their_data_set_unless_t
 
     with closing(SampleStore(folder / WAITING)) as waiting:
         assert (waiting.ids(), report.kept) == (["Bert"], ["the requests of visits that wait for feedback"])
+
+
+def test_damaged_waiting_requests_beside_intact_samples_are_set_aside_and_reported(workspace):
+    folder = workspace.settings.samples_dir / "visits"
+    SampleStore(folder).close()
+    (folder / WAITING).mkdir()
+    (folder / WAITING / "samples.db").write_bytes(b"damaged" * 1000)
+    workspace.prepare("another test")
+    report = Report()
+
+    restore_stores(workspace, [], report)
+
+    assert (report.kept, "wait for feedback" in report.lost[0]) == (["the samples of visits"], True)
+    assert not (folder / WAITING).exists()
+    assert (workspace.settings.state_dir / "replaced-1/visits/samples.db").exists()
