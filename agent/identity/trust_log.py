@@ -262,7 +262,7 @@ class TrustLog:
 
     def has_revoked(self, names: tuple[str, ...]) -> bool:
         """Whether a site with one of these names has been revoked."""
-        return any(isinstance(node.action, RevokeSite) and node.action.name in names for node in self._tree.valid())
+        return not self.revoked_names().isdisjoint(names)
 
     def revoked_names(self) -> set[str]:
         """Return the names that revoked sites had. A later site may have one of them again."""

@@ -17,7 +17,7 @@ from typing import Final
 
 import orjson
 
-from agent.config.read import DEFAULT_PATH
+from agent.config.read import DEFAULT_PATH, text_of
 from agent.daemon.backups.destinations import Destination, OperatorFolder, OtherSite
 from agent.daemon.backups.making import HOLDERS_TRIED_MAX, BackupMaker
 from agent.daemon.backups.memory import BackupMemory, save_memory
@@ -182,7 +182,7 @@ class BackupSchedule:
     def _digest_settings_file(self) -> str:
         """The digest is keyed, because holders see the terms, and the file may have a password. Blocks."""
         key = self._core.first_keys.gossip_private.private_bytes_raw()
-        return hmac.new(key, (self._core.config or DEFAULT_PATH).read_bytes(), "sha256").hexdigest()
+        return hmac.new(key, text_of(self._core.config or DEFAULT_PATH).encode(), "sha256").hexdigest()
 
     def _compute_terms(self, labels: set[tuple[str, ...]], settings_file: str) -> bytes:
         settings, claims = self._core.settings.backups, self._core.site.identity.claims
