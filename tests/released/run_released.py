@@ -39,6 +39,8 @@ CHOSEN = (
     "tests/unit/serving/test_plain_input_conversion_of_mistakes.py",
     "tests/unit/serving/test_plain_output_conversion.py",
 )
+# Modules are no interface, but one import that fails would keep a whole file of tests from running.
+MOVED_IMPORTS = {"from agent.learning.persons import keys_in\n": "from agent.learning.request_keys import keys_in\n"}
 
 
 def run_git(*words: str) -> bytes:
@@ -53,11 +55,24 @@ def extract(commit: str, folder: Path, *paths: str) -> None:
     subprocess.run(["tar", "-x", "-C", folder], input=run_git("archive", commit, *paths), check=True)
 
 
+def follow_moved_imports(tree: Path) -> None:
+    """Let the release's tests import each moved function from the module that has it in the program."""
+    for former, present in MOVED_IMPORTS.items():
+        module = present.split()[1]
+        if not (tree / f"{module.replace('.', '/')}.py").exists():
+            continue  # an older program, chosen with --program
+        for test in (tree / "tests").rglob("test_*.py"):
+            text = test.read_text()
+            if former in text:
+                test.write_text(text.replace(former, present))
+
+
 def build_tree(release: str, program: Path, tree: Path) -> None:
     """Make a checkout of the release that has another program in place of its own."""
     extract(release, tree, ".", *(f":(exclude){name}" for name in PROGRAM))
     for name in PROGRAM:
         shutil.copytree(program / name, tree / name)
+    follow_moved_imports(tree)
     compileall.compile_dir(tree / "agent", quiet=1)
     for name in (".cache", ".venv"):
         (tree / name).symlink_to(ROOT / name)
