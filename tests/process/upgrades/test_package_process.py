@@ -65,8 +65,6 @@ FOUNDING = {
     "Again": SECRET,
 }
 """Answers to the questions of ``atoll init``."""
-ELSEWHERE = ("python3 -m venv", "/opt/atoll/bin/pip", "install -D -m 644 systemd/", "systemd-sysusers", "ln -s /opt")
-"""Beginnings of steps that are not for such systems."""
 DEPLOYING = f"""{inspect.getsource(page_deployment)}
 import sys
 page, browser = deploy(sys.argv[1], "examples/double.onnx", "uploaded", ["shop-7"])
@@ -466,17 +464,40 @@ def test_settings_and_state_survive_other_versions_and_a_purge_leaves_nothing(sy
         shop.run(*MANUAL.step("apt remove atoll-gpu").split(), "--yes")
     assert runtime(shop).startswith("/opt/atoll/versions/")
     shop.run("mkdir", "--parents", "/mnt/backups")
-    shop.type(MANUAL.step("atoll backup"), {"assphrase": SECRET, "Again": SECRET})
+    shop.type(MANUAL.step("atoll backup /"), {"assphrase": SECRET, "Again": SECRET})
     remove_everything(shop)
 
 
 def test_a_backup_brings_a_site_back_on_a_reinstalled_machine(systems, packages):
     berlin, shop = systems
     reinstall(shop, packages[OLDER])
-    shop.type(MANUAL.step("atoll restore"), {"assphrase": SECRET})
+    shop.type(MANUAL.step("atoll restore /"), {"assphrase": SECRET})
     shop.run(*MANUAL.step("systemctl enable --now atoll").split())
     wait_for(lambda: serves(berlin, "at-shop-7"), 30, "it answers as before")
     assert (shop.root / "etc/atoll/atoll.toml").read_text().endswith("# mine\n")
+    witnesses = MANUAL.step("atoll witnesses list").split()
+    wait_for(lambda: "waits" not in shop.run(*witnesses), 60, "its witness has answered")
+    assert "does not wait" in shop.run(*MANUAL.step("atoll witnesses skip").split())
+
+
+def test_the_packaged_service_backs_itself_up_into_a_folder(systems):
+    _, shop = systems
+    settings = shop.root / "etc/atoll/atoll.toml"
+    before = settings.read_text()
+    recipients = shop.run(*MANUAL.step("atoll backups key").split())
+    settings.write_text(f'{before}{recipients}folder = "/mnt/backups"\n')
+    shop.run("chown", "atoll", "/mnt/backups")
+    (permission,) = re.findall(r"`(ReadWritePaths=\S*/mnt/backups)`", MANUAL.text)
+    (shop.root / "root/edited.conf").write_text(f"[Service]\n{permission}\n")
+    shop.type(f"SYSTEMD_EDITOR='cp /root/edited.conf' {MANUAL.step('systemctl edit atoll')}")
+    by_hand = {*(shop.root / "mnt/backups").iterdir()}
+    with restarting(shop):
+        shop.run("systemctl", "restart", "atoll")
+    wait_for(lambda: shop.attempt("atoll", "backups", "now").returncode == 0, 60, "the folder holds a backup")
+    assert {*(shop.root / "mnt/backups").iterdir()} > by_hand
+    settings.write_text(before)
+    shop.run("systemctl", "revert", "atoll")
+    shop.run("rm", "--recursive", "/mnt/backups")
 
 
 def test_a_site_that_was_away_for_too_long_joins_anew(systems):
@@ -527,14 +548,15 @@ def test_a_machine_joins_on_its_own_once_its_token_is_good(systems, packages, pr
 
 def test_jobs_may_train_in_several_processes(systems):
     berlin, _ = systems
-    for beginning in ("install -D -m 644 /usr", "systemctl daemon-reload", "systemctl restart"):
-        berlin.run(*MANUAL.step(beginning).split())
+    berlin.run(*MANUAL.step("install -D -m 644 /usr").split())
+    berlin.run(*MANUAL.step("systemctl daemon-reload").split())
+    berlin.run(*MANUAL.step("systemctl restart").split())
     assert "processes.conf" in berlin.run("systemctl", "status", "--no-pager", "atoll")
     assert is_running(berlin)
 
 
 def test_every_step_of_the_manual_was_typed():
-    assert [step for step in MANUAL.not_typed() if not step.startswith(ELSEWHERE)] == []
+    assert MANUAL.not_typed() == set()
 
 
 def test_a_signed_version_replaces_the_present_one_and_no_client_is_refused(systems):
